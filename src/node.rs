@@ -24,7 +24,7 @@ use crate::control;
 use crate::control::ControlExecutor;
 use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::control::persistence::{self as data, StartupFiles};
-use crate::observe::daemon::{self, Launcher, PidFile, Signals, Supervisor};
+use crate::observe::daemon::{self, ParentPipe, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
 use crate::runtime;
@@ -73,7 +73,7 @@ pub fn main() -> ExitCode {
             error!("{message}");
             eprintln!("{message}");
             if let Some(launcher) = launcher {
-                launcher.failed(&message);
+                launcher.report_failure(&message);
             }
             ExitCode::FAILURE
         }
@@ -82,7 +82,7 @@ pub fn main() -> ExitCode {
 
 /// Serves until shutdown. The error is written for the operator. If the process daemonizes, `launcher` is set so that
 /// the caller can forward the error.
-fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), String> {
+fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), String> {
     daemon::ignore_signals();
     let commands = renamed_commands(&config)?;
     std::env::set_current_dir(&config.dir)
@@ -110,7 +110,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
     });
     let driver = driver.map_err(|error| format!("{error} Or set 'io-driver' to 'auto', to use epoll instead."))?;
     let shards = placement.shards.len();
-    fit_file_limit(&mut config, shards)?;
+    raise_file_limit_or_lower_maxclients(&mut config, shards)?;
     info!(
         "Basalt {} starts: {shards} shard{} on {} CPUs, PID: {}",
         env!("CARGO_PKG_VERSION"),
@@ -204,7 +204,7 @@ fn serve(mut config: Config, launcher: &mut Option<Launcher>) -> Result<(), Stri
         launcher.ready();
     }
     let outcome = Node { executors, cpus, shared, commands, seed }.run(&requests);
-    if let Err(error) = supervisor.stopping("Shutting down") {
+    if let Err(error) = supervisor.notify_stopping("Shutting down") {
         warn!("{error}");
     }
     if !config.unixsocket.is_empty() {
@@ -286,7 +286,7 @@ fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<
         ));
     }
     file_limit::check_limit(config.maxclients, new.end).map_err(|_| {
-        let wanted = u64::from(config.maxclients) + file_limit::reserved(new.end);
+        let wanted = u64::from(config.maxclients) + file_limit::reserved_descriptors(new.end);
         format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
     })?;
     listeners::check_shard_ports(config, new.clone())
@@ -331,7 +331,7 @@ fn renamed_commands(config: &Config) -> Result<Commands, String> {
 /// Returns the default number of shards: the number of CPUs minus one, which leaves a CPU for the control executor and
 /// other processes. With exactly two CPUs and `shards-balance yes`, returns 2, so that half of the machine is not left
 /// idle.
-fn default_shards(config: &Config) -> usize {
+fn default_shard_count(config: &Config) -> usize {
     // Unlike the affinity mask, this accounts for a container's CPU quota.
     match std::thread::available_parallelism().map_or(1, usize::from) {
         2 if config.balance() == Balance::Yes => 2,
@@ -344,7 +344,7 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
     let shards = match config.shards as usize {
         // A Sentinel has no keys to divide among shards.
         _ if config.sentinel.is_some() => 1,
-        0 => default_shards(config),
+        0 => default_shard_count(config),
         shards => shards,
     };
     // Do not pin threads if there are more shards than CPUs. The kernel's scheduler is better at sharing CPUs between
@@ -358,13 +358,13 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
 
 /// Raises the open file limit to what `maxclients` needs. If that is not permitted, lowers `maxclients` to fit the
 /// limit.
-fn fit_file_limit(config: &mut Config, shards: usize) -> Result<(), String> {
-    let reserved = file_limit::reserved(shards);
+fn raise_file_limit_or_lower_maxclients(config: &mut Config, shards: usize) -> Result<(), String> {
+    let reserved = file_limit::reserved_descriptors(shards);
     let wanted = u64::from(config.maxclients) + reserved;
     // Also request descriptors for the maximum number of cluster bus links. Few clusters need that many, so
     // `maxclients` is not lowered if this part of the request is refused.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
-    let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILES };
+    let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILE_DESCRIPTORS };
     let limit = file_limit::raise_limit(wanted + for_bus + for_http);
     if limit >= wanted {
         return Ok(());

@@ -1,11 +1,11 @@
 //! The set of commands that an ACL selector allows: one bit per command, plus the rules that produced the set.
 
-use super::rules::{RuleError, SYNTAX, has_spaces};
+use super::rules::{RuleError, SYNTAX_ERROR, has_whitespace_or_nul};
 use crate::commands::Acl;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::resp::Args;
 
-const UNKNOWN: RuleError = "Unknown command or category name in ACL";
+const UNKNOWN_NAME_ERROR: RuleError = "Unknown command or category name in ACL";
 
 /// Redis and Valkey commands that Basalt lacks but accepts in rules, so that existing ACLs load unchanged.
 const IGNORED_COMMANDS: &[&[u8]] = &[b"client|import-source"];
@@ -49,7 +49,7 @@ impl CommandSet {
     /// Applies a rule. `name` is in lower case: `@category`, `command`, `command|subcommand` or `command|argument`.
     pub(super) fn apply(&mut self, sign: Sign, name: &[u8], commands: &Commands) -> Result<(), RuleError> {
         if let Some(category) = name.strip_prefix(b"@") {
-            commands.in_category(Acl::by_name(category).ok_or(UNKNOWN)?).for_each(|id| self.set(id, sign));
+            commands.in_category(Acl::by_name(category).ok_or(UNKNOWN_NAME_ERROR)?).for_each(|id| self.set(id, sign));
         } else if let Some(id) = commands.find_original(name) {
             commands.subcommands(id).chain([id]).for_each(|id| self.set(id, sign));
         } else if !IGNORED_COMMANDS.contains(&name) {
@@ -61,17 +61,18 @@ impl CommandSet {
     }
 
     fn allow_first_argument(&mut self, sign: Sign, name: &[u8], commands: &Commands) -> Result<(), RuleError> {
-        let bar = name.iter().rposition(|byte| *byte == b'|').filter(|_| sign == Sign::Allow).ok_or(UNKNOWN)?;
+        let bar =
+            name.iter().rposition(|byte| *byte == b'|').filter(|_| sign == Sign::Allow).ok_or(UNKNOWN_NAME_ERROR)?;
         let (command, argument) = (&name[..bar], &name[bar + 1..]);
-        let id = commands.find_original(command).ok_or(UNKNOWN)?;
+        let id = commands.find_original(command).ok_or(UNKNOWN_NAME_ERROR)?;
         if command.contains(&b'|') {
             return Err("Allowing first-arg of a subcommand is not supported");
         }
-        if argument.is_empty() || has_spaces(argument) {
-            return Err(SYNTAX);
+        if argument.is_empty() || has_whitespace_or_nul(argument) {
+            return Err(SYNTAX_ERROR);
         }
         if !commands.get(id).subcommands.is_empty() {
-            return Err(UNKNOWN);
+            return Err(UNKNOWN_NAME_ERROR);
         }
         let allowed = (id, argument.to_vec());
         if !self.first_arguments.contains(&allowed) {

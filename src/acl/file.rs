@@ -48,7 +48,7 @@ fn read(file: &Path) -> Result<Vec<UserLine>, String> {
             (None | Some([b'#', ..]), _) => {}
             (Some(b"user"), Some(name)) => {
                 let (origin, rules) = (LineOrigin::File(file.to_owned()), words.map(<[u8]>::to_vec).collect());
-                lines.push(UserLine { origin, number, name: name.to_vec(), rules, hint });
+                lines.push(UserLine { origin, number, name: name.to_vec(), rules, hint_for_directive: hint });
             }
             _ => {
                 let error = format!("{path}:{number} should start with user keyword followed by the username");
@@ -73,8 +73,9 @@ fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<DeclaredUsers, 
     let mut users = DeclaredUsers::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
     let mut seen = BTreeSet::new();
     for line in lines {
-        let at_line =
-            |error: String| with_hint(format!("{}:{}: {error}", line.origin, line.number), line.hint.as_deref());
+        let at_line = |error: String| {
+            with_hint(format!("{}:{}: {error}", line.origin, line.number), line.hint_for_directive.as_deref())
+        };
         let user = compiler.new_user(&line.name).map_err(at_line)?;
         if !seen.insert((line.origin.to_string(), &line.name)) {
             return Err(at_line(format!("Duplicate user '{}' found", user.name())));
@@ -99,7 +100,7 @@ pub(crate) fn save(users: &Users, path: &Path) -> io::Result<()> {
 
 /// Returns the `user` directives for CONFIG REWRITE. A default user implied by `requirepass` is omitted, because its
 /// directive would override a later edit of `requirepass`.
-pub(crate) fn directives(users: &Users, config: &Config) -> Vec<String> {
+pub(crate) fn directives_for_rewrite(users: &Users, config: &Config) -> Vec<String> {
     if !config.aclfile.is_empty() {
         return Vec::new();
     }

@@ -71,7 +71,7 @@ impl Log {
 
     /// Merges the entries of `logs` into this log in time order. Entry IDs are skipped for the entries that `logs` had
     /// already dropped.
-    pub(crate) fn absorb(&mut self, logs: Vec<Log>) {
+    pub(crate) fn merge_from(&mut self, logs: Vec<Log>) {
         self.next_id += logs.iter().map(|log| log.next_id - log.entries.len() as u64).sum::<u64>();
         let mut entries = Vec::new();
         for (index, log) in logs.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use crate::types::quote::is_blank;
 /// The reason why a rule is rejected, worded as in Redis.
 pub(super) type RuleError = &'static str;
 
-pub(super) const SYNTAX: RuleError = "Syntax error";
+pub(super) const SYNTAX_ERROR: RuleError = "Syntax error";
 
 /// The command table and configuration that rules are compiled against.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ impl Compiler<'_> {
     /// Creates a disabled user that may run no commands.
     pub fn new_user(self, name: &[u8]) -> Result<User, String> {
         match std::str::from_utf8(name) {
-            _ if has_spaces(name) => Err("Usernames can't contain spaces or null characters".to_owned()),
+            _ if has_whitespace_or_nul(name) => Err("Usernames can't contain spaces or null characters".to_owned()),
             Ok("") | Err(_) => Err("Usernames must be valid UTF-8 and not empty".to_owned()),
             Ok(name) => Ok(User::new(name, self.new_selector())),
         }
@@ -74,6 +74,6 @@ fn redacted(rule: &[u8]) -> String {
 }
 
 /// Returns whether `word` contains whitespace or NUL, so that it could not be written to a file as one word.
-pub(super) fn has_spaces(word: &[u8]) -> bool {
+pub(super) fn has_whitespace_or_nul(word: &[u8]) -> bool {
     word.iter().any(|byte| *byte == 0 || is_blank(*byte))
 }

@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 
 use super::command_set::{CommandSet, Sign};
-use super::rules::{RuleError, SYNTAX, has_spaces};
+use super::rules::{RuleError, SYNTAX_ERROR, has_whitespace_or_nul};
 use crate::commands::lookup::Commands;
 use crate::resp::Writer;
 use crate::types::glob::{self, Case};
 use crate::types::numbers::parse_i64;
 
-const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \
+const PATTERN_AFTER_ALL_KEYS_ERROR: RuleError = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \
     have any effect. Try 'resetkeys' to start with an empty list of patterns";
-const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
+const PATTERN_AFTER_ALL_CHANNELS_ERROR: RuleError = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
     does not have any effect. Try 'resetchannels' to start with an empty list of channels";
 
 /// The permission bits of a key pattern.
@@ -46,14 +46,14 @@ impl Selector {
     }
 
     pub(super) fn allows_key(&self, key: &[u8], wanted: u8) -> bool {
-        self.all_keys || self.globs_for(wanted).any(|glob| glob::matches(glob, key, Case::Sensitive))
+        self.all_keys || self.key_globs_with_permissions(wanted).any(|glob| glob::matches(glob, key, Case::Sensitive))
     }
 
     pub(super) fn allows_every_key(&self, wanted: u8) -> bool {
-        self.all_keys || self.globs_for(wanted).any(|glob| glob == b"*")
+        self.all_keys || self.key_globs_with_permissions(wanted).any(|glob| glob == b"*")
     }
 
-    fn globs_for(&self, wanted: u8) -> impl Iterator<Item = &[u8]> {
+    fn key_globs_with_permissions(&self, wanted: u8) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().filter(move |pattern| pattern.permissions & wanted == wanted).map(|pattern| &pattern.glob[..])
     }
 
@@ -79,31 +79,32 @@ impl Selector {
             b"alldbs" => self.databases = None,
             b"resetdbs" => self.databases = Some(BTreeSet::new()),
             [b'd', b'b', b'=', list @ ..] => {
-                self.databases = Some(list.split(|byte| *byte == b',').map(database).collect::<Result<_, _>>()?);
+                self.databases =
+                    Some(list.split(|byte| *byte == b',').map(parse_database_index).collect::<Result<_, _>>()?);
             }
             [b'~' | b'%', ..] => self.add_key_pattern(rule)?,
             [b'&', ..] => self.add_channel_pattern(&rule[1..])?,
             [b'+', name @ ..] => self.commands.apply(Sign::Allow, name, commands)?,
             [b'-', name @ ..] => self.commands.apply(Sign::Deny, name, commands)?,
-            _ => return Err(SYNTAX),
+            _ => return Err(SYNTAX_ERROR),
         }
         Ok(())
     }
 
     fn add_key_pattern(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         if self.all_keys {
-            return Err(AFTER_ALL_KEYS);
+            return Err(PATTERN_AFTER_ALL_KEYS_ERROR);
         }
-        let tilde = rule.iter().position(|byte| *byte == b'~').ok_or(SYNTAX)?;
+        let tilde = rule.iter().position(|byte| *byte == b'~').ok_or(SYNTAX_ERROR)?;
         let letters = rule[..tilde].strip_prefix(b"%").unwrap_or(b"RW");
         let permissions = letters.iter().try_fold(0, |all, letter| match letter {
             b'R' | b'r' => Ok(all | READ),
             b'W' | b'w' => Ok(all | WRITE),
-            _ => Err(SYNTAX),
+            _ => Err(SYNTAX_ERROR),
         })?;
         let glob = &rule[tilde + 1..];
-        if permissions == 0 || has_spaces(glob) {
-            return Err(SYNTAX);
+        if permissions == 0 || has_whitespace_or_nul(glob) {
+            return Err(SYNTAX_ERROR);
         }
         match self.keys.iter_mut().find(|pattern| pattern.glob == glob) {
             Some(pattern) => pattern.permissions |= permissions,
@@ -114,10 +115,10 @@ impl Selector {
 
     fn add_channel_pattern(&mut self, glob: &[u8]) -> Result<(), RuleError> {
         if self.all_channels {
-            return Err(AFTER_ALL_CHANNELS);
+            return Err(PATTERN_AFTER_ALL_CHANNELS_ERROR);
         }
-        if has_spaces(glob) {
-            return Err(SYNTAX);
+        if has_whitespace_or_nul(glob) {
+            return Err(SYNTAX_ERROR);
         }
         if !self.allows_channel_pattern(glob) {
             self.channels.push(glob.to_vec());
@@ -192,7 +193,7 @@ impl Selector {
     }
 }
 
-fn database(number: &[u8]) -> Result<usize, RuleError> {
-    let number = u16::try_from(parse_i64(number).ok_or(SYNTAX)?);
+fn parse_database_index(number: &[u8]) -> Result<usize, RuleError> {
+    let number = u16::try_from(parse_i64(number).ok_or(SYNTAX_ERROR)?);
     number.map(usize::from).map_err(|_| "The provided database ID is out of range")
 }

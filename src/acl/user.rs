@@ -4,7 +4,7 @@ use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use subtle::{Choice, ConstantTimeEq};
 
 use super::limits::MAX_RULES;
-use super::rules::{Compiler, RuleError, SYNTAX};
+use super::rules::{Compiler, RuleError, SYNTAX_ERROR};
 use super::selector::Selector;
 use crate::config::Secret;
 use crate::resp::Writer;
@@ -12,9 +12,9 @@ use crate::resp::Writer;
 /// The user of a new connection. It always exists.
 pub const DEFAULT_USER: &str = "default";
 
-const BAD_HASH: RuleError =
+const BAD_HASH_ERROR: RuleError =
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
-const NO_SUCH_PASSWORD: RuleError = "The password you are trying to remove from the user does not exist";
+const NO_SUCH_PASSWORD_ERROR: RuleError = "The password you are trying to remove from the user does not exist";
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
@@ -76,7 +76,7 @@ impl User {
         self.selectors().any(Selector::is_unrestricted)
     }
 
-    pub(super) fn accepts(&self, given: &PasswordHash) -> bool {
+    pub(super) fn accepts_password(&self, given: &PasswordHash) -> bool {
         let is_known = self.passwords.iter().fold(Choice::from(0), |any, own| any | own.0[..].ct_eq(&given.0));
         self.is_enabled && (self.takes_any_password || bool::from(is_known))
     }
@@ -116,7 +116,7 @@ impl User {
     }
 
     fn remove_password(&mut self, hash: PasswordHash) -> Result<(), RuleError> {
-        let index = self.passwords.iter().position(|own| *own == hash).ok_or(NO_SUCH_PASSWORD)?;
+        let index = self.passwords.iter().position(|own| *own == hash).ok_or(NO_SUCH_PASSWORD_ERROR)?;
         self.passwords.remove(index);
         Ok(())
     }
@@ -128,7 +128,7 @@ impl User {
             // Reject a rule that ends in `)`: after saving to a file and reading back, that parenthesis would end the
             // selector.
             if rule.ends_with(b")") {
-                return Err(SYNTAX);
+                return Err(SYNTAX_ERROR);
             }
             if selector.rule_count() > MAX_RULES {
                 return Err("Too many rules");
@@ -195,11 +195,11 @@ impl PasswordHash {
         let digit = |digit: u8| match digit {
             b'0'..=b'9' => Ok(digit - b'0'),
             b'a'..=b'f' => Ok(digit - b'a' + 10),
-            _ => Err(BAD_HASH),
+            _ => Err(BAD_HASH_ERROR),
         };
         let mut bytes = [0; 32];
         if hex.len() != 2 * bytes.len() {
-            return Err(BAD_HASH);
+            return Err(BAD_HASH_ERROR);
         }
         for (byte, pair) in bytes.iter_mut().zip(hex.chunks(2)) {
             *byte = (digit(pair[0])? << 4) | digit(pair[1])?;

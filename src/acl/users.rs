@@ -49,7 +49,7 @@ impl Users {
     /// exist.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Rc<User>> {
         let hash = std::hint::black_box(PasswordHash::of(password));
-        self.get(name).filter(|user| user.accepts(&hash))
+        self.get(name).filter(|user| user.accepts_password(&hash))
     }
 
     /// Iterates over the users in name order.

@@ -14,7 +14,7 @@ use crate::net::tls;
 use crate::resp::reply::{self, Reply};
 use crate::resp::write_command;
 
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of bytes that the client discards to skip an oversized reply. A longer reply causes an I/O error.
 const MAX_SKIPPED_BYTES: u64 = 64 << 20;
 
@@ -50,10 +50,10 @@ impl Client {
     }
 
     fn read(&mut self) -> io::Result<Reply> {
-        let mut buffer = [0; READ_BYTES];
+        let mut buffer = [0; READ_BUFFER_BYTES];
         loop {
             let Ok(parsed) = reply::parse(&self.input) else {
-                self.skip()?;
+                self.skip_oversized_reply()?;
                 return Ok(Reply::Error("The reply is too long".into()));
             };
             if let Some((reply, len)) = parsed {
@@ -78,7 +78,7 @@ impl Client {
 
     /// Discards the rest of an oversized reply. No other reply is in flight. Oversized replies must be tolerated,
     /// because any client of the node can cause them with a long client name or key.
-    fn skip(&mut self) -> io::Result<()> {
+    fn skip_oversized_reply(&mut self) -> io::Result<()> {
         let malformed = || io::Error::other("the reply is malformed or too long");
         let begun = std::mem::take(&mut self.input);
         let mut rest = BufReader::new(begun.as_slice().chain(&mut self.stream).take(MAX_SKIPPED_BYTES));
@@ -86,7 +86,7 @@ impl Client {
         while parts > 0 {
             parts -= 1;
             let mut line = String::new();
-            rest.by_ref().take(READ_BYTES as u64).read_line(&mut line)?;
+            rest.by_ref().take(READ_BUFFER_BYTES as u64).read_line(&mut line)?;
             let (kind, value) =
                 line.strip_suffix("\r\n").and_then(|line| line.split_at_checked(1)).ok_or_else(malformed)?;
             match (kind, value.parse::<u32>().map(u64::from)) {
@@ -152,7 +152,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub(crate) fn add_to(command: Command) -> Command {
+    pub(crate) fn add_arguments_to(command: Command) -> Command {
         let long = |name: &'static str, value: &'static str, help: &'static str| {
             Arg::new(name).long(name).value_name(value).help(help)
         };

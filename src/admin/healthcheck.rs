@@ -7,7 +7,7 @@ use clap::{Arg, ArgMatches, Command};
 use super::client::{Client, Info, Options};
 use crate::resp::reply::Reply;
 
-const LEVELS: &str = "alive: the node responds, even if with an error.
+const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
 primary: it is ready and is not a replica.";
 
@@ -17,23 +17,23 @@ pub(super) fn command() -> Command {
         .about(
             "Checks a node or Sentinel. Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.",
         )
-        .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS))
+        .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS_HELP))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let level = matches.get_one::<String>("level").map_or("ready", String::as_str);
     let options = Options::of(matches)?;
     if level == "alive" {
-        alive(options)?;
+        check_alive(options)?;
     } else {
-        let info = ready(&mut options.connect()?)?;
+        let info = check_ready(&mut options.connect()?)?;
         require(level != "primary" || info.get("role") == Some("master"), "it is not a primary")?;
     }
     writeln!(io::stdout(), "{level}")
 }
 
 /// Checks that the node responds. Makes up to two attempts, which share the timeout.
-fn alive(mut options: Options) -> io::Result<()> {
+fn check_alive(mut options: Options) -> io::Result<()> {
     options.timeout /= 2;
     match options.connect().and_then(|mut client| client.request(&["PING"])) {
         Ok(_) => Ok(()),
@@ -45,7 +45,7 @@ fn alive(mut options: Options) -> io::Result<()> {
     }
 }
 
-fn ready(client: &mut Client) -> io::Result<Info> {
+fn check_ready(client: &mut Client) -> io::Result<Info> {
     let info = match client.request(&["INFO", "persistence", "replication", "cluster"])? {
         Reply::Error(text) if text.starts_with("NOAUTH") => {
             Err(io::Error::other("it wants a password: use --pass-file or REDISCLI_AUTH"))

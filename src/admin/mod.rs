@@ -26,7 +26,7 @@ pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode>
         _ => return None,
     };
     // Avoid clap's exit code 2, which container engines reserve.
-    let has_failed = match client::Options::add_to(command).try_get_matches_from(args) {
+    let has_failed = match client::Options::add_arguments_to(command).try_get_matches_from(args) {
         Ok(matches) => run(&matches).inspect_err(|error| eprintln!("{error}")).is_err(),
         Err(usage) => usage.print().is_err() || usage.use_stderr(),
     };

@@ -4,7 +4,7 @@
 //! There is one curve for each likely [`Demand`]. All curves come from one [`Model`] and are corrected towards the
 //! measurements.
 
-use super::demand::{DRAWS, Demand, Kind, Measured};
+use super::demand::{DRAWS, Demand, Kind, Measurement};
 use super::load::Load;
 use super::model::Model;
 
@@ -17,8 +17,8 @@ const OPEN_HEADROOM: f64 = 1.08;
 /// These constants weight a measurement by the distance between its shard count and the predicted one. The distance is
 /// the logarithm of the ratio of the two counts. The weight falls to 1/e over the distance `WEIGHT_DECAY_DISTANCE`.
 /// Counts closer than `NEGLIGIBLE_DISTANCE` are treated as equal.
-const REACH: f64 = 0.25;
-const NEAR: f64 = 0.1;
+const WEIGHT_DECAY_DISTANCE: f64 = 0.25;
+const NEGLIGIBLE_DISTANCE: f64 = 0.1;
 /// The size of a relative prediction error at which half of it is treated as noise. The first constant is for
 /// throughput, and the second for CPU time per request.
 const RATE_NOISE: f64 = 0.05;
@@ -30,8 +30,8 @@ const GAIN_BIAS: f64 = 0.01;
 const GAIN_ERROR: f64 = 0.02;
 /// The relative errors that remain in the predicted throughput and CPU time per request after correction.
 /// [`Curves::probability`] uses them to turn its tolerance into a gradual limit.
-const RATE_BLUR: f64 = 0.05;
-const COST_BLUR: f64 = 0.03;
+const RESIDUAL_RATE_ERROR: f64 = 0.05;
+const RESIDUAL_COST_ERROR: f64 = 0.03;
 /// If the shards waited for a CPU for more than `SHARED_WAIT` seconds per second, they were sharing CPUs. Such a
 /// measurement says little about a smaller count that fits on the free CPUs, so its weight there is multiplied by
 /// `SHARED_WEIGHT`.
@@ -59,7 +59,7 @@ impl Curves {
     pub(super) fn new(loads: &[Load], hot: f64, max_shards: usize, surge: f64) -> Curves {
         let (loads, scales) = Load::normalize_speed(loads);
         let model = Model::fit(&loads, hot);
-        let measure = |(&load, scale): (&Load, f64)| Measured { load, scale, supply: model.supply(load.active) };
+        let measure = |(&load, scale): (&Load, f64)| Measurement { load, scale, supply: model.supply(load.active) };
         let measured: Vec<_> = loads.iter().zip(scales).map(measure).collect();
         let is_candidate = |&shards: &usize| {
             shards % (shards.next_power_of_two() / 16).max(1) == 0
@@ -74,7 +74,7 @@ impl Curves {
         let demands = Demand::infer(&measured, model.clients);
         let curve = |draw: usize| {
             let (mut demand, tilt) = (demands[draw], GAIN_BIAS + GAIN_ERROR * [0.0, 1.0, -1.0][draw % 3]);
-            let errors: Vec<_> = measured.iter().map(|measured| error(measured, demand)).collect();
+            let errors: Vec<_> = measured.iter().map(|measured| log_prediction_error(measured, demand)).collect();
             demand.ceiling *= surge * if demand.kind == Kind::Open { OPEN_HEADROOM } else { 1.0 };
             let curve = each.iter().map(|(shards, supply, weights)| {
                 let (point, error) = (demand.equilibrium(supply), correction(&errors, weights));
@@ -100,7 +100,10 @@ impl Curves {
             let margin = (tolerance - shortfall) / blur;
             0.5 + 0.5 * margin / (1.0 + margin * margin).sqrt()
         };
-        let each = self.shortfalls.iter().map(|all| within(all[at].rate, RATE_BLUR) * within(all[at].cost, COST_BLUR));
+        let each = self
+            .shortfalls
+            .iter()
+            .map(|all| within(all[at].rate, RESIDUAL_RATE_ERROR) * within(all[at].cost, RESIDUAL_COST_ERROR));
         each.sum::<f64>() / DRAWS as f64
     }
 }
@@ -111,7 +114,8 @@ fn weights(loads: &[Load], shards: usize, free: f64) -> Vec<f64> {
     let weight = |load: &Load| {
         let is_apart = load.total.waited > SHARED_WAIT && shards < load.active && shards <= free.round() as usize;
         let distance = (shards as f64 / load.active as f64).ln().abs();
-        (-distance / REACH).exp() / (distance + NEAR) * if is_apart { SHARED_WEIGHT } else { 1.0 }
+        (-distance / WEIGHT_DECAY_DISTANCE).exp() / (distance + NEGLIGIBLE_DISTANCE)
+            * if is_apart { SHARED_WEIGHT } else { 1.0 }
     };
     let mut weights: Vec<f64> = loads.iter().map(weight).collect();
     let sum: f64 = weights.iter().sum();
@@ -120,8 +124,8 @@ fn weights(loads: &[Load], shards: usize, free: f64) -> Vec<f64> {
 }
 
 /// Returns the logarithms of the ratios of measured to predicted values.
-fn error(measured: &Measured, demand: Demand) -> Performance {
-    let (total, point) = (&measured.load.total, measured.expected(demand));
+fn log_prediction_error(measured: &Measurement, demand: Demand) -> Performance {
+    let (total, point) = (&measured.load.total, measured.predicted_point(demand));
     Performance {
         rate: (total.rounds() / point.rate).ln(),
         cost: (total.busy.max(1e-9) / total.rounds() / point.cost).ln(),

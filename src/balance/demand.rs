@@ -12,7 +12,7 @@ use super::model::{Point, Supply};
 pub(super) const DRAWS: usize = 9;
 /// The number of candidate values of [`Demand::ceiling`] that are tried for each [`Kind`]. A candidate is the highest
 /// measured throughput times `LOWEST_CEILING + step`. The step starts at `FIRST_STEP` and grows geometrically.
-const CEILINGS: usize = 40;
+const CEILING_CANDIDATES: usize = 40;
 const LOWEST_CEILING: f64 = 0.88;
 const FIRST_STEP: f64 = 0.04;
 /// Think time is the time from a client receiving its replies to its next round arriving. These are the minimum, and
@@ -24,7 +24,7 @@ const DISTANT_PRIOR: f64 = 0.3;
 const OPEN_PRIOR: f64 = 0.25;
 const GENERATOR_PRIOR: f64 = 0.2;
 /// With fewer clients than this an open-loop load is unlikely, because it would often have to wait for a reply.
-const OPEN_CLIENTS: f64 = 50.0;
+const MIN_OPEN_LOOP_CLIENTS: f64 = 50.0;
 /// The number of replies that must be queued at a load generator's single thread to keep that thread busy.
 const GENERATOR_BACKLOG: f64 = 1.5;
 /// The expected deviation between the model and a measurement, as a relative standard deviation for each metric. The
@@ -55,7 +55,7 @@ pub(super) enum Kind {
 }
 
 /// A measurement, with the model's prediction for its shard count.
-pub(super) struct Measured {
+pub(super) struct Measurement {
     pub load: Load,
     /// The factor by which [`Load::normalize_speed`] multiplied the rates in `load`.
     pub scale: f64,
@@ -64,12 +64,14 @@ pub(super) struct Measured {
 
 impl Demand {
     /// Returns equally likely demands, given the measurements.
-    pub(super) fn infer(measured: &[Measured], clients: f64) -> [Demand; DRAWS] {
+    pub(super) fn infer(measured: &[Measurement], clients: f64) -> [Demand; DRAWS] {
         let served = measured.iter().map(|each| each.load.total.rounds()).fold(0.0, f64::max);
-        let growth = ((clients / MIN_THINK_TIME / served).max(1.2) / FIRST_STEP).powf(1.0 / (CEILINGS - 1) as f64);
-        let (mut sums, mut sum) = (Vec::with_capacity(3 * CEILINGS), 0.0);
+        let growth =
+            ((clients / MIN_THINK_TIME / served).max(1.2) / FIRST_STEP).powf(1.0 / (CEILING_CANDIDATES - 1) as f64);
+        let (mut sums, mut sum) = (Vec::with_capacity(3 * CEILING_CANDIDATES), 0.0);
         for kind in [Kind::Closed, Kind::Open, Kind::Generator] {
-            for above in std::iter::successors(Some(FIRST_STEP), |above| Some(above * growth)).take(CEILINGS) {
+            for above in std::iter::successors(Some(FIRST_STEP), |above| Some(above * growth)).take(CEILING_CANDIDATES)
+            {
                 let demand = Demand { kind, ceiling: served * (LOWEST_CEILING + above) };
                 let likelihood: f64 = measured.iter().map(|each| each.likelihood(demand)).product();
                 // Weight each candidate ceiling by the distance to the next candidate, on a logarithmic scale.
@@ -124,15 +126,17 @@ impl Demand {
             Kind::Closed => {
                 (DISTANT_PRIOR + below(think_time, 2.0 * USUAL_THINK_TIME, 4)) * below(MIN_THINK_TIME, think_time, 8)
             }
-            Kind::Open => OPEN_PRIOR * below(USUAL_THINK_TIME, think_time, 2) * below(OPEN_CLIENTS, clients, 2),
+            Kind::Open => {
+                OPEN_PRIOR * below(USUAL_THINK_TIME, think_time, 2) * below(MIN_OPEN_LOOP_CLIENTS, clients, 2)
+            }
             Kind::Generator => GENERATOR_PRIOR * below(MIN_THINK_TIME, 1.0 / self.ceiling, 8),
         }
     }
 }
 
-impl Measured {
+impl Measurement {
     /// Returns the operating point that the model predicts for this measurement.
-    pub(super) fn expected(&self, demand: Demand) -> Point {
+    pub(super) fn predicted_point(&self, demand: Demand) -> Point {
         // `scale` adjusted this measurement for machine speed. An open-loop rate does not depend on that speed, so it
         // needs the same adjustment. Closed-loop clients are assumed to slow down with the machine.
         let scale = if demand.kind == Kind::Open { self.scale } else { 1.0 };
@@ -140,7 +144,7 @@ impl Measured {
     }
 
     fn likelihood(&self, demand: Demand) -> f64 {
-        let (load, point) = (&self.load, self.expected(demand));
+        let (load, point) = (&self.load, self.predicted_point(demand));
         let (total, rate) = (&load.total, load.total.rounds());
         let idle = (1.0 - (point.rate * point.cost + total.waited) / load.active as f64).max(0.0);
         // With one shard, the `queued` metric misses clients whose requests have not been read yet. So any value up to

@@ -8,7 +8,7 @@
 
 use std::ops::Range;
 
-use super::{Decision, MIN_LOAD_AGE_PER_MOVE_TIME, REGRET_MS, Sample, move_ms};
+use super::{Decision, MIN_LOAD_AGE_PER_MOVE_TIME, REGRET_MS, Sample, estimate_move_ms};
 use crate::slots::{SLOTS, SlotMap};
 
 /// The number of sampled commands per active shard that completes a batch.
@@ -18,7 +18,7 @@ const BATCH_MICROS_PER_SHARD: u64 = 200_000;
 /// The minimum time that one batch of sampled commands covers.
 const BATCH_MS: u64 = 300;
 /// The maximum number of sampled commands in a batch. Further samples are dropped.
-const BATCH_LIMIT: usize = 16 * 1024;
+const MAX_BATCH_SAMPLES: usize = 16 * 1024;
 /// The share of the command time that is assumed to be spread evenly over all slots. This makes slots without samples
 /// get distributed over the shards too.
 const EVEN_SHARE: f64 = 0.05;
@@ -27,7 +27,7 @@ const MIN_RELIEF_FACTOR: f64 = 1.3;
 /// A new slot map that misses [`MIN_RELIEF_FACTOR`] is still accepted under two conditions. It must reduce the load of
 /// the busiest shard, and it must raise the command time in isolated slots (slots with their own shard) by this factor.
 /// The factor is large so that two similarly hot slots do not take turns being isolated.
-const MORE_ISOLATED: f64 = 4.0;
+const MIN_ISOLATION_GAIN_FACTOR: f64 = 4.0;
 /// The minimum shard count for isolating a hot slot: one shard for that slot, and one for all others.
 pub(super) const MIN_SHARDS_TO_ISOLATE: usize = 2;
 /// Commands that take at least this long delay others, because time slices never interrupt a command. Every such
@@ -64,11 +64,11 @@ impl Heat {
     pub(super) fn add(&mut self, sample: &Sample) {
         // Downsample by command time, so that no slow command is lost among many quick ones.
         let all_micros: u64 = sample.heat.iter().map(|(_, micros)| u64::from(*micros)).sum();
-        let period = 1 + all_micros / (2 * BATCH_PER_SHARD * sample.active).min(BATCH_LIMIT / 4) as u64;
+        let period = 1 + all_micros / (2 * BATCH_PER_SHARD * sample.active).min(MAX_BATCH_SAMPLES / 4) as u64;
         let mut due = 0;
         for &(slot, micros) in &sample.heat {
             due += u64::from(micros);
-            if due >= period && self.batch.len() < BATCH_LIMIT {
+            if due >= period && self.batch.len() < MAX_BATCH_SAMPLES {
                 self.batch.push((slot, (due - due % period) as u32));
                 due %= period;
             }
@@ -76,16 +76,18 @@ impl Heat {
         self.batch_micros += all_micros;
         self.batch_ms += sample.elapsed_ms;
         let active = sample.active;
-        let is_enough = self.batch.len() >= (BATCH_PER_SHARD * active).min(BATCH_LIMIT)
+        let is_enough = self.batch.len() >= (BATCH_PER_SHARD * active).min(MAX_BATCH_SAMPLES)
             || self.batch_micros >= BATCH_MICROS_PER_SHARD * active as u64;
-        if is_enough && self.batch_ms >= BATCH_MS.max(MIN_LOAD_AGE_PER_MOVE_TIME * move_ms(sample.transfers, 1, 2)) {
+        if is_enough
+            && self.batch_ms >= BATCH_MS.max(MIN_LOAD_AGE_PER_MOVE_TIME * estimate_move_ms(sample.transfers, 1, 2))
+        {
             self.older = std::mem::replace(&mut self.newer, Profile::new(std::mem::take(&mut self.batch)));
             (self.batch_ms, self.batch_micros, self.is_fresh) = (0, 0, true);
             let [older, newer] =
                 [&self.older, &self.newer].map(|profile| profile.hot_slots(MIN_SHARDS_TO_ISOLATE).pop());
             self.hottest = newer.filter(|_| older == newer);
         }
-        if let Some(slot) = self.hottest.filter(|slot| disturbs(*slot, sample)) {
+        if let Some(slot) = self.hottest.filter(|slot| slot_delays_others(*slot, sample)) {
             self.disturbing = Some((slot, sample.now_ms + DISTURBING_MS));
         }
     }
@@ -108,7 +110,7 @@ impl Heat {
     /// borders.
     pub(super) fn map(&self, active: usize, shards: usize) -> SlotMap {
         let even = Profile::default().plan(active, shards, &self.large);
-        self.improve(&even, active).unwrap_or(even)
+        self.find_better_map(&even, active).unwrap_or(even)
     }
 
     /// Returns a decision to move the borders between the active shards, if that is an improvement.
@@ -117,14 +119,14 @@ impl Heat {
         if !std::mem::take(&mut self.is_fresh) || rested_ms < self.cooldown_ms {
             return None;
         }
-        let slots = self.improve(current, active)?;
+        let slots = self.find_better_map(current, active)?;
         self.cooldown_ms = if rested_ms < self.cooldown_ms + REGRET_MS {
             (2 * self.cooldown_ms).clamp(BATCH_MS, 5 * REGRET_MS)
         } else {
             0
         };
         self.moved_ms = sample.now_ms;
-        let [old, new] = [current, &slots].map(|map| 100.0 * self.newer.peak(map));
+        let [old, new] = [current, &slots].map(|map| 100.0 * self.newer.hottest_shard_share(map));
         Some(Decision {
             active,
             slots,
@@ -132,15 +134,16 @@ impl Heat {
         })
     }
 
-    fn improve(&self, map: &SlotMap, active: usize) -> Option<SlotMap> {
+    fn find_better_map(&self, map: &SlotMap, active: usize) -> Option<SlotMap> {
         if active == 1 || self.older.0.is_empty() {
             return None;
         }
         let plan = self.older.plan(active, map.shard_count(), &self.large);
         let is_better = |profile: &Profile| {
-            let (old, new) = (profile.peak(map), profile.peak(&plan));
+            let (old, new) = (profile.hottest_shard_share(map), profile.hottest_shard_share(&plan));
             old > MIN_RELIEF_FACTOR * new
-                || (old > new && profile.isolated(&plan) > MORE_ISOLATED * profile.isolated(map))
+                || (old > new
+                    && profile.isolated_share(&plan) > MIN_ISOLATION_GAIN_FACTOR * profile.isolated_share(map))
         };
         (is_better(&self.newer) && is_better(&self.older)).then_some(plan)
     }
@@ -148,7 +151,7 @@ impl Heat {
 
 /// Returns whether slow commands on `slot` took at least [`DISTURBING_TIME_SHARE`] of the sample's time while other
 /// commands also ran.
-fn disturbs(slot: u16, sample: &Sample) -> bool {
+fn slot_delays_others(slot: u16, sample: &Sample) -> bool {
     let seconds = sample.elapsed_ms as f64 / 1000.0;
     let slow = || sample.heat.iter().filter(|(sampled, micros)| *sampled == slot && *micros >= SLOW_MICROS);
     // Subtract the run-queue wait, because a quick command looks slow if its thread was preempted.
@@ -199,14 +202,14 @@ impl Profile {
     }
 
     /// Returns the hottest shard's share of the heat.
-    fn peak(&self, map: &SlotMap) -> f64 {
+    fn hottest_shard_share(&self, map: &SlotMap) -> f64 {
         let mut shares = vec![0.0; map.shard_count()];
         map.runs().for_each(|(slots, shard)| shares[shard] += self.share(&slots));
         shares.into_iter().fold(0.0, f64::max)
     }
 
     /// Returns the share of the heat in isolated slots, whose shards own no range.
-    fn isolated(&self, map: &SlotMap) -> f64 {
+    fn isolated_share(&self, map: &SlotMap) -> f64 {
         map.runs().filter(|(slots, _)| map.isolates(slots.start)).map(|(slots, _)| self.share(&slots)).sum()
     }
 
@@ -262,7 +265,7 @@ impl Profile {
             let fair = (below(SLOTS) - below(start) + pinned(&|pin| rest.contains(&pin.shard))) / rest.len() as f64;
             let wanted = below(start) + fair - pinned(&|pin| pin.shard == shard);
             let last = SLOTS - shortest * (rest.len() as u16 - 1);
-            let end = if rest.len() == 1 { last } else { nearest(start + shortest, last, wanted, below) };
+            let end = if rest.len() == 1 { last } else { find_nearest_argument(start + shortest, last, wanted, below) };
             counts[shard] = end - std::mem::replace(&mut start, end);
         }
         SlotMap::with_counts(&counts)
@@ -272,7 +275,7 @@ impl Profile {
 }
 
 /// Returns the argument in `low..=high` at which an increasing function is nearest to `wanted`.
-fn nearest(mut low: u16, mut high: u16, wanted: f64, function: impl Fn(u16) -> f64) -> u16 {
+fn find_nearest_argument(mut low: u16, mut high: u16, wanted: f64, function: impl Fn(u16) -> f64) -> u16 {
     while high - low > 1 {
         let middle = low.midpoint(high);
         if function(middle) < wanted { low = middle } else { high = middle }

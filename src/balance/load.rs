@@ -10,7 +10,7 @@ const SIGNIFICANT_RATIO: f64 = 1.6;
 /// The number of consecutive outlier samples that indicates a new load. No decision is made on fewer samples.
 const STEP_SAMPLES: u32 = 3;
 /// A load counts as having dropped when its throughput is below this fraction of its earlier value.
-const RECEDED: f64 = 0.75;
+const RECEDED_THROUGHPUT_FRACTION: f64 = 0.75;
 /// How long a load must have lasted to count as stable (settled).
 pub(super) const SETTLED_MS: u64 = 1_000;
 /// These constants estimate a change in machine speed from the ratio of the time per command in two measurements. The
@@ -20,14 +20,14 @@ const SPEED_SHARE: f64 = 0.9;
 const SPEED_RANGE: f64 = 1.25;
 /// The ratios of time per command that may be drift in machine speed. Smaller ratios are noise, and larger ones mean
 /// that the commands have changed.
-const DRIFT: Range<f64> = 1.04..1.35;
+const SPEED_DRIFT_RATIOS: Range<f64> = 1.04..1.35;
 /// Shards are saturated if both their idle share and their sleeps per pipeline are below this value.
-const SATURATED: f64 = 0.03;
+const SATURATION_THRESHOLD: f64 = 0.03;
 /// The largest pipeline depth that is assumed. Commands that involve no client reads, such as those of the replication
 /// stream, are counted as pipelines of this depth.
-const DEEPEST_PIPELINE: f64 = 1000.0;
+const MAX_PIPELINE_DEPTH: f64 = 1000.0;
 /// The CPU usage, in CPUs, below which the metrics are too erratic to indicate a new load.
-const IDLE: f64 = 0.1;
+const IDLE_CPU_THRESHOLD: f64 = 0.1;
 
 /// The per-second load of one shard, or the sum over several shards.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,7 +72,7 @@ impl LoadMetrics {
 
     /// Returns the number of *rounds* per second. A round is one pipeline of requests from one client.
     pub(crate) fn rounds(&self) -> f64 {
-        self.reads.max(self.commands / DEEPEST_PIPELINE).max(1.0)
+        self.reads.max(self.commands / MAX_PIPELINE_DEPTH).max(1.0)
     }
 
     /// Returns seconds per command.
@@ -129,8 +129,8 @@ impl Load {
 
     /// Returns whether this load has the same shape as `other` (see [`Load::has_shape_of`]) and more than
     /// [`RECEDED_THROUGHPUT_FRACTION`] of the throughput of `other`.
-    pub(super) fn covers(&self, other: &Load) -> bool {
-        self.has_shape_of(other) && self.total.commands > RECEDED * other.total.commands
+    pub(super) fn has_shape_and_throughput_of(&self, other: &Load) -> bool {
+        self.has_shape_of(other) && self.total.commands > RECEDED_THROUGHPUT_FRACTION * other.total.commands
     }
 
     /// Normalises measurements of one load to a common machine speed, which is estimated from the time per command.
@@ -156,19 +156,21 @@ impl Load {
     }
 
     /// Returns whether the machine has become slower since `other` and throughput has not risen.
-    pub(super) fn is_slowed_from(&self, other: &Load) -> bool {
+    pub(super) fn is_machine_slower_than(&self, other: &Load) -> bool {
         let (a, b) = (&self.total, &other.total);
-        DRIFT.contains(&(a.command_time() / b.command_time())) && a.commands < DRIFT.start * b.commands
+        SPEED_DRIFT_RATIOS.contains(&(a.command_time() / b.command_time()))
+            && a.commands < SPEED_DRIFT_RATIOS.start * b.commands
     }
 
     /// Returns whether clearly more clients are queueing than under `other`, or the shards have clearly less idle time.
     pub(super) fn is_more_crowded_than(&self, other: &Load) -> bool {
         self.total.queued + 1.0 > SIGNIFICANT_RATIO * (other.total.queued + 1.0)
-            || other.idle_share() + SATURATED > SIGNIFICANT_RATIO * (self.idle_share() + SATURATED)
+            || other.idle_share() + SATURATION_THRESHOLD
+                > SIGNIFICANT_RATIO * (self.idle_share() + SATURATION_THRESHOLD)
     }
 
     pub(super) fn is_saturated(&self) -> bool {
-        self.idle_share() < SATURATED && self.total.parks < SATURATED * self.total.rounds()
+        self.idle_share() < SATURATION_THRESHOLD && self.total.parks < SATURATION_THRESHOLD * self.total.rounds()
     }
 
     /// Returns the fraction of time in which the shards are idle.
@@ -231,7 +233,7 @@ impl Window {
         new.add(sample);
         let old = &self.reference;
         self.steady.add(sample);
-        if !new.is_like(old) && old.samples > 0 && new.total.busy.max(old.total.busy) > IDLE {
+        if !new.is_like(old) && old.samples > 0 && new.total.busy.max(old.total.busy) > IDLE_CPU_THRESHOLD {
             if self.outliers == 0 || !new.is_like(&self.candidate) {
                 self.candidate = Load::default();
             }

@@ -30,7 +30,7 @@ pub(crate) use load::{LoadMetrics, Sample};
 use shard_count::CountChooser;
 
 /// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
-pub(crate) const WARM: f64 = 0.5;
+pub(crate) const MIN_CPUS_FOR_BALANCING: f64 = 0.5;
 /// If deactivated shards are needed again within `REGRET_MS`, they were deactivated too early. Each time this happens,
 /// the load must stay low at least twice as long before the next deactivation, up to `LONGEST_HOLD_MS`.
 const REGRET_MS: u64 = 60_000;
@@ -108,7 +108,7 @@ impl Balancer {
                 slots: self.heat.map(shards, current.shard_count()),
                 reason: load.map_or_else(|| reason.text().to_owned(), |load| format!("{} ({load})", reason.text())),
             },
-            None if load.is_some_and(|load| load.total.busy >= WARM || is_disturbed) => {
+            None if load.is_some_and(|load| load.total.busy >= MIN_CPUS_FOR_BALANCING || is_disturbed) => {
                 self.heat.rebalance(sample, current)?
             }
             None => return None,
@@ -188,7 +188,7 @@ impl Balancer {
         }
         let is_lull = shards < active && !matches!(reason, Reason::Overshoot | Reason::Loss);
         if shards == active
-            || load.age_ms < MIN_LOAD_AGE_PER_MOVE_TIME * move_ms(sample.transfers, active, shards)
+            || load.age_ms < MIN_LOAD_AGE_PER_MOVE_TIME * estimate_move_ms(sample.transfers, active, shards)
             || (reason == Reason::Contention && now_ms < self.needed_ms + CONTENTION_MS)
             || (is_lull && now_ms < self.needed_ms + self.hold_ms)
         {
@@ -238,6 +238,6 @@ impl Reason {
 
 /// Estimates how long the slot moves for a change between two shard counts take. Shards transfer slots in parallel, so
 /// the range border that moves farthest determines the duration.
-fn move_ms(transfers: usize, from: usize, to: usize) -> u64 {
+fn estimate_move_ms(transfers: usize, from: usize, to: usize) -> u64 {
     (transfers * from.abs_diff(to) / from.max(to)) as u64 / TRANSFERS_PER_MS
 }

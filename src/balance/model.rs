@@ -22,19 +22,19 @@ const COSTS: [f64; 5] = [8e-6, 7e-6, 1e-6, 0.1e-6, 20e-6];
 const COST_SPREAD: f64 = 0.45;
 const COST_ERROR: f64 = 0.03;
 /// The number of times that [`fit_costs`] adjusts each cost.
-const SWEEPS: usize = 20;
+const COST_FIT_ITERATIONS: usize = 20;
 /// The largest fraction of a CPU that a shard loses to another thread.
-const FAIR_SHARE: f64 = 0.5;
+const MAX_CPU_SHARE_LOST: f64 = 0.5;
 /// The amount by which the free CPUs may be undercounted.
 const COUNTING_ERROR: f64 = 0.1;
 /// These constants mirror the runtime. One event-loop tick reads requests for at most `MAX_TICK_READ_SECONDS`. A shard
 /// with at least `GATHERING_CLIENTS` connections coalesces events: it sleeps for up to `MAX_GATHERING_SECONDS` to
 /// collect three more events.
-const TURN: f64 = 500e-6;
+const MAX_TICK_READ_SECONDS: f64 = 500e-6;
 const GATHERING_CLIENTS: f64 = 16.0;
-const GATHERING: f64 = 25e-6;
+const MAX_GATHERING_SECONDS: f64 = 25e-6;
 /// The number of operating points computed per shard count.
-const POINTS: usize = 16;
+const OPERATING_POINTS: usize = 16;
 
 /// The model of one load on this machine. Times are seconds per round.
 #[derive(Clone, Copy)]
@@ -52,7 +52,7 @@ pub(super) struct Model {
 }
 
 /// The predicted performance of one shard count, at increasing numbers of waiting clients from none to all.
-pub(super) type Supply = [Point; POINTS];
+pub(super) type Supply = [Point; OPERATING_POINTS];
 
 #[derive(Clone, Copy)]
 pub(super) struct Point {
@@ -92,7 +92,7 @@ impl Model {
     pub(super) fn supply(&self, shards: usize) -> Supply {
         let layout = Layout::new(*self, shards as f64);
         let unit = layout.shards_with_clients / 4.0;
-        let step = (self.clients / unit).ln_1p() / (POINTS - 1) as f64;
+        let step = (self.clients / unit).ln_1p() / (OPERATING_POINTS - 1) as f64;
         std::array::from_fn(|at| layout.point(unit * (step * at as f64).exp_m1()))
     }
 }
@@ -185,7 +185,8 @@ impl Layout {
         // their batches to other shards.
         let ticks = 1.53 + 1.51 * crosses * crosses + 1.69 * self.width;
         let arriving = present * (1.0 / homes - 1.0 / clients) / ticks;
-        let read = (1.0 + (arriving * (read_write / 4.0 + executing / shards) / TURN).powi(2)).sqrt().recip();
+        let read =
+            (1.0 + (arriving * (read_write / 4.0 + executing / shards) / MAX_TICK_READ_SECONDS).powi(2)).sqrt().recip();
         let together = (1.0 + read * arriving * (read * arriving).sqrt()).powf(2.0 / 3.0);
         let (batches, to_hottest) = batches(shards, self.misses, together);
         let work = self.work + batches * batch;
@@ -212,10 +213,10 @@ impl Layout {
     /// Returns the latency of a round. `queue` is the bottleneck's service time for all clients at the node.
     fn time_at_node(&self, queue: f64) -> f64 {
         if self.shards == 1.0 {
-            return queue.max(self.unloaded_latency + 0.6 * GATHERING * self.coalescing);
+            return queue.max(self.unloaded_latency + 0.6 * MAX_GATHERING_SECONDS * self.coalescing);
         }
         let (alone, others) =
-            (self.unloaded_latency + 0.6 * GATHERING * self.coalescing, 1.0 - 1.0 / self.model.clients);
+            (self.unloaded_latency + 0.6 * MAX_GATHERING_SECONDS * self.coalescing, 1.0 - 1.0 / self.model.clients);
         let wait = self.early * others * queue;
         wait + alone * (1.0 + others * ((queue - wait) / alone).powf(self.knee)).powf(1.0 / self.knee)
     }
@@ -225,7 +226,7 @@ impl Layout {
     fn parks(&self, rate: f64, work: f64, batches: f64, together: f64) -> [f64; 2] {
         let (idle, waking) = ((1.0 - rate * work).max(1e-9), rate * self.model.costs[1]);
         let events = 1.0 + batches + batches.min(self.crosses);
-        let events = events / (1.0 + 0.36 * self.coalescing * (GATHERING * rate * events).min(3.0));
+        let events = events / (1.0 + 0.36 * self.coalescing * (MAX_GATHERING_SECONDS * rate * events).min(3.0));
         let bunched = (together * together.sqrt()).sqrt();
         self.overlap.map(|overlap| {
             let asleep = idle.powf(overlap) / (1.0 + events * waking * overlap * (1.57 + 0.47 * self.width));
@@ -237,7 +238,7 @@ impl Layout {
 impl Speed {
     fn new(shards: f64, free: f64, pipeline: f64, in_commands: f64) -> Speed {
         let lacking = (shards - free).max(0.0);
-        let (loss, sharing) = (lacking.min(FAIR_SHARE), lacking.max(1.0) / shards);
+        let (loss, sharing) = (lacking.min(MAX_CPU_SHARE_LOST), lacking.max(1.0) / shards);
         let visits = 1.0 - (1.0 - sharing).powf(pipeline);
         let held_up = visits * visits * (0.33 + 0.67 * in_commands);
         Speed {
@@ -265,7 +266,7 @@ fn executing(total: &LoadMetrics) -> f64 {
 /// Newton's method on the logarithm of one cost at a time.
 fn fit_costs(loads: &[Load]) -> [f64; 5] {
     let mut costs = COSTS;
-    for at in (0..SWEEPS).flat_map(|_| 0..COSTS.len()) {
+    for at in (0..COST_FIT_ITERATIONS).flat_map(|_| 0..COSTS.len()) {
         let mut curvature = COST_SPREAD.powi(-2);
         let mut slope = (COSTS[at] / costs[at]).ln() * curvature;
         for Load { total, active, .. } in loads {

@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 
 use super::curve::Curves;
 use super::load::{Load, SETTLED_MS};
-use super::{Reason, WARM};
+use super::{MIN_CPUS_FOR_BALANCING, Reason};
 
 /// The search for a shard count accepts a count that is worse than the best by at most this fraction, in throughput or
 /// in CPU time per request.
@@ -28,14 +28,14 @@ const MIN_STEP_GAIN: f64 = 0.025;
 /// The search is uncertain if its preferred shard count is within [`TOLERANCE`] of the true best with a probability
 /// below `MIN_CONFIDENCE`. It then tries `PROBE_FACTOR` times as many shards, to learn more. It skips this probe if it
 /// has already measured at least `ALREADY_PROBED_FACTOR` times as many.
-const CONFIDENT: f64 = 0.8;
-const PROBE: f64 = 3.0;
-const PROBED: f64 = 1.4;
+const MIN_CONFIDENCE: f64 = 0.8;
+const PROBE_FACTOR: f64 = 3.0;
+const ALREADY_PROBED_FACTOR: f64 = 1.4;
 /// Under a stable load, the shard count changes only if it is probably far from the best. That is, the probability that
 /// it is within `SETTLED_TOLERANCE` of the best must be below `REVISION_PROBABILITY_THRESHOLD`. If more shards have
 /// already been tried and rejected, an increase uses the wider `REJECTED_TOLERANCE` instead.
 const SETTLED_TOLERANCE: f64 = 0.15;
-const UNLIKELY: f64 = 0.2;
+const REVISION_PROBABILITY_THRESHOLD: f64 = 0.2;
 const REJECTED_TOLERANCE: f64 = 0.35;
 /// Under a stable load, shards are deactivated only if they would still be unneeded after demand rose by this factor.
 const SETTLED_HEADROOM: f64 = 1.33;
@@ -43,29 +43,29 @@ const SETTLED_HEADROOM: f64 = 1.33;
 /// drift in machine speed.
 const SLOWDOWN_MS: u64 = 30_000;
 /// The largest factor by which one step multiplies the shard count. A saturated node cannot observe the unmet demand.
-const LARGEST_STEP: usize = 8;
+const MAX_GROWTH_FACTOR: usize = 8;
 /// The fraction of a CPU that must be free to activate another shard (`FREE_TO_TAKE`), and to keep a shard active when
 /// executors are waiting for CPUs (`FREE_TO_KEEP`).
 const FREE_TO_TAKE: f64 = 0.6;
 const FREE_TO_KEEP: f64 = 0.45;
 /// Other threads must use at least this fraction of a CPU before shards try to share their CPUs. Threads that use less
 /// are probably local clients, and competing with them would only slow the traffic down.
-const NEIGHBOUR: f64 = 0.9;
+const MIN_NEIGHBOUR_CPU_USAGE: f64 = 0.9;
 /// Shards that lack their own CPU are deactivated when the run-queue wait exceeds this value. The unit is seconds of
 /// waiting per second, for each such shard.
-const CONTENDED: f64 = 0.25;
+const CONTENTION_WAIT_THRESHOLD: f64 = 0.25;
 /// An increase in the shard count is reverted if throughput falls below this fraction of its earlier value. Smaller
 /// losses are indistinguishable from noise.
-const LOSS: f64 = 0.8;
+const MIN_THROUGHPUT_AFTER_GROWTH: f64 = 0.8;
 /// How long after an increase in the shard count it can still be reverted.
 const TRIAL_MS: u64 = 3_000;
 /// How long the shard count may not grow after an increase was reverted. Each repetition multiplies the time by eight.
-const BARRED_MS: RangeInclusive<u64> = 15_000..=3_600_000;
+const GROWTH_BAN_MS: RangeInclusive<u64> = 15_000..=3_600_000;
 /// The maximum number of steps in a search.
 const STEPS: usize = 6;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Cause {
+enum SearchCause {
     #[default]
     NewLoad,
     /// A settled load has drifted, or a load that needed more shards earlier has returned while several shards are
@@ -83,7 +83,7 @@ pub(super) struct CountChooser {
     /// The load at the end of the search, or `None` during a search.
     settled: Option<Load>,
     /// Why the last search began.
-    cause: Cause,
+    cause: SearchCause,
     /// The last measurement whose shard count proved too small. `is_outgrown_again` is set if this was found after the
     /// load had settled, rather than in the first search.
     outgrown: Load,
@@ -112,13 +112,17 @@ impl CountChooser {
             self.history.clear();
         }
         if self.history.is_empty() {
-            self.cause = if load.active > 1 && load.covers(&self.outgrown) { Cause::Revision } else { Cause::NewLoad };
+            self.cause = if load.active > 1 && load.has_shape_and_throughput_of(&self.outgrown) {
+                SearchCause::Revision
+            } else {
+                SearchCause::NewLoad
+            };
         }
-        if !self.settled.is_some_and(|settled| load.is_slowed_from(&settled)) {
+        if !self.settled.is_some_and(|settled| load.is_machine_slower_than(&settled)) {
             self.last_full_speed_ms = now_ms;
         }
         let (shards, reason) = self.target_count(load, hot, now_ms, max_shards);
-        if let Some(before) = self.failed_growth(load, shards).filter(|_| reason != Reason::Contention) {
+        if let Some(before) = self.count_before_failed_growth(load, shards).filter(|_| reason != Reason::Contention) {
             return (before.min(shards), Reason::Loss);
         }
         self.baseline.take_if(|baseline| load.age_ms >= TRIAL_MS || load.active <= baseline.active);
@@ -130,27 +134,34 @@ impl CountChooser {
 
     fn target_count(&self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> (usize, Reason) {
         let (active, total) = (load.active, &load.total);
-        if total.busy + total.waited < WARM && (active == 1 || !load.covers(&self.outgrown)) {
+        if total.busy + total.waited < MIN_CPUS_FOR_BALANCING
+            && (active == 1 || !load.has_shape_and_throughput_of(&self.outgrown))
+        {
             return (1, Reason::Spare);
         }
-        let max_shards = if self.is_barred(load, now_ms) { max_shards.min(self.barred.active) } else { max_shards };
+        let max_shards =
+            if self.is_growth_banned(load, now_ms) { max_shards.min(self.barred.active) } else { max_shards };
         if max_shards < active {
             return (max_shards, Reason::Loss);
         }
         let room = |free: f64| load.processors.map_or(active, |all| (all + 1.0 - free) as usize).clamp(1, max_shards);
         let kept = room(FREE_TO_KEEP);
-        let max_shards = if self.may_share(load, max_shards) { max_shards } else { room(FREE_TO_TAKE).max(active) };
+        let max_shards =
+            if self.may_share_cpus(load, max_shards) { max_shards } else { room(FREE_TO_TAKE).max(active) };
         let (aim, reason) = match self.settled {
             None => self.search(load, hot, max_shards),
             Some(_) => (self.revise(load, hot, now_ms, max_shards), Reason::Queueing),
         };
-        if aim > kept && kept < active && self.unaccepted_wait(load) > CONTENDED * (active - kept) as f64 {
+        if aim > kept
+            && kept < active
+            && self.contention_wait(load) > CONTENTION_WAIT_THRESHOLD * (active - kept) as f64
+        {
             return (kept, Reason::Contention);
         }
         if aim > active {
-            return (aim.min(LARGEST_STEP * active), reason);
+            return (aim.min(MAX_GROWTH_FACTOR * active), reason);
         }
-        if !load.covers(&self.outgrown) {
+        if !load.has_shape_and_throughput_of(&self.outgrown) {
             return (aim, Reason::Spare);
         }
         let too_few = self.outgrown.active;
@@ -162,7 +173,7 @@ impl CountChooser {
     pub(super) fn record_change(&mut self, load: &Load, reason: Reason, now_ms: u64) {
         if self.settled.is_some() {
             let is_recheck = reason == Reason::Queueing && self.has_rejected_growth(load);
-            self.cause = if is_recheck { Cause::Recheck } else { Cause::Revision };
+            self.cause = if is_recheck { SearchCause::Recheck } else { SearchCause::Revision };
             self.settled = None;
             self.history.clear();
         }
@@ -172,14 +183,14 @@ impl CountChooser {
             self.yielded = *load;
         }
         if matches!(reason, Reason::Queueing | Reason::Probe) {
-            (self.outgrown, self.is_outgrown_again) = (*load, self.cause == Cause::Revision);
+            (self.outgrown, self.is_outgrown_again) = (*load, self.cause == SearchCause::Revision);
             self.baseline = self.baseline.filter(|best| best.total.commands > load.total.commands).or(Some(*load));
         }
         if let Some(baseline) =
-            self.baseline.filter(|baseline| reason == Reason::Loss && !self.is_barred(baseline, now_ms))
+            self.baseline.filter(|baseline| reason == Reason::Loss && !self.is_growth_banned(baseline, now_ms))
         {
             let lasts_ms = if baseline.has_shape_of(&self.barred) { 8 * self.bar_lasts_ms } else { 0 };
-            self.bar_lasts_ms = lasts_ms.clamp(*BARRED_MS.start(), *BARRED_MS.end());
+            self.bar_lasts_ms = lasts_ms.clamp(*GROWTH_BAN_MS.start(), *GROWTH_BAN_MS.end());
             (self.barred, self.barred_ms) = (baseline, now_ms);
         }
         if self.history.len() == STEPS {
@@ -193,21 +204,21 @@ impl CountChooser {
 
     /// Returns whether to add shards on CPUs that other threads are using. This requires saturated shards, which rules
     /// out local clients as the bottleneck: clients that are short of CPU cannot saturate the node.
-    fn may_share(&self, load: &Load, max_shards: usize) -> bool {
+    fn may_share_cpus(&self, load: &Load, max_shards: usize) -> bool {
         load.processors.is_some()
             && load.is_saturated()
-            && (FREE_TO_TAKE..max_shards as f64 - NEIGHBOUR).contains(&load.free_processors())
+            && (FREE_TO_TAKE..max_shards as f64 - MIN_NEIGHBOUR_CPU_USAGE).contains(&load.free_processors())
             && !load.has_shape_of(&self.yielded)
     }
 
     /// Returns the run-queue wait that counts as contention for CPUs. If the search chose to grow to this shard count,
     /// the wait that it measured then is accepted, and is subtracted.
-    fn unaccepted_wait(&self, load: &Load) -> f64 {
+    fn contention_wait(&self, load: &Load) -> f64 {
         let has_grown = self.history.iter().any(|earlier| earlier.active < load.active);
         load.total.waited - if has_grown { self.settled.as_ref().unwrap_or(load).total.waited } else { 0.0 }
     }
 
-    fn is_barred(&self, load: &Load, now_ms: u64) -> bool {
+    fn is_growth_banned(&self, load: &Load, now_ms: u64) -> bool {
         now_ms < self.barred_ms + self.bar_lasts_ms && load.has_shape_of(&self.barred)
     }
 
@@ -215,9 +226,10 @@ impl CountChooser {
     /// the previous count. This requires that clients are queueing, and that either throughput has dropped or `target`
     /// is no larger than the previous count. The traffic is not checked for similarity, because a collapse changes the
     /// time per command.
-    fn failed_growth(&self, load: &Load, target: usize) -> Option<usize> {
+    fn count_before_failed_growth(&self, load: &Load, target: usize) -> Option<usize> {
         let (baseline, total) = (self.baseline.filter(|baseline| baseline.active < load.active)?, &load.total);
-        let has_lost = load.age_ms >= SETTLED_MS && total.commands < LOSS * baseline.total.commands;
+        let has_lost =
+            load.age_ms >= SETTLED_MS && total.commands < MIN_THROUGHPUT_AFTER_GROWTH * baseline.total.commands;
         (total.queued > total.clients / 4.0 && (has_lost || target <= baseline.active)).then_some(baseline.active)
     }
 
@@ -233,11 +245,12 @@ impl CountChooser {
         // Saturated shards hide how much more the clients would send. So an uncertain search tries more shards than it
         // expects to need, and measures the demand while they have idle time.
         let largest = loads.iter().map(|load| load.active).fold(1, usize::max);
-        let is_unexplored = best <= largest && largest < max_shards && (largest as f64) < PROBED * best as f64;
+        let is_unexplored =
+            best <= largest && largest < max_shards && (largest as f64) < ALREADY_PROBED_FACTOR * best as f64;
         let can_return = self.history.len() + 3 <= STEPS;
-        let is_new = self.cause == Cause::NewLoad && !load.is_settled() && !load.has_shape_of(&self.probed);
-        if chance < CONFIDENT && is_unexplored && can_return && is_new {
-            return (max_shards.min((PROBE * best as f64) as usize), Reason::Probe);
+        let is_new = self.cause == SearchCause::NewLoad && !load.is_settled() && !load.has_shape_of(&self.probed);
+        if chance < MIN_CONFIDENCE && is_unexplored && can_return && is_new {
+            return (max_shards.min((PROBE_FACTOR * best as f64) as usize), Reason::Probe);
         }
         let is_worthwhile = chance > curves.probability(load.active, TOLERANCE) + MIN_STEP_GAIN;
         (if is_worthwhile { best } else { load.active }, Reason::Queueing)
@@ -253,9 +266,9 @@ impl CountChooser {
     /// Returns the count for a load whose search has ended.
     fn revise(&self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> usize {
         let (active, is_rejected) = (load.active, self.has_rejected_growth(load));
-        let has_receded = self.settled.is_some_and(|settled| !load.covers(&settled));
+        let has_receded = self.settled.is_some_and(|settled| !load.has_shape_and_throughput_of(&settled));
         let is_drift = (1..SLOWDOWN_MS).contains(&(now_ms - self.last_full_speed_ms));
-        let may_grow = active < max_shards && !is_drift && !(is_rejected && self.cause == Cause::Recheck);
+        let may_grow = active < max_shards && !is_drift && !(is_rejected && self.cause == SearchCause::Recheck);
         if !may_grow && !has_receded {
             return active;
         }
@@ -264,10 +277,11 @@ impl CountChooser {
         let aim = expected.best(TOLERANCE);
         let is_worthwhile = if aim >= active {
             let tolerance = if is_rejected { REJECTED_TOLERANCE } else { SETTLED_TOLERANCE };
-            may_grow && expected.probability(active, tolerance) < UNLIKELY
+            may_grow && expected.probability(active, tolerance) < REVISION_PROBABILITY_THRESHOLD
         } else {
             let can_spare = |surged: Curves| {
-                surged.best(TOLERANCE) < active && surged.probability(active, SETTLED_TOLERANCE) < UNLIKELY
+                surged.best(TOLERANCE) < active
+                    && surged.probability(active, SETTLED_TOLERANCE) < REVISION_PROBABILITY_THRESHOLD
             };
             has_receded && can_spare(curves(SETTLED_HEADROOM))
         };

@@ -160,7 +160,7 @@ fn cost(total: &LoadMetrics) -> f64 {
 }
 
 /// Simulates the load on a fixed number of shards with the best borders.
-fn on_fixed(machine: Machine, load: Workload, active: usize) -> LoadMetrics {
+fn simulate_fixed_shard_count(machine: Machine, load: Workload, active: usize) -> LoadMetrics {
     let hottest = load.hot.max(1.0 / active as f64);
     let share = |shard| if shard == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };
     machine.serve(load, &(0..active).map(share).collect::<Vec<_>>()).total
@@ -172,11 +172,11 @@ fn on_fixed(machine: Machine, load: Workload, active: usize) -> LoadMetrics {
 fn best(machine: Machine, load: Workload) -> (usize, LoadMetrics) {
     let raised = Workload { offered: load.offered / 0.95, ..load };
     let numbers = (1..=machine.processors).filter(|active| active % (active.next_power_of_two() / 16).max(1) == 0);
-    let all: Vec<_> = numbers.map(|active| (active, on_fixed(machine, raised, active))).collect();
+    let all: Vec<_> = numbers.map(|active| (active, simulate_fixed_shard_count(machine, raised, active))).collect();
     let highest = all.iter().map(|(_, total)| total.commands).fold(0.0, f64::max);
     let quick = all.into_iter().filter(|(_, total)| total.commands >= 0.95 * highest);
     let (active, _) = quick.min_by(|a, b| cost(&a.1).total_cmp(&cost(&b.1))).unwrap();
-    (active, on_fixed(machine, load, active))
+    (active, simulate_fixed_shard_count(machine, load, active))
 }
 
 fn random_case(shards: usize, seed: u64) -> (Node, Workload) {
@@ -278,7 +278,7 @@ fn shards_are_released_when_the_load_ends() {
 }
 
 #[test]
-fn bursts_are_served_without_following_each() {
+fn bursts_are_served_without_a_shard_count_change_per_burst() {
     let mut states = HashMap::new();
     for (seed, (on_ms, off_ms)) in seeds().flat_map(|seed| {
         [(200, 800), (500, 500), (1_000, 1_000), (3_000, 7_000), (10_000, 20_000)].map(|times| (seed, times))
@@ -296,7 +296,7 @@ fn bursts_are_served_without_following_each() {
 }
 
 #[test]
-fn a_ramp_is_followed_up_and_down() {
+fn the_shard_count_follows_a_rising_and_falling_load() {
     for seed in seeds() {
         let mut node = Node::new(16, seed);
         let offered = (1..=300).chain((1..=300).rev()).map(|second| 4e3 * f64::from(second));
@@ -309,7 +309,7 @@ fn a_ramp_is_followed_up_and_down() {
 }
 
 #[test]
-fn processors_are_left_to_neighbours_that_stay() {
+fn shards_yield_cpus_only_to_long_running_programs() {
     for seed in seeds() {
         let (mut node, load) = (Node::new(4, seed), Workload::closed(200, 1));
         node.run(Workload { neighbours: 6, ..load }, 60_000);
@@ -323,7 +323,7 @@ fn processors_are_left_to_neighbours_that_stay() {
 }
 
 #[test]
-fn a_hot_slot_gets_its_own_shard_and_even_heat_moves_nothing() {
+fn a_hot_slot_gets_its_own_shard_and_a_uniform_load_moves_no_slots() {
     for (seed, shards) in seeds().flat_map(|seed| [2, 3, 8, 64].map(|shards| (seed, shards))) {
         let (mut node, load) = (Node::fixed(shards, seed), Workload::closed(2000, 16));
         node.run(load, 200_000 / shards as u64);
@@ -349,7 +349,7 @@ fn a_large_slot_stays_on_its_shard_and_other_slots_move() {
 }
 
 #[test]
-fn hot_slots_avoid_shards_with_large_slots_and_large_slots_separate_only_on_overload() {
+fn hot_slots_avoid_large_slots_and_large_slots_move_only_on_overload() {
     let shards_of = |hot: &[u16], large: &[(u16, usize)]| {
         let mut balancer = Balancer::default();
         let heat = hot.iter().map(|slot| (*slot, 400)).cycle().take(200).collect();
@@ -365,13 +365,18 @@ fn hot_slots_avoid_shards_with_large_slots_and_large_slots_separate_only_on_over
 }
 
 #[test]
-fn two_slots_that_are_about_as_hot_do_not_take_turns() {
+fn two_equally_hot_slots_are_not_isolated_alternately() {
     let (mut node, mut rng) = (Node::fixed(2, 0), Rng::new(1));
     while node.now_ms < TEN_MINUTES_MS {
         node.now_ms += ROUND_MS;
         let heat = (0..10).map(|_| (HOT_SLOT + 1000 * rng.below(2) as u16, 10_000)).collect();
-        let sample =
-            Sample { now_ms: node.now_ms, elapsed_ms: ROUND_MS, active: 2, heat, ..beside_hot_slot(10, 10_000, 0) };
+        let sample = Sample {
+            now_ms: node.now_ms,
+            elapsed_ms: ROUND_MS,
+            active: 2,
+            heat,
+            ..sample_with_hot_slot(10, 10_000, 0)
+        };
         if let Some(decision) = node.balancer.decide(&sample, &node.map, 2..=2) {
             node.carry_out(decision);
         }
@@ -434,7 +439,7 @@ fn a_large_slot_on_a_deactivated_shard_moves_once() {
 #[test]
 fn isolation_follows_slow_commands_to_another_slot_on_a_node_that_is_mostly_idle() {
     let (map, _) = run_scenario(20, |second, _| {
-        let mut sample = beside_hot_slot(6, 5_000, 1);
+        let mut sample = sample_with_hot_slot(6, 5_000, 1);
         sample.heat.iter_mut().filter(|(slot, _)| *slot == HOT_SLOT && second >= 10).for_each(|(slot, _)| *slot += 1);
         sample
     });
@@ -481,7 +486,7 @@ fn run_scenario(seconds: u64, sample: impl Fn(u64, usize) -> Sample) -> (SlotMap
 
 /// Returns a sample with `count` commands of `micros` each on the hot slot, plus quick commands on `others` other
 /// slots.
-fn beside_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
+fn sample_with_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
     let heat: Vec<_> =
         std::iter::repeat_n((HOT_SLOT, micros), count).chain((0..others).map(|slot| (slot, 40))).collect();
     let (busy, commands) = (count as f64 * f64::from(micros) / 1e5, 10.0 * heat.len() as f64);
@@ -493,8 +498,8 @@ fn beside_hot_slot(count: usize, micros: u32, others: u16) -> Sample {
 #[test]
 fn a_slot_that_delays_others_is_isolated_without_a_throughput_gain() {
     for (count, micros, others) in [(99, 1_000, 1), (6, 15_000, 1), (5, 15_000, 200)] {
-        assert!(run_scenario(20, |_, _| beside_hot_slot(count, micros, 0)).1.is_empty());
-        let for_a_minute = |second, _| beside_hot_slot(if second < 60 { count } else { 0 }, micros, others);
+        assert!(run_scenario(20, |_, _| sample_with_hot_slot(count, micros, 0)).1.is_empty());
+        let for_a_minute = |second, _| sample_with_hot_slot(if second < 60 { count } else { 0 }, micros, others);
         let (map, decisions) = run_scenario(2, for_a_minute);
         assert!(map.isolates(HOT_SLOT));
         assert_eq!(decisions.len(), 1);
@@ -503,10 +508,10 @@ fn a_slot_that_delays_others_is_isolated_without_a_throughput_gain() {
 }
 
 #[test]
-fn only_slow_commands_disturb_and_one_unsampled_client_is_enough() {
+fn a_slot_is_isolated_only_if_its_slow_commands_delay_another_client() {
     let isolates = |count, micros, waited| {
         let (map, _) = run_scenario(3, |_, _| {
-            let mut sample = beside_hot_slot(count, micros, 0);
+            let mut sample = sample_with_hot_slot(count, micros, 0);
             sample.total.commands += 10.0 * (1.0 + count as f64 / 10.0);
             sample.total.waited = waited;
             sample
@@ -517,8 +522,9 @@ fn only_slow_commands_disturb_and_one_unsampled_client_is_enough() {
 }
 
 #[test]
-fn a_hot_slot_that_comes_and_goes_is_not_followed_each_time() {
-    let (_, decisions) = run_scenario(600, |second, _| beside_hot_slot(if second % 20 < 3 { 6 } else { 0 }, 15_000, 1));
+fn an_intermittent_hot_slot_causes_few_slot_moves() {
+    let (_, decisions) =
+        run_scenario(600, |second, _| sample_with_hot_slot(if second % 20 < 3 { 6 } else { 0 }, 15_000, 1));
     assert_eq!(decisions.len(), 3);
 }
 
@@ -536,7 +542,7 @@ fn growth_that_lowers_throughput_is_reverted_and_rarely_retried() {
 
 /// Returns a sample in which fifty clients saturate the shards with `commands` commands per second, each taking
 /// `seconds`.
-fn saturated(commands: f64, seconds: f64, active: usize) -> Sample {
+fn saturated_sample(commands: f64, seconds: f64, active: usize) -> Sample {
     let work =
         LoadMetrics { commands, reads: commands / 16.0, executing: commands * seconds, ..LoadMetrics::default() };
     Sample { total: LoadMetrics { busy: active as f64, queued: 45.0, clients: 50.0, ..work }, ..Sample::default() }
@@ -544,12 +550,12 @@ fn saturated(commands: f64, seconds: f64, active: usize) -> Sample {
 
 /// Simulates scripts that use undeclared keys. Commands slow down so much that the load looks like a different one.
 #[test]
-fn a_collapse_after_growth_bars_further_growth() {
+fn a_throughput_collapse_after_adding_shards_blocks_further_growth() {
     for busy in [0.4, 1.03, 2.0] {
         let (map, decisions) = run_scenario(600, |_, active| {
-            let mut collapsed = saturated(17e3, 20e-6, active);
+            let mut collapsed = saturated_sample(17e3, 20e-6, active);
             collapsed.total.busy = busy;
-            if active == 1 { saturated(417e3, 2e-6, 1) } else { collapsed }
+            if active == 1 { saturated_sample(417e3, 2e-6, 1) } else { collapsed }
         });
         assert_eq!(map, SlotMap::even_over(1, 3));
         assert_eq!(decisions.iter().filter(|decision| decision.active == 1).count(), 3);
@@ -561,7 +567,7 @@ fn a_collapse_after_growth_bars_further_growth() {
 fn quick_commands_that_need_coordination_stay_on_one_shard() {
     for (coordinated, stays) in [(290e3, true), (0.0, false)] {
         let (_, decisions) = run_scenario(10, |_, active| {
-            let mut sample = saturated(290e3, 2.8e-6, active);
+            let mut sample = saturated_sample(290e3, 2.8e-6, active);
             sample.total.coordinated = coordinated;
             sample
         });
@@ -570,8 +576,8 @@ fn quick_commands_that_need_coordination_stay_on_one_shard() {
 }
 
 #[test]
-fn growth_without_gain_is_measured_only_twice() {
-    let (map, decisions) = run_scenario(600, |_, active| saturated(29e3, 33e-6, active));
+fn adding_shards_without_a_throughput_gain_is_tried_only_twice() {
+    let (map, decisions) = run_scenario(600, |_, active| saturated_sample(29e3, 33e-6, active));
     assert_eq!(map, SlotMap::even_over(1, 3));
     assert_eq!(decisions.iter().filter(|decision| decision.active == 1).count(), 2);
 }
@@ -579,7 +585,7 @@ fn growth_without_gain_is_measured_only_twice() {
 #[test]
 fn a_load_that_dips_during_the_search_still_gets_its_shards() {
     let (map, decisions) = run_scenario(20, |second, active| {
-        saturated(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active)
+        saturated_sample(29e3 * if second == 0 { 1.0 } else { active as f64 }, 33e-6, active)
     });
     assert_eq!((decisions[1].active, map.shard_of(SLOTS - 1)), (1, 2));
 }
@@ -588,7 +594,7 @@ fn a_load_that_dips_during_the_search_still_gets_its_shards() {
 fn the_start_of_a_load_is_left_out_of_its_average() {
     let mut window = Window::default();
     let loads = [0.0, 1e3, 8e3, 29e3, 29e3, 29e3]
-        .map(|commands| window.add(&Sample { elapsed_ms: ROUND_MS, ..saturated(commands, 33e-6, 1) }));
+        .map(|commands| window.add(&Sample { elapsed_ms: ROUND_MS, ..saturated_sample(commands, 33e-6, 1) }));
     assert_eq!(loads.iter().flatten().map(|load| load.total.commands.round()).collect::<Vec<_>>(), [29e3]);
 }
 

@@ -34,13 +34,13 @@ pub fn ticks() -> u64 {
 }
 
 /// How long the tick counter is compared with the system clock to measure its rate. The resulting error is below 0.1%.
-const CALIBRATION: Duration = Duration::from_millis(2);
+const CALIBRATION_DURATION: Duration = Duration::from_millis(2);
 
 fn nanoseconds_per_tick() -> f64 {
     static RATE: OnceLock<f64> = OnceLock::new();
     *RATE.get_or_init(|| {
         let (from, started) = (ticks(), Instant::now());
-        while started.elapsed() < CALIBRATION {
+        while started.elapsed() < CALIBRATION_DURATION {
             std::hint::spin_loop();
         }
         let elapsed = started.elapsed().as_nanos() as f64;

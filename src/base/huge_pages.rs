@@ -19,7 +19,7 @@ use super::memory;
 use super::sys::{self, PageAdvice, SmallPagesGuard};
 
 /// The largest shard count at which huge pages are left to the allocator and the kernel.
-const FEW_SHARDS: usize = 4;
+const MAX_SHARDS_WITHOUT_MANAGEMENT: usize = 4;
 /// The address space per shard whose page size this module manages. It is larger than the memory of an empty shard.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
 /// Once the node uses this many bytes per shard, newly touched memory is expected to fill up with data.
@@ -31,11 +31,11 @@ const SPARSE_PERCENT: usize = 50;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of regions that one periodic review converts to huge pages. Each conversion stalls the threads
 /// that access that region.
-const COLLAPSES_PER_REVIEW: usize = 16;
-const SETTINGS: &str = "/sys/kernel/mm/transparent_hugepage";
+const MAX_COLLAPSES_PER_REVIEW: usize = 16;
+const HUGE_PAGE_SETTINGS_DIR: &str = "/sys/kernel/mm/transparent_hugepage";
 
 static STARTUP_GUARD: Mutex<Option<SmallPagesGuard>> = Mutex::new(None);
-static MANAGED: Mutex<Option<Regions>> = Mutex::new(None);
+static MANAGED_REGIONS: Mutex<Option<Regions>> = Mutex::new(None);
 
 /// Disables huge pages for the process until [`prepare_for`] supplies the shard count. Call it before the first
 /// allocation.
@@ -47,8 +47,8 @@ pub fn disable_at_startup() {
 /// has no huge pages or a sandbox hides the required interfaces.
 pub fn prepare_for(shards: usize) {
     let guard = STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
-    if shards > FEW_SHARDS {
-        manage(shards);
+    if shards > MAX_SHARDS_WITHOUT_MANAGEMENT {
+        start_managing_regions(shards);
     } else if let Some(guard) = guard {
         drop(guard);
         collapse_touched_regions();
@@ -68,7 +68,7 @@ fn collapse_touched_regions() {
 
 /// Returns the size of a transparent huge page, or `None` if the host lacks them or has disabled them.
 fn huge_page_bytes() -> Option<usize> {
-    let setting = |name: &str| fs::read_to_string(format!("{SETTINGS}/{name}")).ok();
+    let setting = |name: &str| fs::read_to_string(format!("{HUGE_PAGE_SETTINGS_DIR}/{name}")).ok();
     setting("enabled").filter(|enabled| !enabled.contains("[never]"))?;
     setting("hpage_pmd_size")?.trim().parse().ok().filter(|bytes| *bytes > 0)
 }
@@ -78,21 +78,21 @@ fn region_starts(addresses: &Range<usize>, region_bytes: usize) -> impl Iterator
     (addresses.start.div_ceil(region_bytes)..addresses.end / region_bytes).map(move |number| number * region_bytes)
 }
 
-fn manage(shards: usize) {
-    let mut managed = MANAGED.lock().unwrap_or_else(PoisonError::into_inner);
+fn start_managing_regions(shards: usize) {
+    let mut managed = MANAGED_REGIONS.lock().unwrap_or_else(PoisonError::into_inner);
     if managed.is_none() {
         let start_reviews = || thread::Builder::new().name("huge-pages".into()).spawn(review_loop).is_ok();
         *managed = Regions::new().filter(|_| start_reviews());
     }
     if let Some(regions) = &mut *managed {
-        regions.cover(shards);
+        regions.extend_for_shards(shards);
     }
 }
 
 fn review_loop() {
     loop {
         thread::sleep(REVIEW_INTERVAL);
-        if let Some(regions) = &mut *MANAGED.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(regions) = &mut *MANAGED_REGIONS.lock().unwrap_or_else(PoisonError::into_inner) {
             regions.review_if_changed();
         }
     }
@@ -138,7 +138,7 @@ impl Regions {
     }
 
     /// Extends the managed address space to fit `shards` shards.
-    fn cover(&mut self, shards: usize) {
+    fn extend_for_shards(&mut self, shards: usize) {
         if self.shards == 0 {
             memory::first_arena().into_iter().for_each(|arena| self.add(arena));
         }
@@ -173,7 +173,7 @@ impl Regions {
             match (*pages, next) {
                 (PageState::Small, PageState::Huge) => {
                     collapses += 1;
-                    if collapses > COLLAPSES_PER_REVIEW {
+                    if collapses > MAX_COLLAPSES_PER_REVIEW {
                         continue;
                     }
                     sys::advise(region.clone(), PageAdvice::Huge);
@@ -186,7 +186,7 @@ impl Regions {
             }
             *pages = next;
         }
-        collapses <= COLLAPSES_PER_REVIEW
+        collapses <= MAX_COLLAPSES_PER_REVIEW
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
     use super::PageState::{Huge, HugeAtFault, Small};
 
     #[test]
-    fn pages_follow_the_use_of_a_region() {
+    fn page_size_depends_on_how_much_of_a_region_is_resident() {
         let percents = [0, 10, 60, 80];
         assert_eq!(percents.map(|percent| Small.next(percent, false)), [Small, Small, Small, Huge]);
         assert_eq!(percents.map(|percent| Small.next(percent, true)), [HugeAtFault, Small, Small, Huge]);

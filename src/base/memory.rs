@@ -22,7 +22,7 @@ use mimalloc::MiMalloc;
 const SLOTS: usize = 256;
 
 /// Size classes up to this size are computed locally. Larger ones are queried from mimalloc.
-const COMPUTED_CLASSES_BYTES: usize = 32 << 10;
+const MAX_COMPUTED_CLASS_BYTES: usize = 32 << 10;
 
 /// Whether blocks come from the system allocator, the only one that AddressSanitizer checks. They are still counted.
 const USE_SYSTEM_ALLOCATOR: bool = cfg!(feature = "system-allocator");
@@ -37,15 +37,15 @@ struct Slot {
 static REGISTRY: [Slot; SLOTS] = [const { Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(false) } }; SLOTS];
 /// The counter shared by threads that have no slot of their own: threads beyond the first `SLOTS`, and exiting threads
 /// that have released their slot.
-static SHARED: Slot = Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(true) };
+static SHARED_SLOT: Slot = Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(true) };
 /// Slots at or above this index have never been claimed.
-static CLAIMED: AtomicUsize = AtomicUsize::new(0);
+static CLAIMED_SLOT_COUNT: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// This thread's slot. It is const-initialized and has no destructor, so it is usable throughout the thread's life.
     static THREAD_SLOT: Cell<Option<&'static Slot>> = const { Cell::new(None) };
-    static RELEASE: SlotReleaser = const { SlotReleaser };
+    static SLOT_RELEASER: SlotReleaser = const { SlotReleaser };
 }
 
 /// Releases the thread's slot when the thread exits.
@@ -53,8 +53,8 @@ struct SlotReleaser;
 
 impl Drop for SlotReleaser {
     fn drop(&mut self) {
-        if let Some(slot) = THREAD_SLOT.replace(Some(&SHARED))
-            && !std::ptr::eq(slot, &SHARED)
+        if let Some(slot) = THREAD_SLOT.replace(Some(&SHARED_SLOT))
+            && !std::ptr::eq(slot, &SHARED_SLOT)
         {
             slot.owned.store(false, Ordering::Release);
         }
@@ -90,7 +90,7 @@ unsafe impl GlobalAlloc for Counting {
             }
         };
         debug_assert!(block.addr().is_multiple_of(layout.align()));
-        count_new(block, layout)
+        count_allocation(block, layout)
     }
 
     #[inline]
@@ -106,7 +106,7 @@ unsafe impl GlobalAlloc for Counting {
             }
         };
         debug_assert!(block.addr().is_multiple_of(layout.align()));
-        count_new(block, layout)
+        count_allocation(block, layout)
     }
 
     #[inline]
@@ -137,7 +137,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[inline]
-fn count_new(block: *mut u8, layout: Layout) -> *mut u8 {
+fn count_allocation(block: *mut u8, layout: Layout) -> *mut u8 {
     if !block.is_null() {
         adjust(good_size(layout.size()) as i64);
     }
@@ -147,8 +147,8 @@ fn count_new(block: *mut u8, layout: Layout) -> *mut u8 {
 /// Counts bytes that were obtained outside the allocator, or released if `bytes` is negative.
 #[inline]
 pub fn adjust(bytes: i64) {
-    let slot = THREAD_SLOT.get().unwrap_or_else(claim);
-    if std::ptr::eq(slot, &SHARED) {
+    let slot = THREAD_SLOT.get().unwrap_or_else(claim_thread_slot);
+    if std::ptr::eq(slot, &SHARED_SLOT) {
         slot.bytes.fetch_add(bytes, Ordering::Relaxed);
     } else {
         // Only this thread writes the slot, so no atomic addition is needed.
@@ -157,33 +157,33 @@ pub fn adjust(bytes: i64) {
 }
 
 #[cold]
-fn claim() -> &'static Slot {
+fn claim_thread_slot() -> &'static Slot {
     let free = |slot: &&Slot| {
         !slot.owned.load(Ordering::Relaxed)
             && slot.owned.compare_exchange(false, true, Ordering::Acquire, Ordering::Relaxed).is_ok()
     };
     let found = REGISTRY.iter().enumerate().find(|(_, slot)| free(slot));
     let Some((index, slot)) = found else {
-        THREAD_SLOT.set(Some(&SHARED));
-        return &SHARED;
+        THREAD_SLOT.set(Some(&SHARED_SLOT));
+        return &SHARED_SLOT;
     };
-    CLAIMED.fetch_max(index + 1, Ordering::Release);
+    CLAIMED_SLOT_COUNT.fetch_max(index + 1, Ordering::Release);
     // Store the slot before registering the destructor, because the registration may itself allocate.
     THREAD_SLOT.set(Some(slot));
-    if RELEASE.try_with(|_| ()).is_err() {
+    if SLOT_RELEASER.try_with(|_| ()).is_err() {
         // The thread's destructors have already run, so the slot would never be released.
-        THREAD_SLOT.set(Some(&SHARED));
+        THREAD_SLOT.set(Some(&SHARED_SLOT));
         slot.owned.store(false, Ordering::Release);
-        return &SHARED;
+        return &SHARED_SLOT;
     }
     slot
 }
 
 /// Returns the bytes allocated and not yet freed by all threads. Exact if no thread allocates concurrently.
 pub fn used_bytes() -> usize {
-    let claimed = CLAIMED.load(Ordering::Acquire);
+    let claimed = CLAIMED_SLOT_COUNT.load(Ordering::Acquire);
     let own: i64 = REGISTRY[..claimed].iter().map(|slot| slot.bytes.load(Ordering::Relaxed)).sum();
-    usize::try_from(own + SHARED.bytes.load(Ordering::Relaxed)).unwrap_or(0)
+    usize::try_from(own + SHARED_SLOT.bytes.load(Ordering::Relaxed)).unwrap_or(0)
 }
 
 /// Samples current usage and returns the highest sample so far. Call it from a timer and before reporting the peak.
@@ -203,7 +203,7 @@ pub fn resident_bytes() -> std::io::Result<usize> {
 
 /// Returns the net allocated bytes of each counter slot, for MEMORY MALLOC-STATS.
 pub fn by_thread() -> Vec<i64> {
-    let claimed = CLAIMED.load(Ordering::Acquire);
+    let claimed = CLAIMED_SLOT_COUNT.load(Ordering::Acquire);
     REGISTRY[..claimed].iter().map(|slot| slot.bytes.load(Ordering::Relaxed)).collect()
 }
 
@@ -370,7 +370,7 @@ pub fn good_size(bytes: usize) -> usize {
         8
     } else if bytes <= 128 {
         bytes.next_multiple_of(16)
-    } else if bytes <= COMPUTED_CLASSES_BYTES || cfg!(miri) {
+    } else if bytes <= MAX_COMPUTED_CLASS_BYTES || cfg!(miri) {
         // Miri cannot call mimalloc.
         let step = 1 << ((bytes - 1).ilog2() - 2);
         bytes.next_multiple_of(step)
@@ -400,7 +400,7 @@ pub mod tests {
 
     /// The counted size equals the size that mimalloc uses, including for aligned layouts.
     #[test]
-    fn blocks_are_of_the_counted_class() {
+    fn counted_size_equals_mimalloc_block_size() {
         unsafe extern "C" {
             fn mi_usable_size(block: *const u8) -> usize;
         }
@@ -423,7 +423,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_block_freed_elsewhere_leaves_the_sum_exact() {
+    fn freeing_on_another_thread_keeps_the_total_exact() {
         const BYTES: usize = 64 << 20;
         let block = std::thread::spawn(|| vec![1u8; BYTES]).join().expect("the thread ends");
         let with = used_bytes();
@@ -436,8 +436,8 @@ pub mod tests {
     }
 
     #[test]
-    fn more_threads_than_slots_still_count() {
-        let before = SHARED.bytes.load(Ordering::Relaxed);
+    fn allocations_are_counted_with_more_threads_than_slots() {
+        let before = SHARED_SLOT.bytes.load(Ordering::Relaxed);
         let barrier = std::sync::Barrier::new(SLOTS + 20);
         std::thread::scope(|scope| {
             for _ in 0..SLOTS + 20 {
@@ -451,7 +451,7 @@ pub mod tests {
                     .expect("a thread");
             }
         });
-        let after = SHARED.bytes.load(Ordering::Relaxed);
+        let after = SHARED_SLOT.bytes.load(Ordering::Relaxed);
         assert!((after - before).abs() < 1 << 20, "{before} {after}");
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use std::{io, mem, ptr, slice};
 
 /// Converts the result of a call that returns -1 and sets `errno` on failure.
-fn checked(result: c_int) -> io::Result<c_int> {
+fn check_errno(result: c_int) -> io::Result<c_int> {
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
@@ -98,7 +98,7 @@ impl CpuTime {
 pub(crate) fn thread_cpu_time() -> io::Result<Duration> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call fills this live local.
-    checked(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) })?;
+    check_errno(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) })?;
     Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
@@ -134,7 +134,7 @@ pub(crate) fn advise(addresses: Range<usize>, advice: PageAdvice) {
 pub(crate) fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
     flags.resize(addresses.len().div_ceil(page_bytes()), 0);
     // SAFETY: the kernel writes one byte per page, for which `flags` has room, and does not touch the addresses.
-    checked(unsafe {
+    check_errno(unsafe {
         libc::mincore(ptr::without_provenance_mut(addresses.start), addresses.len(), flags.as_mut_ptr())
     })?;
     Ok(flags.iter().filter(|flags| **flags & 1 != 0).count() * page_bytes())
@@ -149,7 +149,15 @@ impl SmallPagesGuard {
     /// forbids the change.
     pub(crate) fn begin() -> Option<SmallPagesGuard> {
         // SAFETY: this option takes no pointer.
-        let is_thp_enabled = unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, UNUSED, UNUSED, UNUSED, UNUSED) } == 0;
+        let is_thp_enabled = unsafe {
+            libc::prctl(
+                libc::PR_GET_THP_DISABLE,
+                UNUSED_PRCTL_ARGUMENT,
+                UNUSED_PRCTL_ARGUMENT,
+                UNUSED_PRCTL_ARGUMENT,
+                UNUSED_PRCTL_ARGUMENT,
+            )
+        } == 0;
         if is_thp_enabled && disable_huge_pages(true) { Some(SmallPagesGuard(())) } else { None }
     }
 }
@@ -161,16 +169,24 @@ impl Drop for SmallPagesGuard {
 }
 
 /// The value for `prctl` arguments that an option does not use.
-const UNUSED: libc::c_ulong = 0;
+const UNUSED_PRCTL_ARGUMENT: libc::c_ulong = 0;
 
 /// Disables or re-enables transparent huge pages for the process. Returns whether the call succeeded.
 fn disable_huge_pages(is_disabled: bool) -> bool {
     // SAFETY: this option takes no pointer and does not modify memory.
-    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, libc::c_ulong::from(is_disabled), UNUSED, UNUSED, UNUSED) == 0 }
+    unsafe {
+        libc::prctl(
+            libc::PR_SET_THP_DISABLE,
+            libc::c_ulong::from(is_disabled),
+            UNUSED_PRCTL_ARGUMENT,
+            UNUSED_PRCTL_ARGUMENT,
+            UNUSED_PRCTL_ARGUMENT,
+        ) == 0
+    }
 }
 
 /// Which of the two processes is running after [`fork`] returns.
-pub(crate) enum Forked {
+pub(crate) enum ForkResult {
     Parent,
     Child,
 }
@@ -180,9 +196,9 @@ pub(crate) enum Forked {
 /// # Safety
 ///
 /// The child has only the calling thread. No other thread may hold a lock, or be modifying memory, that the child uses.
-pub(crate) unsafe fn fork() -> io::Result<Forked> {
+pub(crate) unsafe fn fork() -> io::Result<ForkResult> {
     // SAFETY: guaranteed by the caller.
-    checked(unsafe { libc::fork() }).map(|pid| if pid == 0 { Forked::Child } else { Forked::Parent })
+    check_errno(unsafe { libc::fork() }).map(|pid| if pid == 0 { ForkResult::Child } else { ForkResult::Parent })
 }
 
 /// Ends the process without running exit handlers.
@@ -194,7 +210,7 @@ pub(crate) fn exit_immediately(code: i32) -> ! {
 /// Makes this process the leader of a new session. Fails if it leads a process group.
 pub(crate) fn new_session() -> io::Result<()> {
     // SAFETY: setsid has no preconditions.
-    checked(unsafe { libc::setsid() }).map(drop)
+    check_errno(unsafe { libc::setsid() }).map(drop)
 }
 
 #[cfg(test)]
@@ -207,7 +223,7 @@ pub(crate) fn is_session_leader() -> bool {
 pub(crate) fn redirect_standard_streams(file: &File) -> io::Result<()> {
     for stream in [libc::STDIN_FILENO, libc::STDOUT_FILENO, libc::STDERR_FILENO] {
         // SAFETY: `file` is open. No Rust value owns the standard streams, so they may be replaced.
-        checked(unsafe { libc::dup2(file.as_raw_fd(), stream) })?;
+        check_errno(unsafe { libc::dup2(file.as_raw_fd(), stream) })?;
     }
     Ok(())
 }
@@ -261,13 +277,13 @@ impl SignalFd {
             let mut set: libc::sigset_t = mem::zeroed();
             libc::sigemptyset(&mut set);
             for &signal in signals {
-                checked(libc::sigaddset(&mut set, signal))?;
+                check_errno(libc::sigaddset(&mut set, signal))?;
             }
             match libc::pthread_sigmask(libc::SIG_BLOCK, &set, ptr::null_mut()) {
                 0 => {}
                 code => return Err(io::Error::from_raw_os_error(code)),
             }
-            let fd = checked(libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK))?;
+            let fd = check_errno(libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK))?;
             Ok(SignalFd(OwnedFd::from_raw_fd(fd)))
         }
     }
@@ -294,7 +310,7 @@ impl SignalFd {
 pub(crate) fn terminal_size() -> Option<(usize, usize)> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: this request fills a `winsize`, here a live local.
-    checked(unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &mut size) }).ok()?;
+    check_errno(unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &mut size) }).ok()?;
     (size.ws_col > 0 && size.ws_row > 0).then_some((size.ws_col.into(), size.ws_row.into()))
 }
 
@@ -306,10 +322,10 @@ impl RawTerminal {
         // SAFETY: an all-zero `termios` is valid, and the calls read or fill live locals.
         unsafe {
             let mut before: libc::termios = mem::zeroed();
-            checked(libc::tcgetattr(libc::STDIN_FILENO, &mut before))?;
+            check_errno(libc::tcgetattr(libc::STDIN_FILENO, &mut before))?;
             let mut raw = before;
             libc::cfmakeraw(&mut raw);
-            checked(libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &raw))?;
+            check_errno(libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &raw))?;
             Ok(RawTerminal(before))
         }
     }
@@ -361,7 +377,7 @@ pub(crate) fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
 /// Takes an exclusive `flock`; fails with `EWOULDBLOCK` if it is held.
 pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     // SAFETY: the descriptor is open.
-    checked(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
+    check_errno(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
 }
 
 /// A read-only mapping of a whole file.

@@ -24,9 +24,9 @@ use super::{Action, Cluster, LinkId, LossReason, Publication};
 /// because a node that comes back opens a connection itself.
 pub(super) const REDIAL_MS: u64 = 100;
 const SLOW_REDIAL_MS: u64 = 500;
-const QUICK_DIALS: u32 = 20;
+const MAX_QUICK_DIAL_ATTEMPTS: u32 = 20;
 /// The connect timeout if the node has another host name to try.
-const NEXT_HOST_MS: u64 = 2000;
+const CONNECT_TIMEOUT_WITH_FALLBACK_HOST_MS: u64 = 2000;
 /// The minimum timeout for links and handshakes, however short the node timeout is.
 const MIN_LINK_TIMEOUT_MS: u64 = 1000;
 const MIN_PING_INTERVAL_MS: u64 = 10;
@@ -104,7 +104,7 @@ impl Bus {
         self.timers.peek().map_or(u64::MAX, |Reverse((at_ms, _))| *at_ms)
     }
 
-    pub(super) fn established(&self, link: Option<LinkId>) -> Option<(LinkId, &Link)> {
+    pub(super) fn established_link(&self, link: Option<LinkId>) -> Option<(LinkId, &Link)> {
         link.zip(self.links.get(&link?)).filter(|(_, link)| link.addresses.is_some())
     }
 }
@@ -160,14 +160,15 @@ impl Cluster {
             Role::Handshake => {
                 (node.last_seen_ms + self.node_timeout().max(MIN_LINK_TIMEOUT_MS), Step::AbandonHandshake)
             }
-            Role::Primary | Role::Replica(_) => (self.suspects_at(node).unwrap_or(u64::MAX), Step::Suspect),
+            Role::Primary | Role::Replica(_) => (self.suspicion_deadline_ms(node).unwrap_or(u64::MAX), Step::Suspect),
         };
         let Some((&id, link)) = node.outgoing.and_then(|id| self.bus.links.get_key_value(&id)) else {
             return earlier(of_node, (node.dial_ms, Step::Dial));
         };
         let patience = (self.node_timeout() / 2).max(MIN_LINK_TIMEOUT_MS);
         if link.addresses.is_none() {
-            let patience = if node.hosts().count() > 1 { patience.min(NEXT_HOST_MS) } else { patience };
+            let patience =
+                if node.hosts().count() > 1 { patience.min(CONNECT_TIMEOUT_WITH_FALLBACK_HOST_MS) } else { patience };
             return earlier(of_node, (link.created_ms + patience, Step::GiveUp(id)));
         }
         // Allow more time if the node is still sending on its own link: the PING may be queued after published
@@ -196,8 +197,8 @@ impl Cluster {
         let now_ms = self.now();
         let node = &mut self.table[key];
         let turn = node.dials as usize % node.hosts().count().max(1);
-        node.dials = node.dials.checked_add(1).unwrap_or(QUICK_DIALS);
-        node.dial_ms = now_ms + if node.dials < QUICK_DIALS { REDIAL_MS } else { SLOW_REDIAL_MS };
+        node.dials = node.dials.checked_add(1).unwrap_or(MAX_QUICK_DIAL_ATTEMPTS);
+        node.dial_ms = now_ms + if node.dials < MAX_QUICK_DIAL_ATTEMPTS { REDIAL_MS } else { SLOW_REDIAL_MS };
         node.ping_sent_ms.get_or_insert(now_ms);
         let port = node.address.bus_port;
         let Some(host) = node.hosts().nth(turn).filter(|_| port != 0).map(str::to_owned) else { return };
@@ -244,7 +245,7 @@ impl Cluster {
         {
             link.addresses = ends;
             self.table[key].refused_since_ms = None;
-            self.greet(key);
+            self.send_meet_or_ping(key);
         }
     }
 
@@ -310,7 +311,7 @@ impl Cluster {
     }
 
     pub(super) fn send_on(&mut self, link: LinkId, body: &Body<'_>) {
-        if let Some((_, Link { dialect, .. })) = self.bus.established(Some(link)) {
+        if let Some((_, Link { dialect, .. })) = self.bus.established_link(Some(link)) {
             self.send_frame(link, wire::encode(&self.header(body), body, *dialect));
         }
     }
@@ -319,7 +320,7 @@ impl Cluster {
     pub(super) fn send(&mut self, nodes: &[Key], body: &Body<'_>) {
         let mut frames: [Option<Bytes>; Dialect::Basalt as usize + 1] = Default::default();
         for &key in nodes {
-            let Some((id, link)) = self.bus.established(self.table[key].outgoing) else { continue };
+            let Some((id, link)) = self.bus.established_link(self.table[key].outgoing) else { continue };
             let frame = frames[link.dialect as usize]
                 .get_or_insert_with(|| wire::encode(&self.header(body), body, link.dialect));
             self.send_frame(id, frame.clone());
@@ -336,7 +337,7 @@ impl Cluster {
         let mut nodes =
             if is_sharded { [&[head], &self.table[head].replicas[..]].concat() } else { self.table.peers() };
         let mut light = None;
-        nodes.retain(|&key| match self.bus.established(self.table[key].outgoing) {
+        nodes.retain(|&key| match self.bus.established_link(self.table[key].outgoing) {
             Some((id, link)) if link.dialect >= Dialect::Valkey && self.table[key].incoming.is_some() => {
                 self.send_frame(id, light.get_or_insert_with(|| wire::encode_light(&payload)).clone());
                 false

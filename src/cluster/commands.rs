@@ -26,9 +26,9 @@ impl Cluster {
             ("info", 2) => out.verbatim(&self.info_text()),
             ("myid", 2) => out.bulk(self.myself().id.as_bytes()),
             ("myshardid", 2) => out.bulk(self.myself().shard.as_bytes()),
-            ("nodes", 2) => {
-                out.verbatim(&self.table.iter().map(|(key, _)| self.describe(key, viewer) + "\n").collect::<String>())
-            }
+            ("nodes", 2) => out.verbatim(
+                &self.table.iter().map(|(key, _)| self.format_nodes_line(key, viewer) + "\n").collect::<String>(),
+            ),
             ("slots", 2) => self.write_slots(viewer, out),
             ("shards", 2) => self.write_shards(viewer, out),
             ("links", 2) => self.write_links(request.unsent_bytes, out),
@@ -38,21 +38,21 @@ impl Cluster {
                     return Err(Error::text("ERR The specified node is not a master"));
                 }
                 out.array(node.replicas.len());
-                node.replicas.iter().for_each(|key| out.bulk_str(&self.describe(*key, viewer)));
+                node.replicas.iter().for_each(|key| out.bulk_str(&self.format_nodes_line(*key, viewer)));
             }
             ("count-failure-reports", 3) => out.int(self.count_reports(self.find_named_node(args.get(2))?) as i64),
             ("bumpepoch", 2) => {
                 let word = if self.bump_epoch() { "BUMPED" } else { "STILL" };
                 out.simple(&format!("{word} {}", self.myself().config_epoch));
             }
-            _ => self.change(request).map(|()| out.ok())?,
+            _ => self.run_modifying_subcommand(request).map(|()| out.ok())?,
         }
         self.advance_all();
         Ok(())
     }
 
     /// Runs a subcommand whose reply is OK.
-    fn change(&mut self, request: &Request<'_>) -> Outcome {
+    fn run_modifying_subcommand(&mut self, request: &Request<'_>) -> Outcome {
         let args = &request.args;
         match (request.name, args.len()) {
             ("addslots" | "addslotsrange", 3..) => self.add_slots(request)?,
@@ -60,7 +60,7 @@ impl Cluster {
             ("flushslots", 2) => self.flush_slots(request)?,
             ("setslot", 4..) => self.set_slot(request)?,
             ("meet", 4 | 5) => self.meet(args)?,
-            ("forget", 3) => self.forget_named(args.get(2))?,
+            ("forget", 3) => self.forget_node_by_id(args.get(2))?,
             ("replicate", 3) => self.replicate(request)?,
             ("replicate", 4) if args.is(2, "no") && args.is(3, "one") => self.leave_shard(),
             ("failover", 2..=5) => self.failover(request)?,
@@ -70,7 +70,7 @@ impl Cluster {
             ("drop-cluster-packet-filter", 3) => {
                 self.bus.drop_filter = Some(int(args.get(2))?);
                 // Force full heartbeats: short ones assume that the link loses no message.
-                self.changed_in_memory();
+                self.record_transient_change();
             }
             ("close-cluster-link-on-packet-drop", 3) => self.bus.closes_on_drop = int(args.get(2))? != 0,
             ("clusterlink", 5) if args.is(2, "kill") => self.kill_links(args)?,
@@ -108,7 +108,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn forget_named(&mut self, word: &[u8]) -> Outcome {
+    fn forget_node_by_id(&mut self, word: &[u8]) -> Outcome {
         let id = NodeId::parse(word);
         match id.and_then(|id| self.table.find_any(&id)) {
             None if id.is_some_and(|id| self.is_forgotten(&id)) => Ok(()),
@@ -175,7 +175,7 @@ impl Cluster {
         } else if is_forced {
             info!("Forced failover user request accepted.");
             self.begin_manual_failover(ManualStep::Forced);
-        } else if primary.has_failed() || self.bus.established(primary.outgoing).is_none() {
+        } else if primary.has_failed() || self.bus.established_link(primary.outgoing).is_none() {
             return Err(Error::text("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE"));
         } else {
             info!("Manual failover user request accepted.");
@@ -198,7 +198,7 @@ impl Cluster {
         info!("configEpoch set to {epoch} via CLUSTER SET-CONFIG-EPOCH");
         self.table[MYSELF].config_epoch = epoch;
         self.current_epoch = self.current_epoch.max(epoch);
-        self.changed();
+        self.record_persistent_change();
         Ok(())
     }
 

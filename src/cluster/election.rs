@@ -25,7 +25,7 @@ use super::{Cluster, LinkId};
 /// not push such reports.
 const POLL_MS: u64 = 100;
 /// How long a replica waits for the offsets of the other replicas.
-const SURVEY_MS: u64 = 200;
+const OFFSET_COLLECTION_TIMEOUT_MS: u64 = 200;
 /// The election delay for each replica that ranks higher than this one. `REDIS_DELAY_MS` is added once on top, because
 /// Redis replicas start their elections late.
 const RANK_MS: u64 = 1000;
@@ -94,11 +94,11 @@ impl Cluster {
             _ if self.handover.is_ready() => {
                 (self.can_get_votes() && !self.has_busy_script).then(|| self.ask_for_votes(0))
             }
-            _ if is_empty => self.can_get_votes().then(|| self.prepare(primary, election)),
+            _ if is_empty => self.can_get_votes().then(|| self.prepare_election(primary, election)),
             _ if node.is_healthy() || !has_slots => None,
             Some(Election::Polling { next_ms }) if !node.has_failed() && !self.clock.is_due(next_ms) => election,
             _ if !node.has_failed() => Some(self.poll_voters(primary)),
-            _ => Some(self.prepare(primary, election)),
+            _ => Some(self.prepare_election(primary, election)),
         };
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     /// Advances the election from the primary's failure up to the vote request.
-    fn prepare(&mut self, primary: Key, election: Option<Election>) -> Election {
+    fn prepare_election(&mut self, primary: Key, election: Option<Election>) -> Election {
         if let Some(obstacle) = self.ineligibility_reason() {
             if !matches!(election, Some(Election::Ineligible)) {
                 warn!("Currently unable to failover: {obstacle}");
@@ -140,8 +140,9 @@ impl Cluster {
                 return if is_due { self.ask_for_votes(0) } else { Election::Waiting { since_ms } };
             }
             Some(Election::CollectingOffsets { since_ms }) => {
-                let is_complete = self.rivals(primary).all(|node| node.ping_sent_ms.is_none() || !node.is_linked());
-                if !is_complete && !self.clock.is_due(since_ms + SURVEY_MS) {
+                let is_complete =
+                    self.other_eligible_replicas(primary).all(|node| node.ping_sent_ms.is_none() || !node.is_linked());
+                if !is_complete && !self.clock.is_due(since_ms + OFFSET_COLLECTION_TIMEOUT_MS) {
                     return Election::CollectingOffsets { since_ms };
                 }
                 let (delay_ms, rank, offset) = (self.delay_ms(primary), self.rank(primary), self.myself().offset);
@@ -153,7 +154,7 @@ impl Cluster {
                 Election::CollectingOffsets { since_ms: self.now() }
             }
         };
-        self.prepare(primary, Some(next))
+        self.prepare_election(primary, Some(next))
     }
 
     fn ineligibility_reason(&self) -> Option<&'static str> {
@@ -177,7 +178,7 @@ impl Cluster {
     }
 
     /// Returns the other replicas that are eligible for failover.
-    fn rivals(&self, primary: Key) -> impl Iterator<Item = &Node> {
+    fn other_eligible_replicas(&self, primary: Key) -> impl Iterator<Item = &Node> {
         let others = self.table[primary].replicas.iter().filter(|key| **key != MYSELF);
         others.map(|key| &self.table[*key]).filter(|node| !node.no_failover && !node.has_failed())
     }
@@ -186,7 +187,7 @@ impl Cluster {
     /// offsets a Basalt replica wins, because it requests votes sooner, and then the smaller node ID.
     fn rank(&self, primary: Key) -> u64 {
         let mine = (self.myself().offset, true, Reverse(self.myself().id));
-        self.rivals(primary)
+        self.other_eligible_replicas(primary)
             .filter(|node| (node.offset, node.dialect == Dialect::Basalt, Reverse(node.id)) > mine)
             .count() as u64
     }
@@ -257,7 +258,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn watch_for_rivals(&mut self, header: &Header, body: &Body<'_>) {
+    pub(super) fn detect_contested_election(&mut self, header: &Header, body: &Body<'_>) {
         if let Some(Election::Asking(attempt)) = &mut self.election {
             attempt.is_contested |= header.current_epoch > attempt.epoch
                 || header.config_epoch == attempt.epoch
@@ -327,7 +328,11 @@ impl Cluster {
             self.send_update(link, key);
             return Err("its primary has a greater configEpoch");
         }
-        if self.correct_claim(link, key, header) { Err("one of its slots has a greater configEpoch") } else { Ok(id) }
+        if self.send_update_if_claim_is_stale(link, key, header) {
+            Err("one of its slots has a greater configEpoch")
+        } else {
+            Ok(id)
+        }
     }
 
     pub(super) fn send_saved_vote(&mut self) {
@@ -337,7 +342,7 @@ impl Cluster {
         for (candidate, epoch) in std::mem::take(&mut self.voter.unsent) {
             let Some(node) = self.table.find(&candidate).map(|key| &self.table[key]) else { continue };
             // Prefer the incoming link: the vote request arrived on it, so it is known to work.
-            let Some((id, link)) = self.bus.established(node.incoming.or(node.outgoing)) else { continue };
+            let Some((id, link)) = self.bus.established_link(node.incoming.or(node.outgoing)) else { continue };
             // The header's epoch identifies the election. The current epoch may have advanced since the vote.
             let header = Header { current_epoch: epoch, ..self.header(&Body::Vote) };
             self.send_frame(id, wire::encode(&header, &Body::Vote, link.dialect));

@@ -47,7 +47,7 @@ impl State {
 }
 
 impl Cluster {
-    pub(super) fn suspects_at(&self, node: &Node) -> Option<u64> {
+    pub(super) fn suspicion_deadline_ms(&self, node: &Node) -> Option<u64> {
         let ping_sent_ms = node.ping_sent_ms.filter(|_| node.is_healthy())?;
         let silent_ms = (node.last_seen_ms + self.node_timeout()).max(ping_sent_ms + self.node_timeout() / 2);
         Some(match (node.refused_since_ms, self.config.cluster_refused_after) {
@@ -76,7 +76,7 @@ impl Cluster {
             Health::Failed { .. } => {
                 info!("Clear FAIL state for node {node}: it is reachable again.");
                 node.reports.clear();
-                self.changed();
+                self.record_persistent_change();
             }
         }
         self.table.set_health(key, Health::Ok);
@@ -125,7 +125,7 @@ impl Cluster {
 
     fn mark_failed(&mut self, key: Key) {
         self.table.set_health(key, Health::Failed { since_ms: self.now() });
-        self.changed();
+        self.record_persistent_change();
     }
 
     /// Stops serving for `delay_ms`, so that a primary can learn whether it has been replaced.
@@ -137,17 +137,17 @@ impl Cluster {
 
     pub(super) fn update_state(&mut self) {
         if !self.state.is_current {
-            self.assess();
+            self.recompute_coverage_and_majority();
         }
         if self.state.grace_until_ms.is_some_and(|until_ms| self.clock.is_due(until_ms)) {
-            self.end_grace();
+            self.end_rejoin_grace_period();
         }
         let State { is_covered, is_in_minority, serves_from_ms, .. } = self.state;
         let is_ok = is_covered
             && !is_in_minority
             && (self.state.is_ok
                 || !self.myself().is_voter()
-                || (self.clock.is_due(serves_from_ms) && (serves_from_ms == 0 || !self.may_have_granted())));
+                || (self.clock.is_due(serves_from_ms) && (serves_from_ms == 0 || !self.may_have_outstanding_grant())));
         if is_ok == self.state.is_ok {
             return;
         }
@@ -162,7 +162,7 @@ impl Cluster {
         }
     }
 
-    fn assess(&mut self) {
+    fn recompute_coverage_and_majority(&mut self) {
         let table = &self.table;
         let [failed, suspected] =
             [table.failed(), table.suspected()].map(|nodes| nodes.iter().filter(|key| table[**key].is_voter()).count());
@@ -188,7 +188,7 @@ impl Cluster {
         }
     }
 
-    fn end_grace(&mut self) {
+    fn end_rejoin_grace_period(&mut self) {
         self.state.grace_until_ms = None;
         self.table.suspected().clone().into_iter().for_each(|key| self.suspect(key));
         // A new FAIL state may start an election.

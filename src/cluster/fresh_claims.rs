@@ -45,7 +45,7 @@ impl Cluster {
     /// Returns whether a permission that this node gave before its restart could still be used by a node that has not
     /// answered since. Another primary could claim migrated slots, or this node's replica could complete a manual
     /// failover.
-    pub(super) fn may_have_granted(&mut self) -> bool {
+    pub(super) fn may_have_outstanding_grant(&mut self) -> bool {
         let is_silent = |(key, node): (Key, &Node)| {
             let may_act = node.is_primary() || node.primary() == Some(MYSELF);
             key != MYSELF && may_act && node.pong_received_ms == 0 && !node.has_failed()
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Raises this node's configuration epoch above that of the migration source, unless it is already higher.
-    pub(super) fn outbid(&mut self, source: Key) {
+    pub(super) fn raise_epoch_above(&mut self, source: Key) {
         if self.table[source].config_epoch < self.myself().config_epoch {
             return;
         }

@@ -15,12 +15,12 @@ use super::wire::{self, Address, Body, Dialect, Gossip, Header, Heartbeat, Mark,
 use super::{Cluster, LinkId};
 
 /// How many unreachable nodes a PING to a Basalt node asks about.
-const MAX_QUESTIONS: usize = 8;
+const MAX_UNREACHABLE_NODES_PER_PING: usize = 8;
 /// The number of voters that act as collectors: other voters report a suspected node to them immediately. One reachable
 /// collector is enough to detect the failure.
 const COLLECTORS: usize = 5;
 /// The minimum number of gossip entries in a heartbeat to Redis.
-const MIN_SAMPLE: usize = 3;
+const MIN_GOSSIP_ENTRIES: usize = 3;
 /// The delay before the whole table is sent again, per node in the table.
 const FULL_GOSSIP_MS_PER_NODE: u64 = 2;
 
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Sends the first message on an outgoing link: MEET or PING.
-    pub(super) fn greet(&mut self, key: Key) {
+    pub(super) fn send_meet_or_ping(&mut self, key: Key) {
         if !self.table[key].needs_meet {
             self.ping(key, Vec::new());
         } else if let Some(link) = self.begin_ping(key) {
@@ -66,9 +66,9 @@ impl Cluster {
         let has_questions = node.is_voter() && !self.table.suspected().is_empty();
         if has_questions || node.incoming.is_none() || !node.outgoing.is_some_and(|link| self.is_link_up_to_date(link))
         {
-            self.greet(key);
+            self.send_meet_or_ping(key);
         } else if let Some(link) = self.begin_ping(key) {
-            self.send_frame(link, wire::encode_beat(kind::PING, self.myself().offset));
+            self.send_frame(link, wire::encode_short_heartbeat(kind::PING, self.myself().offset));
         }
     }
 
@@ -109,9 +109,9 @@ impl Cluster {
         self.ping(peer, about);
     }
 
-    pub(super) fn answer_beat(&mut self, link: LinkId) {
+    pub(super) fn answer_short_heartbeat(&mut self, link: LinkId) {
         if self.is_link_up_to_date(link) {
-            self.send_frame(link, wire::encode_beat(kind::PONG, self.myself().offset));
+            self.send_frame(link, wire::encode_short_heartbeat(kind::PONG, self.myself().offset));
         } else {
             self.pong(link, Vec::new());
         }
@@ -177,7 +177,7 @@ impl Cluster {
                 .table
                 .peers_from_random_start(&mut self.rng)
                 .filter(|key| self.table[*key].is_linked() && Some(*key) != peer);
-            about.extend(linked.take(MIN_SAMPLE.max(self.table.len() / 10)));
+            about.extend(linked.take(MIN_GOSSIP_ENTRIES.max(self.table.len() / 10)));
             about.extend(self.table.suspected().iter().chain(self.table.failed()));
         }
         about.sort_unstable();
@@ -207,7 +207,7 @@ impl Cluster {
 }
 
 fn sample_from(nodes: &BTreeSet<Key>, start: Key) -> impl Iterator<Item = Key> {
-    nodes.range(start..).chain(nodes.range(..start)).take(MAX_QUESTIONS).copied()
+    nodes.range(start..).chain(nodes.range(..start)).take(MAX_UNREACHABLE_NODES_PER_PING).copied()
 }
 
 fn gossip_about(node: &Node, hidden_flags: u16) -> Gossip {

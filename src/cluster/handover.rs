@@ -28,7 +28,7 @@ const OFFSET_POLL_MS: u64 = 20;
 pub(super) struct Handover {
     /// The manual failover in progress, and its deadline.
     manual: Option<(ManualStep, u64)>,
-    leaving: Option<Leaving>,
+    leaving: Option<ShutdownHandover>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,13 +53,13 @@ pub(super) enum ManualStep {
 }
 
 #[derive(Clone, Copy)]
-enum Leaving {
-    Waiting { successor: NodeId, until_ms: u64, step: Succession },
+enum ShutdownHandover {
+    Waiting { successor: NodeId, until_ms: u64, step: SuccessorStep },
     Done,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Succession {
+enum SuccessorStep {
     /// A Basalt replica has been asked for a manual failover.
     Requested,
     /// A Redis or Valkey replica does not have all writes yet.
@@ -81,7 +81,7 @@ impl Handover {
 
     /// Whether this primary has reported itself failed, and waits for a replica to take over.
     pub(super) fn has_resigned(&self) -> bool {
-        matches!(self.leaving, Some(Leaving::Waiting { step: Succession::Resigned, .. }))
+        matches!(self.leaving, Some(ShutdownHandover::Waiting { step: SuccessorStep::Resigned, .. }))
     }
 }
 
@@ -153,23 +153,23 @@ impl Cluster {
         let until_ms = self.now() + self.config.cluster_manual_failover_timeout + PAUSE_MARGIN_MS;
         self.handover.manual = Some((step, until_ms));
         if let ManualStep::Paused { offset } = step {
-            self.writes_paused(offset);
+            self.on_writes_paused(offset);
         }
     }
 
-    pub(super) fn drained(&mut self) {
+    pub(super) fn on_drained(&mut self) {
         if let Some((step @ ManualStep::Draining(_), _)) = &mut self.handover.manual {
             *step = ManualStep::Pausing;
             self.actions.push(Action::PauseWrites);
         }
     }
 
-    pub(super) fn writes_paused(&mut self, offset: u64) {
+    pub(super) fn on_writes_paused(&mut self, offset: u64) {
         let Some((step @ (ManualStep::Pausing | ManualStep::Paused { .. }), _)) = &mut self.handover.manual else {
             return;
         };
         *step = ManualStep::Paused { offset };
-        self.changed_in_memory();
+        self.record_transient_change();
         self.push(self.myself().replicas.clone(), &[]);
     }
 
@@ -227,23 +227,23 @@ impl Cluster {
         }
     }
 
-    pub(super) fn leave(&mut self) {
-        if matches!(self.handover.leaving, Some(Leaving::Waiting { .. })) {
+    pub(super) fn begin_shutdown_handover(&mut self) {
+        if matches!(self.handover.leaving, Some(ShutdownHandover::Waiting { .. })) {
             return;
         }
         let Some(key) = self.best_successor() else {
-            return self.may_leave();
+            return self.allow_shutdown();
         };
         info!("Handing my slots over to replica {} before shutting down", self.table[key]);
         let until_ms = self.now() + self.config.cluster_manual_failover_timeout;
         let step = if self.table[key].dialect == Dialect::Basalt {
             self.send(&[key], &Body::ManualFailover);
-            Succession::Requested
+            SuccessorStep::Requested
         } else {
             self.pause_for(key);
-            Succession::CatchingUp { poll_ms: 0 }
+            SuccessorStep::CatchingUp { poll_ms: 0 }
         };
-        self.handover.leaving = Some(Leaving::Waiting { successor: self.table[key].id, until_ms, step });
+        self.handover.leaving = Some(ShutdownHandover::Waiting { successor: self.table[key].id, until_ms, step });
     }
 
     fn best_successor(&self) -> Option<Key> {
@@ -254,7 +254,7 @@ impl Cluster {
         self.myself().replicas.iter().copied().filter(|key| self.can_take_over(*key)).max_by_key(merit)
     }
 
-    pub(super) fn stay(&mut self) {
+    pub(super) fn cancel_shutdown_handover(&mut self) {
         self.handover.leaving = None;
     }
 
@@ -266,16 +266,18 @@ impl Cluster {
             && self.table.voters().filter(is_up).count() >= self.table.quorum()
     }
 
-    pub(super) fn advance_leaving(&mut self) {
-        let Some(Leaving::Waiting { successor, until_ms, step }) = self.handover.leaving else { return };
+    pub(super) fn advance_shutdown_handover(&mut self) {
+        let Some(ShutdownHandover::Waiting { successor, until_ms, step }) = self.handover.leaving else { return };
         let key = self.table.find(&successor).filter(|key| self.can_take_over(*key));
         let Some(key) = key.filter(|_| !self.clock.is_due(until_ms)) else {
             if self.myself().is_voter() {
                 warn!("No replica has taken over my slots: shutting down all the same");
             }
-            return self.may_leave();
+            return self.allow_shutdown();
         };
-        let (Succession::CatchingUp { poll_ms }, Some(offset)) = (step, self.handover.paused_offset()) else { return };
+        let (SuccessorStep::CatchingUp { poll_ms }, Some(offset)) = (step, self.handover.paused_offset()) else {
+            return;
+        };
         // A replica offset beyond the end of this node's stream comes from a different replication history, so it does
         // not count.
         if (offset..=offset.max(self.myself().offset)).contains(&self.table[key].offset) {
@@ -283,7 +285,7 @@ impl Cluster {
         } else if self.clock.is_due(poll_ms) {
             let poll_ms = self.now() + OFFSET_POLL_MS;
             self.handover.leaving =
-                Some(Leaving::Waiting { successor, until_ms, step: Succession::CatchingUp { poll_ms } });
+                Some(ShutdownHandover::Waiting { successor, until_ms, step: SuccessorStep::CatchingUp { poll_ms } });
             self.clock.is_due(poll_ms);
             self.ping(key, Vec::new());
         }
@@ -294,14 +296,14 @@ impl Cluster {
         info!("Replica {} has all my writes: reporting myself as failed so that it takes over", self.table[key]);
         let until_ms = self.now() + self.config.cluster_manual_failover_timeout;
         self.handover.leaving =
-            Some(Leaving::Waiting { successor: self.table[key].id, until_ms, step: Succession::Resigned });
+            Some(ShutdownHandover::Waiting { successor: self.table[key].id, until_ms, step: SuccessorStep::Resigned });
         self.clock.is_due(until_ms);
         self.pause_for(key);
         self.send(&self.table.peers(), &Body::Fail(self.myself().id));
     }
 
-    fn may_leave(&mut self) {
-        self.handover.leaving = Some(Leaving::Done);
+    fn allow_shutdown(&mut self) {
+        self.handover.leaving = Some(ShutdownHandover::Done);
         self.actions.push(Action::MayLeave);
     }
 }

@@ -9,7 +9,7 @@ pub(super) const MAX_HANDSHAKES: usize = 2048;
 /// driver's total link limit, so that such links cannot lock members out.
 pub(super) const MAX_UNIDENTIFIED_LINKS: usize = 1024;
 /// The maximum size of the blacklist. The entry that expires first is dropped to make room.
-pub(super) const MAX_FORGOTTEN: usize = 4096;
+pub(super) const MAX_FORGOTTEN_NODES: usize = 4096;
 /// The maximum size of a frame with a published message from a known node. A longer frame closes the link.
 pub(super) const MAX_FRAME_BYTES: usize = (1 << 30) + MAX_CONTROL_FRAME_BYTES;
 /// The maximum size of a frame that carries no published message. It is enough for gossip about all nodes, the whole

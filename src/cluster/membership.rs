@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use tracing::{debug, info};
 
-use super::limits::{MAX_FORGOTTEN, MAX_HANDSHAKES};
+use super::limits::{MAX_FORGOTTEN_NODES, MAX_HANDSHAKES};
 use super::node::{Node, NodeId, Role};
 use super::table::{Key, MYSELF};
 use super::wire::{Address, Gossip, Header, Heartbeat, flag, kind};
@@ -74,7 +74,7 @@ impl Cluster {
         if node.outgoing == Some(link) && !is_by_name && !node.is_displaced {
             info!("PONG contains mismatching sender ID: {} answers at the address of node {node}", header.sender);
             node.is_displaced = true;
-            self.changed();
+            self.record_persistent_change();
         }
         let found = self.table.find(&header.sender).filter(|other| *other != MYSELF && !self.table[*other].is_linked());
         let address = self.address_of_sender(link, header);
@@ -103,7 +103,7 @@ impl Cluster {
         if self.myself().address.ip != ip {
             info!("IP address for this node updated to {ip}");
             self.table[MYSELF].address.ip = ip;
-            self.changed();
+            self.record_persistent_change();
         }
     }
 
@@ -114,7 +114,7 @@ impl Cluster {
             return self.set_address(key, address);
         }
         // Prefer an address resolved from a host name to the source address of the node's own link.
-        let is_by_name = self.bus.established(node.outgoing).is_some_and(|(_, link)| link.is_dialled_by_name);
+        let is_by_name = self.bus.established_link(node.outgoing).is_some_and(|(_, link)| link.is_dialled_by_name);
         if is_by_name && node.is_linked() && header.address.ip.is_empty() {
             address.ip.clone_from(&node.address.ip);
         }
@@ -138,7 +138,7 @@ impl Cluster {
         if node.address != address || node.is_displaced {
             info!("Address updated for node {node}, now {}:{}", address.ip, address.port);
             (node.address, node.is_displaced) = (address, false);
-            self.changed();
+            self.record_persistent_change();
         }
     }
 
@@ -171,7 +171,7 @@ impl Cluster {
             return debug!("Node {} is not added: the node table is full", entry.id);
         };
         self.redial(key);
-        self.changed();
+        self.record_persistent_change();
     }
 
     pub(super) fn is_forgotten(&self, id: &NodeId) -> bool {
@@ -190,7 +190,7 @@ impl Cluster {
 
     pub(super) fn forget(&mut self, key: Key, ttl_s: u64) {
         info!("Forgetting node {} for {ttl_s} seconds", self.table[key]);
-        if self.forgotten.len() >= MAX_FORGOTTEN
+        if self.forgotten.len() >= MAX_FORGOTTEN_NODES
             && let Some((&first, _)) = self.forgotten.iter().min_by_key(|(_, until_ms)| **until_ms)
         {
             self.forgotten.remove(&first);
@@ -204,6 +204,6 @@ impl Cluster {
         outgoing.into_iter().chain(incoming).for_each(|link| self.close(link));
         self.open_slots.retain(|_, (_, other)| *other != id);
         self.table.remove(key);
-        self.changed();
+        self.record_persistent_change();
     }
 }

@@ -230,13 +230,13 @@ impl Cluster {
                 self.replication = state;
             }
             Event::BusyScript(is_busy) => self.has_busy_script = is_busy,
-            Event::WritesPaused { offset } => self.writes_paused(offset),
+            Event::WritesPaused { offset } => self.on_writes_paused(offset),
             Event::Publish(publication) => self.publish(&publication),
             Event::Cores(cores) => {
                 let profile = Profile { cores, ..self.myself().profile().clone() };
                 if self.table[MYSELF].set_profile(&profile) {
                     self.pending_pushes.for_all = true;
-                    self.changed_in_memory();
+                    self.record_transient_change();
                 }
             }
             Event::Loaded(slots) => {
@@ -248,9 +248,9 @@ impl Cluster {
             }
             Event::ClaimSlots(slots) => self.claim_import(slots),
             Event::Exporting(slots) => self.forget_imports(slots),
-            Event::Drained => self.drained(),
-            Event::Leave => self.leave(),
-            Event::Stay => self.stay(),
+            Event::Drained => self.on_drained(),
+            Event::Leave => self.begin_shutdown_handover(),
+            Event::Stay => self.cancel_shutdown_handover(),
         }
         self.advance_all();
     }
@@ -285,7 +285,7 @@ impl Cluster {
         self.advance_election();
         self.update_state();
         self.send_pending_pushes();
-        self.advance_leaving();
+        self.advance_shutdown_handover();
     }
 
     /// Returns the time at which the driver must send [`Event::Woken`].
@@ -352,21 +352,21 @@ impl Cluster {
     }
 
     /// Records a change that is not stored in nodes.conf.
-    fn changed_in_memory(&mut self) {
+    fn record_transient_change(&mut self) {
         self.revision = self.revision.wrapping_add(1);
         self.has_topology_changed = true;
         self.state.is_current = false;
     }
 
     /// Records a change that must be saved to nodes.conf.
-    fn changed(&mut self) {
+    fn record_persistent_change(&mut self) {
         self.is_unsaved = true;
-        self.changed_in_memory();
+        self.record_transient_change();
     }
 
     /// Records a change that must be saved and pushed to all peers immediately.
     fn announce(&mut self) {
         self.pending_pushes.for_all = true;
-        self.changed();
+        self.record_persistent_change();
     }
 }

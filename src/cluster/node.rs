@@ -38,7 +38,7 @@ impl NodeId {
     }
 
     /// Returns the ID under which clients see one of this node's per-shard endpoints. All nodes compute the same ID.
-    pub(super) fn of_core(self, core: usize) -> NodeId {
+    pub(super) fn shard_endpoint_id(self, core: usize) -> NodeId {
         if core == 0 { self } else { NodeId::random(&mut Rng::new(self.digest() ^ core as u64)) }
     }
 }

@@ -70,12 +70,16 @@ impl Cluster {
             node.ping_sent_ms.unwrap_or(0),
             node.pong_received_ms,
             self.table[self.table.primary_or_self(key)].config_epoch,
-            if key == MYSELF || self.bus.established(node.outgoing).is_some() { "connected" } else { "disconnected" },
+            if key == MYSELF || self.bus.established_link(node.outgoing).is_some() {
+                "connected"
+            } else {
+                "disconnected"
+            },
             node.slots,
         );
         if key == MYSELF {
             for (slot, (direction, other)) in &self.open_slots {
-                line += &format!(" [{slot}{}{other}]", arrow(*direction));
+                line += &format!(" [{slot}{}{other}]", migration_arrow(*direction));
             }
         }
         line
@@ -103,7 +107,7 @@ impl Cluster {
             added.push((line, self.table.add(node).ok_or_else(|| corrupt(line))?, relations));
         }
         for (line, key, relations) in added {
-            self.relate(key, &relations).ok_or_else(|| corrupt(line))?;
+            self.apply_relations(key, &relations).ok_or_else(|| corrupt(line))?;
         }
         vars.into_iter().try_for_each(|line| self.load_vars(line).ok_or_else(|| corrupt(line)))
     }
@@ -169,7 +173,7 @@ impl Cluster {
         Some(())
     }
 
-    fn relate(&mut self, key: Key, relations: &Relations<'_>) -> Option<()> {
+    fn apply_relations(&mut self, key: Key, relations: &Relations<'_>) -> Option<()> {
         self.current_epoch = self.current_epoch.max(self.table[key].config_epoch);
         match relations.primary.and_then(|id| self.table.find(&id)) {
             Some(primary) => self.table.set_role(key, Role::Replica(Some(primary))),
@@ -182,7 +186,7 @@ impl Cluster {
         for word in &relations.slots {
             if let Some(open) = word.strip_prefix('[') {
                 let direction = if open.contains('>') { Direction::Migrating } else { Direction::Importing };
-                let (slot, other) = open.strip_suffix(']')?.split_once(arrow(direction))?;
+                let (slot, other) = open.strip_suffix(']')?.split_once(migration_arrow(direction))?;
                 let (slot, other) = (parse_slot(slot)?, NodeId::parse(other.as_bytes())?);
                 if self.table.find(&other).is_some() {
                     self.open_slots.insert(slot, (direction, other));
@@ -220,7 +224,7 @@ impl Cluster {
     }
 }
 
-fn arrow(direction: Direction) -> &'static str {
+fn migration_arrow(direction: Direction) -> &'static str {
     match direction {
         Direction::Migrating => "->-",
         Direction::Importing => "-<-",

@@ -17,7 +17,7 @@ use crate::slots::SlotSet;
 
 /// How long a primary must be without replicas before one migrates to it. After a failover, the shard's other replicas
 /// need a moment to follow the new primary.
-const ORPHAN_MS: u64 = 5000;
+const ORPHAN_MIGRATION_DELAY_MS: u64 = 5000;
 
 impl Cluster {
     pub(super) fn learn_role_and_slots(&mut self, link: LinkId, sender: Key, header: &Header, heartbeat: &Heartbeat) {
@@ -38,9 +38,9 @@ impl Cluster {
         if may_take_epoch {
             self.finish_released_imports(sender);
         }
-        self.correct_claim(link, sender, header);
+        self.send_update_if_claim_is_stale(link, sender, header);
         if may_take_epoch {
-            self.resolve_collision(sender, header.config_epoch);
+            self.resolve_epoch_collision(sender, header.config_epoch);
         }
         if self.myself().primary() == Some(sender) {
             self.learn_open_slots(heartbeat);
@@ -53,7 +53,7 @@ impl Cluster {
         open.retain(|_, (_, other)| self.table.find(other).is_some());
         if open != self.open_slots {
             self.open_slots = open;
-            self.changed();
+            self.record_persistent_change();
         }
     }
 
@@ -62,13 +62,13 @@ impl Cluster {
         for key in self.table[primary].replicas.clone().into_iter().chain([primary]) {
             self.table[key].shard = shard;
         }
-        self.changed();
+        self.record_persistent_change();
     }
 
     fn learn_replica(&mut self, sender: Key, primary: Option<Key>, header: &Header) {
         let is_my_primary = self.myself().primary() == Some(sender);
         if is_my_primary && primary == Some(MYSELF) {
-            return self.resolve_cycle(sender, header);
+            return self.resolve_replication_cycle(sender, header);
         }
         if self.table[sender].role != Role::Replica(primary) {
             if let Some(primary) = primary {
@@ -90,7 +90,7 @@ impl Cluster {
             }
             self.table.set_role(sender, Role::Replica(primary));
             self.pending_pushes.for_replicas |= primary == Some(MYSELF);
-            self.changed();
+            self.record_persistent_change();
         }
         if let Some(primary) = primary.filter(|_| self.myself().primary() == Some(sender))
             && self.table[primary].primary() != Some(sender)
@@ -107,7 +107,7 @@ impl Cluster {
     /// Resolves a cycle in which this node and its primary are replicas of each other. That happens if one of them
     /// crashed before its promotion was saved. Each node has a configuration epoch on record for the other, and the
     /// node with the greater recorded epoch becomes the primary.
-    fn resolve_cycle(&mut self, primary: Key, header: &Header) {
+    fn resolve_replication_cycle(&mut self, primary: Key, header: &Header) {
         let other = &self.table[primary];
         if (header.config_epoch, self.myself().id) > (other.config_epoch, other.id) {
             warn!("My primary {other} is my replica: I am the primary of epoch {}", header.config_epoch);
@@ -131,16 +131,16 @@ impl Cluster {
         if was_replica || epoch > self.table[key].config_epoch {
             self.table[key].config_epoch = epoch.max(self.table[key].config_epoch);
             self.redirect_open_slots(key);
-            self.changed();
+            self.record_persistent_change();
         }
         let head = self.table.primary_or_self(MYSELF);
         let contested = self.contested_imports(key, slots);
         let lost = self.transfer_slots(key, epoch, &slots.without(&contested));
         if !contested.is_empty() {
-            self.outbid(key);
+            self.raise_epoch_above(key);
         }
         if !lost.is_empty() {
-            self.shard_lost_slots(key);
+            self.on_shard_lost_slots(key);
             if self.myself().is_primary() {
                 info!("Slots{lost} now belong to node {}: deleting their keys", self.table[key]);
                 self.actions.push(Action::DropSlots(lost.iter().collect()));
@@ -183,7 +183,7 @@ impl Cluster {
                 self.pending_pushes.for_replicas = true;
             }
             self.table.set_owner(slot, Some(key));
-            self.changed();
+            self.record_persistent_change();
         }
         self.table.unclaimed = self.table.unclaimed.without(slots);
         for slot in self.table[key].slots.without(slots).without(&self.table.unclaimed).iter() {
@@ -202,7 +202,7 @@ impl Cluster {
 
     /// Handles the loss of slots from this node, or from its primary, to the node `heir`. If no slots remain, this node
     /// may become a replica of `heir`.
-    pub(super) fn shard_lost_slots(&mut self, heir: Key) {
+    pub(super) fn on_shard_lost_slots(&mut self, heir: Key) {
         if self.table[self.table.primary_or_self(MYSELF)].is_voter() {
             return;
         }
@@ -246,7 +246,7 @@ impl Cluster {
 
     /// Sends UPDATE if the header claims a slot for `claimant` although the slot's owner has a greater epoch. Returns
     /// whether UPDATE was sent.
-    pub(super) fn correct_claim(&mut self, link: LinkId, claimant: Key, header: &Header) -> bool {
+    pub(super) fn send_update_if_claim_is_stale(&mut self, link: LinkId, claimant: Key, header: &Header) -> bool {
         let foreign = header.slots.without(&self.table[claimant].slots);
         let mut owners = foreign.iter().filter_map(|slot| self.table.claimant(slot));
         let Some(owner) = owners.find(|owner| self.table[*owner].config_epoch > header.config_epoch) else {
@@ -263,7 +263,7 @@ impl Cluster {
     }
 
     /// Resolves an epoch collision between two primaries: the one with the smaller ID takes a new epoch.
-    fn resolve_collision(&mut self, sender: Key, epoch: u64) {
+    fn resolve_epoch_collision(&mut self, sender: Key, epoch: u64) {
         let myself = self.myself();
         if myself.is_primary() && myself.config_epoch == epoch && myself.id < self.table[sender].id && epoch < MAX_EPOCH
         {
@@ -276,7 +276,7 @@ impl Cluster {
 
     pub(super) fn next_epoch(&mut self) -> u64 {
         self.current_epoch = MAX_EPOCH.min(self.current_epoch + 1);
-        self.changed();
+        self.record_persistent_change();
         self.current_epoch
     }
 
@@ -363,7 +363,7 @@ impl Cluster {
         let Some(key) = self.orphan_to_migrate_to() else { return };
         let id = self.table[key].id;
         let since_ms = previous.filter(|(known, _)| *known == id).map_or(self.now(), |(_, since_ms)| since_ms);
-        if self.now() < since_ms + ORPHAN_MS {
+        if self.now() < since_ms + ORPHAN_MIGRATION_DELAY_MS {
             self.orphan = Some((id, since_ms));
         } else {
             info!("Migrating to orphaned primary {}", self.table[key]);

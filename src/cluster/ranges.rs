@@ -13,7 +13,7 @@ pub(super) struct Ranges(Vec<(u16, u16)>);
 impl Ranges {
     /// Builds a set from pairs of first and last slot. Returns `None` unless the ranges are sorted, lie below
     /// [`SLOTS`], and neither overlap nor touch.
-    pub(super) fn checked(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
+    pub(super) fn from_valid_pairs(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
         let is_valid = pairs.iter().all(|&(first, last)| first <= last && last < SLOTS)
             && pairs.windows(2).all(|two| two[0].1 + 1 < two[1].0);
         is_valid.then_some(Ranges(pairs))

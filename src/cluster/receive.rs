@@ -40,7 +40,7 @@ impl Cluster {
         }
         link.input = if rest.len() == buffer.len() { buffer } else { rest.to_vec() };
         // A long message may take more than the node timeout to arrive.
-        if let Some(key) = self.sender_on(id) {
+        if let Some(key) = self.identified_sender(id) {
             self.mark_seen(key);
         }
     }
@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     /// Returns the node that has identified itself on the link.
-    fn sender_on(&self, link: LinkId) -> Option<Key> {
+    fn identified_sender(&self, link: LinkId) -> Option<Key> {
         let key = self.bus.links.get(&link)?.node?;
         (matches!(link, LinkId::Incoming(_)) || self.table[key].is_linked()).then_some(key)
     }
@@ -80,12 +80,12 @@ impl Cluster {
             None => self.reject(link, "Invalid packet"),
             Some(Packet::Ignored) => {}
             Some(Packet::Light(payload)) => {
-                if let Some(sender) = self.sender_on(link) {
+                if let Some(sender) = self.identified_sender(link) {
                     self.mark_seen(sender);
                     self.deliver(payload);
                 }
             }
-            Some(Packet::Beat { kind, offset }) => self.on_beat(link, kind, offset),
+            Some(Packet::Beat { kind, offset }) => self.on_short_heartbeat(link, kind, offset),
             Some(Packet::Full { header, body, is_compact }) => self.on_message(link, &header, &body, is_compact),
         }
     }
@@ -95,14 +95,14 @@ impl Cluster {
         self.actions.push(Action::Deliver(Publication { is_sharded: payload.is_sharded, channel, message }));
     }
 
-    fn on_beat(&mut self, link: LinkId, kind: u16, offset: u64) {
+    fn on_short_heartbeat(&mut self, link: LinkId, kind: u16, offset: u64) {
         // A short heartbeat does not name its sender. If the link is not identified, close it, so that the peer
         // identifies itself on a new link.
-        let Some(sender) = self.sender_on(link) else { return self.close(link) };
+        let Some(sender) = self.identified_sender(link) else { return self.close(link) };
         self.mark_seen(sender);
         self.table[sender].offset = offset;
         if kind == kind::PING {
-            self.answer_beat(link);
+            self.answer_short_heartbeat(link);
         } else if let LinkId::Outgoing(_) = link {
             self.on_pong(sender);
         }
@@ -123,7 +123,7 @@ impl Cluster {
             self.current_epoch = header.current_epoch.max(header.config_epoch);
             self.is_unsaved = true;
         }
-        self.watch_for_rivals(header, body);
+        self.detect_contested_election(header, body);
         self.watch_for_pause(sender, header);
         self.watch_for_interruptions(sender, header, body);
         match body {
@@ -196,7 +196,7 @@ impl Cluster {
             let no_failover = header.flags & flag::NO_FAILOVER != 0;
             if (is_complete && node.set_profile(&heartbeat.profile)) || node.no_failover != no_failover {
                 node.no_failover = no_failover;
-                self.changed();
+                self.record_persistent_change();
             }
             self.learn_role_and_slots(link, sender, header, heartbeat);
         }

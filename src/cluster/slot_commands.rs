@@ -17,7 +17,7 @@ const INVALID_ACTION: Error =
 
 impl Cluster {
     pub(super) fn add_slots(&mut self, request: &Request<'_>) -> Outcome {
-        let slots = listed_slots(request, |slot| self.table.owner(slot).map(|_| "is already busy"))?;
+        let slots = parse_slot_arguments(request, |slot| self.table.owner(slot).map(|_| "is already busy"))?;
         if self.myself().is_replica() {
             return Err(Error::text("ERR Please use ADDSLOTS only with masters."));
         }
@@ -26,7 +26,8 @@ impl Cluster {
     }
 
     pub(super) fn delete_slots(&mut self, request: &Request<'_>) -> Outcome {
-        let slots = listed_slots(request, |slot| self.table.owner(slot).is_none().then_some("is already unassigned"))?;
+        let slots =
+            parse_slot_arguments(request, |slot| self.table.owner(slot).is_none().then_some("is already unassigned"))?;
         self.unassign(&slots);
         Ok(())
     }
@@ -42,7 +43,7 @@ impl Cluster {
     fn unassign(&mut self, slots: &Ranges) {
         self.open_slots.retain(|slot, _| !slots.contains(*slot));
         self.table.assign(slots, None);
-        self.changed();
+        self.record_persistent_change();
     }
 
     pub(super) fn set_slot(&mut self, request: &Request<'_>) -> Outcome {
@@ -80,7 +81,7 @@ impl Cluster {
             _ => return Err(INVALID_ACTION),
         }
         self.pending_pushes.for_replicas = true;
-        self.changed();
+        self.record_persistent_change();
         Ok(())
     }
 
@@ -112,13 +113,16 @@ impl Cluster {
             _ => {}
         }
         if is_loss {
-            self.shard_lost_slots(owner);
+            self.on_shard_lost_slots(owner);
         }
     }
 }
 
 /// Parses the slots or ranges in the arguments. `objection` returns the reason why a slot is not allowed.
-fn listed_slots(request: &Request<'_>, objection: impl Fn(u16) -> Option<&'static str>) -> Result<Ranges, Error> {
+fn parse_slot_arguments(
+    request: &Request<'_>,
+    objection: impl Fn(u16) -> Option<&'static str>,
+) -> Result<Ranges, Error> {
     let width = if request.name.ends_with("range") { 2 } else { 1 };
     if !request.args.len().is_multiple_of(width) {
         return Err(Error::arity(&format!("cluster|{}", request.name)));

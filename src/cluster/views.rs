@@ -47,7 +47,7 @@ fn write_fields(fields: &[(&str, Option<Field<'_>>)], out: &mut Writer<'_>) {
     }
 }
 
-fn unless_empty(text: &str) -> Option<Field<'_>> {
+fn text_field_unless_empty(text: &str) -> Option<Field<'_>> {
     (!text.is_empty()).then_some(Field::Text(text))
 }
 
@@ -89,11 +89,11 @@ impl Cluster {
             client_port: profile.client_port,
             client_tls_port: profile.client_tls_port,
             core_endpoints: profile.cores,
-            core_endpoints_use_tls: self.cores_use_tls(node),
+            core_endpoints_use_tls: self.shard_endpoints_use_tls(node),
         }
     }
 
-    fn cores_use_tls(&self, node: &Node) -> bool {
+    fn shard_endpoints_use_tls(&self, node: &Node) -> bool {
         self.config.tls_cluster || node.address.port == 0
     }
 
@@ -111,7 +111,7 @@ impl Cluster {
         let node = &self.table[target.key];
         let announced = if uses_tls { node.profile().client_tls_port } else { node.profile().client_port };
         match target.core_port {
-            Some(port) if uses_tls == self.cores_use_tls(node) => port,
+            Some(port) if uses_tls == self.shard_endpoints_use_tls(node) => port,
             _ if announced != 0 => announced,
             _ => self.port(node, uses_tls),
         }
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     /// Formats one line of CLUSTER NODES.
-    pub(super) fn describe(&self, key: Key, viewer: &Viewer) -> String {
+    pub(super) fn format_nodes_line(&self, key: Key, viewer: &Viewer) -> String {
         let node = &self.table[key];
         let (ip, port) = (self.client_ip(key, viewer), self.client_port(Target::node(key), viewer.uses_tls));
         let address =
@@ -157,7 +157,8 @@ impl Cluster {
     /// Returns the endpoints to which the client should send commands, each with its share of the node's slots.
     fn targets(&self, key: Key, viewer: &Viewer) -> Vec<(Target, Ranges)> {
         let node = &self.table[key];
-        if node.profile().cores.is_empty() || !node.is_voter() || viewer.uses_tls != self.cores_use_tls(node) {
+        if node.profile().cores.is_empty() || !node.is_voter() || viewer.uses_tls != self.shard_endpoints_use_tls(node)
+        {
             return vec![(Target::node(key), node.slots.clone())];
         }
         let cores = node.profile().cores.iter().enumerate();
@@ -193,12 +194,15 @@ impl Cluster {
             None => out.null(),
         }
         out.int(self.client_port(target, viewer.uses_tls).into());
-        out.bulk(node.id.of_core(target.core).as_bytes());
+        out.bulk(node.id.shard_endpoint_id(target.core).as_bytes());
         let preferred = self.config.cluster_preferred_endpoint_type;
         let fields = [
             ("ip", (preferred != EndpointType::Ip).then_some(Field::Text(&ip))),
-            ("hostname", unless_empty(&node.profile().hostname).filter(|_| preferred != EndpointType::Hostname)),
-            ("availability-zone", unless_empty(&node.profile().zone)),
+            (
+                "hostname",
+                text_field_unless_empty(&node.profile().hostname).filter(|_| preferred != EndpointType::Hostname),
+            ),
+            ("availability-zone", text_field_unless_empty(&node.profile().zone)),
         ];
         write_fields(&fields, out);
     }
@@ -233,7 +237,7 @@ impl Cluster {
 
     fn write_shards_node(&self, target: Target, viewer: &Viewer, out: &mut Writer<'_>) {
         let (node, ip) = (&self.table[target.key], self.routable_ip(target.key, viewer));
-        let id = node.id.of_core(target.core).to_string();
+        let id = node.id.shard_endpoint_id(target.core).to_string();
         let port =
             |uses_tls| Some(self.client_port(target, uses_tls).into()).filter(|port| *port != 0).map(Field::Number);
         let health = match node.offset {
@@ -247,11 +251,11 @@ impl Cluster {
             ("tls-port", port(true)),
             ("ip", Some(Field::Text(&ip))),
             ("endpoint", Some(Field::Text(self.preferred_host(node, &ip).unwrap_or_default()))),
-            ("hostname", unless_empty(&node.profile().hostname)),
+            ("hostname", text_field_unless_empty(&node.profile().hostname)),
             ("role", Some(Field::Text(if node.is_replica() { "replica" } else { "master" }))),
             ("replication-offset", Some(Field::Number(node.offset))),
             ("health", Some(Field::Text(health))),
-            ("availability-zone", unless_empty(&node.profile().zone)),
+            ("availability-zone", text_field_unless_empty(&node.profile().zone)),
         ];
         write_fields(&fields, out);
     }
@@ -260,7 +264,7 @@ impl Cluster {
         let ends =
             self.table.iter().flat_map(|(_, node)| [("to", node.id, node.outgoing), ("from", node.id, node.incoming)]);
         let links: Vec<_> = ends
-            .filter_map(|(direction, node, link)| Some((direction, node.to_string(), self.bus.established(link)?)))
+            .filter_map(|(direction, node, link)| Some((direction, node.to_string(), self.bus.established_link(link)?)))
             .collect();
         out.array(links.len());
         for (direction, node, (id, link)) in links {

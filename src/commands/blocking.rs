@@ -180,8 +180,8 @@ impl Ctx<'_> {
     }
 }
 
-const NEGATIVE: Error = Error::text("ERR timeout is negative");
-const OUT_OF_RANGE: Error = Error::text("ERR timeout is out of range");
+const NEGATIVE_TIMEOUT_ERROR: Error = Error::text("ERR timeout is negative");
+const TIMEOUT_OUT_OF_RANGE_ERROR: Error = Error::text("ERR timeout is out of range");
 
 /// Parses a timeout in seconds, decimals allowed, into a deadline. A timeout of 0 means no deadline.
 pub(crate) fn deadline_from_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u64>, Error> {
@@ -191,13 +191,13 @@ pub(crate) fn deadline_from_seconds(arg: &[u8], now_ms: u64) -> Result<Option<u6
         // large or nearly zero.
         return match LongDouble::parse(arg) {
             None => Err(NOT_A_FLOAT),
-            Some(_) if arg.starts_with(b"-") => Err(NEGATIVE),
-            Some(_) => Err(OUT_OF_RANGE),
+            Some(_) if arg.starts_with(b"-") => Err(NEGATIVE_TIMEOUT_ERROR),
+            Some(_) => Err(TIMEOUT_OUT_OF_RANGE_ERROR),
         };
     };
     let ms = (seconds * 1000.0).ceil();
     if ms >= i64::MAX as f64 {
-        return Err(OUT_OF_RANGE);
+        return Err(TIMEOUT_OUT_OF_RANGE_ERROR);
     }
     deadline_after(ms as i64, now_ms)
 }
@@ -210,9 +210,11 @@ pub(crate) fn deadline_from_millis(arg: &[u8], now_ms: u64) -> Result<Option<u64
 
 fn deadline_after(ms: i64, now_ms: u64) -> Result<Option<u64>, Error> {
     match u64::try_from(ms) {
-        Err(_) => Err(NEGATIVE),
+        Err(_) => Err(NEGATIVE_TIMEOUT_ERROR),
         Ok(0) => Ok(None),
-        Ok(ms) => now_ms.checked_add(ms).filter(|at| i64::try_from(*at).is_ok()).map(Some).ok_or(OUT_OF_RANGE),
+        Ok(ms) => {
+            now_ms.checked_add(ms).filter(|at| i64::try_from(*at).is_ok()).map(Some).ok_or(TIMEOUT_OUT_OF_RANGE_ERROR)
+        }
     }
 }
 
@@ -221,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts() {
+    fn timeouts_are_parsed_into_deadlines() {
         let seconds =
             |text: &str| deadline_from_seconds(text.as_bytes(), 1000).map_err(|error| error.message().to_vec());
         assert_eq!(seconds("0"), Ok(None));

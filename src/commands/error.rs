@@ -86,7 +86,7 @@ pub type Outcome = Result<(), Error>;
 
 /// The maximum number of bytes of an unknown command name that an error message quotes. The same limit applies to the
 /// quoted arguments.
-pub(super) const ERROR_TEXT_BYTES: usize = 128;
+pub(super) const MAX_QUOTED_BYTES_IN_ERROR: usize = 128;
 
 /// Truncates `arg` at its first NUL byte, as C would.
 pub fn c_string(arg: &[u8]) -> &[u8] {
@@ -96,5 +96,5 @@ pub fn c_string(arg: &[u8]) -> &[u8] {
 /// Returns the prefix of `word` that an error echoes.
 pub fn clipped(word: &[u8]) -> &[u8] {
     let text = c_string(word);
-    &text[..text.len().min(ERROR_TEXT_BYTES)]
+    &text[..text.len().min(MAX_QUOTED_BYTES_IN_ERROR)]
 }

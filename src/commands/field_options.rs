@@ -14,12 +14,12 @@ pub(super) const NO_FIELD: i64 = -2;
 /// Per-field reply: the field has no expiry.
 pub(super) const NO_EXPIRY: i64 = -1;
 pub(super) const CONDITION_NOT_MET: i64 = 0;
-pub(super) const DONE: i64 = 1;
+pub(super) const EXPIRY_UPDATED: i64 = 1;
 /// Per-field reply: the time was in the past, so the field was deleted.
 pub(super) const DELETED: i64 = 2;
 
 /// The keywords that differ between the hash commands and the set commands.
-pub(super) struct Family {
+pub(super) struct FieldKeywords {
     /// The keyword that introduces the field list, in lower case.
     keyword: &'static str,
     /// The name of the field count in HEXPIRE's error text.
@@ -32,7 +32,7 @@ pub(super) struct Family {
     if_none: &'static str,
 }
 
-pub(super) const FIELDS: Family = Family {
+pub(super) const FIELDS: FieldKeywords = FieldKeywords {
     keyword: "fields",
     count_name: "numFields",
     add_command: "hsetex",
@@ -40,7 +40,7 @@ pub(super) const FIELDS: Family = Family {
     if_all: "FXX",
     if_none: "FNX",
 };
-pub(super) const MEMBERS: Family = Family {
+pub(super) const MEMBERS: FieldKeywords = FieldKeywords {
     keyword: "members",
     count_name: "numMembers",
     add_command: "saddex",
@@ -49,13 +49,13 @@ pub(super) const MEMBERS: Family = Family {
     if_none: "MNX",
 };
 
-impl Family {
+impl FieldKeywords {
     /// Parses `FIELDS numfields` at argument `at` and returns the index of the first field. Fails unless exactly
     /// `numfields` arguments follow.
     pub(super) fn first(&self, args: &Args<'_>, at: usize) -> Result<usize, Error> {
         let not_positive = || Error::with(format!("ERR Number of {} must be a positive integer", self.keyword));
         let count = self.count(args, at)?.ok_or_else(not_positive)?;
-        if at + 2 + count == args.len() { Ok(at + 2) } else { Err(self.wrong_count()) }
+        if at + 2 + count == args.len() { Ok(at + 2) } else { Err(self.count_mismatch_error()) }
     }
 
     /// Returns the number in `FIELDS numfields` at argument `at`, if it is positive.
@@ -67,13 +67,13 @@ impl Family {
         Ok(args.opt(at + 1).and_then(|count| int(count).ok()).filter(|count| *count > 0).map(|count| count as usize))
     }
 
-    fn wrong_count(&self) -> Error {
+    fn count_mismatch_error(&self) -> Error {
         Error::with(format!("ERR The `num{}` parameter must match the number of arguments", self.keyword))
     }
 }
 
 /// Parses a field's expiry into Unix milliseconds.
-pub(super) fn field_time(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
+pub(super) fn parse_field_expiry_ms(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
     let amount = int(amount)?;
     if amount < 0 {
         return Err(Error::text("ERR invalid expire time, must be >= 0"));
@@ -119,14 +119,14 @@ pub(super) struct ExpireOptions<'a> {
 }
 
 impl<'a> ExpireOptions<'a> {
-    pub(super) fn parse(args: &Args<'a>, family: &Family) -> Result<Self, Error> {
+    pub(super) fn parse(args: &Args<'a>, family: &FieldKeywords) -> Result<Self, Error> {
         let mut options = ExpireOptions { args: *args, conditions: [None; 2], first: 0, count: 0 };
         let at = 3 + args.iter_from(3).take_while(|word| options.take_condition(word)).count();
         let not_positive = || Error::with(format!("ERR Parameter `{}` should be greater than 0", family.count_name));
         (options.first, options.count) = (at + 2, family.count(args, at)?.ok_or_else(not_positive)?);
         let end = options.first + options.count;
         if end > args.len() || !args.iter_from(end).all(|word| options.take_condition(word)) {
-            return Err(family.wrong_count());
+            return Err(family.count_mismatch_error());
         }
         Ok(options)
     }
@@ -148,7 +148,7 @@ impl<'a> ExpireOptions<'a> {
     }
 
     /// Returns whether the new expiry replaces the old one.
-    pub(super) fn allow(&self, old_ms: Option<u64>, new_ms: u64) -> bool {
+    pub(super) fn conditions_hold(&self, old_ms: Option<u64>, new_ms: u64) -> bool {
         self.conditions.iter().flatten().all(|condition| condition.holds(old_ms, new_ms))
     }
 }
@@ -175,7 +175,7 @@ pub(super) struct AddOptions<'a> {
 }
 
 impl<'a> AddOptions<'a> {
-    pub(super) fn parse(args: &Args<'a>, family: &Family, now_ms: u64) -> Result<Self, Error> {
+    pub(super) fn parse(args: &Args<'a>, family: &FieldKeywords, now_ms: u64) -> Result<Self, Error> {
         let width = family.add_width;
         let mut options =
             AddOptions { args: *args, must_exist: None, lifetime: Lifetime::Unspecified, first: 0, len: 0, width };
@@ -187,8 +187,8 @@ impl<'a> AddOptions<'a> {
     }
 
     /// Parses the option at argument `i`. Returns the number of arguments it consumes.
-    fn parse_option(&mut self, i: usize, family: &Family, now_ms: u64) -> Result<usize, Error> {
-        let Family { keyword, add_command, if_all, if_none, .. } = *family;
+    fn parse_option(&mut self, i: usize, family: &FieldKeywords, now_ms: u64) -> Result<usize, Error> {
+        let FieldKeywords { keyword, add_command, if_all, if_none, .. } = *family;
         let args = self.args;
         let time = TimeForm::from_word(args.get(i));
         if time.is_some() || args.is(i, "keepttl") {
@@ -198,7 +198,7 @@ impl<'a> AddOptions<'a> {
             self.lifetime = Lifetime::Keep;
             let Some(form) = time else { return Ok(1) };
             let amount = args.opt(i + 1).ok_or(Error::text("ERR missing expire time"))?;
-            self.lifetime = Lifetime::At(field_time(form, amount, now_ms, add_command)?);
+            self.lifetime = Lifetime::At(parse_field_expiry_ms(form, amount, now_ms, add_command)?);
             Ok(2)
         } else if args.is(i, if_all) || args.is(i, if_none) {
             match self.must_exist.replace(args.is(i, if_all)) {
@@ -229,7 +229,7 @@ impl<'a> AddOptions<'a> {
     }
 
     /// Returns whether the existence condition holds.
-    pub(super) fn allow(&self, exists: impl Fn(&[u8]) -> bool) -> bool {
+    pub(super) fn conditions_hold(&self, exists: impl Fn(&[u8]) -> bool) -> bool {
         self.must_exist.is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted))
     }
 }

@@ -18,8 +18,8 @@ pub(crate) fn execute(commands: &Commands, id: CommandId, args: &Args<'_>, out: 
     match commands.get(id).name {
         "count" => out.int(commands.named().len() as i64),
         "docs" => docs(commands, args, out),
-        "getkeys" => return get_keys(commands, args, Detail::Keys, out),
-        "getkeysandflags" => return get_keys(commands, args, Detail::KeysAndFlags, out),
+        "getkeys" => return get_keys(commands, args, GetKeysDetail::Keys, out),
+        "getkeysandflags" => return get_keys(commands, args, GetKeysDetail::KeysAndFlags, out),
         "info" => info(commands, args, out),
         "list" => return list(commands, args, out),
         _ => all(commands, out),
@@ -115,12 +115,12 @@ fn list(commands: &Commands, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
     Ok(())
 }
 
-enum Detail {
+enum GetKeysDetail {
     Keys,
     KeysAndFlags,
 }
 
-fn get_keys(commands: &Commands, args: &Args<'_>, detail: Detail, out: &mut Writer<'_>) -> Outcome {
+fn get_keys(commands: &Commands, args: &Args<'_>, detail: GetKeysDetail, out: &mut Writer<'_>) -> Outcome {
     let (buf, spans, bigs) = args.parts();
     let args = &Args::new(buf, &spans[2..], bigs);
     let command = commands.get(commands.lookup(args).ok_or(Error::text("ERR Invalid command specified"))?);
@@ -140,8 +140,8 @@ fn get_keys(commands: &Commands, args: &Args<'_>, detail: Detail, out: &mut Writ
     out.array(found.len());
     for (index, access) in found {
         match detail {
-            Detail::Keys => out.bulk(args.get(index)),
-            Detail::KeysAndFlags => {
+            GetKeysDetail::Keys => out.bulk(args.get(index)),
+            GetKeysDetail::KeysAndFlags => {
                 out.array(2);
                 out.bulk(args.get(index));
                 write_names(access.names(), out);
@@ -343,7 +343,7 @@ mod tests {
     use crate::resp::{Out, OwnedArgs, Proto};
 
     /// Returns the reply to a COMMAND call, with line breaks as spaces.
-    fn ask_of(commands: &Commands, line: &str, proto: Proto) -> String {
+    fn command_reply_for(commands: &Commands, line: &str, proto: Proto) -> String {
         let args: OwnedArgs = line.split(' ').collect();
         let args = args.args();
         let mut out = Out::default();
@@ -356,51 +356,51 @@ mod tests {
         String::from_utf8(out.buf).expect("text").replace("\r\n", " ").trim_end().to_owned()
     }
 
-    fn ask(line: &str) -> String {
-        ask_of(&Commands::new(), line, Proto::Resp2)
+    fn resp2_reply(line: &str) -> String {
+        command_reply_for(&Commands::new(), line, Proto::Resp2)
     }
 
-    fn ask3(line: &str) -> String {
-        ask_of(&Commands::new(), line, Proto::Resp3)
+    fn resp3_reply(line: &str) -> String {
+        command_reply_for(&Commands::new(), line, Proto::Resp3)
     }
 
     #[test]
     fn info_in_both_protocols() {
         assert_eq!(
-            ask("command info TTL"),
+            resp2_reply("command info TTL"),
             "*1 *10 $3 ttl :2 *2 +readonly +fast :1 :1 :1 *3 +@keyspace +@read +@fast *1 $23 nondeterministic_output *1 *6 $5 flags \
              *2 +RO +access $12 begin_search *4 $4 type $5 index $4 spec *2 $5 index :1 $9 find_keys *4 $4 type $5 range $4 spec *6 \
              $7 lastkey :0 $7 keystep :1 $5 limit :0 *0"
         );
         assert_eq!(
-            ask3("command info ttl"),
+            resp3_reply("command info ttl"),
             "*1 *10 $3 ttl :2 ~2 +readonly +fast :1 :1 :1 ~3 +@keyspace +@read +@fast ~1 $23 nondeterministic_output ~1 %3 $5 flags \
              ~2 +RO +access $12 begin_search %2 $4 type $5 index $4 spec %1 $5 index :1 $9 find_keys %2 $4 type $5 range $4 spec %3 \
              $7 lastkey :0 $7 keystep :1 $5 limit :0 ~0"
         );
         assert_eq!(
-            ask("command info config|get foo client|"),
+            resp2_reply("command info config|get foo client|"),
             "*3 *10 $10 config|get :-3 *4 +admin +noscript +loading +stale :0 :0 :0 *3 +@admin +@slow +@dangerous *0 *0 *0 $-1 $-1"
         );
-        assert!(ask3("command info slowlog").starts_with(
+        assert!(resp3_reply("command info slowlog").starts_with(
             "*1 *10 $7 slowlog :-2 ~0 :0 :0 :0 ~1 +@slow ~0 ~0 *4 *10 $11 slowlog|get :-2 ~3 +admin +loading +stale :0"
         ));
-        assert!(ask3("command info set").contains("~1 %4 $5 notes $"));
-        assert_eq!(ask3("command info foo"), "*1 _");
+        assert!(resp3_reply("command info set").contains("~1 %4 $5 notes $"));
+        assert_eq!(resp3_reply("command info foo"), "*1 _");
     }
 
     #[test]
     fn docs_in_both_protocols() {
         let summary = "Returns the seconds that a key has left to live.";
         assert_eq!(
-            ask("command docs ttl nosuch"),
+            resp2_reply("command docs ttl nosuch"),
             format!(
                 "*2 $3 ttl *10 $7 summary ${} {summary} $5 since $5 1.0.0 $5 group $7 generic $10 complexity $4 O(1) $9 arguments \
                  *1 *8 $4 name $3 key $4 type $3 key $12 display_text $3 key $14 key_spec_index :0",
                 summary.len()
             )
         );
-        let getset = ask3("command docs getset");
+        let getset = resp3_reply("command docs getset");
         assert!(getset.starts_with("%1 $6 getset %8 $7 summary $"), "{getset}");
         assert!(
             getset.contains(
@@ -409,11 +409,11 @@ mod tests {
             "{getset}"
         );
         let samples = "%5 $4 name $5 count $4 type $7 integer $12 display_text $5 count $5 token $7 SAMPLES $5 flags ~1 +optional";
-        assert!(ask3("command docs memory|usage").ends_with(samples));
-        assert!(ask3("command docs object").contains("$11 subcommands %5 $15 object|encoding %5 $7 summary"));
-        assert!(ask("command docs debug").contains("$9 doc_flags *1 +syscmd"));
-        assert!(ask("command docs mget").ends_with("$14 key_spec_index :0 $5 flags *1 +multiple"));
-        assert_eq!(ask3("command docs nosuch"), "%0");
+        assert!(resp3_reply("command docs memory|usage").ends_with(samples));
+        assert!(resp3_reply("command docs object").contains("$11 subcommands %5 $15 object|encoding %5 $7 summary"));
+        assert!(resp2_reply("command docs debug").contains("$9 doc_flags *1 +syscmd"));
+        assert!(resp2_reply("command docs mget").ends_with("$14 key_spec_index :0 $5 flags *1 +multiple"));
+        assert_eq!(resp3_reply("command docs nosuch"), "%0");
     }
 
     /// COMMAND INFO and COMMAND DOCS stop writing at the reply size limit, even if the request repeats a command name
@@ -434,15 +434,15 @@ mod tests {
 
     #[test]
     fn list_and_its_filters() {
-        let all = ask("command list");
+        let all = resp2_reply("command list");
         assert!(all.starts_with(&format!("*{} ", Commands::new().count())));
         assert!(all.contains("$11 client|kill"));
-        assert_eq!(ask("command list filterby pattern STRLE*"), "*1 $6 strlen");
-        assert_eq!(ask("command list filterby pattern memory|p*"), "*1 $12 memory|purge");
-        assert_eq!(ask("command list FILTERBY aclcat nosuch"), "*0");
-        assert_eq!(ask("command list filterby aclcat @read"), "*0");
-        assert_eq!(ask("command list filterby module x"), "*0");
-        let dangerous = ask("command list filterby ACLCAT Dangerous");
+        assert_eq!(resp2_reply("command list filterby pattern STRLE*"), "*1 $6 strlen");
+        assert_eq!(resp2_reply("command list filterby pattern memory|p*"), "*1 $12 memory|purge");
+        assert_eq!(resp2_reply("command list FILTERBY aclcat nosuch"), "*0");
+        assert_eq!(resp2_reply("command list filterby aclcat @read"), "*0");
+        assert_eq!(resp2_reply("command list filterby module x"), "*0");
+        let dangerous = resp2_reply("command list filterby ACLCAT Dangerous");
         assert!(
             dangerous.contains("$4 keys") && dangerous.contains("$11 client|kill") && !dangerous.contains("$3 get"),
             "{dangerous}"
@@ -453,45 +453,45 @@ mod tests {
             "command list filterby x y",
             "command list filterby module x y",
         ] {
-            assert_eq!(ask(line), "-ERR syntax error", "{line}");
+            assert_eq!(resp2_reply(line), "-ERR syntax error", "{line}");
         }
     }
 
     #[test]
     fn keys_of_a_command_line() {
-        assert_eq!(ask("command getkeys MSET a 1 b 2"), "*2 $1 a $1 b");
-        assert_eq!(ask("command getkeys object encoding k"), "*1 $1 k");
-        assert_eq!(ask("command getkeysandflags ttl a"), "*1 *2 $1 a *2 +RO +access");
-        assert_eq!(ask3("command getkeysandflags set a b get"), "*1 *2 $1 a ~3 +RW +access +update");
+        assert_eq!(resp2_reply("command getkeys MSET a 1 b 2"), "*2 $1 a $1 b");
+        assert_eq!(resp2_reply("command getkeys object encoding k"), "*1 $1 k");
+        assert_eq!(resp2_reply("command getkeysandflags ttl a"), "*1 *2 $1 a *2 +RO +access");
+        assert_eq!(resp3_reply("command getkeysandflags set a b get"), "*1 *2 $1 a ~3 +RW +access +update");
         assert_eq!(
-            ask("command getkeysandflags rename a b"),
+            resp2_reply("command getkeysandflags rename a b"),
             "*2 *2 $1 a *3 +RW +access +delete *2 $1 b *2 +OW +update"
         );
         for line in ["command getkeys foo", "command getkeys object foo k", "command getkeys get|x a"] {
-            assert_eq!(ask(line), "-ERR Invalid command specified", "{line}");
+            assert_eq!(resp2_reply(line), "-ERR Invalid command specified", "{line}");
         }
         for line in ["command getkeys ping", "command getkeys client kill", "command getkeys client"] {
-            assert_eq!(ask(line), "-ERR The command has no key arguments", "{line}");
+            assert_eq!(resp2_reply(line), "-ERR The command has no key arguments", "{line}");
         }
         for line in
             ["command getkeys get", "command getkeys get a b", "command getkeys mset a", "command getkeys bitop and a"]
         {
-            assert_eq!(ask(line), "-ERR Invalid number of arguments specified for command", "{line}");
+            assert_eq!(resp2_reply(line), "-ERR Invalid number of arguments specified for command", "{line}");
         }
     }
 
     #[test]
-    fn renamed_commands_keep_their_own_name() {
+    fn renamed_commands_report_their_original_name() {
         let mut commands = Commands::new();
         assert_eq!(commands.rename(b"get", b"fetch"), Ok(()));
         assert_eq!(commands.rename(b"del", b""), Ok(()));
-        assert_eq!(ask_of(&commands, "command info get del", Proto::Resp2), "*2 $-1 $-1");
-        assert!(ask_of(&commands, "command info fetch", Proto::Resp2).starts_with("*1 *10 $3 get :2"));
+        assert_eq!(command_reply_for(&commands, "command info get del", Proto::Resp2), "*2 $-1 $-1");
+        assert!(command_reply_for(&commands, "command info fetch", Proto::Resp2).starts_with("*1 *10 $3 get :2"));
         let count = Commands::new().named().len();
-        assert_eq!(ask("command count"), format!(":{count}"));
-        assert_eq!(ask_of(&commands, "command count", Proto::Resp2), format!(":{}", count - 1));
-        assert!(ask_of(&commands, "command", Proto::Resp2).starts_with(&format!("*{} *10 ", count - 1)));
-        assert_eq!(ask("command info"), ask("command"));
+        assert_eq!(resp2_reply("command count"), format!(":{count}"));
+        assert_eq!(command_reply_for(&commands, "command count", Proto::Resp2), format!(":{}", count - 1));
+        assert!(command_reply_for(&commands, "command", Proto::Resp2).starts_with(&format!("*{} *10 ", count - 1)));
+        assert_eq!(resp2_reply("command info"), resp2_reply("command"));
     }
 
     #[test]

@@ -60,11 +60,11 @@ pub(crate) const fn single_key(command: &Command) -> Option<u8> {
 /// Returns the key positions that `spec` describes. Returns `None` if the option that introduces the keys is absent, if
 /// the key count is zero, or if `spec` is marked NOT_KEY.
 pub(crate) fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
-    if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { named_range(spec, args) }
+    if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { spec_arg_range(spec, args) }
 }
 
 #[inline]
-fn named_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
+fn spec_arg_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
     let begin = match (spec.parser, spec.begin) {
         (Some(parser), _) => return Ok(parser(args)),
         (None, BeginSearch::Index(index)) => index as usize,
@@ -121,12 +121,12 @@ pub(crate) fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut
 /// Calls `f` with the index of each argument whose slot routes the command in a cluster: keys, shard channels and
 /// cursors. Invalid arguments are left for the handler to reject.
 #[inline]
-pub(crate) fn for_each_routed(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
+pub(crate) fn for_each_routing_arg(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
     // The initial CLUSTERSCAN cursor, 0, does not identify a slot.
     if command.name == "clusterscan" && args.is(1, "0") {
         return;
     }
-    command.keys.iter().filter_map(|spec| named_range(spec, args).ok()?).flat_map(KeyRange::indices).for_each(f);
+    command.keys.iter().filter_map(|spec| spec_arg_range(spec, args).ok()?).flat_map(KeyRange::indices).for_each(f);
 }
 
 /// The iterator returned by [`keys`].
@@ -205,40 +205,40 @@ mod tests {
     use crate::commands::{Group, Handler, Server};
     use crate::resp::OwnedArgs;
 
-    fn owned(line: &str) -> OwnedArgs {
+    fn args_from_line(line: &str) -> OwnedArgs {
         line.split_whitespace().collect()
     }
 
     /// Returns the keys of a call as `index:flags`.
-    fn found(line: &str) -> Vec<String> {
-        let args = owned(line);
+    fn describe_keys(line: &str) -> Vec<String> {
+        let args = args_from_line(line);
         let (_, command) = Commands::new().resolve(&args.args()).expect(line);
         let keys = keys(command, &args.args()).expect(line);
         keys.map(|(i, access)| format!("{i}:{}", access.names().collect::<Vec<_>>().join(" "))).collect()
     }
 
     #[test]
-    fn fixed_and_open_ranges() {
-        assert_eq!(found("get k"), ["1:RO access"]);
-        assert_eq!(found("MGET a b c"), ["1:RO access", "2:RO access", "3:RO access"]);
-        assert_eq!(found("mset a 1 b 2"), ["1:OW update", "3:OW update"]);
-        assert_eq!(found("mset a 1 b"), ["1:OW update", "3:OW update"]);
-        assert_eq!(found("lcs a b len"), ["1:RO access", "2:RO access"]);
-        assert_eq!(found("rename a b"), ["1:RW access delete", "2:OW update"]);
-        assert_eq!(found("bitop and d a b"), ["2:OW update", "3:RO access", "4:RO access"]);
-        assert_eq!(found("object encoding k"), ["2:RO"]);
-        assert_eq!(found("memory usage k samples 5"), ["2:RO"]);
-        assert_eq!(found("sintercard 2 a b limit 5"), ["2:RO access", "3:RO access"]);
-        assert_eq!(found("sort k by w_* limit 0 store store d get a"), ["1:RO access"]);
-        assert_eq!(found("sort k store store store d get #"), ["1:RO access", "5:OW update"]);
-        assert_eq!(found("sort_ro k by w_*"), ["1:RO access"]);
-        assert!(found("ping").is_empty());
+    fn keys_are_found_in_fixed_and_open_ended_ranges() {
+        assert_eq!(describe_keys("get k"), ["1:RO access"]);
+        assert_eq!(describe_keys("MGET a b c"), ["1:RO access", "2:RO access", "3:RO access"]);
+        assert_eq!(describe_keys("mset a 1 b 2"), ["1:OW update", "3:OW update"]);
+        assert_eq!(describe_keys("mset a 1 b"), ["1:OW update", "3:OW update"]);
+        assert_eq!(describe_keys("lcs a b len"), ["1:RO access", "2:RO access"]);
+        assert_eq!(describe_keys("rename a b"), ["1:RW access delete", "2:OW update"]);
+        assert_eq!(describe_keys("bitop and d a b"), ["2:OW update", "3:RO access", "4:RO access"]);
+        assert_eq!(describe_keys("object encoding k"), ["2:RO"]);
+        assert_eq!(describe_keys("memory usage k samples 5"), ["2:RO"]);
+        assert_eq!(describe_keys("sintercard 2 a b limit 5"), ["2:RO access", "3:RO access"]);
+        assert_eq!(describe_keys("sort k by w_* limit 0 store store d get a"), ["1:RO access"]);
+        assert_eq!(describe_keys("sort k store store store d get #"), ["1:RO access", "5:OW update"]);
+        assert_eq!(describe_keys("sort_ro k by w_*"), ["1:RO access"]);
+        assert!(describe_keys("ping").is_empty());
     }
 
     #[test]
-    fn one_key_at_a_fixed_place() {
+    fn single_key_requires_one_key_at_a_fixed_index() {
         let single = |line: &str| {
-            let args = owned(line);
+            let args = args_from_line(line);
             let (_, command) = Commands::new().resolve(&args.args()).expect(line);
             single_key(command)
         };
@@ -251,20 +251,20 @@ mod tests {
 
     #[test]
     fn access_depends_on_the_options() {
-        assert_eq!(found("set k v"), ["1:OW update"]);
-        assert_eq!(found("set k get"), ["1:OW update"]);
-        assert_eq!(found("set k v nx GET"), ["1:RW access update"]);
-        assert_eq!(found("bitfield k"), ["1:RO access"]);
-        assert_eq!(found("bitfield k get u8 0 overflow wrap GET u4 #1"), ["1:RO access"]);
-        assert_eq!(found("bitfield k get u8 0 set u8 0 1"), ["1:RW access update"]);
-        assert_eq!(found("bitfield k get u8"), ["1:RW access update"]);
+        assert_eq!(describe_keys("set k v"), ["1:OW update"]);
+        assert_eq!(describe_keys("set k get"), ["1:OW update"]);
+        assert_eq!(describe_keys("set k v nx GET"), ["1:RW access update"]);
+        assert_eq!(describe_keys("bitfield k"), ["1:RO access"]);
+        assert_eq!(describe_keys("bitfield k get u8 0 overflow wrap GET u4 #1"), ["1:RO access"]);
+        assert_eq!(describe_keys("bitfield k get u8 0 set u8 0 1"), ["1:RW access update"]);
+        assert_eq!(describe_keys("bitfield k get u8"), ["1:RW access update"]);
     }
 
     fn indices(spec: KeySpec, line: &str) -> Result<Vec<usize>, InvalidKeys> {
         let specs: &'static [KeySpec] = Box::leak(Box::new([spec]));
         let command = Command::new("test", -1, Group::Generic, Handler::Server(Server::Ping)).keys(specs);
         let mut called = Vec::new();
-        let args = owned(line);
+        let args = args_from_line(line);
         for_each_key(&command, &args.args(), |i| called.push(i))?;
         Ok(called)
     }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn counted_keys() {
+    fn keys_are_found_after_a_key_count() {
         let eval = spec(BeginSearch::Index(2), FindKeys::Counted { count: 0, first: 1, step: 1 });
         assert_eq!(indices(eval, "eval s 2 a b c"), Ok(vec![3, 4]));
         assert_eq!(indices(eval, "eval s 0 a"), Ok(vec![]));
@@ -283,7 +283,7 @@ mod tests {
         for line in
             ["eval s 3 a b", "eval s -1 a", "eval s x a", "eval s +1 a", "eval s 18446744073709551615 a", "eval s"]
         {
-            let args = owned(line);
+            let args = args_from_line(line);
             assert_eq!(key_range(&eval, &args.args()), Err(InvalidKeys), "{line}");
         }
     }
@@ -306,7 +306,7 @@ mod tests {
             ("xreadgroup group g c count 1 noack", vec![]),
             ("xread streams a b 0", vec![]),
         ] {
-            assert_eq!(found(line), keys, "{line}");
+            assert_eq!(describe_keys(line), keys, "{line}");
         }
     }
 }

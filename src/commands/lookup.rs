@@ -9,7 +9,7 @@
 //!
 //! `rename-command` only changes the name under which a command is found. Its id and full name stay the same.
 
-use super::error::{ERROR_TEXT_BYTES, c_string, clipped};
+use super::error::{MAX_QUOTED_BYTES_IN_ERROR, c_string, clipped};
 use super::redaction::RedactedArgs;
 use super::{Acl, Command, Error, Flags, Group, table};
 use crate::resp::Args;
@@ -195,7 +195,7 @@ impl Commands {
     pub fn resolve(&self, args: &Args<'_>) -> Result<(CommandId, &'static Command), Error> {
         let id = match self.lookup(args) {
             Some(id) => id,
-            None => return Err(self.unknown(args)),
+            None => return Err(self.unknown_name_error(args)),
         };
         self.check(id, args)
     }
@@ -222,16 +222,16 @@ impl Commands {
     }
 
     #[cold]
-    fn unknown(&self, args: &Args<'_>) -> Error {
+    fn unknown_name_error(&self, args: &Args<'_>) -> Error {
         match self.find(args.get(0)) {
-            None => unknown_command(&RedactedArgs::of(Self::original(args.get(0), args.opt(1)), args)),
+            None => unknown_command(&RedactedArgs::of(Self::find_ignoring_renames(args.get(0), args.opt(1)), args)),
             Some(_) => unknown_subcommand(args),
         }
     }
 
     /// Finds a command or subcommand by its original name, ignoring `rename-command`. Redaction needs this, because a
     /// client may still send a password to a command under its old name.
-    fn original(name: &[u8], sub: Option<&[u8]>) -> Option<&'static Command> {
+    fn find_ignoring_renames(name: &[u8], sub: Option<&[u8]>) -> Option<&'static Command> {
         let named = |command: &&Command, name: &[u8]| command.name.as_bytes().eq_ignore_ascii_case(name);
         let top = table::COMMANDS.iter().find(|command| named(command, name))?;
         Some(sub.and_then(|sub| top.subcommands.iter().find(|command| named(command, sub))).unwrap_or(top))
@@ -278,11 +278,11 @@ impl Commands {
 fn unknown_command(args: &RedactedArgs<'_>) -> Error {
     let mut shown: Vec<u8> = Vec::new();
     for arg in args.iter_from(1) {
-        if shown.len() >= ERROR_TEXT_BYTES {
+        if shown.len() >= MAX_QUOTED_BYTES_IN_ERROR {
             break;
         }
         let text = c_string(arg);
-        let text = &text[..text.len().min(ERROR_TEXT_BYTES - shown.len())];
+        let text = &text[..text.len().min(MAX_QUOTED_BYTES_IN_ERROR - shown.len())];
         shown.push(b'\'');
         shown.extend_from_slice(text);
         shown.extend_from_slice(b"' ");
@@ -335,11 +335,11 @@ impl FoldedName {
 /// the next.
 #[inline]
 fn lower_case(bytes: u64) -> u64 {
-    const EACH: u64 = 0x0101_0101_0101_0101;
-    let low = bytes & (0x7f * EACH);
-    let from_a = low + (0x80 - b'A' as u64) * EACH;
-    let after_z = low + (0x7f - b'Z' as u64) * EACH;
-    let upper = (from_a ^ after_z) & !bytes & (0x80 * EACH);
+    const ONE_IN_EACH_BYTE: u64 = 0x0101_0101_0101_0101;
+    let low = bytes & (0x7f * ONE_IN_EACH_BYTE);
+    let from_a = low + (0x80 - b'A' as u64) * ONE_IN_EACH_BYTE;
+    let after_z = low + (0x7f - b'Z' as u64) * ONE_IN_EACH_BYTE;
+    let upper = (from_a ^ after_z) & !bytes & (0x80 * ONE_IN_EACH_BYTE);
     bytes | (upper >> 2)
 }
 
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn folding_is_ascii_lower_case() {
+    fn name_folding_equals_ascii_lowercasing() {
         for byte in 0..=255u8 {
             let name = [byte; 8];
             assert_eq!(lower_case(u64::from_le_bytes(name)), u64::from_le_bytes(name.map(|b| b.to_ascii_lowercase())));
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sentinel_has_some_commands_only() {
+    fn a_sentinel_offers_only_its_subset_of_commands() {
         let commands = Commands::for_sentinel();
         assert!(commands.find(b"get").is_none() && commands.find(b"sentinel").is_some());
         let client = commands.find(b"client").unwrap();

@@ -57,7 +57,7 @@ pub(crate) fn clamp_range(start: i64, end: i64, len: u64) -> Option<Range<u64>> 
 }
 
 /// Like [`clamp_range`], but returns `None` if both indices are negative and `start > end` (GETRANGE, BITCOUNT).
-pub(crate) fn clamp_uncrossed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
+pub(crate) fn clamp_range_unless_reversed(start: i64, end: i64, len: u64) -> Option<Range<u64>> {
     if start < 0 && end < 0 && start > end {
         return None;
     }
@@ -133,7 +133,7 @@ pub(crate) enum Lifetime<'a> {
 impl<'a> Lifetime<'a> {
     /// Accepts the option at argument `i` if it is `EX`, `PX`, `EXAT` or `PXAT` followed by a time, and no earlier
     /// option conflicts with it. If the same option is repeated, the last one applies.
-    pub(crate) fn take_time(&mut self, args: &Args<'a>, i: usize) -> bool {
+    pub(crate) fn accept_time_option(&mut self, args: &Args<'a>, i: usize) -> bool {
         let (Some(form), Some(amount)) = (TimeForm::from_word(args.get(i)), args.opt(i + 1)) else { return false };
         let agrees = match self {
             Lifetime::Unspecified => true,
@@ -147,7 +147,7 @@ impl<'a> Lifetime<'a> {
     }
 
     /// Accepts KEEPTTL or PERSIST if no other expiry option came before.
-    pub(crate) fn take_word(&mut self, word: Lifetime<'a>) -> bool {
+    pub(crate) fn accept_keepttl_or_persist(&mut self, word: Lifetime<'a>) -> bool {
         let agrees = *self == Lifetime::Unspecified || *self == word;
         if agrees {
             *self = word;
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_cut_to_the_sequence() {
+    fn ranges_are_clamped_to_the_length() {
         for (start, end, len, want) in [
             (0, -1, 5, Some(0..5)),
             (1, 3, 5, Some(1..4)),
@@ -186,13 +186,13 @@ mod tests {
         ] {
             assert_eq!(clamp_range(start, end, len), want, "{start} {end} of {len}");
         }
-        assert_eq!(clamp_uncrossed(-8, -9, 5), None);
-        assert_eq!(clamp_uncrossed(-9, -8, 5), Some(0..1));
+        assert_eq!(clamp_range_unless_reversed(-8, -9, 5), None);
+        assert_eq!(clamp_range_unless_reversed(-9, -8, 5), Some(0..1));
     }
 
     /// The expected errors are redis-server 7.0.15's replies to SELECT.
     #[test]
-    fn databases_are_refused_as_redis_does() {
+    fn invalid_database_indices_give_redis_errors() {
         let index = |arg: &str| database(16, arg.as_bytes()).map_err(|error| error.to_string());
         assert_eq!(index("15"), Ok(15));
         for (arg, text) in [
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_do_not_fit_are_refused() {
+    fn overflowing_expiry_times_are_rejected() {
         let at = |form, amount: &'static [u8]| TimeArg { form, amount }.at_ms(1000, "set");
         assert_eq!(at(TimeForm::Seconds, b"2"), Ok(3000));
         assert_eq!(at(TimeForm::AtSeconds, b"2"), Ok(2000));

@@ -12,7 +12,7 @@ use crate::resp::{Pool, RandomDraws, Writer};
 
 /// The number of reply bytes that the command writes itself, about 60,000 short elements. The rest of the reply is
 /// generated while it is sent.
-const EAGER_BYTES: usize = 1024 * 1024;
+const MAX_DIRECTLY_WRITTEN_BYTES: usize = 1024 * 1024;
 
 /// Writes `count` elements of a non-empty collection, or as many as the reply limit allows. The caller has written the
 /// array header. `draw` writes one random element. `fill` adds elements to the pool until all are added or it is full.
@@ -24,7 +24,7 @@ pub(super) fn write_repeated(
     fill: impl FnOnce(&mut Pool),
 ) {
     let (start, mut left) = (out.mark(), count);
-    while left > 0 && out.mark() - start < EAGER_BYTES {
+    while left > 0 && out.mark() - start < MAX_DIRECTLY_WRITTEN_BYTES {
         if out.room().is_none() {
             return;
         }
@@ -60,7 +60,7 @@ mod tests {
 
     /// The most memory that a reply may hold. It covers the directly written bytes, the element pool, one generated
     /// piece, and the amount by which each may exceed its limit.
-    const MAX_HELD_BYTES: usize = super::EAGER_BYTES + 2 * POOL_BYTES;
+    const MAX_HELD_BYTES: usize = super::MAX_DIRECTLY_WRITTEN_BYTES + 2 * POOL_BYTES;
 
     /// Returns a node with one collection of each type, with members `m0`, `m1` and so on.
     fn node(len: usize) -> Node {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_have_the_form_of_the_protocol() {
+    fn pairs_are_flat_in_resp2_and_nested_in_resp3() {
         let mut node = node(1000);
         for (proto, command, pair) in [
             (Proto::Resp2, "hrandfield h -200000 withvalues", "$0\r\nM\r\n$1\r\n7\r\n"),

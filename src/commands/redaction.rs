@@ -26,7 +26,7 @@ impl<'a> RedactedArgs<'a> {
         let secret = match command.map(|command| (&command.handler, command.name)) {
             Some((Handler::Server(Server::Auth), _)) => (1..args.len()).collect(),
             Some((Handler::Server(Server::Hello), _)) => hello_secrets(args),
-            Some((Handler::Server(Server::Migrate), _)) => migrate::secrets(args),
+            Some((Handler::Server(Server::Migrate), _)) => migrate::secret_arg_indices(args),
             Some((Handler::Server(Server::Config), "set")) => config_set_secrets(args),
             Some((Handler::Server(Server::Acl), "setuser" | "getuser" | "deluser")) => (2..args.len()).collect(),
             // The command given to ACL DRYRUN may contain a password.
@@ -81,7 +81,7 @@ mod tests {
     use crate::commands::lookup::Commands;
     use crate::resp::OwnedArgs;
 
-    fn shown(commands: &Commands, line: &str) -> String {
+    fn redacted_line(commands: &Commands, line: &str) -> String {
         let args: OwnedArgs = line.split(' ').collect();
         let args = args.args();
         let command = commands.lookup(&args).map(|id| commands.get(id));
@@ -112,7 +112,7 @@ mod tests {
             ("config set requirepass", "config set requirepass"),
             ("config get requirepass", "config get requirepass"),
         ] {
-            assert_eq!(shown(&commands, command), text);
+            assert_eq!(redacted_line(&commands, command), text);
         }
         for (old, new) in [("auth", "enter"), ("hello", "hi"), ("config", "adjust")] {
             commands.rename(old.as_bytes(), new.as_bytes()).unwrap();
@@ -122,7 +122,7 @@ mod tests {
             ("hi 3 auth u p", "hi 3 auth (redacted) (redacted)"),
             ("adjust set requirepass x", "adjust set requirepass (redacted)"),
         ] {
-            assert_eq!(shown(&commands, command), text);
+            assert_eq!(redacted_line(&commands, command), text);
         }
     }
 }

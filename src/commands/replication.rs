@@ -38,7 +38,7 @@ pub(crate) struct FailoverRequest {
     pub force: bool,
 }
 
-const BAD_PORT: Error = Error::text("ERR Invalid master port");
+const INVALID_PORT_ERROR: Error = Error::text("ERR Invalid master port");
 /// Maximum length of a host name or address.
 const MAX_HOST_BYTES: usize = 255;
 
@@ -47,16 +47,16 @@ pub(crate) fn primary_address(args: &Args<'_>) -> Result<Option<PrimaryAddress>,
     if args.is(1, "no") && args.is(2, "one") {
         return Ok(None);
     }
-    let port = parse_i64(args.get(2)).and_then(|port| u16::try_from(port).ok()).ok_or(BAD_PORT)?;
+    let port = parse_i64(args.get(2)).and_then(|port| u16::try_from(port).ok()).ok_or(INVALID_PORT_ERROR)?;
     let host = std::str::from_utf8(args.get(1))
         .ok()
-        .filter(|host| is_host(host))
+        .filter(|host| is_valid_host(host))
         .ok_or(Error::text("ERR Invalid master host"))?;
     Ok(Some(PrimaryAddress { host: host.to_owned(), port }))
 }
 
 /// Returns whether `host` can be written safely to a line of the configuration file.
-fn is_host(host: &str) -> bool {
+fn is_valid_host(host: &str) -> bool {
     !host.is_empty()
         && host.len() <= MAX_HOST_BYTES
         && host.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\' | b'#'))
@@ -110,7 +110,7 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
             // Redis accepts any number. An invalid port counts as not announced.
             capabilities.listening_port = u16::try_from(int(value)?).unwrap_or(0);
         } else if args.is(i, "ip-address") {
-            capabilities.ip_address = announced_address(value)?;
+            capabilities.ip_address = parse_announced_address(value)?;
         } else if args.is(i, "capa") {
             capabilities.eof |= value.eq_ignore_ascii_case(b"eof");
             capabilities.psync2 |= value.eq_ignore_ascii_case(b"psync2");
@@ -147,7 +147,7 @@ fn check_filter(value: &[u8]) -> Result<(), Error> {
 }
 
 /// Validates an announced address, which appears in INFO and is read by Sentinels.
-fn announced_address(value: &[u8]) -> Result<String, Error> {
+fn parse_announced_address(value: &[u8]) -> Result<String, Error> {
     if value.len() > MAX_HOST_BYTES {
         let length = value.len();
         let text = format!("ERR REPLCONF ip-address provided by replica instance is too long: {length} bytes");

@@ -122,37 +122,37 @@ mod tests {
     use super::*;
     use crate::resp::{Out, OwnedArgs, Proto, written};
 
-    fn owned(line: &str) -> OwnedArgs {
+    fn args_from_line(line: &str) -> OwnedArgs {
         line.split_whitespace().collect()
     }
 
-    fn refusal(line: &str) -> String {
-        ScanOptions::parse(&owned(line).args(), ScanPayload::Nothing).expect_err(line).to_string()
+    fn error_text(line: &str) -> String {
+        ScanOptions::parse(&args_from_line(line).args(), ScanPayload::Nothing).expect_err(line).to_string()
     }
 
     #[test]
     fn options() {
-        let args = owned("hscan k 5 MATCH a* count 3 novalues match b*");
+        let args = args_from_line("hscan k 5 MATCH a* count 3 novalues match b*");
         assert_eq!(cursor(&args.args()), Ok(5));
         let options = ScanOptions::parse(&args.args(), ScanPayload::Value).expect("sound");
         assert_eq!((options.count, options.names_only), (3, true));
         assert!(options.matches(b"bc") && !options.matches(b"ab"));
-        let none = owned("sscan k 0");
+        let none = args_from_line("sscan k 0");
         let options = ScanOptions::parse(&none.args(), ScanPayload::Nothing).expect("sound");
         assert_eq!((options.count, options.names_only), (10, false));
         assert!(options.matches(b"") && options.matches(b"x"));
     }
 
     #[test]
-    fn refusals() {
+    fn invalid_options_are_rejected() {
         for line in ["sscan k 0 count", "sscan k 0 count 0", "sscan k 0 count -1", "sscan k 0 type set", "sscan k 0 x"]
         {
-            assert_eq!(refusal(line), "ERR syntax error", "{line}");
+            assert_eq!(error_text(line), "ERR syntax error", "{line}");
         }
-        assert_eq!(refusal("sscan k 0 count x"), "ERR value is not an integer or out of range");
-        assert_eq!(refusal("sscan k 0 novalues"), "ERR NOVALUES option can only be used in HSCAN");
+        assert_eq!(error_text("sscan k 0 count x"), "ERR value is not an integer or out of range");
+        assert_eq!(error_text("sscan k 0 novalues"), "ERR NOVALUES option can only be used in HSCAN");
         for line in ["sscan k x", "sscan k -1", "sscan k 18446744073709551616"] {
-            assert_eq!(cursor(&owned(line).args()), Err(Error::text("ERR invalid cursor")), "{line}");
+            assert_eq!(cursor(&args_from_line(line).args()), Err(Error::text("ERR invalid cursor")), "{line}");
         }
     }
 

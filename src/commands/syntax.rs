@@ -280,9 +280,9 @@ impl Builder<'_> {
         let repeats = matches!(nodes.get(used), Some(Node::Optional(_))) && repetition(nodes, used) == Some(used);
         if repeats {
             argument.repeat = Repeat::Values;
-            return (named_by_token(argument, token), used + 2);
+            return (with_name_from_token(argument, token), used + 2);
         }
-        (named_by_token(argument, token), used + 1)
+        (with_name_from_token(argument, token), used + 1)
     }
 
     fn value(&mut self, word: &'static str) -> Argument {
@@ -298,7 +298,7 @@ impl Builder<'_> {
 
     fn kind(&self, word: &str) -> Kind {
         let special = (self.command.name, word);
-        if let Some((_, kind)) = SPECIAL_KINDS.iter().find(|(known, _)| *known == special) {
+        if let Some((_, kind)) = ARGUMENT_TYPE_OVERRIDES.iter().find(|(known, _)| *known == special) {
             return *kind;
         }
         match word {
@@ -309,8 +309,8 @@ impl Builder<'_> {
             }
             "unix-time-seconds" | "unix-time-milliseconds" => Kind::UnixTime,
             "pattern" => Kind::Pattern,
-            _ if INTEGERS.contains(&word) => Kind::Integer,
-            _ if DOUBLES.contains(&word) => Kind::Double,
+            _ if INTEGER_ARGUMENT_NAMES.contains(&word) => Kind::Integer,
+            _ if DOUBLE_ARGUMENT_NAMES.contains(&word) => Kind::Double,
             _ => Kind::String,
         }
     }
@@ -360,7 +360,7 @@ fn group(kind: Kind, name: Cow<'static, str>, arguments: Vec<Argument>) -> Argum
 
 /// Names an argument after its token in two cases. The first is a value such as `ip:port`, whose colon is only for
 /// display. The second is a `NOT-` filter, whose name must differ from the name of the plain filter.
-fn named_by_token(mut argument: Argument, token: &'static str) -> Argument {
+fn with_name_from_token(mut argument: Argument, token: &'static str) -> Argument {
     if argument.display.contains(':') || token.starts_with("NOT-") {
         argument.name = token.to_ascii_lowercase().into();
     }
@@ -389,7 +389,7 @@ fn block_name(token: Option<&str>, arguments: &[Argument]) -> Cow<'static, str> 
 }
 
 /// Values that are integers wherever they occur.
-const INTEGERS: &[&str] = &[
+const INTEGER_ARGUMENT_NAMES: &[&str] = &[
     "bit",
     "client-id",
     "count",
@@ -426,10 +426,10 @@ const INTEGERS: &[&str] = &[
 ];
 
 /// Values that are floating point numbers wherever they occur.
-const DOUBLES: &[&str] = &["float", "height", "latitude", "longitude", "radius", "score", "width"];
+const DOUBLE_ARGUMENT_NAMES: &[&str] = &["float", "height", "latitude", "longitude", "radius", "score", "width"];
 
 /// Exceptions to deriving an argument's type from its name. Each entry is `((command, argument name), type)`.
-const SPECIAL_KINDS: &[((&str, &str), Kind)] = &[
+const ARGUMENT_TYPE_OVERRIDES: &[((&str, &str), Kind)] = &[
     (("clusterscan", "cursor"), Kind::String),
     (("incrbyfloat", "increment"), Kind::Double),
     (("setbit", "value"), Kind::Integer),
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_of_the_table_can_be_read() {
+    fn every_syntax_line_in_the_table_parses() {
         for command in table::COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
             let parsed = arguments(command);
             assert_eq!(parsed.is_empty(), command.syntax.is_empty(), "{}", command.name);

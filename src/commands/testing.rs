@@ -89,12 +89,12 @@ impl Node {
         match self.propagation.form() {
             _ if changes == 0 => Vec::new(),
             Propagated::Nothing => Vec::new(),
-            Propagated::Verbatim => vec![shown(&own)],
+            Propagated::Verbatim => vec![format_command_line(&own)],
             Propagated::Rewritten => {
                 let (bytes, count) = self.propagation.commands();
-                let commands = commands_of(bytes);
+                let commands = parse_commands(bytes);
                 assert_eq!(commands.len(), count, "{line}");
-                commands.iter().map(|words| shown(words)).collect()
+                commands.iter().map(|words| format_command_line(words)).collect()
             }
         }
     }
@@ -123,14 +123,14 @@ impl Node {
     }
 }
 
-fn shown(words: &[Vec<u8>]) -> String {
+fn format_command_line(words: &[Vec<u8>]) -> String {
     let plain = |word: &Vec<u8>| !word.is_empty() && word.iter().all(u8::is_ascii_graphic);
     let words =
         words.iter().map(|word| if plain(word) { String::from_utf8_lossy(word).into_owned() } else { quote(word) });
     words.collect::<Vec<_>>().join(" ")
 }
 
-fn commands_of(mut bytes: &[u8]) -> Vec<Vec<Vec<u8>>> {
+fn parse_commands(mut bytes: &[u8]) -> Vec<Vec<Vec<u8>>> {
     let mut commands = Vec::new();
     while !bytes.is_empty() {
         let mut parser = Parser::default();

@@ -35,7 +35,7 @@ impl CombinedFlags {
     }
 
     /// Returns the flags that at least one of the commands lacks.
-    pub(crate) fn lacking(self) -> Flags {
+    pub(crate) fn missing_flags(self) -> Flags {
         self.lacks
     }
 

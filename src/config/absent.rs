@@ -8,12 +8,12 @@
 use super::table::Change::{Runtime, Start};
 use super::table::Feature::*;
 use super::table::{Change, Directive, Feature, Off, Storage};
-use super::values::{Kind, MAX_SIGNED};
+use super::values::{Kind, MAX_SIGNED_SIZE};
 
 const YES_NO: Kind = Kind::YesNo;
 const TEXT: Kind = Kind::Text;
 const INT: Kind = Kind::Number { min: 0, max: i32::MAX as i64 };
-const POSITIVE_SIZE: Kind = Kind::Bytes { min: 1, max: MAX_SIGNED };
+const POSITIVE_SIZE: Kind = Kind::Bytes { min: 1, max: MAX_SIGNED_SIZE };
 
 type Names = &'static [&'static str];
 

@@ -19,7 +19,7 @@ use super::names::Name;
 use super::parse::{SentinelLine, UserLine};
 use super::table::Change::{Protected, Runtime, Start};
 use super::table::{Directive, Feature, Storage};
-use super::values::{Kind, MAX_SIGNED, Setting};
+use super::values::{Kind, MAX_SIGNED_SIZE, Setting};
 use crate::net::tls;
 use crate::resp::parser::MAX_BULK_BYTES;
 
@@ -43,7 +43,7 @@ const POSITIVE_INT: Kind = Kind::Number { min: 1, max: i32::MAX as i64 };
 const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
 const THRESHOLD: Kind = Kind::Number { min: -1, max: i64::MAX };
 const PORT: Kind = Kind::Number { min: 0, max: u16::MAX as i64 };
-const SIZE: Kind = Kind::Bytes { min: 0, max: MAX_SIGNED };
+const SIZE: Kind = Kind::Bytes { min: 0, max: MAX_SIGNED_SIZE };
 const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force", "failover"]);
 
 macro_rules! directives {
@@ -172,10 +172,10 @@ directives! {
         ("client-output-buffer-limit", [], Kind::OutputLimits, "normal 0 0 0 replica 256mb 64mb 60 pubsub 32mb 8mb 60", Runtime, Clients),
     /// Maximum size of the buffered commands of one client.
     client_query_buffer_limit: u64 =
-        ("client-query-buffer-limit", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED }, "1gb", Runtime, Clients),
+        ("client-query-buffer-limit", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED_SIZE }, "1gb", Runtime, Clients),
     /// Maximum size of one command argument, and therefore of a value.
     proto_max_bulk_len: u64 =
-        ("proto-max-bulk-len", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED }, "512mb", Runtime, Clients),
+        ("proto-max-bulk-len", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED_SIZE }, "512mb", Runtime, Clients),
     /// Maximum size of an inline command or of a RESP length line.
     proto_inline_max_size: u64 =
         ("proto-inline-max-size", [], Kind::Bytes { min: 1 << 10, max: 1 << 30 }, "64kb", Runtime, Clients),
@@ -347,7 +347,7 @@ directives! {
     busy_reply_threshold: u64 = ("busy-reply-threshold", ["lua-time-limit"], LONG, "5000", Runtime, Scripting),
     /// Memory limit for each shard's Lua interpreter, and for the writes of one script in the replication log. A script
     /// that exceeds it fails.
-    script_max_memory: u64 = ("script-max-memory", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED }, "1gb", Runtime, Scripting),
+    script_max_memory: u64 = ("script-max-memory", [], Kind::Bytes { min: MIN_BUFFER_LIMIT, max: MAX_SIGNED_SIZE }, "1gb", Runtime, Scripting),
 
     /// Name of the snapshot file in `dir`.
     dbfilename: OsString = ("dbfilename", [], Kind::FileName, "dump.rdb", Protected, Persistence),
@@ -448,7 +448,7 @@ directives! {
     /// Size of the replication backlog, from which a reconnecting replica can resume without a full sync. Values below
     /// 16384 are treated as 16384.
     repl_backlog_size: u64 =
-        ("repl-backlog-size", [], Kind::Bytes { min: 1, max: MAX_SIGNED }, "1mb", Runtime, Replication),
+        ("repl-backlog-size", [], Kind::Bytes { min: 1, max: MAX_SIGNED_SIZE }, "1mb", Runtime, Replication),
     /// Seconds after which a primary without replicas frees the backlog. 0 keeps it forever.
     repl_backlog_ttl: u64 = ("repl-backlog-ttl", [], LONG, "3600", Runtime, Replication),
     /// Minimum number of replicas that a primary needs to accept writes. 0 disables the check.

@@ -7,7 +7,7 @@ const NO_EFFECT: &str = "No effect";
 /// The maximum width of a comment line.
 const MAX_COLUMNS: usize = 120;
 
-const HEAD: &str = "\
+const FILE_HEADER: &str = "\
 # The configuration of a Basalt node.
 #
 #     basalt /etc/basalt/basalt.conf
@@ -20,7 +20,7 @@ const HEAD: &str = "\
 /// Returns the file's text: all directives grouped by feature, then the directives accepted only for redis.conf
 /// compatibility.
 pub fn file() -> String {
-    let mut text = HEAD.to_owned();
+    let mut text = FILE_HEADER.to_owned();
     for feature in Feature::ALL {
         let directives: Vec<&Directive> =
             directives_of(feature).filter(|directive| directive.is_documented_in_full()).collect();
@@ -28,19 +28,19 @@ pub fn file() -> String {
             continue;
         }
         text.push_str(&format!("\n\n######## {}\n", feature.title()));
-        directives.into_iter().for_each(|directive| explain(&mut text, directive));
+        directives.into_iter().for_each(|directive| append_directive(&mut text, directive));
     }
     text.push_str("\n\n######## Unsupported features\n\n");
     text.push_str("# Only the default value of these is accepted. Any other value needs the feature named here.\n\n");
     for directive in Feature::ALL.into_iter().flat_map(directives_of).filter(|directive| directive.is_absent()) {
-        paragraph(&mut text, &format!("{}: {}.", all_names(directive), directive.doc));
+        append_wrapped_comment(&mut text, &format!("{}: {}.", all_names(directive), directive.doc));
     }
     text.push_str("\n\n######## Accepted without effect\n\n");
     for feature in Feature::ALL {
         let names: Vec<String> =
             directives_of(feature).filter(|directive| directive.has_no_effect()).map(all_names).collect();
         if !names.is_empty() {
-            paragraph(&mut text, &format!("{}: {}", feature.title(), names.join(", ")));
+            append_wrapped_comment(&mut text, &format!("{}: {}", feature.title(), names.join(", ")));
         }
     }
     text
@@ -67,10 +67,10 @@ fn all_names(directive: &Directive) -> String {
 }
 
 /// Appends a directive's description, its allowed values, and a commented-out line with its default.
-fn explain(text: &mut String, directive: &Directive) {
+fn append_directive(text: &mut String, directive: &Directive) {
     text.push('\n');
     if !directive.has_value() {
-        return paragraph(text, &format!("{}: {}", directive.kind.allowed(), directive.doc));
+        return append_wrapped_comment(text, &format!("{}: {}", directive.kind.allowed(), directive.doc));
     }
     let change = match directive.change {
         Change::Runtime => "",
@@ -79,13 +79,16 @@ fn explain(text: &mut String, directive: &Directive) {
     };
     let aliases: Vec<&str> = directive.names().skip(1).collect();
     let aliases = if aliases.is_empty() { String::new() } else { format!(" Alias: {}.", aliases.join(", ")) };
-    paragraph(text, &format!("{} Allowed values: {}.{change}{aliases}", directive.doc, directive.kind.allowed()));
+    append_wrapped_comment(
+        text,
+        &format!("{} Allowed values: {}.{change}{aliases}", directive.doc, directive.kind.allowed()),
+    );
     let default = if directive.default.is_empty() { "\"\"" } else { directive.default };
     text.push_str(&format!("#{} {default}\n", directive.name));
 }
 
 /// Appends `words` as a comment, wrapped at `MAX_COLUMNS`.
-fn paragraph(text: &mut String, words: &str) {
+fn append_wrapped_comment(text: &mut String, words: &str) {
     let mut column = 0;
     for word in words.split(' ') {
         if column == 0 || column + 1 + word.len() > MAX_COLUMNS {

@@ -28,7 +28,7 @@ const fn bit(class: EventClass) -> u16 {
 const KEYSPACE: u16 = 1 << 14;
 const KEYEVENT: u16 = 1 << 15;
 /// The classes that the letter `A` selects: all except new-key and key-miss events.
-const ALIAS_A: u16 = {
+const CLASSES_OF_FLAG_A: u16 = {
     let (mut all, mut i) = (0, 0);
     while i < CLASSES.len() {
         all |= bit(CLASSES[i].1);
@@ -45,7 +45,7 @@ impl KeyspaceEvents {
     /// Parses the flag letters of `notify-keyspace-events`. Returns `None` if a letter is unknown.
     pub(super) fn parse(letters: &str) -> Option<KeyspaceEvents> {
         let bits = |letter: char| match letter {
-            'A' => Some(ALIAS_A),
+            'A' => Some(CLASSES_OF_FLAG_A),
             'K' => Some(KEYSPACE),
             'E' => Some(KEYEVENT),
             _ => CLASSES.iter().find(|(known, _)| *known == letter).map(|(_, class)| bit(*class)),
@@ -55,9 +55,10 @@ impl KeyspaceEvents {
 
     /// Returns the letters of all enabled flags, abbreviated with `A` where possible.
     pub(super) fn letters(self) -> String {
-        let has_alias = self.0 & ALIAS_A == ALIAS_A;
+        let has_alias = self.0 & CLASSES_OF_FLAG_A == CLASSES_OF_FLAG_A;
         let mut letters: String = if has_alias { "A".into() } else { String::new() };
-        let is_shown = |class: EventClass| self.0 & bit(class) != 0 && !(has_alias && ALIAS_A & bit(class) != 0);
+        let is_shown =
+            |class: EventClass| self.0 & bit(class) != 0 && !(has_alias && CLASSES_OF_FLAG_A & bit(class) != 0);
         letters.extend(CLASSES.iter().filter(|(letter, class)| *letter != 'm' && is_shown(*class)).map(|(l, _)| *l));
         for (form, letter) in [(KEYSPACE, 'K'), (KEYEVENT, 'E'), (bit(EventClass::KeyMiss), 'm')] {
             if self.0 & form != 0 {
@@ -69,7 +70,7 @@ impl KeyspaceEvents {
 
     /// Returns the flag letters as CONFIG GET reports them. As in Redis, the flag `n` is omitted if the flag `A` is
     /// present.
-    pub(super) fn shown(self) -> String {
+    pub(super) fn to_config_get_string(self) -> String {
         let letters = self.letters();
         if letters.starts_with('A') { letters.replace('n', "") } else { letters }
     }
@@ -129,7 +130,7 @@ mod tests {
             ("mK", "Km"),
             ("xx", "x"),
         ] {
-            assert_eq!(KeyspaceEvents::parse(set).unwrap().shown(), shown, "{set}");
+            assert_eq!(KeyspaceEvents::parse(set).unwrap().to_config_get_string(), shown, "{set}");
         }
         assert_eq!(KeyspaceEvents::parse("KEq"), None);
     }
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_alone_publishes_nothing() {
+    fn an_event_class_without_k_or_e_publishes_nothing() {
         let events = KeyspaceEvents::parse("g$").unwrap();
         assert!(!events.any() && events.has(EventClass::String) && !events.has(EventClass::New));
         assert!(KeyspaceEvents::parse("K").unwrap().any());

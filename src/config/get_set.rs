@@ -47,7 +47,7 @@ pub fn set<S: AsRef<[u8]>>(
     for (directive, (name, value)) in directives.iter().zip(pairs) {
         let known = directive.names().find(|known| known.as_bytes().eq_ignore_ascii_case(name.as_ref()));
         assign(directive, &mut new, value.as_ref())
-            .map_err(|reason| failure(known.unwrap_or(directive.name), &reason))?;
+            .map_err(|reason| config_set_error(known.unwrap_or(directive.name), &reason))?;
     }
     let changed = table::all().filter(|directive| directive.value(config) != directive.value(&new));
     let changed = changed.map(|directive| Changed { directive }).collect();
@@ -69,21 +69,21 @@ fn check_names<S: AsRef<[u8]>>(
             return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"));
         };
         match directive.change {
-            Change::Start => return Err(failure(&shown, "can't set immutable config")),
+            Change::Start => return Err(config_set_error(&shown, "can't set immutable config")),
             Change::Protected if !Config::permits(config.enable_protected_configs, origin) => {
-                return Err(failure(&shown, "can't set protected config"));
+                return Err(config_set_error(&shown, "can't set protected config"));
             }
             Change::Protected | Change::Runtime => {}
         }
         if pairs[..index].iter().any(|(earlier, _)| earlier.as_ref().eq_ignore_ascii_case(name.as_ref())) {
-            return Err(failure(&shown, "duplicate parameter"));
+            return Err(config_set_error(&shown, "duplicate parameter"));
         }
         directives.push(directive);
     }
     Ok(directives)
 }
 
-fn failure(name: &str, reason: &str) -> String {
+fn config_set_error(name: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 }
 

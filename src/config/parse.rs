@@ -67,7 +67,7 @@ pub struct LineError {
     pub text: String,
     pub reason: Reason,
     /// The directive's allowed values, or the name that was probably meant.
-    pub hint: Option<String>,
+    pub hint_for_directive: Option<String>,
 }
 
 impl fmt::Display for ConfigError {
@@ -102,7 +102,7 @@ impl fmt::Display for LineError {
         writeln!(f, "Reading the configuration file, at line {} ({})", self.number, self.origin)?;
         writeln!(f, ">>> '{}'", self.text)?;
         write!(f, "{}", self.reason)?;
-        self.hint.as_ref().map_or(Ok(()), |hint| write!(f, "\n{hint}"))
+        self.hint_for_directive.as_ref().map_or(Ok(()), |hint| write!(f, "\n{hint}"))
     }
 }
 
@@ -118,7 +118,7 @@ pub struct SentinelLine {
     pub words: Vec<String>,
     /// A hint about the likely typing or encoding mistake, shown if this line turns out to be invalid. See
     /// [`text::likely_cause`].
-    pub hint: Option<String>,
+    pub hint_for_directive: Option<String>,
 }
 
 impl SentinelLine {
@@ -132,7 +132,7 @@ impl SentinelLine {
             number: self.number,
             text: format!("sentinel {shown}"),
             reason: reason.into(),
-            hint: self.hint.clone(),
+            hint_for_directive: self.hint_for_directive.clone(),
         }))
     }
 }
@@ -146,7 +146,7 @@ pub struct UserLine {
     pub rules: Vec<Vec<u8>>,
     /// A hint about the likely typing or encoding mistake, shown if this line turns out to be invalid. See
     /// [`text::likely_cause`].
-    pub hint: Option<String>,
+    pub hint_for_directive: Option<String>,
 }
 
 impl fmt::Debug for UserLine {
@@ -223,12 +223,12 @@ impl Reader {
 
     fn files(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
         if !paths::is_pattern(&path.to_string_lossy()) {
-            return self.one_file(path, depth);
+            return self.read_one_file(path, depth);
         }
-        paths::existing(path).iter().try_for_each(|path| self.one_file(path, depth))
+        paths::expand_glob(path).iter().try_for_each(|path| self.read_one_file(path, depth))
     }
 
-    fn one_file(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
+    fn read_one_file(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
         let open_error = |error| ConfigError::Open { path: path.to_owned(), error };
         let origin = Origin::File(path.to_owned());
         let mut file = std::fs::File::open(path).map_err(open_error)?;
@@ -260,16 +260,22 @@ impl Reader {
 
     fn line(&mut self, origin: &Origin, number: usize, line: &[u8], depth: usize) -> Result<(), ConfigError> {
         let cause = text::likely_cause(line);
-        if let Some((name, rules)) = user_of(line) {
+        if let Some((name, rules)) = parse_user_line(line) {
             self.included.extend((depth > 0).then_some("user"));
-            self.config.users.push(UserLine { origin: origin.clone(), number, name, rules, hint: cause });
+            self.config.users.push(UserLine { origin: origin.clone(), number, name, rules, hint_for_directive: cause });
             return Ok(());
         }
         let at_line = |reason: Reason, hint: Option<String>| {
             let (text, hint) = (without_secrets(line), cause.clone().or(hint));
-            ConfigError::Line(Box::new(LineError { origin: origin.clone(), number, text, reason, hint }))
+            ConfigError::Line(Box::new(LineError {
+                origin: origin.clone(),
+                number,
+                text,
+                reason,
+                hint_for_directive: hint,
+            }))
         };
-        let words = words_of(line).map_err(|reason| at_line(reason, None))?;
+        let words = split_into_words(line).map_err(|reason| at_line(reason, None))?;
         match words.split_first() {
             None => Ok(()),
             Some((name, [path])) if name.eq_ignore_ascii_case("include") => {
@@ -282,7 +288,8 @@ impl Reader {
             }
             Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_current_dir(&self.config, path) => Ok(()),
             Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
-                let line = SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint: cause };
+                let line =
+                    SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint_for_directive: cause };
                 if words.is_empty() {
                     return Err(line.error("a sentinel directive needs arguments".to_owned()));
                 }
@@ -291,7 +298,7 @@ impl Reader {
             }
             Some((name, arguments)) => {
                 self.included.extend(table::find(name).filter(|_| depth > 0).map(|directive| directive.name));
-                apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint(name)))?;
+                apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint_for_directive(name)))?;
                 if is_size_without_digits(name, arguments) {
                     self.config
                         .warnings
@@ -344,7 +351,7 @@ fn read_bounded(input: &mut dyn Read) -> Result<Vec<u8>, Option<io::Error>> {
 }
 
 /// Splits a line into words, encoded by [`byte_text`].
-pub(super) fn words_of(line: &[u8]) -> Result<Vec<String>, Reason> {
+pub(super) fn split_into_words(line: &[u8]) -> Result<Vec<String>, Reason> {
     let words = split_quoted(line).ok_or("Unbalanced quotes in configuration line")?;
     Ok(words.iter().map(|word| byte_text::encode(word)).collect())
 }
@@ -354,7 +361,7 @@ fn without_secrets(line: &[u8]) -> String {
     let line = String::from_utf8_lossy(line);
     let name = first_word(&line);
     let bare = name.trim_matches(['"', '\'']);
-    let meant = table::find(bare).or_else(|| nearest(bare));
+    let meant = table::find(bare).or_else(|| most_similar_directive(bare));
     // Also redact lines that contain NUL. They are probably UTF-16, in which the directive name cannot be recognised.
     let holds_secret = meant.is_some_and(|directive| directive.is_secret() || directive.name == "user")
         || line.contains('\0')
@@ -407,21 +414,21 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
 }
 
 /// Returns the name and rules if the line is a `user` directive. Patterns and passwords need not be UTF-8.
-pub(super) fn user_of(line: &[u8]) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
+pub(super) fn parse_user_line(line: &[u8]) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
     let mut words = split_quoted(line)?.into_iter();
     words.next().filter(|directive| directive.eq_ignore_ascii_case(b"user"))?;
     Some((words.next()?, words.collect()))
 }
 
 /// Returns a hint for an invalid line: the allowed values, or a similar directive name.
-fn hint(name: &str) -> Option<String> {
+fn hint_for_directive(name: &str) -> Option<String> {
     match table::find(name) {
         Some(directive) => Some(format!("{} takes {}", directive.name, directive.kind.allowed())),
-        None => nearest(name).map(|directive| format!("Did you mean '{}'?", directive.name)),
+        None => most_similar_directive(name).map(|directive| format!("Did you mean '{}'?", directive.name)),
     }
 }
 
-fn nearest(name: &str) -> Option<&'static Directive> {
+fn most_similar_directive(name: &str) -> Option<&'static Directive> {
     let name = name.to_ascii_lowercase();
     let rated = table::all().map(|directive| (edit_distance(&name, directive.name), directive));
     let (distance, directive) = rated.min_by_key(|(distance, _)| *distance)?;

@@ -11,12 +11,12 @@ pub(super) fn is_pattern(text: &str) -> bool {
 
 /// Returns the existing paths that match `pattern`, sorted. As in a shell, wildcards do not match a leading dot.
 /// Unreadable directories count as empty.
-pub(super) fn existing(pattern: &Path) -> Vec<PathBuf> {
+pub(super) fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for component in pattern.components() {
         found = match component {
             Component::Normal(name) if is_pattern(&name.to_string_lossy()) => {
-                found.iter().flat_map(|folder| entries(folder, &name.to_string_lossy())).collect()
+                found.iter().flat_map(|folder| matching_entries(folder, &name.to_string_lossy())).collect()
             }
             fixed => found.into_iter().map(|folder| folder.join(fixed)).collect(),
         };
@@ -26,7 +26,7 @@ pub(super) fn existing(pattern: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn entries(folder: &Path, pattern: &str) -> Vec<PathBuf> {
+fn matching_entries(folder: &Path, pattern: &str) -> Vec<PathBuf> {
     let read_from = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
     let Ok(listing) = std::fs::read_dir(read_from) else { return Vec::new() };
     let names = listing.flatten().map(|entry| entry.file_name());

@@ -21,16 +21,16 @@ use tracing::warn;
 const MAX_TEMPORARY_NAMES: u32 = 1000;
 /// The age at which a temporary file is assumed to be left over from a killed process. A normal replacement takes only
 /// milliseconds.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+const ABANDONED_FILE_MIN_AGE: Duration = Duration::from_secs(60);
 
 /// Replaces the content of `path`, or of the file that it links to, with `text`. Creates a missing file.
 pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let folder = path.parent().unwrap_or(&path);
-    remove_abandoned(folder, path.file_name().unwrap_or_default());
-    match rename_over(&path, text) {
+    remove_abandoned_temporary_files(folder, path.file_name().unwrap_or_default());
+    match replace_by_rename(&path, text) {
         Ok(()) => File::open(folder)?.sync_all(),
-        Err(error) if forbids_rename(&error) && path.is_file() => {
+        Err(error) if is_rename_forbidden_error(&error) && path.is_file() => {
             overwrite(&path, text)?;
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
@@ -47,12 +47,12 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 /// Returns whether the error means that the directory is not writable or the file is a mount point.
-fn forbids_rename(error: &io::Error) -> bool {
+fn is_rename_forbidden_error(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy)
 }
 
-fn rename_over(path: &Path, text: &[u8]) -> io::Result<()> {
-    let (temporary, file) = create_beside(path)?;
+fn replace_by_rename(path: &Path, text: &[u8]) -> io::Result<()> {
+    let (temporary, file) = create_temporary_file_beside(path)?;
     write_new(file, path, text).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
         // Ignore a failure to remove the temporary file, so that the original error is reported. A later replacement
         // cleans the file up.
@@ -81,7 +81,7 @@ fn overwrite(path: &Path, text: &[u8]) -> io::Result<()> {
 
 /// Creates a temporary file with an unused name next to `path`. The PID alone is not unique enough: a server in another
 /// container may have the same PID and rewrite the same file.
-fn create_beside(path: &Path) -> io::Result<(PathBuf, File)> {
+fn create_temporary_file_beside(path: &Path) -> io::Result<(PathBuf, File)> {
     let mut number = 0;
     loop {
         let mut name = path.as_os_str().to_owned();
@@ -96,7 +96,7 @@ fn create_beside(path: &Path) -> io::Result<(PathBuf, File)> {
 }
 
 /// Removes the temporary files that killed processes left while they replaced the file `name`.
-fn remove_abandoned(folder: &Path, name: &OsStr) {
+fn remove_abandoned_temporary_files(folder: &Path, name: &OsStr) {
     let is_number = |text: &[u8]| !text.is_empty() && text.iter().all(u8::is_ascii_digit);
     let is_temporary = |found: &OsStr| {
         let middle = found.as_bytes().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_suffix(b".tmp"));
@@ -105,7 +105,7 @@ fn remove_abandoned(folder: &Path, name: &OsStr) {
     };
     let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        if is_temporary(&entry.file_name()) && age(&entry).is_some_and(|age| age > ABANDONED_AFTER) {
+        if is_temporary(&entry.file_name()) && age(&entry).is_some_and(|age| age > ABANDONED_FILE_MIN_AGE) {
             // If this fails, the file only wastes space.
             let _ = fs::remove_file(entry.path());
         }

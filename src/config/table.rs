@@ -184,7 +184,7 @@ impl Directive {
     /// Parses `words` and stores the value in `config`.
     pub(super) fn assign(&self, config: &mut Config, words: &[String]) -> Result<(), Reason> {
         let setting = self.kind.read(words, Some(&self.value(config)))?;
-        self.check_off(&setting)?;
+        self.check_feature_stays_disabled(&setting)?;
         // As in Redis, `dbfilename` is the only file name that may be empty. With an empty `dbfilename`, snapshots are
         // neither loaded nor saved.
         if matches!(self.kind, Kind::FileName) && self.name != "dbfilename" && words.concat().is_empty() {
@@ -202,7 +202,7 @@ impl Directive {
         Ok(())
     }
 
-    fn check_off(&self, setting: &Setting) -> Result<(), Reason> {
+    fn check_feature_stays_disabled(&self, setting: &Setting) -> Result<(), Reason> {
         let Storage::Off(off) = &self.storage else { return Ok(()) };
         let shown = self.kind.show(setting);
         if off.values.contains(&shown.as_str()) {
@@ -211,10 +211,10 @@ impl Directive {
         Err(format!(
             "'{} {}' needs {}, which this version of Basalt does not have: write '{} {}' or leave it out",
             self.name,
-            written(&shown),
+            quote_if_empty(&shown),
             off.needs,
             self.name,
-            written(self.default),
+            quote_if_empty(self.default),
         )
         .into())
     }
@@ -234,6 +234,6 @@ impl Directive {
 }
 
 /// Formats a value as it would appear in a file. Only an empty value needs quotes here.
-fn written(shown: &str) -> String {
+fn quote_if_empty(shown: &str) -> String {
     if shown.is_empty() { quote(b"") } else { shown.to_owned() }
 }

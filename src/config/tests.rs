@@ -55,7 +55,7 @@ fn start(args: &[&str]) -> Result<Config, String> {
 }
 
 #[test]
-fn files_are_checked_by_command_or_by_the_name_of_the_binary() {
+fn a_subcommand_or_the_binary_name_selects_a_file_checker() {
     assert_eq!(start(&["check-aof", "--fix", "x"]).unwrap_err(), r#"Aof ["--fix", "x"]"#);
     let named = from_args(["/usr/bin/redis-check-rdb", "check-aof"].map(OsString::from)).unwrap();
     assert!(matches!(named, Startup::Check(Checker::Rdb, args) if args == ["check-aof"]));
@@ -83,7 +83,7 @@ fn names_are_unique() {
 }
 
 #[test]
-fn every_bound_fits_its_field() {
+fn every_numeric_bound_fits_its_field_type() {
     for directive in table::all() {
         let bounds = match directive.kind {
             Kind::Number { min, max } => [min.to_string(), max.to_string()],
@@ -105,7 +105,7 @@ fn every_bound_fits_its_field() {
 }
 
 #[test]
-fn every_choice_has_its_variant() {
+fn every_choice_word_maps_to_an_enum_variant() {
     for directive in table::all().filter(|directive| !directive.is_absent()) {
         let Kind::Choice(names) = directive.kind else { continue };
         for name in names {
@@ -195,7 +195,7 @@ fn values_are_read_as_redis_reads_them() {
 }
 
 #[test]
-fn errors_name_place_and_reason() {
+fn errors_include_the_location_and_reason() {
     let cases = [
         ("foo bar", "Bad directive or wrong number of arguments"),
         ("port", "wrong number of arguments"),
@@ -385,7 +385,7 @@ fn help_and_version_are_printed() {
 }
 
 #[test]
-fn get_takes_patterns() {
+fn config_get_accepts_glob_patterns() {
     let config = Config::default();
     let names = |patterns: &[&str]| get(&config, patterns).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
     assert_eq!(
@@ -398,7 +398,7 @@ fn get_takes_patterns() {
 }
 
 #[test]
-fn set_changes_all_or_nothing() {
+fn config_set_applies_all_changes_or_none() {
     let config = Config::default();
     let (new, changed) =
         set(&config, &[("maxclients", "77"), ("HZ", "10"), ("slave-priority", "5")], Origin::Remote).unwrap();
@@ -415,7 +415,7 @@ fn set_changes_all_or_nothing() {
 }
 
 #[test]
-fn set_fails_as_in_redis() {
+fn config_set_errors_match_redis() {
     let failed =
         |name: &str, reason: &str| format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}");
     let unknown = |name: &str| format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
@@ -505,7 +505,7 @@ fn rewrite_keeps_what_the_operator_wrote() {
 
 /// Sentinel relies on CONFIG REWRITE saving whether the node is a primary or a replica.
 #[test]
-fn rewrite_writes_the_role() {
+fn rewrite_saves_the_replication_role() {
     let folder = TempDir::new();
     let path = folder.file("a.conf", "port 17394\nslaveof db.example 6380\nhz 20\n");
     let mut config = start(&[path.to_str().unwrap()]).unwrap();
@@ -620,7 +620,7 @@ fn any_line() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn what_rewrite_writes_is_read_back(
+    fn a_rewritten_file_parses_to_the_same_values(
         before in prop::collection::vec(any_line(), 0..12),
         after in prop::collection::vec(any_line(), 0..12),
     ) {
@@ -634,7 +634,7 @@ proptest! {
 
 /// The distribution's redis.conf must load, except for `dir`, which depends on the machine.
 #[test]
-fn the_stock_file_of_the_distribution_loads() {
+fn the_packaged_redis_conf_loads() {
     let Ok(text) = std::fs::read_to_string("/etc/redis/redis.conf") else {
         return crate::skip::skip("/etc/redis/redis.conf is missing or unreadable");
     };

@@ -43,7 +43,7 @@ fn first_line(text: &[u8]) -> (&[u8], &[u8]) {
     let is_comment = text.iter().find(|byte| !b" \t".contains(byte)) == Some(&b'#');
     let mut quotes = Quotes::default();
     let is_end = |&byte: &u8| {
-        let is_quoted = !is_comment && quotes.covers(byte);
+        let is_quoted = !is_comment && quotes.advance_and_is_quoted(byte);
         byte == b'\n' || (byte == b'\r' && !is_quoted)
     };
     match text.split_at(text.iter().position(is_end).unwrap_or(text.len())) {
@@ -60,7 +60,7 @@ struct Quotes {
 
 impl Quotes {
     /// Takes the next byte of the line and returns whether it belongs to a quoted value.
-    fn covers(&mut self, byte: u8) -> bool {
+    fn advance_and_is_quoted(&mut self, byte: u8) -> bool {
         let Some(quote) = self.open else {
             self.open = Some(byte).filter(|byte| b"\"'".contains(byte));
             return self.open.is_some();
@@ -74,16 +74,16 @@ impl Quotes {
 }
 
 /// Returns the line with its quoted values masked.
-fn unquoted(line: &[u8]) -> Vec<u8> {
+fn mask_quoted_values(line: &[u8]) -> Vec<u8> {
     let mut quotes = Quotes::default();
-    line.iter().map(|&byte| if quotes.covers(byte) { b'x' } else { byte }).collect()
+    line.iter().map(|&byte| if quotes.advance_and_is_quoted(byte) { b'x' } else { byte }).collect()
 }
 
 /// Returns a hint if the line has a common typing or encoding mistake, such as a trailing comment or a typographic
 /// quote. The hint is shown when the line is rejected.
 pub(crate) fn likely_cause(line: &[u8]) -> Option<String> {
     let is_comment = |word: &[u8]| word.strip_prefix(b"#").is_some_and(|rest| rest.len() != HASH_DIGITS);
-    if unquoted(line).split(u8::is_ascii_whitespace).any(is_comment) {
+    if mask_quoted_values(line).split(u8::is_ascii_whitespace).any(is_comment) {
         return Some("A comment cannot follow a directive: move it to a line of its own.".to_owned());
     }
     misleading_character(line)
@@ -91,7 +91,7 @@ pub(crate) fn likely_cause(line: &[u8]) -> Option<String> {
 
 /// Describes the first character outside quotes that is invisible or that only looks like a space, a quote or a dash.
 pub(crate) fn misleading_character(line: &[u8]) -> Option<String> {
-    let line = unquoted(line);
+    let line = mask_quoted_values(line);
     // A byte that is not UTF-8 is read as Latin-1, where the no-break space is a single byte.
     let mut characters = line
         .utf8_chunks()
@@ -119,7 +119,7 @@ mod tests {
     const PLAIN: &str = "# it's a cache\n\nrequirepass \"é \\\" x\"\nport 1\n";
 
     #[test]
-    fn every_saved_form_gives_the_lines_of_the_plain_file() {
+    fn all_encodings_and_line_endings_give_the_same_lines() {
         let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
         let expected: Vec<&[u8]> = PLAIN.lines().map(str::as_bytes).collect();
         for end in ["\n", "\r\n", "\r"] {
@@ -137,13 +137,13 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_encodings_are_named() {
+    fn errors_name_the_unsupported_encoding() {
         assert!(lines(b"\xff\xfe\0\0p\0\0\0").unwrap_err().contains("UTF-32"));
         assert!(lines(b"\xff\xfep\0\n\0hz 5\n").unwrap_err().contains("UTF-16"));
     }
 
     #[test]
-    fn quoted_values_and_password_hashes_are_no_cause() {
+    fn quoted_values_and_password_hashes_produce_no_hint() {
         assert_eq!(likely_cause("requirepass \"a\u{a0} # b\" à".as_bytes()), None);
         assert_eq!(likely_cause(format!("user a #{}", "0".repeat(HASH_DIGITS)).as_bytes()), None);
         assert!(likely_cause(b"maxmemory\xa01gb").unwrap().contains("no-break space"));

@@ -100,13 +100,13 @@ impl Kind {
     /// Parses `words` into a value. `current` is the previous value, because some kinds update only part of it.
     pub fn read(&self, words: &[String], current: Option<&Setting>) -> Result<Setting, Reason> {
         if self.takes_several_words() {
-            return self.read_several(words, current);
+            return self.read_multi_word_value(words, current);
         }
         let [word] = words else { return Err("wrong number of arguments".into()) };
-        self.read_one(word, current)
+        self.read_single_word_value(word, current)
     }
 
-    fn read_one(&self, word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
+    fn read_single_word_value(&self, word: &str, current: Option<&Setting>) -> Result<Setting, Reason> {
         match *self {
             Kind::YesNo => read_flag(word),
             Kind::Number { min, max } => read_number(word, min, max),
@@ -142,7 +142,7 @@ impl Kind {
         }
     }
 
-    fn read_several(&self, words: &[String], current: Option<&Setting>) -> Result<Setting, Reason> {
+    fn read_multi_word_value(&self, words: &[String], current: Option<&Setting>) -> Result<Setting, Reason> {
         match self {
             Kind::Choices(names) => read_choices(words, names),
             Kind::Addresses => read_addresses(words),
@@ -160,7 +160,7 @@ impl Kind {
         match (self, setting) {
             (Kind::Octal { .. }, Setting::Number(number)) => format!("{number:o}"),
             (Kind::KeyspaceEvents, Setting::Text(letters)) => {
-                KeyspaceEvents::parse(letters).unwrap_or_default().shown()
+                KeyspaceEvents::parse(letters).unwrap_or_default().to_config_get_string()
             }
             (_, Setting::Flag(flag)) => yes_no(*flag).to_owned(),
             (_, Setting::Number(number)) => number.to_string(),
@@ -176,7 +176,7 @@ impl Kind {
     pub fn lines(&self, setting: &Setting) -> Vec<String> {
         match (self, setting) {
             (Kind::Bytes { .. }, Setting::Number(number)) => {
-                vec![u64::try_from(*number).map_or_else(|_| number.to_string(), write_bytes)]
+                vec![u64::try_from(*number).map_or_else(|_| number.to_string(), format_size)]
             }
             (_, Setting::Text(text)) => vec![quote(&decode(text))],
             (_, Setting::Secret(secret)) => vec![quote(secret.expose())],
@@ -186,7 +186,7 @@ impl Kind {
             (_, Setting::Words(words)) => {
                 vec![words.iter().map(|word| quote_if_needed(&decode(word))).collect::<Vec<_>>().join(" ")]
             }
-            (_, Setting::Limits(limits)) => limits.show("replica", write_bytes),
+            (_, Setting::Limits(limits)) => limits.show("replica", format_size),
             _ => vec![self.show(setting)],
         }
     }
@@ -196,10 +196,10 @@ impl Kind {
         match self {
             Kind::YesNo => "yes or no".to_owned(),
             Kind::Number { min, max } => format!("an integer from {min} to {max}"),
-            Kind::Bytes { min, max: u64::MAX } | Kind::Bytes { min, max: MAX_SIGNED } if *min == 0 => {
+            Kind::Bytes { min, max: u64::MAX } | Kind::Bytes { min, max: MAX_SIGNED_SIZE } if *min == 0 => {
                 "a size in bytes, or with a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb".to_owned()
             }
-            Kind::Bytes { min, max: u64::MAX } | Kind::Bytes { min, max: MAX_SIGNED } => {
+            Kind::Bytes { min, max: u64::MAX } | Kind::Bytes { min, max: MAX_SIGNED_SIZE } => {
                 format!("a size of {min} bytes or more, or with a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb")
             }
             Kind::Bytes { min, max } => format!("a size from {min} to {max} bytes, or with a unit such as 64kb"),
@@ -211,7 +211,9 @@ impl Kind {
             Kind::IpAddress => "an IP address; empty for none".to_owned(),
             Kind::FileName => "a file name without a path".to_owned(),
             Kind::Directory => "an existing directory".to_owned(),
-            Kind::TitleTemplate => format!("text with the variables {}", proc_title::VARIABLES.map(braced).join(", ")),
+            Kind::TitleTemplate => {
+                format!("text with the variables {}", proc_title::VARIABLES.map(wrap_in_braces).join(", "))
+            }
             Kind::Secret => "a password; empty for none".to_owned(),
             Kind::Addresses => {
                 format!("up to {MAX_BIND_ADDRESSES} addresses; * and ::* stand for all, a leading - makes one optional")
@@ -230,9 +232,9 @@ impl Kind {
 }
 
 /// The largest size that Redis's signed 64-bit directives accept.
-pub(super) const MAX_SIGNED: u64 = i64::MAX as u64;
+pub(super) const MAX_SIGNED_SIZE: u64 = i64::MAX as u64;
 
-fn braced(name: &str) -> String {
+fn wrap_in_braces(name: &str) -> String {
     format!("{{{name}}}")
 }
 
@@ -250,10 +252,10 @@ fn read_flag(word: &str) -> Result<Setting, Reason> {
 
 fn read_number(word: &str, min: i64, max: i64) -> Result<Setting, Reason> {
     let number = parse_i64(word.as_bytes()).ok_or("argument couldn't be parsed into an integer")?;
-    within(i128::from(number), i128::from(min), i128::from(max))
+    check_range(i128::from(number), i128::from(min), i128::from(max))
 }
 
-fn within(number: i128, min: i128, max: i128) -> Result<Setting, Reason> {
+fn check_range(number: i128, min: i128, max: i128) -> Result<Setting, Reason> {
     if (min..=max).contains(&number) {
         return Ok(Setting::Number(number));
     }
@@ -262,11 +264,11 @@ fn within(number: i128, min: i128, max: i128) -> Result<Setting, Reason> {
 
 fn read_bytes(word: &str, min: u64, max: u64) -> Result<Setting, Reason> {
     let bytes = parse_memory(word.as_bytes()).ok_or("argument must be a memory value")?;
-    within(i128::from(bytes), i128::from(min), i128::from(max))
+    check_range(i128::from(bytes), i128::from(min), i128::from(max))
 }
 
 /// Formats a size with the largest unit that divides it, as CONFIG REWRITE does.
-fn write_bytes(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     match bytes {
         0 => "0".to_owned(),
         _ if bytes.is_multiple_of(1 << 30) => format!("{}gb", bytes >> 30),
@@ -324,7 +326,7 @@ pub(super) fn system_error(error: &std::io::Error) -> String {
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }
 
-fn no_words(words: &[String]) -> bool {
+fn is_empty_value(words: &[String]) -> bool {
     matches!(words, [] | [_] if words.iter().all(String::is_empty))
 }
 
@@ -332,7 +334,7 @@ fn read_addresses(words: &[String]) -> Result<Setting, Reason> {
     if words.len() > MAX_BIND_ADDRESSES {
         return Err("Too many bind addresses specified.".into());
     }
-    if no_words(words) {
+    if is_empty_value(words) {
         return Ok(Setting::Words(Vec::new()));
     }
     let well_formed = |word: &String| {
@@ -366,7 +368,7 @@ fn read_output_limits(words: &[String], current: Option<&Setting>) -> Result<Set
 }
 
 fn read_percentiles(words: &[String]) -> Result<Setting, Reason> {
-    if no_words(words) {
+    if is_empty_value(words) {
         return Ok(Setting::Words(Vec::new()));
     }
     let read = |word: &String| -> Result<String, Reason> {

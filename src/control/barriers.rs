@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::ControlExecutor;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::orders::Order;
-use crate::shard::{Hold, Message, ShardIo};
+use crate::shard::{Message, ShardIo, WritePauseReason};
 
 /// A continuation that runs after a barrier. It receives the number of the first batch after the barrier.
 type AfterBarrier = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, u64)>;
@@ -30,7 +30,7 @@ impl Barriers {
     }
 
     /// Ends a write pause. This takes a barrier, because the barrier that pauses writers may still be queued.
-    pub(crate) fn resume_writes(&mut self, io: &mut ShardIo, why: Hold) {
+    pub(crate) fn resume_writes(&mut self, io: &mut ShardIo, why: WritePauseReason) {
         self.request(io, BarrierWork::HoldWrites { why, hold: false }, Box::new(|_, _, _| ()));
     }
 

@@ -34,16 +34,16 @@ pub(super) struct Cut {
 }
 
 /// A callback that runs when all shards have started a snapshot.
-type WhenCut = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, Cut)>;
+type SnapshotStartedCallback = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, Cut)>;
 
 impl CutRequest {
     /// Queues the barrier at which all shards start the snapshot.
-    fn queue(self, io: &mut ShardIo, config: &Config, barriers: &mut Barriers, then: WhenCut) {
+    fn queue(self, io: &mut ShardIo, config: &Config, barriers: &mut Barriers, then: SnapshotStartedCallback) {
         let CutRequest { id, format, logs } = self;
         let stats = Arc::new(CutStats::new(config.databases as usize));
         let begin = BarrierWork::BeginSnapshot { id, format, logs, stats: stats.clone() };
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
-            let at = if executor.replica.is_held() && executor.roles.is_replica(&executor.replica) {
+            let at = if executor.replica.is_stream_paused() && executor.roles.is_replica(&executor.replica) {
                 let offset = executor.primary.machine.stream().offset();
                 CutAt::Offset { offset, db: executor.replica.stream.database().into() }
             } else {
@@ -66,9 +66,9 @@ impl CutRequest {
 impl ControlExecutor {
     /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until everything is
     /// applied.
-    pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: WhenCut) {
+    pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: SnapshotStartedCallback) {
         if self.roles.is_replica(&self.replica) {
-            let then: WhenCut = Box::new(move |executor, io, cut| {
+            let then: SnapshotStartedCallback = Box::new(move |executor, io, cut| {
                 then(executor, io, cut);
                 executor.release_stream(io);
             });

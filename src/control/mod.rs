@@ -42,9 +42,9 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 use barriers::Barriers;
 use cluster::{ClusterSide, Migrations};
-use persistence::{FILES, Files, StartupFiles};
+use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
-use replication::primary::io::{PrimarySide, SPOOLS};
+use replication::primary::io::{PrimarySide, SPOOL_THREADS_TOKEN};
 use replication::replica::apply::Applier;
 use replication::replica::io::ReplicaSide;
 use replication::replica::late_reads::LateReads;
@@ -53,7 +53,7 @@ use roles::Roles;
 use shutdown::ShutdownState;
 
 /// Token of the signal descriptor.
-const SIGNALS: u32 = 0;
+const SIGNALS_TOKEN: u32 = 0;
 
 /// The interval of the control executor's periodic work.
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ impl ControlExecutor {
         found: StartupFiles,
         cluster: Option<Box<ClusterSide>>,
     ) -> ControlExecutor {
-        io.watch(SIGNALS, signals.fd());
+        io.watch(SIGNALS_TOKEN, signals.fd());
         let primary = PrimarySide::new(&config, shared.replication_id.clone());
         let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.initial_slots.copy()), cluster.is_some());
         let mut executor = ControlExecutor {
@@ -171,14 +171,14 @@ impl Service for ControlExecutor {
 
     #[inline]
     fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
-        if event.socket().is_some_and(|socket| self.primary.has(socket)) {
+        if event.socket().is_some_and(|socket| self.primary.owns_socket(socket)) {
             if let Some(event) = self.primary.on_socket_event(io, event) {
                 self.drive_primary(io, event);
             }
             return;
         }
         let Some(event) = self.replica.links.on_event(io, event) else { return };
-        if event.socket().is_some_and(|socket| self.replica.has(socket)) {
+        if event.socket().is_some_and(|socket| self.replica.owns_socket(socket)) {
             return self.on_primary_event(io, event);
         }
         let Some(event) = self.migrations.on_event(io, event) else { return };
@@ -187,13 +187,13 @@ impl Service for ControlExecutor {
             None => Some(event),
         };
         match event {
-            Some(Event::Readable { token: SPOOLS }) => {
+            Some(Event::Readable { token: SPOOL_THREADS_TOKEN }) => {
                 for event in self.primary.spool_events() {
                     self.drive_primary(io, event);
                 }
             }
-            Some(Event::Readable { token: FILES }) => self.on_files(io),
-            Some(Event::Readable { token: SIGNALS }) => self.signalled = true,
+            Some(Event::Readable { token: FILE_THREADS_TOKEN }) => self.on_file_completions(io),
+            Some(Event::Readable { token: SIGNALS_TOKEN }) => self.signalled = true,
             _ => {}
         }
     }

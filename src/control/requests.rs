@@ -2,7 +2,7 @@
 
 use super::ControlExecutor;
 use super::persistence::Failure;
-use super::replication::primary::io::Waiting;
+use super::replication::primary::io::WaitRequester;
 use super::replication::replica::late_reads::DelayedRequester;
 use super::replication::replica::link::Event as LinkEvent;
 use crate::commands::Error;
@@ -29,7 +29,7 @@ impl ControlExecutor {
             ControlRequest::Kill { clients, answer } => {
                 let replicas = self.primary.kill(&clients);
                 self.run_primary_actions(io);
-                let kills_upstream = self.replica.is_among(&clients);
+                let kills_upstream = self.replica.has_client_id_in(&clients);
                 if kills_upstream {
                     // Only the connection ends: the link to the primary then reconnects.
                     self.drive_link(io, LinkEvent::Ended(Some("killed by a client")));
@@ -54,13 +54,13 @@ impl ControlExecutor {
             }
             ControlRequest::Sentinel { answer, .. } => answer.send(io, Err(Error::text("ERR This is no Sentinel."))),
             ControlRequest::Wait { who, replicas, place, target, timeout_ms } => {
-                let number = self.wait_for(io, Some(replicas), place, target, timeout_ms, Waiting::Client(who));
+                let number = self.wait_for(io, Some(replicas), place, target, timeout_ms, WaitRequester::Client(who));
                 io.post(who.shard, Message::order(Order::WaitBegun { who, number }));
             }
             ControlRequest::WaitOver(wait) => self.cancel_wait(io, wait),
             ControlRequest::CountAcknowledged { target, answer } => {
                 // Waiting for zero replicas returns the current count at once.
-                self.wait_for(io, Some(0), Durability::Memory, target, 0, Waiting::Count(answer));
+                self.wait_for(io, Some(0), Durability::Memory, target, 0, WaitRequester::Count(answer));
             }
             ControlRequest::FailOver { request, answer } => {
                 let result = self.primary.fail_over(request);
@@ -69,13 +69,13 @@ impl ControlExecutor {
             }
             ControlRequest::BeginRoleChange { target, answer } => {
                 if self.cluster.is_none() && self.roles.target(&self.replica) == target.as_ref() {
-                    self.replica.obey_choice_of_primary();
+                    self.replica.allow_sync_from_empty_primary();
                 }
                 self.begin_change(io, target, answer);
             }
             ControlRequest::TakeRole { target, number, answer } => {
                 if self.cluster.as_ref().is_none_or(|cluster| cluster.machine.has_chosen_primary()) {
-                    self.replica.obey_choice_of_primary();
+                    self.replica.allow_sync_from_empty_primary();
                 }
                 self.change_role(io, target, number);
                 answer.send(io, ());
@@ -86,7 +86,7 @@ impl ControlExecutor {
             }
             ControlRequest::RoleChanged => match &mut self.cluster {
                 Some(cluster) => cluster.role_changed(),
-                None => self.primary.end_hold(io, &mut self.barriers),
+                None => self.primary.resume_writes_after_failover(io, &mut self.barriers),
             },
             ControlRequest::BarrierPassed { number } => {
                 if let Some(after) = self.barriers.finish() {
@@ -113,17 +113,17 @@ impl ControlExecutor {
             }
             ControlRequest::ResumeStream(answer) => {
                 self.replica.resume_after_slot_move();
-                self.catch_up(io);
+                self.resume_applying_stream(io);
                 self.late_reads.delay(io, DelayedRequester::SlotMove(answer));
             }
             ControlRequest::LateReads { shard } => self.late_reads.delay(io, DelayedRequester::Reads(shard)),
             ControlRequest::Applied => {
-                self.replica.applier.applied_alone();
+                self.replica.applier.on_virtual_client_done();
                 self.on_applied(io);
             }
             ControlRequest::ApplyFailed { command, error } => {
                 self.files.on_replay_error(&self.env.config, "a script or a command over several shards", &error);
-                self.replica.applier.failed(&error, &command);
+                self.replica.applier.record_failure(&error, &command);
             }
             ControlRequest::SnapshotFailed { id, error } if self.files.is_saving_snapshot(id) => {
                 self.finish_save(io, Err(Failure::Broken(error)))
@@ -136,7 +136,7 @@ impl ControlExecutor {
             ControlRequest::SentinelsFound(are_there) => self.replica.on_watchers_found(are_there),
             ControlRequest::KeysCounted { id, keys, expired } => {
                 if self.replica.on_keys_counted(id, keys, expired) {
-                    self.sync_decide(io);
+                    self.choose_sync_destination(io);
                 }
             }
             ControlRequest::ParcelLoaded { id, bytes, result } if self.files.is_restore(id) => {

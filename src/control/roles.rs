@@ -93,7 +93,7 @@ impl ControlExecutor {
     }
 
     /// Starts following the pending primary, once the stream of the node's own writes has ended.
-    pub(super) fn follow_next(&mut self, io: &mut ShardIo) {
+    pub(super) fn follow_pending_primary(&mut self, io: &mut ShardIo) {
         if let Some(target) = self.roles.next_target.take() {
             self.replica.follow(&self.env.config, &self.primary, target);
             self.drive_link(io, LinkEvent::Tick { applied: 0 });

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::cluster::ClusterSide;
 use super::persistence::Failure;
-use super::replication::primary::io::Waiting;
+use super::replication::primary::io::WaitRequester;
 use super::{ControlExecutor, order_all};
 use crate::config::Config;
 use crate::journal::stream::Stream;
@@ -19,7 +19,7 @@ use crate::shard::barrier::BarrierWork;
 use crate::shard::control::{Durability, Shutdown, WaitFor};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
-use crate::shard::{Hold, Message, ShardIo};
+use crate::shard::{Message, ShardIo, WritePauseReason};
 
 /// The shutdown in progress, if any.
 #[derive(Default)]
@@ -123,7 +123,7 @@ impl ControlExecutor {
         if let Some(ending) = &mut self.shutdown.pending {
             // A shutdown is in progress, so this request joins it.
             ending.answers.extend(answer);
-            ending.how = joined(ending.how, how);
+            ending.how = merge_shutdown_options(ending.how, how);
             if let Some(wait) = ending.wait
                 && how.now
                 && self.primary.is_waiting(wait)
@@ -149,7 +149,8 @@ impl ControlExecutor {
         let Some(ending) = &mut self.shutdown.pending else { return };
         ending.deadline = Instant::now() + timeout;
         let (how, ending) = (ending.how, ending.number);
-        let waits = !how.now && online(&status).next().is_some() && !timeout.is_zero() && status.link.is_none();
+        let waits =
+            !how.now && online_replicas(&status).next().is_some() && !timeout.is_zero() && status.link.is_none();
         if !waits && !saves_snapshot(how, &self.env.config) && !self.files.has_aof() {
             return self.end_process(io);
         }
@@ -166,7 +167,7 @@ impl ControlExecutor {
             }
             let written = WaitFor::Number(number);
             let timeout_ms = timeout.as_millis() as u64;
-            let wait = executor.wait_for(io, None, Durability::Memory, written, timeout_ms, Waiting::Shutdown);
+            let wait = executor.wait_for(io, None, Durability::Memory, written, timeout_ms, WaitRequester::Shutdown);
             if executor.primary.is_waiting(wait) {
                 info!("Waiting for replicas before shutting down.");
             }
@@ -174,7 +175,11 @@ impl ControlExecutor {
                 ending.wait = Some(wait);
             }
         };
-        self.barriers.request(io, BarrierWork::HoldWrites { why: Hold::Shutdown, hold: true }, Box::new(after));
+        self.barriers.request(
+            io,
+            BarrierWork::HoldWrites { why: WritePauseReason::Shutdown, hold: true },
+            Box::new(after),
+        );
     }
 
     /// Handles SHUTDOWN NOSAVE while a script is busy. The script blocks all barriers, so the shutdown waits only until
@@ -279,12 +284,12 @@ impl ControlExecutor {
         }
         self.primary.machine.cancel_shutdown();
         if self.replica.has_postponed_sync() {
-            self.sync_load(io);
+            self.start_snapshot_load(io);
         }
         if let Some(cluster) = &mut self.cluster {
-            cluster.stay();
+            cluster.cancel_leave();
         }
-        self.barriers.resume_writes(io, Hold::Shutdown);
+        self.barriers.resume_writes(io, WritePauseReason::Shutdown);
         answers.into_iter().for_each(|answer| answer.send(io, false));
         warn!("Shutdown manually aborted.");
         true
@@ -305,7 +310,7 @@ fn shutdown_for(signal: Signal, config: &Config, cluster: Option<&ClusterSide>) 
 }
 
 /// Returns the options of a shutdown in progress after a `later` request has joined it.
-fn joined(before: Shutdown, later: Shutdown) -> Shutdown {
+fn merge_shutdown_options(before: Shutdown, later: Shutdown) -> Shutdown {
     Shutdown {
         saves: later.saves.or(before.saves),
         now: later.now || before.now,
@@ -321,8 +326,8 @@ fn saves_snapshot(how: Shutdown, config: &Config) -> bool {
 
 /// Logs how far the replicas have caught up when the wait for them ends.
 pub(super) fn log_replica_lag(status: &Status, acknowledged: Option<usize>) {
-    let (in_sync, replicas) = (acknowledged.unwrap_or(0), online(status).count());
-    for replica in online(status).filter(|replica| in_sync < replicas && replica.offset != status.offset) {
+    let (in_sync, replicas) = (acknowledged.unwrap_or(0), online_replicas(status).count());
+    for replica in online_replicas(status).filter(|replica| in_sync < replicas && replica.offset != status.offset) {
         warn!(
             "Lagging replica {}:{} reported offset {} behind master, lag={}, state={}.",
             replica.ip,
@@ -336,7 +341,7 @@ pub(super) fn log_replica_lag(status: &Status, acknowledged: Option<usize>) {
 }
 
 /// Returns the replicas that a shutdown waits for.
-fn online(status: &Status) -> impl Iterator<Item = &ReplicaStatus> {
+fn online_replicas(status: &Status) -> impl Iterator<Item = &ReplicaStatus> {
     status.replicas.iter().filter(|replica| replica.state == ReplicaState::Online)
 }
 
@@ -347,15 +352,15 @@ mod tests {
     const PLAIN: Shutdown = Shutdown { saves: None, now: false, force: false, fails_over: false };
 
     #[test]
-    fn a_later_request_hurries_a_shutdown_but_starts_no_failover() {
+    fn a_second_shutdown_request_can_add_now_but_not_failover() {
         let first = Shutdown { saves: Some(true), force: true, ..PLAIN };
-        let both = joined(first, Shutdown { now: true, fails_over: true, ..PLAIN });
+        let both = merge_shutdown_options(first, Shutdown { now: true, fails_over: true, ..PLAIN });
         assert_eq!((both.saves, both.now, both.force, both.fails_over), (Some(true), true, true, false));
-        assert_eq!(joined(first, Shutdown { saves: Some(false), ..PLAIN }).saves, Some(false));
+        assert_eq!(merge_shutdown_options(first, Shutdown { saves: Some(false), ..PLAIN }).saves, Some(false));
     }
 
     #[test]
-    fn a_hand_over_continues_a_shutdown_once() {
+    fn a_finished_failover_resumes_the_shutdown_only_once() {
         let mut state = ShutdownState::default();
         assert!(!state.end_hand_over());
         state.register(Shutdown { fails_over: true, ..PLAIN }, None);

@@ -156,7 +156,7 @@ impl Sequencer {
 }
 
 /// The most buffer capacity that is reserved in advance for the next batch.
-const KEEP_BYTES: usize = 256 << 10;
+const MAX_PREALLOCATED_BYTES: usize = 256 << 10;
 
 /// The write log of one shard.
 #[derive(Debug, Default)]
@@ -254,7 +254,7 @@ impl Log {
         if !self.is_waiting() {
             return None;
         }
-        let keep = self.open.bytes.capacity().min(KEEP_BYTES);
+        let keep = self.open.bytes.capacity().min(MAX_PREALLOCATED_BYTES);
         let mut batch = Box::new(std::mem::take(&mut self.open));
         // A busy shard usually writes about as much as in the previous tick.
         self.open.bytes.reserve(keep.min(batch.bytes.len()));
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_framed_where_it_is_more_than_one_command() {
+    fn only_a_block_of_several_commands_is_wrapped_in_multi_exec() {
         let mut log = Log::default();
         log.set_enabled(true);
         log.begin_block(LogBlock::default());
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_outlives_the_log_is_not_in_the_next_one() {
+    fn a_block_is_dropped_if_the_log_is_turned_off_meanwhile() {
         let (mut log, sequencer) = (Log::default(), Sequencer::default());
         log.set_enabled(true);
         log.begin_block(LogBlock::default());

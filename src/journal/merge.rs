@@ -14,7 +14,7 @@ use super::log::LogBatch;
 
 /// The largest allowed distance between an arriving batch number and the next number to merge. Backpressure
 /// ([`super::log::BACKPRESSURE_BYTES`]) keeps the real distance far smaller, so only a corrupt number exceeds it.
-const MAX_AHEAD: u64 = 1 << 22;
+const MAX_BATCH_NUMBER_GAP: u64 = 1 << 22;
 
 /// Puts batches into the order of their numbers.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ impl Merge {
         let number = batch.number;
         assert!(number >= self.next, "log batch {number} came after batch {} was merged", self.next);
         let ahead = number - self.next;
-        assert!(ahead <= MAX_AHEAD, "log batch {number} came while batch {} is to be merged", self.next);
+        assert!(ahead <= MAX_BATCH_NUMBER_GAP, "log batch {number} came while batch {} is to be merged", self.next);
         let place = ahead as usize;
         if self.waiting.len() <= place {
             self.waiting.resize_with(place + 1, || None);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_waits() {
+    fn a_batch_waits_for_its_missing_predecessors() {
         let mut merge = Merge::default();
         merge.push(batch(1));
         merge.push(batch(2));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "two log batches have the number 1")]
-    fn a_number_that_waits_is_not_taken_again() {
+    fn a_duplicate_of_a_waiting_batch_panics() {
         let mut merge = Merge::default();
         merge.push(batch(1));
         merge.push(batch(1));
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "came after batch 1 was merged")]
-    fn a_number_that_is_out_is_not_taken_again() {
+    fn a_duplicate_of_a_merged_batch_panics() {
         let mut merge = Merge::default();
         merge.push(batch(0));
         assert!(merge.pop().is_some());

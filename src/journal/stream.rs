@@ -264,14 +264,14 @@ impl Stream {
 
     /// Returns the lowest offset that must be kept. This includes the offset at which a pending snapshot was requested,
     /// because its readers will start there or later.
-    fn needed(&self) -> Option<u64> {
+    fn lowest_needed_offset(&self) -> Option<u64> {
         let cut = self.awaited.as_ref().map(|awaited| awaited.from);
         self.followers.iter().map(|(_, offset)| *offset).chain(cut).min()
     }
 
     /// Whether a registered reader or a pending snapshot still needs the stream.
     pub fn is_followed(&self) -> bool {
-        self.needed().is_some()
+        self.lowest_needed_offset().is_some()
     }
 
     // Roles
@@ -331,7 +331,7 @@ impl Stream {
 
     /// Drops the bytes that exceed the backlog size and that no follower needs.
     pub fn trim(&mut self) {
-        let needed = self.needed().unwrap_or(self.offset());
+        let needed = self.lowest_needed_offset().unwrap_or(self.offset());
         if let Some(backlog) = &mut self.backlog {
             backlog.trim(needed);
         }

@@ -8,17 +8,17 @@
 
 /// Cells per chunk.
 pub(super) const CHUNK_CELLS: usize = 256;
-const WORDS: usize = CHUNK_CELLS / u64::BITS as usize;
+const BITMAP_WORDS: usize = CHUNK_CELLS / u64::BITS as usize;
 
 #[derive(Debug)]
 struct Chunk<T> {
     cells: Vec<T>,
     /// One bit per cell, set if the cell is in use. An unused cell holds `T::default()`.
-    used: [u64; WORDS],
+    used: [u64; BITMAP_WORDS],
 }
 
 impl<T> Chunk<T> {
-    const NEW: Self = Self { cells: Vec::new(), used: [0; WORDS] };
+    const NEW: Self = Self { cells: Vec::new(), used: [0; BITMAP_WORDS] };
 
     fn first_free(&self) -> Option<usize> {
         let word = self.used.iter().position(|word| *word != u64::MAX)?;
@@ -73,7 +73,7 @@ impl<T: Default> Arena<T> {
     }
 
     pub(super) fn insert(&mut self, cell: T) -> u32 {
-        let chunk_number = self.open_chunk();
+        let chunk_number = self.chunk_with_free_cell();
         let chunk = &mut self.chunks[chunk_number];
         let Some(place) = chunk.first_free() else { unreachable!("an open chunk has a free cell") };
         if place < chunk.cells.len() {
@@ -90,7 +90,7 @@ impl<T: Default> Arena<T> {
     }
 
     /// Returns a chunk with a free cell and leaves it last in `open`.
-    fn open_chunk(&mut self) -> usize {
+    fn chunk_with_free_cell(&mut self) -> usize {
         while let Some(&last) = self.open.last() {
             if (last as usize) < self.chunks.len() {
                 return last as usize;
@@ -130,7 +130,7 @@ impl<T: Default> Arena<T> {
     }
 
     /// Maps a random number to a used cell, nearly uniformly. Returns `None` if the number hits an empty chunk.
-    pub(super) fn pick(&self, random: u64) -> Option<u32> {
+    pub(super) fn pick_random_cell(&self, random: u64) -> Option<u32> {
         let chunk_number = ((u128::from(random) * self.chunks.len() as u128) >> 64) as usize;
         let chunk = self.chunks.get(chunk_number)?;
         let start = random as usize % chunk.cells.len().max(1);
@@ -186,7 +186,7 @@ mod tests {
                     prop_assert_eq!(Some(arena.remove(number)), model.remove(&number));
                 }
                 prop_assert_eq!(arena.len(), model.len());
-                if let Some(picked) = arena.pick(u64::from(value) << 32 | 1) {
+                if let Some(picked) = arena.pick_random_cell(u64::from(value) << 32 | 1) {
                     prop_assert!(model.contains_key(&picked));
                 }
             }

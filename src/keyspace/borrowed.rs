@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// Applies every kind of modification to `key`.
-    fn change_all(view: &mut super::super::KeyView<'_>, key: &[u8]) {
+    fn apply_every_modification(view: &mut super::super::KeyView<'_>, key: &[u8]) {
         view.set_string(key, NewStr::Copy(b"1"), Expiry::None);
         assert!(view.string_bytes_mut(key, 3).is_ok_and(|bytes| bytes == b"1\0\0"));
         assert!(view.set_expire_at_ms(key, Some(NOW_MS + 5)));
@@ -222,9 +222,9 @@ mod tests {
         let policy = Policy::default();
         set(&mut two, b"foo", b"value", Expiry::None);
         let hash = two.hasher().hash(b"foo");
-        change_all(&mut one.view(0, NOW_MS, &policy), b"foo");
+        apply_every_modification(&mut one.view(0, NOW_MS, &policy), b"foo");
         assert!(one.take_had_strays() && !one.take_had_strays());
-        change_all(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed), b"foo");
+        apply_every_modification(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed), b"foo");
         assert!(one.take_had_strays());
         // Keys claimed for reading: one exists and one does not.
         borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
@@ -233,12 +233,12 @@ mod tests {
         for key in [&b"foo"[..], b"{foo}2"] {
             let mut view = one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed);
             assert_eq!(view.exists(key), key == b"foo");
-            change_all(&mut view, key);
+            apply_every_modification(&mut view, key);
             assert!(one.take_had_strays());
         }
         assert!(matches!(borrowed.remove_borrowed(0, absent, b"{foo}2"), Borrowed::None));
         // The owner cannot modify a lent key either.
-        change_all(&mut two.view(0, NOW_MS, &policy), b"foo");
+        apply_every_modification(&mut two.view(0, NOW_MS, &policy), b"foo");
         assert!(two.take_had_strays());
         assert!(matches!(borrowed.remove_borrowed(0, hash, b"foo"), Borrowed::Lent(_)));
         two.end_lending(0, hash, b"foo");

@@ -59,7 +59,7 @@ impl Claims {
 
 /// Scratch space for a command's accesses to keys that it may not touch.
 #[derive(Debug)]
-pub(super) struct Strays {
+pub(super) struct StrayAccesses {
     names: HashSet<KeyId>,
     space: Keyspace,
 }
@@ -88,7 +88,7 @@ impl Keyspace {
         if self.strays.is_none() {
             let mut space = self.new_for_borrowed();
             space.expiry_mode = self.expiry_mode;
-            self.strays = Some(Box::new(Strays { names: HashSet::new(), space }));
+            self.strays = Some(Box::new(StrayAccesses { names: HashSet::new(), space }));
         }
         match &mut self.strays {
             Some(strays) => &mut strays.space,

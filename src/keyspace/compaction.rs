@@ -70,7 +70,7 @@ mod tests {
     use crate::types::{Collection, Object};
 
     /// Runs a full pass and returns the bytes moved.
-    fn walk(space: &mut Keyspace) -> usize {
+    fn run_full_pass(space: &mut Keyspace) -> usize {
         let mut walk = Compaction::default();
         while space.compact_some(&mut walk, 50) {}
         walk.moved_bytes()
@@ -96,7 +96,7 @@ mod tests {
             assert!(space.view(0, 0, &policy).remove(&name(n)));
         }
         memory::release();
-        let (first, second) = (walk(&mut space), walk(&mut space));
+        let (first, second) = (run_full_pass(&mut space), run_full_pass(&mut space));
         let elements = LISTS / 11 * ELEMENTS * 10;
         assert!(first > elements && second < first / 4, "{first} bytes, then {second}");
         drop(copy);
@@ -135,7 +135,7 @@ mod tests {
             let mut space = Keyspace::new(0..SLOTS, 1, 7);
             let kind = object.kind();
             space.view(0, 0, &policy).set_collection(b"large", NewCollection::Object(Box::new(object)));
-            let (first, second) = (walk(&mut space), walk(&mut space));
+            let (first, second) = (run_full_pass(&mut space), run_full_pass(&mut space));
             assert!(first > ELEMENTS / 11 * 16 && second < first / 4, "{kind:?}: {first} bytes, then {second}");
             let mut view = space.view(0, 0, &policy);
             let Some(ValueRef::Object(object)) = view.value(b"large") else { panic!("a large {kind:?}") };

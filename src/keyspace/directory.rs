@@ -34,9 +34,9 @@ pub(super) const ROOT_BITS: u8 = 14;
 /// MiB if the range of positions later widens.
 const MAX_ROOT_BITS: u8 = 18;
 /// Maximum number of position bits that index a subdirectory, which limits its children to 16 KiB.
-const LEVEL_BITS: u8 = 12;
+const MAX_SUBDIRECTORY_BITS: u8 = 12;
 
-const ROOT: u32 = u32::MAX;
+const ROOT_LEVEL: u32 = u32::MAX;
 const DIRECTORY_BIT: u32 = 1 << 31;
 
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl Level {
     }
 
     /// Returns the range of children occupied by the segment of the given depth at `position`.
-    fn span(&self, position: u64, depth: u8) -> Range<usize> {
+    fn children_of_segment(&self, position: u64, depth: u8) -> Range<usize> {
         let free = (self.resolved_bits() - depth).min(self.bits);
         let first = self.place(position) >> free << free;
         let end = (first + (1 << free)).min(self.start + self.children.len());
@@ -86,10 +86,10 @@ impl Level {
             |place: usize| if bits > self.bits { place >> (bits - self.bits) } else { place << (self.bits - bits) };
         self.children = places.clone().map(|place| self.children[before(place).clamp(start, last) - start]).collect();
         (self.start, self.bits) = (places.start, bits);
-        self.count_deepest();
+        self.recount_deepest_children();
     }
 
-    fn count_deepest(&mut self) {
+    fn recount_deepest_children(&mut self) {
         let pairs = self.children.get(self.start % 2..).unwrap_or_default().chunks_exact(2);
         self.deepest = 2 * pairs.filter(|pair| pair[0] != pair[1]).count() as u32;
     }
@@ -155,7 +155,7 @@ impl Directory {
     }
 
     fn locate(&self, position: u64) -> Location {
-        let (mut parent, mut level) = (ROOT, ROOT);
+        let (mut parent, mut level) = (ROOT_LEVEL, ROOT_LEVEL);
         loop {
             let here = self.level(level);
             let child = here.children[here.index(position)];
@@ -168,11 +168,11 @@ impl Directory {
     }
 
     fn level(&self, number: u32) -> &Level {
-        if number == ROOT { &self.root } else { self.levels.get(number) }
+        if number == ROOT_LEVEL { &self.root } else { self.levels.get(number) }
     }
 
     fn level_mut(&mut self, number: u32) -> &mut Level {
-        if number == ROOT { &mut self.root } else { self.levels.get_mut(number) }
+        if number == ROOT_LEVEL { &mut self.root } else { self.levels.get_mut(number) }
     }
 
     /// Returns the child indexes that cover the positions in use in a root with `bits` bits.
@@ -183,16 +183,16 @@ impl Directory {
 
     fn may_double(&self, number: u32) -> bool {
         let level = self.level(number);
-        if number == ROOT {
+        if number == ROOT_LEVEL {
             let has_room = level.children.len() <= 1 << (ROOT_BITS - 1) && level.bits < MAX_ROOT_BITS;
             return has_room && self.levels.len() == 0;
         }
-        level.bits < LEVEL_BITS
+        level.bits < MAX_SUBDIRECTORY_BITS
     }
 
     fn double(&mut self, number: u32) {
         let bits = self.level(number).bits + 1;
-        let places = if number == ROOT { self.places(bits) } else { 0..1 << bits };
+        let places = if number == ROOT_LEVEL { self.places(bits) } else { 0..1 << bits };
         self.level_mut(number).reshape(bits, places);
     }
 
@@ -208,7 +208,7 @@ impl Directory {
             self.double(number);
         }
         let level = self.level_mut(number);
-        let span = level.span(position | 1 << (63 - bit), bit + 1);
+        let span = level.children_of_segment(position | 1 << (63 - bit), bit + 1);
         level.children[span].fill(upper);
         if level.resolved_bits() == bit + 1 {
             level.deepest += 2;
@@ -228,7 +228,7 @@ impl Directory {
 
     /// Returns the depth that a segment at `position` needs. This is the greatest depth, up to `depth`, at which the
     /// segment's buddy would cover some positions in use.
-    pub(super) fn least_depth(&self, position: u64, depth: u8) -> u8 {
+    pub(super) fn required_depth(&self, position: u64, depth: u8) -> u8 {
         let is_needed = |depth: &u8| {
             let (other, free) = (position ^ 1 << (64 - depth), u64::MAX.checked_shr((*depth).into()).unwrap_or(0));
             other & !free <= self.last && other | free >= self.first
@@ -251,18 +251,18 @@ impl Directory {
     /// Replaces a level that contains a single segment with that segment.
     fn collapse_single_segment_level(&mut self, position: u64, depth: u8) {
         let spot = self.locate(position);
-        if spot.level == ROOT || self.level(spot.level).used < depth {
+        if spot.level == ROOT_LEVEL || self.level(spot.level).used < depth {
             return;
         }
         self.levels.remove(spot.level);
         let parent = self.level_mut(spot.parent);
         let index = parent.index(position);
         parent.children[index] = spot.segment;
-        self.halve_while_possible(ROOT);
+        self.halve_while_possible(ROOT_LEVEL);
     }
 
     fn halve_while_possible(&mut self, number: u32) {
-        if number != ROOT || self.levels.len() == 0 {
+        if number != ROOT_LEVEL || self.levels.len() == 0 {
             self.level_mut(number).halve_while_possible();
         }
     }
@@ -272,7 +272,7 @@ impl Directory {
     pub(super) fn merge(&mut self, position: u64, before: u8, depth: u8, merged: u32) {
         let number = self.locate(position).level;
         let level = self.level_mut(number);
-        let span = level.span(position, depth);
+        let span = level.children_of_segment(position, depth);
         level.children[span].fill(merged);
         if level.resolved_bits() == before {
             level.deepest -= 2;
@@ -283,7 +283,7 @@ impl Directory {
     // Changing the range of positions in use
 
     /// Shrinks the range of positions in use. Returns the segments that fall entirely outside it.
-    pub(super) fn narrow(&mut self, first: u64, last: u64) -> Vec<u32> {
+    pub(super) fn narrow_range(&mut self, first: u64, last: u64) -> Vec<u32> {
         (self.first, self.last) = (first, last);
         let (places, start) = (self.places(self.root.bits), self.root.start);
         let (below, rest) = self.root.children.split_at(places.start - start);
@@ -306,7 +306,7 @@ impl Directory {
     }
 
     /// Extends the range of positions in use. The caller must cover the new positions with [`Directory::put`].
-    pub(super) fn widen(&mut self, first: u64, last: u64) {
+    pub(super) fn widen_range(&mut self, first: u64, last: u64) {
         (self.first, self.last) = (first, last);
         let places = self.places(self.root.bits);
         self.root.reshape(self.root.bits, places);
@@ -314,15 +314,15 @@ impl Directory {
 
     /// Installs a segment of the given depth at positions that had none.
     pub(super) fn put(&mut self, position: u64, depth: u8, segment: u32) {
-        let span = self.root.span(position, depth);
+        let span = self.root.children_of_segment(position, depth);
         self.root.children[span].fill(segment);
     }
 
     /// Recounts the root's deepest children and halves the root if possible. Must be called after the range of
     /// positions in use has changed.
     pub(super) fn finish_range_change(&mut self) {
-        self.root.count_deepest();
-        self.halve_while_possible(ROOT);
+        self.root.recount_deepest_children();
+        self.halve_while_possible(ROOT_LEVEL);
     }
 
     /// Returns the bytes allocated by all levels.

@@ -150,7 +150,7 @@ impl Keyspace {
             }
             progress.expired += due.len();
             let table = &mut self.tables[db];
-            earliest = table.tighten_earliest(number);
+            earliest = table.recompute_earliest_expiry(number);
             if !due.is_empty() {
                 table.shrink_or_merge(at);
             }
@@ -226,7 +226,7 @@ mod tests {
     use super::super::{Expiry, NewStr, Policy};
     use super::*;
 
-    fn filled(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
+    fn filled_keyspace(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
         let mut space = Keyspace::new(0..SLOTS, 16, 7);
         let policy = Policy::default();
         for n in 0..keys {
@@ -237,8 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn removes_exactly_what_is_due() {
-        let mut space = filled(30_000, |n| if n % 2 == 0 { Expiry::AtMs(1000 + n as u64) } else { Expiry::None });
+    fn removes_exactly_the_expired_keys() {
+        let mut space =
+            filled_keyspace(30_000, |n| if n % 2 == 0 { Expiry::AtMs(1000 + n as u64) } else { Expiry::None });
         for now_ms in [500, 1000, 1001, 5000, 20_000, 40_000] {
             let mut rounds = 0;
             while !space.expire_some(now_ms, 500, |_| true).complete {
@@ -254,18 +255,18 @@ mod tests {
     }
 
     #[test]
-    fn estimates_what_is_due() {
+    fn estimates_the_number_of_expired_keys() {
         let expiry = |n| [Expiry::None, Expiry::AtMs(1000), Expiry::AtMs(2000), Expiry::AtMs(2000)][n % 4];
-        let small = filled(400, expiry);
+        let small = filled_keyspace(400, expiry);
         assert_eq!([1000, 1001, 2001].map(|now_ms| small.estimate_due(now_ms)), [0, 100, 300]);
-        let large = filled(60_000, expiry);
+        let large = filled_keyspace(60_000, expiry);
         assert!(large.estimate_due(1001).abs_diff(15_000) < 1500);
         assert_eq!(large.estimate_due(2001), 45_000);
     }
 
     #[test]
-    fn costs_nothing_when_nothing_can_be_due() {
-        let mut space = filled(10_000, |n| if n < 100 { Expiry::AtMs(5000) } else { Expiry::None });
+    fn the_cycle_does_no_work_when_no_key_can_have_expired() {
+        let mut space = filled_keyspace(10_000, |n| if n < 100 { Expiry::AtMs(5000) } else { Expiry::None });
         assert_eq!(
             space.expire_some(4999, 1000, |_| true),
             ExpireProgress { complete: true, ..ExpireProgress::default() }
@@ -278,8 +279,8 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_set_behind_the_walk_is_not_forgotten() {
-        let mut space = filled(20_000, |n| Expiry::AtMs(10_000 + n as u64));
+    fn an_expiry_set_in_an_already_scanned_segment_is_not_missed() {
+        let mut space = filled_keyspace(20_000, |n| Expiry::AtMs(10_000 + n as u64));
         let policy = Policy::default();
         // Stop the walk in the middle of the first database.
         assert!(!space.expire_some(15_000, 200, |_| true).complete);
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn automatic_removals_are_recorded_for_the_journal() {
-        let mut space = filled(3, |n| Expiry::AtMs(1000 + n as u64));
+        let mut space = filled_keyspace(3, |n| Expiry::AtMs(1000 + n as u64));
         let policy = Policy { kind: super::super::PolicyKind::AllKeysRandom, ..Policy::default() };
         assert!(!space.view(0, 2000, &policy).exists(b"key:0"));
         assert_eq!(removals(&mut space), [], "recording is off");
@@ -326,8 +327,8 @@ mod tests {
 
     #[test]
     fn borrowed_keys_follow_the_executing_shards_expiry_mode() {
-        let mut space = filled(0, |_| Expiry::None);
-        let mut other = filled(1, |_| Expiry::AtMs(1000));
+        let mut space = filled_keyspace(0, |_| Expiry::None);
+        let mut other = filled_keyspace(1, |_| Expiry::AtMs(1000));
         let policy = Policy::default();
         let hash = other.hasher().hash(b"key:0");
         for (mode, seen) in [(ExpiryMode::Own, false), (ExpiryMode::Hidden, false), (ExpiryMode::Ignored, true)] {
@@ -348,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_replica_does_not_remove_expired_keys() {
-        let mut space = filled(2000, |_| Expiry::AtMs(1000));
+        let mut space = filled_keyspace(2000, |_| Expiry::AtMs(1000));
         let policy = Policy::default();
         let (db, key) = (0, b"key:0");
         space.log_removals(true);

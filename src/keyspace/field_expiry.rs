@@ -96,7 +96,7 @@ impl FieldExpiries {
 /// A value type that supports such expiries also needs handling in [`take_expired`], in the keyspace event that
 /// `expire_fields` records, and in `Removals::note_fields`.
 #[inline]
-pub(super) fn earliest_of(value: ValueRef<'_>) -> Option<u64> {
+pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<u64> {
     match value {
         ValueRef::Packed(Kind::Hash, bytes) => compact::earliest_expiry(bytes),
         ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry(),
@@ -109,12 +109,12 @@ pub(super) fn earliest_of(value: ValueRef<'_>) -> Option<u64> {
 
 /// Field names, concatenated in one buffer.
 #[derive(Default)]
-struct Names {
+struct FieldNames {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Names {
+impl FieldNames {
     fn push(&mut self, name: &[u8]) {
         self.bytes.extend_from_slice(name);
         self.ends.push(self.bytes.len());
@@ -128,7 +128,7 @@ impl Names {
 
 /// Whether a hash has fields left.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Remaining {
+enum RemainingFields {
     Some,
     None,
 }
@@ -140,8 +140,8 @@ fn take_expired<'n>(
     now_ms: u64,
     budget: usize,
     named: impl Iterator<Item = &'n [u8]>,
-    gone: &mut Names,
-) -> Remaining {
+    gone: &mut FieldNames,
+) -> RemainingFields {
     let key_expires_at_ms = entry.expire_at_ms();
     if let Some(full) = entry.object_mut().and_then(Hash::of_mut) {
         if full.expire_some(now_ms, budget, |field| gone.push(field)).more {
@@ -152,7 +152,7 @@ fn take_expired<'n>(
                 }
             }
         }
-        return if full.is_empty() { Remaining::None } else { Remaining::Some };
+        return if full.is_empty() { RemainingFields::None } else { RemainingFields::Some };
     }
     if let Some(set) = entry.object_mut().and_then(Set::of_mut) {
         if set.expire_some(now_ms, budget, |member| gone.push(member)).more {
@@ -163,16 +163,16 @@ fn take_expired<'n>(
                 }
             }
         }
-        return if set.is_empty() { Remaining::None } else { Remaining::Some };
+        return if set.is_empty() { RemainingFields::None } else { RemainingFields::Some };
     }
-    let ValueRef::Packed(Kind::Hash, bytes) = entry.value() else { return Remaining::Some };
+    let ValueRef::Packed(Kind::Hash, bytes) = entry.value() else { return RemainingFields::Some };
     let mut rest = bytes.to_vec();
     compact::expire(&mut rest, now_ms, |field| gone.push(field.text(&mut [0; _])));
     if compact::len(&rest) == 0 {
-        return Remaining::None;
+        return RemainingFields::None;
     }
     entry.assign_collection(NewCollection::Packed(Kind::Hash, &rest), key_expires_at_ms);
-    Remaining::Some
+    RemainingFields::Some
 }
 
 impl Keyspace {
@@ -196,11 +196,11 @@ impl Keyspace {
             return 0;
         }
         self.before_change(db, place);
-        let mut gone = Names::default();
+        let mut gone = FieldNames::default();
         let table = &mut self.tables[db];
         let entry = table.entry_mut(place);
         let left = take_expired(entry, now_ms, budget, named, &mut gone);
-        let after = if left == Remaining::Some { entry.field_expiry() } else { None };
+        let after = if left == RemainingFields::Some { entry.field_expiry() } else { None };
         self.stats.expired_fields += gone.ends.len() as u64;
         self.removals.note_fields(db, entry.kind(), entry.key(), gone.iter());
         if self.changes.is_recording() {
@@ -208,14 +208,14 @@ impl Keyspace {
                 if entry.kind() == Kind::Set { (EventClass::Set, "sexpired") } else { (EventClass::Hash, "hexpired") };
             self.changes.note(db, hash, entry.key(), ChangeKind::Modified);
             self.changes.note(db, hash, entry.key(), ChangeKind::Event(class, name));
-            if left == Remaining::None {
+            if left == RemainingFields::None {
                 self.changes.note(db, hash, entry.key(), ChangeKind::Event(EventClass::Generic, "del"));
             }
         }
         // Reinsert the hash into the expiry index even if its deadline is unchanged, because the active expiry cycle
         // may have popped it from the index.
         table.field_expiries.replace(hash, before, after);
-        if left == Remaining::None {
+        if left == RemainingFields::None {
             drop(table.remove(place, hash));
         }
         gone.ends.len()

@@ -192,7 +192,7 @@ mod tests {
 
     /// The active cycle also expires fields that were added to a hash by a later `extend`.
     #[test]
-    fn fields_that_come_later_expire_in_time() {
+    fn fields_added_by_extend_are_actively_expired() {
         let mut space = Keyspace::new(0..SLOTS, 1, 7);
         let mut incoming = space.incoming();
         let hash = incoming.hash(b"key");

@@ -35,7 +35,7 @@ impl Removals {
     }
 
     #[inline]
-    pub(super) fn is_on(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.on
     }
 

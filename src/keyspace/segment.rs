@@ -243,7 +243,7 @@ impl Segment {
     }
 
     /// Recomputes `earliest_ms` from the entries, turning the lower bound into the exact earliest expiry.
-    pub(super) fn tighten_earliest(&mut self) {
+    pub(super) fn recompute_earliest_expiry(&mut self) {
         self.earliest_ms = self.entries.iter().filter_map(Entry::expire_at_ms).min().unwrap_or(NEVER);
     }
 
@@ -257,7 +257,7 @@ impl Segment {
 
     /// Returns a mask of the position bits that can differ between the segment's entries.
     #[inline]
-    pub(super) fn free_bits(&self) -> u64 {
+    pub(super) fn varying_bits_mask(&self) -> u64 {
         u64::MAX.checked_shr(self.depth.into()).unwrap_or(0)
     }
 
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn full_churn_stays_in_place() {
+    fn churn_in_a_full_segment_does_not_reallocate() {
         let mut segment = Segment::default();
         for n in 0..MAX_SEGMENT_LEN {
             segment.insert(entry(n));
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn shrinks_to_nothing() {
+    fn an_emptied_segment_frees_its_arrays() {
         let mut segment = Segment::default();
         for n in 0..MAX_SEGMENT_LEN {
             segment.insert(entry(n));
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_each_of_any_number() {
+    fn finds_every_entry_at_every_segment_length() {
         let mut segment = Segment::default();
         for n in 0..300 {
             segment.insert(entry(n));

@@ -7,14 +7,14 @@ use std::ops::Range;
 
 use super::Keyspace;
 use super::table::Table;
-use super::table::transfer::Detached;
+use super::table::transfer::DetachedKeys;
 use crate::slots::SlotSet;
 
 /// The keys of a slot range in transit to another shard.
 #[derive(Debug)]
 pub struct MovedKeys {
     /// The detached segments of each database.
-    tables: Vec<(usize, Detached)>,
+    tables: Vec<(usize, DetachedKeys)>,
     /// Whether entries may carry snapshot marks from their previous shard.
     has_marks: bool,
 }
@@ -31,33 +31,34 @@ impl Keyspace {
         self.slots = slots;
     }
 
-    fn used_tables(&self) -> impl Iterator<Item = &Table> {
+    fn non_empty_tables(&self) -> impl Iterator<Item = &Table> {
         self.tables.iter().filter(|table| table.len() > 0)
     }
 
     /// Returns the cost of moving all of this shard's slots to other shards. The unit, a transfer, is defined in
     /// [`super::table::transfer`].
     pub fn transfers(&self) -> usize {
-        self.used_tables().map(Table::transfers).sum()
+        self.non_empty_tables().map(Table::transfers).sum()
     }
 
     /// Returns the number of transfers needed to move `slots`. Counting may stop once it exceeds `enough`.
     pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
-        self.used_tables().map(|table| table.transfers_of(slots, enough)).sum()
+        self.non_empty_tables().map(|table| table.transfers_of(slots, enough)).sum()
     }
 
     /// Returns the slots that each need more than `max_transfers` transfers.
     pub fn large_slots(&self, max_transfers: usize) -> Vec<u16> {
         /// The factor by which a slot's estimated cost is multiplied. An estimate can be as low as half of the true
         /// cost, so 2 would suffice, and 4 leaves a margin.
-        const MARGIN: usize = 4;
+        const ESTIMATE_SAFETY_FACTOR: usize = 4;
         if self.transfers() <= max_transfers {
             return Vec::new();
         }
-        let tables: Vec<_> = self.used_tables().collect();
+        let tables: Vec<_> = self.non_empty_tables().collect();
         // An exact count for every slot would walk every segment, so filter by an estimate first.
         let may_be_large = |slot: &u16| {
-            MARGIN * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>() > max_transfers
+            ESTIMATE_SAFETY_FACTOR * tables.iter().map(|table| table.estimate_transfers(*slot)).sum::<usize>()
+                > max_transfers
         };
         let is_large = |slot: &u16| self.transfers_of(&(*slot..slot + 1), max_transfers) > max_transfers;
         self.slots.iter().filter(may_be_large).filter(is_large).collect()
@@ -76,7 +77,7 @@ impl Keyspace {
             self.tables[db].attach(&self.hasher, detached);
         }
         if moving.has_marks {
-            self.distrust_marks();
+            self.disable_marks_until_cleared();
         }
     }
 }

@@ -6,7 +6,7 @@ use hashbrown::HashMap;
 
 use super::KeyView;
 use super::changes::Changes;
-use super::claims::{Claims, Strays};
+use super::claims::{Claims, StrayAccesses};
 use super::entry::Entry;
 use super::eviction::{Policy, Sampler};
 use super::expiry::ExpiryMode;
@@ -19,7 +19,7 @@ use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::types::value::{Kind, ValueRef};
 
 /// Number of expired keys that RANDOMKEY may draw before it falls back to a linear search for a live one.
-const RANDOM_TRIES: usize = 100;
+const MAX_RANDOM_KEY_ATTEMPTS: usize = 100;
 
 /// Keyspace counters since creation or the last reset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub struct Keyspace {
     /// The access rights to keys borrowed from other shards. Used only in the keyspace that holds borrowed keys.
     pub(super) claims: Claims,
     /// The running command's accesses to keys that it did not declare. Normally `None`.
-    pub(super) strays: Option<Box<Strays>>,
+    pub(super) strays: Option<Box<StrayAccesses>>,
     /// Epoch of the most recently started snapshot.
     pub(super) epoch: u64,
     /// Epoch of the oldest snapshot that may have left marks on entries.
@@ -200,7 +200,7 @@ impl Keyspace {
     pub fn random_key(&mut self, db: usize, now_ms: u64) -> Option<&[u8]> {
         let table = &self.tables[db];
         let mut last = table.pick(&mut self.rng)?;
-        for _ in 0..RANDOM_TRIES {
+        for _ in 0..MAX_RANDOM_KEY_ATTEMPTS {
             if !table.entry(last).is_due(now_ms) {
                 return Some(table.entry(last).key());
             }

@@ -48,13 +48,13 @@ pub(crate) fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
 }
 
 /// Clears `TCP_NODELAY`, so that the kernel may delay small packets.
-pub(crate) fn allow_delay(fd: &impl AsFd) -> io::Result<()> {
+pub(crate) fn disable_tcp_nodelay(fd: &impl AsFd) -> io::Result<()> {
     SockRef::from(fd).set_tcp_nodelay(false)
 }
 
 /// Returns, for each connection, whether the peer has closed or reset it, even if unread data remains. Uses one system
 /// call.
-pub(crate) fn hung_up(fds: &[RawFd]) -> Vec<bool> {
+pub(crate) fn detect_hang_ups(fds: &[RawFd]) -> Vec<bool> {
     sys::poll_now(fds, libc::POLLRDHUP | libc::POLLHUP | libc::POLLERR)
 }
 
@@ -88,7 +88,7 @@ mod tests {
         half.1.shutdown(Shutdown::Write).expect("open");
         drop(gone.1);
         let fds = [alive.0.as_raw_fd(), half.0.as_raw_fd(), -1, gone.0.as_raw_fd()];
-        assert_eq!(hung_up(&fds), [false, true, false, true]);
+        assert_eq!(detect_hang_ups(&fds), [false, true, false, true]);
         assert_eq!(fds.map(is_broken), [false, false, false, true]);
         assert_eq!(fds.map(unread_bytes), [4, 0, 0, 0]);
     }

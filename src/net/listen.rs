@@ -89,15 +89,20 @@ impl OwnListener {
 ///
 /// The shards of a node share a port, so the kernel alone would let a second node bind it too. The timeout covers a
 /// killed process, whose listeners close shortly after it exits.
-pub(crate) fn check_free(address: SocketAddr, held: &[OwnListener], timeout: Duration) -> Result<(), ListenError> {
+pub(crate) fn check_address_is_free(
+    address: SocketAddr,
+    held: &[OwnListener],
+    timeout: Duration,
+) -> Result<(), ListenError> {
     const PAUSE: Duration = Duration::from_millis(10);
     let deadline = Instant::now() + timeout;
     loop {
-        let probed = match probe(address) {
+        let probed = match try_exclusive_bind(address) {
             Err(error)
-                if error.kind() == io::ErrorKind::AddrInUse && held.iter().any(|own| overlap(own.address, address)) =>
+                if error.kind() == io::ErrorKind::AddrInUse
+                    && held.iter().any(|own| addresses_overlap(own.address, address)) =>
             {
-                check_others(address, held, error)
+                check_no_foreign_listener(address, held, error)
             }
             probed => probed,
         };
@@ -111,18 +116,18 @@ pub(crate) fn check_free(address: SocketAddr, held: &[OwnListener], timeout: Dur
 }
 
 /// Returns whether one listener would receive connections for the other's address.
-pub(crate) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+pub(crate) fn addresses_overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let same_ip = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
     one.port() == other.port() && one.is_ipv4() == other.is_ipv4() && same_ip
 }
 
 /// Fails with `in_use` if another process listens on an overlapping address.
-fn check_others(address: SocketAddr, held: &[OwnListener], in_use: io::Error) -> io::Result<()> {
+fn check_no_foreign_listener(address: SocketAddr, held: &[OwnListener], in_use: io::Error) -> io::Result<()> {
     let table = File::open(if address.is_ipv4() { "/proc/self/net/tcp" } else { "/proc/self/net/tcp6" })?;
     for line in BufReader::new(table).lines().skip(1) {
         // The kernel lists listening sockets first, so stop at the first other socket.
-        let Some((at, inode)) = listener_of(&line?) else { break };
-        if overlap(at, address) && held.iter().all(|own| own.inode != inode) {
+        let Some((at, inode)) = parse_proc_net_listener(&line?) else { break };
+        if addresses_overlap(at, address) && held.iter().all(|own| own.inode != inode) {
             return Err(in_use);
         }
     }
@@ -130,7 +135,7 @@ fn check_others(address: SocketAddr, held: &[OwnListener], in_use: io::Error) ->
 }
 
 /// Returns the address and inode from a line of /proc/net/tcp or tcp6, if the line describes a listener.
-fn listener_of(line: &str) -> Option<(SocketAddr, u64)> {
+fn parse_proc_net_listener(line: &str) -> Option<(SocketAddr, u64)> {
     const LISTEN: &str = "0A";
     let mut fields = line.split_ascii_whitespace();
     let (ip, port) = fields.nth(1)?.split_once(':')?;
@@ -148,7 +153,7 @@ fn listener_of(line: &str) -> Option<(SocketAddr, u64)> {
     is_listener.then_some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
 }
 
-fn probe(address: SocketAddr) -> io::Result<()> {
+fn try_exclusive_bind(address: SocketAddr) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
@@ -159,7 +164,7 @@ fn probe(address: SocketAddr) -> io::Result<()> {
 }
 
 /// Returns whether a process listens at `path`, even if it is too busy to accept.
-fn is_served(path: &Path) -> io::Result<bool> {
+fn has_unix_listener(path: &Path) -> io::Result<bool> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)?;
     // `WouldBlock` means that a listener exists but its accept queue is full.
     let is_full = |error: io::Error| error.kind() == io::ErrorKind::WouldBlock;
@@ -169,7 +174,7 @@ fn is_served(path: &Path) -> io::Result<bool> {
 /// Opens a UNIX listener; a stale socket file is replaced.
 pub(crate) fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedFd, ListenError> {
     let open = || -> io::Result<OwnedFd> {
-        if !is_served(path)? {
+        if !has_unix_listener(path)? {
             match std::fs::remove_file(path) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -195,18 +200,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listeners_are_read_as_the_kernel_writes_them() {
+    fn listeners_are_parsed_from_proc_net_lines() {
         let rest = "00000000:00000000 00:00000000 00000000     0        0 4711 1 0000000000000000 100 0 0 10 0";
         let ipv6 =
             format!("   0: 00000000000000000000000001000000:18EB 00000000000000000000000000000000:0000 0A {rest}");
-        assert_eq!(listener_of(&ipv6), Some(("[::1]:6379".parse().unwrap(), 4711)));
+        assert_eq!(parse_proc_net_listener(&ipv6), Some(("[::1]:6379".parse().unwrap(), 4711)));
         let ipv4 = format!("  12: 0100007F:18EB 00000000:0000 0A {rest}");
-        assert_eq!(listener_of(&ipv4), Some(("127.0.0.1:6379".parse().unwrap(), 4711)));
-        assert_eq!(listener_of(&ipv4.replace(" 0A ", " 01 ")), None, "a connection");
+        assert_eq!(parse_proc_net_listener(&ipv4), Some(("127.0.0.1:6379".parse().unwrap(), 4711)));
+        assert_eq!(parse_proc_net_listener(&ipv4.replace(" 0A ", " 01 ")), None, "a connection");
     }
 
     #[test]
-    fn a_socket_of_a_process_that_does_not_accept_is_not_taken_for_a_stale_one() {
+    fn a_unix_socket_with_a_full_accept_queue_is_not_treated_as_stale() {
         let path = std::env::temp_dir().join(format!("basalt-listen-{}", std::process::id()));
         let busy = listen_unix(&path, 0o600, 0).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -224,10 +229,10 @@ mod tests {
         let own = listen_tcp(one, 1).unwrap();
         let held = OwnListener::of(own.as_fd()).unwrap().unwrap();
         let all = SocketAddr::new(all.ip(), held.address.port());
-        check_free(all, &[held], Duration::ZERO).unwrap();
+        check_address_is_free(all, &[held], Duration::ZERO).unwrap();
         // Simulates another process that shares the port: this listener is not in `held`.
         let _other = listen_tcp(held.address, 1).unwrap();
-        let error = check_free(all, &[held], Duration::ZERO).unwrap_err();
+        let error = check_address_is_free(all, &[held], Duration::ZERO).unwrap_err();
         assert_eq!(error.error.kind(), io::ErrorKind::AddrInUse);
     }
 }

@@ -14,7 +14,9 @@ mod listen;
 pub(crate) mod resolver;
 pub(crate) mod tls;
 
-pub(crate) use connection::{Endpoints, allow_delay, endpoints, hung_up, is_broken, prepare_tcp, refuse};
+pub(crate) use connection::{
+    Endpoints, detect_hang_ups, disable_tcp_nodelay, endpoints, is_broken, prepare_tcp, refuse,
+};
 pub(crate) use links::{Links, Target};
-pub(crate) use listen::{ListenError, OwnListener, check_free, listen_tcp, listen_unix, overlap};
+pub(crate) use listen::{ListenError, OwnListener, addresses_overlap, check_address_is_free, listen_tcp, listen_unix};
 pub(crate) use resolver::Resolver;

@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use crate::runtime::Signal;
 
 /// The number of concurrent lookups. A few hanging names do not block the others.
-pub(crate) const THREADS: usize = 8;
+pub(crate) const MAX_ACTIVE_LOOKUPS: usize = 8;
 /// A name lookup that runs for longer than this counts as hung. The system resolver normally gives up after 30 seconds.
-const HUNG_AFTER: Duration = Duration::from_secs(60);
+const HUNG_LOOKUP_THRESHOLD: Duration = Duration::from_secs(60);
 /// The limit on all threads, including hung ones.
 const MAX_THREADS: usize = 64;
 
@@ -27,7 +27,7 @@ const MAX_THREADS: usize = 64;
 pub(crate) type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// Resolves a name with the system resolver: hosts file, name servers or whatever else is configured.
-pub(crate) fn system(name: &str) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn resolve_with_system(name: &str) -> io::Result<Vec<SocketAddr>> {
     Ok((name, 0).to_socket_addrs()?.collect())
 }
 
@@ -60,7 +60,7 @@ impl Resolver {
     pub(crate) fn request(&mut self, name: &str) {
         if !self.active_lookups().any(|asked| asked == name) && !self.waiting.iter().any(|waiting| waiting == name) {
             self.waiting.push_back(name.to_owned());
-            self.start();
+            self.start_waiting_lookups();
         }
     }
 
@@ -77,17 +77,20 @@ impl Resolver {
                 self.in_flight.remove(place);
             }
         }
-        self.start();
+        self.start_waiting_lookups();
         answers
     }
 
     /// Returns the names whose lookups are running and not hung.
     fn active_lookups(&self) -> impl Iterator<Item = &str> {
-        self.in_flight.iter().filter(|(_, since)| since.elapsed() < HUNG_AFTER).map(|(name, _)| name.as_str())
+        self.in_flight
+            .iter()
+            .filter(|(_, since)| since.elapsed() < HUNG_LOOKUP_THRESHOLD)
+            .map(|(name, _)| name.as_str())
     }
 
-    fn start(&mut self) {
-        while self.active_lookups().count() < THREADS
+    fn start_waiting_lookups(&mut self) {
+        while self.active_lookups().count() < MAX_ACTIVE_LOOKUPS
             && self.in_flight.len() < MAX_THREADS
             && let Some(name) = self.waiting.pop_front()
         {

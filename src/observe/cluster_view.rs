@@ -180,11 +180,11 @@ mod tests {
         written(proto, |out| write(view, out))
     }
 
-    fn one() -> ClusterView {
+    fn single_shard_view() -> ClusterView {
         ClusterView::of_shards(String::new(), vec![ShardNode { id: ID.into(), port: 26918, slots: 0..16384 }], 0, 0)
     }
 
-    fn two() -> ClusterView {
+    fn two_shard_view() -> ClusterView {
         let nodes = vec![
             ShardNode { id: "a".repeat(40), port: 7000, slots: 0..8192 },
             ShardNode { id: "b".repeat(40), port: 60000, slots: 8192..16384 },
@@ -198,8 +198,8 @@ mod tests {
     fn single_node_replies_match_redis() {
         let slots =
             |map: &str| format!("*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n$0\r\n\r\n:26918\r\n$40\r\n{ID}\r\n{map}0\r\n");
-        assert_eq!(reply(&one(), Proto::Resp2, ClusterView::write_slots), slots("*"));
-        assert_eq!(reply(&one(), Proto::Resp3, ClusterView::write_slots), slots("%"));
+        assert_eq!(reply(&single_shard_view(), Proto::Resp2, ClusterView::write_slots), slots("*"));
+        assert_eq!(reply(&single_shard_view(), Proto::Resp3, ClusterView::write_slots), slots("%"));
         let shards = |two: &str, seven: &str| {
             format!(
                 "*1\r\n{two}\r\n$5\r\nslots\r\n*2\r\n:0\r\n:16383\r\n$5\r\nnodes\r\n*1\r\n{seven}\r\n$2\r\nid\r\n$40\r\n{ID}\r\n\
@@ -207,36 +207,36 @@ mod tests {
                  $18\r\nreplication-offset\r\n:0\r\n$6\r\nhealth\r\n$6\r\nonline\r\n"
             )
         };
-        assert_eq!(reply(&one(), Proto::Resp2, ClusterView::write_shards), shards("*4", "*14"));
-        assert_eq!(reply(&one(), Proto::Resp3, ClusterView::write_shards), shards("%2", "%7"));
+        assert_eq!(reply(&single_shard_view(), Proto::Resp2, ClusterView::write_shards), shards("*4", "*14"));
+        assert_eq!(reply(&single_shard_view(), Proto::Resp3, ClusterView::write_shards), shards("%2", "%7"));
         assert_eq!(
-            reply(&one(), Proto::Resp2, ClusterView::write_nodes),
+            reply(&single_shard_view(), Proto::Resp2, ClusterView::write_nodes),
             format!("$94\r\n{ID} :26918@36918 myself,master - 0 0 1 connected 0-16383\n\r\n")
         );
-        assert_eq!(reply(&one(), Proto::Resp2, ClusterView::write_my_id), format!("$40\r\n{ID}\r\n"));
+        assert_eq!(reply(&single_shard_view(), Proto::Resp2, ClusterView::write_my_id), format!("$40\r\n{ID}\r\n"));
     }
 
     #[test]
     fn shards_appear_as_nodes() {
         let (a, b) = ("a".repeat(40), "b".repeat(40));
         assert_eq!(
-            two().nodes_text(),
+            two_shard_view().nodes_text(),
             format!(
                 "{a} 10.0.0.1:7000@17000 master - 0 0 1 connected 0-8191\n\
                  {b} 10.0.0.1:60000@0 myself,master - 0 0 2 connected 8192-16383\n"
             )
         );
         assert!(
-            reply(&two(), Proto::Resp3, ClusterView::write_slots)
+            reply(&two_shard_view(), Proto::Resp3, ClusterView::write_slots)
                 .starts_with("*2\r\n*3\r\n:0\r\n:8191\r\n*4\r\n$8\r\n10.0.0.1\r\n:7000\r\n")
         );
-        assert_eq!(reply(&two(), Proto::Resp3, ClusterView::write_my_id), format!("$40\r\n{b}\r\n"));
-        assert!(reply(&two(), Proto::Resp2, ClusterView::write_shards).contains(":77\r\n"));
+        assert_eq!(reply(&two_shard_view(), Proto::Resp3, ClusterView::write_my_id), format!("$40\r\n{b}\r\n"));
+        assert!(reply(&two_shard_view(), Proto::Resp2, ClusterView::write_shards).contains(":77\r\n"));
     }
 
     #[test]
     fn info_reports_a_healthy_cluster() {
-        let text = two().info_text();
+        let text = two_shard_view().info_text();
         assert!(text.starts_with("cluster_state:ok\r\ncluster_slots_assigned:16384\r\n"));
         assert!(
             text.contains(

@@ -20,7 +20,7 @@ pub(crate) const MAX_ENTRY_ARGS: usize = 32;
 /// The length at which arguments and the client name are truncated.
 pub(crate) const MAX_ARG_BYTES: usize = 128;
 /// The number of entries that SLOWLOG GET returns by default.
-const DEFAULT_GET: usize = 10;
+const DEFAULT_GET_COUNT: usize = 10;
 
 /// The quantity that a command log measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl CommandLog {
             id,
             unix_time_seconds,
             value,
-            args: trimmed(args),
+            args: truncate_arguments(args),
             client_addr: sender.addr.to_owned(),
             client_name: truncated(sender.name, MAX_ARG_BYTES),
         });
@@ -130,7 +130,7 @@ impl CommandLog {
     }
 }
 
-fn trimmed(args: &RedactedArgs<'_>) -> Vec<Vec<u8>> {
+fn truncate_arguments(args: &RedactedArgs<'_>) -> Vec<Vec<u8>> {
     let kept = if args.len() > MAX_ENTRY_ARGS { MAX_ENTRY_ARGS - 1 } else { args.len() };
     let mut shown: Vec<Vec<u8>> = (0..kept).map(|i| truncated(args.get(i), MAX_ARG_BYTES)).collect();
     if kept < args.len() {
@@ -156,8 +156,8 @@ pub(crate) fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_len: usize) 
 }
 
 /// Parses the optional count argument of SLOWLOG GET or COMMANDLOG GET.
-pub(crate) fn parse_get(count: Option<&[u8]>) -> Result<usize, Error> {
-    let Some(count) = count else { return Ok(DEFAULT_GET) };
+pub(crate) fn parse_get_count(count: Option<&[u8]>) -> Result<usize, Error> {
+    let Some(count) = count else { return Ok(DEFAULT_GET_COUNT) };
     match parse_i64(count) {
         Some(-1) => Ok(usize::MAX),
         Some(count) if count >= 0 => Ok(count as usize),
@@ -217,17 +217,17 @@ mod tests {
         let words: Vec<String> =
             (0..40).map(|i| if i % 2 == 1 { format!("k{i}") } else { "v".repeat(8 * i) }).collect();
         let command: OwnedArgs = std::iter::once("mset").chain(words.iter().map(String::as_str)).collect();
-        let shown = trimmed(&plain(&command));
+        let shown = truncate_arguments(&plain(&command));
         assert_eq!(shown.len(), 32);
         assert_eq!(shown[17], "v".repeat(128).into_bytes());
         assert_eq!(shown[19], format!("{}... (16 more bytes)", "v".repeat(128)).into_bytes());
         assert_eq!(shown[31], b"... (10 more arguments)");
         let exact: OwnedArgs = (0..32).map(|i| i.to_string()).collect();
-        assert_eq!(trimmed(&plain(&exact))[31], b"31");
+        assert_eq!(truncate_arguments(&plain(&exact))[31], b"31");
     }
 
     #[test]
-    fn thresholds() {
+    fn commands_at_or_above_the_threshold_are_logged() {
         let mut log = CommandLog::new(Arc::default(), 10_000, 10);
         assert!(!log.should_log(9_999) && log.should_log(10_000));
         log.set_threshold(0);
@@ -253,12 +253,12 @@ mod tests {
     }
 
     #[test]
-    fn get_counts_and_replies() {
-        assert_eq!(parse_get(None), Ok(10));
-        assert_eq!(parse_get(Some(b"0")), Ok(0));
-        assert_eq!(parse_get(Some(b"-1")), Ok(usize::MAX));
+    fn get_parses_its_count_and_formats_entries() {
+        assert_eq!(parse_get_count(None), Ok(10));
+        assert_eq!(parse_get_count(Some(b"0")), Ok(0));
+        assert_eq!(parse_get_count(Some(b"-1")), Ok(usize::MAX));
         for bad in [&b"-2"[..], b"abc", b"", b"1.5", b"9223372036854775808"] {
-            let message = parse_get(Some(bad)).unwrap_err();
+            let message = parse_get_count(Some(bad)).unwrap_err();
             assert_eq!(message.to_string(), "ERR count should be greater than or equal to -1");
         }
         let mut log = CommandLog::new(Arc::new(AtomicU64::new(5)), 0, 10);

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::base::sys::{self, Forked, SignalFd};
+use crate::base::sys::{self, ForkResult, SignalFd};
 use crate::config::Supervised;
 
 /// A failed service operation. The message suggests a fix where there is one.
@@ -143,22 +143,22 @@ impl Signals {
 }
 
 /// The message that the daemon sends to its parent once it is serving.
-const READY: &[u8] = b"ready";
+const READY_MESSAGE: &[u8] = b"ready";
 
 /// The daemon's pipe to its parent process, created by [`daemonize`]. The parent waits for the start-up result and then
 /// exits with success or failure. Scripts and service managers (systemd's `Type=forking`) take the parent's exit to
 /// mean that the node is ready.
 #[derive(Debug)]
-pub(crate) struct Launcher(PipeWriter);
+pub(crate) struct ParentPipe(PipeWriter);
 
-impl Launcher {
+impl ParentPipe {
     /// Reports that the node is serving and its PID file exists.
     pub(crate) fn ready(self) {
-        self.send(READY);
+        self.send(READY_MESSAGE);
     }
 
     /// Reports that start-up failed. The parent prints `message`.
-    pub(crate) fn failed(self, message: &str) {
+    pub(crate) fn report_failure(self, message: &str) {
         self.send(message.as_bytes());
     }
 
@@ -172,7 +172,7 @@ impl Launcher {
 /// parent exits when the child reports its start-up result through the [`ParentPipe`], or dies.
 ///
 /// Call this before any thread is started and before the log writes to standard output.
-pub(crate) fn daemonize() -> Result<Launcher, DaemonError> {
+pub(crate) fn daemonize() -> Result<ParentPipe, DaemonError> {
     let threads = fs::read_dir("/proc/self/task").map_or(1, Iterator::count);
     if threads > 1 {
         return Err(DaemonError::Threads(threads));
@@ -180,26 +180,26 @@ pub(crate) fn daemonize() -> Result<Launcher, DaemonError> {
     detach()
 }
 
-fn detach() -> Result<Launcher, DaemonError> {
+fn detach() -> Result<ParentPipe, DaemonError> {
     // Open this before forking, while an error message can still reach the terminal.
     let null = fs::File::options().read(true).write(true).open("/dev/null").map_err(DaemonError::NullDevice)?;
     let (report, launcher) = io::pipe().map_err(DaemonError::Fork)?;
     // SAFETY: `daemonize` checked that this is the only thread, so no lock is held by a thread that is missing in the
     // child.
     match unsafe { sys::fork() }.map_err(DaemonError::Fork)? {
-        Forked::Child => drop(report),
-        Forked::Parent => {
+        ForkResult::Child => drop(report),
+        ForkResult::Parent => {
             drop(launcher);
             // Skip the exit handlers, which belong to the child.
             sys::exit_immediately(wait_for_startup(report))
         }
     }
-    let launcher = Launcher(launcher);
+    let launcher = ParentPipe(launcher);
     let detached = detach_from_terminal(&null);
     match detached {
         Ok(()) => Ok(launcher),
         Err(error) => {
-            launcher.failed(&error.to_string());
+            launcher.report_failure(&error.to_string());
             Err(error)
         }
     }
@@ -214,7 +214,7 @@ fn detach_from_terminal(null: &fs::File) -> Result<(), DaemonError> {
 fn wait_for_startup(mut report: PipeReader) -> i32 {
     let mut message_bytes = Vec::new();
     match report.read_to_end(&mut message_bytes) {
-        Ok(_) if message_bytes == READY => return 0,
+        Ok(_) if message_bytes == READY_MESSAGE => return 0,
         Ok(0) => eprintln!("The background process exited before it was ready. See its log for the reason."),
         Ok(_) => eprintln!("{}", String::from_utf8_lossy(&message_bytes)),
         Err(error) => eprintln!("Can't read the start-up result of the background process: {error}"),
@@ -313,7 +313,7 @@ impl Supervisor {
     /// Reports that start-up is complete. `status` is shown by `systemctl status`.
     pub(crate) fn ready(&self, status: &str) -> Result<(), DaemonError> {
         match self {
-            Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nREADY=1\n", one_line(status))),
+            Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nREADY=1\n", replace_newlines(status))),
             Supervisor::Upstart => {
                 // Upstart answers with SIGCONT.
                 sys::stop_process();
@@ -324,29 +324,31 @@ impl Supervisor {
     }
 
     /// Reports that shutdown has begun.
-    pub(crate) fn stopping(&self, status: &str) -> Result<(), DaemonError> {
+    pub(crate) fn notify_stopping(&self, status: &str) -> Result<(), DaemonError> {
         match self {
-            Supervisor::Systemd(socket) => notify(socket, &format!("STATUS={}\nSTOPPING=1\n", one_line(status))),
+            Supervisor::Systemd(socket) => {
+                notify(socket, &format!("STATUS={}\nSTOPPING=1\n", replace_newlines(status)))
+            }
             Supervisor::None | Supervisor::Upstart | Supervisor::Missing(_) => Ok(()),
         }
     }
 
     /// Returns systemd's watchdog timeout (`WatchdogSec`), if there is one. systemd kills the process unless
     /// [`Supervisor::send_watchdog_ping`] is called within that time.
-    pub(crate) fn watchdog(&self) -> Option<Duration> {
+    pub(crate) fn watchdog_timeout(&self) -> Option<Duration> {
         let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
         let is_watched = matches!(self, Supervisor::Systemd(_))
             && number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         number("WATCHDOG_USEC").filter(|micros| is_watched && *micros > 0).map(Duration::from_micros)
     }
 
-    pub(crate) fn alive(&self) -> Result<(), DaemonError> {
+    pub(crate) fn send_watchdog_ping(&self) -> Result<(), DaemonError> {
         if let Supervisor::Systemd(socket) = self { notify(socket, "WATCHDOG=1\n") } else { Ok(()) }
     }
 }
 
 /// Replaces newlines with spaces, because a newline in an sd_notify message starts a new `NAME=value` field.
-fn one_line(status: &str) -> String {
+fn replace_newlines(status: &str) -> String {
     status.replace('\n', " ")
 }
 
@@ -395,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pid_file_that_cannot_be_written_is_named() {
+    fn a_pid_file_write_error_includes_the_path() {
         let error = PidFile::create(Path::new("/nonexistent/basalt.pid")).unwrap_err();
         assert!(error.to_string().starts_with("Failed to write PID file /nonexistent/basalt.pid: No such"), "{error}");
     }
@@ -425,7 +427,7 @@ mod tests {
         let socket = UnixDatagram::bind(&path).unwrap();
         let supervisor = Supervisor::Systemd(path.clone());
         supervisor.ready("Ready to\naccept").unwrap();
-        supervisor.stopping("Bye").unwrap();
+        supervisor.notify_stopping("Bye").unwrap();
         let mut buffer = [0; 128];
         for expected in ["STATUS=Ready to accept\nREADY=1\n", "STATUS=Bye\nSTOPPING=1\n"] {
             let length = socket.recv(&mut buffer).unwrap();
@@ -447,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_forbid_daemonizing() {
+    fn daemonizing_fails_if_other_threads_exist() {
         std::thread::scope(|scope| {
             let second = scope.spawn(std::thread::park);
             let refused = daemonize();
@@ -456,15 +458,15 @@ mod tests {
         });
     }
 
-    const REPORT: &str = "BASALT_TEST_DAEMON_REPORT";
+    const REPORT_PATH_VARIABLE: &str = "BASALT_TEST_DAEMON_REPORT";
 
     /// The child process of the test `daemonizing_detaches_the_process`. It skips the check for other threads. This is
     /// safe because the test harness's second thread only waits and holds no lock.
     #[test]
     #[ignore = "only as the child process of another test"]
     fn daemon_child() {
-        let Some(report) = std::env::var_os(REPORT) else { return };
-        let outcome = detach().map(Launcher::ready);
+        let Some(report) = std::env::var_os(REPORT_PATH_VARIABLE) else { return };
+        let outcome = detach().map(ParentPipe::ready);
         let stdout = fs::read_link("/proc/self/fd/1").unwrap_or_default();
         let leads_session = sys::is_session_leader();
         let written = fs::write(report, format!("{outcome:?} {leads_session} {}", stdout.display()));
@@ -473,12 +475,12 @@ mod tests {
     }
 
     #[test]
-    fn daemonizes() {
+    fn daemonizing_detaches_the_process() {
         let report = temporary("daemon-report");
         let _ = fs::remove_file(&report);
         let status = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "observe::daemon::tests::daemon_child", "--ignored", "--test-threads=1"])
-            .env(REPORT, &report)
+            .env(REPORT_PATH_VARIABLE, &report)
             .stdout(std::process::Stdio::null())
             .status()
             .unwrap();

@@ -95,7 +95,7 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
         }
         ValueRef::Packed(Kind::Zset, bytes) => {
             for entry in compact_zset::entries(bytes) {
-                mix_scored(digest, entry.name.text(&mut [0; _]), entry.score);
+                mix_zset_member(digest, entry.name.text(&mut [0; _]), entry.score);
             }
         }
         ValueRef::Packed(Kind::Set, bytes) => mix_set(digest, SetRef::Compact(bytes)),
@@ -112,7 +112,7 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
             list.range(Side::Front, 0, u64::MAX, |item| digest.mix(item.text(&mut [0; _])));
         }
         ValueRef::Object(Object::Zset(zset)) => {
-            zset.ascending(0..zset.len()).for_each(|element| mix_scored(digest, element.name(), element.score()));
+            zset.ascending(0..zset.len()).for_each(|element| mix_zset_member(digest, element.name(), element.score()));
         }
         ValueRef::Object(Object::Set(set)) => mix_set(digest, SetRef::Full(set)),
         ValueRef::Object(Object::Hash(hash)) => {
@@ -153,7 +153,7 @@ fn mix_hash_field(digest: &mut Digest, name: &[u8], value: &[u8], expires: Expir
     digest.xor(&field.0);
 }
 
-fn mix_scored(digest: &mut Digest, name: &[u8], score: f64) {
+fn mix_zset_member(digest: &mut Digest, name: &[u8], score: f64) {
     mix_field(digest, name, numbers::general_17(score).as_bytes());
 }
 
@@ -215,7 +215,7 @@ mod tests {
 
     /// The expected digests come from redis-server 7.0.15 with the same data.
     #[test]
-    fn values() {
+    fn value_digests_match_redis() {
         let one = ValueRef::Str(StrRef::Int(1));
         assert_eq!(value_digest(one, Expires::Never).hex(), "b4fc66738120fba0b5aa500ab5c2bf89cea1c5da");
         assert_eq!(value_digest(text(b"1"), Expires::Never), value_digest(one, Expires::Never));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn data_sets() {
+    fn dataset_digests_match_redis() {
         let a = key_digest(b"a", ValueRef::Str(StrRef::Int(1)), Expires::Never);
         assert_eq!(dataset_digest([(0, a)]).hex(), "943d800368fb9c0e951138f1bc0e313ac769d91f");
 

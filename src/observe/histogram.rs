@@ -97,7 +97,7 @@ impl Histogram {
     }
 
     /// Iterates over the non-empty buckets and their counts, in ascending order.
-    fn filled(&self) -> impl Iterator<Item = (usize, u64)> {
+    fn non_empty_buckets(&self) -> impl Iterator<Item = (usize, u64)> {
         self.chunks.iter().enumerate().flat_map(|(index, chunk)| {
             let counts = chunk.iter().flat_map(|chunk| chunk.iter());
             counts
@@ -112,7 +112,7 @@ impl Histogram {
     pub(crate) fn percentile_nanos(&self, percent: f64) -> u64 {
         let wanted = ((percent.clamp(0.0, 100.0) / 100.0 * self.total as f64 + 0.5) as u64).max(1);
         let mut seen = 0;
-        for (bucket, count) in self.filled() {
+        for (bucket, count) in self.non_empty_buckets() {
             seen += count;
             if seen >= wanted {
                 let (low, high) = bounds_of(bucket);
@@ -128,9 +128,9 @@ impl Histogram {
     pub(crate) fn cumulative_micros(&self) -> Vec<(u64, u64)> {
         let mut steps: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
-        for (bucket, count) in self.filled() {
+        for (bucket, count) in self.non_empty_buckets() {
             seen += count;
-            let edge_micros = step_of(bounds_of(bucket).1) / 1000;
+            let edge_micros = step_upper_bound(bounds_of(bucket).1) / 1000;
             match steps.last_mut() {
                 Some((last, calls)) if *last == edge_micros => *calls = seen,
                 _ => steps.push((edge_micros, seen)),
@@ -142,12 +142,12 @@ impl Histogram {
 
 /// Iterates over the upper edges of the steps of [`Histogram::cumulative_micros`], up to about half an hour.
 pub(crate) fn step_edges_nanos() -> impl Iterator<Item = u64> {
-    (0..32).map(|step| step_of(FIRST_STEP_NANOS << step))
+    (0..32).map(|step| step_upper_bound(FIRST_STEP_NANOS << step))
 }
 
 /// Returns the upper bound of the LATENCY HISTOGRAM step that contains `high` nanoseconds. The bound is the end of the
 /// histogram bucket that starts at a power of two.
-fn step_of(high: u64) -> u64 {
+fn step_upper_bound(high: u64) -> u64 {
     let mut power = FIRST_STEP_NANOS;
     loop {
         let edge = bounds_of(bucket_of(power)).1;

@@ -315,7 +315,7 @@ impl Section {
         }
     }
 
-    fn in_default(self) -> bool {
+    fn is_in_default_set(self) -> bool {
         !matches!(self, Section::Commandstats | Section::Latencystats)
     }
 }
@@ -335,13 +335,13 @@ impl Sections {
             if is("all") || is("everything") {
                 wanted.add(|_| true);
             } else if is("default") {
-                wanted.add(Section::in_default);
+                wanted.add(Section::is_in_default_set);
             } else {
                 wanted.add(|section| section.names().iter().any(|name| is(name)));
             }
         }
         if none {
-            wanted.add(Section::in_default);
+            wanted.add(Section::is_in_default_set);
         }
         wanted
     }
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn command_sections_read_as_redis_prints_them() {
+    fn command_statistics_use_the_redis_format() {
         assert_eq!(
             render(&node(), &parse(&["commandstats", "errorstats", "latencystats"])),
             "# Commandstats\r\n\
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn listeners_and_versions() {
+    fn the_server_section_shows_listeners_and_versions() {
         let mut node = node();
         node.server.tcp_port = 6379;
         node.server.listeners = vec![
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn human_sizes() {
+    fn sizes_are_formatted_with_units() {
         for (bytes, text) in
             [(0, "0B"), (1023, "1023B"), (990_888, "967.66K"), (7_135_232, "6.80M"), (25_276_502_016, "23.54G")]
         {

@@ -358,12 +358,12 @@ fn commandstats(text: &mut String, node: &NodeInfo) {
 fn errorstats(text: &mut String, node: &NodeInfo) {
     text.push_str("# Errorstats\r\n");
     for (code, count) in node.stats.errors.sorted() {
-        let _ = write!(text, "errorstat_{}:count={count}\r\n", safe_name(code));
+        let _ = write!(text, "errorstat_{}:count={count}\r\n", sanitize_error_code(code));
     }
 }
 
 /// Sanitizes an error code. Clients can influence error codes and must not be able to forge INFO lines.
-fn safe_name(name: &[u8]) -> String {
+fn sanitize_error_code(name: &[u8]) -> String {
     let text = String::from_utf8_lossy(name);
     text.chars().map(|c| if matches!(c, '#' | ':' | '\n' | '\r') { '_' } else { c }).collect()
 }
@@ -375,14 +375,14 @@ fn latencystats(text: &mut String, node: &NodeInfo) {
         for (index, percent) in node.latency_percentiles.iter().enumerate() {
             let micros = stats.latency.percentile_nanos(*percent) as f64 / 1000.0;
             let comma = if index == 0 { "" } else { "," };
-            let _ = write!(text, "{comma}p{}={micros:.3}", percent_name(*percent));
+            let _ = write!(text, "{comma}p{}={micros:.3}", format_percentile(*percent));
         }
         text.push_str("\r\n");
     }
 }
 
 /// Formats a percentile with at most six decimals and no trailing zeros, for example `99.9`.
-fn percent_name(percent: f64) -> String {
+fn format_percentile(percent: f64) -> String {
     let digits = format!("{percent:.6}");
     digits.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
@@ -463,14 +463,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percent_names() {
+    fn percentiles_are_formatted_without_trailing_zeros() {
         for (percent, name) in [(50.0, "50"), (99.9, "99.9"), (100.0, "100"), (0.0, "0"), (99.99999, "99.99999")] {
-            assert_eq!(percent_name(percent), name);
+            assert_eq!(format_percentile(percent), name);
         }
     }
 
     #[test]
     fn error_codes_cannot_forge_lines() {
-        assert_eq!(safe_name(b"A:b\r\n#c"), "A_b___c");
+        assert_eq!(sanitize_error_code(b"A:b\r\n#c"), "A_b___c");
     }
 }

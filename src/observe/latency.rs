@@ -141,7 +141,7 @@ impl LatencyMonitor {
 }
 
 /// Returns the reply to LATENCY RESET: the number of distinct events that the shards removed.
-pub(crate) fn reset_count(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i64 {
+pub(crate) fn count_distinct_reset_events(forgotten: impl IntoIterator<Item = Vec<&'static str>>) -> i64 {
     let mut names: Vec<&str> = forgotten.into_iter().flatten().collect();
     names.sort_unstable();
     names.dedup();
@@ -276,13 +276,13 @@ mod tests {
         b.observe("command", 10, 5);
         b.observe("fast-command", 10, 5);
         let named = || [&b"COMMAND"[..], b"nope"];
-        assert_eq!(reset_count([a.reset(named()), b.reset(named())]), 1);
-        assert_eq!(reset_count([a.reset([]), b.reset([])]), 1);
+        assert_eq!(count_distinct_reset_events([a.reset(named()), b.reset(named())]), 1);
+        assert_eq!(count_distinct_reset_events([a.reset([]), b.reset([])]), 1);
         assert!(b.events().is_empty());
     }
 
     #[test]
-    fn histogram_replies() {
+    fn latency_histogram_replies_list_the_requested_commands() {
         let names: Vec<String> = ["config|get", "config", "set", "get", "getdel"].map(String::from).to_vec();
         let mut stats = ShardStats::new(names.len());
         stats.record_call(0, 270_000, CallResult::Ok);

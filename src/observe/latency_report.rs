@@ -8,7 +8,7 @@ use super::latency::{Event, LatencyMonitor};
 const GRAPH_COLUMNS: usize = 80;
 const GRAPH_ROWS: usize = 4;
 /// The fill levels of one character cell, lowest first. A cell below the top of its bar is drawn as `|`.
-const LEVELS: [char; 3] = ['_', 'o', '#'];
+const BAR_FILL_CHARS: [char; 3] = ['_', 'o', '#'];
 
 /// Renders LATENCY GRAPH: one bar per sample, with its age written vertically below.
 pub(crate) fn graph(event: &Event, unix_time_seconds: u64) -> String {
@@ -42,7 +42,7 @@ struct Bar {
 
 /// Scales a latency between `low` and `high` to a bar level.
 fn level(latency: u64, low: u64, high: u64) -> usize {
-    let steps = (GRAPH_ROWS * LEVELS.len()) as u128;
+    let steps = (GRAPH_ROWS * BAR_FILL_CHARS.len()) as u128;
     let range = u128::from((high - low).max(1));
     (u128::from(latency - low) * steps / range).min(steps - 1) as usize
 }
@@ -58,10 +58,10 @@ fn age(seconds: u64) -> String {
 
 fn draw(text: &mut String, bars: &[Bar]) {
     for row in (0..GRAPH_ROWS).rev() {
-        let base = row * LEVELS.len();
+        let base = row * BAR_FILL_CHARS.len();
         text.extend(bars.iter().map(|bar| match bar.level.checked_sub(base) {
             None => ' ',
-            Some(above) => LEVELS.get(above).copied().unwrap_or('|'),
+            Some(above) => BAR_FILL_CHARS.get(above).copied().unwrap_or('|'),
         }));
         text.push('\n');
     }

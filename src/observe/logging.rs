@@ -42,7 +42,7 @@ use crate::base::sys;
 use crate::config::LogLevel;
 
 /// The minimum interval between checks whether the log file has been rotated.
-const REOPEN_CHECK: Duration = Duration::from_secs(1);
+const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The role of the process, shown as a letter in each log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub(crate) fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
         false => Sink::File(Mutex::new(LogFile::open(Path::new(logfile))?)),
     };
     let (filter, handle) = reload::Layer::new(filter(level));
-    let lines = tracing_subscriber::fmt::layer().event_format(RedisLine).with_ansi(false).with_writer(sink);
+    let lines = tracing_subscriber::fmt::layer().event_format(RedisLogFormat).with_ansi(false).with_writer(sink);
     let subscriber = tracing_subscriber::registry().with(filter).with(lines);
     subscriber.try_init().map_err(|_| LogError::AlreadySetUp)?;
     LEVEL.set(handle).map_err(|_| LogError::AlreadySetUp)
@@ -131,9 +131,9 @@ fn filter(level: LogLevel) -> LevelFilter {
     }
 }
 
-struct RedisLine;
+struct RedisLogFormat;
 
-impl<S, N> FormatEvent<S, N> for RedisLine
+impl<S, N> FormatEvent<S, N> for RedisLogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -230,7 +230,7 @@ impl LogFile {
     }
 
     fn append(&mut self, line: &[u8], now: Instant) -> io::Result<()> {
-        if now.saturating_duration_since(self.checked) >= REOPEN_CHECK {
+        if now.saturating_duration_since(self.checked) >= ROTATION_CHECK_INTERVAL {
             self.checked = now;
             self.reopen_if_rotated();
         }
@@ -267,13 +267,13 @@ mod tests {
     }
 
     /// Logs through a private subscriber, so that the test does not depend on the global one.
-    fn logged(level: LogLevel, log: impl FnOnce(&dyn Fn(LogLevel))) -> String {
+    fn capture_log_output(level: LogLevel, log: impl FnOnce(&dyn Fn(LogLevel))) -> String {
         let folder = folder(&format!("logging-{}", level.name()));
         let path = folder.join("log");
         let _ = std::fs::remove_file(&path);
         let sink = Sink::File(Mutex::new(LogFile::open(&path).unwrap()));
         let (filter_layer, handle) = reload::Layer::new(filter(level));
-        let lines = tracing_subscriber::fmt::layer().event_format(RedisLine).with_ansi(false).with_writer(sink);
+        let lines = tracing_subscriber::fmt::layer().event_format(RedisLogFormat).with_ansi(false).with_writer(sink);
         let subscriber = tracing_subscriber::registry().with(filter_layer).with(lines);
         tracing::subscriber::with_default(subscriber, || log(&|level| handle.reload(filter(level)).unwrap()));
         let text = std::fs::read_to_string(&path).unwrap();
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn lines_use_the_redis_format() {
-        let text = logged(LogLevel::Debug, |_| {
+        let text = capture_log_output(LogLevel::Debug, |_| {
             tracing::error!("one");
             tracing::warn!("two");
             tracing::info!(port = 6379, "three");
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn the_level_changes_while_running() {
-        let text = logged(LogLevel::Notice, |set_level| {
+        let text = capture_log_output(LogLevel::Notice, |set_level| {
             tracing::debug!("hidden");
             tracing::info!("first");
             set_level(LogLevel::Verbose);
@@ -324,17 +324,17 @@ mod tests {
         let start = Instant::now();
         log.append(b"one\n", start).unwrap();
         std::fs::rename(&path, folder.join("log.1")).unwrap();
-        log.append(b"two\n", start + REOPEN_CHECK / 2).unwrap();
-        log.append(b"three\n", start + REOPEN_CHECK * 2).unwrap();
+        log.append(b"two\n", start + ROTATION_CHECK_INTERVAL / 2).unwrap();
+        log.append(b"three\n", start + ROTATION_CHECK_INTERVAL * 2).unwrap();
         std::fs::remove_file(&path).unwrap();
-        log.append(b"four\n", start + REOPEN_CHECK * 4).unwrap();
+        log.append(b"four\n", start + ROTATION_CHECK_INTERVAL * 4).unwrap();
         assert_eq!(std::fs::read_to_string(folder.join("log.1")).unwrap(), "one\ntwo\n");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "four\n");
         std::fs::remove_dir_all(&folder).unwrap();
     }
 
     #[test]
-    fn a_full_disk_stops_nothing() {
+    fn a_full_disk_does_not_make_logging_fail() {
         let before = lost_lines();
         let log = LogFile::open(Path::new("/dev/full")).unwrap();
         let sink = Sink::File(Mutex::new(log));
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_cannot_be_opened_is_named() {
+    fn an_open_error_includes_the_log_path() {
         let Err(error) = LogFile::open(Path::new("/nonexistent/log")) else { panic!("opened") };
         assert!(error.to_string().starts_with("Can't open the log file /nonexistent/log: No such file"), "{error}");
     }

@@ -7,7 +7,7 @@ use crate::resp::{Args, Writer};
 /// The number of columns. Including gaps, they fit in 66 characters.
 const COLUMNS: usize = 13;
 const MAX_HEIGHT: usize = 7;
-const GROUND: usize = 5 * COLUMNS + 1;
+const GROUND_LINE_WIDTH: usize = 5 * COLUMNS + 1;
 
 /// Implements `LOLWUT [VERSION n] [...]`. Every version draws the same picture. As in Redis, versions 5 and 6 take
 /// three and two numbers, and other arguments are ignored. `seed` determines the column heights.
@@ -42,7 +42,7 @@ fn picture(seed: u64) -> String {
         text.push_str(cells.concat().trim_end());
         text.push('\n');
     }
-    text.push_str(&"^".repeat(GROUND));
+    text.push_str(&"^".repeat(GROUND_LINE_WIDTH));
     text.push_str("\n\nBasalt ver. ");
     text.push_str(env!("CARGO_PKG_VERSION"));
     text.push('\n');
@@ -83,7 +83,7 @@ mod tests {
         for seed in 0..500 {
             let text = picture(seed);
             assert_eq!(text.lines().count(), MAX_HEIGHT + 2 + 3);
-            assert!(text.lines().all(|line| line.len() <= GROUND));
+            assert!(text.lines().all(|line| line.len() <= GROUND_LINE_WIDTH));
             assert!(text.ends_with(concat!("\n\nBasalt ver. ", env!("CARGO_PKG_VERSION"), "\n")));
             assert_eq!(
                 text.matches("__ ").count() + text.matches("__\n").count(),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments() {
+    fn lolwut_validates_its_version_arguments() {
         assert!(run(&["lolwut"]).unwrap().starts_with("=") && run(&["lolwut", "version", "5", "1"]).is_ok());
         assert!(run(&["lolwut", "version"]).is_ok() && run(&["lolwut", "version", "6", "1", "2", "x"]).is_ok());
         assert_eq!(run(&["lolwut", "version", "5", "1", "x"]), Err(Error::NotInteger));

@@ -11,8 +11,8 @@ use crate::script::RegistryStats;
 const DOCTOR_MIN_BYTES: u64 = 5 << 20;
 /// A high ratio is reported only if it wastes more than this many bytes.
 const DOCTOR_MIN_WASTE_BYTES: i64 = 10 << 20;
-const DOCTOR_CLIENT_BYTES: u64 = 200 << 10;
-const DOCTOR_REPLICA_BYTES: u64 = 10 << 20;
+const DOCTOR_MAX_BYTES_PER_CLIENT: u64 = 200 << 10;
+const DOCTOR_MAX_REPLICA_BUFFER_BYTES: u64 = 10 << 20;
 
 /// The memory of one database's tables, summed over all shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,12 +97,12 @@ impl MemoryInfo {
     }
 
     /// Returns the memory in use beyond that of an empty node, at least 1.
-    fn net_usage(&self) -> u64 {
+    fn used_beyond_startup(&self) -> u64 {
         self.used.saturating_sub(self.startup).max(1)
     }
 
     pub(crate) fn dataset_percent(&self) -> f64 {
-        100.0 * ratio(self.dataset(), self.net_usage())
+        100.0 * ratio(self.dataset(), self.used_beyond_startup())
     }
 
     /// Returns the peak memory use. The `peak` field is only sampled periodically, so current use is returned if it is
@@ -116,7 +116,7 @@ impl MemoryInfo {
     }
 
     pub(crate) fn bytes_per_key(&self) -> u64 {
-        self.net_usage().checked_div(self.keys).unwrap_or(0)
+        self.used_beyond_startup().checked_div(self.keys).unwrap_or(0)
     }
 
     pub(crate) fn allocator_frag(&self) -> (f64, i64) {
@@ -145,7 +145,7 @@ impl MemoryInfo {
 /// Writes the reply to MEMORY STATS.
 pub(crate) fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
     out.map(27 + memory.databases.len());
-    write_parts(out, memory);
+    write_usage_breakdown(out, memory);
     for db in &memory.databases {
         out.bulk_str(&format!("db.{}", db.db));
         out.map(3);
@@ -169,7 +169,7 @@ pub(crate) fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
     write_ratio(out, "fragmentation", "fragmentation.bytes", memory.fragmentation());
 }
 
-fn write_parts(out: &mut Writer<'_>, memory: &MemoryInfo) {
+fn write_usage_breakdown(out: &mut Writer<'_>, memory: &MemoryInfo) {
     let parts = [
         ("peak.allocated", memory.peak_so_far()),
         ("total.allocated", memory.used),
@@ -260,13 +260,13 @@ fn findings(memory: &MemoryInfo) -> Vec<String> {
             memory.rss_overhead().0
         ));
     }
-    if memory.replicas > 0 && memory.clients_replicas > DOCTOR_REPLICA_BYTES {
+    if memory.replicas > 0 && memory.clients_replicas > DOCTOR_MAX_REPLICA_BUFFER_BYTES {
         found.push(
             "Replicas: more than 10 MB wait to be sent to replicas. CLIENT LIST TYPE replica shows which one does not keep up."
                 .into(),
         );
     }
-    if memory.clients_normal.checked_div(memory.clients).unwrap_or(0) > DOCTOR_CLIENT_BYTES {
+    if memory.clients_normal.checked_div(memory.clients).unwrap_or(0) > DOCTOR_MAX_BYTES_PER_CLIENT {
         found.push(
             "Clients: more than 200 KB a client on average. CLIENT LIST shows whose replies pile up (omem) or whose requests \
              are large (qbuf, argv-mem)."
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn derived_values() {
+    fn derived_values_are_computed_from_measurements() {
         let memory = healthy();
         assert_eq!(memory.overhead(), 4 << 20);
         assert_eq!(memory.dataset(), 96 << 20);
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn stats_announces_as_many_pairs_as_it_writes() {
+    fn memory_stats_map_length_matches_its_content() {
         for proto in [Proto::Resp2, Proto::Resp3] {
             let text = written(proto, |out| write_stats(out, &healthy()));
             let start = if proto == Proto::Resp3 { "%28\r\n" } else { "*56\r\n" };
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_doctor_names_what_is_wrong() {
+    fn memory_doctor_reports_each_problem() {
         assert_eq!(doctor(&healthy()), "No memory problem found.\n");
         assert!(doctor(&MemoryInfo::default()).contains("too little data"));
         let peak = MemoryInfo { peak: 200 << 20, ..healthy() };

@@ -7,7 +7,7 @@ use super::info::ReplicationInfo;
 use crate::observe::replication::{LinkState, LinkStatus, LoadingStatus, ReplicaState, Status, SyncRefusal};
 
 /// The `master_replid2` of a node that has no previous replication ID.
-const NO_ID: &str = "0000000000000000000000000000000000000000";
+const EMPTY_REPLICATION_ID: &str = "0000000000000000000000000000000000000000";
 
 /// Appends `name:value` lines. Writing to a `String` cannot fail, so the results are dropped.
 macro_rules! lines {
@@ -44,7 +44,7 @@ pub(super) fn section(text: &mut String, replication: &ReplicationInfo) {
     lines!(text,
         "master_failover_state": status.failover.name();
         "master_replid": status.id;
-        "master_replid2": second.map_or(NO_ID, |(id, _)| id.as_str());
+        "master_replid2": second.map_or(EMPTY_REPLICATION_ID, |(id, _)| id.as_str());
         "master_repl_offset": status.offset;
         "second_repl_offset": second.map_or(-1, |(_, offset)| *offset as i64);
         "repl_backlog_active": u8::from(status.backlog.is_some());
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
     use crate::observe::replication::{BacklogStatus, Failover, ReplicaStatus};
 
-    fn shown(replication: &ReplicationInfo) -> String {
+    fn render_section(replication: &ReplicationInfo) -> String {
         let mut text = String::new();
         section(&mut text, replication);
         text
@@ -169,8 +169,8 @@ mod tests {
 
     /// Expected output from redis-server 7.0.15, with its replication ID replaced.
     #[test]
-    fn a_lone_primary() {
-        let text = shown(&info(Status { id: "b".repeat(40), ..Status::default() }));
+    fn info_of_a_primary_without_replicas_matches_redis() {
+        let text = render_section(&info(Status { id: "b".repeat(40), ..Status::default() }));
         let expected = format!(
             "# Replication\r\nrole:master\r\nconnected_slaves:0\r\nmaster_failover_state:no-failover\r\nmaster_replid:{}\r\n\
              master_replid2:0000000000000000000000000000000000000000\r\nmaster_repl_offset:0\r\nsecond_repl_offset:-1\r\n\
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_with_replicas() {
+    fn info_of_a_primary_lists_its_replicas() {
         let mut info = info(Status {
             replicas: vec![replica(ReplicaState::Online), replica(ReplicaState::Sending)],
             failover: Failover::WaitingForSync,
@@ -191,7 +191,7 @@ mod tests {
             ..Status::default()
         });
         info.good_replicas = Some(1);
-        let text = shown(&info);
+        let text = render_section(&info);
         assert!(text.contains(
             "connected_slaves:2\r\nmin_slaves_good_slaves:1\r\nslave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=1\r\n\
              slave1:ip=10.0.0.2,port=6380,state=send_bulk,offset=14,lag=0\r\nmaster_failover_state:waiting-for-sync\r\n"
@@ -204,7 +204,7 @@ mod tests {
 
     /// The field names and their order come from redis-server 7.0.15.
     #[test]
-    fn a_replica() {
+    fn info_of_a_replica_has_the_redis_fields() {
         let link = LinkStatus {
             host: "db".to_owned(),
             port: 6379,
@@ -215,7 +215,7 @@ mod tests {
             ..LinkStatus::default()
         };
         let mut info = info(Status { link: Some(link), offset: 5, ..Status::default() });
-        let text = shown(&info);
+        let text = render_section(&info);
         assert!(text.starts_with(
             "# Replication\r\nrole:slave\r\nmaster_host:db\r\nmaster_port:6379\r\nmaster_link_status:down\r\n\
              master_last_io_seconds_ago:-1\r\nmaster_sync_in_progress:1\r\nslave_read_repl_offset:5\r\nslave_repl_offset:5\r\n\
@@ -227,7 +227,7 @@ mod tests {
             (link.state, link.sync) = (LinkState::Connected, None);
             (link.read_offset, link.applied_offset) = (9, 7);
         }
-        let text = shown(&info);
+        let text = render_section(&info);
         assert!(text.contains(
             "master_link_status:up\r\nmaster_last_io_seconds_ago:3\r\nmaster_sync_in_progress:0\r\nslave_read_repl_offset:9\r\n\
              slave_repl_offset:7\r\nslave_priority:100\r\n"
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_in_progress() {
+    fn info_shows_the_progress_of_a_load() {
         let status = LoadingStatus { is_async: false, started_ms: 10_000, total_bytes: 1000, loaded_bytes: 249 };
         let mut text = String::new();
         loading(&mut text, &status, 12_000);

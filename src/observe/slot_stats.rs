@@ -64,10 +64,10 @@ pub(crate) struct Row {
     pub usage: Usage,
 }
 
-type Measure = fn(&Row) -> u64;
+type MetricFn = fn(&Row) -> u64;
 
 /// The available metrics. All except the first require `cluster-slot-stats-enabled`.
-const METRICS: &[(&str, Measure)] = &[
+const METRICS: &[(&str, MetricFn)] = &[
     ("key-count", |row| row.keys),
     ("cpu-usec", |row| row.usage.nanoseconds / 1000),
     ("network-bytes-in", |row| row.usage.bytes_in),
@@ -76,14 +76,14 @@ const METRICS: &[(&str, Measure)] = &[
 
 enum Order {
     BySlot,
-    Ascending(Measure),
-    Descending(Measure),
+    Ascending(MetricFn),
+    Descending(MetricFn),
 }
 
 /// CLUSTER SLOT-STATS <SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>
 pub(crate) struct Query {
     pub slots: Range<u16>,
-    metrics: &'static [(&'static str, Measure)],
+    metrics: &'static [(&'static str, MetricFn)],
     order: Order,
     limit: usize,
 }
@@ -93,7 +93,7 @@ impl Query {
         let metrics = if stats.is_enabled() { METRICS } else { &METRICS[..1] };
         let all = Query { slots: 0..SLOTS, metrics, order: Order::BySlot, limit: SLOTS.into() };
         if args.is(2, "orderby") {
-            return all.ordered(args);
+            return all.parse_orderby(args);
         }
         if !args.is(2, "slotsrange") || args.len() != 5 {
             return Err(Error::subcommand_syntax(args));
@@ -105,7 +105,7 @@ impl Query {
         Ok(Query { slots: first..last + 1, ..all })
     }
 
-    fn ordered(self, args: &Args<'_>) -> Result<Query, Error> {
+    fn parse_orderby(self, args: &Args<'_>) -> Result<Query, Error> {
         const BAD_LIMIT: Error = Error::text("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).");
         let metric = self.metrics.iter().find(|(name, _)| args.is(3, name));
         let &(_, measure) = metric.ok_or(Error::text("ERR Unrecognized sort metric for ORDERBY."))?;

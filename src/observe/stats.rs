@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_too_long_or_alone_counts_as_err() {
+    fn an_error_without_a_valid_code_counts_as_err() {
         assert_eq!(error_code(b"MOVED 1 127.0.0.1:1"), b"MOVED");
         assert_eq!(error_code(b"loneword"), b"ERR");
         assert_eq!(error_code(b""), b"ERR");

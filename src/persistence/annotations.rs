@@ -7,9 +7,9 @@ use crate::resp::write_command;
 /// The longest annotation that Redis accepts, including the line end.
 pub(crate) const MAX_LINE_BYTES: usize = 1023;
 
-const TIME: &str = "#TS:";
-const POSITION: &str = "#REPL:";
-const CLOSED: &str = "#REPL-END";
+const TIMESTAMP_PREFIX: &str = "#TS:";
+const POSITION_PREFIX: &str = "#REPL:";
+const CLOSED_LINE: &str = "#REPL-END";
 
 /// Metadata about the commands that follow the line.
 #[derive(Clone, Copy, Debug)]
@@ -40,11 +40,11 @@ impl<'a> Annotation<'a> {
     /// needed.
     pub fn write(&self, out: &mut Vec<u8>) {
         let line = match self {
-            Annotation::Time { unix_s } => format!("{TIME}{unix_s}\r\n"),
+            Annotation::Time { unix_s } => format!("{TIMESTAMP_PREFIX}{unix_s}\r\n"),
             Annotation::Position(StreamPosition { db, replication_id, offset }) => {
-                format!("{POSITION}{replication_id}:{offset}:{db}\r\n")
+                format!("{POSITION_PREFIX}{replication_id}:{offset}:{db}\r\n")
             }
-            Annotation::Closed => format!("{CLOSED}\r\n"),
+            Annotation::Closed => format!("{CLOSED_LINE}\r\n"),
         };
         out.extend_from_slice(line.as_bytes());
         if let Annotation::Position(position) = self {
@@ -55,13 +55,13 @@ impl<'a> Annotation<'a> {
     /// Parses a line with or without its line end. Returns `None` for an unknown or malformed annotation.
     pub fn parse(line: &'a [u8]) -> Option<Annotation<'a>> {
         let line = str::from_utf8(line).ok()?.trim_end_matches(['\r', '\n']);
-        if line == CLOSED {
+        if line == CLOSED_LINE {
             return Some(Annotation::Closed);
         }
-        if let Some(seconds) = line.strip_prefix(TIME) {
+        if let Some(seconds) = line.strip_prefix(TIMESTAMP_PREFIX) {
             return Some(Annotation::Time { unix_s: seconds.parse().ok()? });
         }
-        let mut fields = line.strip_prefix(POSITION)?.split(':');
+        let mut fields = line.strip_prefix(POSITION_PREFIX)?.split(':');
         let (id, offset, db) = (fields.next()?, fields.next()?, fields.next()?);
         let is_whole = fields.next().is_none() && id.len() == 40 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let position = StreamPosition { db: db.parse().ok()?, replication_id: id, offset: offset.parse().ok()? };

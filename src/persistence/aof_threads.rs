@@ -124,25 +124,26 @@ impl AofThreads {
         names: Names,
         at: u64,
     ) -> io::Result<AofThreads> {
-        const NAME: &str = "append-only";
+        const THREAD_NAME: &str = "append-only";
         let (jobs, receiver) = mpsc::channel();
         let (sender, done) = mpsc::channel();
         let written = Arc::new(AtomicU64::new(at));
-        let common = Common {
+        let common = SharedState {
             names,
             jobs: Mutex::new(receiver),
-            work: Mutex::new(Work { files, appended: at, synced: at, syncs: 0, broken: None }),
+            work: Mutex::new(FileState { files, appended: at, synced: at, syncs: 0, broken: None }),
             sync_ended: Condvar::new(),
             written: written.clone(),
             signal,
         };
-        let thread = thread::Builder::new().name(NAME.to_owned()).spawn(move || {
+        let thread = thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(move || {
             // A panic of the previous threads has been logged already.
             let _ = before.map(JoinHandle::join);
             thread::scope(|scope| {
                 for _ in 1..MAX_CONCURRENT_SYNCS {
                     // If no more threads can be spawned, fewer syncs overlap.
-                    let _ = thread::Builder::new().name(NAME.to_owned()).spawn_scoped(scope, || common.run(&sender));
+                    let _ =
+                        thread::Builder::new().name(THREAD_NAME.to_owned()).spawn_scoped(scope, || common.run(&sender));
                 }
                 common.run(&sender);
             });
@@ -172,21 +173,21 @@ impl AofThreads {
     }
 }
 
-const CLOSED: &str = "the append-only file is not open";
+const FILE_NOT_OPEN_ERROR: &str = "the append-only file is not open";
 
 /// State shared by the threads.
-struct Common {
+struct SharedState {
     names: Names,
     /// The job queue. A thread holds this lock from taking a job until it has appended the job's data, which keeps the
     /// jobs in order.
     jobs: Mutex<Receiver<(u64, Job)>>,
-    work: Mutex<Work>,
+    work: Mutex<FileState>,
     sync_ended: Condvar,
     written: Arc<AtomicU64>,
     signal: Arc<Signal>,
 }
 
-struct Work {
+struct FileState {
     files: Option<AppendOnly<Disk>>,
     /// The stream offsets up to which the file is written and synced.
     appended: u64,
@@ -206,7 +207,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Common {
+impl SharedState {
     fn run(&self, done: &Sender<Completion>) {
         let mut tail = ThreadFile::default();
         while let Some(answer) = self.next(&mut tail) {
@@ -265,20 +266,20 @@ impl Common {
         })
     }
 
-    fn await_syncs<'w>(&self, work: MutexGuard<'w, Work>) -> MutexGuard<'w, Work> {
+    fn await_syncs<'w>(&self, work: MutexGuard<'w, FileState>) -> MutexGuard<'w, FileState> {
         let waited = self.sync_ended.wait_while(work, |work| work.syncs > 0);
         waited.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ThreadFile {
-    fn is_current(&self, work: &Work) -> bool {
+    fn is_current(&self, work: &FileState) -> bool {
         let generation = work.files.as_ref().map(AppendOnly::generation);
         self.0.as_ref().map(|(generation, _)| *generation) == generation
     }
 }
 
-impl Work {
+impl FileState {
     /// Appends, and begins a sync if requested. Returns the file to sync and the length to pass to `end_sync`.
     fn append<'t>(
         &mut self,
@@ -292,7 +293,7 @@ impl Work {
             return Err(io::Error::other(error.clone()));
         }
         let is_current = tail.is_current(self);
-        let files = self.files.as_mut().ok_or_else(|| io::Error::other(CLOSED))?;
+        let files = self.files.as_mut().ok_or_else(|| io::Error::other(FILE_NOT_OPEN_ERROR))?;
         if sync != Sync::No && !is_current {
             tail.0 = Some((files.generation(), files.open_tail()?));
         }
@@ -340,12 +341,14 @@ impl Work {
             (Job::Begin { head, at, base }, _) => {
                 let begun = AppendOnly::begin(Disk::here(), &names.folder, &names.file, &head).map(|mut files| {
                     let place = files.new_base();
-                    *self = Work { files: Some(files), appended: at, synced: at, syncs: 0, broken: None };
+                    *self = FileState { files: Some(files), appended: at, synced: at, syncs: 0, broken: None };
                     Outcome::BaseAt(place)
                 });
                 (Some(base), begun.map_err(|error| error.to_string()))
             }
-            (Job::Increment { base, .. } | Job::FinishBase { base }, None) => (Some(base), Err(CLOSED.to_owned())),
+            (Job::Increment { base, .. } | Job::FinishBase { base }, None) => {
+                (Some(base), Err(FILE_NOT_OPEN_ERROR.to_owned()))
+            }
             (Job::Increment { head, at, base }, Some(files)) => match files.begin_increment(&head) {
                 Ok(()) => {
                     let place = files.new_base();
@@ -379,10 +382,10 @@ mod tests {
 
     /// Checks that after `first_error` and a failed sync, the resume offset equals the file length. Otherwise bytes
     /// would be lost or duplicated.
-    fn assert_resumes_at_file_end(name: &str, first_error: impl Fn(&mut Work, &std::path::Path)) {
+    fn assert_resumes_at_file_end(name: &str, first_error: impl Fn(&mut FileState, &std::path::Path)) {
         let dir = std::env::temp_dir().join(format!("basalt-{name}-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
-        let mut work = Work { files: Some(files), appended: 0, synced: 0, syncs: 0, broken: None };
+        let mut work = FileState { files: Some(files), appended: 0, synced: 0, syncs: 0, broken: None };
         let mut tail = ThreadFile::default();
         work.append(&mut tail, b"abc", &Out::default(), 3, Sync::No).unwrap();
         first_error(&mut work, &dir);

@@ -25,7 +25,7 @@ use crate::runtime::Signal;
 const MAX_APPEND_BYTES: u64 = 8 << 20;
 /// The minimum distance, in bytes of the replication stream, between two batch boundaries recorded in
 /// [`AofWriter::marks`].
-const MARK_BYTES: u64 = 256 << 10;
+const MIN_MARK_DISTANCE_BYTES: u64 = 256 << 10;
 /// When this many bytes are pending, they are written immediately, even if no client or replica waits for them.
 const FLUSH_THRESHOLD_BYTES: u64 = 1 << 20;
 /// How long small amounts of pending data are collected before they are written, if no client or replica waits for
@@ -34,15 +34,15 @@ const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Several syncs run concurrently only if a sync takes longer than this. On a faster disk, concurrent syncs would each
 /// cover fewer writes, and the extra CPU time would outweigh the shorter wait.
-const SLOW_SYNC: Duration = Duration::from_millis(2);
+const CONCURRENT_SYNC_THRESHOLD: Duration = Duration::from_millis(2);
 /// The interval between syncs under `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between syncs under `appendfsync no`. Bytes stay in the backlog until they are synced, so syncing
 /// cannot be left to the kernel indefinitely.
 const LAZY_SYNC_INTERVAL: Duration = Duration::from_secs(30);
-const LAZY_SYNC_BYTES: u64 = 32 << 20;
+const MAX_UNSYNCED_BYTES: u64 = 32 << 20;
 /// Clients' write commands are paused while a file write or sync has been running for longer than this.
-const LATE_SYNC: Duration = Duration::from_secs(2);
+const MAX_IO_TIME_BEFORE_WRITE_PAUSE: Duration = Duration::from_secs(2);
 /// The limit on bytes held in memory for the I/O threads.
 pub const MAX_PENDING_BYTES: u64 = 64 << 20;
 
@@ -51,9 +51,9 @@ pub const MAX_PENDING_BYTES: u64 = 64 << 20;
 pub const MOST_WAITING_BYTES: u64 = MAX_PENDING_BYTES;
 /// Replicas normally receive a command only after it is written to the file. If a write takes longer than this, they
 /// receive it anyway.
-const SLOW_WRITE: Duration = Duration::from_millis(200);
+const MAX_REPLICA_WAIT_FOR_WRITE: Duration = Duration::from_millis(200);
 /// The delay before a failed job is retried.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A job that was submitted and has not completed.
 struct InFlightJob {
@@ -70,7 +70,7 @@ struct InFlightJob {
 
 /// The state of the recovery that must precede any append after an error.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Repair {
+enum RepairState {
     None,
     Wanted,
     /// Recovery is running or has failed, and is retried at this time.
@@ -78,7 +78,7 @@ enum Repair {
 }
 
 /// The offset in the replication stream at which a new base file ends and its first incremental file starts.
-enum BaseCut {
+enum BaseBoundary {
     None,
     /// The snapshot for the base has not started yet. It will start at offset `from` or later.
     Awaited {
@@ -105,7 +105,7 @@ pub struct AofWriter {
     synced: u64,
     /// All journal batches with a lower number are on disk.
     pub synced_number: u64,
-    base_cut: BaseCut,
+    base_cut: BaseBoundary,
     /// The number of the base that is being written, or of the next one.
     base: u64,
     submitted_at: Instant,
@@ -124,7 +124,7 @@ pub struct AofWriter {
     is_closed: bool,
     /// The error of the last job, and the time of the failure, from which the retry delay is measured.
     pub failed: Option<(String, Instant)>,
-    repair: Repair,
+    repair: RepairState,
     pub size: u64,
     pub base_size: u64,
 }
@@ -151,7 +151,7 @@ impl AofWriter {
             submitted: offset,
             synced: offset,
             synced_number: 0,
-            base_cut: BaseCut::None,
+            base_cut: BaseBoundary::None,
             base: 0,
             submitted_at: now,
             synced_at: now,
@@ -162,7 +162,7 @@ impl AofWriter {
             id: String::new(),
             is_closed: false,
             failed: None,
-            repair: Repair::None,
+            repair: RepairState::None,
             size,
             base_size,
         })
@@ -178,7 +178,7 @@ impl AofWriter {
 
     /// Submits the rest of the stream. Call it only before [`Self::end`] or [`Self::suspend`].
     pub fn append_rest(&mut self, stream: &Stream) {
-        if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == Repair::None) {
+        if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == RepairState::None) {
             let mut out = Out::default();
             backlog.read(self.submitted, usize::MAX, &mut out);
             self.submit(Job::Append { note: Vec::new(), out, at: stream.offset(), sync: Sync::Yes });
@@ -189,7 +189,7 @@ impl AofWriter {
     /// Writes a `#REPL-END` annotation to mark the end of this node's appends. Does nothing if the file has failed, has
     /// no base, or ends in the middle of a command. Appending may resume afterwards.
     pub fn close(&mut self) {
-        let is_sound = self.has_base && self.failed.is_none() && self.repair == Repair::None;
+        let is_sound = self.has_base && self.failed.is_none() && self.repair == RepairState::None;
         if self.is_closed || !is_sound || self.submitted != self.command_boundary {
             return;
         }
@@ -205,8 +205,8 @@ impl AofWriter {
     pub fn needed_offset(&self) -> Option<u64> {
         match self.base_cut {
             _ if self.follows => Some(self.synced),
-            BaseCut::At { offset, .. } => Some(offset),
-            BaseCut::None | BaseCut::Awaited { .. } => None,
+            BaseBoundary::At { offset, .. } => Some(offset),
+            BaseBoundary::None | BaseBoundary::Awaited { .. } => None,
         }
     }
 
@@ -218,7 +218,10 @@ impl AofWriter {
     pub fn sendable(&self, policy: AppendFsync) -> u64 {
         let is_slow = || {
             let holds_up = |flight: &&InFlightJob| flight.is_exclusive || flight.end > self.threads.written();
-            self.in_flight.iter().find(holds_up).is_some_and(|flight| flight.began.elapsed() > SLOW_WRITE)
+            self.in_flight
+                .iter()
+                .find(holds_up)
+                .is_some_and(|flight| flight.began.elapsed() > MAX_REPLICA_WAIT_FOR_WRITE)
         };
         match policy {
             _ if !self.has_base || !self.follows || self.failed.is_some() => u64::MAX,
@@ -231,7 +234,8 @@ impl AofWriter {
     /// Whether writers must wait for the disk.
     pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
-        let is_slow = self.in_flight.front().is_some_and(|flight| flight.began.elapsed() > LATE_SYNC);
+        let is_slow =
+            self.in_flight.front().is_some_and(|flight| flight.began.elapsed() > MAX_IO_TIME_BEFORE_WRITE_PAUSE);
         is_slow || (self.follows && self.has_base && unwritten > MAX_PENDING_BYTES)
     }
 
@@ -242,7 +246,7 @@ impl AofWriter {
 
     /// Returns whether no job is in flight, and either everything is synced or the disk is failing.
     pub fn is_idle(&self, stream: &Stream) -> bool {
-        let has_failed = self.failed.is_some() && self.repair != Repair::Wanted;
+        let has_failed = self.failed.is_some() && self.repair != RepairState::Wanted;
         self.in_flight.is_empty() && (has_failed || self.unsynced_bytes(stream) == 0)
     }
 
@@ -278,14 +282,14 @@ impl AofWriter {
     /// Notes that the snapshot for a new base file is about to start. Stream bytes after `from` are held back, because
     /// they may belong to the next incremental file.
     pub fn await_cut(&mut self, from: u64) {
-        self.base_cut = BaseCut::Awaited { from };
+        self.base_cut = BaseBoundary::Awaited { from };
     }
 
     /// Records the stream position at which the snapshot for the new base file was taken.
     pub fn cut(&mut self, position: StreamPosition<'_>) {
         let mut head = Vec::new();
         Annotation::Position(position).write(&mut head);
-        self.base_cut = BaseCut::At { offset: position.offset, head };
+        self.base_cut = BaseBoundary::At { offset: position.offset, head };
     }
 
     pub fn finish_base(&mut self) {
@@ -294,7 +298,7 @@ impl AofWriter {
 
     /// Abandons the base that is being written.
     pub fn abandon_base(&mut self) {
-        self.base_cut = BaseCut::None;
+        self.base_cut = BaseBoundary::None;
         self.base += 1;
         self.follows &= self.has_base;
         self.submit(Job::AbandonBase);
@@ -303,7 +307,7 @@ impl AofWriter {
     /// Ends the file because the data set has been replaced. A new file starts with the next base.
     pub fn suspend(&mut self) {
         self.close();
-        self.base_cut = BaseCut::None;
+        self.base_cut = BaseBoundary::None;
         self.base += 1;
         (self.has_base, self.follows) = (false, false);
         self.failed = None;
@@ -312,13 +316,14 @@ impl AofWriter {
     // The stream
 
     /// Records the stream's current offset as a batch end.
-    fn mark(&mut self, stream: &Stream) {
+    fn record_batch_end(&mut self, stream: &Stream) {
         let here = (stream.offset(), stream.next_number());
         // If the stream's offset has moved backwards, the recorded batch ends belong to an earlier replication history.
         if self.marks.back().is_some_and(|(offset, _)| *offset > here.0) {
             self.marks.clear();
         }
-        let is_close = self.marks.iter().nth_back(1).is_some_and(|(offset, _)| here.0 - offset < MARK_BYTES);
+        let is_close =
+            self.marks.iter().nth_back(1).is_some_and(|(offset, _)| here.0 - offset < MIN_MARK_DISTANCE_BYTES);
         if is_close || self.marks.back().is_some_and(|(offset, _)| *offset == here.0) {
             self.marks.pop_back();
         }
@@ -326,7 +331,7 @@ impl AofWriter {
     }
 
     /// Takes the last unsubmitted batch end up to `limit`. Returns its offset and the number of the next batch.
-    fn take_mark(&mut self, limit: u64) -> Option<(u64, u64)> {
+    fn take_batch_end(&mut self, limit: u64) -> Option<(u64, u64)> {
         let mut last = None;
         while let Some(mark) = self.marks.front().copied().filter(|(offset, _)| *offset <= limit) {
             self.marks.pop_front();
@@ -338,34 +343,34 @@ impl AofWriter {
     /// Submits the writes and syncs that are due. `is_awaited` means that a reader of the stream waits for the write.
     /// If `note_s` gives the current Unix time, a timestamp annotation is written whenever the second has changed.
     pub fn pump(&mut self, stream: &Stream, policy: AppendFsync, is_awaited: bool, note_s: Option<u64>) {
-        self.mark(stream);
+        self.record_batch_end(stream);
         if self.follows && self.synced == stream.offset() {
             // Batches that were never appended also count as synced, because the base file contains their writes.
             self.synced_number = stream.next_number();
         }
         // If no client waits for syncs, one at a time is enough; appends continue concurrently.
         let max_jobs = match policy {
-            AppendFsync::Always if self.sync_time > SLOW_SYNC => MAX_CONCURRENT_SYNCS,
+            AppendFsync::Always if self.sync_time > CONCURRENT_SYNC_THRESHOLD => MAX_CONCURRENT_SYNCS,
             AppendFsync::Always => 1,
             AppendFsync::Everysec | AppendFsync::No => 1 + usize::from(self.is_syncing()),
         };
         let is_full =
             self.in_flight.len() >= max_jobs || self.in_flight.back().is_some_and(|flight| flight.is_exclusive);
-        if is_full || self.repair != Repair::None {
+        if is_full || self.repair != RepairState::None {
             return self.repair();
         }
-        if self.failed.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY) {
+        if self.failed.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY_DELAY) {
             return;
         }
         let end = match &mut self.base_cut {
-            BaseCut::None => stream.offset(),
-            BaseCut::Awaited { from } => *from,
-            BaseCut::At { offset, head } if !self.follows || self.submitted >= *offset => {
+            BaseBoundary::None => stream.offset(),
+            BaseBoundary::Awaited { from } => *from,
+            BaseBoundary::At { offset, head } if !self.follows || self.submitted >= *offset => {
                 if !self.in_flight.is_empty() {
                     return;
                 }
                 let (at, head) = (*offset, std::mem::take(head));
-                self.base_cut = BaseCut::None;
+                self.base_cut = BaseBoundary::None;
                 let base = self.base;
                 let job = if self.follows { Job::Increment { head, at, base } } else { Job::Begin { head, at, base } };
                 (self.submitted, self.follows) = (at, true);
@@ -373,7 +378,7 @@ impl AofWriter {
                 self.command_boundary = at;
                 return self.submit_tracked(job, 0, true);
             }
-            BaseCut::At { offset, .. } => *offset,
+            BaseBoundary::At { offset, .. } => *offset,
         };
         if !self.follows {
             return;
@@ -385,11 +390,11 @@ impl AofWriter {
                 AppendFsync::Always => true,
                 AppendFsync::Everysec | AppendFsync::No if self.is_syncing() => false,
                 AppendFsync::Everysec => self.synced_at.elapsed() >= SYNC_INTERVAL,
-                AppendFsync::No => self.synced_at.elapsed() >= LAZY_SYNC_INTERVAL || unsynced >= LAZY_SYNC_BYTES,
+                AppendFsync::No => self.synced_at.elapsed() >= LAZY_SYNC_INTERVAL || unsynced >= MAX_UNSYNCED_BYTES,
             };
         // After a failure, always sync, because only a successful sync shows that the disk works again.
         let syncs = is_sync_due || self.failed.is_some();
-        let is_asked = is_awaited || matches!(self.base_cut, BaseCut::At { .. });
+        let is_asked = is_awaited || matches!(self.base_cut, BaseBoundary::At { .. });
         let is_due =
             syncs || is_asked || pending >= FLUSH_THRESHOLD_BYTES || self.submitted_at.elapsed() >= BATCH_DELAY;
         if !is_due || (pending == 0 && (!syncs || self.is_syncing())) {
@@ -398,7 +403,7 @@ impl AofWriter {
         // End the job at the end of a journal batch, because a batch that is split is reported as durable only after a
         // later job. A batch is split only if it exceeds the size limit of a job.
         let limit = end.min(self.submitted + MAX_APPEND_BYTES);
-        let mark = self.take_mark(limit);
+        let mark = self.take_batch_end(limit);
         let until = mark.map_or(limit, |(offset, _)| offset);
         let (start, mut out, mut note) = (self.submitted, Out::default(), Vec::new());
         let max_bytes = usize::try_from(until - start).unwrap_or(usize::MAX);
@@ -429,12 +434,12 @@ impl AofWriter {
     /// Submits the recovery job once it is due and no other job is in flight.
     fn repair(&mut self) {
         let is_due = match self.repair {
-            Repair::None => false,
-            Repair::Wanted => true,
-            Repair::Later(at) => at <= Instant::now(),
+            RepairState::None => false,
+            RepairState::Wanted => true,
+            RepairState::Later(at) => at <= Instant::now(),
         };
         if is_due && self.in_flight.is_empty() {
-            self.repair = Repair::Later(Instant::now() + RETRY);
+            self.repair = RepairState::Later(Instant::now() + RETRY_DELAY);
             self.submit_tracked(Job::Recover, 0, false);
         }
     }
@@ -454,19 +459,19 @@ impl AofWriter {
         (self.size, self.base_size) = (done.size, done.base_size);
         let Some(at) = self.in_flight.iter().position(|flight| flight.ticket == done.ticket) else { return false };
         let Some(InFlightJob { end, number, syncs, began, .. }) = self.in_flight.remove(at) else { return false };
-        if done.is_broken && self.repair == Repair::None {
-            self.repair = Repair::Wanted;
+        if done.is_broken && self.repair == RepairState::None {
+            self.repair = RepairState::Wanted;
         }
         match &done.result {
             Ok(Outcome::Recovered(offset)) => {
                 self.submitted = *offset;
                 // The annotations may have been rolled back too.
                 self.id.clear();
-                self.repair = Repair::None;
+                self.repair = RepairState::None;
                 false
             }
             Ok(_) => {
-                if !done.is_broken && self.repair == Repair::None {
+                if !done.is_broken && self.repair == RepairState::None {
                     self.failed = None;
                 }
                 if syncs {

@@ -18,9 +18,9 @@ use crate::types::byte_text;
 pub(crate) fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
     for name in file_names(folder) {
         let Some(stem) = name.strip_suffix(".rdb") else { continue };
-        if stem.strip_prefix(TEMPORARY_PREFIX).is_some_and(is_numbers) {
+        if stem.strip_prefix(TEMPORARY_PREFIX).is_some_and(is_number_sequence) {
             remove(&folder.join(&name));
-        } else if let Some(numbers) = stem.strip_prefix("temp-").filter(|numbers| is_numbers(numbers)) {
+        } else if let Some(numbers) = stem.strip_prefix("temp-").filter(|numbers| is_number_sequence(numbers)) {
             // The numbers in the file name have the form `<pid>`, `<pid>-<n>` or `<time>.<pid>`.
             let pid = numbers.split(['-', '.']).nth(usize::from(numbers.contains('.')));
             if killed_pid.is_some() && pid.and_then(|pid| pid.parse().ok()) == killed_pid {
@@ -44,7 +44,7 @@ pub(crate) fn remove_base(folder: &str, file: &str) {
     }
 }
 
-fn is_numbers(text: &str) -> bool {
+fn is_number_sequence(text: &str) -> bool {
     text.split(['-', '.']).all(|number| number.parse::<u64>().is_ok())
 }
 

@@ -30,11 +30,11 @@ impl Lock {
     pub fn take(path: &Path) -> Result<Lock, Error> {
         // The working directory may change before the lock file is removed.
         let lock = lock_file(&path::absolute(path).map_err(|error| Error::io(path, error))?);
-        match claim(&lock) {
+        match open_and_lock(&lock) {
             Ok(Some(mut file)) => {
                 let killed_pid = holder(&lock).split(' ').nth(1).and_then(|pid| pid.parse().ok());
                 // The lock is held even if the description of this process cannot be written to the lock file.
-                let _ = file.set_len(0).and_then(|()| file.write_all(own_name().as_bytes()));
+                let _ = file.set_len(0).and_then(|()| file.write_all(describe_this_process().as_bytes()));
                 Ok(Lock { _file: file, path: lock, killed_pid })
             }
             Ok(None) => Err(Error::Held { path: path.to_owned(), holder: holder(&lock) }),
@@ -69,7 +69,7 @@ impl Drop for Lock {
 }
 
 /// Opens or creates `path` and locks it. Returns `None` if another process holds the lock.
-pub(super) fn claim(path: &Path) -> io::Result<Option<File>> {
+pub(super) fn open_and_lock(path: &Path) -> io::Result<Option<File>> {
     loop {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         if !lock(&file)? {
@@ -77,7 +77,7 @@ pub(super) fn claim(path: &Path) -> io::Result<Option<File>> {
         }
         // The previous holder may have removed or renamed the file before unlocking it.
         match fs::metadata(path) {
-            Ok(named) if same(&named, &file.metadata()?) => return Ok(Some(file)),
+            Ok(named) if is_same_file(&named, &file.metadata()?) => return Ok(Some(file)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => {}
         }
@@ -89,13 +89,13 @@ pub(super) fn claim(path: &Path) -> io::Result<Option<File>> {
 pub(super) fn remove_if_unlocked(path: &Path) -> io::Result<bool> {
     let remove = || {
         let file = OpenOptions::new().write(true).open(path)?;
-        let is_dead = sys::try_lock(&file).is_ok() && same(&fs::metadata(path)?, &file.metadata()?);
+        let is_dead = sys::try_lock(&file).is_ok() && is_same_file(&fs::metadata(path)?, &file.metadata()?);
         if is_dead { fs::remove_file(path).map(|()| true) } else { Ok(false) }
     };
     remove().or_else(|error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(false) } else { Err(error) })
 }
 
-fn same(a: &fs::Metadata, b: &fs::Metadata) -> bool {
+fn is_same_file(a: &fs::Metadata, b: &fs::Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
@@ -111,7 +111,7 @@ fn lock(file: &File) -> io::Result<bool> {
 }
 
 /// Describes this process. It includes the host name, because a process ID is meaningless in another container.
-fn own_name() -> String {
+fn describe_this_process() -> String {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("process {} on host {}\n", std::process::id(), host.trim())
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_takers_exclude_each_other() {
+    fn only_one_thread_holds_the_lock_at_a_time() {
         let folder = std::env::temp_dir().join(format!("basalt-locks-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("dump.rdb");

@@ -6,10 +6,10 @@
 use crate::config::{Config, SavePoint};
 
 /// The pause after a failure: Redis's `CONFIG_BGSAVE_RETRY_DELAY`.
-const RETRY_S: u64 = 5;
+const RETRY_DELAY_S: u64 = 5;
 /// After this many consecutive failed rewrites, the retry delay becomes long and doubles with each failure. The reason
 /// is that every failed rewrite leaves one more incremental file.
-const BACKOFF_FAILURES: u64 = 3;
+const FAILURES_BEFORE_BACKOFF: u64 = 3;
 const FIRST_BACKOFF_S: u64 = 60;
 const MAX_BACKOFF_S: u64 = 3600;
 
@@ -36,15 +36,15 @@ pub(crate) struct Retry {
 impl Retry {
     /// Returns the retry time after a failed snapshot.
     pub(crate) fn after_save(now_s: u64) -> Retry {
-        Retry { after_s: now_s + RETRY_S }
+        Retry { after_s: now_s + RETRY_DELAY_S }
     }
 
     /// Returns the retry time after a rewrite, given the number of consecutive `failures`.
     pub(crate) fn after_rewrite(now_s: u64, failures: u64) -> Retry {
         let pause_s = match failures {
             0 => return Retry::default(),
-            1..BACKOFF_FAILURES => RETRY_S,
-            _ => (FIRST_BACKOFF_S << (failures - BACKOFF_FAILURES).min(u32::BITS.into())).min(MAX_BACKOFF_S),
+            1..FAILURES_BEFORE_BACKOFF => RETRY_DELAY_S,
+            _ => (FIRST_BACKOFF_S << (failures - FAILURES_BEFORE_BACKOFF).min(u32::BITS.into())).min(MAX_BACKOFF_S),
         };
         Retry { after_s: now_s + pause_s }
     }

@@ -15,13 +15,13 @@ use super::storage::sync_parent;
 pub(super) const MAX_SIDE_FILES: u32 = 1000;
 
 /// Copies the bytes from offset `from` on to `<path>.cut-<from>`.
-pub(crate) fn keep_tail(path: &Path, from: u64) -> io::Result<PathBuf> {
+pub(crate) fn preserve_tail(path: &Path, from: u64) -> io::Result<PathBuf> {
     create(path, &format!("cut-{from}"), |side| copy(path, from, side))
 }
 
 /// Preserves a file as `<path>.<suffix>`, using a hard link if possible and a copy otherwise. The original must never
 /// be modified in place, only replaced by a rename.
-pub(crate) fn keep_whole(path: &Path, suffix: &str) -> io::Result<PathBuf> {
+pub(crate) fn preserve_file(path: &Path, suffix: &str) -> io::Result<PathBuf> {
     let source = fs::canonicalize(path)?;
     let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     create(path, suffix, |side| match fs::hard_link(&source, side) {
@@ -32,17 +32,17 @@ pub(crate) fn keep_whole(path: &Path, suffix: &str) -> io::Result<PathBuf> {
 }
 
 /// The endings to try for a side file, in order: `.<suffix>`, `.<suffix>.2` and so on.
-pub(super) fn endings(suffix: &str) -> impl Iterator<Item = String> {
+pub(super) fn candidate_suffixes(suffix: &str) -> impl Iterator<Item = String> {
     (1..=MAX_SIDE_FILES)
         .map(move |number| if number == 1 { format!(".{suffix}") } else { format!(".{suffix}.{number}") })
 }
 
-pub(super) fn too_many(suffix: &str) -> io::Error {
+pub(super) fn too_many_side_files_error(suffix: &str) -> io::Error {
     io::Error::other(format!("{MAX_SIDE_FILES} files '*.{suffix}*' exist already; remove some"))
 }
 
 fn create(path: &Path, suffix: &str, write: impl Fn(&Path) -> io::Result<()>) -> io::Result<PathBuf> {
-    for ending in endings(suffix) {
+    for ending in candidate_suffixes(suffix) {
         let mut side = path.to_owned();
         side.as_mut_os_string().push(ending);
         match write(&side) {
@@ -50,7 +50,7 @@ fn create(path: &Path, suffix: &str, write: impl Fn(&Path) -> io::Result<()>) ->
             written => return written.and_then(|()| sync_parent(&side)).map(|()| side),
         }
     }
-    Err(too_many(suffix))
+    Err(too_many_side_files_error(suffix))
 }
 
 fn copy(path: &Path, from: u64, side: &Path) -> io::Result<()> {
@@ -76,12 +76,12 @@ mod tests {
         let path = folder.join("file");
         for (text, name) in [("abcd", "file.cut-2"), ("abxyz", "file.cut-2.2")] {
             fs::write(&path, text).unwrap();
-            assert_eq!(keep_tail(&path, 2).unwrap(), folder.join(name));
+            assert_eq!(preserve_tail(&path, 2).unwrap(), folder.join(name));
             assert_eq!(fs::read_to_string(folder.join(name)).unwrap(), text[2..]);
         }
-        assert_eq!(keep_whole(&path, "kept").unwrap(), keep_whole(&path, "kept").unwrap(), "one link is enough");
-        endings("cut-0").for_each(|ending| fs::write(folder.join(format!("file{ending}")), "").unwrap());
-        assert!(keep_tail(&path, 0).unwrap_err().to_string().contains("remove some"));
+        assert_eq!(preserve_file(&path, "kept").unwrap(), preserve_file(&path, "kept").unwrap(), "one link is enough");
+        candidate_suffixes("cut-0").for_each(|ending| fs::write(folder.join(format!("file{ending}")), "").unwrap());
+        assert!(preserve_tail(&path, 0).unwrap_err().to_string().contains("remove some"));
         fs::remove_dir_all(&folder).unwrap();
     }
 }

@@ -81,7 +81,7 @@ impl SimulatedDisk {
     }
 
     /// Locks the state, or returns an error if this call is the one to fail.
-    fn call(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn lock_or_inject_failure(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state();
         match &mut state.fails_after {
             Some(0) => {
@@ -164,7 +164,7 @@ impl Storage for SimulatedDisk {
     type File = usize;
 
     fn create(&self, name: &str) -> io::Result<usize> {
-        let mut state = self.call()?;
+        let mut state = self.lock_or_inject_failure()?;
         if let Ok(there) = state.find(name) {
             let content = &mut state.contents[there];
             content.visible.clear();
@@ -181,11 +181,11 @@ impl Storage for SimulatedDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<usize> {
-        self.call()?.find(name)
+        self.lock_or_inject_failure()?.find(name)
     }
 
     fn write(&self, file: &mut usize, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        let fails = self.call().is_err();
+        let fails = self.lock_or_inject_failure().is_err();
         let state = &mut *self.state();
         let mut bytes = pieces.iter().flat_map(|piece| piece.iter().copied()).collect::<Vec<u8>>();
         if fails || state.rng.below(3) == 0 {
@@ -199,7 +199,7 @@ impl Storage for SimulatedDisk {
     }
 
     fn truncate(&self, file: &mut usize, len: u64) -> io::Result<()> {
-        let mut state = self.call()?;
+        let mut state = self.lock_or_inject_failure()?;
         let content = &mut state.contents[*file];
         content.visible.truncate(len as usize);
         content.changes.push(Change::Cut { len: len as usize });
@@ -207,32 +207,32 @@ impl Storage for SimulatedDisk {
     }
 
     fn sync(&self, file: &mut usize) -> io::Result<()> {
-        let result = self.call().map(drop);
+        let result = self.lock_or_inject_failure().map(drop);
         let State { contents, rng, .. } = &mut *self.state();
         contents[*file].sync(|| result.is_err() && rng.below(2) == 0);
         result
     }
 
     fn read(&self, name: &str, max_bytes: u64) -> io::Result<Vec<u8>> {
-        let state = self.call()?;
+        let state = self.lock_or_inject_failure()?;
         let seen = &state.contents[state.find(name)?].visible;
         Ok(seen[..seen.len().min(max_bytes as usize)].to_vec())
     }
 
     fn length(&self, name: &str) -> io::Result<u64> {
-        let state = self.call()?;
+        let state = self.lock_or_inject_failure()?;
         Ok(state.contents[state.find(name)?].visible.len() as u64)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.call()?;
+        let mut state = self.lock_or_inject_failure()?;
         let content = state.find(from)?;
         state.rename(vec![(from.to_owned(), None), (to.to_owned(), Some(content))]);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut state = self.call()?;
+        let mut state = self.lock_or_inject_failure()?;
         state.find(name)?;
         state.rename(vec![(name.to_owned(), None)]);
         Ok(())
@@ -244,7 +244,7 @@ impl Storage for SimulatedDisk {
     }
 
     fn sync_folder(&self, folder: &str) -> io::Result<()> {
-        let State { durable: kept, renamed, .. } = &mut *self.call()?;
+        let State { durable: kept, renamed, .. } = &mut *self.lock_or_inject_failure()?;
         // A rename across folders becomes durable when either folder is synced.
         for change in renamed.extract_if(.., |change| change.iter().any(|(name, _)| parent(name) == folder)) {
             rename(kept, change);
@@ -253,7 +253,7 @@ impl Storage for SimulatedDisk {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        let state = self.call()?;
+        let state = self.lock_or_inject_failure()?;
         let names = state.visible.keys().filter(|name| parent(name) == folder);
         Ok(names.filter_map(|name| name.rsplit('/').next()).map(str::to_owned).collect())
     }

@@ -14,7 +14,7 @@ use super::storage::sync_parent;
 pub(super) const TEMPORARY_PREFIX: &str = "temp-basalt-";
 
 /// Bytes written between incremental syncs, which keep the final sync short: Redis's `REDIS_AUTOSYNC_BYTES`.
-const SYNC_BYTES: u64 = 4 << 20;
+const INCREMENTAL_SYNC_BYTES: u64 = 4 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// When written data is synced: `rdb-save-incremental-fsync`.
@@ -43,7 +43,7 @@ impl SnapshotFile {
         let names = std::iter::once(format!("{TEMPORARY_PREFIX}{pid}.rdb"))
             .chain((1..).map(|number| format!("{TEMPORARY_PREFIX}{pid}-{number}.rdb")));
         for name in names {
-            if let Some(begun) = SnapshotFile::try_at(folder.join(name), syncs)? {
+            if let Some(begun) = SnapshotFile::try_create_at(folder.join(name), syncs)? {
                 return Ok(begun);
             }
         }
@@ -53,11 +53,11 @@ impl SnapshotFile {
     /// Creates the file at a path that no other writer uses, such as [`super::AppendOnly::new_base`]. Complete it with
     /// [`Self::finish`].
     pub fn at(path: impl Into<PathBuf>, syncs: Syncs) -> io::Result<SnapshotFile> {
-        SnapshotFile::try_at(path.into(), syncs)?.ok_or_else(|| io::ErrorKind::ResourceBusy.into())
+        SnapshotFile::try_create_at(path.into(), syncs)?.ok_or_else(|| io::ErrorKind::ResourceBusy.into())
     }
 
-    fn try_at(path: PathBuf, syncs: Syncs) -> io::Result<Option<SnapshotFile>> {
-        let Some(file) = lock::claim(&path)? else { return Ok(None) };
+    fn try_create_at(path: PathBuf, syncs: Syncs) -> io::Result<Option<SnapshotFile>> {
+        let Some(file) = lock::open_and_lock(&path)? else { return Ok(None) };
         file.set_len(0)?;
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         Ok(Some(SnapshotFile { file, path, syncs, written: 0, synced: 0 }))
@@ -66,7 +66,7 @@ impl SnapshotFile {
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.written += bytes.len() as u64;
-        if self.syncs == Syncs::AsItGrows && self.written - self.synced >= SYNC_BYTES {
+        if self.syncs == Syncs::AsItGrows && self.written - self.synced >= INCREMENTAL_SYNC_BYTES {
             self.sync()?;
         }
         Ok(())

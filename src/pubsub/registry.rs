@@ -49,7 +49,7 @@ impl Counts {
 
     /// Returns the subscription count to send in the reply to a (un)subscribe command. Channels and patterns are
     /// counted together, and shard channels are counted separately.
-    pub(crate) fn for_confirmation(self, kind: Kind) -> usize {
+    pub(crate) fn count_for_reply(self, kind: Kind) -> usize {
         match kind {
             Kind::Channel | Kind::Pattern => self.channels + self.patterns,
             Kind::ShardChannel => self.shard_channels,
@@ -201,7 +201,7 @@ impl Registry {
     }
 
     /// Removes and returns all subscriptions of a client.
-    pub(crate) fn leave(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
+    pub(crate) fn unsubscribe_all(&mut self, client: SocketId) -> Vec<(Kind, Bytes)> {
         let Some(subscriptions) = self.clients.remove(&client) else { return Vec::new() };
         let mut left = Vec::with_capacity(subscriptions.counts().total());
         for kind in Kind::ALL {

@@ -108,7 +108,7 @@ impl Shards {
                 }
             }
             Step::Leave { shard, client } => {
-                let left = self.registries[shard].leave(socket(client));
+                let left = self.registries[shard].unsubscribe_all(socket(client));
                 let before = self.model.len();
                 self.model.retain(|(on, who, _, _)| (*on, *who) != (shard, client));
                 assert_eq!(before - self.model.len(), left.len());
@@ -123,7 +123,7 @@ impl Shards {
     }
 
     /// Checks a shard's view of its own clients, which is exact at all times.
-    fn check_own(&self, shard: usize) {
+    fn check_local_subscriptions(&self, shard: usize) {
         let registry = &self.registries[shard];
         let own = || self.model.iter().filter(|(on, ..)| *on == shard);
         for client in 0..CLIENTS {
@@ -195,7 +195,7 @@ proptest! {
         let mut shards = Shards::new();
         for step in &steps {
             shards.run(step);
-            (0..SHARDS).for_each(|shard| shards.check_own(shard));
+            (0..SHARDS).for_each(|shard| shards.check_local_subscriptions(shard));
         }
         shards.check_counts();
     }
@@ -222,6 +222,6 @@ fn a_reused_socket_slot_is_a_different_client() {
     registry.subscribe(Kind::Channel, Bytes::from_static(b"x"), old);
     assert_eq!(registry.counts(new), Counts::default());
     assert!(!registry.unsubscribe(Kind::Channel, b"x", new));
-    assert_eq!(registry.leave(old).len(), 1);
+    assert_eq!(registry.unsubscribe_all(old).len(), 1);
     assert_eq!((registry.clients(), registry.names(Kind::Channel).len()), (0, 0));
 }

@@ -73,7 +73,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_form_has_its_bytes() {
+    fn each_length_encoding_produces_the_expected_bytes() {
         let cases: &[(u64, &[u8])] = &[
             (0, &[0]),
             (63, &[0x3f]),

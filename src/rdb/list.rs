@@ -21,7 +21,7 @@ const QUICKLIST: u8 = 14;
 pub(super) const QUICKLIST_2: u8 = 18;
 
 /// Reads the number of elements or nodes in a list of type `kind`.
-fn parts(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
+fn read_item_count(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
     match kind {
         ZIPLIST => Ok(1),
         PLAIN | QUICKLIST | QUICKLIST_2 => length::read_plain(input),
@@ -31,7 +31,7 @@ fn parts(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
 
 /// Skips a list in `input` without decoding it.
 pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
-    for _ in 0..parts(kind, input)? {
+    for _ in 0..read_item_count(kind, input)? {
         if kind == QUICKLIST_2 {
             length::read_plain(input)?;
         }
@@ -43,7 +43,7 @@ pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result
 /// Reads a list from `input`.
 pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let mut list = List::new(encodings.list_compress_depth);
-    for _ in 0..parts(kind, input)? {
+    for _ in 0..read_item_count(kind, input)? {
         let container = if kind == QUICKLIST_2 { length::read_plain(input)? } else { 0 };
         let part = string::read_text(input, max_string_bytes)?;
         let node = match kind {

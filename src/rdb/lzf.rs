@@ -33,7 +33,7 @@ pub(crate) struct Compressor {
 }
 
 /// The largest output buffer that is kept between calls.
-const KEEP_BYTES: usize = 64 * 1024;
+const MAX_RETAINED_BUFFER_BYTES: usize = 64 * 1024;
 
 impl Default for Compressor {
     fn default() -> Compressor {
@@ -48,10 +48,10 @@ impl Compressor {
         if input.is_empty() || max_len == 0 {
             return None;
         }
-        self.make_room(input.len())?;
+        self.avoid_position_overflow(input.len())?;
         let base = self.base;
         self.base += input.len() as u32;
-        if self.out.capacity() > KEEP_BYTES {
+        if self.out.capacity() > MAX_RETAINED_BUFFER_BYTES {
             self.out = Vec::new();
         }
         let out = Output::new(&mut self.out, max_len);
@@ -60,7 +60,7 @@ impl Compressor {
     }
 
     /// Ensures that `base + len` fits in a `u32`, clearing the table if necessary.
-    fn make_room(&mut self, len: usize) -> Option<()> {
+    fn avoid_position_overflow(&mut self, len: usize) -> Option<()> {
         let len = u32::try_from(len).ok()?;
         if self.base.checked_add(len).is_none() {
             self.slots.fill(0);
@@ -80,7 +80,7 @@ struct Output<'a> {
 impl Output<'_> {
     fn new(bytes: &mut Vec<u8>, max_len: usize) -> Output<'_> {
         bytes.clear();
-        bytes.reserve(max_len.min(KEEP_BYTES));
+        bytes.reserve(max_len.min(MAX_RETAINED_BUFFER_BYTES));
         bytes.push(0);
         Output { bytes, max_len, literals: 0 }
     }
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_input_leaves_no_trace() {
+    fn output_does_not_depend_on_earlier_inputs() {
         let mut reused = Compressor::default();
         for seed in 0..200u32 {
             let input: Vec<u8> = (0..500u32).map(|i| (i * (seed % 7 + 1) % 23) as u8).collect();

@@ -107,7 +107,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns whether `byte` starts a record.
-    pub(super) fn begins_with(byte: u8) -> bool {
+    pub(super) fn is_record_start(byte: u8) -> bool {
         byte < FIRST_OPCODE || matches!(byte, IDLE | FREQUENCY | EXPIRY_MS | EXPIRY_S)
     }
 

@@ -51,13 +51,13 @@ pub(crate) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
 
 /// Appends a full set.
 pub(crate) fn write(out: &mut Vec<u8>, set: &Set, compression: Compression) {
-    write_earliest(out, set);
+    write_earliest_expiry(out, set);
     length::write(out, set.len() as u64);
     set.iter().for_each(|member| write_member(out, set, member, compression));
 }
 
 /// Appends the earliest expiry of a full set, if any. It precedes the member count.
-pub(crate) fn write_earliest(out: &mut Vec<u8>, set: &Set) {
+pub(crate) fn write_earliest_expiry(out: &mut Vec<u8>, set: &Set) {
     if let Some(earliest_ms) = set.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
@@ -107,14 +107,14 @@ pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings
             let blob = string::read_text(input, max_string_bytes)?;
             let intset = Intset::new(&blob).map_err(|_| Reason::Packed)?;
             let room = if intset.len() > limits.intset_entries { Draft::Full(Set::new()) } else { Draft::integers() };
-            filled(room, intset.iter().map(Item::Int), limits)?
+            add_all_members(room, intset.iter().map(Item::Int), limits)?
         }
         LISTPACK => {
             let blob = string::read_text(input, max_string_bytes)?;
             let listpack = Listpack::new(&blob).map_err(|_| Reason::Packed)?;
             let is_large = listpack.len() > limits.listpack_entries;
             let room = if is_large { Draft::Full(Set::new()) } else { Draft::Compact(compact::list()) };
-            filled(room, listpack.iter(), limits)?
+            add_all_members(room, listpack.iter(), limits)?
         }
         _ => return Err(Reason::Type(kind)),
     };
@@ -150,7 +150,11 @@ fn read_expiring(input: &mut &[u8], max_string_bytes: u64) -> Result<Set, Reason
     Ok(set)
 }
 
-fn filled<'a>(mut draft: Draft, members: impl Iterator<Item = Item<'a>>, limits: &Limits) -> Result<Draft, Reason> {
+fn add_all_members<'a>(
+    mut draft: Draft,
+    members: impl Iterator<Item = Item<'a>>,
+    limits: &Limits,
+) -> Result<Draft, Reason> {
     for member in members {
         if !draft.add(member.text(&mut [0; _]), limits) {
             return Err(Reason::DuplicateElement);
@@ -200,7 +204,7 @@ mod tests {
         }
     }
 
-    fn loaded(kind: u8, bytes: &[u8], limits: Limits) -> Result<Value, Reason> {
+    fn decode_set(kind: u8, bytes: &[u8], limits: Limits) -> Result<Value, Reason> {
         let mut input = bytes;
         let value = read(kind, &mut input, 1 << 20, &encodings(limits))?;
         assert_eq!(input, b"");
@@ -260,7 +264,7 @@ mod tests {
             (PLAIN, b"\x05\x01a\x01b\x01c\x01d\x01e".to_vec(), "hashtable"),
             (PLAIN, b"\x07\xc0\x01\xc0\x02\xc0\x03\xc0\x04\xc0\x05\xc0\x06\xc0\x07".to_vec(), "hashtable"),
         ] {
-            let value = loaded(kind, &bytes, SMALL).expect("sound");
+            let value = decode_set(kind, &bytes, SMALL).expect("sound");
             assert_eq!(encoding(&value), form, "type {kind}: {}", bytes.escape_ascii());
         }
     }
@@ -278,7 +282,7 @@ mod tests {
             (INTSET, as_string(&[2, 0, 0, 0, 0, 0, 0, 0]), Reason::Packed),
             (INTSET, as_string(b""), Reason::Packed),
         ] {
-            assert_eq!(loaded(kind, &bytes, SMALL), Err(reason), "type {kind}: {}", bytes.escape_ascii());
+            assert_eq!(decode_set(kind, &bytes, SMALL), Err(reason), "type {kind}: {}", bytes.escape_ascii());
         }
         let huge = b"\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a";
         assert!(matches!(read(PLAIN, &mut &huge[..], 100, &encodings(SMALL)), Err(Reason::Incomplete { .. })));
@@ -302,7 +306,7 @@ mod tests {
             let mut out = Vec::new();
             let kind = crate::rdb::value::type_of(value.as_ref());
             crate::rdb::value::write(&mut out, value.as_ref(), Compression::Lzf);
-            let again = loaded(kind, &out, limits).expect("sound");
+            let again = decode_set(kind, &out, limits).expect("sound");
             prop_assert_eq!(members(&again), texts);
         }
 

@@ -36,7 +36,7 @@ const MAX_INT32_CHARS: usize = 11;
 /// The minimum length of a string that is compressed. The compressed form is used only if it saves at least
 /// [`LZF_MIN_SAVED_BYTES`] bytes.
 const LZF_MIN_BYTES: usize = 21;
-const LZF_MIN_GAIN: usize = 4;
+const LZF_MIN_SAVED_BYTES: usize = 4;
 
 thread_local! {
     static COMPRESSOR: RefCell<Compressor> = RefCell::default();
@@ -82,7 +82,7 @@ fn write_int(out: &mut Vec<u8>, value: i64) -> bool {
 
 /// Appends the compressed string. Returns false, and appends nothing, if compression is not worthwhile.
 fn write_lzf(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
-    let max_len = bytes.len() - LZF_MIN_GAIN;
+    let max_len = bytes.len() - LZF_MIN_SAVED_BYTES;
     COMPRESSOR.with_borrow_mut(|compressor| {
         let Some(compressed) = compressor.compress(bytes, max_len) else { return false };
         length::write_encoding(out, LZF);
@@ -100,25 +100,25 @@ fn write_plain(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// A string in its stored encoding.
-enum Stored<'a> {
+enum EncodedString<'a> {
     Plain(&'a [u8]),
     Int(i32),
     Lzf { compressed: &'a [u8], len: usize },
 }
 
-impl<'a> Stored<'a> {
+impl<'a> EncodedString<'a> {
     /// Consumes a string of at most `max_bytes` from `input`.
     #[inline]
-    fn take(input: &mut &'a [u8], max_bytes: u64) -> Result<Stored<'a>, Reason> {
+    fn take(input: &mut &'a [u8], max_bytes: u64) -> Result<EncodedString<'a>, Reason> {
         Ok(match length::read(input)? {
-            Length::Plain(len) => Stored::Plain(take(input, within(len, max_bytes)?)?),
-            Length::Encoding(INT8) => Stored::Int(i8::from_le_bytes(take_array(input)?).into()),
-            Length::Encoding(INT16) => Stored::Int(i16::from_le_bytes(take_array(input)?).into()),
-            Length::Encoding(INT32) => Stored::Int(i32::from_le_bytes(take_array(input)?)),
+            Length::Plain(len) => EncodedString::Plain(take(input, check_length_limit(len, max_bytes)?)?),
+            Length::Encoding(INT8) => EncodedString::Int(i8::from_le_bytes(take_array(input)?).into()),
+            Length::Encoding(INT16) => EncodedString::Int(i16::from_le_bytes(take_array(input)?).into()),
+            Length::Encoding(INT32) => EncodedString::Int(i32::from_le_bytes(take_array(input)?)),
             Length::Encoding(LZF) => {
-                let compressed_len = within(length::read_plain(input)?, max_bytes)?;
-                let len = within(length::read_plain(input)?, max_bytes)?;
-                Stored::Lzf { compressed: take(input, compressed_len)?, len }
+                let compressed_len = check_length_limit(length::read_plain(input)?, max_bytes)?;
+                let len = check_length_limit(length::read_plain(input)?, max_bytes)?;
+                EncodedString::Lzf { compressed: take(input, compressed_len)?, len }
             }
             Length::Encoding(encoding) => return Err(Reason::StringEncoding(encoding)),
         })
@@ -126,7 +126,7 @@ impl<'a> Stored<'a> {
 }
 
 #[inline]
-fn within(len: u64, max: u64) -> Result<usize, Reason> {
+fn check_length_limit(len: u64, max: u64) -> Result<usize, Reason> {
     match usize::try_from(len) {
         Ok(usable) if len <= max => Ok(usable),
         _ => Err(Reason::StringLength { len, max }),
@@ -136,18 +136,18 @@ fn within(len: u64, max: u64) -> Result<usize, Reason> {
 /// Skips a string of at most `max_bytes` in `input` without decoding it.
 #[inline]
 pub(crate) fn skip(input: &mut &[u8], max_bytes: u64) -> Result<(), Reason> {
-    Stored::take(input, max_bytes).map(drop)
+    EncodedString::take(input, max_bytes).map(drop)
 }
 
 /// Reads a string value of at most `max_bytes` from `input`. A string that parses as an integer becomes [`Value::Int`].
 pub(crate) fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
-    let bytes = match Stored::take(input, max_bytes)? {
-        Stored::Int(number) => return Ok(Value::Int(number.into())),
-        Stored::Plain(bytes) => match parse_i64(bytes) {
+    let bytes = match EncodedString::take(input, max_bytes)? {
+        EncodedString::Int(number) => return Ok(Value::Int(number.into())),
+        EncodedString::Plain(bytes) => match parse_i64(bytes) {
             Some(number) => return Ok(Value::Int(number)),
             None => Bytes::copy_from_slice(bytes),
         },
-        Stored::Lzf { compressed, len } => lzf::decompress(compressed, len).ok_or(Reason::Lzf)?.into(),
+        EncodedString::Lzf { compressed, len } => lzf::decompress(compressed, len).ok_or(Reason::Lzf)?.into(),
     };
     Ok(parse_i64(&bytes).map_or(Value::Str(bytes), Value::Int))
 }
@@ -155,10 +155,10 @@ pub(crate) fn read(input: &mut &[u8], max_bytes: u64) -> Result<Value, Reason> {
 /// Reads a string of at most `max_bytes` from `input` as bytes.
 #[inline]
 pub(crate) fn read_text<'a>(input: &mut &'a [u8], max_bytes: u64) -> Result<Text<'a>, Reason> {
-    Ok(match Stored::take(input, max_bytes)? {
-        Stored::Plain(bytes) => Text::Borrowed(bytes),
-        Stored::Int(number) => Text::Number(NumberText::new(number)),
-        Stored::Lzf { compressed, len } => Text::Owned(lzf::decompress(compressed, len).ok_or(Reason::Lzf)?),
+    Ok(match EncodedString::take(input, max_bytes)? {
+        EncodedString::Plain(bytes) => Text::Borrowed(bytes),
+        EncodedString::Int(number) => Text::Number(NumberText::new(number)),
+        EncodedString::Lzf { compressed, len } => Text::Owned(lzf::decompress(compressed, len).ok_or(Reason::Lzf)?),
     })
 }
 
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_is_used_when_it_gains_and_is_on() {
+    fn compression_is_used_only_if_enabled_and_smaller() {
         let bytes = Bytes::from(vec![b'a'; 21]);
         assert_eq!(written(Value::Str(bytes.clone()))[0], 0xc3);
         assert_eq!(written(Value::Str(bytes.slice(1..)))[0], 20);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_has_the_bytes_whatever_the_encoding() {
+    fn text_yields_the_same_bytes_for_every_encoding() {
         let mut input = &b"\x03abc\xc0\x85\xc2\x00\x00\x00\x80\xc3\x04\x04\x00a\x20\x00"[..];
         for text in [&b"abc"[..], b"-123", b"-2147483648", b"aaaa"] {
             assert_eq!(&*read_text(&mut input, 100).unwrap(), text);

@@ -65,7 +65,7 @@ impl StreamWriter {
         }
         write_aux(&mut out, "aof-base", if header.is_base { "1" } else { "0" });
         self.sizes = header.sizes.iter().copied().map(Some).collect();
-        self.sum(&out);
+        self.update_checksum(&out);
         out
     }
 
@@ -74,7 +74,7 @@ impl StreamWriter {
         let start = out.len();
         out.push(FUNCTION);
         string::write_bytes(out, code, Compression::None);
-        self.sum(&out[start..]);
+        self.update_checksum(&out[start..]);
     }
 
     /// Returns the prefix to send before this batch of records for database `db`. It is often empty.
@@ -90,21 +90,21 @@ impl StreamWriter {
                 length::write(&mut prefix, expires);
             }
         }
-        self.sum(&prefix);
-        self.sum(records);
+        self.update_checksum(&prefix);
+        self.update_checksum(records);
         prefix
     }
 
     /// Returns the end marker and the checksum.
     pub fn finish(mut self) -> Vec<u8> {
         let mut out = vec![END];
-        self.sum(&out);
+        self.update_checksum(&out);
         let sum = self.checksum.map_or(0, |checksum| checksum.finish());
         out.extend_from_slice(&sum.to_le_bytes());
         out
     }
 
-    fn sum(&mut self, bytes: &[u8]) {
+    fn update_checksum(&mut self, bytes: &[u8]) {
         if let Some(checksum) = &mut self.checksum {
             checksum.update(bytes);
         }

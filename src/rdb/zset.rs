@@ -209,7 +209,7 @@ mod tests {
     use crate::rdb::value;
     use proptest::prelude::*;
 
-    const LONGEST: u64 = 1 << 20;
+    const MAX_STRING_BYTES: u64 = 1 << 20;
 
     fn written(value: &Value) -> (u8, Vec<u8>) {
         let mut out = Vec::new();
@@ -254,19 +254,19 @@ mod tests {
             let value = value_of(zset, pairs.len() <= max_entries).expect("not empty");
             let (kind, bytes) = written(&value);
             prop_assert_eq!(kind == PACKED, pairs.len() <= max_entries);
-            let read = read(kind, &mut &bytes[..], LONGEST, &encodings).expect("sound");
+            let read = read(kind, &mut &bytes[..], MAX_STRING_BYTES, &encodings).expect("sound");
             prop_assert_eq!(elements(&read), elements(&value));
             prop_assert_eq!(written(&read), (kind, bytes.clone()));
             let mut rest = &bytes[..];
-            prop_assert_eq!(skip(kind, &mut rest, LONGEST), Ok(()));
+            prop_assert_eq!(skip(kind, &mut rest, MAX_STRING_BYTES), Ok(()));
             prop_assert!(rest.is_empty());
             for cut in 0..bytes.len() {
-                prop_assert!(super::read(kind, &mut &bytes[..cut], LONGEST, &encodings).is_err());
+                prop_assert!(super::read(kind, &mut &bytes[..cut], MAX_STRING_BYTES, &encodings).is_err());
             }
         }
 
         #[test]
-        fn damage_is_refused_or_understood(
+        fn corrupt_data_is_decoded_or_rejected(
             kind in prop::sample::select(vec![3u8, 5, 12, 17]),
             pairs in prop::collection::btree_map("[a-d]{0,4}", score(), 1..20),
             flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
@@ -281,7 +281,7 @@ mod tests {
                 let at = at.index(bytes.len());
                 bytes[at] ^= byte;
             }
-            if let Ok(value) = read(kind, &mut &bytes[..], LONGEST, &Encodings::default()) {
+            if let Ok(value) = read(kind, &mut &bytes[..], MAX_STRING_BYTES, &Encodings::default()) {
                 let ascends = elements(&value).is_sorted_by(|a, b| {
                     let (x, y) = (f64::from_bits(a.1), f64::from_bits(b.1));
                     x < y || x == y && a.0 < b.0

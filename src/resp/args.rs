@@ -18,28 +18,28 @@ pub struct Span {
 
 /// The `start` value that marks a span as referring to a separately allocated argument. The span's `len` is then an
 /// index into the list of separate allocations.
-const SEPARATE: u32 = u32::MAX;
+const SEPARATE_ALLOCATION_MARKER: u32 = u32::MAX;
 
 impl Span {
     /// Creates a span of `len` bytes at offset `start` in the buffer.
     pub fn inline(start: usize, len: usize) -> Span {
-        debug_assert!(start < SEPARATE as usize && len <= u32::MAX as usize);
+        debug_assert!(start < SEPARATE_ALLOCATION_MARKER as usize && len <= u32::MAX as usize);
         Span { start: start as u32, len: len as u32 }
     }
 
     /// Creates a span for the separate allocation at `index`.
     pub fn separate(index: usize) -> Span {
-        Span { start: SEPARATE, len: index as u32 }
+        Span { start: SEPARATE_ALLOCATION_MARKER, len: index as u32 }
     }
 
     /// Returns the index of the separate allocation, if this span refers to one.
     pub fn separate_index(self) -> Option<usize> {
-        (self.start == SEPARATE).then_some(self.len as usize)
+        (self.start == SEPARATE_ALLOCATION_MARKER).then_some(self.len as usize)
     }
 
     /// Returns the byte range in the buffer, or `None` for a separate allocation.
     pub fn range(self) -> Option<std::ops::Range<usize>> {
-        (self.start != SEPARATE).then(|| self.start as usize..self.start as usize + self.len as usize)
+        (self.start != SEPARATE_ALLOCATION_MARKER).then(|| self.start as usize..self.start as usize + self.len as usize)
     }
 
     /// Returns this span adjusted for a copy of its command into another buffer. A span into the buffer is shifted by

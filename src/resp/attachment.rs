@@ -162,7 +162,7 @@ mod tests {
     }
 
     /// Returns all bytes of an attachment, and the length of its longest piece.
-    fn whole(part: &mut Attachment) -> (Vec<u8>, usize) {
+    fn read_all_pieces(part: &mut Attachment) -> (Vec<u8>, usize) {
         let (mut bytes, mut longest) = (part.to_vec(), part.len());
         while part.has_more() {
             part.next_piece();
@@ -180,9 +180,9 @@ mod tests {
             let mut copy = part.clone();
             let held = part.held_bytes();
             assert!(part.is_empty(), "nothing is made before it is asked for");
-            let (bytes, longest) = whole(&mut part);
+            let (bytes, longest) = read_all_pieces(&mut part);
             assert!(longest <= PIECE_BYTES && part.held_bytes() == held);
-            assert_eq!(whole(&mut copy).0, bytes, "a copy sends the same");
+            assert_eq!(read_all_pieces(&mut copy).0, bytes, "a copy sends the same");
             let text = String::from_utf8(bytes).expect("text");
             let (mut rest, mut seen) = (text.as_str(), vec![0; members.len()]);
             while !rest.is_empty() {

@@ -121,14 +121,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_reads_back(bits: u64) {
+        fn every_formatted_number_parses_back_unchanged(bits: u64) {
             let value = f64::from_bits(bits);
             let read: f64 = DoubleText::of(value).parse().expect("a number");
             prop_assert!(read.to_bits() == value.to_bits() || value.is_nan() && read.is_nan());
         }
 
         #[test]
-        fn every_fraction_reads_back(digits in -(1i64 << 53)..1 << 53, scale in 0..24) {
+        fn every_formatted_fraction_parses_back_unchanged(digits in -(1i64 << 53)..1 << 53, scale in 0..24) {
             let value = digits as f64 / 10f64.powi(scale);
             prop_assert_eq!(DoubleText::of(value).parse::<f64>(), Ok(value));
         }

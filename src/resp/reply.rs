@@ -4,7 +4,7 @@
 
 /// The maximum size of a reply. INFO replies take a few kilobytes.
 pub(crate) const MAX_REPLY_BYTES: usize = 1 << 20;
-const MAX_PARTS: usize = 4096;
+const MAX_REPLY_ELEMENTS: usize = 4096;
 const MAX_DEPTH: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ fn read(rest: &mut &[u8], depth: usize) -> Result<Option<Reply>, InvalidReply> {
         },
         b'*' => match usize::try_from(number()?) {
             Err(_) => Ok(Some(Reply::Null)),
-            Ok(len) if len > MAX_PARTS || depth == 0 => Err(InvalidReply),
+            Ok(len) if len > MAX_REPLY_ELEMENTS || depth == 0 => Err(InvalidReply),
             Ok(len) => {
                 let mut parts = Vec::new();
                 for _ in 0..len {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_in_parts_of_any_length() {
+    fn every_reply_type_parses_however_it_is_split() {
         let bytes = b"*6\r\n+OK\r\n-ERR no\r\n:-7\r\n$3\r\na\r\n\r\n$-1\r\n*-1\r\n+next\r\n";
         let whole = Reply::Array(vec![
             Reply::Simple("OK".into()),

@@ -430,7 +430,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attached_values_keep_their_place() {
+    fn attachments_keep_their_position_in_the_output() {
         let big = Bytes::from(vec![b'x'; ATTACH_MIN_BYTES]);
         let mut out = Out::default();
         let mut writer = Writer::new(&mut out, Proto::Resp2);
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_goes_before_what_was_written() {
+    fn a_late_header_is_inserted_before_its_elements() {
         let big = Bytes::from(vec![b'x'; ATTACH_MIN_BYTES]);
         let mut out = Out::default();
         let mut writer = Writer::new(&mut out, Proto::Resp3);

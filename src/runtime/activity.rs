@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 /// The interval over which activity is counted.
 const WINDOW: Duration = Duration::from_millis(1);
 /// Events are coalesced when at least this many connections were active in one [`WINDOW`].
-const GATHER_FROM: u32 = 16;
+const MIN_CONNECTIONS_TO_COALESCE: u32 = 16;
 /// The number of additional events that a sleeping executor waits for after the first event, when events are coalesced.
-const GATHER_EVENTS: u32 = 3;
+const EXTRA_EVENTS_TO_COALESCE: u32 = 3;
 
 pub(super) struct Activity {
     window: u32,
@@ -38,13 +38,13 @@ impl Activity {
     }
 
     /// Returns how many additional events the executor's next sleep should wait for after the first event.
-    pub(super) fn gather(&mut self, now: Instant) -> u32 {
+    pub(super) fn extra_events_to_wait_for(&mut self, now: Instant) -> u32 {
         if now.saturating_duration_since(self.began) >= WINDOW {
             self.window = self.window.wrapping_add(1);
             self.began = now;
             self.before = std::mem::take(&mut self.active);
         }
-        if self.before.max(self.active) >= GATHER_FROM { GATHER_EVENTS } else { 0 }
+        if self.before.max(self.active) >= MIN_CONNECTIONS_TO_COALESCE { EXTRA_EVENTS_TO_COALESCE } else { 0 }
     }
 }
 
@@ -52,20 +52,20 @@ impl Activity {
 mod tests {
     use super::*;
 
-    fn after_a_window(connections: usize, times: usize) -> u32 {
+    fn extra_events_after_one_window(connections: usize, times: usize) -> u32 {
         let mut activity = Activity::new();
         let mut seen = vec![0; connections];
         for _ in 0..times {
             seen.iter_mut().for_each(|seen| activity.record_input(seen));
         }
-        activity.gather(activity.began + WINDOW)
+        activity.extra_events_to_wait_for(activity.began + WINDOW)
     }
 
     #[test]
     fn events_are_coalesced_for_many_connections_but_not_for_one() {
-        assert_eq!(after_a_window(1, 1000), 0);
-        assert_eq!(after_a_window(GATHER_FROM as usize - 1, 10), 0);
-        assert_eq!(after_a_window(GATHER_FROM as usize, 1), GATHER_EVENTS);
+        assert_eq!(extra_events_after_one_window(1, 1000), 0);
+        assert_eq!(extra_events_after_one_window(MIN_CONNECTIONS_TO_COALESCE as usize - 1, 10), 0);
+        assert_eq!(extra_events_after_one_window(MIN_CONNECTIONS_TO_COALESCE as usize, 1), EXTRA_EVENTS_TO_COALESCE);
     }
 
     #[test]
@@ -74,7 +74,7 @@ mod tests {
         let mut seen = vec![0; 100];
         seen.iter_mut().for_each(|seen| activity.record_input(seen));
         let next = activity.began + WINDOW;
-        assert_eq!(activity.gather(next), GATHER_EVENTS);
-        assert_eq!(activity.gather(next + WINDOW), 0);
+        assert_eq!(activity.extra_events_to_wait_for(next), EXTRA_EVENTS_TO_COALESCE);
+        assert_eq!(activity.extra_events_to_wait_for(next + WINDOW), 0);
     }
 }

@@ -6,7 +6,7 @@ const RESERVED_FILES: u64 = 32;
 /// Raises the open-file limit to what `maxclients` clients and `shards` shards need. The error message is meant for the
 /// user.
 pub(crate) fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
-    let reserved = reserved(shards);
+    let reserved = reserved_descriptors(shards);
     let served = raise_limit(u64::from(maxclients) + reserved).saturating_sub(reserved);
     if served >= maxclients.into() {
         return Ok(());
@@ -15,7 +15,7 @@ pub(crate) fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> 
 }
 
 /// Returns the number of descriptors not available to clients, given `shards` shards and the control executor.
-pub(crate) fn reserved(shards: usize) -> u64 {
+pub(crate) fn reserved_descriptors(shards: usize) -> u64 {
     RESERVED_FILES + (shards as u64 + 1) * super::FILES_PER_EXECUTOR
 }
 

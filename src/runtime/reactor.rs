@@ -95,7 +95,7 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
 fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let mut io = core.io.borrow_mut();
     let has_events = io.hand_over();
-    let busy = io.take_again() || core.tasks.want_tick() || has_events;
+    let busy = io.take_tick_request() || core.tasks.want_tick() || has_events;
     if busy || !io.park() {
         return io.enter(Wait::No);
     }

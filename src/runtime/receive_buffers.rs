@@ -58,7 +58,7 @@ impl ReceiveBuffers {
         // SAFETY: the buffers follow the table within the mapping.
         let memory = unsafe { start.add(table_bytes(sys::page_bytes())) };
         let mut buffers = ReceiveBuffers { entries: start.cast(), memory, tail: 0, circulating: 0 };
-        buffers.circulate_more();
+        buffers.double_available_buffers();
         Ok(buffers)
     }
 
@@ -68,7 +68,7 @@ impl ReceiveBuffers {
 
     /// Doubles the number of buffers in circulation, up to [`RECEIVE_BUFFERS`].
     #[cold]
-    pub(super) fn circulate_more(&mut self) {
+    pub(super) fn double_available_buffers(&mut self) {
         let wanted = (self.circulating * 2).clamp(FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFERS);
         (self.circulating..wanted).for_each(|id| self.give_back(id));
         self.circulating = wanted;
@@ -126,11 +126,11 @@ mod tests {
     }
 
     #[test]
-    fn circulation_doubles_up_to_the_limit() {
+    fn the_number_of_buffers_doubles_up_to_the_limit() {
         let mut buffers = ReceiveBuffers::new().expect("a mapping");
         for expected in [16, 32, 64, 128, 256, 256] {
             assert_eq!((buffers.circulating, buffers.tail), (expected, expected));
-            buffers.circulate_more();
+            buffers.double_available_buffers();
         }
     }
 }

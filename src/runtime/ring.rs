@@ -19,7 +19,7 @@ use super::receive_buffers::BufferTable;
 pub(super) const BUFFER_GROUP: u16 = 0;
 
 /// The longest time by which coalescing may delay the first completion.
-const GATHER_WAIT_US: u32 = 25;
+const MAX_COALESCE_WAIT_US: u32 = 25;
 
 pub(super) struct Ring {
     uring: IoUring,
@@ -97,7 +97,7 @@ impl Ring {
             self.enters += 1;
             match self.uring.submit() {
                 Ok(_) => {}
-                Err(error) if retry(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -120,7 +120,7 @@ impl Ring {
         let want = match wait {
             Wait::No => 0,
             Wait::Event | Wait::EventOr(_) if gather > 0 && self.can_gather => {
-                args = args.min_wait_usec(GATHER_WAIT_US);
+                args = args.min_wait_usec(MAX_COALESCE_WAIT_US);
                 1 + gather
             }
             Wait::Event | Wait::EventOr(_) => 1,
@@ -131,7 +131,7 @@ impl Ring {
         let result = unsafe { self.uring.submitter().enter(pending as u32, want, self.enter_flags, Some(&args)) };
         match result {
             Ok(_) => Ok(()),
-            Err(error) if retry(&error) || error.raw_os_error() == Some(libc::ETIME) => Ok(()),
+            Err(error) if is_retryable(&error) || error.raw_os_error() == Some(libc::ETIME) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -147,6 +147,6 @@ impl Ring {
     }
 }
 
-fn retry(error: &io::Error) -> bool {
+fn is_retryable(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY))
 }

@@ -176,7 +176,7 @@ impl Socket {
     }
 
     /// Returns whether the send in flight was started with `Io::send_quietly` and is complete after `bytes` more bytes.
-    pub(super) fn ends_quietly(&self, bytes: usize) -> bool {
+    pub(super) fn completes_quiet_send(&self, bytes: usize) -> bool {
         let is_rest = |sending: &Sending| {
             let bytes = if self.layer.is_some() { sending.plaintext_sent(bytes) } else { bytes };
             sending.out.attached.is_empty() && sending.sent + bytes == sending.out.buf.len()
@@ -190,7 +190,7 @@ impl Socket {
         let sending = self.sending.as_mut()?;
         match &mut self.layer {
             None => Some(sending.next()),
-            Some(layer) if layer.is_open => Some(Outgoing::Bytes(sending.seal(layer))),
+            Some(layer) if layer.is_open => Some(Outgoing::Bytes(sending.next_encoded_bytes(layer))),
             Some(_) => None,
         }
     }
@@ -223,7 +223,7 @@ impl Socket {
     }
 
     /// Returns whether the kernel still holds memory of this socket or a reference to it.
-    pub(super) fn busy(&self) -> bool {
+    pub(super) fn has_operation_in_flight(&self) -> bool {
         !matches!(self.receiving, Receiving::Idle) || self.sending.is_some() || self.connecting.is_some()
     }
 
@@ -331,7 +331,7 @@ impl Sending {
     }
 
     /// Returns the data to send next, encoded by `layer`.
-    fn seal(&mut self, layer: &mut Layer) -> &[u8] {
+    fn next_encoded_bytes(&mut self, layer: &mut Layer) -> &[u8] {
         if self.sealed_sent == self.sealed.len() {
             self.sealed.clear();
             self.sealed_sent = 0;
@@ -340,7 +340,7 @@ impl Sending {
             let pieces: &[IoSlice<'_>] =
                 unsafe { slice::from_raw_parts(self.pieces.as_ptr().cast(), self.pieces.len()) };
             self.sealed_from = pieces.iter().map(|piece| piece.len()).sum();
-            layer.seal(pieces, &mut self.sealed);
+            layer.encode_output(pieces, &mut self.sealed);
         }
         &self.sealed[self.sealed_sent..]
     }
@@ -385,7 +385,7 @@ impl Sending {
 mod tests {
     use super::*;
     use crate::resp::PIECE_BYTES;
-    use crate::runtime::testing::draws;
+    use crate::runtime::testing::generated_attachment;
     use bytes::Bytes;
 
     fn text(pieces: &[libc::iovec]) -> Vec<u8> {
@@ -419,13 +419,13 @@ mod tests {
     #[test]
     fn a_send_resumes_at_any_byte() {
         let parts: [(usize, Attachment); 7] = [
-            (0, draws(2)),
+            (0, generated_attachment(2)),
             (4, Bytes::from_static(b"-big-").into()),
-            (4, draws(3)),
-            (4, draws(1)),
+            (4, generated_attachment(3)),
+            (4, generated_attachment(1)),
             (4, Bytes::from_static(b"+more+").into()),
             (8, Bytes::from_static(b"!").into()),
-            (8, draws(2)),
+            (8, generated_attachment(2)),
         ];
         // Try each suffix of the list, so that every part comes first once.
         for first in 0..=parts.len() {
@@ -445,7 +445,7 @@ mod tests {
     #[test]
     fn a_generated_part_is_produced_as_it_is_sent() {
         let mut sending = Sending::new();
-        let out = Out::with(b"headtail", [(4, draws(u64::MAX))]);
+        let out = Out::with(b"headtail", [(4, generated_attachment(u64::MAX))]);
         let held = out.len();
         sending.begin(out);
         for _ in 0..100 {
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_send_has_no_more_bytes_than_its_bound() {
+    fn a_send_respects_the_byte_limit() {
         let big = Attachment::from(Bytes::from(vec![b'x'; SEND_BYTES]));
         let out = Out::with(b"headtail", [(4, big.clone()), (8, big)]);
         let whole = out.to_vec();

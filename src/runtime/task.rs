@@ -98,24 +98,24 @@ impl Wake {
     }
 
     /// Cancels the wait, so that the event wakes no task.
-    fn forget(&self) {
+    fn cancel_wait(&self) {
         self.state.set(WakeState::Happened);
     }
 }
 
 /// Waits for one [`Wake`].
-struct Waiting(Rc<Wake>);
+struct WakeFuture(Rc<Wake>);
 
-impl Future for Waiting {
+impl Future for WakeFuture {
     type Output = ();
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
         self.0.poll()
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WakeFuture {
     fn drop(&mut self) {
-        self.0.forget();
+        self.0.cancel_wait();
     }
 }
 
@@ -130,7 +130,7 @@ impl Tasks {
     pub fn turn(&self) -> impl Future<Output = ()> + use<> {
         let wake = Wake::new(self);
         self.0.next_tick.borrow_mut().push(wake.clone());
-        Waiting(wake)
+        WakeFuture(wake)
     }
 
     /// Waits for at least `duration`.
@@ -140,7 +140,7 @@ impl Tasks {
         self.0.next_timer.set(order + 1);
         let timer = Timer { deadline: Instant::now() + duration, order, wake: wake.clone() };
         self.0.timers.borrow_mut().push(Reverse(timer));
-        Waiting(wake)
+        WakeFuture(wake)
     }
 
     /// Creates a channel that passes one value within this executor.
@@ -225,7 +225,7 @@ impl<T> Future for Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.0.wake.forget();
+        self.0.wake.cancel_wait();
     }
 }
 
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_is_one_tick_and_a_sleep_ends_in_time() {
+    fn a_yield_lasts_one_tick_and_a_sleep_ends_at_its_deadline() {
         let tasks = Tasks::default();
         let (seen, note) = log();
         let inner = tasks.clone();

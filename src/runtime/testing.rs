@@ -84,7 +84,7 @@ pub(crate) fn drivers() -> impl Iterator<Item = DriverKind> {
 }
 
 /// Returns an attachment that generates `count` numbers while it is being sent.
-pub(crate) fn draws(count: u64) -> Attachment {
+pub(crate) fn generated_attachment(count: u64) -> Attachment {
     let mut pool = Pool::new(Proto::Resp2);
     [1, 22, 333].into_iter().for_each(|number| pool.add(|out| out.int(number)));
     Attachment::Generated(Box::new(RandomDraws::new(pool, count, Rng::new(1))))

@@ -38,11 +38,11 @@ pub(super) enum SpawnError {
     Executor(io::Error),
 }
 
-type Report = mpsc::Sender<Result<(), SpawnError>>;
+type StartResultSender = mpsc::Sender<Result<(), SpawnError>>;
 
 thread_local! {
     /// The channel on which this thread reports whether it started successfully. It is `None` once the result was sent.
-    static STARTING: Cell<Option<Report>> = const { Cell::new(None) };
+    static START_RESULT_SENDER: Cell<Option<StartResultSender>> = const { Cell::new(None) };
 }
 
 /// A thread that runs a job. Its result is `None` only if [`spawn`] has failed.
@@ -63,7 +63,7 @@ pub(super) fn spawn<T: Send + 'static>(
     };
     let ((report, outcome), (give_job, take_job)) = (mpsc::channel(), mpsc::channel());
     let body = move || {
-        STARTING.set(Some(report));
+        START_RESULT_SENDER.set(Some(report));
         cpu.inspect(|cpu| bind_to(&[*cpu]));
         let run = move || {
             report_start(Ok(()));
@@ -83,7 +83,7 @@ pub(super) fn spawn<T: Send + 'static>(
 
 /// Reports this thread's start-up result. Returns false if start-up is already over.
 fn report_start(outcome: Result<(), SpawnError>) -> bool {
-    let report = STARTING.try_with(Cell::take).ok().flatten();
+    let report = START_RESULT_SENDER.try_with(Cell::take).ok().flatten();
     report.is_some_and(|report| report.send(outcome).is_ok())
 }
 
@@ -171,7 +171,7 @@ mod tests {
         park_on_panic_at_start();
         let (report, outcome) = mpsc::channel();
         let starting = thread::spawn(move || {
-            STARTING.set(Some(report));
+            START_RESULT_SENDER.set(Some(report));
             panic!("failed to spawn thread");
         });
         let error = outcome.recv().expect("a report").expect_err("a failure");

@@ -9,7 +9,7 @@ use std::mem::size_of;
 
 /// The time slice of a thread that serves clients. It is one tenth of the kernel default, which is enough for a few
 /// hundred commands.
-const SERVING_NANOS: u64 = 300_000;
+const SERVING_SLICE_NANOS: u64 = 300_000;
 
 /// The kind of work that a thread does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) fn set(work: Work) -> io::Result<()> {
         return Ok(());
     }
     attributes.size = size_of::<Attributes>() as u32;
-    attributes.runtime_ns = if work == Work::Serving { SERVING_NANOS } else { 0 };
+    attributes.runtime_ns = if work == Work::Serving { SERVING_SLICE_NANOS } else { 0 };
     // SAFETY: the kernel only reads the structure.
     let set = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &attributes, 0) };
     if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -70,7 +70,7 @@ mod tests {
         let before = slice_ns();
         set(Work::Serving).expect("a normal thread");
         // Kernels before 6.12 have no per-thread slices and report 0.
-        assert!(slice_ns() == SERVING_NANOS || before == 0 && slice_ns() == 0);
+        assert!(slice_ns() == SERVING_SLICE_NANOS || before == 0 && slice_ns() == 0);
         set(Work::Background).expect("a normal thread");
         assert_eq!(slice_ns(), before);
     }

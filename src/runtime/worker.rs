@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_are_answered_in_their_order() {
+    fn results_arrive_in_submission_order() {
         let signal = Arc::new(Signal::new().expect("a descriptor"));
         let worker = Worker::start("test", None, signal.clone(), |job: u32| job * 2).expect("a thread");
         assert!((0..100).all(|job| worker.submit(job)));

@@ -2,7 +2,7 @@
 
 use sha1::{Digest, Sha1};
 
-use super::context::{Kind, STEP, Suspension, charge, current};
+use super::context::{Kind, LOOP_ITERATION_COST, Suspension, charge, current};
 use super::convert::{call_reply, push_coded_error, push_error, push_reply, raise_error, take_command};
 use super::lua::*;
 use super::registry::hex;
@@ -47,7 +47,11 @@ pub(super) unsafe fn push_table(l: State, kind: Kind) {
         if kind == Kind::Script {
             set_functions(
                 l,
-                &[(c"replicate_commands", constant::<1>), (c"breakpoint", constant::<0>), (c"debug", debug)],
+                &[
+                    (c"replicate_commands", return_boolean::<1>),
+                    (c"breakpoint", return_boolean::<0>),
+                    (c"debug", debug),
+                ],
             );
         }
     }
@@ -56,7 +60,7 @@ pub(super) unsafe fn push_table(l: State, kind: Kind) {
 /// Suspends the script so that the shard can run or ACL-check the command on the Lua stack, and then pushes the reply.
 /// Returns false if the reply is an error.
 #[inline]
-unsafe fn ask_host(l: State, why: Suspension) -> bool {
+unsafe fn pass_command_to_host(l: State, why: Suspension) -> bool {
     // SAFETY: the script owns the buffers before and after the suspension, and only references live across it.
     unsafe {
         let context = current();
@@ -74,19 +78,19 @@ unsafe fn ask_host(l: State, why: Suspension) -> bool {
 
 unsafe extern "C-unwind" fn call(l: State) -> c_int {
     // SAFETY: `pass_command_to_host` leaves the error on top when it returns false.
-    unsafe { if ask_host(l, Suspension::Call) { 1 } else { lua_error(l) } }
+    unsafe { if pass_command_to_host(l, Suspension::Call) { 1 } else { lua_error(l) } }
 }
 
 unsafe extern "C-unwind" fn pcall(l: State) -> c_int {
     // SAFETY: Lua calls this inside a run. `pass_command_to_host` pushes one value, the reply or the error.
-    unsafe { ask_host(l, Suspension::Call) };
+    unsafe { pass_command_to_host(l, Suspension::Call) };
     1
 }
 
 unsafe extern "C-unwind" fn acl_check_cmd(l: State) -> c_int {
     // SAFETY: `pass_command_to_host` leaves the reply on top, which is a table if it is an error.
     unsafe {
-        if !ask_host(l, Suspension::Check) {
+        if !pass_command_to_host(l, Suspension::Check) {
             // The error comes from the ACL check and not from a failed command, so clear the flag that marks it as
             // counted in the error statistics.
             Slot::Counted.push(l);
@@ -117,7 +121,7 @@ unsafe extern "C-unwind" fn sha1hex(l: State) -> c_int {
 }
 
 /// Returns the only argument if it is a string. Otherwise pushes an error.
-unsafe fn only_string<'a>(l: State) -> Option<&'a [u8]> {
+unsafe fn single_string_argument<'a>(l: State) -> Option<&'a [u8]> {
     // SAFETY: the returned string is an argument, so it stays on the stack.
     unsafe {
         if lua_gettop(l) == 1 && lua_type(l, 1) == LUA_TSTRING {
@@ -131,7 +135,7 @@ unsafe fn only_string<'a>(l: State) -> Option<&'a [u8]> {
 unsafe extern "C-unwind" fn error_reply(l: State) -> c_int {
     // SAFETY: `text` stays at index 1 while `charge` suspends.
     unsafe {
-        if let Some(text) = only_string(l) {
+        if let Some(text) = single_string_argument(l) {
             charge(l, text.len());
             push_coded_error(l, text.strip_prefix(b"-").unwrap_or(text));
         }
@@ -142,7 +146,7 @@ unsafe extern "C-unwind" fn error_reply(l: State) -> c_int {
 unsafe extern "C-unwind" fn status_reply(l: State) -> c_int {
     // SAFETY: the argument exists, and the closure pushes one value.
     unsafe {
-        if only_string(l).is_some() {
+        if single_string_argument(l).is_some() {
             Slot::Ok.table(l, || lua_pushvalue(l, 1));
         }
     }
@@ -201,7 +205,7 @@ unsafe extern "C-unwind" fn log(l: State) -> c_int {
             line.add(&word[..word.len().min(room)]);
         }
         write_log(level, line.bytes());
-        charge(l, STEP * line.bytes().len());
+        charge(l, LOOP_ITERATION_COST * line.bytes().len());
     }
     0
 }
@@ -217,7 +221,7 @@ fn write_log(level: i32, line: &[u8]) {
     }
 }
 
-unsafe extern "C-unwind" fn constant<const BOOLEAN: c_int>(l: State) -> c_int {
+unsafe extern "C-unwind" fn return_boolean<const BOOLEAN: c_int>(l: State) -> c_int {
     // SAFETY: needs one free slot.
     unsafe { lua_pushboolean(l, BOOLEAN) };
     1

@@ -11,7 +11,7 @@ use corosensei::Yielder;
 
 use super::heap::Heap;
 use super::lua::*;
-use super::register_function::Registered;
+use super::register_function::RegisteredFunctions;
 use super::vm::{Reference, Vm};
 use crate::resp::{Out, Proto, Span};
 
@@ -24,7 +24,7 @@ const MIN_TICK_INSTRUCTIONS: usize = 200;
 const TICK_SCALE_BYTES: usize = 1 << 20;
 /// The cost of one loop iteration in a native library function. It is expressed in bytes of work, the unit that
 /// [`charge`] takes.
-pub(super) const STEP: usize = 64;
+pub(super) const LOOP_ITERATION_COST: usize = 64;
 
 thread_local! {
     /// The context of the run that is currently executing.
@@ -103,7 +103,7 @@ pub(super) struct Context {
     pub buffers: UnsafeCell<Buffers>,
     pub failure: Cell<Option<Failure>>,
     /// The functions that a library has registered so far.
-    pub registered: RefCell<Registered>,
+    pub registered: RefCell<RegisteredFunctions>,
 }
 
 /// Returns the context of the current run. The caller must be executing inside a run.

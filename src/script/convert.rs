@@ -1,15 +1,15 @@
 //! Converts Lua values to and from RESP, as described under "Data type conversion" in Redis's "Lua API reference".
 
-use super::context::{Buffers, Context, STEP, charge, may_recurse};
+use super::context::{Buffers, Context, LOOP_ITERATION_COST, charge, may_recurse};
 use super::libs::truncate;
 use super::lua::*;
 use crate::commands::c_string;
 use crate::resp::{DoubleText, Proto, Span, Writer};
 use crate::types::numbers::{as_integer, parse_i64};
 
-pub(super) const REPLY_TOO_LARGE: &[u8] = b"ERR The reply of the script is too large";
+pub(super) const REPLY_TOO_LARGE_ERROR: &[u8] = b"ERR The reply of the script is too large";
 /// The Lua stack slots needed per nesting level of a reply, including those that [`charge`] needs to suspend the run.
-const LEVEL_SLOTS: c_int = 8;
+const STACK_SLOTS_PER_LEVEL: c_int = 8;
 /// The size limit of a command, because argument offsets have 32 bits.
 const MAX_CALL_BYTES: usize = i32::MAX as usize;
 
@@ -95,10 +95,11 @@ pub(super) unsafe fn push_reply(l: State, input: &mut &[u8]) {
     // SAFETY: each arm pushes one value, and `check_nesting` reserves both stacks before each level of recursion.
     // `input` is in the context's buffers, which outlive a suspension.
     unsafe {
-        let [kind, line @ ..] = take_line(l, input, line_end) else { malformed(l) };
-        let integer = || parse_i64(line).unwrap_or_else(|| malformed(l));
-        let double = || str::from_utf8(line).ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| malformed(l));
-        charge(l, STEP);
+        let [kind, line @ ..] = take_line(l, input, line_end) else { raise_malformed_reply(l) };
+        let integer = || parse_i64(line).unwrap_or_else(|| raise_malformed_reply(l));
+        let double =
+            || str::from_utf8(line).ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| raise_malformed_reply(l));
+        charge(l, LOOP_ITERATION_COST);
         match kind {
             b':' => lua_pushnumber(l, parse_i64(line).map_or_else(double, |integer| integer as f64)),
             b'$' | b'*' if line == b"-1" => lua_pushboolean(l, 0),
@@ -111,7 +112,7 @@ pub(super) unsafe fn push_reply(l: State, input: &mut &[u8]) {
                 lua_rawset(l, -3);
             }
             b'*' => {
-                let len = c_int::try_from(integer()).unwrap_or_else(|_| malformed(l));
+                let len = c_int::try_from(integer()).unwrap_or_else(|_| raise_malformed_reply(l));
                 check_nesting(l);
                 lua_createtable(l, len, 0);
                 for index in 0..len {
@@ -132,14 +133,14 @@ pub(super) unsafe fn push_reply(l: State, input: &mut &[u8]) {
             b'(' => Slot::BigNumber.table(l, || push_bytes(l, line)),
             b'=' => Slot::Verbatim.table(l, || {
                 let Some((format, text)) = take_line(l, input, integer() as usize).split_at_checked(4) else {
-                    malformed(l)
+                    raise_malformed_reply(l)
                 };
                 Slot::String.table(l, || push_bytes(l, text));
                 Slot::Format.push(l);
                 push_bytes(l, &format[..3]);
                 lua_rawset(l, -3);
             }),
-            _ => malformed(l),
+            _ => raise_malformed_reply(l),
         }
     }
 }
@@ -161,7 +162,7 @@ unsafe fn push_pairs(l: State, input: &mut &[u8], count: i64, push_value: unsafe
 unsafe fn check_nesting(l: State) {
     // SAFETY: replies are converted inside a run, and this frame owns nothing.
     unsafe {
-        if !may_recurse() || lua_checkstack(l, LEVEL_SLOTS) == 0 {
+        if !may_recurse() || lua_checkstack(l, STACK_SLOTS_PER_LEVEL) == 0 {
             raise(l, "stack overflow (reply is nested too deeply)");
         }
     }
@@ -171,13 +172,13 @@ unsafe fn check_nesting(l: State) {
 #[inline]
 unsafe fn take_line<'a>(l: State, input: &mut &'a [u8], len: usize) -> &'a [u8] {
     // SAFETY: this frame owns nothing that the error would skip.
-    let Some((line, [_, _, rest @ ..])) = input.split_at_checked(len) else { unsafe { malformed(l) } };
+    let Some((line, [_, _, rest @ ..])) = input.split_at_checked(len) else { unsafe { raise_malformed_reply(l) } };
     *input = rest;
     line
 }
 
 #[cold]
-unsafe fn malformed(l: State) -> ! {
+unsafe fn raise_malformed_reply(l: State) -> ! {
     // SAFETY: the contract in `script/mod.rs` allows raising an error here.
     unsafe { raise_error(l, "The reply of the command cannot be converted to a Lua value") }
 }
@@ -223,7 +224,7 @@ unsafe fn push_error_parts(l: State, code: &[u8], mut message: &[u8]) {
 
 /// Returns whether the error table at the absolute index `table` came from a command, and so is already counted in the
 /// error statistics. May push a value.
-pub(super) unsafe fn is_counted(l: State, table: c_int) -> bool {
+pub(super) unsafe fn is_counted_in_error_stats(l: State, table: c_int) -> bool {
     // SAFETY: `table` is a table, and `field` pushes the flag when it returns true.
     unsafe { Slot::Counted.field(l, table, LUA_TBOOLEAN) && lua_toboolean(l, -1) != 0 }
 }
@@ -241,7 +242,7 @@ pub(super) unsafe fn write_result(l: State, context: &Context) {
     if unsafe { encoder.value() }.is_none() {
         context.settings.failed_in_call.set(false);
         encoder.out.out().clear();
-        encoder.out.error(REPLY_TOO_LARGE);
+        encoder.out.error(REPLY_TOO_LARGE_ERROR);
     }
 }
 
@@ -259,7 +260,7 @@ impl<'a> Encoder<'a> {
         // succeeds.
         unsafe {
             let (l, index) = (self.l, lua_gettop(self.l));
-            charge(l, STEP);
+            charge(l, LOOP_ITERATION_COST);
             match lua_type(l, index) {
                 LUA_TSTRING => {
                     let text = self.text(index)?;
@@ -271,7 +272,9 @@ impl<'a> Encoder<'a> {
                     (Proto::Resp2, true) => self.out.int(1),
                     (Proto::Resp2, false) => self.out.null(),
                 },
-                LUA_TTABLE if lua_checkstack(l, LEVEL_SLOTS) == 0 => self.out.error("ERR reached lua stack limit"),
+                LUA_TTABLE if lua_checkstack(l, STACK_SLOTS_PER_LEVEL) == 0 => {
+                    self.out.error("ERR reached lua stack limit")
+                }
                 LUA_TTABLE => self.table(index)?,
                 _ => self.out.null(),
             }
@@ -294,18 +297,18 @@ impl<'a> Encoder<'a> {
         // SAFETY: `Encoder::value` has checked that `table` is a table and has reserved `STACK_SLOTS_PER_LEVEL`. It
         // also pops the values that this function leaves on the stack.
         unsafe {
-            if self.tagged_scalar(table)? {
+            if self.write_tagged_scalar(table)? {
                 return Some(());
             }
             for tag in [Slot::Map, Slot::Set] {
                 if tag.field(l, table, LUA_TTABLE) {
-                    return self.entries(tag);
+                    return self.write_map_or_set(tag);
                 }
             }
             let mut len = 0;
             while lua_rawgeti(l, table, len + 1) != LUA_TNIL {
                 lua_pop(l, 1);
-                charge(l, STEP);
+                charge(l, LOOP_ITERATION_COST);
                 len += 1;
             }
             lua_settop(l, table);
@@ -320,7 +323,7 @@ impl<'a> Encoder<'a> {
 
     /// Writes a tagged table such as `{ok = ...}`. Returns false if the table is not tagged.
     #[inline(never)]
-    unsafe fn tagged_scalar(&mut self, table: c_int) -> Option<bool> {
+    unsafe fn write_tagged_scalar(&mut self, table: c_int) -> Option<bool> {
         let (l, resp3) = (self.l, self.out.proto() == Proto::Resp3);
         // SAFETY: when `Slot::field` returns true, it has pushed a value of the requested type. That value stays on the
         // stack until `Encoder::value` resets the stack.
@@ -330,7 +333,10 @@ impl<'a> Encoder<'a> {
                 while let [rest @ .., b'\r' | b'\n'] = text {
                     text = rest;
                 }
-                self.context.settings.failed_in_call.set(self.out.out().is_empty() && is_counted(l, table));
+                self.context
+                    .settings
+                    .failed_in_call
+                    .set(self.out.out().is_empty() && is_counted_in_error_stats(l, table));
                 self.out.error(text);
             } else if Slot::Ok.field(l, table, LUA_TSTRING) {
                 self.line(b"+", c_string(self.text(-1)?));
@@ -363,7 +369,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// Writes the table on top as a map or a set.
-    unsafe fn entries(&mut self, tag: Slot) -> Option<()> {
+    unsafe fn write_map_or_set(&mut self, tag: Slot) -> Option<()> {
         let (l, is_map) = (self.l, matches!(tag, Slot::Map));
         let mut count = 0;
         // SAFETY: at each `lua_next` the table is directly below the key, because `Encoder::value` pops both the copied
@@ -372,7 +378,7 @@ impl<'a> Encoder<'a> {
             lua_pushnil(l);
             while lua_next(l, -2) != 0 {
                 lua_pop(l, 1);
-                charge(l, STEP);
+                charge(l, LOOP_ITERATION_COST);
                 count += 1;
             }
             if is_map {

@@ -38,7 +38,7 @@ const SWEEP_DIVISOR: u64 = 64;
 const MAINTENANCE_COLLECT_KB: c_int = 256;
 /// The number of garbage collection cycles needed to free all current garbage. One cycle is not enough, because the
 /// cycle in progress keeps the objects that it has already marked.
-const CYCLES_TO_FREE: u8 = 2;
+const GC_CYCLES_TO_FREE_ALL: u8 = 2;
 /// Compiled scripts are dropped when the heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The registry keeps their
 /// source.
 const CACHE_DIVISOR: usize = 2;
@@ -52,7 +52,7 @@ pub(crate) enum Source {
 }
 
 #[derive(Clone)]
-struct Cached {
+struct CachedScript {
     script: Arc<Script>,
     program: Program,
 }
@@ -70,8 +70,8 @@ pub(crate) struct Engine {
     heap: Rc<Heap>,
     /// The Lua state and its run pool, created on first use.
     pool: Option<Rc<Pool>>,
-    by_sha: HashMap<Sha, Cached>,
-    by_body: HashMap<Arc<[u8]>, Cached>,
+    by_sha: HashMap<Sha, CachedScript>,
+    by_body: HashMap<Arc<[u8]>, CachedScript>,
     /// Compiled functions, by lower-case name.
     functions: HashMap<Vec<u8>, CachedFunction>,
     lower_case_name: Vec<u8>,
@@ -126,7 +126,7 @@ impl Engine {
         self.sweep_functions(0);
         pool.trim();
         if self.heap.used() != self.maintained_bytes {
-            self.cycles_due = CYCLES_TO_FREE;
+            self.cycles_due = GC_CYCLES_TO_FREE_ALL;
         }
         if self.cycles_due > 0 && pool.vm.collect_step(MAINTENANCE_COLLECT_KB) {
             self.cycles_due -= 1;
@@ -144,7 +144,7 @@ impl Engine {
             Source::Sha => parse_sha(text).and_then(|sha| self.by_sha.get(&sha)),
             Source::Function => return self.function(text),
         };
-        if let Some(Cached { script, program }) = cached.filter(|cached| !cached.script.is_removed()) {
+        if let Some(CachedScript { script, program }) = cached.filter(|cached| !cached.script.is_removed()) {
             self.registry.touch(script);
             return Ok(program.clone());
         }
@@ -224,7 +224,7 @@ impl Engine {
             return self.program(Source::Sha, &script.sha);
         }
         let program = Program::new(function, Kind::Script, &script.sha, flags);
-        let cached = Cached { script, program: program.clone() };
+        let cached = CachedScript { script, program: program.clone() };
         self.by_sha.insert(cached.script.sha, cached.clone());
         self.by_body.insert(cached.script.body.clone(), cached);
         Ok(program)
@@ -237,7 +237,7 @@ impl Engine {
             self.by_body.retain(|_, cached| !cached.script.is_removed());
             self.by_sha.shrink_to(2 * self.by_sha.len());
             self.by_body.shrink_to(2 * self.by_body.len());
-            (self.removals, self.cycles_due) = (removals, CYCLES_TO_FREE);
+            (self.removals, self.cycles_due) = (removals, GC_CYCLES_TO_FREE_ALL);
         }
     }
 
@@ -253,7 +253,7 @@ impl Engine {
                 libraries.with_function(name).is_some_and(|library| Arc::ptr_eq(library, &cached.library))
             });
             self.functions.shrink_to(2 * self.functions.len());
-            (self.function_removals, self.cycles_due) = (removals, CYCLES_TO_FREE);
+            (self.function_removals, self.cycles_due) = (removals, GC_CYCLES_TO_FREE_ALL);
         }
     }
 

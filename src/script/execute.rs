@@ -9,8 +9,8 @@ use crate::commands::c_string;
 use crate::resp::Args;
 
 /// The Lua stack indexes of the error handler and the entry function, which stay on a run's Lua thread between runs.
-const HANDLER: c_int = 1;
-const BODY: c_int = 2;
+const ERROR_HANDLER_INDEX: c_int = 1;
+const ENTRY_FUNCTION_INDEX: c_int = 2;
 /// The index of the first key, after the command name, the script and the key count.
 const FIRST_KEY: usize = 3;
 
@@ -41,9 +41,9 @@ pub(super) unsafe fn run(context: &Context, input: *const ()) -> c_int {
     // before the protected call.
     unsafe {
         schedule_checkpoint(l, &context.vm.heap);
-        lua_pushvalue(l, BODY);
+        lua_pushvalue(l, ENTRY_FUNCTION_INDEX);
         lua_pushlightuserdata(l, input.cast_mut().cast());
-        lua_pcall(l, 1, 0, HANDLER)
+        lua_pcall(l, 1, 0, ERROR_HANDLER_INDEX)
     }
 }
 
@@ -95,7 +95,7 @@ unsafe extern "C-unwind" fn record_failure(l: State) -> c_int {
     // SAFETY: Lua passes the error as the only argument.
     let is_table = unsafe { lua_type(l, 1) } == LUA_TTABLE;
     // SAFETY: the argument is a table.
-    let from_call = is_table && unsafe { convert::is_counted(l, 1) };
+    let from_call = is_table && unsafe { convert::is_counted_in_error_stats(l, 1) };
     // SAFETY: the text is on top while it is copied, and the copy is made after the last call that can raise.
     let message = unsafe {
         if is_table {

@@ -19,7 +19,7 @@ const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
 const MIN_LIMIT_BYTES: usize = 256 << 10;
 /// The factor by which the heap may exceed the limit. It leaves room for garbage and for the temporary copy made while
 /// building a string.
-const OVERSHOOT: usize = 3;
+const MAX_OVERSHOOT_FACTOR: usize = 3;
 /// The work that a script may do between two checkpoints (memory check and yield to the host), in bytes allocated or
 /// scanned.
 const BUDGET_BYTES: isize = 1 << 20;
@@ -57,7 +57,7 @@ impl Heap {
     }
 
     pub(super) fn set_limit(&self, bytes: usize) {
-        let bytes = bytes.clamp(MIN_LIMIT_BYTES, isize::MAX as usize / OVERSHOOT);
+        let bytes = bytes.clamp(MIN_LIMIT_BYTES, isize::MAX as usize / MAX_OVERSHOOT_FACTOR);
         if self.limit.replace(bytes) != bytes {
             self.threshold.set(bytes);
         }
@@ -123,7 +123,7 @@ pub(super) unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, 
         }
         if used > heap.limit()
             && new > old
-            && (new > heap.limit() || used > heap.limit() * OVERSHOOT)
+            && (new > heap.limit() || used > heap.limit() * MAX_OVERSHOOT_FACTOR)
             && !heap.unlimited.get()
         {
             return null_mut();

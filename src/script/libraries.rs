@@ -11,7 +11,7 @@ use hashbrown::HashSet;
 use super::shebang::ScriptFlags;
 use crate::commands::Error;
 
-pub(super) const BAD_NAME: &str =
+pub(super) const INVALID_NAME_ERROR: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
 pub(super) fn is_valid_name(name: &[u8]) -> bool {

@@ -11,7 +11,7 @@ pub(super) const NESTING_ERROR: &[u8] = b"nesting of [[...]] is deprecated near 
 
 /// Rewrites each long string or comment that contains `[[` to use brackets with equals signs, such as `[=[...]=]`. Line
 /// numbers stay the same.
-pub(super) fn raise_levels(mut source: &[u8]) -> Vec<u8> {
+pub(super) fn rewrite_nested_brackets(mut source: &[u8]) -> Vec<u8> {
     let mut output = Vec::with_capacity(source.len());
     while !source.is_empty() {
         let after_dashes = source.strip_prefix(b"--");

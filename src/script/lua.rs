@@ -190,7 +190,7 @@ pub(super) unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) ->
         {
             lua_pop(l, 1);
             // Loading neither raises an error nor suspends the run, so the rewritten source is always freed.
-            status = load(&long_brackets::raise_levels(source));
+            status = load(&long_brackets::rewrite_nested_brackets(source));
         }
         lua_gc(l, LUA_GCSTEP, (lua_gc(l, LUA_GCCOUNT, 0) - before_kb).max(0) + 1);
         if status == LUA_OK {

@@ -3,22 +3,22 @@
 
 use hashbrown::HashSet;
 
-use super::context::{Kind, STEP, charge, current};
+use super::context::{Kind, LOOP_ITERATION_COST, charge, current};
 use super::convert::raise_error;
-use super::libraries::{BAD_NAME, Function, is_valid_name};
+use super::libraries::{Function, INVALID_NAME_ERROR, is_valid_name};
 use super::lua::*;
 use super::shebang::ScriptFlags;
 use super::vm::Reference;
 
 /// The functions that the code of one library has registered, with their callbacks.
 #[derive(Default)]
-pub(super) struct Registered {
+pub(super) struct RegisteredFunctions {
     functions: Vec<(Function, Reference)>,
     lower_case_names: HashSet<Vec<u8>>,
     bytes: usize,
 }
 
-impl Registered {
+impl RegisteredFunctions {
     pub(super) fn into_functions(self) -> Vec<(Function, Reference)> {
         self.functions
     }
@@ -48,23 +48,27 @@ pub(super) unsafe extern "C-unwind" fn register_function(l: State) -> c_int {
     unsafe {
         let context = current();
         if context.settings.kind != Kind::Library {
-            refuse(l, c"ERR %s.register_function can only be called on FUNCTION LOAD command");
+            raise_registration_error(l, c"ERR %s.register_function can only be called on FUNCTION LOAD command");
         }
         let Arguments { name, description, flags } = match lua_gettop(l) {
             1 => named_arguments(l),
-            2 if lua_isstring(l, 1) == 0 => refuse(l, c"ERR first argument to %s.register_function must be a string"),
+            2 if lua_isstring(l, 1) == 0 => {
+                raise_registration_error(l, c"ERR first argument to %s.register_function must be a string")
+            }
             2 if lua_isfunction(l, 2) == 0 => {
-                refuse(l, c"ERR second argument to %s.register_function must be a function")
+                raise_registration_error(l, c"ERR second argument to %s.register_function must be a function")
             }
             2 => Arguments { name: to_bytes(l, 1), ..Arguments::default() },
-            _ => refuse(l, c"ERR wrong number of arguments to %s.register_function"),
+            _ => raise_registration_error(l, c"ERR wrong number of arguments to %s.register_function"),
         };
-        let Some(name) = name else { refuse(l, c"ERR %s.register_function must get a function name argument") };
+        let Some(name) = name else {
+            raise_registration_error(l, c"ERR %s.register_function must get a function name argument")
+        };
         if lua_isfunction(l, CALLBACK) == 0 {
-            refuse(l, c"ERR %s.register_function must get a callback argument");
+            raise_registration_error(l, c"ERR %s.register_function must get a callback argument");
         }
         if !is_valid_name(name) {
-            raise_error(l, BAD_NAME);
+            raise_error(l, INVALID_NAME_ERROR);
         }
         let bytes = size_of::<Function>() + name.len() + description.map_or(0, <[u8]>::len);
         let (exists, total_bytes) = {
@@ -91,16 +95,18 @@ unsafe fn named_arguments<'a>(l: State) -> Arguments<'a> {
     // value and leaves the key for `lua_next`.
     unsafe {
         if lua_istable(l, 1) == 0 {
-            refuse(l, c"ERR calling %s.register_function with a single argument is only applicable to Lua table (representing named arguments).");
+            raise_registration_error(l, c"ERR calling %s.register_function with a single argument is only applicable to Lua table (representing named arguments).");
         }
         let mut flags = ScriptFlags::default();
         lua_settop(l, DESCRIPTION);
         lua_pushnil(l);
         while lua_next(l, 1) != 0 {
             let Some(key) = to_bytes(l, -2) else {
-                refuse(l, c"ERR named argument key given to %s.register_function is not a string")
+                raise_registration_error(l, c"ERR named argument key given to %s.register_function is not a string")
             };
-            let keep = |slot, fits: c_int, error| if fits != 0 { lua_replace(l, slot) } else { refuse(l, error) };
+            let keep = |slot, fits: c_int, error| {
+                if fits != 0 { lua_replace(l, slot) } else { raise_registration_error(l, error) }
+            };
             let (is_string, is_function) = (lua_isstring(l, -1), lua_isfunction(l, -1));
             if key.eq_ignore_ascii_case(b"function_name") {
                 keep(NAME, is_string, c"ERR function_name argument given to %s.register_function must be a string");
@@ -115,7 +121,7 @@ unsafe fn named_arguments<'a>(l: State) -> Arguments<'a> {
             } else if key.eq_ignore_ascii_case(b"flags") {
                 flags = pop_flags(l);
             } else {
-                refuse(l, c"ERR unknown argument given to %s.register_function");
+                raise_registration_error(l, c"ERR unknown argument given to %s.register_function");
             }
         }
         Arguments { name: to_bytes(l, NAME), description: to_bytes(l, DESCRIPTION), flags }
@@ -126,7 +132,10 @@ unsafe fn pop_flags(l: State) -> ScriptFlags {
     // SAFETY: the value on top is checked to be a table, and each element is popped before the next is read.
     unsafe {
         if lua_istable(l, -1) == 0 {
-            refuse(l, c"ERR flags argument to %s.register_function must be a table representing function flags");
+            raise_registration_error(
+                l,
+                c"ERR flags argument to %s.register_function must be a table representing function flags",
+            );
         }
         let (mut flags, mut index) = (ScriptFlags::default(), 1);
         while lua_rawgeti(l, -1, index) != LUA_TNIL {
@@ -134,7 +143,7 @@ unsafe fn pop_flags(l: State) -> ScriptFlags {
                 raise_error(l, "unknown flag given");
             }
             lua_pop(l, 1);
-            charge(l, STEP);
+            charge(l, LOOP_ITERATION_COST);
             index += 1;
         }
         lua_pop(l, 2);
@@ -142,7 +151,7 @@ unsafe fn pop_flags(l: State) -> ScriptFlags {
     }
 }
 
-unsafe fn refuse(l: State, format: &CStr) -> ! {
+unsafe fn raise_registration_error(l: State, format: &CStr) -> ! {
     // SAFETY: every format has exactly one `%s`, and the upvalue is a string.
     unsafe {
         Slot::Err.table(l, || {

@@ -31,18 +31,18 @@ const STACK_BYTES: usize = 8 << 20;
 /// The part of a stack reserved for Lua's 225 nested C calls and one pattern match.
 const STACK_RESERVE_BYTES: usize = 4 << 20;
 /// The largest buffer capacity that is kept for reuse by the next run.
-const KEPT_BYTES: usize = 16 << 10;
+const MAX_KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// While the Lua heap is at most this large, `KEYS` and `ARGV` of a finished run are not released until the next run
 /// replaces them.
 const SMALL_HEAP_BYTES: usize = 128 << 10;
 /// The maximum number of stacks that one [`Pool::trim`] unmaps.
-const TRIMMED_STACKS: usize = 32;
+const MAX_STACKS_FREED_PER_TRIM: usize = 32;
 
 /// A compiled script or function. It is valid only for the engine that compiled it.
 #[derive(Clone)]
-pub(crate) struct Program(Rc<Compiled>);
+pub(crate) struct Program(Rc<CompiledProgram>);
 
-struct Compiled {
+struct CompiledProgram {
     function: Reference,
     kind: Kind,
     name: Box<[u8]>,
@@ -51,7 +51,7 @@ struct Compiled {
 
 impl Program {
     pub(super) fn new(function: Reference, kind: Kind, name: &[u8], flags: Option<ScriptFlags>) -> Program {
-        Program(Rc::new(Compiled { function, kind, name: name.into(), flags }))
+        Program(Rc::new(CompiledProgram { function, kind, name: name.into(), flags }))
     }
 
     /// Returns the declared flags, or `None` for a script without a shebang.
@@ -109,12 +109,12 @@ impl Pool {
         let needed = self.peak_runs.replace(self.runs.get()).max(1) - self.runs.get();
         let mut spare = self.spare.borrow_mut();
         let surplus = spare.len().saturating_sub(needed);
-        spare.drain(..surplus.min(TRIMMED_STACKS));
+        spare.drain(..surplus.min(MAX_STACKS_FREED_PER_TRIM));
     }
 
     #[inline]
     fn take(&self) -> Result<(Box<Context>, DefaultStack), Error> {
-        let (mut context, stack) = self.spare.borrow_mut().pop().map_or_else(|| self.make(), Ok)?;
+        let (mut context, stack) = self.spare.borrow_mut().pop().map_or_else(|| self.create_context_and_stack(), Ok)?;
         if context.thread.is_null() {
             // SAFETY: runs in a protected call.
             context.thread = self.vm.protected_call(|l| unsafe { execute::new_thread(l, context.anchor.index) })?;
@@ -125,7 +125,7 @@ impl Pool {
     }
 
     #[cold]
-    fn make(&self) -> Result<(Box<Context>, DefaultStack), Error> {
+    fn create_context_and_stack(&self) -> Result<(Box<Context>, DefaultStack), Error> {
         if self.runs.get() >= MAX_RUNS {
             return Err(Error::text("ERR Too many scripts are running at once"));
         }
@@ -302,11 +302,15 @@ impl Run {
             message.extend([b" script: ", self.program.name(), b", on ", &position, b"."].concat());
         }
         let settings = &self.context().settings;
-        let fits = message.len() <= settings.max_reply_bytes.max(KEPT_BYTES);
+        let fits = message.len() <= settings.max_reply_bytes.max(MAX_KEPT_BUFFER_BYTES);
         settings.failed_in_call.set(from_call && fits);
         self.last = Event::Done;
         self.reply().clear();
-        Writer::new(self.reply(), Proto::Resp2).error(if fits { &message } else { super::convert::REPLY_TOO_LARGE });
+        Writer::new(self.reply(), Proto::Resp2).error(if fits {
+            &message
+        } else {
+            super::convert::REPLY_TOO_LARGE_ERROR
+        });
         Event::Done
     }
 }
@@ -322,7 +326,8 @@ impl Drop for Run {
             (coroutine.into_stack(), Box::from_raw(self.context.as_ptr()))
         };
         let buffers = context.buffers.get_mut();
-        if buffers.words.capacity().max(buffers.reply.buf.capacity()) > KEPT_BYTES || !buffers.reply.attached.is_empty()
+        if buffers.words.capacity().max(buffers.reply.buf.capacity()) > MAX_KEPT_BUFFER_BYTES
+            || !buffers.reply.attached.is_empty()
         {
             *buffers = Default::default();
         }

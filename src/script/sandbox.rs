@@ -11,7 +11,7 @@ use super::context::Kind;
 use super::lua::*;
 use super::{api, libs, register_function, stdlib};
 
-const READ_ONLY: &str = "Attempt to modify a readonly table";
+const READ_ONLY_ERROR: &str = "Attempt to modify a readonly table";
 /// The names from Lua's base library that scripts may use.
 const BASE_NAMES: &str = "_VERSION assert collectgarbage coroutine error gcinfo getmetatable ipairs load loadstring next \
     pairs pcall rawequal rawget rawset select setmetatable tonumber tostring type unpack xpcall";
@@ -100,7 +100,7 @@ unsafe fn open_libraries(l: State) {
         });
         push_bytes(l, b"");
         lua_getmetatable(l, -1);
-        show_as_metatable(l, || lua_getglobal_(l, c"string".as_ptr()));
+        hide_metatable(l, || lua_getglobal_(l, c"string".as_ptr()));
         lua_pop(l, 2);
     }
 }
@@ -141,7 +141,7 @@ unsafe fn make_environment(l: State, kind: Kind) {
         lua_pushvalue(l, -1);
         make_proxy(l);
         lua_getmetatable(l, -1);
-        show_as_metatable(l, || lua_pushcfunction(l, unknown_name));
+        hide_metatable(l, || lua_pushcfunction(l, raise_unknown_global));
         lua_pop(l, 1);
         lua_pushvalue(l, -1);
         lua_setfield(l, -3, c"_G".as_ptr());
@@ -151,7 +151,7 @@ unsafe fn make_environment(l: State, kind: Kind) {
 
 /// Hides the metatable on top of the stack from scripts. `getmetatable` returns a read-only substitute instead. The
 /// closure `index` pushes the value of the substitute's `__index` field.
-unsafe fn show_as_metatable(l: State, index: impl FnOnce()) {
+unsafe fn hide_metatable(l: State, index: impl FnOnce()) {
     // SAFETY: the metatable is just below the new proxy.
     unsafe {
         Slot::Index.table(l, index);
@@ -180,12 +180,12 @@ unsafe fn make_proxy(l: State) {
 unsafe fn refuse_unknown_names(l: State) {
     // SAFETY: the caller's table is just below the new metatable.
     unsafe {
-        Slot::Index.table(l, || lua_pushcfunction(l, unknown_name));
+        Slot::Index.table(l, || lua_pushcfunction(l, raise_unknown_global));
         lua_setmetatable(l, -2);
     }
 }
 
-unsafe extern "C-unwind" fn unknown_name(l: State) -> c_int {
+unsafe extern "C-unwind" fn raise_unknown_global(l: State) -> c_int {
     // SAFETY: the key is checked to be a string or a number, so `%s` gets a C string.
     unsafe {
         if lua_isstring(l, 2) == 0 {
@@ -197,7 +197,7 @@ unsafe extern "C-unwind" fn unknown_name(l: State) -> c_int {
 
 unsafe extern "C-unwind" fn refuse_write(l: State) -> c_int {
     // SAFETY: Lua calls metamethods inside a protected call.
-    unsafe { raise(l, READ_ONLY) }
+    unsafe { raise(l, READ_ONLY_ERROR) }
 }
 
 /// Returns whether the first argument is a proxy.
@@ -220,7 +220,7 @@ pub(super) unsafe fn check_writable(l: State) {
     unsafe {
         luaL_checktype(l, 1, LUA_TTABLE);
         if is_proxy(l) {
-            push_bytes(l, READ_ONLY.as_bytes());
+            push_bytes(l, READ_ONLY_ERROR.as_bytes());
             lua_error(l);
         }
     }

@@ -1,6 +1,6 @@
 //! Parses the shebang line of a script (`#!lua flags=...`) or a library (`#!lua name=...`).
 
-use super::libraries::{BAD_NAME, is_valid_name};
+use super::libraries::{INVALID_NAME_ERROR, is_valid_name};
 use crate::commands::{Error, c_string};
 use crate::types::quote::split_quoted;
 
@@ -73,13 +73,13 @@ pub(super) fn parse_script(body: &[u8]) -> Result<(Option<ScriptFlags>, &[u8]), 
 
 /// Returns the name and the Lua source of a library.
 pub(super) fn parse_library(code: &[u8]) -> Result<(Box<[u8]>, &[u8]), Error> {
-    const INVALID: Error = Error::text("ERR Invalid library metadata");
+    const INVALID_METADATA_ERROR: Error = Error::text("ERR Invalid library metadata");
     if !code.starts_with(b"#!") {
         return Err(Error::text("ERR Missing library metadata"));
     }
-    let (line, source) = split_line(code).ok_or(INVALID)?;
-    let words = split_quoted(line).ok_or(INVALID)?;
-    let (engine, options) = words.split_first().ok_or(INVALID)?;
+    let (line, source) = split_line(code).ok_or(INVALID_METADATA_ERROR)?;
+    let words = split_quoted(line).ok_or(INVALID_METADATA_ERROR)?;
+    let (engine, options) = words.split_first().ok_or(INVALID_METADATA_ERROR)?;
     let mut name = None;
     for option in options {
         let Some((_, value)) = option.split_at_checked(5).filter(|(key, _)| key.eq_ignore_ascii_case(b"name=")) else {
@@ -91,7 +91,7 @@ pub(super) fn parse_library(code: &[u8]) -> Result<(Box<[u8]>, &[u8]), Error> {
     }
     let name = name.ok_or(Error::text("ERR Library name was not given"))?;
     if !is_valid_name(name) {
-        return Err(Error::with(format!("ERR {BAD_NAME}")));
+        return Err(Error::with(format!("ERR {INVALID_NAME_ERROR}")));
     }
     if !engine.eq_ignore_ascii_case(b"#!lua") {
         return Err(Error::concat(&[b"ERR Engine '", &engine[2..], b"' not found"]));

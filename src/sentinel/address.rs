@@ -11,14 +11,14 @@ pub(crate) struct Address {
 }
 
 /// The longest name that can be resolved.
-const MAX_HOST: usize = 255;
+const MAX_HOST_NAME_BYTES: usize = 255;
 /// Maximum number of cached names that no link uses. Nodes and other Sentinels can report any number of names.
 const MAX_SPARE_NAMES: usize = 1024;
 
 /// Returns whether `text` is syntactically an IP address or host name. Hosts reported by nodes and other Sentinels are
 /// written to the configuration file, so they must be validated.
 pub(crate) fn is_host(text: &str) -> bool {
-    (1..=MAX_HOST).contains(&text.len())
+    (1..=MAX_HOST_NAME_BYTES).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:%".contains(&byte))
 }
 
@@ -30,7 +30,7 @@ impl Address {
 
 /// Cache of resolved host names. A name that stops resolving keeps its last address, so failovers work without DNS.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct HostNameCache {
     known: BTreeMap<String, IpAddr>,
     /// Whether an address has changed since [`HostNameCache::take_changed`] was last called.
     changed: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Names {
     pub announce: bool,
 }
 
-impl Names {
+impl HostNameCache {
     pub(crate) fn learn(&mut self, name: &str, ip: IpAddr) {
         if name.parse::<IpAddr>().is_err() {
             self.changed |= self.known.insert(name.to_ascii_lowercase(), ip) != Some(ip);
@@ -83,14 +83,14 @@ impl Names {
         one.eq_ignore_ascii_case(other) || self.ip(one).is_some_and(|ip| self.ip(other) == Some(ip))
     }
 
-    pub(crate) fn same(&self, one: &Address, other: &Address) -> bool {
+    pub(crate) fn same_address(&self, one: &Address, other: &Address) -> bool {
         one.port == other.port && self.same_host(&one.host, &other.host)
     }
 
     /// Returns whether two different host names resolve to the same address and port.
-    pub(crate) fn collide(&self, one: &Address, other: &Address) -> bool {
+    pub(crate) fn names_share_address(&self, one: &Address, other: &Address) -> bool {
         let is_name = |address: &Address| address.host.parse::<IpAddr>().is_err();
-        is_name(one) && is_name(other) && !one.host.eq_ignore_ascii_case(&other.host) && self.same(one, other)
+        is_name(one) && is_name(other) && !one.host.eq_ignore_ascii_case(&other.host) && self.same_address(one, other)
     }
 
     /// Returns the host in the form that is announced to clients and peers.
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_name_and_its_address_are_the_same_host() {
-        let mut names = Names { resolve: true, ..Names::default() };
+        let mut names = HostNameCache { resolve: true, ..HostNameCache::default() };
         assert!(!names.same_host("cache-1", "10.0.0.1") && names.same_host("Cache-1", "cache-1"));
         names.learn("cache-1", "10.0.0.1".parse().unwrap());
         assert!(names.same_host("CACHE-1", "10.0.0.1"));
@@ -126,8 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_address_is_a_change() {
-        let mut names = Names::default();
+    fn the_cache_reports_a_change_only_for_a_new_address() {
+        let mut names = HostNameCache::default();
         let changes = ["10.0.0.1", "10.0.0.1", "10.0.0.2"].map(|ip| {
             names.learn("cache-1", ip.parse().unwrap());
             names.take_changed()
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn trimming_keeps_the_names_in_use() {
-        let mut names = Names::default();
+        let mut names = HostNameCache::default();
         for number in 0..2 * MAX_SPARE_NAMES {
             names.learn(&format!("cache-{number}"), "10.0.0.1".parse().unwrap());
         }
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn host_names_are_accepted_only_if_allowed() {
-        let mut names = Names::default();
+        let mut names = HostNameCache::default();
         assert!(names.is_allowed("::1") && !names.is_allowed("cache-1") && !names.is_allowed(""));
         names.resolve = true;
         assert!(names.is_allowed("cache-1"));

@@ -10,7 +10,7 @@ use super::group::Group;
 use super::hello::{CHANNEL, Hello, is_id};
 use super::instance::{Instance, Kind, Reconf};
 use super::planned::Request;
-use super::{Crashes, Level, Sentinel};
+use super::{Level, Sentinel, SimulatedCrashes};
 use crate::commands::Error;
 use crate::resp::{Args, Writer};
 use crate::types::byte_text;
@@ -268,7 +268,7 @@ impl Sentinel {
         let epoch = u64::try_from(epoch).ok().filter(|epoch| self.is_plausible_epoch(*epoch)).unwrap_or(0);
         let candidate = word(args, 5);
         let address = Address::new(&word(args, 2), u16::try_from(port).unwrap_or(0));
-        let found = self.groups.values().find(|group| self.names.same(&group.primary.address, &address));
+        let found = self.groups.values().find(|group| self.names.same_address(&group.primary.address, &address));
         let is_down = found.is_some_and(|group| group.primary.down_since.is_some()) && self.tilt_since.is_none();
         let vote = found.filter(|_| is_id(&candidate)).map(|group| group.name.clone());
         if let Some(name) = &vote {
@@ -478,7 +478,7 @@ impl Sentinel {
     }
 
     fn simulate_failure(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Result<(), Error> {
-        let mut crashes = Crashes::default();
+        let mut crashes = SimulatedCrashes::default();
         for i in 2..args.len() {
             match word(args, i).to_ascii_lowercase().as_str() {
                 "crash-after-election" => crashes.after_election = true,

@@ -16,9 +16,9 @@ use crate::types::quote::{quote, quote_if_needed};
 
 const ID_LENGTH: usize = 40;
 /// Maximum length of a name or value. All of them have to fit in the configuration file.
-pub(super) const MAX_WORD: usize = 1024;
+pub(super) const MAX_ARGUMENT_BYTES: usize = 1024;
 const NO_SUCH_GROUP: &str = "No such master with specified name.";
-const NOT_A_TIME: &str = "negative or zero time parameter.";
+const INVALID_TIME_ERROR: &str = "negative or zero time parameter.";
 
 /// Whether the directive names a group as its first argument.
 pub(super) fn is_group_directive(name: &str) -> bool {
@@ -66,7 +66,7 @@ fn quoted(value: &str) -> String {
 }
 
 fn parse_ms(value: &str) -> Result<u64, String> {
-    value.parse().ok().filter(|ms| (1..=MAX_PERIOD_MS).contains(ms)).ok_or_else(|| NOT_A_TIME.to_owned())
+    value.parse().ok().filter(|ms| (1..=MAX_PERIOD_MS).contains(ms)).ok_or_else(|| INVALID_TIME_ERROR.to_owned())
 }
 
 /// Parses an epoch. An invalid one is an error, because reading it as 0 would forget a vote.
@@ -117,7 +117,7 @@ impl Sentinel {
             (_, [group, values @ ..]) => self
                 .with_group(group, |sentinel, group| sentinel.load_for_group(group, &name, values))
                 .unwrap_or_else(|| Err(NO_SUCH_GROUP.to_owned())),
-            _ => Err(unknown()),
+            _ => Err(unknown_directive_error()),
         }
     }
 
@@ -134,7 +134,7 @@ impl Sentinel {
             "sentinel-pass" => self.identity.sentinel_pass = non_empty(value),
             "resolve-hostnames" => self.names.resolve = flag()?,
             "announce-hostnames" => self.names.announce = flag()?,
-            _ => return Err(unknown()),
+            _ => return Err(unknown_directive_error()),
         }
         Ok(())
     }
@@ -174,7 +174,7 @@ impl Sentinel {
                 }
             }
             (_, [value]) => return change_setting(&mut group.settings, name, value),
-            _ => return Err(unknown()),
+            _ => return Err(unknown_directive_error()),
         }
         Ok(())
     }
@@ -185,7 +185,7 @@ impl Sentinel {
             return Err("Duplicate master name.");
         }
         if name.is_empty()
-            || name.len() > MAX_WORD
+            || name.len() > MAX_ARGUMENT_BYTES
             || name.contains(|c: char| c.is_whitespace() || c.is_control() || "',\"".contains(c))
         {
             return Err("A master name has no blanks, commas or quotes.");
@@ -282,7 +282,7 @@ impl Sentinel {
         emit("leader-epoch", Some(group.vote_epoch.to_string()));
         for replica in group.replicas.values() {
             // While the promoted replica is saved as the primary, the old primary is saved in its place as a replica.
-            let is_current = self.names.same(&replica.address, current);
+            let is_current = self.names.same_address(&replica.address, current);
             let address = if is_current { &group.primary.address } else { &replica.address };
             emit("known-replica", Some(format!("{} {}", host(address), address.port)));
         }
@@ -325,15 +325,15 @@ pub(super) fn change_setting(settings: &mut Settings, name: &str, value: &str) -
         "master-reboot-down-after-period" | "primary-reboot-down-after-period" => {
             settings.reboot_down_after_ms = if value == "0" { 0 } else { parse_ms(value)? };
         }
-        _ => return Err(unknown()),
+        _ => return Err(unknown_directive_error()),
     }
     Ok(())
 }
 
-pub(super) const UNKNOWN: &str = "Unrecognized sentinel configuration statement.";
+pub(super) const UNKNOWN_DIRECTIVE_ERROR: &str = "Unrecognized sentinel configuration statement.";
 
-fn unknown() -> String {
-    UNKNOWN.to_owned()
+fn unknown_directive_error() -> String {
+    UNKNOWN_DIRECTIVE_ERROR.to_owned()
 }
 
 fn is_executable(path: &str) -> bool {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, warn};
 
-use super::link::{Line, LinkId};
+use super::link::{ConnectionKind, LinkId};
 use super::store::Store;
 use super::{Action, Event, Sentinel};
 use crate::base::random::{random_hex, random_u64};
@@ -29,21 +29,21 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 use crate::types::byte_text;
 
-const SIGNALS: u32 = 0;
-const LINKS: u32 = 1;
-const NAMES: u32 = 2;
+const SIGNALS_TOKEN: u32 = 0;
+const LINKS_TOKEN: u32 = 1;
+const RESOLVER_TOKEN: u32 = 2;
 
 /// Maximum unsent bytes for an instance that is not reading. Beyond this, the link is closed.
-const UNSENT_BYTES: usize = 256 * 1024;
+const MAX_UNSENT_BYTES: usize = 256 * 1024;
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// Timer granularity: deadlines are rounded up to a multiple of this, so that close ones fire together.
 const TIMER_GRANULARITY_MS: u64 = 5;
 /// Interval at which running scripts are polled.
 const SCRIPT_POLL_MS: u64 = 100;
 /// Exit code reported for a script that cannot be started. It causes no retry.
-const NOT_STARTED: i32 = 2;
+const SCRIPT_NOT_STARTED_EXIT_CODE: i32 = 2;
 /// Exit code of a simulated crash, the same as in Redis.
-const CRASHED: i32 = 99;
+const SIMULATED_CRASH_EXIT_CODE: i32 = 99;
 
 struct Connection {
     socket: SocketId,
@@ -59,8 +59,8 @@ pub(crate) struct Watcher {
     alarm_ms: u64,
     links: Links,
     resolver: Option<Resolver>,
-    sockets: HashMap<SocketId, (LinkId, Line)>,
-    connections: HashMap<(LinkId, Line), Connection>,
+    sockets: HashMap<SocketId, (LinkId, ConnectionKind)>,
+    connections: HashMap<(LinkId, ConnectionKind), Connection>,
     scripts: HashMap<u64, Child>,
     signals: Signals,
     stop: bool,
@@ -144,14 +144,14 @@ impl Watcher {
         config: Arc<Config>,
         signals: Signals,
     ) -> Watcher {
-        io.watch(SIGNALS, signals.fd());
+        io.watch(SIGNALS_TOKEN, signals.fd());
         Watcher {
             machine,
             store,
             config,
             started: Instant::now(),
             alarm_ms: 0,
-            links: Links::new(LINKS),
+            links: Links::new(LINKS_TOKEN),
             resolver: None,
             sockets: HashMap::new(),
             connections: HashMap::new(),
@@ -215,7 +215,7 @@ impl Watcher {
                         port: address.port,
                         from: self.config.bind_source_addr.parse().ok(),
                         keepalive: KEEPALIVE,
-                        max_unsent_bytes: UNSENT_BYTES,
+                        max_unsent_bytes: MAX_UNSENT_BYTES,
                         tls: self.config.replication_tls(),
                     };
                     let socket = self.links.open(io, target);
@@ -239,14 +239,14 @@ impl Watcher {
                         warn!("Failed to kill a script that timed out: {error}");
                     }
                 }
-                Action::Crash => std::process::exit(CRASHED),
+                Action::Crash => std::process::exit(SIMULATED_CRASH_EXIT_CODE),
             }
         }
     }
 
     // Connections
 
-    fn close(&mut self, io: &mut ShardIo, link: LinkId, line: Line) {
+    fn close(&mut self, io: &mut ShardIo, link: LinkId, line: ConnectionKind) {
         if let Some(connection) = self.connections.remove(&(link, line)) {
             self.sockets.remove(&connection.socket);
             self.links.close(io, connection.socket);
@@ -255,8 +255,8 @@ impl Watcher {
 
     fn on_socket_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
-            SocketEvent::Readable { token: SIGNALS } => self.handle_signals(io),
-            SocketEvent::Readable { token: NAMES } => self.on_resolved(io),
+            SocketEvent::Readable { token: SIGNALS_TOKEN } => self.handle_signals(io),
+            SocketEvent::Readable { token: RESOLVER_TOKEN } => self.on_resolved(io),
             SocketEvent::Connected { socket, error: None } => self.on_connected(io, socket),
             SocketEvent::Connected { socket, error: Some(error) } | SocketEvent::SendFailed { socket, error } => {
                 self.on_lost(io, socket, Some(&error));
@@ -321,9 +321,9 @@ impl Watcher {
 
     fn resolve(&mut self, io: &mut ShardIo, name: &str) {
         if self.resolver.is_none() {
-            match Resolver::new(resolver::system) {
+            match Resolver::new(resolver::resolve_with_system) {
                 Ok(resolver) => {
-                    io.watch(NAMES, resolver.fd());
+                    io.watch(RESOLVER_TOKEN, resolver.fd());
                     self.resolver = Some(resolver);
                 }
                 Err(error) => return warn!("The host name {name} cannot be resolved: {error}"),
@@ -362,7 +362,7 @@ impl Watcher {
             Err(error) => {
                 warn!("The script {path} cannot be started: {error}");
                 let now_ms = self.now_ms();
-                self.machine.handle(Event::ScriptEnded { job, code: NOT_STARTED, signal: 0 }, now_ms);
+                self.machine.handle(Event::ScriptEnded { job, code: SCRIPT_NOT_STARTED_EXIT_CODE, signal: 0 }, now_ms);
             }
         }
     }
@@ -377,7 +377,7 @@ impl Watcher {
             }
             Err(error) => {
                 warn!("Failed to get the exit status of a script: {error}");
-                ended.push((*job, NOT_STARTED, 0));
+                ended.push((*job, SCRIPT_NOT_STARTED_EXIT_CODE, 0));
                 false
             }
         });

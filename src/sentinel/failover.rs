@@ -100,18 +100,18 @@ impl Failover {
 
 /// Minimum duration of a vote, including the disk write and a local round trip. It scales the random start delay that
 /// keeps Sentinels from starting elections at the same time.
-const VOTE_MS: u64 = 10;
+const MIN_VOTE_DURATION_MS: u64 = 10;
 const MAX_DELAY_MS: u64 = 1000;
 /// Delay before a Sentinel that failed to save its vote stands for election again.
-const UNSAVED_PAUSE_MS: u64 = 5000;
+const ELECTION_DELAY_AFTER_FAILED_SAVE_MS: u64 = 5000;
 /// Interval at which a Redis Sentinel reconnects to an unreachable primary.
 const REDIS_RECONNECT_MS: u64 = 1000;
 /// The part of a Redis Sentinel's reconnect interval in which a promotion may start. The promotion is then announced
 /// well before that Sentinel's next reconnect.
-const REDIS_READY_MS: std::ops::Range<u64> = 600..850;
+const REDIS_PROMOTION_WINDOW_MS: std::ops::Range<u64> = 600..850;
 /// The number of reconnect intervals, after the loss of the primary, during which a Redis Sentinel's reconnect times
 /// are predictable. Each reconnect can add up to 100 ms of drift.
-const REDIS_PERIODS_IN_STEP: u64 = 3;
+const REDIS_PREDICTABLE_RECONNECTS: u64 = 3;
 /// With at least this `down-after-milliseconds`, a Redis Sentinel always reaches a new primary in time.
 const REDIS_SAFE_DOWN_AFTER_MS: u64 = 1500;
 
@@ -193,7 +193,7 @@ impl Sentinel {
     fn start_delay_ms(&mut self, group: &Group) -> u64 {
         let links = group.sentinels.values().filter_map(|sentinel| self.links.get(&sentinel.link));
         let round_trip_ms = links.map(|link| link.round_trip_ms).max().unwrap_or(0);
-        let span_ms = (self.save_ms.max(VOTE_MS) + 2 * round_trip_ms) * group.sentinels.len() as u64;
+        let span_ms = (self.save_ms.max(MIN_VOTE_DURATION_MS) + 2 * round_trip_ms) * group.sentinels.len() as u64;
         let span_ms = (span_ms << group.failover.split_votes.min(5)).min(MAX_DELAY_MS);
         self.rng.below(span_ms as usize + 1) as u64
     }
@@ -230,7 +230,7 @@ impl Sentinel {
             self.instance_event(Level::Warning, "-failover-abort-not-elected", group, &group.primary, "");
             self.abort(group);
             group.failover.attempted_ms = None;
-            group.failover.start_ms = Some(self.clock.now_ms + UNSAVED_PAUSE_MS);
+            group.failover.start_ms = Some(self.clock.now_ms + ELECTION_DELAY_AFTER_FAILED_SAVE_MS);
         }
     }
 
@@ -305,11 +305,11 @@ impl Sentinel {
         let Some(lost_ms) = lost_ms else { return true };
         let passed_ms = self.clock.now_ms - lost_ms;
         let phase_ms = passed_ms % REDIS_RECONNECT_MS;
-        let wait_ms = (REDIS_READY_MS.start + REDIS_RECONNECT_MS - phase_ms) % REDIS_RECONNECT_MS;
+        let wait_ms = (REDIS_PROMOTION_WINDOW_MS.start + REDIS_RECONNECT_MS - phase_ms) % REDIS_RECONNECT_MS;
         group.settings.down_after_ms >= REDIS_SAFE_DOWN_AFTER_MS
             || !group.sentinels.values().any(is_redis)
-            || passed_ms >= REDIS_PERIODS_IN_STEP * REDIS_RECONNECT_MS
-            || REDIS_READY_MS.contains(&phase_ms)
+            || passed_ms >= REDIS_PREDICTABLE_RECONNECTS * REDIS_RECONNECT_MS
+            || REDIS_PROMOTION_WINDOW_MS.contains(&phase_ms)
             || self.clock.is_due(self.clock.now_ms + wait_ms)
     }
 
@@ -330,7 +330,7 @@ impl Sentinel {
             return self.advance_hand_over(group, step);
         }
         let is_lost = |node: &Instance| {
-            node.down_since.is_some() || node.restart == Restart::Loading || group.has_chosen_lost_data(node)
+            node.down_since.is_some() || node.restart == Restart::Loading || group.has_chosen_replica_lost_data(node)
         };
         if group.promoted().is_none_or(is_lost) {
             self.give_up_promotion(group);
@@ -364,7 +364,7 @@ impl Sentinel {
             self.request(promoted.link, &[group.settings.command_name("CONFIG"), "REWRITE"], Pending::Ignored);
         }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
-        self.reconfigure_clients(group, "leader", &from, &to);
+        self.queue_client_reconfig_script(group, "leader", &from, &to);
         // Announce before any CLIENT KILL. The kill also disconnects other Sentinels, and a Redis Sentinel that has
         // just reconnected waits a second before it connects again.
         self.announce(group);
@@ -379,7 +379,7 @@ impl Sentinel {
     fn reconfigure(&mut self, group: &mut Group) {
         let Some(promoted) = group.promoted() else { return self.abort(group) };
         let (target, is_down) = (promoted.address.clone(), promoted.down_since.is_some());
-        let (may_be_copied, is_empty) = (self.may_be_copied(promoted), promoted.has_restarted_empty());
+        let (may_be_copied, is_empty) = (self.is_safe_to_sync_from(promoted), promoted.has_restarted_empty());
         let now_ms = self.clock.now_ms;
         let moves = |replica: &Instance| matches!(replica.reconf, Reconf::Sent { .. } | Reconf::Synchronising);
         let mut moving = group.replicas.values().filter(|replica| moves(replica)).count();
@@ -409,7 +409,9 @@ impl Sentinel {
         let names = &self.names;
         let is_done = |replica: &Instance| {
             // One node may be known by two names.
-            replica.reconf == Reconf::Done || replica.down_since.is_some() || names.same(&replica.address, &target)
+            replica.reconf == Reconf::Done
+                || replica.down_since.is_some()
+                || names.same_address(&replica.address, &target)
         };
         // If the new primary is down, this failover ends only at its timeout. The next failover can start after that.
         if !(is_late || is_empty || !is_down && group.replicas.values().all(is_done)) {
@@ -480,7 +482,7 @@ impl Sentinel {
     /// configuration and disconnects its clients, which then look up the primary again. Returns whether the commands
     /// were sent.
     pub(super) fn send_replica_of(&mut self, settings: &Settings, node: &Instance, target: Option<&Address>) -> bool {
-        if target.is_some_and(|target| self.names.same(&node.address, target)) {
+        if target.is_some_and(|target| self.names.same_address(&node.address, target)) {
             return false;
         }
         let link = node.link;
@@ -512,7 +514,7 @@ impl Sentinel {
     pub(super) fn switch_primary(&mut self, group: &mut Group, address: &Address) {
         let now_ms = self.clock.now_ms;
         // A later configuration may supersede a failover in progress and keep the old primary.
-        let stays = self.names.same(&group.primary.address, address);
+        let stays = self.names.same_address(&group.primary.address, address);
         let old = if stays { &group.current_primary().address } else { &group.primary.address };
         let message = format!(
             "{} {} {} {} {}",
@@ -547,10 +549,10 @@ impl Sentinel {
     }
 
     fn replace_primary(&mut self, group: &mut Group, address: &Address) {
-        if self.names.same(&group.primary.address, address) {
+        if self.names.same_address(&group.primary.address, address) {
             return;
         }
-        let found = group.replicas.values().find(|replica| self.names.same(&replica.address, address));
+        let found = group.replicas.values().find(|replica| self.names.same_address(&replica.address, address));
         let found = found.map(|replica| replica.name.clone());
         let mut primary = match found.and_then(|name| group.replicas.remove(&name)) {
             Some(replica) => replica,
@@ -583,7 +585,7 @@ impl Sentinel {
     }
 
     /// Queues the `client-reconfig-script` for a change of primary.
-    pub(super) fn reconfigure_clients(&mut self, group: &Group, role: &str, from: &Address, to: &Address) {
+    pub(super) fn queue_client_reconfig_script(&mut self, group: &Group, role: &str, from: &Address, to: &Address) {
         let Some(script) = &group.settings.client_reconfig_script else { return };
         let words = [&group.name, role, "start", &self.names.announced_host(from), &from.port.to_string()];
         let mut words: Vec<String> = std::iter::once(script.as_str()).chain(words).map(str::to_owned).collect();

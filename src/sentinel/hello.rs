@@ -10,11 +10,11 @@ pub(crate) const CHANNEL: &str = crate::pubsub::SENTINEL_CHANNEL;
 
 /// The highest accepted epoch. No real count reaches it, and twice its value does not overflow.
 const MAX_EPOCH: u64 = 1 << 62;
-const MAX_ID: usize = 40;
+const MAX_RUN_ID_LENGTH: usize = 40;
 
 /// Returns whether `text` is a valid run ID for a Sentinel.
 pub(crate) fn is_id(text: &str) -> bool {
-    (1..=MAX_ID).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    (1..=MAX_RUN_ID_LENGTH).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 pub(crate) fn parse_epoch(text: &str) -> Option<u64> {

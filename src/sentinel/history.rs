@@ -15,7 +15,7 @@ impl History {
     /// Returns the offset up to which this node has the same replication stream as `reference`, or `None` if the
     /// histories are unrelated. The current offset of `reference` is no limit, because its stream may have grown since
     /// it was reported.
-    pub(super) fn shared_with(&self, reference: &History) -> Option<u64> {
+    pub(super) fn shared_offset(&self, reference: &History) -> Option<u64> {
         let shared = self.parts(self.offset).flat_map(|(id, end)| {
             reference.parts(u64::MAX).filter(move |(other, _)| *other == id).map(move |(_, other)| other.min(end))
         });
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn only_the_common_part_of_two_histories_counts() {
         let primary = history("b", 500, Some(("a", 100)));
-        let shared = |node: History| node.shared_with(&primary);
+        let shared = |node: History| node.shared_offset(&primary);
         assert_eq!(shared(history("b", 700, Some(("a", 100)))), Some(700), "a replica with a later report");
         assert_eq!(shared(history("c", 900, Some(("b", 300)))), Some(300), "a promoted replica");
         assert_eq!(shared(history("a", 900, None)), Some(100), "the former primary");

@@ -11,7 +11,7 @@ pub(crate) type LinkId = u64;
 
 /// One of a link's two connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Line {
+pub(crate) enum ConnectionKind {
     Commands,
     /// Subscribed to hello messages. Only links to nodes have this connection.
     Hellos,
@@ -151,10 +151,10 @@ impl Link {
         }
     }
 
-    pub(crate) fn state(&mut self, line: Line) -> &mut State {
+    pub(crate) fn state(&mut self, line: ConnectionKind) -> &mut State {
         match line {
-            Line::Commands => &mut self.commands,
-            Line::Hellos => &mut self.hellos,
+            ConnectionKind::Commands => &mut self.commands,
+            ConnectionKind::Hellos => &mut self.hellos,
         }
     }
 

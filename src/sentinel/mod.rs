@@ -51,10 +51,10 @@ use crate::config::LogLevel;
 use crate::keyspace::Rng;
 use crate::resp::write_command;
 use crate::types::byte_text;
-use address::{Address, Names};
+use address::{Address, HostNameCache};
 use group::{Group, Settings};
 use instance::{Instance, Kind};
-use link::{Line, Link, LinkId, Owner, Pending};
+use link::{ConnectionKind, Link, LinkId, Owner, Pending};
 use periods::Periods;
 use replies::Change;
 use scripts::Scripts;
@@ -64,19 +64,19 @@ pub(crate) enum Event<'a> {
     /// A connection was established, with these local and peer addresses.
     Connected {
         link: LinkId,
-        line: Line,
+        line: ConnectionKind,
         own_ip: Option<IpAddr>,
         peer_ip: Option<IpAddr>,
     },
     /// A connection failed or ended. `refused` means that no process listens on the port.
     Lost {
         link: LinkId,
-        line: Line,
+        line: ConnectionKind,
         refused: bool,
     },
     Replied {
         link: LinkId,
-        line: Line,
+        line: ConnectionKind,
         reply: &'a crate::resp::reply::Reply,
     },
     Resolved {
@@ -99,18 +99,18 @@ pub(crate) enum Action {
     /// Opens a connection. The result is [`Event::Connected`] or [`Event::Lost`].
     Connect {
         link: LinkId,
-        line: Line,
+        line: ConnectionKind,
         address: Address,
     },
     Send {
         link: LinkId,
-        line: Line,
+        line: ConnectionKind,
         bytes: Vec<u8>,
     },
     /// Closes a connection. No further events are delivered for it.
     Close {
         link: LinkId,
-        line: Line,
+        line: ConnectionKind,
     },
     /// Resolves a host name. [`Event::Resolved`] follows on success.
     Resolve {
@@ -192,14 +192,14 @@ pub(crate) struct Identity {
 
 /// The points in a failover at which SENTINEL SIMULATE-FAILURE makes this process crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Crashes {
+struct SimulatedCrashes {
     after_election: bool,
     after_promotion: bool,
 }
 
 pub(crate) struct Sentinel {
     pub identity: Identity,
-    names: Names,
+    names: HostNameCache,
     epoch: u64,
     groups: BTreeMap<String, Box<Group>>,
     links: BTreeMap<LinkId, Link>,
@@ -216,7 +216,7 @@ pub(crate) struct Sentinel {
     periods: Periods,
     scripts: Scripts,
     deny_scripts_reconfig: bool,
-    crashes: Crashes,
+    crashes: SimulatedCrashes,
     pub log_level: LogLevel,
     rng: Rng,
     /// The persistent state has changed since it was last saved.
@@ -232,7 +232,7 @@ impl Sentinel {
     pub(crate) fn new(seed: u64, now_ms: u64) -> Sentinel {
         Sentinel {
             identity: Identity::default(),
-            names: Names::default(),
+            names: HostNameCache::default(),
             epoch: 0,
             groups: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -244,7 +244,7 @@ impl Sentinel {
             periods: Periods::default(),
             scripts: Scripts::default(),
             deny_scripts_reconfig: true,
-            crashes: Crashes::default(),
+            crashes: SimulatedCrashes::default(),
             log_level: LogLevel::Notice,
             rng: Rng::new(seed),
             unsaved: false,
@@ -304,10 +304,10 @@ impl Sentinel {
         };
         let owner = link.and_then(|link| self.links.get(&link)).map(|link| link.owner.clone());
         match event {
-            Event::Connected { link, line, own_ip, peer_ip } => self.connected(link, line, own_ip, peer_ip),
-            Event::Lost { link, line, refused } => self.lost(link, line, refused),
+            Event::Connected { link, line, own_ip, peer_ip } => self.on_connected(link, line, own_ip, peer_ip),
+            Event::Lost { link, line, refused } => self.on_connection_lost(link, line, refused),
             Event::Replied { link, line, reply } => {
-                if self.replied(link, line, reply) == Change::None {
+                if self.on_reply(link, line, reply) == Change::None {
                     return;
                 }
             }
@@ -382,16 +382,16 @@ impl Sentinel {
 
     /// Closes the link's command connection and its hello connection. Both are reopened later.
     fn disconnect(&mut self, id: LinkId) {
-        self.close(id, Line::Commands);
-        self.close(id, Line::Hellos);
+        self.close(id, ConnectionKind::Commands);
+        self.close(id, ConnectionKind::Hellos);
     }
 
-    fn close(&mut self, id: LinkId, line: Line) {
+    fn close(&mut self, id: LinkId, line: ConnectionKind) {
         let Some(link) = self.links.get_mut(&id) else { return };
         if std::mem::take(link.state(line)) == link::State::Down {
             return;
         }
-        if line == Line::Commands {
+        if line == ConnectionKind::Commands {
             link.pending.clear();
             link.silent_since.get_or_insert(self.clock.now_ms);
         }
@@ -402,7 +402,7 @@ impl Sentinel {
     fn request(&mut self, id: LinkId, words: &[&str], asked: Pending) -> bool {
         let Some(link) = self.links.get_mut(&id).filter(|link| link.is_up()) else { return false };
         link.pending.push_back(asked);
-        self.actions.push(send(id, Line::Commands, words));
+        self.actions.push(send(id, ConnectionKind::Commands, words));
         true
     }
 
@@ -450,7 +450,7 @@ impl Sentinel {
     }
 }
 
-fn send(link: LinkId, line: Line, words: &[&str]) -> Action {
+fn send(link: LinkId, line: ConnectionKind, words: &[&str]) -> Action {
     let mut bytes = Vec::new();
     let words: Vec<Vec<u8>> = words.iter().map(|word| byte_text::decode(word)).collect();
     write_command(&mut bytes, words.len(), words.iter().map(Vec::as_slice));

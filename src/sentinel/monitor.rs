@@ -10,7 +10,7 @@ use super::group::{Group, Settings};
 use super::hello::{CHANNEL, Hello};
 use super::info::Role;
 use super::instance::{Instance, Kind, Reconf};
-use super::link::{Line, LinkId, Owner, Pending, State};
+use super::link::{ConnectionKind, LinkId, Owner, Pending, State};
 use super::planned::{ABANDONED_MS, MAX_HAND_OVER_MS};
 use super::restart::Restart;
 use super::{Action, Address, Level, Sentinel, send};
@@ -20,17 +20,17 @@ const RETRY_MS: u64 = 50;
 /// Connect timeout. After this time, SYN retransmissions are so far apart that a new attempt is faster.
 const CONNECT_TIMEOUT_MS: u64 = 2000;
 /// The shortest time between two pings.
-const MIN_PING_MS: u64 = 50;
+const MIN_PING_INTERVAL_MS: u64 = 50;
 /// The minimum number of pings sent to a primary within `down-after-milliseconds`, provided that this setting is at
 /// least 400 ms. Frequent pings speed up detection, because the timeout starts at the first unanswered ping.
 const PINGS_PER_TIMEOUT: u64 = 8;
 /// INFO interval for a node that is changing its role or primary.
-const RECONF_INFO_MS: u64 = 100;
+const RECONF_INFO_INTERVAL_MS: u64 = 100;
 /// INFO interval for a replica whose primary is down, whose link is down, or that follows the wrong primary.
-const URGENT_INFO_MS: u64 = 1000;
+const URGENT_INFO_INTERVAL_MS: u64 = 1000;
 /// How long all nodes are polled at the short INFO interval after a vote. The vote may be for a planned failover, in
 /// which roles change although no node is down.
-const AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
+const FAST_POLLING_AFTER_VOTE_MS: u64 = 3 * MAX_HAND_OVER_MS;
 /// How long no hello messages are sent to a primary after a write pause there has blocked a hello message.
 const HELLO_PAUSE_MS: u64 = 5000;
 
@@ -39,7 +39,7 @@ impl Sentinel {
         let primary = &group.primary;
         let urgent = group.agreed_down_since.is_some()
             || group.failover.stage.is_some()
-            || group.failover.attempted_ms.is_some_and(|at_ms| self.clock.now_ms < at_ms + AFTER_VOTE_MS)
+            || group.failover.attempted_ms.is_some_and(|at_ms| self.clock.now_ms < at_ms + FAST_POLLING_AFTER_VOTE_MS)
             || primary.role == Role::Replica
             || primary.report.is_failing_over
             || primary.restart != Restart::None;
@@ -50,13 +50,15 @@ impl Sentinel {
         for instance in std::iter::once(primary).chain(replicas.values_mut()).chain(sentinels.values_mut()) {
             let is_primary = instance.kind == Kind::Primary;
             let holds_writes = is_primary
-                && (self.holds_hellos(settings, instance.link) || is_handing_over || instance.report.is_failing_over);
+                && (self.is_blocking_hellos(settings, instance.link)
+                    || is_handing_over
+                    || instance.report.is_failing_over);
             self.connect(settings, instance);
             if !self.links.get(&instance.link).is_some_and(|link| link.has_room()) {
                 continue;
             }
             let info_ms = if is_primary && is_handing_over {
-                RECONF_INFO_MS
+                RECONF_INFO_INTERVAL_MS
             } else {
                 self.info_period(instance, urgent, &current)
             };
@@ -93,10 +95,13 @@ impl Sentinel {
             return;
         }
         self.leave_reassigned_address(instance.link);
-        let lines: &[Line] =
-            if instance.kind == Kind::Sentinel { &[Line::Commands] } else { &[Line::Commands, Line::Hellos] };
+        let lines: &[ConnectionKind] = if instance.kind == Kind::Sentinel {
+            &[ConnectionKind::Commands]
+        } else {
+            &[ConnectionKind::Commands, ConnectionKind::Hellos]
+        };
         for line in lines {
-            self.close_silent(settings, instance.link, *line);
+            self.close_if_silent(settings, instance.link, *line);
             let Some(link) = self.links.get_mut(&instance.link) else { return };
             if *link.state(*line) == State::Down && self.clock.is_due(link.retry_ms) {
                 *link.state(*line) = State::Connecting { since_ms: self.clock.now_ms };
@@ -107,7 +112,7 @@ impl Sentinel {
                 {
                     address.host = ip.to_string();
                 }
-                if *line == Line::Commands {
+                if *line == ConnectionKind::Commands {
                     link.uses_last_address = address != link.address;
                 }
                 self.actions.push(Action::Connect { link: instance.link, line: *line, address });
@@ -120,7 +125,7 @@ impl Sentinel {
     ///
     /// Pings would queue up after the blocked message, so this function also closes the connection, to be replaced by a
     /// new one. A node that is really unresponsive does not answer on the new connection either.
-    fn holds_hellos(&mut self, settings: &Settings, id: LinkId) -> bool {
+    fn is_blocking_hellos(&mut self, settings: &Settings, id: LinkId) -> bool {
         let now_ms = self.clock.now_ms;
         let Some(link) = self.links.get_mut(&id) else { return false };
         let timeout_ms = (settings.down_after_ms / 4).min(self.periods.ping_ms) + 2 * link.round_trip_ms;
@@ -128,7 +133,7 @@ impl Sentinel {
             && self.clock.is_due(sent_ms + timeout_ms)
         {
             link.hello_held_ms = Some(now_ms);
-            self.close(id, Line::Commands);
+            self.close(id, ConnectionKind::Commands);
             return true;
         }
         link.hello_held_ms.is_some_and(|at_ms| now_ms < at_ms + HELLO_PAUSE_MS)
@@ -138,28 +143,28 @@ impl Sentinel {
     fn leave_reassigned_address(&mut self, id: LinkId) {
         let Some(link) = self.links.get(&id).filter(|link| link.uses_last_address) else { return };
         let mut looked_up = self.links.values().filter(|other| other.is_up() && !other.uses_last_address);
-        if looked_up.any(|other| self.names.collide(&link.address, &other.address)) {
-            self.look_up_again(id);
+        if looked_up.any(|other| self.names.names_share_address(&link.address, &other.address)) {
+            self.resolve_host_again(id);
         }
     }
 
     /// Forgets the address of a link's host name, and makes the link reconnect.
-    pub(super) fn look_up_again(&mut self, id: LinkId) {
+    pub(super) fn resolve_host_again(&mut self, id: LinkId) {
         let Some(link) = self.links.get(&id) else { return };
         warn!("Another host name has the same address as {}: resolving it again", link.address.host);
         self.names.forget(&link.address.host);
-        self.close(id, Line::Commands);
-        self.close(id, Line::Hellos);
+        self.close(id, ConnectionKind::Commands);
+        self.close(id, ConnectionKind::Hellos);
     }
 
     /// Closes a connection that takes too long to establish or has stopped receiving data.
-    fn close_silent(&mut self, settings: &Settings, id: LinkId, line: Line) {
+    fn close_if_silent(&mut self, settings: &Settings, id: LinkId, line: ConnectionKind) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let is_silent = match *link.state(line) {
             State::Down => false,
             State::Connecting { since_ms } => self.clock.is_due(since_ms + CONNECT_TIMEOUT_MS),
             State::Up { since_ms } if !self.clock.is_due(since_ms + self.periods.min_link_reconnect_ms) => false,
-            State::Up { .. } if line == Line::Hellos => {
+            State::Up { .. } if line == ConnectionKind::Hellos => {
                 self.clock.is_due(link.last_hello_ms + 3 * self.periods.publish_ms)
             }
             State::Up { .. } => {
@@ -175,7 +180,13 @@ impl Sentinel {
         }
     }
 
-    pub(super) fn connected(&mut self, id: LinkId, line: Line, own_ip: Option<IpAddr>, peer_ip: Option<IpAddr>) {
+    pub(super) fn on_connected(
+        &mut self,
+        id: LinkId,
+        line: ConnectionKind,
+        own_ip: Option<IpAddr>,
+        peer_ip: Option<IpAddr>,
+    ) {
         let now_ms = self.clock.now_ms;
         let Some(link) = self.links.get_mut(&id) else { return };
         *link.state(line) = State::Up { since_ms: now_ms };
@@ -183,26 +194,26 @@ impl Sentinel {
         if let Some(ip) = peer_ip {
             self.names.learn(&link.address.host, ip);
         }
-        if line == Line::Commands {
+        if line == ConnectionKind::Commands {
             link.own_ip = own_ip.map(|ip| ip.to_string());
             link.refused_since = None;
         } else {
             link.last_hello_ms = now_ms;
         }
         let greeting = self.handshake(&owner, line);
-        if let Some(link) = self.links.get_mut(&id).filter(|_| line == Line::Hellos) {
+        if let Some(link) = self.links.get_mut(&id).filter(|_| line == ConnectionKind::Hellos) {
             link.handshake_replies = greeting.len();
         }
         for words in greeting {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             match line {
-                Line::Commands => {
+                ConnectionKind::Commands => {
                     self.request(id, &words, Pending::Ignored);
                 }
-                Line::Hellos => self.actions.push(send(id, line, &words)),
+                ConnectionKind::Hellos => self.actions.push(send(id, line, &words)),
             }
         }
-        if line == Line::Commands {
+        if line == ConnectionKind::Commands {
             let word = self.settings_of(&owner).map_or("PING", |settings| settings.command_name("PING")).to_owned();
             self.ping(id, &word);
             if matches!(owner, Owner::Sentinel { .. }) {
@@ -222,7 +233,7 @@ impl Sentinel {
     }
 
     /// Returns the handshake commands for a new connection.
-    fn handshake(&self, owner: &Owner, line: Line) -> Vec<Vec<String>> {
+    fn handshake(&self, owner: &Owner, line: ConnectionKind) -> Vec<Vec<String>> {
         let identity = &self.identity;
         let settings = self.settings_of(owner);
         let (user, password) = match settings {
@@ -235,25 +246,25 @@ impl Sentinel {
         if let Some(password) = password {
             greeting.push([word("AUTH")].into_iter().chain(user.clone()).chain([password.clone()]).collect());
         }
-        let purpose = if line == Line::Commands { "cmd" } else { "pubsub" };
+        let purpose = if line == ConnectionKind::Commands { "cmd" } else { "pubsub" };
         let name = format!("sentinel-{}-{purpose}", identity.id.get(..8).unwrap_or_default());
         greeting.push(vec![word("CLIENT"), "SETNAME".to_owned(), name]);
-        if line == Line::Hellos {
+        if line == ConnectionKind::Hellos {
             greeting.push(vec![word("SUBSCRIBE"), CHANNEL.to_owned()]);
         }
         greeting
     }
 
-    pub(super) fn lost(&mut self, id: LinkId, line: Line, refused: bool) {
+    pub(super) fn on_connection_lost(&mut self, id: LinkId, line: ConnectionKind, refused: bool) {
         let now_ms = self.clock.now_ms;
         let refused_after_ms = self.links.get(&id).and_then(|link| self.settings_of(&link.owner)?.refused_after_ms);
         let Some(link) = self.links.get_mut(&id) else { return };
         let working_since = match (std::mem::take(link.state(line)), line) {
-            (State::Up { since_ms }, Line::Commands) => (link.answered_ms >= since_ms).then_some(since_ms),
-            (State::Up { since_ms }, Line::Hellos) => (link.handshake_replies == 0).then_some(since_ms),
+            (State::Up { since_ms }, ConnectionKind::Commands) => (link.answered_ms >= since_ms).then_some(since_ms),
+            (State::Up { since_ms }, ConnectionKind::Hellos) => (link.handshake_replies == 0).then_some(since_ms),
             (State::Down | State::Connecting { .. }, _) => None,
         };
-        if line == Line::Commands {
+        if line == ConnectionKind::Commands {
             link.pending.clear();
             link.silent_since.get_or_insert(now_ms);
             link.refused_since = if refused { link.refused_since.or(Some(now_ms)) } else { None };
@@ -289,7 +300,7 @@ impl Sentinel {
         let Some(link) = self.links.get(&instance.link) else { return };
         let max_ms = settings.down_after_ms.min(self.periods.ping_ms);
         let ping_ms = match instance.kind {
-            Kind::Primary => (settings.down_after_ms / PINGS_PER_TIMEOUT).max(MIN_PING_MS).min(max_ms),
+            Kind::Primary => (settings.down_after_ms / PINGS_PER_TIMEOUT).max(MIN_PING_INTERVAL_MS).min(max_ms),
             Kind::Replica | Kind::Sentinel => max_ms,
         };
         let pinged_ms = link.pinged_ms.unwrap_or(0);
@@ -312,12 +323,12 @@ impl Sentinel {
     }
 
     fn info_period(&self, instance: &Instance, urgent: bool, primary: &Address) -> u64 {
-        let strays = !instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, primary));
+        let strays = !instance.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, primary));
         let moves = instance.is_promoted || matches!(instance.reconf, Reconf::Sent { .. } | Reconf::Synchronising);
         if moves {
-            RECONF_INFO_MS
+            RECONF_INFO_INTERVAL_MS
         } else if urgent || instance.kind == Kind::Replica && (!instance.report.link_up || strays) {
-            URGENT_INFO_MS.min(self.periods.info_ms)
+            URGENT_INFO_INTERVAL_MS.min(self.periods.info_ms)
         } else {
             self.periods.info_ms
         }
@@ -413,8 +424,9 @@ impl Sentinel {
             .is_some_and(|(since, after_ms)| clock.is_due(since + after_ms));
         let is_primary = instance.kind == Kind::Primary;
         let is_replica = is_primary && instance.role == Role::Replica && {
-            let is_followed =
-                |node: &Instance| instance.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address));
+            let is_followed = |node: &Instance| {
+                instance.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, &node.address))
+            };
             // If the primary replicates a node outside the group, wait longer before marking it down. That node may be
             // a new primary that only another Sentinel knows so far.
             let is_in_group = is_followed(instance) || group.replicas.values().any(is_followed);

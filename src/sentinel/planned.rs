@@ -36,10 +36,10 @@ const REPORT_WAIT_MS: u64 = 500;
 /// Maximum time that writes are paused for a lagging replica.
 pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
 /// How long the old primary may be read-only while the chosen replica has not yet become the primary.
-const TAKEOVER_MS: u64 = 3000;
+const TAKEOVER_TIMEOUT_MS: u64 = 3000;
 /// If a primary has been a replica within its own group for this long, the Sentinel that led its hand-over is assumed
 /// to have died.
-pub(super) const ABANDONED_MS: u64 = TAKEOVER_MS + 2000;
+pub(super) const ABANDONED_MS: u64 = TAKEOVER_TIMEOUT_MS + 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
@@ -68,7 +68,7 @@ pub(crate) enum HandOver {
     Promoting,
 }
 
-fn hand_over_ms(group: &Group) -> u64 {
+fn hand_over_timeout_ms(group: &Group) -> u64 {
     group.settings.failover_timeout_ms.div_ceil(2).min(MAX_HAND_OVER_MS)
 }
 
@@ -114,7 +114,7 @@ impl Sentinel {
     }
 
     pub(super) fn is_fenced(&self, node: &Instance) -> bool {
-        node.report.primary.as_ref().is_some_and(|of| self.names.same(of, &node.address))
+        node.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, &node.address))
     }
 
     /// Waits for a primary that can hand over, and a replica that is connected to it.
@@ -129,7 +129,7 @@ impl Sentinel {
             }
             return;
         }
-        if let Some(obstacle) = obstacle(&group.primary) {
+        if let Some(obstacle) = hand_over_obstacle(&group.primary) {
             return self.cancel_hand_over(group, obstacle);
         }
         let is_awaited = group.replicas.values().any(|node| self.is_report_awaited(group, node));
@@ -139,7 +139,7 @@ impl Sentinel {
         if let Some(name) = self.best_connected_replica(group) {
             self.choose(group, name);
             self.begin_hand_over(group);
-        } else if self.clock.is_due(since + hand_over_ms(group)) {
+        } else if self.clock.is_due(since + hand_over_timeout_ms(group)) {
             self.abort_without_replica(group);
         }
     }
@@ -147,10 +147,11 @@ impl Sentinel {
     fn begin_hand_over(&mut self, group: &mut Group) {
         let Some(replica) = group.promoted() else { return };
         // The primary compares strings, so use the form (name or IP address) in which it lists the replica.
-        let listed = group.primary.report.replicas.iter().find(|listed| self.names.same(listed, &replica.address));
+        let listed =
+            group.primary.report.replicas.iter().find(|listed| self.names.same_address(listed, &replica.address));
         let host = listed.map_or_else(|| self.names.announced_host(&replica.address), |listed| listed.host.clone());
         // Pass a TIMEOUT, so that the primary aborts the FAILOVER by itself if this Sentinel dies.
-        let (port, timeout) = (replica.address.port.to_string(), (2 * hand_over_ms(group)).to_string());
+        let (port, timeout) = (replica.address.port.to_string(), (2 * hand_over_timeout_ms(group)).to_string());
         self.instance_event(Level::Notice, "+failover-state-wait-promotion", group, replica, "");
         self.enter(group, Stage::WaitPromotion);
         self.take_step(group, HandOver::Delegated, "FAILOVER", &["TO", &host, &port, "TIMEOUT", &timeout]);
@@ -179,7 +180,7 @@ impl Sentinel {
             }
             (HandOver::Delegated, Reply::Error(error)) => {
                 info!("The primary of {} does not hand over by itself ({error}): pausing its writes", group.name);
-                let pause_ms = (hand_over_ms(group) + TAKEOVER_MS).to_string();
+                let pause_ms = (hand_over_timeout_ms(group) + TAKEOVER_TIMEOUT_MS).to_string();
                 group.failover.is_paused = true;
                 self.take_step(group, HandOver::Paused, "CLIENT", &["PAUSE", &pause_ms, "WRITE"]);
             }
@@ -216,10 +217,10 @@ impl Sentinel {
             return self.begin_selection(group);
         }
         let is_read_only = primary.role == Role::Replica;
-        let limit_ms = hand_over_ms(group) + if is_read_only { TAKEOVER_MS } else { 0 };
+        let limit_ms = hand_over_timeout_ms(group) + if is_read_only { TAKEOVER_TIMEOUT_MS } else { 0 };
         let is_hopeless = replica.down_since.is_some()
             || self.clock.is_due(group.failover.stage_since + limit_ms)
-            || is_read_only && self.clock.is_due(primary.role_since + TAKEOVER_MS);
+            || is_read_only && self.clock.is_due(primary.role_since + TAKEOVER_TIMEOUT_MS);
         let has_reported = self.has_reported(group, primary);
         let are_current = has_reported && self.has_reported(group, replica);
         let final_history = History { offset: primary.report.stream_offset, ..primary.report.history.clone() };
@@ -238,7 +239,7 @@ impl Sentinel {
                     self.take_step(group, HandOver::Aborting, "FAILOVER", &["ABORT"]);
                 }
             }
-            HandOver::Paused => match obstacle(primary).filter(|_| has_reported) {
+            HandOver::Paused => match hand_over_obstacle(primary).filter(|_| has_reported) {
                 Some(obstacle) => self.cancel_hand_over(group, obstacle),
                 None if has_all => self.fence(group),
                 None if is_hopeless => self.give_up_promotion(group),
@@ -312,7 +313,7 @@ impl Sentinel {
 }
 
 /// Returns the reason why a primary cannot begin a hand-over, if any.
-fn obstacle(primary: &Instance) -> Option<&'static str> {
+fn hand_over_obstacle(primary: &Instance) -> Option<&'static str> {
     if primary.report.is_failing_over {
         Some("the primary is in another hand-over")
     } else if primary.role == Role::Replica {

@@ -9,18 +9,18 @@ use super::group::Group;
 use super::hello::{CHANNEL, Hello};
 use super::info::{Report, Role};
 use super::instance::{Instance, Kind, Reconf};
-use super::link::{Line, LinkId, Owner, Pending};
+use super::link::{ConnectionKind, LinkId, Owner, Pending};
 use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
 use crate::types::byte_text;
 
 /// Hello periods to wait before demoting a replica that reports itself as a primary. It may have been promoted by a
 /// failover that this Sentinel has not seen yet.
-const HELLO_PERIODS: u64 = 4;
+const HELLO_PERIODS_BEFORE_DEMOTION: u64 = 4;
 
 /// Time that each Sentinel gets to reconfigure a node before the next one tries. It covers one INFO period and the
 /// node's CONFIG REWRITE.
-const TURN_MS: u64 = 2000;
+const RECONFIGURATION_TURN_MS: u64 = 2000;
 
 /// The maximum number of replicas, and of Sentinels, per group. Both limits exceed any real deployment, and bound the
 /// state that forged reports can create.
@@ -35,10 +35,10 @@ pub(super) enum Change {
 }
 
 impl Sentinel {
-    pub(super) fn replied(&mut self, id: LinkId, line: Line, reply: &Reply) -> Change {
+    pub(super) fn on_reply(&mut self, id: LinkId, line: ConnectionKind, reply: &Reply) -> Change {
         let now_ms = self.clock.now_ms;
         let Some(link) = self.links.get_mut(&id) else { return Change::None };
-        if line == Line::Hellos {
+        if line == ConnectionKind::Hellos {
             link.last_hello_ms = now_ms;
             let before = self.actions.len();
             if link.handshake_replies > 0 {
@@ -115,14 +115,14 @@ impl Sentinel {
                 self.with_group(group, |machine, group| {
                     let before = machine.store_info(group, None, number, text);
                     machine.find_replicas(group);
-                    machine.note_role(group, None, before);
+                    machine.log_role_change(group, None, before);
                 });
             }
             Owner::Replica { group, name } => {
                 self.with_group(group, |machine, group| {
                     if group.replicas.contains_key(name) {
                         let before = machine.store_info(group, Some(name), number, text);
-                        machine.note_role(group, Some(name), before);
+                        machine.log_role_change(group, Some(name), before);
                         machine.note_refused_sync(group, name);
                         machine.check_replica(group, name);
                     }
@@ -179,7 +179,7 @@ impl Sentinel {
         (before != role).then_some(before)
     }
 
-    fn note_role(&mut self, group: &Group, name: Option<&str>, before: Option<Role>) {
+    fn log_role_change(&mut self, group: &Group, name: Option<&str>, before: Option<Role>) {
         if before.is_none() {
             return;
         }
@@ -196,8 +196,8 @@ impl Sentinel {
         self.recheck_shared_addresses(group, &named);
         self.remove_duplicates(group, &named);
         for address in named {
-            let is_known = group.replicas.values().any(|replica| self.names.same(&replica.address, &address));
-            let is_new = !is_known && !self.names.same(&group.primary.address, &address);
+            let is_known = group.replicas.values().any(|replica| self.names.same_address(&replica.address, &address));
+            let is_new = !is_known && !self.names.same_address(&group.primary.address, &address);
             if is_new && self.names.is_allowed(&address.host) && group.replicas.len() < MAX_REPLICAS {
                 let name = self.add_replica(group, address);
                 self.instance_event(Level::Notice, "+slave", group, &group.replicas[&name], "");
@@ -213,14 +213,14 @@ impl Sentinel {
         for replica in group.replicas.values() {
             let Some(link) = self.links.get_mut(&replica.link) else { continue };
             let collides = named.contains(&replica.address)
-                && named.iter().any(|other| self.names.collide(&replica.address, other));
+                && named.iter().any(|other| self.names.names_share_address(&replica.address, other));
             link.collisions = if collides { link.collisions.saturating_add(1) } else { 0 };
             if link.collisions.is_power_of_two() {
                 doubtful.push(replica.link);
             }
         }
         for link in doubtful {
-            self.look_up_again(link);
+            self.resolve_host_again(link);
         }
     }
 
@@ -230,7 +230,7 @@ impl Sentinel {
         if group.failover.stage.is_some() {
             return;
         }
-        let is_named = |node: &Instance| named.iter().any(|address| self.names.same(address, &node.address));
+        let is_named = |node: &Instance| named.iter().any(|address| self.names.same_address(address, &node.address));
         let is_twin = |node: &&Instance| {
             let is_same = |other: &Instance| node.run_id.is_some() && other.run_id == node.run_id;
             is_same(&group.primary)
@@ -269,7 +269,7 @@ impl Sentinel {
                 // decides when the promotion is complete.
                 let is_awaited =
                     group.failover.stage == Some(Stage::WaitPromotion) && group.failover.hand_over.is_none();
-                if is_awaited && !group.has_chosen_lost_data(replica) {
+                if is_awaited && !group.has_chosen_replica_lost_data(replica) {
                     self.promoted(group);
                 }
             }
@@ -282,8 +282,10 @@ impl Sentinel {
                 let replica = &group.replicas[name];
                 // Do not demote the node yet: another Sentinel may have promoted it, and that Sentinel's hello message
                 // may still be in flight.
-                let wait_ms = HELLO_PERIODS * self.periods.publish_ms;
-                if self.is_settled(group, replica, replica.role_since, wait_ms) && self.point_at_primary(group, name) {
+                let wait_ms = HELLO_PERIODS_BEFORE_DEMOTION * self.periods.publish_ms;
+                if self.is_misconfiguration_stable(group, replica, replica.role_since, wait_ms)
+                    && self.point_at_primary(group, name)
+                {
                     self.instance_event(Level::Notice, "+convert-to-slave", group, &group.replicas[name], "");
                 }
             }
@@ -296,14 +298,14 @@ impl Sentinel {
 
     /// Returns whether a replica's misconfiguration, seen since `since_ms`, is stable enough to correct: a majority has
     /// confirmed the primary since then, or `wait_ms` has passed.
-    fn is_settled(&mut self, group: &Group, replica: &Instance, since_ms: u64, wait_ms: u64) -> bool {
-        self.is_confirmed(group, since_ms)
+    fn is_misconfiguration_stable(&mut self, group: &Group, replica: &Instance, since_ms: u64, wait_ms: u64) -> bool {
+        self.is_primary_confirmed(group, since_ms)
             || self.clock.is_due(since_ms + wait_ms) && replica.was_up_for(wait_ms, self.clock.now_ms)
     }
 
     /// Returns whether a majority of the Sentinels has confirmed the current primary by hello messages. Only messages
     /// received at least a quarter of a hello period after `since_ms` count.
-    fn is_confirmed(&self, group: &Group, since_ms: u64) -> bool {
+    fn is_primary_confirmed(&self, group: &Group, since_ms: u64) -> bool {
         let confirms = |sentinel: &&Instance| sentinel.hello_ms > since_ms + self.periods.publish_ms / 4;
         let voters = group.sentinels.len() + 1;
         group.sentinels.values().filter(confirms).count() + 1 > voters / 2 && !group.sentinels.is_empty()
@@ -320,7 +322,7 @@ impl Sentinel {
         let is_sane = primary.role == Role::Primary
             && primary.down_since.is_none()
             // A primary that has just exited is not marked down yet, and may already have been replaced.
-            && self.may_be_copied(primary)
+            && self.is_safe_to_sync_from(primary)
             && !self.may_have_only_copy(group, &group.replicas[name])
             && !primary.report.is_failing_over
             && group.agreed_down_since.is_none()
@@ -342,9 +344,9 @@ impl Sentinel {
         let Some(replica) = group.replicas.get_mut(name) else { return false };
         let is_turn = replica.recheck_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if is_turn {
-            replica.recheck_ms = Some(now_ms + voters * TURN_MS);
+            replica.recheck_ms = Some(now_ms + voters * RECONFIGURATION_TURN_MS);
         } else {
-            replica.recheck_ms.get_or_insert(now_ms + 1 + ahead * TURN_MS);
+            replica.recheck_ms.get_or_insert(now_ms + 1 + ahead * RECONFIGURATION_TURN_MS);
         }
         is_turn
     }
@@ -353,7 +355,7 @@ impl Sentinel {
     fn track_reconf(&mut self, group: &mut Group, name: &str) {
         let Some(target) = group.promoted().map(|promoted| promoted.address.clone()) else { return };
         let Some(replica) = group.replicas.get_mut(name) else { return };
-        let follows = replica.report.primary.as_ref().is_some_and(|primary| self.names.same(primary, &target));
+        let follows = replica.report.primary.as_ref().is_some_and(|primary| self.names.same_address(primary, &target));
         if matches!(replica.reconf, Reconf::Sent { .. }) && follows {
             replica.reconf = Reconf::Synchronising;
             self.instance_event(Level::Notice, "+slave-reconf-inprog", group, &group.replicas[name], "");
@@ -369,9 +371,10 @@ impl Sentinel {
     fn fix_wrong_primary(&mut self, group: &mut Group, name: &str) {
         let replica = &group.replicas[name];
         let wait_ms = group.settings.failover_timeout_ms;
-        let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same(of, &group.primary.address));
+        let follows =
+            replica.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, &group.primary.address));
         if !follows
-            && self.is_settled(group, replica, replica.follows_since, wait_ms)
+            && self.is_misconfiguration_stable(group, replica, replica.follows_since, wait_ms)
             && self.point_at_primary(group, name)
         {
             self.instance_event(Level::Notice, "+fix-slave-config", group, &group.replicas[name], "");
@@ -388,7 +391,7 @@ impl Sentinel {
         link.handshake_replies -= 1;
         if link.handshake_replies == 0 && matches!(reply, Reply::Error(_)) {
             link.retry_ms = retry_ms;
-            self.close(id, Line::Hellos);
+            self.close(id, ConnectionKind::Hellos);
         }
     }
 
@@ -409,17 +412,17 @@ impl Sentinel {
         if hello.run_id == self.identity.id {
             // If this Sentinel's own address were listed under another ID, it would query itself and count its vote
             // twice.
-            return self.forget_others_at(&hello.sentinel, &hello.run_id);
+            return self.forget_other_sentinels_at(&hello.sentinel, &hello.run_id);
         }
         if !self.names.is_allowed(&hello.primary.host) {
             return;
         }
         if !self.is_plausible_epoch(hello.epoch.max(hello.config_epoch)) {
-            self.with_group(&hello.group, |machine, group| machine.catch_up(group));
+            self.with_group(&hello.group, |machine, group| machine.advance_epoch_by_max_jump(group));
             return;
         }
         let is_known = self.groups.get(&hello.group).map(|group| {
-            let same = |sentinel: &Instance| self.names.same(&sentinel.address, &hello.sentinel);
+            let same = |sentinel: &Instance| self.names.same_address(&sentinel.address, &hello.sentinel);
             group.sentinels.get(&hello.run_id).is_some_and(same)
         });
         match is_known {
@@ -441,7 +444,7 @@ impl Sentinel {
     /// Registers a Sentinel that is new or has changed its address.
     fn register_sentinel(&mut self, hello: &Hello) {
         let (id, address) = (&hello.run_id, &hello.sentinel);
-        self.forget_others_at(address, id);
+        self.forget_other_sentinels_at(address, id);
         let moved = self.groups.get(&hello.group).is_some_and(|group| group.sentinels.contains_key(id));
         if moved {
             return self.move_sentinel(hello);
@@ -458,10 +461,11 @@ impl Sentinel {
     }
 
     /// Removes all Sentinels at `address` whose ID is not `id`.
-    fn forget_others_at(&mut self, address: &Address, id: &str) {
+    fn forget_other_sentinels_at(&mut self, address: &Address, id: &str) {
         let mut all = Vec::new();
         for group in self.groups.values() {
-            let is_gone = |sentinel: &&Instance| sentinel.name != id && self.names.same(&sentinel.address, address);
+            let is_gone =
+                |sentinel: &&Instance| sentinel.name != id && self.names.same_address(&sentinel.address, address);
             all.extend(group.sentinels.values().filter(is_gone).map(|gone| (group.name.clone(), gone.name.clone())));
         }
         for (name, gone) in all {
@@ -518,7 +522,7 @@ impl Sentinel {
     fn adopt_configuration(&mut self, group: &mut Group, hello: &Hello) {
         group.config_epoch = hello.config_epoch;
         self.unsaved = true;
-        if self.names.same(&group.current_primary().address, &hello.primary) {
+        if self.names.same_address(&group.current_primary().address, &hello.primary) {
             return;
         }
         if let Some(sentinel) = group.sentinels.get(&hello.run_id) {
@@ -526,7 +530,7 @@ impl Sentinel {
         }
         let old = group.current_primary().address.clone();
         self.switch_primary(group, &hello.primary);
-        self.reconfigure_clients(group, "observer", &old, &hello.primary);
+        self.queue_client_reconfig_script(group, "observer", &old, &hello.primary);
     }
 }
 

@@ -14,12 +14,12 @@ use super::link::Link;
 
 /// How long Sentinel looks for a node that still has the data after the primary has restarted empty. The other nodes
 /// may be restarting too.
-const SEARCH_MS: u64 = 10_000;
+const LOST_DATA_SEARCH_MS: u64 = 10_000;
 
 /// The number of `failover-timeout` periods to wait before making a node with data replicate an empty primary. This
 /// applies if this Sentinel did not see the primary restart. Another Sentinel that did see the restart may need two
 /// periods before it can start a failover.
-const DOUBT_PERIODS: u64 = 3;
+const EMPTY_PRIMARY_WAIT_PERIODS: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Restart {
@@ -64,7 +64,7 @@ impl Instance {
     /// Whether this node has data that `primary` lost in its restart, and may be promoted.
     pub(super) fn has_data_lost_by(&self, primary: &Instance) -> bool {
         let report = &self.report;
-        let is_related = |lost: &History| report.history.shared_with(lost).is_some();
+        let is_related = |lost: &History| report.history.shared_offset(lost).is_some();
         let has_more = report.has_keys == Some(true)
             && primary.history.as_ref().is_some_and(is_related)
             && !primary.report.history.contains(&report.history);
@@ -80,7 +80,7 @@ impl Group {
 
     /// Returns whether the replica chosen for promotion has lost its data since it was chosen. Either it has restarted
     /// empty, or it has synced from the empty primary while another node still has the data.
-    pub(super) fn has_chosen_lost_data(&self, chosen: &Instance) -> bool {
+    pub(super) fn has_chosen_replica_lost_data(&self, chosen: &Instance) -> bool {
         chosen.has_restarted_empty() || self.has_primary_lost_data() && !chosen.has_data_lost_by(&self.primary)
     }
 }
@@ -93,7 +93,7 @@ impl Sentinel {
         if !replica.report.refuses_sync || primary.has_restarted_empty() || !replica.has_data_lost_by(primary) {
             return;
         }
-        let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same(of, &primary.address));
+        let follows = replica.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, &primary.address));
         // The replica may know the primary by another address.
         if follows || would_be_emptied(replica, primary) {
             group.primary.history = Some(replica.report.history.clone());
@@ -104,7 +104,7 @@ impl Sentinel {
     /// Accepts the new history of a restarted primary when no node has the old data.
     pub(super) fn expire_empty_restart(&mut self, group: &mut Group) {
         if let Restart::Empty { since_ms } = group.primary.restart
-            && self.clock.is_due(since_ms + SEARCH_MS)
+            && self.clock.is_due(since_ms + LOST_DATA_SEARCH_MS)
             && !group.has_primary_lost_data()
         {
             group.primary.accept_history();
@@ -113,14 +113,14 @@ impl Sentinel {
 
     /// Returns whether other nodes may sync from `primary`. This requires an INFO reply on the current connection, and
     /// that the primary has not lost its data in a restart.
-    pub(super) fn may_be_copied(&self, primary: &Instance) -> bool {
+    pub(super) fn is_safe_to_sync_from(&self, primary: &Instance) -> bool {
         let is_current = |link: &Link| link.up_since().is_some_and(|since_ms| primary.info_ms >= Some(since_ms));
         self.links.get(&primary.link).is_some_and(is_current) && primary.restart == Restart::None
     }
 
     /// Returns whether `node` may have the only copy of the data, and so must not be pointed at the primary yet.
     pub(super) fn may_have_only_copy(&self, group: &Group, node: &Instance) -> bool {
-        let until_ms = node.follows_since + DOUBT_PERIODS * group.settings.failover_timeout_ms;
+        let until_ms = node.follows_since + EMPTY_PRIMARY_WAIT_PERIODS * group.settings.failover_timeout_ms;
         would_be_emptied(node, &group.primary) && self.clock.now_ms < until_ms
     }
 }
@@ -128,5 +128,5 @@ impl Sentinel {
 fn would_be_emptied(node: &Instance, primary: &Instance) -> bool {
     node.report.has_keys == Some(true)
         && primary.report.has_keys == Some(false)
-        && node.report.history.shared_with(&primary.report.history).is_none()
+        && node.report.history.shared_offset(&primary.report.history).is_none()
 }

@@ -1,7 +1,7 @@
 //! Runtime configuration of a Sentinel: `SENTINEL SET`, `CONFIG` and `DEBUG`.
 
 use super::commands::ReplyState;
-use super::directives::{MAX_WORD, change_setting};
+use super::directives::{MAX_ARGUMENT_BYTES, change_setting};
 use super::group::Group;
 use super::periods::MAX_PERIOD_MS;
 use super::{Level, Sentinel};
@@ -18,7 +18,7 @@ const SCRIPTS_DENIED: Error = Error::text(
 );
 
 /// The parameters of `SENTINEL CONFIG`, in the order in which Redis shows them.
-const GLOBAL: [&str; 7] = [
+const GLOBAL_PARAMETERS: [&str; 7] = [
     "resolve-hostnames",
     "announce-hostnames",
     "announce-ip",
@@ -42,8 +42,10 @@ impl Sentinel {
             while let Some((option, values)) = rest.split_first() {
                 let option = option.to_ascii_lowercase();
                 let count = if option == "rename-command" { 2 } else { 1 };
-                let Some((values, remaining)) = values.split_at_checked(count) else { return Err(unknown(&rest[0])) };
-                if values.iter().any(|value| value.len() > MAX_WORD) {
+                let Some((values, remaining)) = values.split_at_checked(count) else {
+                    return Err(unknown_option_error(&rest[0]));
+                };
+                if values.iter().any(|value| value.len() > MAX_ARGUMENT_BYTES) {
                     return Err(Error::with(format!("ERR The value of '{option}' is too long")));
                 }
                 if denies_scripts && option.ends_with("-script") {
@@ -73,8 +75,8 @@ impl Sentinel {
         }
         let value = values.first().map_or("", String::as_str);
         change_setting(&mut group.settings, option, value).map_err(|error| {
-            if error == super::directives::UNKNOWN {
-                unknown(option)
+            if error == super::directives::UNKNOWN_DIRECTIVE_ERROR {
+                unknown_option_error(option)
             } else if option.ends_with("-script") {
                 Error::with(format!("ERR {}", error.trim_end_matches('.')))
             } else {
@@ -94,11 +96,11 @@ impl Sentinel {
             let patterns: Vec<&[u8]> = args.iter_from(3).collect();
             let is_wanted =
                 |name: &&str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes(), Case::Insensitive));
-            let wanted: Vec<&str> = GLOBAL.into_iter().filter(is_wanted).collect();
+            let wanted: Vec<&str> = GLOBAL_PARAMETERS.into_iter().filter(is_wanted).collect();
             out.map(wanted.len());
             for name in wanted {
                 out.bulk_str(name);
-                out.bulk(&byte_text::decode(&self.global(name)));
+                out.bulk(&byte_text::decode(&self.global_parameter_value(name)));
             }
             return Ok(ReplyState::Written);
         }
@@ -117,7 +119,7 @@ impl Sentinel {
         let mut level = None;
         let result = words.chunks(2).try_for_each(|pair| {
             let name = pair[0].to_ascii_lowercase();
-            if !GLOBAL.contains(&name.as_str()) {
+            if !GLOBAL_PARAMETERS.contains(&name.as_str()) {
                 return Err(Error::with(format!("ERR Invalid argument '{}' to SENTINEL CONFIG SET", pair[0])));
             }
             if seen.contains(&name) {
@@ -127,7 +129,7 @@ impl Sentinel {
                 return Err(Error::with(format!("ERR Missing argument '{}' value", pair[0])));
             };
             let invalid = || Error::with(format!("ERR Invalid value '{value}' to SENTINEL CONFIG SET '{}'", pair[0]));
-            if value.len() > MAX_WORD {
+            if value.len() > MAX_ARGUMENT_BYTES {
                 return Err(Error::with(format!("ERR The value of '{name}' is too long")));
             }
             if name == "loglevel" {
@@ -155,7 +157,7 @@ impl Sentinel {
         Ok(ReplyState::WhenSaved)
     }
 
-    fn global(&self, name: &str) -> String {
+    fn global_parameter_value(&self, name: &str) -> String {
         let flag = |on: bool| if on { "yes" } else { "no" }.to_owned();
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let identity = &self.identity;
@@ -197,6 +199,6 @@ impl Sentinel {
     }
 }
 
-fn unknown(option: &str) -> Error {
+fn unknown_option_error(option: &str) -> Error {
     Error::with(format!("ERR Unknown option or number of arguments for SENTINEL SET '{option}'"))
 }

@@ -8,7 +8,7 @@ const MAX_QUEUED: usize = 256;
 const MAX_RUNNING: usize = 16;
 const MAX_TRIES: u32 = 10;
 /// The exit code with which a script requests a retry.
-const TRY_AGAIN: i32 = 1;
+const RETRY_EXIT_CODE: i32 = 1;
 
 pub(crate) struct Job {
     id: u64,
@@ -80,7 +80,7 @@ impl Sentinel {
     pub(super) fn script_ended(&mut self, job: u64, code: i32, signal: i32) {
         let Some(index) = self.scripts.jobs.iter().position(|known| known.id == job) else { return };
         let job = &mut self.scripts.jobs[index];
-        if (signal != 0 || code == TRY_AGAIN) && job.tries < MAX_TRIES {
+        if (signal != 0 || code == RETRY_EXIT_CODE) && job.tries < MAX_TRIES {
             job.is_running = false;
             job.pid = 0;
             // Exponential backoff.

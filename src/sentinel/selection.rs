@@ -24,7 +24,7 @@ const REPORT_WAIT_MS: u64 = 5000;
 
 /// The quality of a node's data, best first. It takes precedence over `replica-priority`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Standing {
+enum DataQuality {
     /// The node is already a primary, and has at least as much data as any replica. Clients may have written to it
     /// since its promotion.
     TookOver,
@@ -38,7 +38,7 @@ enum Standing {
 
 struct Candidate<'a> {
     node: &'a Instance,
-    standing: Standing,
+    standing: DataQuality,
     /// The offset up to which the node has the primary's history.
     shared: u64,
 }
@@ -72,10 +72,10 @@ impl Sentinel {
             return;
         }
         let best = self.best_candidate(group, |_| true);
-        if self.keeps_primary(group, best.as_ref()) {
+        if self.should_restore_primary(group, best.as_ref()) {
             return self.restore_primary(group);
         }
-        let is_sound = best.as_ref().is_some_and(|best| best.standing <= Standing::Follows);
+        let is_sound = best.as_ref().is_some_and(|best| best.standing <= DataQuality::Follows);
         let name = best.map(|best| best.node.name.clone());
         let is_loading =
             |node: &Instance| node.report.is_loading && node.down_since.is_none() && node.priority != Some(0);
@@ -137,7 +137,7 @@ impl Sentinel {
     /// Returns the name of the best replica whose replication link to the primary is up.
     pub(super) fn best_connected_replica(&self, group: &Group) -> Option<String> {
         let best = self.best_candidate(group, |node| node.role == Role::Replica && node.report.link_up)?;
-        (best.standing == Standing::Follows).then(|| best.node.name.clone())
+        (best.standing == DataQuality::Follows).then(|| best.node.name.clone())
     }
 
     fn is_eligible(&self, group: &Group, node: &Instance) -> bool {
@@ -162,17 +162,17 @@ impl Sentinel {
         let is_good = |node: &&Instance| self.is_eligible(group, node) && !node.report.is_loading && is_wanted(node);
         let nodes: Vec<&Instance> = group.replicas.values().filter(is_good).collect();
         let reference = self.reference_history(group, &nodes)?;
-        let shared = |node: &Instance| node.report.history.shared_with(reference);
+        let shared = |node: &Instance| node.report.history.shared_offset(reference);
         let max_shared = nodes.iter().filter_map(|node| shared(node)).max();
         let is_primary_empty = group.has_primary_lost_data();
         let may_copy = |node: &Instance| is_primary_empty && node.role == Role::Replica && !node.report.refuses_sync;
         let candidates = nodes.iter().map(|&node| {
             let standing = match shared(node) {
-                None if node.report.has_keys == Some(false) => Standing::Empty,
-                None => Standing::Unrelated,
-                Some(_) if node.report.is_syncing || may_copy(node) => Standing::Syncing,
-                shared if node.role == Role::Primary && shared == max_shared => Standing::TookOver,
-                Some(_) => Standing::Follows,
+                None if node.report.has_keys == Some(false) => DataQuality::Empty,
+                None => DataQuality::Unrelated,
+                Some(_) if node.report.is_syncing || may_copy(node) => DataQuality::Syncing,
+                shared if node.role == Role::Primary && shared == max_shared => DataQuality::TookOver,
+                Some(_) => DataQuality::Follows,
             };
             Candidate { node, standing, shared: shared(node).unwrap_or(0) }
         });
@@ -181,7 +181,7 @@ impl Sentinel {
             let priority = node.priority.unwrap_or(DEFAULT_PRIORITY);
             let offsets = Reverse((shared, node.report.history.offset));
             (
-                standing.max(Standing::Follows),
+                standing.max(DataQuality::Follows),
                 is_stale,
                 standing,
                 priority,
@@ -195,11 +195,12 @@ impl Sentinel {
     /// Returns the primary's history. If that is unknown, or none of `nodes` shares it, returns the history of the most
     /// advanced replica.
     fn reference_history<'a>(&self, group: &'a Group, nodes: &[&'a Instance]) -> Option<&'a History> {
-        let is_shared = |known: &&History| nodes.iter().any(|node| node.report.history.shared_with(known).is_some());
+        let is_shared = |known: &&History| nodes.iter().any(|node| node.report.history.shared_offset(known).is_some());
         let furthest = || {
             let progress = |node: &&&Instance| {
                 let report = &node.report;
-                let follows = report.primary.as_ref().is_some_and(|of| self.names.same(of, &group.primary.address));
+                let follows =
+                    report.primary.as_ref().is_some_and(|of| self.names.same_address(of, &group.primary.address));
                 (report.has_keys != Some(false), follows, report.history.offset)
             };
             nodes.iter().max_by_key(progress).map(|node| &node.report.history)
@@ -209,21 +210,21 @@ impl Sentinel {
 
     /// Returns whether the old primary should be made a primary again. That is the case if it has become a replica
     /// without a successor, as in an interrupted hand-over, and no replica has more data.
-    fn keeps_primary(&self, group: &Group, best: Option<&Candidate<'_>>) -> bool {
+    fn should_restore_primary(&self, group: &Group, best: Option<&Candidate<'_>>) -> bool {
         let Group { primary, replicas, failover, .. } = group;
         let report = &primary.report;
         let was_handing_over = self.is_fenced(primary) || report.is_failing_over;
         // Check the state of the node that the old primary replicates. The link status alone is not enough, because the
         // link is also down during a full sync from a healthy primary.
         let follows_no_primary = replicas.values().any(|node| {
-            let is_followed = report.primary.as_ref().is_some_and(|of| self.names.same(&node.address, of));
+            let is_followed = report.primary.as_ref().is_some_and(|of| self.names.same_address(&node.address, of));
             is_followed && (node.down_since.is_some() || node.role == Role::Replica)
         });
         let is_better = |best: &Candidate<'_>| {
             let has_more = best.node.role == Role::Primary || best.node.report.history.offset > report.history.offset;
-            best.standing <= Standing::Syncing && best.shared >= report.history.offset && has_more
+            best.standing <= DataQuality::Syncing && best.shared >= report.history.offset && has_more
         };
-        let is_empty = report.has_keys == Some(false) && best.is_some_and(|best| best.standing > Standing::Syncing);
+        let is_empty = report.has_keys == Some(false) && best.is_some_and(|best| best.standing > DataQuality::Syncing);
         failover.request != Some(Request::Forced)
             && failover.epoch > group.config_epoch
             && primary.role == Role::Replica

@@ -52,14 +52,14 @@ impl Store {
 
     /// Returns whether the configuration overrides this directive.
     fn is_configured(&self, words: &[String]) -> bool {
-        !ALWAYS_SAVED.contains(&words[0].as_str()) && self.configured.iter().any(|other| same_subject(other, words))
+        !ALWAYS_SAVED.contains(&words[0].as_str()) && self.configured.iter().any(|other| set_same_option(other, words))
     }
 
     /// Returns the contents of the state file for these directives.
     fn text(&self, lines: &[String]) -> String {
         let kept = lines.iter().filter_map(|line| match words(line) {
             Some(words) if self.is_configured(&words) => {
-                is(&words, "monitor").then(|| line.replacen("monitor", PRIMARY, 1))
+                is_directive(&words, "monitor").then(|| line.replacen("monitor", PRIMARY, 1))
             }
             _ => Some(line.clone()),
         });
@@ -70,12 +70,12 @@ impl Store {
     fn merge(&self, kept: Vec<Vec<String>>) -> Vec<Vec<String>> {
         let mut all = self.configured.clone();
         for words in kept {
-            let names_primary = is(&words, "monitor") || is(&words, PRIMARY);
-            match all.iter_mut().find(|other| is(other, "monitor") && other.get(1) == words.get(1)) {
+            let names_primary = is_directive(&words, "monitor") || is_directive(&words, PRIMARY);
+            match all.iter_mut().find(|other| is_directive(other, "monitor") && other.get(1) == words.get(1)) {
                 // The primary's address comes from the saved state, and the quorum from the configuration.
                 Some(line) if names_primary => copy_address(line, &words),
                 // The group was removed from the configuration.
-                None if is_group_directive(&words[0]) && !is(&words, "monitor") && words.len() > 2 => {}
+                None if is_group_directive(&words[0]) && !is_directive(&words, "monitor") && words.len() > 2 => {}
                 _ if self.is_configured(&words) => {}
                 _ => all.push(words),
             }
@@ -122,7 +122,7 @@ fn deduplicate(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> 
     for line in lines {
         let mut line = line.clone();
         let is_copy = |earlier: &SentinelLine| {
-            is_saved(earlier) != is_saved(&line) && exclude_each_other(&earlier.words, &line.words)
+            is_saved(earlier) != is_saved(&line) && are_conflicting_directives(&earlier.words, &line.words)
         };
         if let Some(index) = kept.iter().position(is_copy) {
             let earlier = kept.remove(index);
@@ -136,8 +136,8 @@ fn deduplicate(file: Option<&Path>, lines: &[SentinelLine]) -> Vec<Vec<String>> 
 }
 
 /// Whether both lines monitor the same group, or rename the same command.
-fn exclude_each_other(one: &[String], other: &[String]) -> bool {
-    (is(one, "monitor") || is(one, "rename-command")) && same_subject(one, other)
+fn are_conflicting_directives(one: &[String], other: &[String]) -> bool {
+    (is_directive(one, "monitor") || is_directive(one, "rename-command")) && set_same_option(one, other)
 }
 
 /// Copies the primary's address from another `monitor` line for the group.
@@ -170,17 +170,17 @@ fn read(path: &Path) -> io::Result<Vec<Vec<String>>> {
     lines.map(|(number, line)| words(line).ok_or_else(|| damaged(number))).collect()
 }
 
-fn is(words: &[String], name: &str) -> bool {
+fn is_directive(words: &[String], name: &str) -> bool {
     words[0].eq_ignore_ascii_case(name)
 }
 
 /// Whether both lines set the same thing, whatever their values.
-fn same_subject(one: &[String], other: &[String]) -> bool {
+fn set_same_option(one: &[String], other: &[String]) -> bool {
     let name = |words: &[String]| words[0].to_ascii_lowercase().replace("primary-", "master-");
     let same_command = || one.get(2).zip(other.get(2)).is_some_and(|(one, other)| one.eq_ignore_ascii_case(other));
     (one.get(1) == other.get(1) || !is_group_directive(&one[0]))
         && name(one) == name(other)
-        && (!is(one, "rename-command") || same_command())
+        && (!is_directive(one, "rename-command") || same_command())
 }
 
 #[cfg(test)]
@@ -191,7 +191,7 @@ mod tests {
     fn a_directive_repeated_on_the_command_line_is_kept_once() {
         let file = PathBuf::from("/etc/sentinel.conf");
         let from = |origin: &LineOrigin, text: &str| {
-            let line = |words| SentinelLine { origin: origin.clone(), number: 1, words, hint: None };
+            let line = |words| SentinelLine { origin: origin.clone(), number: 1, words, hint_for_directive: None };
             text.lines().filter_map(words).map(line).collect::<Vec<_>>()
         };
         let included = from(

@@ -19,11 +19,11 @@ use crate::resp::reply::Reply;
 
 /// The short interval at which Sentinels are asked again while they do not yet agree that the primary is down. They
 /// usually detect the same failure slightly later.
-const ASK_SOON_MS: u64 = 50;
+const FAST_ASK_INTERVAL_MS: u64 = 50;
 /// How long after the primary was marked down the other Sentinels are asked at the short interval.
-const SOON_MS: u64 = 1000;
+const FAST_ASK_DURATION_MS: u64 = 1000;
 /// The number of `ask-period` intervals for which another Sentinel's reply to IS-MASTER-DOWN-BY-ADDR stays valid.
-const OPINION_PERIODS: u64 = 5;
+const OPINION_VALIDITY_PERIODS: u64 = 5;
 
 /// The largest jump in the epoch that is accepted in one step.
 const MAX_EPOCH_JUMP: u64 = 1 << 32;
@@ -53,11 +53,11 @@ impl Sentinel {
         };
         let host = self.names.announced_host(&group.primary.address);
         let (port, epoch) = (group.primary.address.port.to_string(), epoch.to_string());
-        let waits = group.agreed_down_since.is_none() && now_ms < down_since + SOON_MS;
-        let period_ms = if waits { ASK_SOON_MS.min(self.periods.ask_ms) } else { self.periods.ask_ms };
+        let waits = group.agreed_down_since.is_none() && now_ms < down_since + FAST_ASK_DURATION_MS;
+        let period_ms = if waits { FAST_ASK_INTERVAL_MS.min(self.periods.ask_ms) } else { self.periods.ask_ms };
         for sentinel in group.sentinels.values_mut() {
             let opinion = &mut sentinel.opinion;
-            if now_ms > opinion.replied_ms + OPINION_PERIODS * self.periods.ask_ms {
+            if now_ms > opinion.replied_ms + OPINION_VALIDITY_PERIODS * self.periods.ask_ms {
                 opinion.is_down = false;
                 opinion.leader = None;
             }
@@ -98,7 +98,7 @@ impl Sentinel {
 
     /// Advances the epoch by the largest allowed step, towards a Sentinel that is too far ahead. Otherwise the two
     /// could never cooperate.
-    pub(super) fn catch_up(&mut self, group: &Group) {
+    pub(super) fn advance_epoch_by_max_jump(&mut self, group: &Group) {
         self.learn_epoch(group, self.epoch + MAX_EPOCH_JUMP);
     }
 

@@ -226,7 +226,7 @@ mod tests {
     use crate::resp::parser::{Limits, Parser};
 
     /// The frame of a request, and its arguments.
-    type Carried<'a> = (Option<&'a [u8]>, Vec<&'a [u8]>);
+    type FrameAndArguments<'a> = (Option<&'a [u8]>, Vec<&'a [u8]>);
 
     #[test]
     fn requests_preserve_frames_and_arguments() {
@@ -252,7 +252,7 @@ mod tests {
             batch.push(origin, CommandId(2), &large.args(), None);
             batch.push(origin, CommandId(3), &OwnedArgs::from_iter(["DEL", "d", ""]).args(), None);
         }
-        let carried: Vec<Carried<'_>> = batch
+        let carried: Vec<FrameAndArguments<'_>> = batch
             .requests
             .iter()
             .map(|request| batch.args(request))

@@ -317,7 +317,7 @@ impl Client {
 
     /// Applies backpressure: pauses the client if it has too many commands, or too many bytes, in flight to other
     /// shards.
-    pub(crate) fn limit_replies(&mut self) {
+    pub(crate) fn pause_if_too_much_in_flight(&mut self) {
         if self.output.replies.len() >= MAX_PENDING_REPLIES
             || self.output.replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES
         {
@@ -357,7 +357,7 @@ impl Client {
 
     /// Clears the CLIENT CACHING flag after a command. The flag stays set after a CLIENT subcommand, and while commands
     /// are queued in MULTI.
-    pub(crate) fn end_caching(&mut self, commands: &Commands, id: Option<CommandId>) {
+    pub(crate) fn clear_caching_flag(&mut self, commands: &Commands, id: Option<CommandId>) {
         let Some(settings) = &mut self.tracking else { return };
         if settings.caching
             && !self.session.modes.in_multi
@@ -371,7 +371,7 @@ impl Client {
     /// Copies the session's ASKING and READONLY flags for a newly arrived command. The command keeps these values even
     /// if it runs later.
     #[inline]
-    pub(crate) fn begin_routing(&mut self) {
+    pub(crate) fn capture_routing_flags(&mut self) {
         self.routing =
             self.routing.with(Routing::ASKING, self.session.asking).with(Routing::READ_ONLY, self.session.read_only);
     }
@@ -384,7 +384,7 @@ impl Client {
     /// Discards the reply written since `start`, because the client has suppressed it.
     pub(crate) fn drop_reply(&mut self, start: ReplyStart) {
         self.output.ready.truncate(start.out);
-        self.output.replies.unstash(start.waiting);
+        self.output.replies.truncate_stashed_replies(start.waiting);
     }
 
     /// Returns the size of all pending output, in bytes.
@@ -393,12 +393,12 @@ impl Client {
         let deferred = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
         let unsaved = self.output.awaiting_fsync.as_ref().map_or(0, |unsaved| unsaved.1.len());
-        self.written_bytes() + unsaved + held + self.output.sending_bytes + deferred
+        self.buffered_output_bytes() + unsaved + held + self.output.sending_bytes + deferred
     }
 
     /// Returns the number of bytes written for the client but not yet passed to its socket.
     #[inline]
-    pub(crate) fn written_bytes(&self) -> usize {
+    pub(crate) fn buffered_output_bytes(&self) -> usize {
         self.output.ready.len() + self.output.replies.stashed_bytes()
     }
 

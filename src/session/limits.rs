@@ -15,4 +15,4 @@ pub const KEEP_BUFFER_BYTES: usize = 64 * 1024;
 pub const SPARE_BUFFERS: usize = 128;
 
 /// The client table is checked in this many parts, one part per periodic sweep. There are ten sweeps per second.
-pub(crate) const SWEEP_PARTS: usize = 10;
+pub(crate) const SWEEPS_PER_FULL_PASS: usize = 10;

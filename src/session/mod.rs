@@ -153,7 +153,7 @@ impl Session {
     }
 
     /// Clears ASKING after a command, unless a MULTI block is being queued.
-    pub(crate) fn end_asking(&mut self) {
+    pub(crate) fn clear_asking_flag(&mut self) {
         self.asking &= self.modes.in_multi;
     }
 

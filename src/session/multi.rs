@@ -96,13 +96,13 @@ pub(crate) struct Running {
     pub log: LogBlock,
     /// In cluster mode, set once a MULTI block that may write has been suspended. The node could lose the block's slot
     /// during the wait.
-    pub tentative: Option<Tentative>,
+    pub tentative: Option<TentativeReply>,
 }
 
 /// The slot and reply position of a running MULTI block in cluster mode. The reply becomes invalid if the node loses
 /// the slot before the block finishes.
 #[derive(Clone, Copy)]
-pub(crate) struct Tentative {
+pub(crate) struct TentativeReply {
     pub slot: u16,
     /// The start of the reply, or `None` once part of it may have been sent.
     pub start: Option<ReplyStart>,

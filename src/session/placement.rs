@@ -14,10 +14,10 @@
 
 use std::cell::Cell;
 
-const COMFORTABLE: f64 = 0.7;
-const SATURATED: f64 = 0.9;
-const EVEN_GAP: f64 = 0.1;
-const UNEVEN_GAP: f64 = 0.25;
+const MAX_TARGET_LOAD: f64 = 0.7;
+const SATURATED_LOAD: f64 = 0.9;
+const BALANCED_LOAD_GAP: f64 = 0.1;
+const UNBALANCED_LOAD_GAP: f64 = 0.25;
 /// A connection is moved only if its load is at most this fraction of the load difference between the two shards.
 /// Moving a busier connection would just reverse the imbalance.
 const MAX_GAP_FRACTION: f64 = 0.75;
@@ -27,7 +27,7 @@ pub(crate) const MAX_MOVES_PER_ROUND: usize = 512;
 /// The amount subtracted from the affinity score when a sampled key is not on the currently leading shard. A key on the
 /// leading shard adds 1, so the score rises only if more than three quarters of the sampled keys are on that shard.
 const MISS_PENALTY: u8 = 3;
-const HOME_SCORE: u8 = 32;
+const MIN_SCORE_FOR_HOME_SHARD: u8 = 32;
 const MAX_SCORE: u8 = 64;
 
 /// The per-client state used to choose the client's shard.
@@ -65,7 +65,7 @@ impl Affinity {
     }
 
     pub(crate) fn home(self) -> Option<usize> {
-        (self.score >= HOME_SCORE).then_some(self.shard.into())
+        (self.score >= MIN_SCORE_FOR_HOME_SHARD).then_some(self.shard.into())
     }
 }
 
@@ -96,12 +96,12 @@ pub(crate) fn plan<Id: Copy>(own: usize, shards: &[ShardLoad], mut candidates: V
     let mut plan = Plan { own, shards: shards.to_vec(), sources_per_target: crowd, moves: Vec::new() };
     if own >= shards.len() {
         plan.move_candidates(&mut candidates, |plan, _| {
-            plan.others().min_by_key(|shard| plan.shards[*shard].connections)
+            plan.other_shards().min_by_key(|shard| plan.shards[*shard].connections)
         });
     } else {
-        plan.follow_keys(&mut candidates);
+        plan.move_connections_to_their_keys(&mut candidates);
         plan.even_out_counts(&mut candidates);
-        plan.relieve(&mut candidates);
+        plan.offload_if_saturated(&mut candidates);
     }
     plan.moves
 }
@@ -116,7 +116,7 @@ struct Plan<Id> {
 }
 
 impl<Id: Copy> Plan<Id> {
-    fn follow_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
+    fn move_connections_to_their_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         self.move_candidates(candidates, |plan, candidate| {
             let home = candidate.home.filter(|home| *home != plan.own && *home < plan.shards.len())?;
             // Always allow the move if the shard that owns the keys has no connections and its load comes mostly from
@@ -128,7 +128,8 @@ impl<Id: Copy> Plan<Id> {
 
     fn even_out_counts(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         let mean = self.shards.iter().map(|shard| shard.connections).sum::<usize>().div_ceil(self.shards.len());
-        let short: Vec<usize> = self.others().filter(|shard| self.shards[*shard].connections * 8 < mean * 7).collect();
+        let short: Vec<usize> =
+            self.other_shards().filter(|shard| self.shards[*shard].connections * 8 < mean * 7).collect();
         self.move_candidates(candidates, |plan, candidate| {
             if plan.shards[plan.own].connections <= mean || candidate.home == Some(plan.own) {
                 return None;
@@ -138,17 +139,19 @@ impl<Id: Copy> Plan<Id> {
         });
     }
 
-    fn relieve(&mut self, candidates: &mut Vec<Candidate<Id>>) {
-        if self.shards[self.own].busy < SATURATED || self.idlest().is_none_or(|(_, gap)| gap < UNEVEN_GAP) {
+    fn offload_if_saturated(&mut self, candidates: &mut Vec<Candidate<Id>>) {
+        if self.shards[self.own].busy < SATURATED_LOAD
+            || self.least_busy_other_shard().is_none_or(|(_, gap)| gap < UNBALANCED_LOAD_GAP)
+        {
             return;
         }
         candidates.retain(|candidate| candidate.is_settled && candidate.load > 0.0);
         let is_home = |candidate: &Candidate<Id>| candidate.home == Some(self.own);
         candidates.sort_by(|a, b| is_home(a).cmp(&is_home(b)).then(a.load.total_cmp(&b.load)));
         self.move_candidates(candidates, |plan, candidate| {
-            let (shard, gap) = plan.idlest()?;
+            let (shard, gap) = plan.least_busy_other_shard()?;
             let is_main_user = candidate.home == Some(plan.own) && plan.shards[plan.own].connections == 1;
-            (!is_main_user && gap > EVEN_GAP && candidate.load <= gap * MAX_GAP_FRACTION).then_some(shard)
+            (!is_main_user && gap > BALANCED_LOAD_GAP && candidate.load <= gap * MAX_GAP_FRACTION).then_some(shard)
         });
     }
 
@@ -175,17 +178,17 @@ impl<Id: Copy> Plan<Id> {
     }
 
     fn has_room(&self, shard: usize, load: f64) -> bool {
-        self.shards[shard].busy + load <= COMFORTABLE.max(self.shards[self.own].busy - load + EVEN_GAP)
+        self.shards[shard].busy + load <= MAX_TARGET_LOAD.max(self.shards[self.own].busy - load + BALANCED_LOAD_GAP)
     }
 
     /// Returns the least busy other shard, and how far its load is below this shard's.
-    fn idlest(&self) -> Option<(usize, f64)> {
-        let shard = self.others().min_by(|a, b| self.shards[*a].busy.total_cmp(&self.shards[*b].busy))?;
+    fn least_busy_other_shard(&self) -> Option<(usize, f64)> {
+        let shard = self.other_shards().min_by(|a, b| self.shards[*a].busy.total_cmp(&self.shards[*b].busy))?;
         Some((shard, self.shards[self.own].busy - self.shards[shard].busy))
     }
 
     /// Iterates over the other shards, starting after this one so that different shards break ties differently.
-    fn others(&self) -> impl Iterator<Item = usize> {
+    fn other_shards(&self) -> impl Iterator<Item = usize> {
         (1..=self.shards.len()).map(|step| (self.own + step) % self.shards.len()).filter(|shard| *shard != self.own)
     }
 }
@@ -199,7 +202,7 @@ mod tests {
     ///
     /// `base` is each active shard's load from other shards' clients. Each element of `groups` describes identical
     /// connections: their count, their current shard, their load, and the shard that owns their keys.
-    fn settle(base: &[f64], groups: &[(usize, usize, f64, Option<usize>)]) -> Vec<usize> {
+    fn run_until_stable(base: &[f64], groups: &[(usize, usize, f64, Option<usize>)]) -> Vec<usize> {
         let mut all: Vec<_> =
             groups.iter().flat_map(|&(count, shard, load, home)| vec![(shard, load, home); count]).collect();
         for _ in 0..8 {
@@ -223,28 +226,31 @@ mod tests {
 
     #[test]
     fn connections_follow_the_active_shards() {
-        assert_eq!(settle(&[0.0; 2], &[(2000, 2, 0.0001, None)]), [1000, 1000]);
-        assert_eq!(settle(&[0.0; 2], &[(2000, 0, 0.0005, None)]), [1000, 1000]);
+        assert_eq!(run_until_stable(&[0.0; 2], &[(2000, 2, 0.0001, None)]), [1000, 1000]);
+        assert_eq!(run_until_stable(&[0.0; 2], &[(2000, 0, 0.0005, None)]), [1000, 1000]);
         let groups: Vec<_> = (0..15).map(|shard| (64, shard, 0.015, None)).collect();
-        assert_eq!(settle(&[0.0; 16], &groups), [60; 16]);
+        assert_eq!(run_until_stable(&[0.0; 16], &groups), [60; 16]);
     }
 
     #[test]
     fn nearly_even_load_moves_nothing() {
-        assert_eq!(settle(&[0.1, 0.0], &[(53, 0, 0.017, None), (47, 1, 0.017, None)]), [53, 47]);
-        assert_eq!(settle(&[0.0; 2], &[(1, 0, 1.0, None)]), [1, 0]);
+        assert_eq!(run_until_stable(&[0.1, 0.0], &[(53, 0, 0.017, None), (47, 1, 0.017, None)]), [53, 47]);
+        assert_eq!(run_until_stable(&[0.0; 2], &[(1, 0, 1.0, None)]), [1, 0]);
     }
 
     #[test]
     fn light_connections_leave_a_saturated_shard() {
-        assert_eq!(settle(&[0.0; 2], &[(1, 0, 0.95, None), (20, 0, 0.002, None), (21, 1, 0.002, None)]), [1, 41]);
-        assert_eq!(settle(&[0.95, 0.0], &[(20, 0, 0.01, None), (20, 1, 0.01, None)]), [0, 40]);
+        assert_eq!(
+            run_until_stable(&[0.0; 2], &[(1, 0, 0.95, None), (20, 0, 0.002, None), (21, 1, 0.002, None)]),
+            [1, 41]
+        );
+        assert_eq!(run_until_stable(&[0.95, 0.0], &[(20, 0, 0.01, None), (20, 1, 0.01, None)]), [0, 40]);
     }
 
     #[test]
     fn connections_follow_their_keys_unless_that_overloads() {
-        assert_eq!(settle(&[0.0; 2], &[(10, 0, 0.02, Some(1)), (10, 1, 0.02, Some(1))]), [0, 20]);
-        assert_eq!(settle(&[0.0, 0.6], &[(10, 0, 0.02, Some(1)), (10, 1, 0.02, Some(1))]), [10, 10]);
+        assert_eq!(run_until_stable(&[0.0; 2], &[(10, 0, 0.02, Some(1)), (10, 1, 0.02, Some(1))]), [0, 20]);
+        assert_eq!(run_until_stable(&[0.0, 0.6], &[(10, 0, 0.02, Some(1)), (10, 1, 0.02, Some(1))]), [10, 10]);
     }
 
     #[test]
@@ -262,7 +268,7 @@ mod tests {
                 for total in 1..=10 {
                     for (shard, home) in [(0, None), (1, None), (0, Some(0)), (1, Some(0))] {
                         let load = f64::from(total) / 10.0 / count as f64;
-                        settle(&[f64::from(base) / 10.0, 0.0], &[(count, shard, load, home)]);
+                        run_until_stable(&[f64::from(base) / 10.0, 0.0], &[(count, shard, load, home)]);
                     }
                 }
             }

@@ -13,7 +13,7 @@ use crate::resp::{Mark, Out};
 use crate::runtime::ExecutorId;
 
 /// The size at which the buffer of out-of-order replies is compacted, by removing the replies that were already output.
-const COMPACT_BYTES: usize = 256 * 1024;
+const STASH_COMPACTION_THRESHOLD_BYTES: usize = 256 * 1024;
 
 enum Slot {
     /// Awaiting a reply from shard `on`. `bytes` is the request size, and `muted` means that the reply is discarded.
@@ -109,7 +109,7 @@ impl Replies {
     }
 
     /// Returns the shard from which the oldest pending reply is expected.
-    pub(crate) fn first_awaited(&self) -> Option<ExecutorId> {
+    pub(crate) fn shard_of_oldest_pending_reply(&self) -> Option<ExecutorId> {
         match self.slots.front() {
             Some(Slot::Waiting { on, .. }) => Some(*on),
             Some(Slot::Ready { .. }) | None => None,
@@ -131,7 +131,7 @@ impl Replies {
     }
 
     /// Discards buffered replies from the end of the queue until the queue's length is `slots`.
-    pub(crate) fn unstash(&mut self, slots: usize) {
+    pub(crate) fn truncate_stashed_replies(&mut self, slots: usize) {
         while self.slots.len() > slots
             && let Some(Slot::Ready { start, .. }) = self.slots.back()
         {
@@ -196,7 +196,7 @@ impl Replies {
             self.stash.clear();
             self.dropped = Mark::default();
             self.awaits_key_command = false;
-        } else if self.stash.buf.len() > COMPACT_BYTES {
+        } else if self.stash.buf.len() > STASH_COMPACTION_THRESHOLD_BYTES {
             self.compact();
         }
     }
@@ -248,7 +248,7 @@ mod tests {
         let first = replies.wait(1, false);
         replies.stash(|stash| stash.buf.extend_from_slice(b"two "));
         let third = replies.wait(2, false);
-        assert_eq!(replies.first_awaited(), Some(1));
+        assert_eq!(replies.shard_of_oldest_pending_reply(), Some(1));
         let answer = Out::from(b"three one ".to_vec());
         replies.answer(third, &answer, at(0)..at(6), &mut out);
         assert!(out.is_empty());
@@ -258,13 +258,13 @@ mod tests {
     }
 
     #[test]
-    fn a_push_leaves_right_after_its_reply() {
+    fn a_push_is_output_right_after_its_reply() {
         let (mut replies, mut out) = (Replies::default(), Out::default());
         let awaited = [1, 2].map(|core| replies.wait(core, false));
         let stashed = replies.next_sequence();
         replies.insert_after(awaited[1], |stash| stash.buf.push(b'b'));
         // Large enough to trigger compaction while the earlier push is still queued.
-        replies.insert_after(awaited[0], |stash| stash.buf.extend(vec![b' '; 2 * COMPACT_BYTES]));
+        replies.insert_after(awaited[0], |stash| stash.buf.extend(vec![b' '; 2 * STASH_COMPACTION_THRESHOLD_BYTES]));
         replies.stash(|stash| stash.buf.push(b'3'));
         replies.insert_after(stashed, |stash| stash.buf.push(b'c'));
         replies.insert_after(awaited[0], |stash| stash.buf.push(b'a'));
@@ -272,7 +272,7 @@ mod tests {
             let reply = Out::from(reply.to_vec());
             replies.answer(sequence, &reply, Mark::default()..reply.end(), &mut out);
         }
-        assert_eq!(flat(&out).replace(' ', ""), "1a2b3c");
+        assert_eq!(to_client_text(&out).replace(' ', ""), "1a2b3c");
         assert!(!replies.contains(stashed) && replies.stashed_bytes() == 0);
     }
 
@@ -294,7 +294,7 @@ mod tests {
     }
 
     /// Returns the text that the client would read.
-    fn flat(out: &Out) -> String {
+    fn to_client_text(out: &Out) -> String {
         String::from_utf8(out.to_vec()).expect("text")
     }
 
@@ -337,7 +337,7 @@ mod tests {
         /// Replies are released complete and in order, whatever order they arrive in and however long the queue stays
         /// non-empty. Dropping a muted reply does not affect its neighbours.
         #[test]
-        fn replies_leave_in_order(steps in prop::collection::vec(step(), 1..200), seed in any::<u64>()) {
+        fn replies_are_output_in_command_order(steps in prop::collection::vec(step(), 1..200), seed in any::<u64>()) {
             let (mut replies, mut out) = (Replies::default(), Out::default());
             let (mut waiting, mut expected, mut random) = (Vec::new(), String::new(), seed);
             let deliver = |replies: &mut Replies, out: &mut Out, answers: Vec<(u32, Out)>| {
@@ -357,7 +357,7 @@ mod tests {
             for (number, Step { kind, attached, answers }) in steps.into_iter().enumerate() {
                 let reply = reply(number, &attached);
                 if matches!(kind, Kind::Local | Kind::Remote) {
-                    expected += &flat(&reply);
+                    expected += &to_client_text(&reply);
                 }
                 match kind {
                     Kind::Remote | Kind::RemoteMuted => waiting.push((replies.wait(1, kind == Kind::RemoteMuted), reply)),
@@ -366,7 +366,7 @@ mod tests {
                         if replies.is_empty() { out.append(&reply) } else { replies.stash(|stash| stash.append(&reply)) }
                         if kind == Kind::LocalMuted {
                             out.truncate(start);
-                            replies.unstash(slots);
+                            replies.truncate_stashed_replies(slots);
                         }
                     }
                 }
@@ -379,7 +379,7 @@ mod tests {
             }
             deliver(&mut replies, &mut out, waiting);
             prop_assert!(replies.is_empty() && replies.stash.is_empty());
-            prop_assert_eq!(flat(&out), expected);
+            prop_assert_eq!(to_client_text(&out), expected);
         }
     }
 }

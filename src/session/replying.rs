@@ -72,7 +72,7 @@ impl ClientTable {
         client.output.replies.skip_sequence();
         // After a MULTI block, the client's last command is EXEC, not the last queued command.
         let id = if reason.has(PauseReason::TRANSACTION) { None } else { client.traffic.last_command };
-        client.end_caching(commands, id);
+        client.clear_caching_flag(commands, id);
     }
 
     /// Resumes a client that was waiting for a reply that has just arrived from another shard.

@@ -6,7 +6,7 @@
 //! - A client appears at most once in the flush list (`Output::queued`).
 
 use super::client::{Client, Connection, PauseReason};
-use super::limits::{KEEP_BUFFER_BYTES, SPARE_BUFFERS, SWEEP_PARTS};
+use super::limits::{KEEP_BUFFER_BYTES, SPARE_BUFFERS, SWEEPS_PER_FULL_PASS};
 use crate::acl::Users;
 use crate::resp::Out;
 use crate::runtime::SocketId;
@@ -88,12 +88,12 @@ impl ClientTable {
     /// Iterates over the next fraction of the clients for periodic checks. [`SWEEPS_PER_FULL_PASS`] calls cover the
     /// whole table.
     pub(crate) fn sweep(&mut self) -> impl Iterator<Item = &mut Connection> {
-        let limit = self.connections.len().div_ceil(SWEEP_PARTS);
+        let limit = self.connections.len().div_ceil(SWEEPS_PER_FULL_PASS);
         next_part(&mut self.connections, &mut self.sweep_from, limit)
     }
 
     /// Iterates over up to `limit` clients, continuing after those of the previous call.
-    pub(crate) fn next_to_weigh(&mut self, limit: usize) -> impl Iterator<Item = &mut Connection> {
+    pub(crate) fn next_for_load_estimate(&mut self, limit: usize) -> impl Iterator<Item = &mut Connection> {
         next_part(&mut self.connections, &mut self.weigh_from, limit)
     }
 
@@ -173,7 +173,7 @@ impl ClientTable {
 
     /// Looks up a client for writing, and gives it a recycled output buffer if it has none.
     #[inline]
-    pub(crate) fn with_output(&mut self, socket: SocketId) -> Option<&mut Client> {
+    pub(crate) fn get_for_writing(&mut self, socket: SocketId) -> Option<&mut Client> {
         let client = &mut find(&mut self.connections, socket)?.client;
         assign_spare_buffer(&mut self.spare_outputs, client);
         Some(client)

@@ -10,7 +10,7 @@ const LONG_BURST_NS: u64 = 40_000;
 const VERY_LONG_BURST_NS: u64 = 2_000_000;
 /// The score added for a long burst. A short burst subtracts 1.
 const LONG_BURST_SCORE: u8 = 2;
-const HEAVY_SCORE: u8 = 8;
+const MIN_SCORE_FOR_HEAVY: u8 = 8;
 const MAX_SCORE: u8 = 12;
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Usage {
 
     #[inline]
     pub(crate) fn is_heavy(&self) -> bool {
-        (self.score >= HEAVY_SCORE) | (self.burst_ns >= VERY_LONG_BURST_NS)
+        (self.score >= MIN_SCORE_FOR_HEAVY) | (self.burst_ns >= VERY_LONG_BURST_NS)
     }
 }
 

@@ -44,9 +44,9 @@ use std::sync::Arc;
 
 use tracing::{error, warn};
 
-pub(crate) use clients::in_process::{InProcess, OpenNode};
+pub(crate) use clients::in_process::{InProcess, PasswordlessAccess};
 pub(crate) use clients::listeners;
-pub(crate) use clients::pauses::{Hold, Pause};
+pub(crate) use clients::pauses::{Pause, WritePauseReason};
 pub(crate) use cluster::migration;
 pub(crate) use data::loading;
 pub(crate) use env::Env;
@@ -91,7 +91,7 @@ pub(crate) struct Shard {
     /// ACL users and the ACL log.
     access: pipeline::admission::acl::Access,
     /// Clients that are moving to another shard.
-    moves: rebalance::client_moves::Moves,
+    moves: rebalance::client_moves::ClientMoves,
     pauses: clients::pauses::Pauses,
     pubsub: push::pubsub::PubSub,
     /// Client-side caching (CLIENT TRACKING).
@@ -238,7 +238,7 @@ impl Service for Shard {
         }
         self.invalidator().end_tick(io);
         backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
-        self.pubsub.send_pushed(&mut self.clients, io);
+        self.pubsub.flush_subscribers(&mut self.clients, io);
         // Nothing below writes data. A send can leave as soon as it is queued, because a full submission queue is
         // submitted at once.
         self.close_log(io);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::InProcess;
 use super::rebalance::add_shards::Request;
-use super::rebalance::client_moves::Transit;
+use super::rebalance::client_moves::MoveExclusion;
 use super::rebalance::coordinator::cpu_gauge::Processors;
 use super::scripts::LongScripts;
 use crate::base::clock;
@@ -37,7 +37,7 @@ pub(crate) struct Shared {
     pub started: Instant,
     /// Total number of clients. It cannot be summed from the shards while clients move.
     all_clients: AtomicUsize,
-    pub(super) transit: Transit,
+    pub(super) transit: MoveExclusion,
     pub next_client_id: AtomicU64,
     /// The next entry id for each kind of command log.
     pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
@@ -109,7 +109,7 @@ impl Shared {
             replication_id,
             started: Instant::now(),
             all_clients: AtomicUsize::new(0),
-            transit: Transit::default(),
+            transit: MoveExclusion::default(),
             next_client_id: AtomicU64::new(1),
             next_log_ids: Default::default(),
             sequencer: Sequencer::default(),

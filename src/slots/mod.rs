@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn known_values() {
+    fn slots_match_known_values() {
         assert_eq!(crc16(b"123456789"), 0x31C3);
         assert_eq!(crc16(b""), 0);
         assert_eq!(slot_of(b"foo"), 12182);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn tags() {
+    fn only_the_hash_tag_determines_the_slot() {
         assert_eq!(hashed_part(b"{user1000}.following"), b"user1000");
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"{user1000}.followers"));
         assert_eq!(hashed_part(b"foo{}{bar}"), b"foo{}{bar}");

@@ -153,7 +153,7 @@ impl Snapshot {
         self.early.push(chunk);
     }
 
-    pub(crate) fn take_early(&mut self) -> Vec<Chunk> {
+    pub(crate) fn take_deferred_chunks(&mut self) -> Vec<Chunk> {
         std::mem::take(&mut self.early)
     }
 
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_consumers_of_a_cut_get_the_same_bytes_and_the_last_returns_the_credit() {
+    fn all_readers_get_the_same_bytes_and_the_slowest_limits_the_shards() {
         let mut snapshot = Snapshot::new(1, SnapshotFormat::Rdb, Delivery::File { is_base: false });
         let sinks = [snapshot.add_sink(), snapshot.add_sink()];
         snapshot.begin(&SnapshotHeader { shards: 1, ..SnapshotHeader::default() }, None);

@@ -41,7 +41,7 @@ impl Inbox {
         waiting.bytes += size_of::<Messages>() + batch.bytes();
         waiting.batches.push(batch);
         if waiting.bytes > INBOX_BYTES {
-            let summary = Messages::covering(&waiting.batches);
+            let summary = Messages::invalidate_all_for_clients_of(&waiting.batches);
             *waiting = Waiting { batches: vec![summary], bytes: 0 };
         }
         !self.is_filled.swap(true, Ordering::Release)

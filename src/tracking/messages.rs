@@ -121,13 +121,13 @@ impl Messages {
 
     pub fn add(&mut self, socket: SocketId, reason: Reason, place: Place, text: &Text) {
         if self.overflowed.is_some() {
-            return self.add_anything(socket, reason);
+            return self.add_all_keys_invalidation(socket, reason);
         }
         let before = memory::thread_bytes();
         let _ahead = text.evicted.then(|| Uncounted::reserve(self.bytes.len() + 2 * text.bytes.len()));
         let range = match &self.last {
             Some((serial, range)) if *serial == text.serial => range.clone(),
-            Some(_) | None => self.keep_text(&text.bytes),
+            Some(_) | None => self.store_text(&text.bytes),
         };
         self.last = Some((text.serial, range.clone()));
         self.list.push(Notice { socket, reason, place, text: Some(range), evicted: text.evicted });
@@ -137,17 +137,17 @@ impl Messages {
             self.uncounted.add_since(before);
         }
         if self.bytes() > MESSAGE_BYTES {
-            *self = Messages::covering(std::slice::from_ref(self));
+            *self = Messages::invalidate_all_for_clients_of(std::slice::from_ref(self));
         }
     }
 
-    fn keep_text(&mut self, text: &[u8]) -> Range<u32> {
+    fn store_text(&mut self, text: &[u8]) -> Range<u32> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(text);
         start as u32..self.bytes.len() as u32
     }
 
-    fn add_anything(&mut self, socket: SocketId, reason: Reason) {
+    fn add_all_keys_invalidation(&mut self, socket: SocketId, reason: Reason) {
         // An invalidation of all keys need not distinguish a client's own changes.
         let reason = if reason == Reason::Own { Reason::Read } else { reason };
         if self.overflowed.get_or_insert_default().insert((socket, reason)) {
@@ -156,10 +156,10 @@ impl Messages {
     }
 
     /// Returns a list with one all-keys invalidation for each client in `batches`.
-    pub(super) fn covering(batches: &[Messages]) -> Messages {
+    pub(super) fn invalidate_all_for_clients_of(batches: &[Messages]) -> Messages {
         let mut summary = Messages::default();
         for notice in batches.iter().flat_map(|batch| &batch.list) {
-            summary.add_anything(notice.socket, notice.reason);
+            summary.add_all_keys_invalidation(notice.socket, notice.reason);
         }
         summary
     }
@@ -189,7 +189,7 @@ impl Messages {
                 // Later changes must be reported to this client again.
                 notified.remove(&(socket, notice.reason));
             }
-            notice.text = notice.text().map(|range| mine.keep_text(&bytes[range]));
+            notice.text = notice.text().map(|range| mine.store_text(&bytes[range]));
             mine.list.push(notice);
         }
         (!mine.is_empty()).then_some(mine)

@@ -15,7 +15,7 @@ use super::Tracker;
 use super::settings::Interest;
 
 /// The maximum number of clients in one [`RouteCache`]. A full cache is cleared, which also drops disconnected clients.
-const CACHED_CLIENTS: usize = 16 * 1024;
+const MAX_CACHED_CLIENTS: usize = 16 * 1024;
 
 /// Where a client's invalidations go, and which of them it wants.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +69,7 @@ impl RouteCache {
         }
         // Read the version before the route, so that an outdated route is never cached under a newer version.
         let version = routes.version.load(Ordering::Acquire);
-        if version != self.version || self.by_client.len() >= CACHED_CLIENTS {
+        if version != self.version || self.by_client.len() >= MAX_CACHED_CLIENTS {
             *self = RouteCache { version, by_client: HashMap::new() };
         }
         *self.by_client.entry(client).or_insert_with(|| routes.get(client))
@@ -126,8 +126,8 @@ mod tests {
             routes.set(client(index), route);
             assert_eq!(targets(&mut cache, &routes), expected);
         }
-        assert!((2..2 * CACHED_CLIENTS).all(|index| cache.get(&routes, client(index)).is_none()));
-        assert!(cache.by_client.len() <= CACHED_CLIENTS);
+        assert!((2..2 * MAX_CACHED_CLIENTS).all(|index| cache.get(&routes, client(index)).is_none()));
+        assert!(cache.by_client.len() <= MAX_CACHED_CLIENTS);
         assert_eq!(targets(&mut cache, &routes), [None, Some(7)]);
     }
 }

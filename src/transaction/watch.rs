@@ -118,7 +118,7 @@ impl WatchTable {
         }
     }
 
-    pub(crate) fn modified(&mut self, db: usize, hash: KeyHash) {
+    pub(crate) fn mark_modified(&mut self, db: usize, hash: KeyHash) {
         self.last += 1;
         if let Some(version) = self.keys.get_mut(&name(db, hash)) {
             version.version = self.last;
@@ -159,8 +159,8 @@ mod tests {
         let first = table.watch(0, hash);
         assert!(table.is_unchanged(&watched(first)));
         assert_eq!(table.watch(0, hash), first);
-        table.modified(0, hash);
-        table.modified(1, hash);
+        table.mark_modified(0, hash);
+        table.mark_modified(1, hash);
         assert!(!table.is_unchanged(&watched(first)));
         let second = table.watch(0, hash);
         for _ in 0..3 {

@@ -112,7 +112,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_looking_at_each_bit(
+        fn count_and_find_match_a_bit_by_bit_scan(
             bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 1..100),
             ends in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
         ) {

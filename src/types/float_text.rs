@@ -237,7 +237,7 @@ fn drop_low_bits(value: u128, count: u32, sticky: bool) -> u128 {
 mod tests {
     use super::*;
 
-    const TINY: Format = Format { mantissa_bits: 3, min_exponent: -4, max_exponent: 4 };
+    const TINY_FORMAT: Format = Format { mantissa_bits: 3, min_exponent: -4, max_exponent: 4 };
 
     fn finite(mantissa: u64, exponent: i32) -> Rounded {
         Rounded::Finite { mantissa, exponent }
@@ -265,7 +265,7 @@ mod tests {
             (u128::MAX, -132, false, finite(1, -4)),
             (u128::MAX, i64::MIN / 4, false, Rounded::Zero),
         ] {
-            assert_eq!(round(value, exponent, sticky, TINY), expected, "{value} * 2^{exponent}");
+            assert_eq!(round(value, exponent, sticky, TINY_FORMAT), expected, "{value} * 2^{exponent}");
         }
     }
 
@@ -283,7 +283,7 @@ mod tests {
             ("1e-999999999999999999999", Rounded::Zero),
         ] {
             let Some(FloatText::Decimal(decimal)) = scan(text.as_bytes()) else { panic!("{text}") };
-            assert_eq!(decimal.round(TINY), expected, "{text}");
+            assert_eq!(decimal.round(TINY_FORMAT), expected, "{text}");
         }
     }
 }

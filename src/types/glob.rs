@@ -53,7 +53,7 @@ fn match_one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
         [b'\\', escaped, ..] => (*escaped, 2),
         [literal, ..] => (*literal, 1),
     };
-    same(literal, byte, case).then_some(len)
+    bytes_equal(literal, byte, case).then_some(len)
 }
 
 /// Matches `byte` against a character class. `class` starts after the `[`. Also returns the class's length, including
@@ -79,7 +79,7 @@ fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
                 at += 3;
             }
             [literal, ..] => {
-                found |= same(*literal, byte, case);
+                found |= bytes_equal(*literal, byte, case);
                 at += 1;
             }
         }
@@ -87,7 +87,7 @@ fn match_class(class: &[u8], byte: u8, case: Case) -> (bool, usize) {
     (found != negated, at)
 }
 
-fn same(a: u8, b: u8, case: Case) -> bool {
+fn bytes_equal(a: u8, b: u8, case: Case) -> bool {
     match case {
         Case::Sensitive => a == b,
         Case::Insensitive => a.eq_ignore_ascii_case(&b),
@@ -111,12 +111,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn sensitive(pattern: &str, text: &str) -> bool {
+    fn matches_case_sensitively(pattern: &str, text: &str) -> bool {
         matches(pattern.as_bytes(), text.as_bytes(), Case::Sensitive)
     }
 
     #[test]
-    fn patterns_of_every_kind() {
+    fn wildcards_classes_and_escapes_match() {
         for (pattern, text, expected) in [
             ("hello", "hello", true),
             ("hello", "hell", false),
@@ -161,7 +161,7 @@ mod tests {
             ("\\?a", "?a", true),
             ("user:*:[0-9]?", "user:x:y:42", true),
         ] {
-            assert_eq!(sensitive(pattern, text), expected, "{pattern:?} on {text:?}");
+            assert_eq!(matches_case_sensitively(pattern, text), expected, "{pattern:?} on {text:?}");
         }
     }
 
@@ -177,7 +177,7 @@ mod tests {
         ] {
             assert_eq!(matches(pattern.as_bytes(), text.as_bytes(), Case::Insensitive), expected, "{pattern:?}");
         }
-        assert!(!sensitive("MAX*", "maxmemory"));
+        assert!(!matches_case_sensitively("MAX*", "maxmemory"));
     }
 
     #[test]
@@ -188,10 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_stay_cheap() {
+    fn patterns_with_many_stars_match_quickly() {
         let pattern = "a*".repeat(5000) + "b";
         let text = "a".repeat(20_000);
-        assert!(!sensitive(&pattern, &text));
+        assert!(!matches_case_sensitively(&pattern, &text));
     }
 
     /// A naive reference implementation.
@@ -214,7 +214,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4000))]
 
         #[test]
-        fn agrees_with_the_definition(pattern in bytes_of(b"ab**?[]^-\\A", 10), text in bytes_of(b"abAB]-\\*", 8)) {
+        fn agrees_with_a_naive_matcher(pattern in bytes_of(b"ab**?[]^-\\A", 10), text in bytes_of(b"abAB]-\\*", 8)) {
             for case in [Case::Sensitive, Case::Insensitive] {
                 let expected = if text.is_empty() { pattern.is_empty() } else { reference(&pattern, &text, case) };
                 prop_assert_eq!(matches(&pattern, &text, case), expected);
@@ -222,7 +222,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_match_or_not(pattern: Vec<u8>, text: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(pattern: Vec<u8>, text: Vec<u8>) {
             matches(&pattern, &text, Case::Insensitive);
         }
     }

@@ -11,7 +11,7 @@ use num_bigint::BigUint;
 
 use super::float_text::{self, FloatText, Format, Rounded};
 
-const EXTENDED: Format = Format { mantissa_bits: 64, min_exponent: -16445, max_exponent: 16320 };
+const X87_FORMAT: Format = Format { mantissa_bits: 64, min_exponent: -16445, max_exponent: 16320 };
 
 /// Redis rejects numbers of this many bytes or more (`MAX_LONG_DOUBLE_CHARS`).
 const MAX_CHARS: usize = 5 * 1024;
@@ -36,7 +36,7 @@ enum Magnitude {
     Nan,
 }
 
-const ZERO: Magnitude = Magnitude::Finite { mantissa: 0, exponent: EXTENDED.min_exponent };
+const ZERO: Magnitude = Magnitude::Finite { mantissa: 0, exponent: X87_FORMAT.min_exponent };
 
 impl From<Rounded> for Magnitude {
     fn from(rounded: Rounded) -> Magnitude {
@@ -52,7 +52,7 @@ impl LongDouble {
     /// The greatest finite value.
     pub(crate) const MAX: LongDouble = LongDouble {
         negative: false,
-        magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: EXTENDED.max_exponent },
+        magnitude: Magnitude::Finite { mantissa: u64::MAX, exponent: X87_FORMAT.max_exponent },
     };
     /// The least finite value.
     pub(crate) const MIN: LongDouble = LongDouble { negative: true, ..LongDouble::MAX };
@@ -71,8 +71,8 @@ impl LongDouble {
         }
         let (negative, rounded, is_zero) = match float_text::scan(text)? {
             FloatText::Infinity { negative } => return Some(LongDouble { negative, magnitude: Magnitude::Infinite }),
-            FloatText::Decimal(decimal) => (decimal.negative, decimal.round(EXTENDED), decimal.is_zero()),
-            FloatText::Hex(hex) => (hex.negative, hex.round(EXTENDED), hex.is_zero()),
+            FloatText::Decimal(decimal) => (decimal.negative, decimal.round(X87_FORMAT), decimal.is_zero()),
+            FloatText::Hex(hex) => (hex.negative, hex.round(X87_FORMAT), hex.is_zero()),
         };
         match rounded {
             Rounded::Infinite => None,
@@ -89,7 +89,7 @@ impl LongDouble {
     /// Formats the value without an exponent, rounded to 17 decimal places and without trailing zeros (`LD_STR_HUMAN`).
     pub(crate) fn to_text(self) -> String {
         let digits = match self.magnitude {
-            Magnitude::Finite { mantissa, exponent } => fixed_point(mantissa, exponent),
+            Magnitude::Finite { mantissa, exponent } => format_fixed_point(mantissa, exponent),
             Magnitude::Infinite => "inf".into(),
             Magnitude::Nan => return "nan".into(),
         };
@@ -99,7 +99,7 @@ impl LongDouble {
 
 impl From<i64> for LongDouble {
     fn from(value: i64) -> LongDouble {
-        let rounded = float_text::round(value.unsigned_abs().into(), 0, false, EXTENDED);
+        let rounded = float_text::round(value.unsigned_abs().into(), 0, false, X87_FORMAT);
         LongDouble { negative: value < 0, magnitude: rounded.into() }
     }
 }
@@ -155,7 +155,7 @@ fn add_finite((negative, a, e): (bool, u64, i32), (other_negative, b, f): (bool,
     } else {
         (other_negative, smaller - larger)
     };
-    let rounded = float_text::round(sum, i64::from(e) - i64::from(GUARD_BITS), false, EXTENDED);
+    let rounded = float_text::round(sum, i64::from(e) - i64::from(GUARD_BITS), false, X87_FORMAT);
     LongDouble { negative, magnitude: rounded.into() }
 }
 
@@ -169,7 +169,7 @@ fn shift_right_sticky(value: u128, count: u32) -> u128 {
 
 /// Formats `mantissa * 2^exponent` in decimal, rounded to [`FRACTION_DIGITS`] places with ties to even, without
 /// trailing zeros.
-fn fixed_point(mantissa: u64, exponent: i32) -> String {
+fn format_fixed_point(mantissa: u64, exponent: i32) -> String {
     if exponent >= 0 {
         return (BigUint::from(mantissa) << exponent).to_string();
     }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// Results of INCRBYFLOAT in redis-server 7.0.15 on x86-64.
-    const RECORDED: &[(&str, &str, &str)] = &[
+    const RECORDED_REDIS_SUMS: &[(&str, &str, &str)] = &[
         ("10.5", "0.1", "10.6"),
         ("5.0e3", "2.0e2", "5200"),
         ("3", "1.1", "4.1"),
@@ -244,8 +244,8 @@ mod tests {
     ];
 
     #[test]
-    fn sums_are_those_redis_replies() {
-        for (a, b, expected) in RECORDED {
+    fn sums_match_redis_replies() {
+        for (a, b, expected) in RECORDED_REDIS_SUMS {
             assert_eq!(sum(a, b), *expected, "{a} + {b}");
             assert_eq!(sum(b, a), *expected, "{b} + {a}");
         }
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(largest.to_text().len(), 4933);
         assert!(!(largest + largest).is_finite());
         let smallest = LongDouble::parse(b"3.6e-4951").unwrap();
-        assert_eq!(smallest.magnitude, Magnitude::Finite { mantissa: 1, exponent: EXTENDED.min_exponent });
+        assert_eq!(smallest.magnitude, Magnitude::Finite { mantissa: 1, exponent: X87_FORMAT.min_exponent });
     }
 
     #[test]
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn ties_and_the_smallest_differences() {
+    fn ties_and_tiny_differences_round_correctly() {
         // At 2^63 and above, the mantissa's last bit has the value 1. Adding exactly 0.5 is then a tie, and adding more
         // rounds up.
         assert_eq!(sum("9223372036854775809", "0.5"), "9223372036854775810");
@@ -337,7 +337,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in "[-+]?[0-9.]{0,30}([eE][-+]?[0-9]{1,6})?", other in "[0-9]{1,9}") {
+        fn arbitrary_numeric_text_does_not_panic(text in "[-+]?[0-9.]{0,30}([eE][-+]?[0-9]{1,6})?", other in "[0-9]{1,9}") {
             if let (Some(a), Some(b)) = (LongDouble::parse(text.as_bytes()), LongDouble::parse(other.as_bytes())) {
                 let text = (a + b).to_text();
                 prop_assert!(LongDouble::parse(text.as_bytes()).is_some(), "{}", text);

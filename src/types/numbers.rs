@@ -155,7 +155,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn integers_have_one_form() {
+    fn only_canonical_integers_are_parsed() {
         for (text, value) in [
             ("0", Some(0)),
             ("-1", Some(-1)),
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_sizes_have_both_kinds_of_units() {
+    fn memory_sizes_accept_decimal_and_binary_units() {
         for (text, value) in [
             ("100", Some(100)),
             ("1b", Some(1)),
@@ -313,7 +313,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(text in prop::collection::vec(prop::sample::select(b"0129.eE+-xXpPaAinfINF \0\xff".to_vec()), 0..16)) {
+        fn arbitrary_bytes_do_not_panic(text in prop::collection::vec(prop::sample::select(b"0129.eE+-xXpPaAinfINF \0\xff".to_vec()), 0..16)) {
             prop_assert!(parse_f64(&text).is_none_or(|value| !value.is_nan()));
             parse_i64(&text);
             parse_memory(&text);

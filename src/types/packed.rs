@@ -18,10 +18,10 @@
 //! The bytes come from this process and are trusted, so a run that does not decode is a bug. Knows nothing about what
 //! the elements mean.
 
-const MAX_SHORT: usize = 191;
-const INTEGER: u8 = 192;
-const SMALL_INTEGER: u8 = 200;
-const MAX_SMALL: i64 = 53;
+const MAX_SHORT_STRING_LEN: usize = 191;
+const INTEGER_TAG: u8 = 192;
+const SMALL_INTEGER_TAG: u8 = 200;
+const MAX_SMALL_INTEGER: i64 = 53;
 const LENGTH_16: u8 = 254;
 const LENGTH_32: u8 = 255;
 
@@ -77,9 +77,9 @@ impl<'a> Item<'a> {
     #[inline]
     pub fn encoded_len(self) -> usize {
         match self {
-            Self::Int(0..=MAX_SMALL) => 1,
+            Self::Int(0..=MAX_SMALL_INTEGER) => 1,
             Self::Int(number) => 1 + integer_bytes(number),
-            Self::Str(text) if text.len() <= MAX_SHORT => 1 + text.len(),
+            Self::Str(text) if text.len() <= MAX_SHORT_STRING_LEN => 1 + text.len(),
             Self::Str(text) if text.len() <= usize::from(u16::MAX) => 3 + text.len(),
             Self::Str(text) => 5 + text.len(),
         }
@@ -96,15 +96,15 @@ pub(crate) fn push(out: &mut Vec<u8>, text: &[u8]) {
 #[inline]
 pub(crate) fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
     match item {
-        Item::Int(number @ 0..=MAX_SMALL) => out.push(SMALL_INTEGER + number as u8),
+        Item::Int(number @ 0..=MAX_SMALL_INTEGER) => out.push(SMALL_INTEGER_TAG + number as u8),
         Item::Int(number) => {
             let bytes = integer_bytes(number);
-            out.push(INTEGER + bytes as u8 - 1);
+            out.push(INTEGER_TAG + bytes as u8 - 1);
             out.extend_from_slice(&number.to_le_bytes()[..bytes]);
         }
         Item::Str(text) => {
             debug_assert!(parse_canonical(text).is_none());
-            if text.len() <= MAX_SHORT {
+            if text.len() <= MAX_SHORT_STRING_LEN {
                 out.push(text.len() as u8);
             } else if let Ok(length) = u16::try_from(text.len()) {
                 out.push(LENGTH_16);
@@ -126,13 +126,13 @@ pub(crate) fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
     let (&tag, rest) = run.split_first()?;
     Some(match tag {
         0..=191 => (Item::Str(&rest[..usize::from(tag)]), 1 + usize::from(tag)),
-        INTEGER..SMALL_INTEGER => {
-            let bytes = usize::from(tag - INTEGER) + 1;
+        INTEGER_TAG..SMALL_INTEGER_TAG => {
+            let bytes = usize::from(tag - INTEGER_TAG) + 1;
             let mut all = [if rest[bytes - 1] & 0x80 == 0 { 0 } else { 0xff }; 8];
             all[..bytes].copy_from_slice(&rest[..bytes]);
             (Item::Int(i64::from_le_bytes(all)), 1 + bytes)
         }
-        SMALL_INTEGER..LENGTH_16 => (Item::Int(i64::from(tag - SMALL_INTEGER)), 1),
+        SMALL_INTEGER_TAG..LENGTH_16 => (Item::Int(i64::from(tag - SMALL_INTEGER_TAG)), 1),
         LENGTH_16 => {
             let length = usize::from(u16::from_le_bytes([rest[0], rest[1]]));
             (Item::Str(&rest[2..2 + length]), 3 + length)
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_every_size() {
+    fn integers_of_every_size_round_trip() {
         for shift in 0..64 {
             for near in -2i64..=2 {
                 for number in [(1i64 << shift).wrapping_add(near), (1i64 << shift).wrapping_neg().wrapping_add(near)] {
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_of_every_length_class() {
+    fn strings_of_every_length_class_round_trip() {
         for length in [0, 1, 63, 64, 190, 191, 192, 255, 256, 65_535, 65_536, 70_000] {
             round_trip(&vec![b'x'; length]);
         }
@@ -278,7 +278,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs(texts: Vec<Vec<u8>>) {
+        fn any_sequence_of_texts_round_trips(texts: Vec<Vec<u8>>) {
             let mut run = Vec::new();
             texts.iter().for_each(|text| push(&mut run, text));
             prop_assert_eq!(items(&run).map(Item::to_vec).collect::<Vec<_>>(), texts);

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 /// Error: a quote is not closed, or a closing quote is not followed by whitespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unbalanced;
+pub(crate) struct UnbalancedQuotes;
 
 /// Splits `line` into words. Returns `None` if its quotes are unbalanced.
 pub(crate) fn split_quoted(line: &[u8]) -> Option<Vec<Vec<u8>>> {
@@ -29,7 +29,7 @@ pub(crate) fn split_quoted_into(
     line: &[u8],
     out: &mut Vec<u8>,
     mut each: impl FnMut(Range<usize>),
-) -> Result<(), Unbalanced> {
+) -> Result<(), UnbalancedQuotes> {
     let mut rest = line;
     loop {
         rest = skip_blanks(rest);
@@ -43,7 +43,7 @@ pub(crate) fn split_quoted_into(
 }
 
 /// Reads one word into `out` and returns the rest of the line.
-fn read_word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
+fn read_word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     while let Some((&byte, tail)) = rest.split_first() {
         match byte {
             b'"' => return read_double_quoted(tail, out),
@@ -56,7 +56,7 @@ fn read_word<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unba
     Ok(rest)
 }
 
-fn read_double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
+fn read_double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         rest = match rest {
             [b'\\', b'x', high, low, tail @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
@@ -67,36 +67,36 @@ fn read_double_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [
                 out.push(unescape(*escaped));
                 tail
             }
-            [b'"', tail @ ..] => return end_of_quoted(tail),
+            [b'"', tail @ ..] => return check_after_closing_quote(tail),
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
             }
-            [] => return Err(Unbalanced),
+            [] => return Err(UnbalancedQuotes),
         };
     }
 }
 
-fn read_single_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], Unbalanced> {
+fn read_single_quoted<'a>(mut rest: &'a [u8], out: &mut Vec<u8>) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         rest = match rest {
             [b'\\', b'\'', tail @ ..] => {
                 out.push(b'\'');
                 tail
             }
-            [b'\'', tail @ ..] => return end_of_quoted(tail),
+            [b'\'', tail @ ..] => return check_after_closing_quote(tail),
             [byte, tail @ ..] => {
                 out.push(*byte);
                 tail
             }
-            [] => return Err(Unbalanced),
+            [] => return Err(UnbalancedQuotes),
         };
     }
 }
 
-fn end_of_quoted(rest: &[u8]) -> Result<&[u8], Unbalanced> {
+fn check_after_closing_quote(rest: &[u8]) -> Result<&[u8], UnbalancedQuotes> {
     match rest.first() {
-        Some(&byte) if !is_blank(byte) => Err(Unbalanced),
+        Some(&byte) if !is_blank(byte) => Err(UnbalancedQuotes),
         _ => Ok(rest),
     }
 }
@@ -214,7 +214,7 @@ mod tests {
         }
 
         #[test]
-        fn any_line_is_split_or_refused(line in prop::collection::vec(prop::sample::select(b" \t\n\"'\\xa0\0\xff".to_vec()), 0..40)) {
+        fn splitting_an_arbitrary_line_does_not_panic(line in prop::collection::vec(prop::sample::select(b" \t\n\"'\\xa0\0\xff".to_vec()), 0..40)) {
             if let Some(list) = split_quoted(&line) {
                 prop_assert!(list.iter().map(Vec::len).sum::<usize>() <= line.len());
             }

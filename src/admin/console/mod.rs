@@ -14,7 +14,7 @@ use super::sample::Sampler;
 use super::sample::frame::{Frame, Panel, Point, Row, Stat, Topic};
 
 /// The page's Content-Security-Policy.
-pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// The maximum number of users that have a sampler. When the limit is reached, the sampler of the least recently active

@@ -52,10 +52,10 @@ impl Request {
                 Ok(httparse::Status::Partial) => {}
                 Ok(httparse::Status::Complete(_)) => return Ok(Request::of(&parsed)),
                 Err(httparse::Error::TooManyHeaders) => break,
-                Err(_) => return Ok(Err(Response::bare(BAD_REQUEST))),
+                Err(_) => return Ok(Err(Response::without_body(BAD_REQUEST))),
             }
         }
-        Ok(Err(Response::bare(TOO_LARGE)))
+        Ok(Err(Response::without_body(TOO_LARGE)))
     }
 
     /// Returns the user named in the credentials, or the default user.
@@ -72,7 +72,7 @@ impl Request {
             found.map(|header| String::from_utf8_lossy(header.value))
         };
         let credentials =
-            header("authorization").map(|value| parse_basic_auth(&value).ok_or(Response::bare(UNAUTHORIZED)));
+            header("authorization").map(|value| parse_basic_auth(&value).ok_or(Response::without_body(UNAUTHORIZED)));
         Ok(Request {
             method: parsed.method.unwrap_or_default().to_owned(),
             path: parsed.path.and_then(|target| target.split('?').next()).unwrap_or_default().to_owned(),
@@ -106,7 +106,7 @@ pub(super) struct Response {
 
 impl Response {
     /// Creates a response with no body and only the headers that `status` requires.
-    pub(super) fn bare(status: &'static str) -> Response {
+    pub(super) fn without_body(status: &'static str) -> Response {
         let headers = match status {
             UNAUTHORIZED => vec![("WWW-Authenticate", "Basic realm=\"restricted\", charset=\"UTF-8\"")],
             METHOD_NOT_ALLOWED => vec![("Allow", "GET, HEAD")],

@@ -24,13 +24,13 @@ use super::metrics;
 use crate::config::{Config, TlsAuthClients};
 use crate::net::{self, tls};
 use crate::resp::reply::Reply;
-use crate::shard::{InProcess, OpenNode};
+use crate::shard::{InProcess, PasswordlessAccess};
 use connections::{Connections, DeadlineSocket, MAX_CONNECTIONS, Slot};
 use message::{Credentials, METHOD_NOT_ALLOWED, NOT_FOUND, OK, Request, Response, UNAUTHORIZED, UNAVAILABLE};
 
 /// The maximum number of file descriptors that HTTP connections use. Each connection needs three: its own socket, and a
 /// socket pair to the node.
-pub(crate) const MAX_FILES: u64 = 3 * MAX_CONNECTIONS as u64;
+pub(crate) const MAX_FILE_DESCRIPTORS: u64 = 3 * MAX_CONNECTIONS as u64;
 /// The maximum lifetime of a connection, from accept to close. It equals Prometheus's default scrape timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for all of the node's replies to one request. It is shorter than `REQUEST_TIMEOUT`, so that a failure
@@ -115,10 +115,10 @@ impl Exchange {
                 self.slot.set_authenticated();
                 self.respond(&request, &mut client)
             }
-            Ok(None) => Response::bare(UNAUTHORIZED),
+            Ok(None) => Response::without_body(UNAUTHORIZED),
             Err(error) => {
                 debug!("The node did not answer an HTTP request: {error}");
-                Response::bare(UNAVAILABLE)
+                Response::without_body(UNAVAILABLE)
             }
         };
         response.send(stream, &request.method)
@@ -136,9 +136,9 @@ impl Exchange {
         let has_certificate = self.config.metrics_tls && self.config.tls_auth_clients == TlsAuthClients::Yes;
         let is_bypass = self.config.port == 0 && !has_certificate && request.path != METRICS_PATH;
         let open_node = if is_bypass || (request.by_dns_name && !is_public) {
-            OpenNode::Refused { user: request.user().to_vec() }
+            PasswordlessAccess::Refused { user: request.user().to_vec() }
         } else {
-            OpenNode::Allowed
+            PasswordlessAccess::Allowed
         };
         let stream = self.node.connect(self.ends.clone(), open_node)?;
         let mut client = Client::from_stream(DeadlineSocket::new(Arc::new(stream.into()), NODE_TIMEOUT));
@@ -160,15 +160,16 @@ impl Exchange {
 
     fn respond(&self, request: &Request, client: &mut Client) -> Response {
         if !matches!(request.method.as_str(), "GET" | "HEAD") {
-            return Response::bare(METHOD_NOT_ALLOWED);
+            return Response::without_body(METHOD_NOT_ALLOWED);
         }
         let (content_type, body) = match request.path.as_str() {
             METRICS_PATH => (metrics::CONTENT_TYPE, metrics::scrape(client)),
-            _ if !self.config.metrics_console => return Response::bare(NOT_FOUND),
+            _ if !self.config.metrics_console => return Response::without_body(NOT_FOUND),
             "/console.json" => ("application/json", self.console.json(request.user(), client)),
             path => {
-                let Some((content_type, body)) = console::asset(path) else { return Response::bare(NOT_FOUND) };
-                return Response::new(OK, content_type, body).with_header("Content-Security-Policy", console::POLICY);
+                let Some((content_type, body)) = console::asset(path) else { return Response::without_body(NOT_FOUND) };
+                return Response::new(OK, content_type, body)
+                    .with_header("Content-Security-Policy", console::CONTENT_SECURITY_POLICY);
             }
         };
         match body {

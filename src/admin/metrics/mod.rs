@@ -32,17 +32,17 @@ pub(super) fn scrape(client: &mut Client) -> io::Result<String> {
     let fields: Fields<'_> = info.fields().collect();
     scrape.info(&fields);
     for (name, line) in info.fields().filter(|(_, line)| line.contains('=')) {
-        scrape.info_line(name, line, &fields);
+        scrape.add_info_line_metrics(name, line, &fields);
     }
     if fields.get("redis_mode") == Some(&"sentinel") {
-        scrape.sentinel()?;
+        scrape.add_sentinel_metrics()?;
     } else {
-        scrape.histograms(&fields)?;
-        scrape.latency_spikes()?;
-        scrape.slowlog()?;
+        scrape.add_latency_histograms(&fields)?;
+        scrape.add_latency_spikes()?;
+        scrape.add_slowlog_metrics()?;
     }
     if fields.get("cluster_enabled") == Some(&"1") {
-        scrape.cluster()?;
+        scrape.add_cluster_metrics()?;
     }
     let Scrape { mut out, succeeded, .. } = scrape;
     for (command, success) in succeeded {
@@ -84,8 +84,8 @@ impl Scrape<'_> {
 
     fn info(&mut self, info: &Fields<'_>) {
         self.add("INFO", table::INFO, info, &[]);
-        self.add("INFO", table::LINK, info, &labels(table::PRIMARY, info));
-        for (name, fields) in table::IDENTITIES {
+        self.add("INFO", table::PRIMARY_LINK_METRICS, info, &labels(table::PRIMARY_ADDRESS_LABELS, info));
+        for (name, fields) in table::LABEL_ONLY_METRICS {
             if fields.first().is_some_and(|(_, field)| info.contains_key(field)) {
                 self.out.gauge(name, "Fields of INFO, as labels.", &labels(fields, info), 1.0);
             }
@@ -93,7 +93,7 @@ impl Scrape<'_> {
         // INFO omits empty databases. Report db0 with zero keys anyway, so that summing the key counts of an empty node
         // gives 0 instead of no value.
         if info.contains_key("role") && !info.contains_key("db0") {
-            self.info_line("db0", "keys=0,expires=0", info);
+            self.add_info_line_metrics("db0", "keys=0,expires=0", info);
         }
         if let Some((now_us, uptime_s)) = number(info, "server_time_usec").zip(number(info, "uptime_in_seconds")) {
             self.out.gauge(
@@ -105,10 +105,10 @@ impl Scrape<'_> {
         }
     }
 
-    fn info_line(&mut self, name: &str, line: &str, info: &Fields<'_>) {
-        for lines in table::LINES {
+    fn add_info_line_metrics(&mut self, name: &str, line: &str, info: &Fields<'_>) {
+        for lines in table::INFO_LINE_METRICS {
             let Some(key) = name.strip_prefix(lines.prefix) else { continue };
-            let fields = assignments(line).collect();
+            let fields = parse_name_value_pairs(line).collect();
             let mut labels = labels(lines.labels, &fields);
             match lines.key {
                 Key::None => {}
@@ -120,15 +120,20 @@ impl Scrape<'_> {
         if let Some(command) = name.strip_prefix("latency_percentiles_usec_") {
             let family = self.out.family(Kind::Summary, "redis_latency_percentiles_usec", "From INFO latencystats.");
             for (percent, micros) in
-                assignments(line).filter_map(|(name, us)| name.strip_prefix('p').zip(us.parse().ok()))
+                parse_name_value_pairs(line).filter_map(|(name, us)| name.strip_prefix('p').zip(us.parse().ok()))
             {
                 family.sample("", &[("cmd", command), ("quantile", percent)], micros);
             }
-            totals(family, command, command_stat(info, command, "calls"), command_stat(info, command, "usec"));
+            add_sum_and_count(
+                family,
+                command,
+                command_stat(info, command, "calls"),
+                command_stat(info, command, "usec"),
+            );
         }
     }
 
-    fn histograms(&mut self, info: &Fields<'_>) -> io::Result<()> {
+    fn add_latency_histograms(&mut self, info: &Fields<'_>) -> io::Result<()> {
         let Some(reply) = self.query("latency|histogram", &[])? else { return Ok(()) };
         let edges = histogram::step_edges_nanos().take(DURATION_BUCKETS);
         let edges: Vec<_> = edges.map(|nanos| ((nanos / 1000) as f64, (nanos as f64 / 1e9).to_string())).collect();
@@ -144,18 +149,18 @@ impl Scrape<'_> {
             let sparse = self.out.family(Kind::Histogram, "redis_commands_latencies_usec", "From LATENCY HISTOGRAM.");
             steps.iter().for_each(|(us, calls)| bucket(sparse, &us.to_string(), *calls));
             bucket(sparse, "+Inf", calls);
-            totals(sparse, command, Some(calls), micros);
+            add_sum_and_count(sparse, command, Some(calls), micros);
 
             let help = "Execution time, in buckets that are the same for all commands and nodes.";
             let fixed = self.out.family(Kind::Histogram, "basalt_command_duration_seconds", help);
             edges.iter().for_each(|(us, seconds)| bucket(fixed, seconds, up_to(*us)));
             bucket(fixed, "+Inf", calls);
-            totals(fixed, command, Some(calls), micros.map(|micros| micros / 1e6));
+            add_sum_and_count(fixed, command, Some(calls), micros.map(|micros| micros / 1e6));
         }
         Ok(())
     }
 
-    fn latency_spikes(&mut self) -> io::Result<()> {
+    fn add_latency_spikes(&mut self) -> io::Result<()> {
         for spike in self.query("latency|latest", &[])?.iter().flat_map(items) {
             let [event, Reply::Int(unix_s), Reply::Int(millis), ..] = items(spike) else { continue };
             let (help, labels) = ("From LATENCY LATEST.", [("event_name", event.text().unwrap_or_default())]);
@@ -165,7 +170,7 @@ impl Scrape<'_> {
         Ok(())
     }
 
-    fn slowlog(&mut self) -> io::Result<()> {
+    fn add_slowlog_metrics(&mut self) -> io::Result<()> {
         if let Some(Reply::Int(length)) = self.query("slowlog|len", &[])? {
             self.out.gauge("redis_slowlog_length", "From SLOWLOG LEN.", &[], length as f64);
         }
@@ -181,11 +186,11 @@ impl Scrape<'_> {
         Ok(())
     }
 
-    fn cluster(&mut self) -> io::Result<()> {
+    fn add_cluster_metrics(&mut self) -> io::Result<()> {
         let Some(info) = self.query("cluster|info", &[])?.map(Info::of).transpose()? else { return Ok(()) };
         let fields: Fields<'_> = info.fields().filter(|(field, _)| field.starts_with("cluster_")).collect();
-        self.add("CLUSTER INFO", table::CLUSTER, &fields, &[]);
-        for field in fields.keys().filter(|field| table::CLUSTER.iter().all(|metric| metric.field != **field)) {
+        self.add("CLUSTER INFO", table::CLUSTER_METRICS, &fields, &[]);
+        for field in fields.keys().filter(|field| table::CLUSTER_METRICS.iter().all(|metric| metric.field != **field)) {
             if let Some(value) = number(&fields, field) {
                 let name = format!("redis_{}", field.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
                 self.out.gauge(&name, "From CLUSTER INFO.", &[], value);
@@ -194,7 +199,7 @@ impl Scrape<'_> {
         Ok(())
     }
 
-    fn sentinel(&mut self) -> io::Result<()> {
+    fn add_sentinel_metrics(&mut self) -> io::Result<()> {
         for primary in self.query("sentinel|masters", &[])?.iter().flat_map(items).map(map) {
             let [Some(name), Some(ip), Some(port)] = ["name", "ip", "port"].map(|field| primary.get(field).copied())
             else {
@@ -202,7 +207,7 @@ impl Scrape<'_> {
             };
             let address = format!("{ip}:{port}");
             let labels = [("master_name", name), ("master_address", &address)];
-            self.add("SENTINEL MASTERS", table::SENTINEL, &primary, &labels);
+            self.add("SENTINEL MASTERS", table::SENTINEL_METRICS, &primary, &labels);
             for (command, metric, itself) in [
                 ("sentinel|sentinels", "redis_sentinel_master_ok_sentinels", 1),
                 ("sentinel|replicas", "redis_sentinel_master_ok_slaves", 0),
@@ -230,7 +235,7 @@ impl Scrape<'_> {
 }
 
 /// Adds the `_sum` and `_count` samples of a command's histogram or summary.
-fn totals(family: &mut Family, command: &str, count: Option<f64>, sum: Option<f64>) {
+fn add_sum_and_count(family: &mut Family, command: &str, count: Option<f64>, sum: Option<f64>) {
     for (suffix, value) in [("_sum", sum), ("_count", count)] {
         if let Some(value) = value {
             family.sample(suffix, &[("cmd", command)], value);
@@ -239,7 +244,7 @@ fn totals(family: &mut Family, command: &str, count: Option<f64>, sum: Option<f6
 }
 
 fn command_stat(info: &Fields<'_>, command: &str, field: &str) -> Option<f64> {
-    number(&assignments(info.get(format!("cmdstat_{command}").as_str())?).collect(), field)
+    number(&parse_name_value_pairs(info.get(format!("cmdstat_{command}").as_str())?).collect(), field)
 }
 
 /// Parses a field as a number. A status field gives 1 if healthy and 0 otherwise.
@@ -255,7 +260,7 @@ fn labels<'a>(wanted: LabelFields, fields: &Fields<'a>) -> Vec<(&'a str, &'a str
     wanted.iter().map(|(label, field)| (*label, fields.get(field).copied().unwrap_or_default())).collect()
 }
 
-fn assignments(line: &str) -> impl Iterator<Item = (&str, &str)> {
+fn parse_name_value_pairs(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split(',').filter_map(|part| part.split_once('='))
 }
 

@@ -33,7 +33,7 @@ impl Metric {
 pub(super) type LabelFields = &'static [(&'static str, &'static str)];
 
 /// Lines of INFO of the form `<prefix><key>:field=value,...`.
-pub(super) struct Lines {
+pub(super) struct InfoLineMetrics {
     pub prefix: &'static str,
     pub key: Key,
     pub labels: LabelFields,
@@ -215,16 +215,17 @@ pub(super) const INFO: &[Metric] = &[
 ];
 
 /// The metrics about a replica's link to its primary. Each metric is labelled with the primary's host and port.
-pub(super) const LINK: &[Metric] = &[
+pub(super) const PRIMARY_LINK_METRICS: &[Metric] = &[
     gauge("master_link_status", "redis_master_link_up"),
     gauge("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago"),
     gauge("master_sync_in_progress", "redis_master_sync_in_progress"),
     gauge("slave_repl_offset", "redis_slave_repl_offset"),
 ];
-pub(super) const PRIMARY: LabelFields = &[("master_host", "master_host"), ("master_port", "master_port")];
+pub(super) const PRIMARY_ADDRESS_LABELS: LabelFields =
+    &[("master_host", "master_host"), ("master_port", "master_port")];
 
 /// Metrics with the constant value 1 that carry INFO fields as labels. Each is emitted if its first field is present.
-pub(super) const IDENTITIES: &[(&str, LabelFields)] = &[
+pub(super) const LABEL_ONLY_METRICS: &[(&str, LabelFields)] = &[
     (
         "redis_instance_info",
         &[
@@ -247,8 +248,8 @@ pub(super) const IDENTITIES: &[(&str, LabelFields)] = &[
     ("basalt_build_info", &[("version", "basalt_version"), ("io_driver", "io_driver")]),
 ];
 
-pub(super) const LINES: &[Lines] = &[
-    Lines {
+pub(super) const INFO_LINE_METRICS: &[InfoLineMetrics] = &[
+    InfoLineMetrics {
         prefix: "db",
         key: Key::WithPrefix("db"),
         labels: &[],
@@ -259,7 +260,7 @@ pub(super) const LINES: &[Lines] = &[
             gauge("subexpiry", "basalt_db_keys_with_expiring_fields"),
         ],
     },
-    Lines {
+    InfoLineMetrics {
         prefix: "cmdstat_",
         key: Key::WithoutPrefix("cmd"),
         labels: &[],
@@ -270,13 +271,13 @@ pub(super) const LINES: &[Lines] = &[
             counter("failed_calls", "redis_commands_failed_calls_total"),
         ],
     },
-    Lines {
+    InfoLineMetrics {
         prefix: "errorstat_",
         key: Key::WithoutPrefix("err"),
         labels: &[],
         metrics: &[counter("count", "redis_errors_total")],
     },
-    Lines {
+    InfoLineMetrics {
         prefix: "slave",
         key: Key::None,
         labels: &[("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")],
@@ -285,7 +286,7 @@ pub(super) const LINES: &[Lines] = &[
             gauge("lag", "redis_connected_slave_lag_seconds"),
         ],
     },
-    Lines {
+    InfoLineMetrics {
         prefix: "master",
         key: Key::None,
         labels: &[("master_name", "name"), ("master_address", "address")],
@@ -294,13 +295,13 @@ pub(super) const LINES: &[Lines] = &[
             gauge("sentinels", "redis_sentinel_master_sentinels"),
         ],
     },
-    Lines {
+    InfoLineMetrics {
         prefix: "master",
         key: Key::None,
         labels: &[("master_name", "name"), ("master_address", "address"), ("master_status", "status")],
         metrics: &[gauge("status", "redis_sentinel_master_status")],
     },
-    Lines {
+    InfoLineMetrics {
         prefix: "shard",
         key: Key::WithoutPrefix("core"),
         labels: &[],
@@ -340,13 +341,13 @@ pub(super) const LINES: &[Lines] = &[
 ];
 
 /// CLUSTER INFO fields with special metric names. Any other `cluster_*` field becomes the gauge `redis_cluster_*`.
-pub(super) const CLUSTER: &[Metric] = &[
+pub(super) const CLUSTER_METRICS: &[Metric] = &[
     counter("cluster_stats_messages_sent", "redis_cluster_messages_sent_total"),
     counter("cluster_stats_messages_received", "redis_cluster_messages_received_total"),
 ];
 
 /// Fields of SENTINEL MASTERS.
-pub(super) const SENTINEL: &[Metric] = &[
+pub(super) const SENTINEL_METRICS: &[Metric] = &[
     gauge("quorum", "redis_sentinel_master_setting_ckquorum"),
     gauge("failover-timeout", "redis_sentinel_master_setting_failover_timeout"),
     gauge("parallel-syncs", "redis_sentinel_master_setting_parallel_syncs"),

@@ -124,15 +124,15 @@ pub(crate) fn printable(text: impl AsRef<[u8]>) -> String {
 }
 
 pub(crate) fn count(number: f64) -> String {
-    scaled(number, 1000.0, &["", " k", " M", " G"])
+    format_with_unit(number, 1000.0, &["", " k", " M", " G"])
 }
 
 pub(crate) fn bytes(number: f64) -> String {
-    scaled(number, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+    format_with_unit(number, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
 pub(crate) fn microseconds(number: f64) -> String {
-    scaled(number, 1000.0, &[" µs", " ms", " s"])
+    format_with_unit(number, 1000.0, &[" µs", " ms", " s"])
 }
 
 pub(crate) fn percent(share: f64) -> String {
@@ -148,7 +148,7 @@ pub(crate) fn age(seconds: f64) -> String {
     }
 }
 
-fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
+fn format_with_unit(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while number >= step && unit + 1 < units.len() {
         number /= step;

@@ -13,9 +13,9 @@ use crate::slots::slot_of;
 /// down every command slightly.
 const SAMPLES_PER_RUN: u64 = 10;
 /// The maximum age in seconds of a HOTKEYS result from another viewer that is reused instead of starting a new run.
-const FRESH_SECONDS: f64 = 9.0;
+const MAX_RESULT_AGE_SECONDS: f64 = 9.0;
 /// The approximate number of commands that one run should sample. It determines the sample ratio.
-const SAMPLED_COMMANDS: f64 = 5000.0;
+const TARGET_SAMPLED_COMMANDS: f64 = 5000.0;
 
 #[derive(Default)]
 pub(super) struct HotKeySampler {
@@ -45,7 +45,7 @@ impl HotKeySampler {
             format!("manual run {} ago (until HOTKEYS RESET)", age(seconds))
         } else if figure("tracking-active") != 0.0 {
             return Ok(());
-        } else if seconds >= FRESH_SECONDS && !self.has_started {
+        } else if seconds >= MAX_RESULT_AGE_SECONDS && !self.has_started {
             return self.start(client, now);
         } else {
             "sampled".to_owned()
@@ -58,7 +58,7 @@ impl HotKeySampler {
     /// Starts a HOTKEYS run that ranks keys by network traffic. Ranking by CPU time is unreliable in a short run: a
     /// single preempted command could put a rarely used key at the top.
     fn start(&mut self, client: &mut Client, now: &InfoSnapshot) -> Result<(), Failure> {
-        let ratio = (now.number("instantaneous_ops_per_sec") / SAMPLED_COMMANDS).max(1.0) as u32;
+        let ratio = (now.number("instantaneous_ops_per_sec") / TARGET_SAMPLED_COMMANDS).max(1.0) as u32;
         let command = format!("HOTKEYS START METRICS 1 NET COUNT 64 DURATION 1 SAMPLE {ratio} BACKGROUND");
         query(client, &command.split(' ').collect::<Vec<_>>())?;
         self.has_started = true;

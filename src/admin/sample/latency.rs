@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_new_calls_count() {
+    fn percentiles_cover_only_calls_since_the_previous_reading() {
         let before = Buckets::from([(1, 1e6), (528, 500.0)]);
         let now = Buckets::from([(1, 1e6), (4, 900.0), (16, 95.0), (528, 505.0)]);
         assert_eq!(percentiles(&before, &now), Some([4, 16, 528]));

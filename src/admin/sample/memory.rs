@@ -10,9 +10,9 @@ use super::frame::{Panel, Row, bytes, count};
 use super::{Client, Failure, InfoSnapshot, Reply, bulk, items, query};
 use crate::types::Kind;
 
-const PAGE_KEYS: &str = "200";
+const KEYS_PER_SCAN_PAGE: &str = "200";
 /// The maximum number of keys measured per type and page.
-const MAX_MEASURED: usize = 6;
+const MAX_MEASURED_KEYS_PER_TYPE: usize = 6;
 /// The number of recent pages that the estimate uses.
 const MAX_PAGES: usize = 24;
 
@@ -53,7 +53,8 @@ impl Memory {
         let cursor = std::mem::take(&mut self.cursor).to_string();
         let mut page = [Usage::default(); Kind::ALL.len()];
         for (name, usage) in Kind::ALL.map(Kind::name).into_iter().zip(&mut page) {
-            if let [next, keys] = items(&query(client, &["SCAN", &cursor, "COUNT", PAGE_KEYS, "TYPE", name])?) {
+            if let [next, keys] = items(&query(client, &["SCAN", &cursor, "COUNT", KEYS_PER_SCAN_PAGE, "TYPE", name])?)
+            {
                 self.cursor = next.text().and_then(|next| next.parse().ok()).unwrap_or_default();
                 *usage = measure(client, items(keys))?;
             }
@@ -88,7 +89,7 @@ impl Memory {
 
 fn measure(client: &mut Client, keys: &[Reply]) -> Result<Usage, Failure> {
     let (mut measured, mut sum) = (0.0_f64, 0.0);
-    for key in keys.iter().take(MAX_MEASURED) {
+    for key in keys.iter().take(MAX_MEASURED_KEYS_PER_TYPE) {
         // The key may have been deleted since the scan.
         if let Reply::Int(size) = query(client, &[b"MEMORY".as_slice(), b"USAGE", bulk(key)])? {
             (measured, sum) = (measured + 1.0, sum + size as f64);

@@ -27,12 +27,12 @@ const MAX_ROWS: usize = 8;
 const MAX_POINTS: usize = 120;
 /// The sampling interval grows by one second for each group of this many shards. Large nodes are sampled less often
 /// because every sample involves every shard.
-const SHARDS_PER_SECOND: usize = 4;
+const SHARDS_PER_INTERVAL_SECOND: usize = 4;
 /// The sampler discards its state after this number of intervals without a sample. Otherwise it would show rates
 /// averaged over the whole gap as if they were current.
 const MAX_MISSED_SAMPLES: u32 = 15;
 /// The number of samples between refreshes of the client and memory panels.
-const SLOW_REFRESH_SAMPLES: u64 = 5;
+const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
 
 #[derive(Default)]
 pub(super) struct Sampler {
@@ -52,7 +52,7 @@ impl Sampler {
     /// Returns the time to wait between samples.
     pub(super) fn interval(&self) -> Duration {
         let shards = self.before.as_ref().map_or(0, |reading| reading.shards().count());
-        Duration::from_secs(shards.div_ceil(SHARDS_PER_SECOND).max(1) as u64)
+        Duration::from_secs(shards.div_ceil(SHARDS_PER_INTERVAL_SECOND).max(1) as u64)
     }
 
     /// Returns the current frame, querying the node if the interval has passed. Rates appear from the second sample.
@@ -84,10 +84,10 @@ impl Sampler {
         // next sample then does not repeat that query.
         let turn = self.samples;
         self.samples += 1;
-        if turn == 1 || turn.is_multiple_of(SLOW_REFRESH_SAMPLES) {
+        if turn == 1 || turn.is_multiple_of(SAMPLES_PER_PANEL_REFRESH) {
             self.clients_panel = panel(self.clients.sample(client, &now))?;
         }
-        if turn.is_multiple_of(SLOW_REFRESH_SAMPLES) {
+        if turn.is_multiple_of(SAMPLES_PER_PANEL_REFRESH) {
             self.memory_panel = panel(self.memory.sample(client, &now))?;
         }
         let hot = split_failure(self.hot.sample(client, &now, turn))?;

@@ -6,10 +6,10 @@ use super::frame::{Panel, Row, Stat, age, bytes, count, microseconds, percent, p
 use super::{Fields, Info};
 
 /// The CPU utilization above which a shard is highlighted.
-const BUSY_SHARE: f64 = 0.9;
+const CPU_ALARM_THRESHOLD: f64 = 0.9;
 /// The lag above which a replica is highlighted. Replicas normally acknowledge every second.
-const SILENT_SECONDS: f64 = 3.0;
-const UNKNOWN: &str = "–";
+const LAG_ALARM_SECONDS: f64 = 3.0;
+const MISSING_VALUE_TEXT: &str = "–";
 
 /// One reply to INFO. Missing fields read as empty or zero.
 pub(super) struct InfoSnapshot(BTreeMap<String, String>);
@@ -32,7 +32,7 @@ impl InfoSnapshot {
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = Fields<'_>> {
-        self.numbered("shard")
+        self.numbered_lines("shard")
     }
 
     pub(super) fn shard_of(&self, slot: u16) -> String {
@@ -64,7 +64,7 @@ impl InfoSnapshot {
         self.0.get(&format!("{prefix}{index}")).map(|line| Fields(line, ','))
     }
 
-    fn numbered(&self, prefix: &'static str) -> impl Iterator<Item = Fields<'_>> {
+    fn numbered_lines(&self, prefix: &'static str) -> impl Iterator<Item = Fields<'_>> {
         (0..).map_while(move |index| self.line(prefix, index))
     }
 
@@ -82,7 +82,7 @@ impl InfoSnapshot {
 }
 
 pub(super) fn format_or_dash<T>(value: Option<T>, format: impl Fn(T) -> String) -> String {
-    value.map_or(UNKNOWN.into(), format)
+    value.map_or(MISSING_VALUE_TEXT.into(), format)
 }
 
 pub(super) fn summary(now: &InfoSnapshot) -> Vec<String> {
@@ -138,7 +138,7 @@ pub(super) fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel
         let (clients, keys) = (count(shard.number("connections")), count(shard.number("keys")));
         let cells =
             [index.to_string(), clients, keys, format_or_dash(rate("commands"), count), format_or_dash(load, percent)];
-        Row { bar: load.or(Some(0.0)), is_alarming: load > Some(BUSY_SHARE), ..Row::new(cells) }
+        Row { bar: load.or(Some(0.0)), is_alarming: load > Some(CPU_ALARM_THRESHOLD), ..Row::new(cells) }
     };
     Panel { note: "one thread each".into(), rows: now.shards().enumerate().map(row).collect() }
 }
@@ -164,7 +164,7 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
     }
     let depth = rows.len();
     rows.push(Row { depth, ..Row::new(["this node".into(), printable(now.role()), unapplied, String::new()]) });
-    rows.extend(now.numbered("slave").map(|replica| {
+    rows.extend(now.numbered_lines("slave").map(|replica| {
         let (is_online, silent) = (replica.text("state") == "online", replica.number("lag"));
         let lag_bytes = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
         let state = if is_online { "online" } else { "syncing" };
@@ -174,7 +174,7 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
             format_or_dash(lag_bytes, bytes),
             age(silent),
         ];
-        Row { depth: depth + 1, is_alarming: !is_online || silent > SILENT_SECONDS, ..Row::new(cells) }
+        Row { depth: depth + 1, is_alarming: !is_online || silent > LAG_ALARM_SECONDS, ..Row::new(cells) }
     }));
     Panel { note: if rows.len() == 1 { "no replicas" } else { "as this node sees it" }.into(), rows }
 }

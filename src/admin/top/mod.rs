@@ -21,10 +21,10 @@ use crate::base::sys::{self, RawTerminal, SignalFd};
 /// The width and height to use if the terminal size is unknown.
 const DEFAULT_SIZE: (usize, usize) = (120, 40);
 /// The polling interval for signals and the window size.
-const TICK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Escape sequences to enter and leave the alternate screen, which has the cursor and line wrapping turned off.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
-const LEAVE: &str = "\x1b[0m\x1b[?7h\x1b[?25h\x1b[?1049l";
+const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
+const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[0m\x1b[?7h\x1b[?25h\x1b[?1049l";
 /// The keys that quit: q, Q, Ctrl-C and Ctrl-D.
 const QUIT_KEYS: &[u8] = b"qQ\x03\x04";
 
@@ -49,7 +49,7 @@ pub(super) fn command() -> Command {
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let options = Options::of(matches)?;
     let is_interactive = !matches.get_flag("once") && io::stdout().is_terminal() && io::stdin().is_terminal();
-    if is_interactive { watch(options) } else { print_once(&options) }
+    if is_interactive { run_interactively(options) } else { print_once(&options) }
 }
 
 /// Connects and takes the first sample. Fails if the node rejects INFO, because there would be nothing to show.
@@ -68,10 +68,10 @@ fn print_once(options: &Options) -> io::Result<()> {
     let (width, _) = sys::terminal_size().unwrap_or(DEFAULT_SIZE);
     let frame = sampler.sample(&mut client)?;
     let lines = screen::draw(frame, Line::default(), width, usize::MAX);
-    show(&lines.iter().map(|line| line.plain() + "\n").collect::<String>())
+    write_to_stdout(&lines.iter().map(|line| line.plain() + "\n").collect::<String>())
 }
 
-fn watch(options: Options) -> io::Result<()> {
+fn run_interactively(options: Options) -> io::Result<()> {
     let (client, sampler) = first_sample(&options)?;
     let signals = SignalFd::new(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT])?;
     let _terminal = RawTerminal::new()?;
@@ -82,9 +82,9 @@ fn watch(options: Options) -> io::Result<()> {
         io::stdin().lock().bytes().map_while(Result::ok).find(|key| QUIT_KEYS.contains(key));
         keys.send(Event::Quit)
     })?;
-    show(ENTER)?;
+    write_to_stdout(ENTER_ALTERNATE_SCREEN)?;
     let outcome = keep_drawing(&events, &signals);
-    outcome.and(show(LEAVE))
+    outcome.and(write_to_stdout(LEAVE_ALTERNATE_SCREEN))
 }
 
 fn keep_sampling(options: &Options, client: Client, mut sampler: Sampler, events: &SyncSender<Event>) {
@@ -105,7 +105,7 @@ fn keep_sampling(options: &Options, client: Client, mut sampler: Sampler, events
 fn keep_drawing(events: &mpsc::Receiver<Event>, signals: &SignalFd) -> io::Result<()> {
     let (mut frame, mut status, mut drawn_size) = (Frame::default(), Line::default(), None);
     while signals.read().is_none() {
-        let event = events.recv_timeout(TICK).ok();
+        let event = events.recv_timeout(POLL_INTERVAL).ok();
         let size @ (width, height) = sys::terminal_size().unwrap_or(DEFAULT_SIZE);
         match event {
             Some(Event::Sampled(new)) => (frame, status) = (new, Line::of(Style::Faint, "live, q to quit")),
@@ -121,12 +121,12 @@ fn keep_drawing(events: &mpsc::Receiver<Event>, signals: &SignalFd) -> io::Resul
         if lines.len() < height {
             lines.push("\x1b[J".into());
         }
-        show(&format!("\x1b[H{}", lines.join("\r\n")))?;
+        write_to_stdout(&format!("\x1b[H{}", lines.join("\r\n")))?;
     }
     Ok(())
 }
 
-fn show(text: &str) -> io::Result<()> {
+fn write_to_stdout(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
     out.flush()

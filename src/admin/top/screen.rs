@@ -2,7 +2,7 @@
 
 use crate::admin::sample::frame::{Frame, Panel, Row, Stat, Topic, count, microseconds, share};
 
-const GAP: usize = 3;
+const PANEL_GAP_COLUMNS: usize = 3;
 /// The minimum width per panel for a side-by-side layout.
 const MIN_PANEL_WIDTH: usize = 38;
 /// The minimum width of the name column. Other columns are dropped to preserve it.
@@ -11,8 +11,8 @@ const BAR_WIDTH: usize = 16;
 const CHART_LABEL_WIDTH: usize = 18;
 /// The label of each chart, and the index of its percentile in `Point::latency_us` (`None` for the throughput chart).
 const CHARTS: [(&str, Option<usize>); 4] = [("Ops/s", None), ("p99", Some(1)), ("p50", Some(0)), ("p99.9", Some(2))];
-const COMPACT_BELOW_LINES: usize = 36;
-const LEVELS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
+const MIN_HEIGHT_FOR_FULL_LAYOUT: usize = 36;
+const SPARKLINE_CHARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
 /// A text style. Each value is the parameter of the terminal's SGR escape sequence for that style.
 #[derive(Clone, Copy)]
@@ -38,9 +38,9 @@ impl Line {
     }
 
     /// Truncates or pads the line to exactly `width` columns.
-    fn fitted(mut self, mut width: usize) -> Line {
+    fn fit_to_width(mut self, mut width: usize) -> Line {
         for (_, text) in &mut self.0 {
-            *text = cut(text, width);
+            *text = truncate_with_ellipsis(text, width);
             width -= text.chars().count();
         }
         self.and(Style::Plain, " ".repeat(width))
@@ -69,11 +69,11 @@ struct Layout {
 /// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the rankings shrink first, then
 /// the other tables.
 pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
-    let is_compact = height < COMPACT_BELOW_LINES;
+    let is_compact = height < MIN_HEIGHT_FOR_FULL_LAYOUT;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
     lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
-    for row in CHARTS.chunks(panels_across(width)) {
+    for row in CHARTS.chunks(panels_per_row(width)) {
         lines.extend(side_by_side(row, width, |&(name, rank), width| vec![chart(frame, name, rank, width)]));
     }
     let room = height.saturating_sub(lines.len());
@@ -86,11 +86,11 @@ pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> 
             break;
         }
     }
-    lines.into_iter().chain(body).take(height).map(|line| line.fitted(width)).collect()
+    lines.into_iter().chain(body).take(height).map(|line| line.fit_to_width(width)).collect()
 }
 
-fn panels_across(width: usize) -> usize {
-    if width >= 2 * MIN_PANEL_WIDTH + GAP { 2 } else { 1 }
+fn panels_per_row(width: usize) -> usize {
+    if width >= 2 * MIN_PANEL_WIDTH + PANEL_GAP_COLUMNS { 2 } else { 1 }
 }
 
 fn stats(figures: &[Stat], width: usize) -> Vec<Line> {
@@ -98,7 +98,7 @@ fn stats(figures: &[Stat], width: usize) -> Vec<Line> {
         let line = Line::of(Style::Plain, format!("{:13}", figure.label));
         vec![line.and(Style::Bold, format!("{:9}", figure.value)).and(Style::Faint, &figure.detail)]
     };
-    let across = ((width + GAP) / (MIN_PANEL_WIDTH + GAP)).clamp(1, 3);
+    let across = ((width + PANEL_GAP_COLUMNS) / (MIN_PANEL_WIDTH + PANEL_GAP_COLUMNS)).clamp(1, 3);
     figures.chunks(across).flat_map(|row| side_by_side(row, width, |figure, _| block(figure))).collect()
 }
 
@@ -113,15 +113,15 @@ fn chart(frame: &Frame, name: &str, rank: Option<usize>, width: usize) -> Line {
         None => Some(point.operations),
     });
     let peak = values.clone().flatten().fold(0.0, f64::max);
-    let level = |value| LEVELS[(share(value, peak) * (LEVELS.len() - 1) as f64).round() as usize];
+    let level = |value| SPARKLINE_CHARS[(share(value, peak) * (SPARKLINE_CHARS.len() - 1) as f64).round() as usize];
     let marks: String = values.map(|value| value.map_or(' ', level)).collect();
     let peak = if rank.is_some() { microseconds(peak) } else { count(peak) };
-    label.and(Style::Faint, format!("max {peak}")).fitted(CHART_LABEL_WIDTH).and(Style::Accent, marks)
+    label.and(Style::Faint, format!("max {peak}")).fit_to_width(CHART_LABEL_WIDTH).and(Style::Accent, marks)
 }
 
 fn panels(frame: &Frame, width: usize, layout: Layout) -> Vec<Line> {
     let mut lines = Vec::new();
-    for row in frame.panels.chunks(panels_across(width)) {
+    for row in frame.panels.chunks(panels_per_row(width)) {
         lines.extend((!layout.is_compact).then(Line::default));
         lines.extend(side_by_side(row, width, |(topic, panel), width| table(*topic, panel, width, layout)));
     }
@@ -129,11 +129,11 @@ fn panels(frame: &Frame, width: usize, layout: Layout) -> Vec<Line> {
 }
 
 fn side_by_side<T>(items: &[T], width: usize, draw: impl Fn(&T, usize) -> Vec<Line>) -> Vec<Line> {
-    let each = (width + GAP) / items.len() - GAP;
+    let each = (width + PANEL_GAP_COLUMNS) / items.len() - PANEL_GAP_COLUMNS;
     let blocks: Vec<Vec<Line>> = items.iter().map(|item| draw(item, each)).collect();
     let line = |at: usize| {
-        let parts = blocks.iter().map(|block| block.get(at).cloned().unwrap_or_default().fitted(each).0);
-        Line(parts.collect::<Vec<_>>().join(&(Style::Plain, " ".repeat(GAP))))
+        let parts = blocks.iter().map(|block| block.get(at).cloned().unwrap_or_default().fit_to_width(each).0);
+        Line(parts.collect::<Vec<_>>().join(&(Style::Plain, " ".repeat(PANEL_GAP_COLUMNS))))
     };
     (0..blocks.iter().map(Vec::len).max().unwrap_or(0)).map(line).collect()
 }
@@ -167,7 +167,7 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     let finish = |start: Line, row: &Row, style| {
         columns
             .iter()
-            .fold(start.fitted(room), |line, &(at, width)| line.and(style, format!("{:>width$}", row.cells[at])))
+            .fold(start.fit_to_width(room), |line, &(at, width)| line.and(style, format!("{:>width$}", row.cells[at])))
     };
     let title = title.and(Style::Faint, format!("  {hidden}{}", panel.note));
     let mut lines = if layout.is_compact {
@@ -178,7 +178,9 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     lines.extend(rows.iter().map(|row| {
         let style = if row.is_alarming { Style::Alarm } else { Style::Plain };
         let filled = (row.bar.unwrap_or(0.0) * bar_width as f64).round() as usize;
-        let name = Line::of(style, cell(row, 0)).fitted(room - bar_width - bar_width.min(1)).fitted(room - bar_width);
+        let name = Line::of(style, cell(row, 0))
+            .fit_to_width(room - bar_width - bar_width.min(1))
+            .fit_to_width(room - bar_width);
         finish(
             name.and(Style::Accent, "━".repeat(filled)).and(Style::Faint, "·".repeat(bar_width.saturating_sub(filled))),
             row,
@@ -188,7 +190,7 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     lines
 }
 
-fn cut(text: &str, width: usize) -> String {
+fn truncate_with_ellipsis(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }

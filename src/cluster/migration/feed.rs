@@ -19,7 +19,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::FLUSHED;
-use super::values::{Frozen, write_key};
+use super::values::{CollectionSnapshot, write_key};
 use crate::commands::lookup::Commands;
 use crate::commands::{Flags, Handler, Server, keys};
 use crate::journal::log::LogBatch;
@@ -38,9 +38,9 @@ const PART_BYTES: usize = 64 << 10;
 /// The size at which a part ends even inside a slot.
 const MAX_PART_BYTES: usize = 4 * PART_BYTES;
 /// The maximum number of stale keys per request.
-const REPAIR_KEYS: usize = 1024;
+const MAX_KEYS_PER_REPAIR: usize = 1024;
 /// Writes are paused after this many rounds of resending stale keys have failed to reduce their number.
-const FUTILE_REPAIRS: u32 = 4;
+const MAX_REPAIRS_WITHOUT_PROGRESS: u32 = 4;
 
 type Key = Box<[u8]>;
 
@@ -66,7 +66,7 @@ impl PartRequest {
     }
 }
 
-enum Covered {
+enum PartCoverage {
     /// All keys up to and including this position.
     Through(u64),
     Stale(Vec<Key>),
@@ -76,14 +76,14 @@ enum Covered {
 pub(crate) struct Part {
     number: u64,
     hasher: Hasher,
-    covered: Covered,
+    covered: PartCoverage,
     contents: Contents,
 }
 
 #[derive(Default)]
 struct Contents {
     commands: LogBatch,
-    large: Vec<Frozen>,
+    large: Vec<CollectionSnapshot>,
 }
 
 impl Contents {
@@ -103,18 +103,22 @@ impl Part {
         let covered = match wanted {
             PartRequest::Range { from, last_slot } => {
                 let mut previous = from;
-                Covered::Through(keyspace.export_range(from, last_slot, |position, db, key, value, expire_at_ms| {
-                    let slot = slot_at(position);
-                    if slot != slot_at(previous) && contents.weight() >= PART_BYTES {
-                        return ControlFlow::Break(first_position(slot) - 1);
-                    }
-                    if position != previous && contents.weight() >= MAX_PART_BYTES {
-                        return ControlFlow::Break(previous);
-                    }
-                    previous = position;
-                    contents.add(db, key, value, expire_at_ms);
-                    ControlFlow::Continue(())
-                }))
+                PartCoverage::Through(keyspace.export_range(
+                    from,
+                    last_slot,
+                    |position, db, key, value, expire_at_ms| {
+                        let slot = slot_at(position);
+                        if slot != slot_at(previous) && contents.weight() >= PART_BYTES {
+                            return ControlFlow::Break(first_position(slot) - 1);
+                        }
+                        if position != previous && contents.weight() >= MAX_PART_BYTES {
+                            return ControlFlow::Break(previous);
+                        }
+                        previous = position;
+                        contents.add(db, key, value, expire_at_ms);
+                        ControlFlow::Continue(())
+                    },
+                ))
             }
             PartRequest::Stale { mut keys, .. } => {
                 keys.retain(|key| {
@@ -124,20 +128,20 @@ impl Part {
                     }
                     fits
                 });
-                Covered::Stale(keys)
+                PartCoverage::Stale(keys)
             }
         };
         Part { number, hasher: keyspace.hasher().clone(), covered, contents }
     }
 }
 
-enum Reading {
+enum ReadState {
     Idle,
     Asked,
     /// The part has arrived and waits for the journal batches that precede it.
     Arrived(Box<Part>),
     /// The part's large values are being sent in pieces.
-    Large(Vec<Frozen>),
+    Large(Vec<CollectionSnapshot>),
 }
 
 pub(crate) struct Feed {
@@ -147,7 +151,7 @@ pub(crate) struct Feed {
     hasher: Option<Hasher>,
     /// The first unsent position. `None` once the snapshot is complete.
     cursor: Option<u64>,
-    reading: Reading,
+    reading: ReadState,
     stale: BTreeSet<(u16, Key)>,
     /// The lowest number of stale keys since resending began. `futile_repairs` counts the rounds of resending that have
     /// not lowered this number.
@@ -173,7 +177,7 @@ impl Feed {
             commands,
             hasher: None,
             cursor,
-            reading: Reading::Idle,
+            reading: ReadState::Idle,
             stale: BTreeSet::new(),
             fewest_stale: usize::MAX,
             futile_repairs: 0,
@@ -195,7 +199,7 @@ impl Feed {
 
     /// Accepts the requested part. `None` means that the shard could not read it, so it is requested again.
     pub(crate) fn take_part(&mut self, part: Option<Box<Part>>) {
-        self.reading = part.map_or(Reading::Idle, Reading::Arrived);
+        self.reading = part.map_or(ReadState::Idle, ReadState::Arrived);
     }
 
     /// Emits a SELECT before the next command. Targets differ in which database is selected after SNAPSHOT-EOF.
@@ -214,7 +218,7 @@ impl Feed {
 
     /// Whether every key is synced.
     pub(crate) fn is_synced(&self) -> bool {
-        self.cursor.is_none() && self.stale.is_empty() && matches!(self.reading, Reading::Idle)
+        self.cursor.is_none() && self.stale.is_empty() && matches!(self.reading, ReadState::Idle)
     }
 
     /// Whether the output includes every write before journal batch `number`.
@@ -223,7 +227,7 @@ impl Feed {
     }
 
     pub(crate) fn needs_pause(&self) -> bool {
-        self.futile_repairs >= FUTILE_REPAIRS
+        self.futile_repairs >= MAX_REPAIRS_WITHOUT_PROGRESS
     }
 
     /// Appends everything that is ready to `out`. Returns the next part to request, or the reason why the migration
@@ -231,18 +235,18 @@ impl Feed {
     pub(crate) fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<PartRequest>, &'static str> {
         loop {
             match &mut self.reading {
-                Reading::Asked => return Ok(None),
-                Reading::Large(_) if out.len() >= WINDOW_BYTES => return Ok(None),
-                Reading::Large(values) => {
+                ReadState::Asked => return Ok(None),
+                ReadState::Large(_) if out.len() >= WINDOW_BYTES => return Ok(None),
+                ReadState::Large(values) => {
                     let mut piece = LogBatch::default();
                     values.pop_if(|value| !value.write_piece(&mut piece));
                     if values.is_empty() {
-                        self.reading = Reading::Idle;
+                        self.reading = ReadState::Idle;
                     }
                     self.emit_keys(out, &piece);
                 }
-                Reading::Arrived(part) if part.number <= self.next_number => self.emit_part(out),
-                Reading::Arrived(_) | Reading::Idle => {
+                ReadState::Arrived(part) if part.number <= self.next_number => self.emit_part(out),
+                ReadState::Arrived(_) | ReadState::Idle => {
                     let Some(batch) = self.journal.remove(&self.next_number) else { break };
                     self.next_number += 1;
                     self.held_bytes -= batch.bytes.len();
@@ -250,11 +254,11 @@ impl Feed {
                 }
             }
         }
-        if !matches!(self.reading, Reading::Idle) || out.len() >= WINDOW_BYTES {
+        if !matches!(self.reading, ReadState::Idle) || out.len() >= WINDOW_BYTES {
             return Ok(None);
         }
         let wanted = self.next_repair().or_else(|| self.next_range());
-        Ok(wanted.inspect(|_| self.reading = Reading::Asked))
+        Ok(wanted.inspect(|_| self.reading = ReadState::Asked))
     }
 
     fn next_range(&self) -> Option<PartRequest> {
@@ -264,7 +268,8 @@ impl Feed {
     }
 
     fn next_repair(&mut self) -> Option<PartRequest> {
-        let Some(slot) = self.stale.first().map(|(slot, _)| *slot).filter(|slot| self.has_passed(*slot)) else {
+        let Some(slot) = self.stale.first().map(|(slot, _)| *slot).filter(|slot| self.has_cursor_passed_slot(*slot))
+        else {
             (self.fewest_stale, self.futile_repairs) = (usize::MAX, 0);
             return None;
         };
@@ -278,22 +283,22 @@ impl Feed {
             self.stale.len(),
             self.futile_repairs
         );
-        let keys = self.stale.iter().take_while(|(of, _)| *of == slot).take(REPAIR_KEYS);
+        let keys = self.stale.iter().take_while(|(of, _)| *of == slot).take(MAX_KEYS_PER_REPAIR);
         Some(PartRequest::Stale { slot, keys: keys.map(|(_, key)| key.clone()).collect() })
     }
 
     fn emit_part(&mut self, out: &mut Vec<u8>) {
-        let Reading::Arrived(part) = std::mem::replace(&mut self.reading, Reading::Idle) else { return };
+        let ReadState::Arrived(part) = std::mem::replace(&mut self.reading, ReadState::Idle) else { return };
         let Part { hasher, covered, contents, .. } = *part;
         let mut removals = LogBatch::default();
         match covered {
-            Covered::Through(last) => {
+            PartCoverage::Through(last) => {
                 self.cursor = last.checked_add(1).and_then(|next| {
                     let slot = (slot_at(next)..SLOTS).find(|slot| self.slots.contains(*slot))?;
                     Some(next.max(first_position(slot)))
                 });
             }
-            Covered::Stale(keys) => {
+            PartCoverage::Stale(keys) => {
                 for db in &self.used {
                     keys.iter().for_each(|key| removals.words((*db).into(), &[b"UNLINK", key]));
                 }
@@ -307,7 +312,7 @@ impl Feed {
         self.emit_keys(out, &contents.commands);
         self.hasher = Some(hasher);
         if !contents.large.is_empty() {
-            self.reading = Reading::Large(contents.large);
+            self.reading = ReadState::Large(contents.large);
         }
     }
 
@@ -332,7 +337,7 @@ impl Feed {
                 let Ok(Parsed::Command { consumed }) = parser.parse(rest, &limits) else {
                     return Err("A write is too large to be forwarded");
                 };
-                if self.forwards(&parser.args(rest))? {
+                if self.should_forward(&parser.args(rest))? {
                     self.emit(out, db, &rest[..consumed]);
                 }
                 rest = &rest[consumed..];
@@ -343,7 +348,7 @@ impl Feed {
 
     /// Whether a command is forwarded to the target. MULTI and EXEC are omitted, because the keys are still hidden
     /// there.
-    fn forwards(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
+    fn should_forward(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
         const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
         if args.is(0, "ping") {
             // A PING in the journal carries a note about slots (see `inherited.rs`) and is not forwarded. It is always
@@ -385,12 +390,12 @@ impl Feed {
 
     fn slot_if_synced(&self, key: &[u8]) -> Option<u16> {
         let slot = Some(slot_of(key)).filter(|slot| self.slots.contains(*slot))?;
-        let was_sent =
-            self.has_passed(slot) || self.hasher.as_ref()?.hash_in_slot(key, slot).position() < self.cursor?;
+        let was_sent = self.has_cursor_passed_slot(slot)
+            || self.hasher.as_ref()?.hash_in_slot(key, slot).position() < self.cursor?;
         (was_sent && (self.stale.is_empty() || !self.stale.contains(&(slot, key.into())))).then_some(slot)
     }
 
-    fn has_passed(&self, slot: u16) -> bool {
+    fn has_cursor_passed_slot(&self, slot: u16) -> bool {
         self.cursor.is_none_or(|cursor| slot < slot_at(cursor))
     }
 }

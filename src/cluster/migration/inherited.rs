@@ -3,8 +3,9 @@
 //!
 //! A replica hides the keys of such imports. If it is promoted, it removes them and finishes the removals.
 //!
-//! Valkey and Redis announce imports with `CLUSTER SYNCSLOTS`. Basalt writes a [`Note`] as the message of a PING, which
-//! every Redis version accepts and ignores. A client's PING is never replicated, so clients cannot forge a note.
+//! Valkey and Redis announce imports with `CLUSTER_METRICS SYNCSLOTS`. Basalt writes a [`Note`] as the message of a
+//! PING, which every Redis version accepts and ignores. A client's PING is never replicated, so clients cannot forge a
+//! note.
 //!
 //! Invariants
 //! - Only a note makes keys removable. Without one, they stay.

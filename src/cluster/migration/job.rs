@@ -260,7 +260,7 @@ impl Job {
     }
 
     /// Whether a planned failover of this node has to wait for the job.
-    pub(crate) fn delays(&self, drain: Drain) -> bool {
+    pub(crate) fn delays_failover(&self, drain: Drain) -> bool {
         match drain {
             Drain::HandOvers => {
                 matches!(self.phase, Phase::Granted { .. } | Phase::Reclaiming | Phase::AwaitingGrant | Phase::Claiming)
@@ -458,7 +458,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_is_honoured_for_the_least_node_timeout() {
+    fn a_grant_is_honoured_with_the_minimum_node_timeout() {
         let mut config = Config::default();
         config.cluster_node_timeout = 0;
         assert_eq!(Timeouts::of(&config).grant_ms(), crate::cluster::MIN_NODE_TIMEOUT_MS);

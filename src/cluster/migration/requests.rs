@@ -19,15 +19,15 @@ pub(crate) struct Move {
     pub peer: NodeIndex,
 }
 
-/// Parses `CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
+/// Parses `CLUSTER_METRICS MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
 pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
-    may_begin(topology)?;
+    check_migration_allowed(topology)?;
     let (mut moves, mut named, mut at) = (Vec::new(), SlotSet::default(), 2);
     while at < args.len() {
         if !args.is(at, "slotsrange") {
             return Err(Error::Syntax);
         }
-        let Move { slots, peer: owner } = ranges_of_one_node(args, &mut at, topology)?;
+        let Move { slots, peer: owner } = parse_ranges_of_one_owner(args, &mut at, topology)?;
         if owner != Topology::MYSELF {
             return Err(Error::text("ERR Slots are not served by this node."));
         }
@@ -50,18 +50,18 @@ pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &Sl
     Ok(moves)
 }
 
-/// Parses `CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]`. Returns the job's
-/// name and its slots.
+/// Parses `CLUSTER_METRICS SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]`. Returns the
+/// job's name and its slots.
 pub(crate) fn establish(
     args: &Args<'_>,
     topology: &Topology,
     is_importing: impl Fn(u16) -> bool,
 ) -> Result<(String, Move), Error> {
-    may_begin(topology)?;
+    check_migration_allowed(topology)?;
     let (mut source, mut name, mut ranges, mut at) = (None, None, None, 3);
     while at < args.len() {
         if args.is(at, "slotsrange") && ranges.is_none() {
-            ranges = Some(ranges_of_one_node(args, &mut at, topology)?);
+            ranges = Some(parse_ranges_of_one_owner(args, &mut at, topology)?);
             continue;
         }
         let value = args.opt(at + 1).filter(|value| value.len() == NAME_BYTES).ok_or(Error::Syntax)?;
@@ -88,12 +88,12 @@ pub(crate) fn establish(
     Ok((name, ranges))
 }
 
-/// Parses `CLUSTER MIGRATION IMPORT first last [first last ...]`.
+/// Parses `CLUSTER_METRICS MIGRATION IMPORT first last [first last ...]`.
 pub(crate) fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Result<Move, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|migration"));
     }
-    let slots = trailing_ranges(args)?;
+    let slots = parse_trailing_ranges(args)?;
     if !is_primary(topology) {
         return Err(Error::text("ERR slot migration not allowed on replica."));
     }
@@ -127,7 +127,7 @@ pub(crate) fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     if count.checked_mul(2) != Some(args.len() as i64 - 3) {
         return Err(Error::text("ERR invalid number of ranges"));
     }
-    trailing_ranges(args)
+    parse_trailing_ranges(args)
 }
 
 /// Parses the selector of CLUSTER MIGRATION STATUS and CANCEL: `ID id`, or `ALL`, which returns `None`.
@@ -152,7 +152,7 @@ fn is_primary(topology: &Topology) -> bool {
     topology.nodes.first().is_some_and(|myself| myself.is_primary)
 }
 
-fn may_begin(topology: &Topology) -> Outcome {
+fn check_migration_allowed(topology: &Topology) -> Outcome {
     if !is_primary(topology) {
         Err(Error::text("ERR Slot migration can only be used on primary nodes."))
     } else if !topology.importing.is_empty() {
@@ -169,7 +169,7 @@ fn find_node(topology: &Topology, id: &[u8]) -> Option<NodeIndex> {
 }
 
 /// Parses Valkey's range syntax: the numbers after the keyword at `at`. Advances `at` past them.
-fn ranges_of_one_node(args: &Args<'_>, at: &mut usize, topology: &Topology) -> Result<Move, Error> {
+fn parse_ranges_of_one_owner(args: &Args<'_>, at: &mut usize, topology: &Topology) -> Result<Move, Error> {
     let mut ranges: Vec<RangeInclusive<u16>> = Vec::new();
     let mut node = None;
     *at += 1;
@@ -202,7 +202,7 @@ fn ranges_of_one_node(args: &Args<'_>, at: &mut usize, topology: &Topology) -> R
 }
 
 /// Parses Redis's range syntax: pairs of slots from the fourth argument to the end.
-fn trailing_ranges(args: &Args<'_>) -> Result<SlotSet, Error> {
+fn parse_trailing_ranges(args: &Args<'_>) -> Result<SlotSet, Error> {
     let mut slots = SlotSet::default();
     for at in (4..args.len()).step_by(2) {
         let (first, last) = (slot(args.get(at - 1))?, slot(args.get(at))?);

@@ -21,8 +21,8 @@ pub(super) fn write_key(
     key: &[u8],
     value: ValueRef<'_>,
     expire_at_ms: Option<u64>,
-) -> Option<Frozen> {
-    let freeze = |object: Object| Frozen { db, key: key.into(), object, expire_at_ms, cursor: 0 };
+) -> Option<CollectionSnapshot> {
+    let freeze = |object: Object| CollectionSnapshot { db, key: key.into(), object, expire_at_ms, cursor: 0 };
     let mut set = |text: &[u8]| match expire_at_ms {
         None => out.words(db, &[b"SET", key, text]),
         Some(at_ms) => {
@@ -54,7 +54,7 @@ fn write_restore(out: &mut LogBatch, db: usize, key: &[u8], value: ValueRef<'_>,
 }
 
 /// A point-in-time copy of a collection. It shares its nodes with the live collection.
-pub(super) struct Frozen {
+pub(super) struct CollectionSnapshot {
     db: usize,
     key: Box<[u8]>,
     object: Object,
@@ -63,14 +63,14 @@ pub(super) struct Frozen {
     cursor: u64,
 }
 
-impl Frozen {
+impl CollectionSnapshot {
     fn write_all(mut self, out: &mut LogBatch) {
         while self.write_piece(out) {}
     }
 
     /// Appends the next piece, and the expiry after the last one. Returns whether more pieces remain.
     pub(super) fn write_piece(&mut self, out: &mut LogBatch) -> bool {
-        let Frozen { db, ref key, ref object, expire_at_ms, ref mut cursor } = *self;
+        let CollectionSnapshot { db, ref key, ref object, expire_at_ms, ref mut cursor } = *self;
         let mut command = OwnedArgs::default();
         let mut begin = |name: &[u8]| [name, key].into_iter().for_each(|word| command.push(word));
         let mut expiries = LogBatch::default();

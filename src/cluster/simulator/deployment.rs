@@ -60,7 +60,7 @@ enum Message {
 }
 
 /// One side of the migration.
-struct Side {
+struct MigrationSide {
     job: Job,
     peer: usize,
     /// The migration phase whose step is running, and the time at which that step stops waiting for replicas.
@@ -89,7 +89,7 @@ struct Node {
     removals: Vec<(u16, u64)>,
     /// On a replica: the length of the log when it began to replicate. `Change::Note` entries before that are ignored.
     notes_from: Option<usize>,
-    side: Option<Side>,
+    side: Option<MigrationSide>,
     inbox: VecDeque<(u64, Message)>,
     is_stopping: bool,
     exits_ms: Option<u64>,
@@ -188,18 +188,18 @@ impl Deployment {
                 && self.primary_of(host).is_none_or(|primary| self.follows(host, primary))
         };
         self.nodes.iter().enumerate().all(is_idle)
-            && (0..SLOTS).all(|slot| self.writer_of(slot).is_some())
-            && self.world.hosts.iter().all(|host| self.world.is_known(host))
+            && (0..SLOTS).all(|slot| self.host_accepting_writes(slot).is_some())
+            && self.world.hosts.iter().all(|host| self.world.is_known_to_all_nodes(host))
     }
 
     pub(super) fn has_migrated(&self) -> bool {
-        self.writer_of(MOVED_SLOT).is_some_and(|host| host % SHARDS == 1)
+        self.host_accepting_writes(MOVED_SLOT).is_some_and(|host| host % SHARDS == 1)
     }
 
     /// Asserts that each slot's owner has the writes that must survive. Call this once all operations have ended.
     pub(super) fn check_keys(&self, must_survive: impl Fn(&Write) -> bool) {
         for slot in 0..SLOTS {
-            let keys = self.keys(self.writer_of(slot).expect("an owner"), slot);
+            let keys = self.keys(self.host_accepting_writes(slot).expect("an owner"), slot);
             let wanted = self.writes.iter().filter(|write| write.slot == slot && must_survive(write));
             assert_eq!(wanted.filter(|write| !keys.contains(&write.key)).count(), 0, "writes to slot {slot} are lost");
         }
@@ -208,7 +208,7 @@ impl Deployment {
     /// Asserts that no primary has keys of another primary's slots. Call this once all operations have ended.
     pub(super) fn check_no_leftovers(&self) {
         for host in (0..self.nodes.len()).filter(|host| self.primary_of(*host).is_none()) {
-            for slot in (0..SLOTS).filter(|slot| self.writer_of(*slot) != Some(host)) {
+            for slot in (0..SLOTS).filter(|slot| self.host_accepting_writes(*slot) != Some(host)) {
                 assert!(self.keys(host, slot).is_empty(), "host {host} keeps keys of slot {slot}");
             }
         }
@@ -232,7 +232,7 @@ impl Deployment {
             }
         }
         for slot in 0..SLOTS {
-            let Some(host) = self.writer_of(slot) else { continue };
+            let Some(host) = self.host_accepting_writes(slot) else { continue };
             let key = self.last_id;
             self.append(host, slot, Change::Key(key));
             let node = &mut self.nodes[host];
@@ -252,7 +252,7 @@ impl Deployment {
             || node.side.as_ref().is_some_and(|side| side.job.pauses_writes())
     }
 
-    fn writer_of(&self, slot: u16) -> Option<usize> {
+    fn host_accepting_writes(&self, slot: u16) -> Option<usize> {
         let mut writers = (0..self.nodes.len()).filter(|host| {
             let topology = &self.nodes[*host].topology;
             topology.owner(slot) == Some(Topology::MYSELF)
@@ -431,10 +431,10 @@ impl Deployment {
         let (timeouts, now_ms) = (Timeouts::of(&self.world.config), self.world.now_ms);
         let mut job = Job::new(direction, "job".into(), moved_slots(), [&ids[0], &ids[1]], timeouts, now_ms);
         job.handle(Input::Topology(&self.nodes[host].topology), now_ms);
-        self.nodes[host].side = Some(Side { job, peer, awaited: None, ticked_ms: now_ms, is_closed: false });
+        self.nodes[host].side = Some(MigrationSide { job, peer, awaited: None, ticked_ms: now_ms, is_closed: false });
     }
 
-    fn side(&mut self, host: usize) -> &mut Side {
+    fn side(&mut self, host: usize) -> &mut MigrationSide {
         self.nodes[host].side.as_mut().expect("a job")
     }
 
@@ -543,7 +543,7 @@ impl Deployment {
 
     fn drain(&mut self, host: usize) {
         let Some(drain) = self.world.machine(host).wanted_drain() else { return };
-        if self.nodes[host].side.as_ref().is_none_or(|side| !side.job.delays(drain)) {
+        if self.nodes[host].side.as_ref().is_none_or(|side| !side.job.delays_failover(drain)) {
             self.world.send_event(host, Event::Drained);
         }
     }

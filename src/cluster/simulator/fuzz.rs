@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::setting;
+use super::env_number;
 use super::world::{World, command};
 use crate::cluster::limits::MAX_EPOCH;
 use crate::cluster::node::{Direction, NodeId, Profile};
@@ -17,12 +17,12 @@ use crate::config::Config;
 use crate::slots::{CoreEndpoint, SLOTS};
 use crate::types::rng::Rng;
 
-struct Source {
+struct InputGenerator {
     rng: Rng,
     ids: Vec<NodeId>,
 }
 
-impl Source {
+impl InputGenerator {
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.rng.below(choices.len())].clone()
     }
@@ -37,7 +37,8 @@ impl Source {
 
     fn slots(&mut self) -> Ranges {
         let scattered = (0..600).map(|slot| (3 * slot, 3 * slot)).collect();
-        Ranges::checked(self.pick(&[vec![], vec![], vec![(0, 5460)], vec![(7, 7), (16000, 16383)], scattered])).unwrap()
+        Ranges::from_valid_pairs(self.pick(&[vec![], vec![], vec![(0, 5460)], vec![(7, 7), (16000, 16383)], scattered]))
+            .unwrap()
     }
 
     fn address(&mut self) -> Address {
@@ -85,7 +86,7 @@ impl Source {
         let payload = Payload { channel: b"channel", message: b"", is_sharded: true };
         let body = match self.rng.below(16) {
             0 => return wire::encode_light(&payload).into(),
-            1 => return wire::encode_beat(self.pick(&[0, 1]), 1).into(),
+            1 => return wire::encode_short_heartbeat(self.pick(&[0, 1]), 1).into(),
             2 => Body::Publish(payload),
             3 => Body::Fail(self.id()),
             4 => Body::VoteRequest,
@@ -125,12 +126,12 @@ impl Source {
 
 #[test]
 fn no_input_breaks_the_state_machine() {
-    for seed in 0..setting("BASALT_CLUSTER_HISTORIES").unwrap_or(20) {
+    for seed in 0..env_number("BASALT_CLUSTER_HISTORIES").unwrap_or(20) {
         let mut world = World::new(seed, 2000);
         world.populate(6, 3);
         let stranger = NodeId::random(&mut world.rng);
         let mut source =
-            Source { rng: Rng::new(seed), ids: (0..6).map(|host| world.id(host)).chain([stranger]).collect() };
+            InputGenerator { rng: Rng::new(seed), ids: (0..6).map(|host| world.id(host)).chain([stranger]).collect() };
         let mut machine = world.hosts[seed as usize % 6].machine.take().unwrap();
         for step in 0..300 {
             feed(&mut machine, &mut source, LinkId::Incoming(1000 + step));
@@ -155,7 +156,7 @@ fn no_input_breaks_the_state_machine() {
     }
 }
 
-fn feed(machine: &mut Cluster, source: &mut Source, new_link: LinkId) {
+fn feed(machine: &mut Cluster, source: &mut InputGenerator, new_link: LinkId) {
     let (now_ms, sender) = (machine.now() + source.rng.below(100) as u64, source.id());
     machine.handle(Event::Woken, now_ms);
     let outgoing = machine
@@ -164,7 +165,7 @@ fn feed(machine: &mut Cluster, source: &mut Source, new_link: LinkId) {
         .filter(|(_, node)| node.id == sender || node.pong_received_ms == 0)
         .filter_map(|(_, node)| node.outgoing);
     let link = source.pick(&outgoing.chain([new_link]).collect::<Vec<_>>());
-    if machine.bus.established(Some(link)).is_none() {
+    if machine.bus.established_link(Some(link)).is_none() {
         machine.handle(Event::Connected { link, own_ip: [10, 0, 0, 1].into(), peer_ip: [10, 0, 0, 2].into() }, now_ms);
     }
     let mut frame = source.frame(sender);
@@ -180,7 +181,7 @@ fn feed(machine: &mut Cluster, source: &mut Source, new_link: LinkId) {
 }
 
 #[test]
-fn the_files_of_other_servers_are_read() {
+fn nodes_conf_files_of_redis_and_valkey_are_loaded() {
     let [a, b, shard] = ["a", "b", "c"].map(|letter| letter.repeat(40));
     for (address, tls_port) in [
         ("::1:7000".to_owned(), 0),

@@ -13,19 +13,19 @@ mod world;
 
 use world::World;
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|value| value.parse().expect("a number"))
 }
 
-fn sizes() -> impl Iterator<Item = usize> {
-    let largest = setting("BASALT_CLUSTER_NODES").unwrap_or(30) as usize;
+fn cluster_sizes() -> impl Iterator<Item = usize> {
+    let largest = env_number("BASALT_CLUSTER_NODES").unwrap_or(30) as usize;
     [6, 30, 100, 300, 1000].into_iter().filter(move |nodes| *nodes <= largest)
 }
 
 #[test]
 fn random_histories_converge() {
-    let seeds =
-        setting("BASALT_TEST_SEED").map_or(0..setting("BASALT_CLUSTER_HISTORIES").unwrap_or(20), |seed| seed..seed + 1);
+    let seeds = env_number("BASALT_TEST_SEED")
+        .map_or(0..env_number("BASALT_CLUSTER_HISTORIES").unwrap_or(20), |seed| seed..seed + 1);
     for seed in seeds {
         assert!(std::panic::catch_unwind(|| history(seed)).is_ok(), "BASALT_TEST_SEED={seed}");
     }
@@ -56,10 +56,10 @@ fn inject_fault(world: &mut World) {
     match world.rng.below(14) {
         0 | 1 => world.kill(host),
         2 | 3 => (0..nodes).for_each(|host| world.start(host)),
-        4 => world.rearrange(|index, host| host.side = (number >> (index % 64) & 1) as usize),
-        5 => world.rearrange(|index, other| other.side = if index == host { 2 } else { other.side }),
+        4 => world.update_hosts(|index, host| host.side = (number >> (index % 64) & 1) as usize),
+        5 => world.update_hosts(|index, other| other.side = if index == host { 2 } else { other.side }),
         6 => world.hosts[host].is_stalled = true,
-        7 | 8 => world.rearrange(|_, host| (host.side, host.is_stalled) = (0, false)),
+        7 | 8 => world.update_hosts(|_, host| (host.side, host.is_stalled) = (0, false)),
         9 => world.reset_links(host),
         10 => drop(world.command(host, ["failover", "failover force"][number as usize % 2])),
         11 => world.set_offset(host, number % 3),
@@ -78,7 +78,7 @@ fn inject_fault(world: &mut World) {
 /// Ends all faults, and returns the time until all nodes agree.
 fn recover(world: &mut World) -> u64 {
     world.loss_percent = 0;
-    world.rearrange(|_, host| (host.side, host.is_stalled) = (0, false));
+    world.update_hosts(|_, host| (host.side, host.is_stalled) = (0, false));
     (0..world.hosts.len()).for_each(|host| world.start(host));
     world.converge(100)
 }
@@ -86,14 +86,14 @@ fn recover(world: &mut World) -> u64 {
 /// Under packet loss, 5% of the primaries are killed and another 5% are partitioned away.
 #[test]
 fn clusters_of_all_sizes_survive_many_failures_at_once() {
-    for nodes in sizes().skip(1) {
+    for nodes in cluster_sizes().skip(1) {
         let mut world = World::new(1, 15_000);
         world.writes_files = false;
         world.populate(nodes, nodes / 2);
         world.loss_percent = 1;
         let victims = nodes.div_ceil(40);
         (0..victims).for_each(|host| world.kill(host));
-        world.rearrange(|index, host| host.side = usize::from((victims..2 * victims).contains(&index)));
+        world.update_hosts(|index, host| host.side = usize::from((victims..2 * victims).contains(&index)));
         let replaced_ms = world
             .run_until(10, |world| (0..2 * victims).all(|shard| world.machine(nodes / 2 + shard).myself().is_voter()));
         let agreed_ms = recover(&mut world);
@@ -143,12 +143,13 @@ fn measure(nodes: usize, timeout_ms: u64) -> Measurements {
     let new = world.add_host();
     world.start(new);
     world.command(new, "meet host-0 6379");
-    let join_ms =
-        world.run_until(1, |world| world.is_known(&world.hosts[new]) && world.machine(new).table.len() > nodes);
+    let join_ms = world
+        .run_until(1, |world| world.is_known_to_all_nodes(&world.hosts[new]) && world.machine(new).table.len() > nodes);
 
     world.kill(0);
-    let failover_ms = world
-        .run_until(1, |world| world.machine(nodes / 2).myself().is_voter() && world.is_known(&world.hosts[nodes / 2]));
+    let failover_ms = world.run_until(1, |world| {
+        world.machine(nodes / 2).myself().is_voter() && world.is_known_to_all_nodes(&world.hosts[nodes / 2])
+    });
     world.converge(100);
     Measurements { idle, idle_ms: timeout_ms, join_ms, failover_ms }
 }
@@ -157,7 +158,7 @@ fn measure(nodes: usize, timeout_ms: u64) -> Measurements {
 fn traffic_and_time_to_agree_are_below_those_of_redis() {
     let timeout_ms = 15_000;
     println!("| nodes | | messages/s | bytes/s | with TCP/IP headers | join, ms | failover, ms |");
-    for nodes in sizes() {
+    for nodes in cluster_sizes() {
         let both = [
             ("Basalt", measure(nodes, timeout_ms)),
             ("Redis (model)", redis_model::measure(nodes, timeout_ms, if nodes > 100 { 1 } else { 10 })),

@@ -18,7 +18,7 @@ fn serves(world: &World, host: usize) -> bool {
 }
 
 /// Forms three shards by commands, with host names in CLUSTER MEET and with colliding epochs.
-fn formed(nodes: usize) -> World {
+fn form_cluster_by_commands(nodes: usize) -> World {
     let mut world = World::new(1, TIMEOUT_MS);
     for _ in 0..nodes {
         let host = world.add_host();
@@ -38,7 +38,7 @@ fn formed(nodes: usize) -> World {
 }
 
 #[test]
-fn the_best_replica_serves_right_after_the_timeout_or_the_refusals() {
+fn the_best_replica_serves_soon_after_the_failure_is_detected() {
     for seed in 0..10 {
         let mut world = World::new(seed, TIMEOUT_MS);
         let (refused_after_ms, bound_ms) = [(0, TIMEOUT_MS + 100), (100, 200)][seed as usize % 2];
@@ -80,7 +80,7 @@ fn rival_replicas_never_win_the_same_epoch() {
 }
 
 #[test]
-fn votes_wait_for_the_disk() {
+fn votes_are_sent_only_after_they_are_saved() {
     let mut world = cluster(1, 6, 3);
     world.max_save_ms = 1000;
     world.command(3, "failover force");
@@ -91,11 +91,11 @@ fn votes_wait_for_the_disk() {
 #[test]
 fn a_minority_stops_serving_and_elects_no_primary() {
     let mut world = cluster(1, 6, 3);
-    world.rearrange(|index, host| host.side = usize::from(index == 0 || index == 4));
+    world.update_hosts(|index, host| host.side = usize::from(index == 0 || index == 4));
     assert!(world.run_until(10, |world| !serves(world, 0)) <= TIMEOUT_MS + 50);
     world.run(10 * TIMEOUT_MS);
     assert!(serves(&world, 3) && world.machine(4).myself().is_replica());
-    world.rearrange(|_, host| host.side = 0);
+    world.update_hosts(|_, host| host.side = 0);
     world.run_until(1, |world| {
         assert!(!serves(world, 0));
         world.machine(0).myself().is_replica()
@@ -107,7 +107,7 @@ fn a_minority_stops_serving_and_elects_no_primary() {
 fn the_end_of_a_partition_without_a_majority_causes_no_failover() {
     for seed in 0..10 {
         let mut world = cluster(seed, 6, 3);
-        world.rearrange(|index, host| host.side = (index + index / 3) % 3);
+        world.update_hosts(|index, host| host.side = (index + index / 3) % 3);
         world.run(2 * TIMEOUT_MS + 150 * seed);
         super::recover(&mut world);
         assert!(world.running().all(|machine| machine.current_epoch == 3), "seed {seed}");
@@ -115,7 +115,7 @@ fn the_end_of_a_partition_without_a_majority_causes_no_failover() {
 }
 
 #[test]
-fn a_primary_leaves_when_its_replica_has_everything() {
+fn a_primary_shuts_down_only_when_its_replica_has_all_writes() {
     let mut world = cluster(1, 6, 3);
     world.set_offset(0, 50);
     world.send_event(0, Event::Leave);
@@ -127,7 +127,7 @@ fn a_primary_leaves_when_its_replica_has_everything() {
 }
 
 #[test]
-fn a_primary_with_files_hands_over_only_to_a_replica_with_files() {
+fn a_persistent_primary_hands_over_only_to_a_persistent_replica() {
     let mut world = cluster(1, 9, 3);
     let mut volatile = world.config.clone();
     volatile.save.0.clear();
@@ -160,7 +160,7 @@ fn a_primary_that_was_replaced_during_a_stall_or_its_load_does_not_serve() {
             world.hosts[0].disk = Some(lines.map(|line| format!("{line}\n")).collect());
             world.start(0);
         }
-        world.rearrange(|index, host| (host.is_stalled, host.side) = (index == 0, usize::from(index == 0)));
+        world.update_hosts(|index, host| (host.is_stalled, host.side) = (index == 0, usize::from(index == 0)));
         world.run(3 * TIMEOUT_MS);
         assert!(serves(&world, 3));
         let no_slots = Default::default();
@@ -183,12 +183,12 @@ fn a_promotion_that_was_not_saved_is_recovered() {
 }
 
 #[test]
-fn the_names_of_meet_suffice_when_all_addresses_change() {
+fn nodes_reconnect_by_meet_host_names_when_all_addresses_change() {
     // The hosts first move to each other's addresses, and in the second run to unused addresses.
     for shift in [1, 100] {
-        let mut world = formed(12);
+        let mut world = form_cluster_by_commands(12);
         (0..12).for_each(|host| world.kill(host));
-        world.rearrange(|_, host| host.address += shift);
+        world.update_hosts(|_, host| host.address += shift);
         assert!(super::recover(&mut world) < 5 * TIMEOUT_MS);
     }
 }
@@ -240,7 +240,7 @@ fn the_cluster_stays_up_while_a_shard_loses_its_last_slots() {
 }
 
 #[test]
-fn other_nodes_name_the_core_endpoints() {
+fn other_nodes_report_the_per_shard_endpoints() {
     let mut world = cluster(1, 3, 3);
     let cores = [(7000, 0..100), (7001, 100..9000), (7002, 9000..16384)];
     world.send_event(0, Event::Cores(cores.map(|(port, slots)| CoreEndpoint { port, slots }).into()));

@@ -252,7 +252,7 @@ impl World {
     }
 
     /// Changes partition sides or stalls, and delivers the messages that this unblocks.
-    pub(super) fn rearrange(&mut self, mut change: impl FnMut(usize, &mut Host)) {
+    pub(super) fn update_hosts(&mut self, mut change: impl FnMut(usize, &mut Host)) {
         self.hosts.iter_mut().enumerate().for_each(|(index, host)| change(index, host));
         std::mem::take(&mut self.held).into_iter().for_each(|delivery| self.deliver(delivery));
     }
@@ -307,11 +307,11 @@ impl World {
     pub(super) fn converge(&mut self, step_ms: u64) -> u64 {
         self.run_until(step_ms, |world| {
             world.running().all(|machine| machine.state.is_ok && !machine.is_primary_empty())
-                && world.hosts.iter().all(|host| world.is_known(host))
+                && world.hosts.iter().all(|host| world.is_known_to_all_nodes(host))
         })
     }
 
-    pub(super) fn is_known(&self, host: &Host) -> bool {
+    pub(super) fn is_known_to_all_nodes(&self, host: &Host) -> bool {
         let Some(subject) = &host.machine else { return true };
         let (truth, ip) = (subject.myself(), host.ip().to_string());
         let true_head = &subject.table[subject.table.primary_or_self(0)];

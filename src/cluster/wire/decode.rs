@@ -30,10 +30,10 @@ pub(crate) fn decode(frame: &[u8]) -> Option<Packet<'_>> {
         return Some(Packet::Ignored);
     }
     let packet = match (form_and_kind ^ kind, kind) {
-        (LIGHT, kind::PUBLISH | kind::PUBLISH_SHARD) => Packet::Light(reader.payload(kind)?),
-        (BEAT, kind::PING | kind::PONG) => Packet::Beat { kind, offset: reader.u64()? },
-        (form @ (0 | COMPACT), _) => {
-            reader.is_compact = form == COMPACT;
+        (LIGHT_FORMAT_BIT, kind::PUBLISH | kind::PUBLISH_SHARD) => Packet::Light(reader.payload(kind)?),
+        (BEAT_FORMAT_BIT, kind::PING | kind::PONG) => Packet::Beat { kind, offset: reader.u64()? },
+        (form @ (0 | COMPACT_FORMAT_BIT), _) => {
+            reader.is_compact = form == COMPACT_FORMAT_BIT;
             let (header, extensions) = reader.header(port)?;
             let body = match kind {
                 kind::PING | kind::PONG | kind::MEET => {
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
         if count > MAX_LISTED_RANGES {
             return self.array().map(Ranges::from_bitmap);
         }
-        Ranges::checked((0..count).map(|_| Some((self.u16()?, self.u16()?))).collect::<Option<_>>()?)
+        Ranges::from_valid_pairs((0..count).map(|_| Some((self.u16()?, self.u16()?))).collect::<Option<_>>()?)
     }
 
     /// Reads the header. Also returns the number of extensions.
@@ -120,7 +120,7 @@ impl<'a> Reader<'a> {
         let ip = clean_name(self.field(IP_BYTES)?);
         let extensions = self.u16()?;
         self.padding(RESERVED_BYTES)?;
-        let is_marked = self.array()? == MARK;
+        let is_marked = self.array()? == MARK_SIGNATURE;
         let mark = Mark { incarnation: self.u32()?, revision: self.u32()?, members: self.u32()? };
         let mark = is_marked.then_some(mark);
         let address = Address { ip, port, second_port: self.u16()?, bus_port: self.u16()? };

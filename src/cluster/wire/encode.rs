@@ -16,7 +16,7 @@ pub(crate) fn encode(header: &Header, body: &Body<'_>, dialect: Dialect) -> Byte
         Body::Update { .. } => (kind::UPDATE, 0),
         Body::ManualFailover => (kind::MANUAL_FAILOVER, 0),
     };
-    let form = if dialect == Dialect::Basalt { COMPACT } else { 0 };
+    let form = if dialect == Dialect::Basalt { COMPACT_FORMAT_BIT } else { 0 };
     let mut frame = Frame::new(form | kind, header.address.port, entries);
     let count_at = frame.header(header);
     match body {
@@ -38,13 +38,13 @@ pub(crate) fn encode(header: &Header, body: &Body<'_>, dialect: Dialect) -> Byte
 }
 
 pub(crate) fn encode_light(payload: &Payload<'_>) -> Bytes {
-    let mut frame = Frame::new(LIGHT | payload.kind(), 0, 0);
+    let mut frame = Frame::new(LIGHT_FORMAT_BIT | payload.kind(), 0, 0);
     frame.payload(payload);
     frame.finish()
 }
 
-pub(crate) fn encode_beat(kind: u16, offset: u64) -> Bytes {
-    let mut frame = Frame::new(BEAT | kind, 0, 0);
+pub(crate) fn encode_short_heartbeat(kind: u16, offset: u64) -> Bytes {
+    let mut frame = Frame::new(BEAT_FORMAT_BIT | kind, 0, 0);
     frame.out.put_u64(offset);
     frame.finish()
 }
@@ -63,13 +63,13 @@ struct Frame {
 
 impl Frame {
     fn new(form_and_kind: u16, port: u16, entries: u16) -> Frame {
-        let mut out = Vec::with_capacity(if form_and_kind & BEAT != 0 { PREFIX_BYTES + 8 } else { 256 });
+        let mut out = Vec::with_capacity(if form_and_kind & BEAT_FORMAT_BIT != 0 { PREFIX_BYTES + 8 } else { 256 });
         out.put_slice(SIGNATURE);
         out.put_u32(0);
         for word in [VERSION, port, form_and_kind, entries] {
             out.put_u16(word);
         }
-        Frame { out, is_compact: form_and_kind & COMPACT != 0, extensions: 0 }
+        Frame { out, is_compact: form_and_kind & COMPACT_FORMAT_BIT != 0, extensions: 0 }
     }
 
     fn finish(mut self) -> Bytes {
@@ -90,7 +90,7 @@ impl Frame {
         let count_at = self.out.len();
         self.out.put_u16(0);
         self.padding(RESERVED_BYTES);
-        self.out.put_slice(if header.mark.is_some() { MARK } else { &[0; 4] });
+        self.out.put_slice(if header.mark.is_some() { MARK_SIGNATURE } else { &[0; 4] });
         let Mark { incarnation, revision, members } = header.mark.unwrap_or_default();
         for number in [incarnation, revision, members] {
             self.out.put_u32(number);

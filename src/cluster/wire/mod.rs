@@ -22,7 +22,7 @@ mod decode;
 mod encode;
 
 pub(super) use decode::{decode, frame_length};
-pub(super) use encode::{encode, encode_beat, encode_light};
+pub(super) use encode::{encode, encode_light, encode_short_heartbeat};
 
 use super::node::{NodeId, OpenSlots, Profile};
 use super::ranges::Ranges;
@@ -36,15 +36,15 @@ const IP_BYTES: usize = 46;
 const RESERVED_BYTES: usize = 14;
 /// The signature that identifies a Basalt node in the reserved header bytes. The last byte is the version of the
 /// compact message format. Nodes with different versions use the standard format with each other.
-const MARK: &[u8; 4] = b"BSL1";
+const MARK_SIGNATURE: &[u8; 4] = b"BSL1";
 
 /// The maximum number of slot ranges that a compact message lists. With more ranges a bitmap is shorter, and is sent
 /// instead.
 const MAX_LISTED_RANGES: usize = 512;
 
-const LIGHT: u16 = 0x8000;
-const COMPACT: u16 = 0x4000;
-const BEAT: u16 = 0x2000;
+const LIGHT_FORMAT_BIT: u16 = 0x8000;
+const COMPACT_FORMAT_BIT: u16 = 0x4000;
+const BEAT_FORMAT_BIT: u16 = 0x2000;
 
 /// The flags of a node, in the header and in gossip.
 pub(super) mod flag {
@@ -121,7 +121,10 @@ pub(super) mod kind {
 
 /// Returns a frame's message type, without the top bits that select the frame format (light, compact or beat).
 pub(super) fn kind_of(frame: &[u8]) -> Option<u16> {
-    Some(u16::from_be_bytes(*frame.get(12..)?.first_chunk()?) & !(LIGHT | COMPACT | BEAT))
+    Some(
+        u16::from_be_bytes(*frame.get(12..)?.first_chunk()?)
+            & !(LIGHT_FORMAT_BIT | COMPACT_FORMAT_BIT | BEAT_FORMAT_BIT),
+    )
 }
 
 /// The variant of the bus protocol that a peer understands. Each dialect includes the earlier ones.

@@ -62,7 +62,7 @@ pub(crate) fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
     }
     if len > 0 {
-        store(ctx, destination, result)?;
+        store_raw_string(ctx, destination, result)?;
         ctx.string_event(destination, "set");
         ctx.changed(1);
     } else if ctx.keys.discard(destination) {
@@ -74,7 +74,7 @@ pub(crate) fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Stores the result with `raw` encoding. As in Redis, it is never an integer or `embstr`, however short it is.
-fn store(ctx: &mut Ctx<'_>, key: &[u8], result: Vec<u8>) -> Outcome {
+fn store_raw_string(ctx: &mut Ctx<'_>, key: &[u8], result: Vec<u8>) -> Outcome {
     if result.len() > EMBEDDED_BYTES {
         ctx.keys.set_string(key, NewStr::Take(Bytes::from(result)), Expiry::None);
     } else {
@@ -92,31 +92,31 @@ fn combine(ctx: &mut Ctx<'_>, operation: Operation, args: &Args<'_>) -> Result<V
         let mut digits = itoa::Buffer::new();
         let source = ctx.keys.string(key)?.map_or(&b""[..], |value| bytes_of(value, &mut digits));
         match operation {
-            Operation::Not => apply(&mut result, source, |_, s| !s),
+            Operation::Not => combine_bytewise(&mut result, source, |_, s| !s),
             _ if i == 0 => result.extend_from_slice(source),
-            Operation::And => apply(&mut result, source, |r, s| r & s),
-            Operation::Or => apply(&mut result, source, |r, s| r | s),
-            Operation::Xor => apply(&mut result, source, |r, s| r ^ s),
-            Operation::Diff => apply(&mut result, source, |r, s| r & !s),
-            Operation::Diff1 | Operation::AndOr => apply(&mut others, source, |o, s| o | s),
+            Operation::And => combine_bytewise(&mut result, source, |r, s| r & s),
+            Operation::Or => combine_bytewise(&mut result, source, |r, s| r | s),
+            Operation::Xor => combine_bytewise(&mut result, source, |r, s| r ^ s),
+            Operation::Diff => combine_bytewise(&mut result, source, |r, s| r & !s),
+            Operation::Diff1 | Operation::AndOr => combine_bytewise(&mut others, source, |o, s| o | s),
             Operation::One => {
                 excluded.resize(result.len(), 0);
                 excluded.iter_mut().zip(&result).zip(source).for_each(|((e, r), s)| *e |= r & s);
-                apply(&mut result, source, |r, s| r | s);
+                combine_bytewise(&mut result, source, |r, s| r | s);
             }
         }
     }
     match operation {
-        Operation::Diff1 => apply(&mut result, &others, |r, o| !r & o),
-        Operation::AndOr => apply(&mut result, &others, |r, o| r & o),
-        Operation::One => apply(&mut result, &excluded, |r, e| r & !e),
+        Operation::Diff1 => combine_bytewise(&mut result, &others, |r, o| !r & o),
+        Operation::AndOr => combine_bytewise(&mut result, &others, |r, o| r & o),
+        Operation::One => combine_bytewise(&mut result, &excluded, |r, e| r & !e),
         Operation::And | Operation::Or | Operation::Xor | Operation::Not | Operation::Diff => {}
     }
     Ok(result)
 }
 
 /// Computes `result = operator(result, source)` bytewise. The shorter operand is padded with zeroes.
-fn apply(result: &mut Vec<u8>, source: &[u8], operator: impl Fn(u8, u8) -> u8) {
+fn combine_bytewise(result: &mut Vec<u8>, source: &[u8], operator: impl Fn(u8, u8) -> u8) {
     if result.len() < source.len() {
         result.resize(source.len(), 0);
     }

@@ -3,7 +3,7 @@
 //! All operations are parsed before the first one runs, so a command with an error changes nothing. The string is also
 //! grown up front to fit the farthest write.
 
-use super::{BAD_OFFSET, BITS_PER_BYTE, check_offset, grow_to_include_bit};
+use super::{BITS_PER_BYTE, INVALID_OFFSET_ERROR, check_offset, grow_to_include_bit};
 use crate::commands::options::{int, keyword};
 use crate::commands::string::bytes_of;
 use crate::commands::{Ctx, Error, Outcome};
@@ -62,7 +62,7 @@ impl FieldType {
     }
 
     /// Applies the overflow policy to `value`. Returns `None` if it does not fit and the policy is FAIL.
-    fn fit(self, value: i128, overflow: Overflow) -> Option<i64> {
+    fn apply_overflow_policy(self, value: i128, overflow: Overflow) -> Option<i64> {
         if (self.min()..=self.max()).contains(&value) {
             return Some(value as i64);
         }
@@ -108,7 +108,7 @@ impl ActionKeyword {
     }
 
     /// Returns the number of arguments that follow the keyword.
-    fn operands(self) -> usize {
+    fn operand_count(self) -> usize {
         match self {
             ActionKeyword::Get => 2,
             ActionKeyword::Set | ActionKeyword::IncrBy => 3,
@@ -134,7 +134,7 @@ impl Operation {
 /// INCRBY encoding offset increment ...]
 pub(crate) fn bitfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let operations = parse(ctx, args)?;
-    match farthest_write(&operations) {
+    match last_written_bit(&operations) {
         None => read(ctx, args.get(1), &operations),
         Some(last_bit) => write(ctx, args.get(1), &operations, last_bit),
     }
@@ -143,13 +143,13 @@ pub(crate) fn bitfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// BITFIELD_RO key [GET encoding offset ...]
 pub(crate) fn bitfield_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let operations = parse(ctx, args)?;
-    if farthest_write(&operations).is_some() {
+    if last_written_bit(&operations).is_some() {
         return Err(Error::text("ERR BITFIELD_RO only supports the GET subcommand"));
     }
     read(ctx, args.get(1), &operations)
 }
 
-fn farthest_write(operations: &[Operation]) -> Option<u64> {
+fn last_written_bit(operations: &[Operation]) -> Option<u64> {
     operations.iter().filter(|operation| operation.action != Action::Get).map(Operation::last_bit).max()
 }
 
@@ -165,7 +165,7 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
             continue;
         }
         let word =
-            ActionKeyword::parse(args.get(i)).filter(|word| remaining >= word.operands()).ok_or(Error::Syntax)?;
+            ActionKeyword::parse(args.get(i)).filter(|word| remaining >= word.operand_count()).ok_or(Error::Syntax)?;
         let kind = FieldType::parse(args.get(i + 1))?;
         let offset = field_offset(ctx, args.get(i + 2), kind)?;
         let action = match word {
@@ -174,7 +174,7 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
             ActionKeyword::IncrBy => Action::IncrBy(int(args.get(i + 3))?, overflow),
         };
         operations.push(Operation { kind, offset, action });
-        i += 1 + word.operands();
+        i += 1 + word.operand_count();
     }
     Ok(operations)
 }
@@ -185,7 +185,7 @@ fn field_offset(ctx: &Ctx<'_>, arg: &[u8], kind: FieldType) -> Result<u64, Error
         Some(digits) => (digits, i64::from(kind.bits)),
         None => (arg, 1),
     };
-    let offset = parse_i64(digits).and_then(|offset| offset.checked_mul(factor)).ok_or(BAD_OFFSET)?;
+    let offset = parse_i64(digits).and_then(|offset| offset.checked_mul(factor)).ok_or(INVALID_OFFSET_ERROR)?;
     check_offset(ctx, offset)
 }
 
@@ -194,7 +194,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation]) -> Outcome {
     let bytes = ctx.keys.string(key)?.map_or(&b""[..], |value| bytes_of(value, &mut digits));
     ctx.out.array(operations.len());
     for operation in operations {
-        ctx.out.int(load(bytes, operation));
+        ctx.out.int(read_field(bytes, operation));
     }
     Ok(())
 }
@@ -204,21 +204,21 @@ fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64)
     let mut changes = 0;
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
-        let old = load(bytes, operation);
+        let old = read_field(bytes, operation);
         let kind = operation.kind;
         let (new, reply) = match operation.action {
             Action::Get => (None, Some(old)),
             Action::Set(value, overflow) => {
-                let new = kind.fit(kind.widen_set_value(value), overflow);
+                let new = kind.apply_overflow_policy(kind.widen_set_value(value), overflow);
                 (new, new.map(|_| old))
             }
             Action::IncrBy(increment, overflow) => {
-                let new = kind.fit(i128::from(old) + i128::from(increment), overflow);
+                let new = kind.apply_overflow_policy(i128::from(old) + i128::from(increment), overflow);
                 (new, new)
             }
         };
         if let Some(new) = new {
-            store(bytes, operation, new);
+            write_field(bytes, operation, new);
             changes += u64::from(grown || new != old);
         }
         replies.push(reply);
@@ -241,27 +241,27 @@ fn write(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], last_bit: u64)
 }
 
 /// Returns the byte range that a field touches: at most nine bytes.
-fn window(operation: &Operation) -> std::ops::RangeInclusive<usize> {
+fn field_byte_range(operation: &Operation) -> std::ops::RangeInclusive<usize> {
     (operation.offset / BITS_PER_BYTE) as usize..=(operation.last_bit() / BITS_PER_BYTE) as usize
 }
 
 /// Returns the number of bits between the end of the field and the end of its last byte.
-fn shift(operation: &Operation) -> u32 {
+fn trailing_bit_count(operation: &Operation) -> u32 {
     (BITS_PER_BYTE - 1 - operation.last_bit() % BITS_PER_BYTE) as u32
 }
 
 /// Reads the field. Bits past the end of the string read as zero.
-fn load(bytes: &[u8], operation: &Operation) -> i64 {
-    let window =
-        window(operation).fold(0_u128, |sum, i| sum << BITS_PER_BYTE | u128::from(bytes.get(i).copied().unwrap_or(0)));
-    operation.kind.decode((window >> shift(operation)) as u64)
+fn read_field(bytes: &[u8], operation: &Operation) -> i64 {
+    let window = field_byte_range(operation)
+        .fold(0_u128, |sum, i| sum << BITS_PER_BYTE | u128::from(bytes.get(i).copied().unwrap_or(0)));
+    operation.kind.decode((window >> trailing_bit_count(operation)) as u64)
 }
 
 /// Writes the field, which must lie within `bytes`.
-fn store(bytes: &mut [u8], operation: &Operation, value: i64) {
-    let mask = ((1_u128 << operation.kind.bits) - 1) << shift(operation);
-    let field = (u128::from(value as u64) << shift(operation)) & mask;
-    let window = &mut bytes[window(operation)];
+fn write_field(bytes: &mut [u8], operation: &Operation, value: i64) {
+    let mask = ((1_u128 << operation.kind.bits) - 1) << trailing_bit_count(operation);
+    let field = (u128::from(value as u64) << trailing_bit_count(operation)) & mask;
+    let window = &mut bytes[field_byte_range(operation)];
     for (i, byte) in window.iter_mut().rev().enumerate() {
         let down = i as u32 * BITS_PER_BYTE as u32;
         *byte = *byte & !((mask >> down) as u8) | (field >> down) as u8;
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_do_not_fit() {
+    fn overflowing_values_follow_the_overflow_policy() {
         for (name, value, wrapped, saturated) in [
             ("u8", 256, 0, 255),
             ("u8", -1, 255, 0),
@@ -297,15 +297,15 @@ mod tests {
             ("i64", i128::from(i64::MAX) + 1, i64::MIN, i64::MAX),
             ("u63", i128::from(i64::MAX) + 1, 0, i64::MAX),
         ] {
-            assert_eq!(kind(name).fit(value, Overflow::Wrap), Some(wrapped), "{name} {value}");
-            assert_eq!(kind(name).fit(value, Overflow::Saturate), Some(saturated), "{name} {value}");
-            assert_eq!(kind(name).fit(value, Overflow::Fail), None, "{name} {value}");
+            assert_eq!(kind(name).apply_overflow_policy(value, Overflow::Wrap), Some(wrapped), "{name} {value}");
+            assert_eq!(kind(name).apply_overflow_policy(value, Overflow::Saturate), Some(saturated), "{name} {value}");
+            assert_eq!(kind(name).apply_overflow_policy(value, Overflow::Fail), None, "{name} {value}");
         }
     }
 
     proptest! {
         #[test]
-        fn stored_fields_read_back_and_spare_their_neighbours(
+        fn stored_fields_read_back_and_leave_adjacent_bits_unchanged(
             mut bytes in proptest::collection::vec(any::<u8>(), 24),
             offset in 0_u64..100,
             bits in 1_u32..=63,
@@ -316,8 +316,8 @@ mod tests {
             let value = kind.decode(value);
             let operation = Operation { kind, offset, action: Action::Get };
             let before = bytes.clone();
-            store(&mut bytes, &operation, value);
-            prop_assert_eq!(load(&bytes, &operation), value);
+            write_field(&mut bytes, &operation, value);
+            prop_assert_eq!(read_field(&bytes, &operation), value);
             for bit in (0..24 * 8).filter(|bit| !(offset..=operation.last_bit()).contains(bit)) {
                 let at = |bytes: &[u8]| bytes[(bit / 8) as usize] >> (7 - bit % 8) & 1;
                 prop_assert_eq!(at(&bytes), at(&before), "bit {}", bit);

@@ -14,7 +14,7 @@ pub(crate) use field::{bitfield, bitfield_ro};
 
 use std::ops::Range;
 
-use super::options::{clamp_range, clamp_uncrossed, int};
+use super::options::{clamp_range, clamp_range_unless_reversed, int};
 use super::string::{bytes_of, len_of};
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::StrRef;
@@ -24,15 +24,15 @@ use crate::types::numbers::parse_i64;
 
 const BITS_PER_BYTE: u64 = 8;
 
-const BAD_OFFSET: Error = Error::text("ERR bit offset is not an integer or out of range");
+const INVALID_OFFSET_ERROR: Error = Error::text("ERR bit offset is not an integer or out of range");
 
 /// Parses a bit offset, which must lie within the maximum string size.
 fn bit_offset(ctx: &Ctx<'_>, arg: &[u8]) -> Result<u64, Error> {
-    check_offset(ctx, parse_i64(arg).ok_or(BAD_OFFSET)?)
+    check_offset(ctx, parse_i64(arg).ok_or(INVALID_OFFSET_ERROR)?)
 }
 
 fn check_offset(ctx: &Ctx<'_>, offset: i64) -> Result<u64, Error> {
-    u64::try_from(offset).ok().filter(|offset| offset / BITS_PER_BYTE < ctx.max_bulk_bytes).ok_or(BAD_OFFSET)
+    u64::try_from(offset).ok().filter(|offset| offset / BITS_PER_BYTE < ctx.max_bulk_bytes).ok_or(INVALID_OFFSET_ERROR)
 }
 
 /// Grows or creates the string at `key` so that it contains the bit at `offset`. Returns the string and whether it
@@ -45,13 +45,13 @@ fn grow_to_include_bit<'c>(ctx: &'c mut Ctx<'_>, key: &[u8], offset: u64) -> Res
 }
 
 /// Returns the byte index of a bit, and the bit's mask in that byte.
-fn position(offset: u64) -> (usize, u8) {
+fn byte_index_and_mask(offset: u64) -> (usize, u8) {
     ((offset / BITS_PER_BYTE) as usize, 0x80 >> (offset % BITS_PER_BYTE))
 }
 
 /// GETBIT key offset
 pub(crate) fn getbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let (byte, mask) = position(bit_offset(ctx, args.get(2))?);
+    let (byte, mask) = byte_index_and_mask(bit_offset(ctx, args.get(2))?);
     let mut digits = itoa::Buffer::new();
     let bytes = ctx.keys.string(args.get(1))?.map_or(&b""[..], |value| bytes_of(value, &mut digits));
     let on = bytes.get(byte).is_some_and(|byte| byte & mask != 0);
@@ -67,7 +67,7 @@ pub(crate) fn setbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Some(1) => true,
         _ => return Err(Error::text("ERR bit is not an integer or out of range")),
     };
-    let (byte, mask) = position(offset);
+    let (byte, mask) = byte_index_and_mask(offset);
     let (bytes, grown) = grow_to_include_bit(ctx, args.get(1), offset)?;
     let was_on = bytes[byte] & mask != 0;
     bytes[byte] = if on { bytes[byte] | mask } else { bytes[byte] & !mask };
@@ -128,7 +128,7 @@ pub(crate) fn bitcount(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let units = unit.count(bytes.len());
     let range = match ends {
         None => Some(0..units),
-        Some((start, end)) => clamp_uncrossed(start, end, units),
+        Some((start, end)) => clamp_range_unless_reversed(start, end, units),
     };
     let count = range.map_or(0, |range| bits::count_ones(bytes, unit.bits(range)));
     ctx.out.int(count as i64);

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use crate::commands::testing::Node;
 use crate::resp::OwnedArgs;
 
-const BAD_OFFSET: &str = "-ERR bit offset is not an integer or out of range\r\n";
+const INVALID_OFFSET_REPLY: &str = "-ERR bit offset is not an integer or out of range\r\n";
 
 #[test]
 fn changes_are_counted_as_redis_counts_them() {
@@ -80,18 +80,18 @@ fn arguments_are_checked_also_without_a_key() {
 }
 
 #[test]
-fn bits_stay_within_the_limit() {
+fn bit_offsets_respect_the_string_size_limit() {
     let mut node = Node::new();
     node.max_bulk_bytes = 2;
     for (line, reply) in [
         ("setbit b 15 1", ":0\r\n"),
-        ("setbit b 16 1", BAD_OFFSET),
-        ("getbit b 16", BAD_OFFSET),
+        ("setbit b 16 1", INVALID_OFFSET_REPLY),
+        ("getbit b 16", INVALID_OFFSET_REPLY),
         ("bitfield b set u8 8 255", "*1\r\n:1\r\n"),
-        ("bitfield b set u8 16 255", BAD_OFFSET),
+        ("bitfield b set u8 16 255", INVALID_OFFSET_REPLY),
         ("bitfield b get u8 9", "*1\r\n:254\r\n"),
-        ("bitfield b get u8 #2", BAD_OFFSET),
-        ("bitfield b get u63 #9223372036854775807", BAD_OFFSET),
+        ("bitfield b get u8 #2", INVALID_OFFSET_REPLY),
+        ("bitfield b get u63 #9223372036854775807", INVALID_OFFSET_REPLY),
         ("strlen b", ":2\r\n"),
         // As in Redis, the string size limit is checked against the first bit of a field, not the last.
         ("bitfield b set u8 15 255", "*1\r\n:128\r\n"),
@@ -113,7 +113,7 @@ fn set(node: &mut Node, key: &str, value: &[u8]) {
 
 proptest! {
     #[test]
-    fn combining_is_done_bit_by_bit(sources in proptest::collection::vec(strings(), 1..5)) {
+    fn bitop_matches_a_bit_by_bit_computation(sources in proptest::collection::vec(strings(), 1..5)) {
         let mut node = Node::new();
         let mut keys = String::new();
         for (i, source) in sources.iter().enumerate() {
@@ -132,7 +132,7 @@ proptest! {
     }
 
     #[test]
-    fn single_bits_agree_with_counting_and_searching(
+    fn getbit_agrees_with_bitcount_and_bitpos(
         value in strings(), offsets in proptest::collection::vec((0u64..400, any::<bool>()), 0..20),
     ) {
         let mut node = Node::new();

@@ -13,7 +13,7 @@ use crate::types::numbers::parse_i64;
 
 /// Client flag letters that a filter accepts although no client of this server has them. Valkey uses them for import
 /// sources and slot migrations.
-const ABSENT_FLAGS: &[u8] = b"IiE";
+const VALKEY_ONLY_FLAG_LETTERS: &[u8] = b"IiE";
 
 /// The server state that filter values are validated against.
 pub(crate) struct FilterContext<'a> {
@@ -68,11 +68,11 @@ impl Filter {
                     filter.ids.extend(ids);
                 }
                 b"id" => {
-                    filter.ids = positive_ids(args, at + 1)?;
+                    filter.ids = parse_positive_ids(args, at + 1)?;
                     values = filter.ids.len();
                 }
                 b"not-id" => {
-                    let ids = positive_ids(args, at + 1)?;
+                    let ids = parse_positive_ids(args, at + 1)?;
                     values = ids.len();
                     filter.excluded_ids.extend(ids);
                 }
@@ -127,7 +127,7 @@ enum Condition {
 impl Condition {
     /// Parses one filter. `option` must be in lower case.
     fn parse(option: &[u8], value: &[u8], existing: &FilterContext<'_>) -> Result<Condition, Error> {
-        let is_flag = |letter| ClientFlags::is_letter(letter) || ABSENT_FLAGS.contains(&letter);
+        let is_flag = |letter| ClientFlags::is_letter(letter) || VALKEY_ONLY_FLAG_LETTERS.contains(&letter);
         let is_capability = |letter| letter == b'r';
         Ok(match option {
             b"type" | b"not-type" => Condition::Type(ClientType::parse(value)?),
@@ -176,7 +176,7 @@ impl Condition {
 }
 
 /// Parses one or more IDs, starting at argument `from`.
-fn positive_ids(args: &Args<'_>, from: usize) -> Result<Vec<i64>, Error> {
+fn parse_positive_ids(args: &Args<'_>, from: usize) -> Result<Vec<i64>, Error> {
     let ids: Vec<i64> = args.iter_from(from).map_while(parse_i64).collect();
     if ids.is_empty() || ids.iter().any(|id| *id <= 0) {
         return Err(Error::text("ERR client-id should be greater than 0"));
@@ -184,19 +184,19 @@ fn positive_ids(args: &Args<'_>, from: usize) -> Result<Vec<i64>, Error> {
     Ok(ids)
 }
 
-fn integer(option: &str, value: &[u8]) -> Result<i64, Error> {
+fn parse_integer(option: &str, value: &[u8]) -> Result<i64, Error> {
     parse_i64(value).ok_or_else(|| Error::with(format!("ERR {option} is not an integer or out of range")))
 }
 
 fn seconds(option: &str, value: &[u8]) -> Result<u64, Error> {
-    match integer(option, value)? {
+    match parse_integer(option, value)? {
         seconds @ 1.. => Ok(seconds as u64),
         _ => Err(Error::with(format!("ERR {option} should be greater than 0"))),
     }
 }
 
 fn database(option: &str, value: &[u8], databases: usize) -> Result<usize, Error> {
-    let number = usize::try_from(integer(option, value)?).ok().filter(|number| *number < databases);
+    let number = usize::try_from(parse_integer(option, value)?).ok().filter(|number| *number < databases);
     number.ok_or_else(|| Error::with(format!("ERR {option} number should be between 0 and {}", databases - 1)))
 }
 

@@ -14,7 +14,7 @@ pub(crate) use filter::FilterContext;
 pub(crate) use info::{ClientFlags, ClientInfo, ClientType, Events};
 pub(crate) use select::{KillRequest, ListRequest};
 pub(crate) use tracking::{
-    NO_SUCH_REDIRECT, TrackingRequest, Wanted as TrackingWanted, redirection, set_caching, write_tracking_info,
+    NO_SUCH_REDIRECT, TrackingRequest, Wanted as TrackingWanted, redirect_client_id, set_caching, write_tracking_info,
 };
 
 use super::Error;

@@ -4,7 +4,7 @@
 use super::*;
 use crate::resp::{OwnedArgs, written};
 
-const EXISTING: FilterContext<'static> = FilterContext { databases: 16, is_user: &|user| user == b"default" };
+const FILTER_CONTEXT: FilterContext<'static> = FilterContext { databases: 16, is_user: &|user| user == b"default" };
 
 pub(super) fn args(words: &[&str]) -> OwnedArgs {
     words.iter().collect()
@@ -66,7 +66,7 @@ fn flags_and_types() {
 
 #[test]
 fn list_requests() {
-    let parse = |words: &[&str]| ListRequest::parse(&args(words).args(), &EXISTING);
+    let parse = |words: &[&str]| ListRequest::parse(&args(words).args(), &FILTER_CONTEXT);
     assert_eq!(message(parse(&["client", "list", "type", "x"])), "ERR Unknown client type 'x'");
     assert_eq!(message(parse(&["client", "list", "id", "x"])), "ERR Invalid client ID");
     assert_eq!(parse(&["client", "list", "id"]), Err(Error::Syntax));
@@ -77,7 +77,7 @@ fn list_requests() {
 fn lists_are_ordered_by_age_or_by_requested_ids() {
     let ids = |filters: &[&str]| {
         let words = args(&[&["client", "list"], filters].concat());
-        let request = ListRequest::parse(&words.args(), &EXISTING).unwrap();
+        let request = ListRequest::parse(&words.args(), &FILTER_CONTEXT).unwrap();
         let clients = vec![client(3), ClientInfo { flags: ClientFlags::PUBSUB, ..client(1) }, client(2)];
         let text = request.render(clients, 2, usize::MAX).unwrap();
         text.lines().map(|line| line[3..4].to_owned()).collect::<String>()
@@ -92,13 +92,13 @@ fn lists_are_ordered_by_age_or_by_requested_ids() {
 #[test]
 fn a_list_of_repeated_ids_ends_at_the_reply_limit() {
     let words = args(&[&["client", "list", "id"][..], &["1"; 100]].concat());
-    let request = ListRequest::parse(&words.args(), &EXISTING).unwrap();
+    let request = ListRequest::parse(&words.args(), &FILTER_CONTEXT).unwrap();
     assert_eq!(request.render(vec![client(1)], 1, 1000), None);
 }
 
 fn kill(words: &[&str]) -> Result<KillRequest, Error> {
     let words: Vec<&str> = ["client", "kill"].iter().chain(words).copied().collect();
-    KillRequest::parse(&args(&words).args(), &EXISTING)
+    KillRequest::parse(&args(&words).args(), &FILTER_CONTEXT)
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn kill_errors() {
 }
 
 #[test]
-fn kill_matches() {
+fn kill_filters_select_the_right_clients() {
     let hits = |words: &[&str], me: u64| {
         let request = kill(words).unwrap();
         let clients = [
@@ -142,7 +142,7 @@ fn kill_matches() {
 }
 
 #[test]
-fn kill_replies_follow_the_form() {
+fn kill_reply_depends_on_the_syntax_used() {
     let (old, new) = (kill(&["1.2.3.4:5"]).unwrap(), kill(&["id", "7"]).unwrap());
     assert_eq!(written(Proto::Resp2, |out| old.write_reply(out, 0)), "-ERR No such client\r\n");
     assert_eq!(written(Proto::Resp2, |out| old.write_reply(out, 1)), "+OK\r\n");
@@ -223,7 +223,7 @@ fn hello() {
 }
 
 #[test]
-fn fixed_replies() {
+fn hello_reply_has_the_expected_fields() {
     let hello = written(Proto::Resp3, |out| write_hello(out, 4, Mode::Standalone, "master", ""));
     assert_eq!(
         hello,

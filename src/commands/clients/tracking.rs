@@ -189,7 +189,7 @@ pub(crate) fn set_caching(word: &[u8], settings: Option<&mut Settings>) -> Resul
 }
 
 /// Returns the value for CLIENT GETREDIR and the `redir=` field of CLIENT LIST.
-pub(crate) fn redirection(settings: Option<&Settings>) -> i64 {
+pub(crate) fn redirect_client_id(settings: Option<&Settings>) -> i64 {
     match settings {
         None => -1,
         Some(settings) => settings.redirect.map_or(0, |redirect| redirect.id as i64),
@@ -218,7 +218,7 @@ pub(crate) fn write_tracking_info(out: &mut Writer<'_>, settings: Option<&Settin
     out.set(flags.len());
     flags.iter().for_each(|flag| out.bulk_str(flag));
     out.bulk_str("redirect");
-    out.int(redirection(settings));
+    out.int(redirect_client_id(settings));
     out.bulk_str("prefixes");
     let prefixes = settings.iter().flat_map(|settings| &settings.prefixes);
     out.array(prefixes.clone().count());
@@ -243,7 +243,7 @@ mod tests {
         result.map_err(|error| String::from_utf8_lossy(error.message()).into_owned())
     }
 
-    fn refused(options: &str, before: Option<&Settings>) -> String {
+    fn rejection_message(options: &str, before: Option<&Settings>) -> String {
         on(options, before).expect_err(options)
     }
 
@@ -258,39 +258,42 @@ mod tests {
         assert_eq!((request.redirect, request.wanted), (None, Err(Error::NotInteger)));
         assert_eq!(parse(&["client", "tracking", "maybe"]).wanted, Err(Error::Syntax));
         assert_eq!(parse(&["client", "tracking", "OFF", "bcast", "optin", "prefix", "a"]).wanted, Ok(Wanted::Off));
-        assert_eq!(refused("redirect 1 redirect 1", None), "ERR A client can only redirect to a single other client");
+        assert_eq!(
+            rejection_message("redirect 1 redirect 1", None),
+            "ERR A client can only redirect to a single other client"
+        );
     }
 
     #[test]
     fn modes_do_not_mix() {
-        assert!(refused("prefix a", None).starts_with("ERR PREFIX option requires"));
-        assert!(refused("bcast optout", None).starts_with("ERR OPTIN and OPTOUT are not compatible"));
-        assert!(refused("optin optout", None).starts_with("ERR You can't specify both"));
+        assert!(rejection_message("prefix a", None).starts_with("ERR PREFIX option requires"));
+        assert!(rejection_message("bcast optout", None).starts_with("ERR OPTIN and OPTOUT are not compatible"));
+        assert!(rejection_message("optin optout", None).starts_with("ERR You can't specify both"));
         let reads = on("noloop", None).unwrap();
         assert!(reads.noloop && reads.mode == Mode::Reads);
-        assert!(refused("bcast", Some(&reads)).starts_with("ERR You can't switch BCAST mode"));
+        assert!(rejection_message("bcast", Some(&reads)).starts_with("ERR You can't switch BCAST mode"));
         let optin = on("optin", Some(&reads)).unwrap();
         assert!(!optin.noloop, "an option that is not repeated is off");
-        assert!(refused("optout", Some(&optin)).starts_with("ERR You can't switch OPTIN/OPTOUT mode"));
+        assert!(rejection_message("optout", Some(&optin)).starts_with("ERR You can't switch OPTIN/OPTOUT mode"));
         let broadcast = on("bcast", None).unwrap();
-        assert!(refused("", Some(&broadcast)).starts_with("ERR You can't switch BCAST mode"));
-        assert!(refused("bcast optin", Some(&broadcast)).starts_with("ERR OPTIN and OPTOUT are not"));
+        assert!(rejection_message("", Some(&broadcast)).starts_with("ERR You can't switch BCAST mode"));
+        assert!(rejection_message("bcast optin", Some(&broadcast)).starts_with("ERR OPTIN and OPTOUT are not"));
     }
 
     #[test]
     fn prefixes_do_not_overlap() {
         let some = on("bcast prefix foo prefix bar", None).unwrap();
         assert_eq!(
-            refused("bcast prefix x prefix foobar", Some(&some)),
+            rejection_message("bcast prefix x prefix foobar", Some(&some)),
             "ERR Prefix 'foobar' overlaps with an existing prefix 'foo'. Prefixes for a single client must not overlap."
         );
         assert_eq!(
-            refused("bcast prefix x prefix b prefix ba", None),
+            rejection_message("bcast prefix x prefix b prefix ba", None),
             "ERR Prefix 'b' overlaps with another provided prefix 'ba'. Prefixes for a single client must not overlap."
         );
         let all = on("bcast", Some(&some)).unwrap();
         assert_eq!(all.prefixes.len(), 3);
-        assert!(refused("bcast prefix z", Some(&all)).contains("existing prefix ''"));
+        assert!(rejection_message("bcast prefix z", Some(&all)).contains("existing prefix ''"));
     }
 
     proptest! {
@@ -311,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn caching_is_for_the_optional_modes() {
+    fn client_caching_requires_optin_or_optout() {
         let say = |word: &str, settings: Option<&mut Settings>| {
             set_caching(word.as_bytes(), settings)
                 .map_err(|error| String::from_utf8_lossy(error.message()).into_owned())

@@ -47,7 +47,7 @@ impl Conditions {
             ];
             match known.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)) {
                 Some((_, flag)) => *flag = true,
-                None => return Err(unsupported(word)),
+                None => return Err(unsupported_option_error(word)),
             }
         }
         if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
@@ -60,14 +60,14 @@ impl Conditions {
     }
 
     /// Evaluates the conditions. A missing expiry counts as infinitely late.
-    fn hold(self, old_ms: Option<u64>, new_ms: i64) -> bool {
+    fn are_met(self, old_ms: Option<u64>, new_ms: i64) -> bool {
         let Some(old_ms) = old_ms else { return !self.xx && !self.gt };
         let (old_ms, new_ms) = (i128::from(old_ms), i128::from(new_ms));
         !self.nx && (!self.gt || new_ms > old_ms) && (!self.lt || new_ms < old_ms)
     }
 }
 
-fn unsupported(word: &[u8]) -> Error {
+fn unsupported_option_error(word: &[u8]) -> Error {
     Error::concat(&[b"ERR Unsupported option ", c_string(word)])
 }
 
@@ -77,7 +77,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let amount = int(args.get(2))?;
     let now_ms = ctx.keys.now_ms();
     let at_ms = form.at_ms(amount, now_ms).ok_or_else(|| Error::invalid_expire(command))?;
-    let applies = ctx.keys.expire_at_ms(key).is_some_and(|old_ms| conditions.hold(old_ms, at_ms));
+    let applies = ctx.keys.expire_at_ms(key).is_some_and(|old_ms| conditions.are_met(old_ms, at_ms));
     if applies {
         match u64::try_from(at_ms) {
             Ok(at_ms) if !ctx.keys.is_past(at_ms) => {

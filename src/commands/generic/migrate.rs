@@ -8,12 +8,12 @@ use crate::commands::keys::KeyRange;
 use crate::commands::options::int;
 use crate::resp::Args;
 
-const KEY: usize = 3;
-const FIRST_OPTION: usize = 6;
+const KEY_INDEX: usize = 3;
+const FIRST_OPTION_INDEX: usize = 6;
 /// The timeout to use if the `timeout` argument is zero or negative.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;
 
-const KEY_AND_KEYS: Error =
+const KEY_WITH_KEYS_OPTION_ERROR: Error =
     Error::text("ERR When using MIGRATE KEYS option, the key argument must be set to the empty string");
 
 /// One option of MIGRATE. The ranges hold argument indices.
@@ -27,7 +27,7 @@ enum Clause {
 }
 
 fn clauses(args: &Args<'_>) -> impl Iterator<Item = Clause> {
-    let (mut next, end) = (FIRST_OPTION, args.len());
+    let (mut next, end) = (FIRST_OPTION_INDEX, args.len());
     std::iter::from_fn(move || {
         let at = next;
         let clause;
@@ -61,14 +61,14 @@ pub(crate) struct Options {
 
 impl Options {
     pub(crate) fn parse(args: &Args<'_>) -> Result<Options, Error> {
-        let (mut copy, mut replace, mut credentials, mut keys) = (false, false, 0..0, KEY..KEY + 1);
+        let (mut copy, mut replace, mut credentials, mut keys) = (false, false, 0..0, KEY_INDEX..KEY_INDEX + 1);
         for clause in clauses(args) {
             match clause {
                 Clause::Copy => copy = true,
                 Clause::Replace => replace = true,
                 Clause::Auth(range) => credentials = range,
-                Clause::Keys(range) if args.get(KEY).is_empty() => keys = range,
-                Clause::Keys(_) => return Err(KEY_AND_KEYS),
+                Clause::Keys(range) if args.get(KEY_INDEX).is_empty() => keys = range,
+                Clause::Keys(_) => return Err(KEY_WITH_KEYS_OPTION_ERROR),
                 Clause::Invalid(_) => return Err(Error::Syntax),
             }
         }
@@ -80,17 +80,17 @@ impl Options {
 
 /// Returns the position of the single key of a MIGRATE, or `None` if the command uses the KEYS option.
 pub(crate) fn single_key(args: &Args<'_>) -> Option<KeyRange> {
-    (!matches!(clauses(args).last(), Some(Clause::Keys(_)))).then(|| KeyRange::one(KEY))
+    (!matches!(clauses(args).last(), Some(Clause::Keys(_)))).then(|| KeyRange::one(KEY_INDEX))
 }
 
 /// Returns the keys after KEYS.
 pub(crate) fn listed_keys(args: &Args<'_>) -> Option<KeyRange> {
     let Clause::Keys(keys) = clauses(args).last()? else { return None };
-    KeyRange::consecutive(keys).filter(|_| args.get(KEY).is_empty())
+    KeyRange::consecutive(keys).filter(|_| args.get(KEY_INDEX).is_empty())
 }
 
 /// Returns the indices of credentials, and of arguments that may be misplaced credentials, in ascending order.
-pub(crate) fn secrets(args: &Args<'_>) -> Vec<usize> {
+pub(crate) fn secret_arg_indices(args: &Args<'_>) -> Vec<usize> {
     let hidden = clauses(args).flat_map(|clause| match clause {
         Clause::Auth(range) | Clause::Invalid(range) => range,
         Clause::Copy | Clause::Replace | Clause::Keys(_) => 0..0,

@@ -18,7 +18,7 @@ use crate::keyspace::{EventClass, Meta};
 use crate::resp::Args;
 
 /// The error for MOVE or COPY with identical source and destination.
-const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
+const SAME_OBJECT_ERROR: Error = Error::text("ERR source and destination objects are the same");
 
 /// DEL key [key ...]
 pub(crate) fn del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
@@ -112,7 +112,7 @@ pub(crate) fn move_(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let target = database(ctx.keys.databases(), args.get(2))?;
     if target == ctx.keys.db() {
-        return Err(SAME_OBJECT);
+        return Err(SAME_OBJECT_ERROR);
     }
     let moves = ctx.keys.kind(key).is_some() && ctx.keys.in_db(target).kind(key).is_none();
     let taken = if moves { ctx.keys.take(key) } else { None };

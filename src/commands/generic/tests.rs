@@ -11,7 +11,7 @@ fn check(node: &mut Node, steps: &[(&str, &str)]) {
 }
 
 /// Returns the payload of a DUMP reply.
-fn dumped(node: &mut Node, key: &str) -> Vec<u8> {
+fn dump_payload(node: &mut Node, key: &str) -> Vec<u8> {
     let reply = node.run(&format!("dump {key}"));
     let header_end = reply.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     reply[header_end..reply.len() - 2].to_vec()
@@ -113,7 +113,7 @@ fn an_expired_key_in_another_database_counts_as_absent() {
 }
 
 #[test]
-fn the_farthest_expiry() {
+fn the_largest_ttl_is_accepted_and_a_larger_one_rejected() {
     let mut node = Node::new();
     node.run("set k v");
     // The largest TTL in seconds whose deadline in milliseconds fits in an i64, and then one more.
@@ -154,7 +154,7 @@ fn access_metadata_follows_the_eviction_policy() {
          at runtime LRU and LFU data will take some time to adjust.\r\n"
     );
     assert_eq!(node.ask("object idletime nokey"), "$-1\r\n");
-    let payload = dumped(&mut node, "f");
+    let payload = dump_payload(&mut node, "f");
     assert_eq!(restore(&mut node, "g", "0", &payload, &["freq", "200"]), "+OK\r\n");
     assert_eq!(node.ask("object freq g"), ":200\r\n");
 }
@@ -185,17 +185,17 @@ fn dumps_match_redis() {
         ("", b"\x00\x00\n\x00]\x9b\\@\x0f\x7f\xa2\xda"),
     ] {
         node.run(&format!("set k \"{value}\""));
-        assert_eq!(dumped(&mut node, "k"), payload, "{value}");
+        assert_eq!(dump_payload(&mut node, "k"), payload, "{value}");
         assert_eq!(restore(&mut node, "copy", "0", payload, &["REPLACE"]), "+OK\r\n");
         assert_eq!(node.run("get copy"), node.run("get k"));
     }
 }
 
 #[test]
-fn restoring_counts_what_it_changed() {
+fn restore_counts_its_changes() {
     let mut node = Node::new();
     node.run("set k more-than-8");
-    let payload = dumped(&mut node, "k");
+    let payload = dump_payload(&mut node, "k");
     let mut dirty = node.dirty;
     for (ttl, options, changes) in [
         ("0", &[][..], 0),
@@ -225,7 +225,7 @@ fn past_expiries_from_a_primary_do_not_remove_keys() {
     node.run("set a 1");
     node.run("set b 2");
     node.run("set c 3");
-    let payload = dumped(&mut node, "c");
+    let payload = dump_payload(&mut node, "c");
     node.keyspace.set_expiry_mode(ExpiryMode::Ignored);
     let past = (Node::START_MS - 1000).to_string();
     node.run(&format!("pexpireat a {past}"));

@@ -1,6 +1,6 @@
 //! Commands that copy or serialize values: COPY, DUMP, RESTORE (BUSYKEY).
 
-use super::SAME_OBJECT;
+use super::SAME_OBJECT_ERROR;
 use crate::commands::options::{database, int};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{DetachedValue, EventClass};
@@ -24,7 +24,7 @@ pub(crate) fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (from, to) = (args.get(1), args.get(2));
     let (target, existing) = copy_options(ctx.keys.databases(), ctx.keys.db(), args)?;
     if target == ctx.keys.db() && from == to {
-        return Err(SAME_OBJECT);
+        return Err(SAME_OBJECT_ERROR);
     }
     let copies = ctx.keys.touch(from) && (ctx.keys.in_db(target).kind(to).is_none() || existing == IfExists::Replace);
     let copied = if copies { ctx.keys.copy(from) } else { None };

@@ -31,7 +31,7 @@ enum SearchSyntax {
 
 /// Which argument, if any, names the key in which a search command stores its results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+enum ResultDestination {
     Reply,
     /// The key given by STORE or STOREDIST, if any.
     Option,
@@ -96,18 +96,18 @@ fn is_count(args: &Args<'_>, at: usize) -> bool {
 }
 
 /// Index of the first option of GEORADIUS.
-const RADIUS_OPTIONS: usize = 6;
+const GEORADIUS_FIRST_OPTION_INDEX: usize = 6;
 /// Index of the first option of GEORADIUSBYMEMBER.
-const MEMBER_OPTIONS: usize = 5;
+const GEORADIUSBYMEMBER_FIRST_OPTION_INDEX: usize = 5;
 
 /// Returns the destination key of GEORADIUS.
 pub(crate) fn georadius_store_key(args: &Args<'_>) -> Option<KeyRange> {
-    StoreOption::find(args, RADIUS_OPTIONS).map(|stored| KeyRange::one(stored.key))
+    StoreOption::find(args, GEORADIUS_FIRST_OPTION_INDEX).map(|stored| KeyRange::one(stored.key))
 }
 
 /// Returns the destination key of GEORADIUSBYMEMBER.
 pub(crate) fn georadiusbymember_store_key(args: &Args<'_>) -> Option<KeyRange> {
-    StoreOption::find(args, MEMBER_OPTIONS).map(|stored| KeyRange::one(stored.key))
+    StoreOption::find(args, GEORADIUSBYMEMBER_FIRST_OPTION_INDEX).map(|stored| KeyRange::one(stored.key))
 }
 
 /// The parsed arguments of a search.
@@ -128,13 +128,13 @@ struct Request<'a> {
 }
 
 /// Parses a length. `what` names it in the error.
-fn length(arg: &[u8], what: &str) -> Result<f64, Error> {
+fn parse_length(arg: &[u8], what: &str) -> Result<f64, Error> {
     parse_f64(arg).ok_or_else(|| Error::with(format!("ERR need numeric {what}")))
 }
 
 /// Parses a radius and its unit.
-fn circle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
-    let radius = length(args.get(at), "radius")?;
+fn parse_circle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
+    let radius = parse_length(args.get(at), "radius")?;
     if radius < 0.0 {
         return Err(Error::text("ERR radius cannot be negative"));
     }
@@ -142,8 +142,8 @@ fn circle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
 }
 
 /// Parses a width, a height and their unit.
-fn rectangle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
-    let (width, height) = (length(args.get(at), "width")?, length(args.get(at + 1), "height")?);
+fn parse_rectangle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error> {
+    let (width, height) = (parse_length(args.get(at), "width")?, parse_length(args.get(at + 1), "height")?);
     if width < 0.0 || height < 0.0 {
         return Err(Error::text("ERR height or width cannot be negative"));
     }
@@ -159,7 +159,7 @@ impl<'a> Request<'a> {
     fn parse(
         args: &Args<'a>,
         form: SearchSyntax,
-        target: Target,
+        target: ResultDestination,
         set: Option<ZsetRef<'_>>,
     ) -> Result<Request<'a>, Error> {
         let mut request = Request {
@@ -171,11 +171,11 @@ impl<'a> Request<'a> {
             order: None,
             count: None,
             any: false,
-            store: (target == Target::First).then(|| args.get(1)),
+            store: (target == ResultDestination::First).then(|| args.get(1)),
             stores_distance: false,
         };
         let mut at = request.parse_positional(args, form, target, set)?;
-        if target == Target::Option
+        if target == ResultDestination::Option
             && let Some(stored) = StoreOption::find(args, at)
         {
             (request.store, request.stores_distance) = (Some(args.get(stored.key)), stored.distances);
@@ -183,7 +183,7 @@ impl<'a> Request<'a> {
         while at < args.len() {
             at += match request.parse_common_option(args, at)? {
                 0 if form == SearchSyntax::Search => request.parse_geosearch_option(args, at, target, set)?,
-                0 if target == Target::Option && StoreOption::parse_at(args, at).is_some() => 2,
+                0 if target == ResultDestination::Option && StoreOption::parse_at(args, at).is_some() => 2,
                 0 => return Err(Error::Syntax),
                 taken => taken,
             };
@@ -197,24 +197,24 @@ impl<'a> Request<'a> {
         &mut self,
         args: &Args<'a>,
         form: SearchSyntax,
-        target: Target,
+        target: ResultDestination,
         set: Option<ZsetRef<'_>>,
     ) -> Result<usize, Error> {
         match (form, set) {
-            (SearchSyntax::Search, _) => return Ok(if target == Target::First { 3 } else { 2 }),
+            (SearchSyntax::Search, _) => return Ok(if target == ResultDestination::First { 3 } else { 2 }),
             (SearchSyntax::Radius, _) => {
                 self.centre = Centre::Place(point(args, 2)?);
-                self.figure = Some(circle(args, 4)?);
-                return Ok(RADIUS_OPTIONS);
+                self.figure = Some(parse_circle(args, 4)?);
+                return Ok(GEORADIUS_FIRST_OPTION_INDEX);
             }
             // If the key is missing, the member and radius are not validated.
             (SearchSyntax::RadiusByMember, None) => {}
             (SearchSyntax::RadiusByMember, Some(set)) => {
                 self.centre = Centre::Member(location_of(set, args.get(2))?);
-                self.figure = Some(circle(args, 3)?);
+                self.figure = Some(parse_circle(args, 3)?);
             }
         }
-        Ok(MEMBER_OPTIONS)
+        Ok(GEORADIUSBYMEMBER_FIRST_OPTION_INDEX)
     }
 
     /// Parses an option that all search commands share. Returns the number of arguments consumed, or 0 for any other
@@ -246,7 +246,7 @@ impl<'a> Request<'a> {
         &mut self,
         args: &Args<'a>,
         at: usize,
-        target: Target,
+        target: ResultDestination,
         set: Option<ZsetRef<'_>>,
     ) -> Result<usize, Error> {
         let remaining = args.len() - at - 1;
@@ -263,25 +263,27 @@ impl<'a> Request<'a> {
             return Ok(3);
         }
         if remaining >= 2 && args.is(at, "byradius") && !matches!(self.figure, Some((GeoShape::Box { .. }, _))) {
-            self.figure = Some(circle(args, at + 1)?);
+            self.figure = Some(parse_circle(args, at + 1)?);
             return Ok(3);
         }
         if remaining >= 3 && args.is(at, "bybox") && !matches!(self.figure, Some((GeoShape::Circle { .. }, _))) {
-            self.figure = Some(rectangle(args, at + 1)?);
+            self.figure = Some(parse_rectangle(args, at + 1)?);
             return Ok(4);
         }
-        if target == Target::First && args.is(at, "storedist") {
+        if target == ResultDestination::First && args.is(at, "storedist") {
             self.stores_distance = true;
             return Ok(1);
         }
         Err(Error::Syntax)
     }
 
-    fn check(&self, args: &Args<'_>, form: SearchSyntax, target: Target) -> Outcome {
+    fn check(&self, args: &Args<'_>, form: SearchSyntax, target: ResultDestination) -> Outcome {
         if self.store.is_some() && (self.with_distance || self.with_hash || self.with_coordinates) {
             return Err(Error::text(match target {
-                Target::First => "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options",
-                Target::Reply | Target::Option => {
+                ResultDestination::First => {
+                    "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                }
+                ResultDestination::Reply | ResultDestination::Option => {
                     "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
                 }
             }));
@@ -355,8 +357,8 @@ fn sort(found: &mut Vec<Hit<'_>>, order: Order, limit: usize) {
     found.sort_unstable_by(compare);
 }
 
-fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: SearchSyntax, target: Target) -> Outcome {
-    let source = args.get(if target == Target::First { 2 } else { 1 });
+fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: SearchSyntax, target: ResultDestination) -> Outcome {
+    let source = args.get(if target == ResultDestination::First { 2 } else { 1 });
     let Ctx { keys, out, .. } = &mut *ctx;
     let set = lookup(keys, source)?;
     let request = Request::parse(args, form, target, set)?;
@@ -421,31 +423,31 @@ fn reply(out: &mut Writer<'_>, found: &[Hit<'_>], request: &Request<'_>, unit: U
 /// BYRADIUS radius M | KM | FT | MI | BYBOX width height M | KM | FT | MI
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 pub(crate) fn geosearch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, SearchSyntax::Search, Target::Reply)
+    run(ctx, args, SearchSyntax::Search, ResultDestination::Reply)
 }
 
 /// GEOSEARCHSTORE destination source, followed by the arguments of GEOSEARCH and an optional STOREDIST.
 pub(crate) fn geosearchstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, SearchSyntax::Search, Target::First)
+    run(ctx, args, SearchSyntax::Search, ResultDestination::First)
 }
 
 /// GEORADIUS key longitude latitude radius M | KM | FT | MI [WITHCOORD] [WITHDIST] [WITHHASH]
 /// [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]
 pub(crate) fn georadius(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, SearchSyntax::Radius, Target::Option)
+    run(ctx, args, SearchSyntax::Radius, ResultDestination::Option)
 }
 
 /// GEORADIUS_RO: GEORADIUS without STORE and STOREDIST.
 pub(crate) fn georadius_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, SearchSyntax::Radius, Target::Reply)
+    run(ctx, args, SearchSyntax::Radius, ResultDestination::Reply)
 }
 
 /// GEORADIUSBYMEMBER key member radius M | KM | FT | MI, followed by the options of GEORADIUS.
 pub(crate) fn georadiusbymember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, SearchSyntax::RadiusByMember, Target::Option)
+    run(ctx, args, SearchSyntax::RadiusByMember, ResultDestination::Option)
 }
 
 /// GEORADIUSBYMEMBER_RO: GEORADIUSBYMEMBER without STORE and STOREDIST.
 pub(crate) fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, SearchSyntax::RadiusByMember, Target::Reply)
+    run(ctx, args, SearchSyntax::RadiusByMember, ResultDestination::Reply)
 }

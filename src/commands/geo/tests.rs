@@ -14,7 +14,7 @@ const ADD: &str = "geoadd sicily 13.361389 38.115556 Palermo 15.087269 37.502669
 
 /// The expected replies come from redis-server 7.0.15.
 #[test]
-fn places_of_the_redis_documentation() {
+fn examples_from_the_redis_documentation_give_the_same_replies() {
     let mut node = Node::new();
     check(
         &mut node,

@@ -9,7 +9,7 @@ use crate::keyspace::CollectionMut;
 use crate::resp::Writer;
 use crate::types::hash::{FieldState, Hash, Limits, Ttl, compact};
 
-enum DraftEncoding<'a> {
+enum EditorEncoding<'a> {
     Compact(&'a mut Vec<u8>),
     /// A hash that this command converted from the compact to the full encoding because it exceeded the compact limits.
     Grown(Hash),
@@ -17,8 +17,8 @@ enum DraftEncoding<'a> {
 }
 
 /// The hash that a command is modifying.
-pub(super) struct Draft<'a> {
-    form: DraftEncoding<'a>,
+pub(super) struct HashEditor<'a> {
+    form: EditorEncoding<'a>,
     limits: Limits,
     changed: bool,
 }
@@ -32,56 +32,56 @@ pub(super) enum KeyEffect {
     Removed,
 }
 
-impl Draft<'_> {
+impl HashEditor<'_> {
     /// Converts to the full encoding up front if `fields` fields, or one of `texts`, would exceed the compact limits.
     pub(super) fn reserve<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
         let fits = self.limits.allow_fields(fields) && texts.all(|text| text.len() <= self.limits.max_bytes);
         if !fits {
-            self.grow();
+            self.convert_to_full_encoding();
         }
     }
 
-    fn grow(&mut self) {
-        if let DraftEncoding::Compact(bytes) = &self.form {
-            self.form = DraftEncoding::Grown(Hash::from_compact(bytes));
+    fn convert_to_full_encoding(&mut self) {
+        if let EditorEncoding::Compact(bytes) = &self.form {
+            self.form = EditorEncoding::Grown(Hash::from_compact(bytes));
         }
     }
 
     /// Returns the current metadata of a field, or `None` if it does not exist.
     pub(super) fn field_state(&self, field: &[u8]) -> Option<FieldState> {
         match &self.form {
-            DraftEncoding::Compact(bytes) => compact::field_state(bytes, field),
-            DraftEncoding::Grown(full) => full.field_state(field),
-            DraftEncoding::Full(full) => full.field_state(field),
+            EditorEncoding::Compact(bytes) => compact::field_state(bytes, field),
+            EditorEncoding::Grown(full) => full.field_state(field),
+            EditorEncoding::Full(full) => full.field_state(field),
         }
     }
 
     /// Passes the value of a field to `read`, even if it has expired.
     pub(super) fn value<R>(&self, field: &[u8], read: impl FnOnce(Option<&[u8]>) -> R) -> R {
         match &self.form {
-            DraftEncoding::Compact(bytes) => match compact::get(bytes, field, 0) {
+            EditorEncoding::Compact(bytes) => match compact::get(bytes, field, 0) {
                 Some(item) => read(Some(item.text(&mut [0; _]))),
                 None => read(None),
             },
-            DraftEncoding::Grown(full) => read(full.get(field, 0)),
-            DraftEncoding::Full(full) => read(full.get(field, 0)),
+            EditorEncoding::Grown(full) => read(full.get(field, 0)),
+            EditorEncoding::Full(full) => read(full.get(field, 0)),
         }
     }
 
     /// Sets a field. Returns its previous metadata, or `None` if it is new.
     pub(super) fn set(&mut self, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
         self.changed = true;
-        if let DraftEncoding::Compact(bytes) = &mut self.form {
+        if let EditorEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
                 let prior = compact::set(bytes, field, value, ttl);
                 // As in Redis, check the field count even if no field was added, because the limit may have been
                 // lowered.
                 if !self.limits.allow_fields(compact::len(bytes)) {
-                    self.grow();
+                    self.convert_to_full_encoding();
                 }
                 return prior;
             }
-            self.grow();
+            self.convert_to_full_encoding();
         }
         self.full()?.set(field, value, ttl)
     }
@@ -89,18 +89,18 @@ impl Draft<'_> {
     /// Returns the full hash, or `None` if the encoding is compact.
     fn full(&mut self) -> Option<&mut Hash> {
         match &mut self.form {
-            DraftEncoding::Compact(_) => None,
-            DraftEncoding::Grown(full) => Some(full),
-            DraftEncoding::Full(full) => Some(full),
+            EditorEncoding::Compact(_) => None,
+            EditorEncoding::Grown(full) => Some(full),
+            EditorEncoding::Full(full) => Some(full),
         }
     }
 
     /// Deletes a field. Returns whether it existed.
     pub(super) fn delete(&mut self, field: &[u8]) -> bool {
         let prior = match &mut self.form {
-            DraftEncoding::Compact(bytes) => compact::delete(bytes, field),
-            DraftEncoding::Grown(full) => full.delete(field),
-            DraftEncoding::Full(full) => full.delete(field),
+            EditorEncoding::Compact(bytes) => compact::delete(bytes, field),
+            EditorEncoding::Grown(full) => full.delete(field),
+            EditorEncoding::Full(full) => full.delete(field),
         };
         self.changed |= prior.is_some();
         prior.is_some()
@@ -109,9 +109,9 @@ impl Draft<'_> {
     /// Sets or clears the expiry of a field. Returns whether the field exists.
     pub(super) fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> bool {
         let prior = match &mut self.form {
-            DraftEncoding::Compact(bytes) => compact::set_expiry(bytes, field, expire_at_ms),
-            DraftEncoding::Grown(full) => full.set_expiry(field, expire_at_ms),
-            DraftEncoding::Full(full) => full.set_expiry(field, expire_at_ms),
+            EditorEncoding::Compact(bytes) => compact::set_expiry(bytes, field, expire_at_ms),
+            EditorEncoding::Grown(full) => full.set_expiry(field, expire_at_ms),
+            EditorEncoding::Full(full) => full.set_expiry(field, expire_at_ms),
         };
         self.changed |= prior.is_some();
         prior.is_some()
@@ -120,9 +120,9 @@ impl Draft<'_> {
     fn effect(&self) -> KeyEffect {
         let is_empty = match &self.form {
             // Checks for a first field, to avoid counting them all.
-            DraftEncoding::Compact(bytes) => compact::fields(bytes).next().is_none(),
-            DraftEncoding::Grown(full) => full.is_empty(),
-            DraftEncoding::Full(full) => full.is_empty(),
+            EditorEncoding::Compact(bytes) => compact::fields(bytes).next().is_none(),
+            EditorEncoding::Grown(full) => full.is_empty(),
+            EditorEncoding::Full(full) => full.is_empty(),
         };
         match (self.changed, is_empty) {
             (false, _) => KeyEffect::Unchanged,
@@ -140,7 +140,7 @@ impl Ctx<'_> {
         &mut self,
         key: &[u8],
         fields: impl Iterator<Item = &'n [u8]>,
-        work: impl FnOnce(&mut Draft<'_>, &mut Writer<'_>) -> Result<R, Error>,
+        work: impl FnOnce(&mut HashEditor<'_>, &mut Writer<'_>) -> Result<R, Error>,
     ) -> Result<(R, KeyEffect), Error> {
         self.keys.expire_fields(key, fields);
         let limits = self.encodings.hash;
@@ -150,7 +150,7 @@ impl Ctx<'_> {
                 Some(CollectionMut::Packed(bytes)) => scratch.extend_from_slice(bytes),
                 Some(CollectionMut::Full(full)) => {
                     let before = full.earliest_expiry();
-                    let mut draft = Draft { form: DraftEncoding::Full(full), limits, changed: false };
+                    let mut draft = HashEditor { form: EditorEncoding::Full(full), limits, changed: false };
                     let result = work(&mut draft, &mut self.out)?;
                     let key_effect = draft.effect();
                     let after = full.earliest_expiry();
@@ -165,14 +165,14 @@ impl Ctx<'_> {
                     return Ok((result, key_effect));
                 }
             }
-            let mut draft = Draft { form: DraftEncoding::Compact(scratch), limits, changed: false };
+            let mut draft = HashEditor { form: EditorEncoding::Compact(scratch), limits, changed: false };
             let result = work(&mut draft, &mut self.out)?;
             let key_effect = draft.effect();
             match (key_effect, draft.form) {
-                (KeyEffect::Unchanged, _) | (KeyEffect::Changed, DraftEncoding::Full(_)) => {}
+                (KeyEffect::Unchanged, _) | (KeyEffect::Changed, EditorEncoding::Full(_)) => {}
                 (KeyEffect::Removed, _) => drop(self.keys.remove(key)),
-                (KeyEffect::Changed, DraftEncoding::Compact(bytes)) => self.keys.set_packed::<Hash>(key, bytes),
-                (KeyEffect::Changed, DraftEncoding::Grown(full)) => self.keys.set_full(key, full),
+                (KeyEffect::Changed, EditorEncoding::Compact(bytes)) => self.keys.set_packed::<Hash>(key, bytes),
+                (KeyEffect::Changed, EditorEncoding::Grown(full)) => self.keys.set_full(key, full),
             }
             Ok((result, key_effect))
         })

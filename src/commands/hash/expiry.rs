@@ -1,9 +1,9 @@
 //! Hash field expiry: the HEXPIRE and HTTL families, as in Redis 7.4.
 
-use super::draft::{Draft, KeyEffect};
+use super::draft::{HashEditor, KeyEffect};
 use super::{CollectionRef, Ctx, Outcome, compact};
 use crate::commands::field_options::{
-    CONDITION_NOT_MET, DELETED, DONE, ExpireOptions, FIELDS, NO_EXPIRY, NO_FIELD, field_time,
+    CONDITION_NOT_MET, DELETED, EXPIRY_UPDATED, ExpireOptions, FIELDS, NO_EXPIRY, NO_FIELD, parse_field_expiry_ms,
 };
 use crate::commands::options::TimeForm;
 use crate::resp::Args;
@@ -33,7 +33,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let key = args.get(1);
     // The type is checked before the arguments.
     ctx.keys.collection_for_write::<Hash>(key)?;
-    let at_ms = field_time(form, args.get(2), ctx.keys.now_ms(), command)?;
+    let at_ms = parse_field_expiry_ms(form, args.get(2), ctx.keys.now_ms(), command)?;
     let options = ExpireOptions::parse(args, &FIELDS)?;
     let ends = FieldExpiry::at(ctx, at_ms);
     let mut touched = ChangedFields::new(ctx);
@@ -41,7 +41,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
         out.array(options.fields().len());
         for field in options.fields() {
             let answer = expire_field(hash, field, at_ms, &options, ends);
-            if answer == DONE || answer == DELETED {
+            if answer == EXPIRY_UPDATED || answer == DELETED {
                 touched.add(field);
             }
             out.int(answer);
@@ -87,7 +87,7 @@ impl FieldExpiry {
     }
 
     /// Applies the expiry to an existing field.
-    pub(super) fn apply(self, hash: &mut Draft<'_>, field: &[u8]) {
+    pub(super) fn apply(self, hash: &mut HashEditor<'_>, field: &[u8]) {
         match self {
             FieldExpiry::Now => drop(hash.delete(field)),
             FieldExpiry::At(at_ms) => drop(hash.set_expiry(field, Some(at_ms))),
@@ -118,13 +118,19 @@ impl FieldExpiry {
     }
 }
 
-fn expire_field(hash: &mut Draft<'_>, field: &[u8], at_ms: u64, options: &ExpireOptions<'_>, ends: FieldExpiry) -> i64 {
+fn expire_field(
+    hash: &mut HashEditor<'_>,
+    field: &[u8],
+    at_ms: u64,
+    options: &ExpireOptions<'_>,
+    ends: FieldExpiry,
+) -> i64 {
     let Some(prior) = hash.field_state(field) else { return NO_FIELD };
-    if !options.allow(prior.expire_at_ms, at_ms) {
+    if !options.conditions_hold(prior.expire_at_ms, at_ms) {
         return CONDITION_NOT_MET;
     }
     ends.apply(hash, field);
-    if ends == FieldExpiry::Now { DELETED } else { DONE }
+    if ends == FieldExpiry::Now { DELETED } else { EXPIRY_UPDATED }
 }
 
 /// HPERSIST key FIELDS numfields field [field ...]
@@ -140,7 +146,7 @@ pub(crate) fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 Some(FieldState { expire_at_ms: None }) => NO_EXPIRY,
                 Some(_) => {
                     hash.set_expiry(field, None);
-                    DONE
+                    EXPIRY_UPDATED
                 }
             });
         }

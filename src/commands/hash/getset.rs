@@ -1,14 +1,14 @@
 //! HGETDEL, HGETEX and HSETEX, which combine field access with deletion or expiry, as in Redis 8.0.
 
-use super::draft::{Draft, KeyEffect};
+use super::draft::{HashEditor, KeyEffect};
 use super::expiry::{ChangedFields, FieldExpiry};
 use super::{Ctx, Outcome};
-use crate::commands::field_options::{AddOptions, FIELDS, Lifetime, field_time};
+use crate::commands::field_options::{AddOptions, FIELDS, Lifetime, parse_field_expiry_ms};
 use crate::commands::options::TimeForm;
 use crate::resp::{Args, Writer};
 use crate::types::hash::{Hash, Ttl};
 
-fn write_field(hash: &Draft<'_>, out: &mut Writer<'_>, field: &[u8]) {
+fn write_field(hash: &HashEditor<'_>, out: &mut Writer<'_>, field: &[u8]) {
     hash.value(field, |value| match value {
         Some(value) => out.bulk(value),
         None => out.null(),
@@ -52,7 +52,7 @@ pub(crate) fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.keys.collection_for_write::<Hash>(key)?;
     let (then, at) = match TimeForm::from_word(args.get(2)) {
         Some(form) => {
-            let at_ms = field_time(form, args.get(3), ctx.keys.now_ms(), "hgetex")?;
+            let at_ms = parse_field_expiry_ms(form, args.get(3), ctx.keys.now_ms(), "hgetex")?;
             (AfterRead::Expire(FieldExpiry::at(ctx, at_ms)), 4)
         }
         None if args.is(2, "persist") => (AfterRead::Persist, 3),
@@ -106,7 +106,7 @@ pub(crate) fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     // Fields that keep their expiry.
     let (propagates, mut kept) = (ctx.propagates(), Vec::new());
     let (sets, effect) = ctx.change_hash(key, options.fields(), |hash, _| {
-        if !options.allow(|field| hash.field_state(field).is_some()) {
+        if !options.conditions_hold(|field| hash.field_state(field).is_some()) {
             return Ok(false);
         }
         hash.reserve(options.fields().len(), options.data());

@@ -29,7 +29,7 @@ use crate::types::hash::{Hash, compact, is_live};
 use crate::types::packed::Item;
 
 /// A read-only view of a hash in either encoding.
-type HeldHash<'a> = CollectionRef<'a, Hash>;
+type HashView<'a> = CollectionRef<'a, Hash>;
 
 impl Ctx<'_> {
     /// Emits a keyspace event of the hash class.
@@ -65,7 +65,7 @@ impl<'a> Value<'a> {
 
 /// Returns the value of a field, unless it has expired.
 #[inline]
-fn value_of<'a>(hash: &HeldHash<'a>, field: &[u8], now_ms: u64) -> Option<Value<'a>> {
+fn value_of<'a>(hash: &HashView<'a>, field: &[u8], now_ms: u64) -> Option<Value<'a>> {
     match hash {
         CollectionRef::Packed(bytes) => compact::get(bytes, field, now_ms).map(Value::Item),
         CollectionRef::Full(full) => full.get(field, now_ms).map(Value::Text),
@@ -73,7 +73,7 @@ fn value_of<'a>(hash: &HeldHash<'a>, field: &[u8], now_ms: u64) -> Option<Value<
 }
 
 /// Returns the number of unexpired fields.
-fn live_len(hash: &HeldHash<'_>, now_ms: u64) -> usize {
+fn unexpired_field_count(hash: &HashView<'_>, now_ms: u64) -> usize {
     match hash {
         CollectionRef::Packed(bytes) if is_live(compact::earliest_expiry(bytes), now_ms) => compact::len(bytes),
         CollectionRef::Packed(bytes) => compact::fields(bytes).filter(|field| field.is_live(now_ms)).count(),
@@ -83,7 +83,7 @@ fn live_len(hash: &HeldHash<'_>, now_ms: u64) -> usize {
 }
 
 /// Iterates over the unexpired fields and their values.
-fn live<'a>(hash: &HeldHash<'a>, now_ms: u64) -> impl Iterator<Item = (Value<'a>, Value<'a>)> {
+fn unexpired_fields<'a>(hash: &HashView<'a>, now_ms: u64) -> impl Iterator<Item = (Value<'a>, Value<'a>)> {
     let (small, full) = match hash {
         CollectionRef::Packed(bytes) => (Some(compact::fields(bytes)), None),
         CollectionRef::Full(full) => (None, Some(full.iter())),
@@ -188,8 +188,8 @@ fn reply_with_all(
         head(&mut ctx.out, 0);
         return Ok(());
     };
-    head(&mut ctx.out, live_len(&hash, now_ms));
-    live(&hash, now_ms).for_each(|(field, value)| write(&mut ctx.out, field, value));
+    head(&mut ctx.out, unexpired_field_count(&hash, now_ms));
+    unexpired_fields(&hash, now_ms).for_each(|(field, value)| write(&mut ctx.out, field, value));
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::{Ctx, Error, HeldHash, Outcome, Value, live, live_len, write_value};
+use super::{Ctx, Error, HashView, Outcome, Value, unexpired_field_count, unexpired_fields, write_value};
 use crate::commands::options::int;
 use crate::commands::random_repeats::write_repeated;
 use crate::keyspace::{CollectionRef, Rng};
@@ -22,7 +22,7 @@ enum ReplyContent {
 }
 
 impl ReplyContent {
-    fn head(self, out: &mut Writer<'_>, fields: usize) {
+    fn write_array_header(self, out: &mut Writer<'_>, fields: usize) {
         let flat = self == ReplyContent::Both && out.proto() == Proto::Resp2;
         out.array(if flat { 2 * fields } else { fields });
     }
@@ -50,14 +50,14 @@ pub(crate) fn hrandfield(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.keys.expire_fields(key, std::iter::empty());
     let found = match ctx.keys.collection::<Hash>(key)? {
         None => None,
-        Some(hash) => pick(&hash, now_ms, &mut rng),
+        Some(hash) => pick_random_field(&hash, now_ms, &mut rng),
     };
     write_value(&mut ctx.out, found.map(|(field, _)| field));
     Ok(())
 }
 
 /// Returns a random field and its value.
-fn pick<'a>(hash: &HeldHash<'a>, now_ms: u64, rng: &mut Rng) -> Option<(Value<'a>, Value<'a>)> {
+fn pick_random_field<'a>(hash: &HashView<'a>, now_ms: u64, rng: &mut Rng) -> Option<(Value<'a>, Value<'a>)> {
     match hash {
         CollectionRef::Packed(bytes) => compact::random(bytes, rng.next_u64(), now_ms)
             .map(|field| (Value::Item(field.name), Value::Item(field.value))),
@@ -92,11 +92,11 @@ fn reply_with_count(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         out.array(0);
         return Ok(());
     };
-    let len = live_len(&hash, now_ms);
+    let len = unexpired_field_count(&hash, now_ms);
     if count < 0 {
         // A replica keeps a hash whose fields have all expired until its primary removes it.
         let count = if len == 0 { 0 } else { count.unsigned_abs() };
-        content.head(out, count as usize);
+        content.write_array_header(out, count as usize);
         write_with_repeats(out, content, &hash, now_ms, count, rng);
     } else {
         write_distinct(out, content, &hash, now_ms, (len, len.min(count as usize)), &mut rng);
@@ -108,7 +108,7 @@ fn reply_with_count(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn write_with_repeats(
     out: &mut Writer<'_>,
     content: ReplyContent,
-    hash: &HeldHash<'_>,
+    hash: &HashView<'_>,
     now_ms: u64,
     count: u64,
     rng: Rng,
@@ -117,20 +117,20 @@ fn write_with_repeats(
     // Collect the fields of a packed hash once, instead of scanning the hash for each pick. For a full hash, the list
     // is filled only if a random draw finds nothing but expired fields.
     if let CollectionRef::Packed(_) = hash {
-        fields.extend(live(hash, now_ms));
+        fields.extend(unexpired_fields(hash, now_ms));
     }
     let draw = |out: &mut Writer<'_>, rng: &mut Rng| {
-        let found = if fields.is_empty() { pick(hash, now_ms, rng) } else { None };
+        let found = if fields.is_empty() { pick_random_field(hash, now_ms, rng) } else { None };
         let (field, value) = found.unwrap_or_else(|| {
             if fields.is_empty() {
-                fields.extend(live(hash, now_ms));
+                fields.extend(unexpired_fields(hash, now_ms));
             }
             fields[rng.below(fields.len())]
         });
         content.write(out, field, value);
     };
     write_repeated(out, count, rng, draw, |pool| {
-        for (field, value) in live(hash, now_ms) {
+        for (field, value) in unexpired_fields(hash, now_ms) {
             pool.add(|out| content.write(out, field, value));
             if pool.is_full() {
                 break;
@@ -143,12 +143,12 @@ fn write_with_repeats(
 fn write_distinct(
     out: &mut Writer<'_>,
     content: ReplyContent,
-    hash: &HeldHash<'_>,
+    hash: &HashView<'_>,
     now_ms: u64,
     (len, count): (usize, usize),
     rng: &mut Rng,
 ) {
-    content.head(out, count);
+    content.write_array_header(out, count);
     if let CollectionRef::Full(full) = hash
         && full.len() == len
         && count < len / SINGLE_PASS_RATIO
@@ -167,7 +167,7 @@ fn write_distinct(
     }
     // Selection sampling: taking each field with probability `wanted / left` yields a uniform sample of the exact size.
     let (mut left, mut wanted) = (len, count);
-    for (field, value) in live(hash, now_ms) {
+    for (field, value) in unexpired_fields(hash, now_ms) {
         if rng.below(left) < wanted {
             content.write(out, field, value);
             wanted -= 1;

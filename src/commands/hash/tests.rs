@@ -5,7 +5,7 @@ use crate::keyspace::ExpiryMode;
 use crate::resp::Proto;
 
 /// Runs commands and checks their replies, with `\r\n` written as a space.
-fn session(node: &mut Node, lines: &[(&str, &str)]) {
+fn check_replies(node: &mut Node, lines: &[(&str, &str)]) {
     for (line, reply) in lines {
         assert_eq!(node.ask(line).replace("\r\n", " ").trim_end(), *reply, "{line}");
     }
@@ -14,7 +14,7 @@ fn session(node: &mut Node, lines: &[(&str, &str)]) {
 #[test]
 fn fields_are_set_read_and_deleted() {
     let mut node = Node::new();
-    session(
+    check_replies(
         &mut node,
         &[
             ("hset h a 1 b two a 3", ":2"),
@@ -49,7 +49,7 @@ fn fields_are_set_read_and_deleted() {
         ],
     );
     node.proto = Proto::Resp3;
-    session(
+    check_replies(
         &mut node,
         &[("hset h a 1", ":1"), ("hgetall h", "%1 $1 a $1 1"), ("hgetall nokey", "%0"), ("hget h x", "_")],
     );
@@ -58,7 +58,7 @@ fn fields_are_set_read_and_deleted() {
 #[test]
 fn increments() {
     let mut node = Node::new();
-    session(
+    check_replies(
         &mut node,
         &[
             ("hincrby h n 5", ":5"),
@@ -127,7 +127,7 @@ fn encodings() {
 #[test]
 fn scans_and_random_fields() {
     let mut node = Node::new();
-    session(
+    check_replies(
         &mut node,
         &[
             ("hset h a 1 b 2", ":2"),
@@ -181,7 +181,7 @@ fn scans_and_random_fields() {
 }
 
 /// Runs `test` on both encodings of a hash with the fields `a`, `b` and `c`.
-fn both_forms(test: impl Fn(&mut Node)) {
+fn for_both_encodings(test: impl Fn(&mut Node)) {
     for large in [false, true] {
         let mut node = Node::new();
         if large {
@@ -194,8 +194,8 @@ fn both_forms(test: impl Fn(&mut Node)) {
 
 #[test]
 fn fields_expire() {
-    both_forms(|node| {
-        session(
+    for_both_encodings(|node| {
+        check_replies(
             node,
             &[
                 ("hexpire h 10 fields 2 a x", "*2 :1 :-2"),
@@ -210,9 +210,9 @@ fn fields_expire() {
             ],
         );
         node.now_ms += 2500;
-        session(node, &[("hget h b", "$1 2"), ("hlen h", ":3")]);
+        check_replies(node, &[("hget h b", "$1 2"), ("hlen h", ":3")]);
         node.now_ms += 1;
-        session(
+        check_replies(
             node,
             &[
                 ("hget h b", "$-1"),
@@ -232,14 +232,14 @@ fn fields_expire() {
             ],
         );
         node.now_ms += 10_001;
-        session(node, &[("hlen h", ":0"), ("exists h", ":0")]);
+        check_replies(node, &[("hlen h", ":0"), ("exists h", ":0")]);
     });
 }
 
 #[test]
-fn conditions_of_expiries() {
-    both_forms(|node| {
-        session(
+fn field_expiry_respects_its_conditions() {
+    for_both_encodings(|node| {
+        check_replies(
             node,
             &[
                 ("hexpire h 10 xx fields 1 a", "*1 :0"),
@@ -260,12 +260,12 @@ fn conditions_of_expiries() {
 }
 
 #[test]
-fn refusals() {
+fn invalid_arguments_are_rejected() {
     const COUNT: &str = "-ERR The `numfields` parameter must match the number of arguments";
     const MISSING: &str = "-ERR Mandatory argument FIELDS is missing or not at the right position";
     const POSITIVE: &str = "-ERR Number of fields must be a positive integer";
     let mut node = Node::new();
-    session(
+    check_replies(
         &mut node,
         &[
             ("set s 1", "+OK"),
@@ -315,9 +315,9 @@ fn refusals() {
 }
 
 #[test]
-fn values_and_expiries_at_once() {
-    both_forms(|node| {
-        session(
+fn combined_value_and_expiry_commands_apply_both() {
+    for_both_encodings(|node| {
+        check_replies(
             node,
             &[
                 ("hgetex h ex 10 fields 3 a x b", "*3 $1 1 $-1 $1 2"),
@@ -353,7 +353,7 @@ fn values_and_expiries_at_once() {
 
 #[test]
 fn commands_are_propagated_in_their_replica_form() {
-    both_forms(|node| {
+    for_both_encodings(|node| {
         for (line, logged) in [
             ("hset h a 1 d 4", &["hset h a 1 d 4"][..]),
             ("hsetnx h a 1", &[]),
@@ -407,7 +407,7 @@ fn events(node: &mut Node) -> Vec<&'static str> {
 
 #[test]
 fn events_match_redis() {
-    both_forms(|node| {
+    for_both_encodings(|node| {
         node.keyspace.changes.set_recording(true);
         for (line, names) in [
             ("hset h a 1", &["hset"][..]),
@@ -445,25 +445,25 @@ fn removals(node: &mut Node) -> Vec<String> {
 
 #[test]
 fn expired_fields_are_removed_only_if_the_node_owns_expiry() {
-    both_forms(|node| {
+    for_both_encodings(|node| {
         node.keyspace.log_removals(true);
         node.run("hpexpire h 10 fields 2 a b");
         node.now_ms += 11;
         node.keyspace.set_expiry_mode(ExpiryMode::Hidden);
-        session(
+        check_replies(
             node,
             &[("hget h a", "$-1"), ("hgetall h", "*2 $1 c $1 3"), ("hlen h", ":3"), ("hrandfield h 5", "*1 $1 c")],
         );
         assert!(node.keyspace.expire_some(node.now_ms, 1000, |_| true).complete);
         node.keyspace.set_expiry_mode(ExpiryMode::Ignored);
-        session(
+        check_replies(
             node,
             &[("hget h a", "$1 1"), ("hincrby h b 5", ":7"), ("hlen h", ":3"), ("hexpire h 0 fields 1 c", "*1 :1")],
         );
         assert_eq!(removals(node), [""; 0]);
         node.keyspace.set_expiry_mode(ExpiryMode::Own);
         node.now_ms += 1;
-        session(node, &[("hget h c", "$-1"), ("exists h", ":0")]);
+        check_replies(node, &[("hget h c", "$-1"), ("exists h", ":0")]);
         let logged = removals(node);
         assert_eq!(logged.len(), 1);
         let mut words: Vec<&str> = logged[0].split(' ').collect();
@@ -474,7 +474,7 @@ fn expired_fields_are_removed_only_if_the_node_owns_expiry() {
 
 #[test]
 fn the_active_cycle_removes_expired_fields() {
-    both_forms(|node| {
+    for_both_encodings(|node| {
         node.run("hpexpire h 10 fields 1 a");
         node.run("hpexpire h 20 fields 2 b c");
         node.run("copy h other");
@@ -490,10 +490,10 @@ fn the_active_cycle_removes_expired_fields() {
         node.now_ms += 11;
         assert_eq!(progress(node), (2, true));
         assert_eq!(progress(node), (0, true));
-        session(node, &[("hlen moved", ":2"), ("hlen other", ":2")]);
+        check_replies(node, &[("hlen moved", ":2"), ("hlen other", ":2")]);
         node.now_ms += 10;
         assert_eq!(progress(node), (4, true));
-        session(node, &[("exists moved other gone", ":1"), ("get gone", "$1 1")]);
+        check_replies(node, &[("exists moved other gone", ":1"), ("get gone", "$1 1")]);
     });
 }
 
@@ -508,7 +508,10 @@ fn many_expired_fields_are_removed_incrementally() {
     node.now_ms += 100;
     // More fields have expired than a single command removes. Expired fields that the command names are always removed.
     // The other expired fields stay stored but are hidden from clients.
-    session(&mut node, &[("hincrby h f2999 1", ":1"), ("httl h fields 1 f2999", "*1 :-1"), ("hset h f2998 1", ":1")]);
+    check_replies(
+        &mut node,
+        &[("hincrby h f2999 1", ":1"), ("httl h fields 1 f2999", "*1 :-1"), ("hset h f2998 1", ":1")],
+    );
     let keys = node.ask("hkeys h");
     assert!(keys.starts_with("*3\r\n") && keys.contains("stays"), "{keys}");
     assert!(!node.ask("hlen h").starts_with(":3\r\n"), "some are still there");
@@ -524,13 +527,16 @@ fn many_expired_fields_are_removed_incrementally() {
 
 #[test]
 fn dumps_keep_expiries() {
-    both_forms(|node| {
+    for_both_encodings(|node| {
         node.run("hpexpireat h 1700000050000 fields 1 b");
         let dump = node.run("dump h");
         let payload = &dump[dump.iter().position(|byte| *byte == b'\n').expect("a bulk") + 1..dump.len() - 2];
         let args = [b"restore".as_slice(), b"copy", b"0", payload].into_iter().collect();
         assert_eq!(node.run_args(&args), b"+OK\r\n");
-        session(node, &[("hpexpiretime copy fields 3 a b c", "*3 :-1 :1700000050000 :-1"), ("hget copy a", "$1 1")]);
+        check_replies(
+            node,
+            &[("hpexpiretime copy fields 3 a b c", "*3 :-1 :1700000050000 :-1"), ("hget copy a", "$1 1")],
+        );
         node.now_ms += 50_001;
         assert_eq!(node.keyspace.expire_some(node.now_ms, 1000, |_| true).fields, 2);
     });

@@ -191,7 +191,7 @@ pub(crate) fn pfdebug(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn make_dense(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Error> {
     let Some(value) = ctx.keys.string_for_write(key)? else { return Ok(false) };
     let mut dense = bytes(value)?.to_vec();
-    if !hll::promote(&mut dense)? {
+    if !hll::convert_to_dense(&mut dense)? {
         return Ok(false);
     }
     ctx.set_hll(key, &dense)?;

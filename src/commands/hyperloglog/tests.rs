@@ -3,7 +3,7 @@
 use crate::commands::testing::Node;
 
 /// Runs commands and checks their replies, with `\r\n` written as a space.
-fn session(node: &mut Node, lines: &[(&str, &str)]) {
+fn check_replies(node: &mut Node, lines: &[(&str, &str)]) {
     for (line, reply) in lines {
         assert_eq!(node.ask(line).replace("\r\n", " ").trim_end(), *reply, "{line}");
     }
@@ -12,7 +12,7 @@ fn session(node: &mut Node, lines: &[(&str, &str)]) {
 #[test]
 fn counts_and_merges() {
     let mut node = Node::new();
-    session(
+    check_replies(
         &mut node,
         &[
             ("pfadd k a b c", ":1"),
@@ -55,16 +55,16 @@ fn a_long_sparse_value_is_scanned_only_once() {
     node.run_args(&[b"set".to_vec(), b"k".to_vec(), value].iter().collect());
     let elements: Vec<String> = (0..300_000).map(|n| n.to_string()).collect();
     let command = format!("pfadd k {}", elements.join(" "));
-    session(&mut node, &[("pfdebug encoding k", "+sparse"), (&command, ":1"), ("pfdebug encoding k", "+dense")]);
+    check_replies(&mut node, &[("pfdebug encoding k", "+sparse"), (&command, ":1"), ("pfdebug encoding k", "+dense")]);
     for _ in 0..50 {
-        session(&mut node, &[("pfselftest", "+OK")]);
+        check_replies(&mut node, &[("pfselftest", "+OK")]);
     }
 }
 
 #[test]
-fn other_values_are_refused() {
+fn values_that_are_not_hyperloglogs_are_rejected() {
     let mut node = Node::new();
-    session(
+    check_replies(
         &mut node,
         &[
             ("set s text", "+OK"),
@@ -103,12 +103,12 @@ fn changes_are_counted_and_propagated() {
 }
 
 #[test]
-fn a_value_keeps_its_expiry_and_grows_dense() {
+fn a_value_keeps_its_expiry_when_it_becomes_dense() {
     let mut node = Node::new();
     node.run("pfadd k a");
     node.run("expire k 100");
     for n in 0..3000 {
         node.run(&format!("pfadd k element:{n}"));
     }
-    session(&mut node, &[("ttl k", ":100"), ("pfdebug encoding k", "+dense"), ("strlen k", ":12304")]);
+    check_replies(&mut node, &[("ttl k", ":100"), ("pfdebug encoding k", "+dense"), ("strlen k", ":12304")]);
 }

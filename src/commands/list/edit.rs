@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use super::{Remaining, after_shrinking, before_growing, clamped, event, len_for_write, position, with_scratch};
+use super::{
+    Remaining, after_shrinking, before_growing, clamp_index_range, event, len_for_write, position, with_scratch,
+};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::CollectionMut;
@@ -111,7 +113,7 @@ pub(crate) fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, end) = (int(args.get(2))?, int(args.get(3))?);
     let key = args.get(1);
     if let Some(len) = len_for_write(ctx, key)? {
-        let keep = clamped(start, end, len);
+        let keep = clamp_index_range(start, end, len);
         let kept = keep.end - keep.start;
         // If no element is kept, the whole key is deleted instead.
         if kept > 0 && kept < len {

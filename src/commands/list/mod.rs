@@ -67,7 +67,7 @@ fn position(index: i64, len: u64) -> Option<u64> {
 }
 
 /// Returns the positions that LRANGE and LTRIM select. The range may be empty.
-fn clamped(start: i64, end: i64, len: u64) -> Range<u64> {
+fn clamp_index_range(start: i64, end: i64, len: u64) -> Range<u64> {
     let first = if start < 0 { len.saturating_sub(start.unsigned_abs()) } else { start as u64 };
     let past_last = match end {
         0.. => len.min(end as u64 + 1),
@@ -103,7 +103,13 @@ fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
 }
 
 /// Converts the existing compact list at `key` to a full one, before adding `count` elements totalling `text_bytes`.
-fn unpack(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8], text_bytes: usize, count: usize) -> Outcome {
+fn convert_to_full_list(
+    keys: &mut KeyView<'_>,
+    encodings: &Encodings,
+    key: &[u8],
+    text_bytes: usize,
+    count: usize,
+) -> Outcome {
     let Some(CollectionMut::Packed(bytes)) = keys.collection_for_write::<List>(key)? else { return Ok(()) };
     let mut list = List::from_compact(bytes, encodings.list_compress_depth);
     list.before_growing(encodings.list, text_bytes as u64, count as u64);
@@ -115,7 +121,7 @@ fn unpack(keys: &mut KeyView<'_>, encodings: &Encodings, key: &[u8], text_bytes:
 fn before_growing(ctx: &mut Ctx<'_>, key: &[u8], text_bytes: usize, count: usize) -> Outcome {
     match ctx.keys.collection_for_write::<List>(key)? {
         Some(CollectionMut::Packed(bytes)) if compact::fits(bytes, ctx.encodings.list, text_bytes, count) => Ok(()),
-        Some(CollectionMut::Packed(_)) => unpack(&mut ctx.keys, ctx.encodings, key, text_bytes, count),
+        Some(CollectionMut::Packed(_)) => convert_to_full_list(&mut ctx.keys, ctx.encodings, key, text_bytes, count),
         Some(CollectionMut::Full(list)) => {
             list.set_compress_depth(ctx.encodings.list_compress_depth);
             list.before_growing(ctx.encodings.list, text_bytes as u64, count as u64);
@@ -190,7 +196,7 @@ pub(crate) fn lrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.array(0);
         return Ok(());
     };
-    let range = clamped(start, end, len_of(&list));
+    let range = clamp_index_range(start, end, len_of(&list));
     let count = range.end - range.start;
     let out = &mut ctx.out;
     out.array(count as usize);

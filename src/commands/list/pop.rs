@@ -14,8 +14,8 @@ use crate::types::list::{List, Side, compact};
 use crate::types::packed::Item;
 
 const NEGATIVE_COUNT: Error = Error::text("ERR value is out of range, must be positive");
-const NO_KEYS: Error = Error::text("ERR numkeys should be greater than 0");
-const NO_COUNT: Error = Error::text("ERR count should be greater than 0");
+const INVALID_NUMKEYS_ERROR: Error = Error::text("ERR numkeys should be greater than 0");
+const INVALID_COUNT_ERROR: Error = Error::text("ERR count should be greater than 0");
 
 /// Pops `count` elements from the list at `key` and passes them to `take` in pop order. `count` must not exceed the
 /// length. The caller must then call [`finish_pop`].
@@ -116,7 +116,7 @@ struct MultiPop {
 /// Parses `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`, starting at argument `at`.
 fn parse_multi_pop(args: &Args<'_>, at: usize) -> Result<MultiPop, Error> {
     let number = |arg: &[u8], error: Error| int(arg).ok().filter(|number| *number > 0).ok_or(error);
-    let keys = number(args.get(at), NO_KEYS)?;
+    let keys = number(args.get(at), INVALID_NUMKEYS_ERROR)?;
     let keys_end = usize::try_from(keys).ok().and_then(|keys| keys.checked_add(at + 1));
     let keys_end = keys_end.filter(|keys_end| *keys_end < args.len()).ok_or(Error::Syntax)?;
     let side = parse_side(args.get(keys_end))?;
@@ -126,7 +126,7 @@ fn parse_multi_pop(args: &Args<'_>, at: usize) -> Result<MultiPop, Error> {
         if count.is_some() || !args.is(i, "count") || i + 1 == args.len() {
             return Err(Error::Syntax);
         }
-        count = Some(number(args.get(i + 1), NO_COUNT)? as u64);
+        count = Some(number(args.get(i + 1), INVALID_COUNT_ERROR)? as u64);
         i += 2;
     }
     Ok(MultiPop { keys: at + 1..keys_end, side, count: count.unwrap_or(1) })
@@ -134,7 +134,12 @@ fn parse_multi_pop(args: &Args<'_>, at: usize) -> Result<MultiPop, Error> {
 
 /// Pops from the first of `keys` that holds a list, and replies with the key and the elements. Returns whether a list
 /// was found.
-fn pop_several(ctx: &mut Ctx<'_>, args: &Args<'_>, wanted: &MultiPop, keys: Range<usize>) -> Result<bool, Error> {
+fn pop_from_first_existing_list(
+    ctx: &mut Ctx<'_>,
+    args: &Args<'_>,
+    wanted: &MultiPop,
+    keys: Range<usize>,
+) -> Result<bool, Error> {
     for at in keys {
         let key = args.get(at);
         let Some(len) = len_for_write(ctx, key)? else { continue };
@@ -160,7 +165,7 @@ fn pop_command_name(side: Side) -> &'static [u8] {
 /// LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]
 pub(crate) fn lmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let wanted = parse_multi_pop(args, 1)?;
-    if !pop_several(ctx, args, &wanted, wanted.keys.clone())? {
+    if !pop_from_first_existing_list(ctx, args, &wanted, wanted.keys.clone())? {
         ctx.out.null_array();
     }
     Ok(())
@@ -171,7 +176,7 @@ pub(crate) fn blmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let wanted = parse_multi_pop(args, 2)?;
     let until_ms = deadline_from_seconds(args.get(1), ctx.keys.now_ms())?;
     let candidates = ctx.candidates(wanted.keys.clone());
-    if !pop_several(ctx, args, &wanted, candidates)? {
+    if !pop_from_first_existing_list(ctx, args, &wanted, candidates)? {
         ctx.block(wanted.keys, Kind::List, until_ms, TimeoutReply::NullArray);
     }
     Ok(())

@@ -9,16 +9,16 @@ use crate::keyspace::CollectionRef;
 use crate::resp::Args;
 use crate::types::list::{List, Side, compact};
 
-const NO_RANK: Error = Error::text(
+const ZERO_RANK_ERROR: Error = Error::text(
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list",
 );
-const RANK_RANGE: Error =
+const RANK_OUT_OF_RANGE_ERROR: Error =
     Error::text("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807");
 const NEGATIVE_COUNT: Error = Error::text("ERR COUNT can't be negative");
 const NEGATIVE_MAXLEN: Error = Error::text("ERR MAXLEN can't be negative");
 
 /// The parsed options of LPOS.
-struct Search {
+struct LposOptions {
     side: Side,
     /// Number of matches to skip.
     skip: u64,
@@ -28,17 +28,17 @@ struct Search {
     max_compared: u64,
 }
 
-fn parse_search(args: &Args<'_>) -> Result<Search, Error> {
+fn parse_search(args: &Args<'_>) -> Result<LposOptions, Error> {
     let not_negative = |arg: &[u8], error: Error| int(arg).ok().and_then(|n| u64::try_from(n).ok()).ok_or(error);
-    let mut search = Search { side: Side::Front, skip: 0, count: None, max_compared: u64::MAX };
+    let mut search = LposOptions { side: Side::Front, skip: 0, count: None, max_compared: u64::MAX };
     let mut i = 3;
     while i < args.len() {
         let value = args.opt(i + 1).ok_or(Error::Syntax)?;
         if args.is(i, "rank") {
             let rank = int(value)?;
             match rank {
-                i64::MIN => return Err(RANK_RANGE),
-                0 => return Err(NO_RANK),
+                i64::MIN => return Err(RANK_OUT_OF_RANGE_ERROR),
+                0 => return Err(ZERO_RANK_ERROR),
                 _ => {}
             }
             search.side = if rank < 0 { Side::Back } else { Side::Front };

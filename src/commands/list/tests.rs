@@ -70,7 +70,7 @@ fn commands_are_propagated_as_their_effect() {
 
 /// Errors are reported in the same order as in Redis 7.0.15.
 #[test]
-fn refused_as_redis_refuses() {
+fn errors_match_redis() {
     let mut node = Node::new();
     node.run("set str x");
     node.run("rpush z 1");

@@ -16,21 +16,21 @@ const DESTINATION: usize = 2;
 
 /// The end of the source to pop from, and the end of the destination to push to.
 #[derive(Clone, Copy)]
-struct Ends {
+struct MoveSides {
     from: Side,
     to: Side,
 }
 
-const RIGHT_TO_LEFT: Ends = Ends { from: Side::Back, to: Side::Front };
+const RIGHT_TO_LEFT: MoveSides = MoveSides { from: Side::Back, to: Side::Front };
 
-impl Ends {
-    fn of(args: &Args<'_>) -> Result<Ends, Error> {
-        Ok(Ends { from: parse_side(args.get(3))?, to: parse_side(args.get(4))? })
+impl MoveSides {
+    fn of(args: &Args<'_>) -> Result<MoveSides, Error> {
+        Ok(MoveSides { from: parse_side(args.get(3))?, to: parse_side(args.get(4))? })
     }
 }
 
 /// Moves an element and replies with it. Returns false if the source does not exist.
-fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: Ends) -> Result<bool, Error> {
+fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: MoveSides) -> Result<bool, Error> {
     let (source, destination) = (args.get(SOURCE), args.get(DESTINATION));
     if len_for_write(ctx, source)?.is_none() {
         return Ok(false);
@@ -52,7 +52,7 @@ fn transfer(ctx: &mut Ctx<'_>, args: &Args<'_>, ends: Ends) -> Result<bool, Erro
 }
 
 /// Moves an element within one list, to the same or the other end.
-fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
+fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: MoveSides) -> Outcome {
     let Ctx { keys, out, .. } = ctx;
     with_scratch(|element| {
         with_scratch(|kept| {
@@ -89,7 +89,7 @@ fn rotate(ctx: &mut Ctx<'_>, key: &[u8], ends: Ends) -> Outcome {
 
 /// LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>
 pub(crate) fn lmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let ends = Ends::of(args)?;
+    let ends = MoveSides::of(args)?;
     if !transfer(ctx, args, ends)? {
         ctx.out.null();
     }
@@ -106,7 +106,7 @@ pub(crate) fn rpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// Blocks the client until the source has an element. As in Redis, the reply is a null array on timeout, but a plain
 /// null where blocking is not allowed.
-fn wait(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
+fn block_on_source(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
     if ctx.blocking.is_none() {
         return ctx.out.null();
     }
@@ -116,13 +116,13 @@ fn wait(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
 
 /// BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout
 pub(crate) fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let ends = Ends::of(args)?;
+    let ends = MoveSides::of(args)?;
     let until_ms = deadline_from_seconds(args.get(5), ctx.keys.now_ms())?;
     if transfer(ctx, args, ends)? {
         let (source, destination) = (args.get(SOURCE), args.get(DESTINATION));
         ctx.propagate_as(&[b"LMOVE", source, destination, args.get(3), args.get(4)]);
     } else {
-        wait(ctx, until_ms);
+        block_on_source(ctx, until_ms);
     }
     Ok(())
 }
@@ -133,7 +133,7 @@ pub(crate) fn brpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if transfer(ctx, args, RIGHT_TO_LEFT)? {
         ctx.propagate_as(&[b"RPOPLPUSH", args.get(SOURCE), args.get(DESTINATION)]);
     } else {
-        wait(ctx, until_ms);
+        block_on_source(ctx, until_ms);
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ const CHUNK_ELEMENTS: usize = 1024;
 ///
 /// The result is the larger of `usual` and the size of `head` in bytes, so repeating `head` costs at most one byte per
 /// element. It is rounded up to an even number, so that pairs stay together.
-pub(super) fn chunk_elements(usual: usize, head: &[&[u8]]) -> usize {
+pub(super) fn elements_per_chunk(usual: usize, head: &[&[u8]]) -> usize {
     usual.max(head.iter().map(|word| word.len()).sum()).next_multiple_of(2)
 }
 
@@ -126,7 +126,7 @@ impl Ctx<'_> {
         let Some(propagation) = &mut self.propagation else { return };
         let mut elements = elements.peekable();
         while elements.peek().is_some() {
-            let chunk: Vec<E> = elements.by_ref().take(chunk_elements(CHUNK_ELEMENTS, head)).collect();
+            let chunk: Vec<E> = elements.by_ref().take(elements_per_chunk(CHUNK_ELEMENTS, head)).collect();
             let words = head.iter().copied().chain(chunk.iter().map(AsRef::as_ref));
             propagation.push_all(head.len() + chunk.len(), words);
         }

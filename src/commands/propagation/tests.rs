@@ -5,7 +5,7 @@ use crate::commands::testing::Node;
 
 /// Pairs of a client command and the commands that redis-server 7.0.15 propagates for it. Times are relative to
 /// [`Node::START_MS`]. A `!` prefix marks a setup command.
-const FORMS: &[(&str, &[&str])] = &[
+const REDIS_PROPAGATED_FORMS: &[(&str, &[&str])] = &[
     ("set k v", &["set k v"]),
     ("set k v ex 100", &["SET k v PXAT 1700000100000"]),
     ("set k v px 5", &["SET k v PXAT 1700000000005"]),
@@ -126,7 +126,7 @@ const FORMS: &[(&str, &[&str])] = &[
 ];
 
 /// Cases where Basalt propagates the same effect in a different form than Redis.
-const OWN_FORMS: &[(&str, &[&str])] = &[
+const BASALT_SPECIFIC_FORMS: &[(&str, &[&str])] = &[
     // Redis removes only the GET option and propagates `set k v` or `set k v nx`. Basalt also removes the condition,
     // because it already held on the primary.
     ("set k v get", &["SET k v"]),
@@ -152,7 +152,7 @@ const OWN_FORMS: &[(&str, &[&str])] = &[
 
 #[test]
 fn commands_are_propagated_in_the_expected_form() {
-    for forms in [FORMS, OWN_FORMS] {
+    for forms in [REDIS_PROPAGATED_FORMS, BASALT_SPECIFIC_FORMS] {
         let mut node = Node::new();
         for (line, expected) in forms {
             match line.strip_prefix('!') {
@@ -165,7 +165,7 @@ fn commands_are_propagated_in_the_expected_form() {
 
 /// Each propagated form has the same effect on a replica as the original command had on the primary.
 #[test]
-fn a_replica_that_executes_the_forms_has_the_same_data() {
+fn a_replica_that_runs_the_propagated_commands_has_the_same_data() {
     let everything = |node: &mut Node| -> Vec<String> {
         let keys = ["k", "kk", "n", "a", "b", "c", "d", "r", "x", "y", "z", "q", "zd", "g"];
         let both = (0..2).flat_map(|db| keys.map(|key| (db, key)));
@@ -179,7 +179,7 @@ fn a_replica_that_executes_the_forms_has_the_same_data() {
         .collect()
     };
     let (mut primary, mut replica) = (Node::new(), Node::new());
-    for (line, _) in FORMS.iter().chain(OWN_FORMS) {
+    for (line, _) in REDIS_PROPAGATED_FORMS.iter().chain(BASALT_SPECIFIC_FORMS) {
         for command in primary.propagated(line.trim_start_matches('!')) {
             replica.run(&command);
         }
@@ -188,7 +188,7 @@ fn a_replica_that_executes_the_forms_has_the_same_data() {
 }
 
 #[test]
-fn several_commands_and_none() {
+fn a_command_can_propagate_several_commands_or_none() {
     let mut propagation = Propagation::default();
     assert!(propagation.begin(false).is_none());
     let taken = propagation.begin(true).expect("on");

@@ -37,7 +37,7 @@ fn sets_at<'k>(keys: &'k KeyView<'_>, names: &[&[u8]]) -> Vec<SetRef<'k>> {
 }
 
 /// Returns the sets to intersect, smallest first, or `None` if one of them is missing.
-fn smallest_first<'k>(
+fn sets_sorted_by_size<'k>(
     keys: &'k mut KeyView<'_>,
     args: &Args<'_>,
     from: usize,
@@ -60,7 +60,7 @@ fn intersection<'k>(sets: &[SetRef<'k>]) -> impl Iterator<Item = Item<'k>> {
 
 /// SINTER key [key ...]
 pub(crate) fn sinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let sets = smallest_first(&mut ctx.keys, args, 1, args.len() - 1)?.unwrap_or_default();
+    let sets = sets_sorted_by_size(&mut ctx.keys, args, 1, args.len() - 1)?.unwrap_or_default();
     if let [set] = sets[..] {
         ctx.out.set(set.len());
         set.iter().for_each(|member| write_member(&mut ctx.out, member));
@@ -84,18 +84,18 @@ pub(crate) fn smembers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    const TOO_FEW: Error = Error::text("ERR numkeys should be greater than 0");
-    const NEGATIVE: Error = Error::text("ERR LIMIT can't be negative");
-    let count = int(args.get(1)).ok().filter(|count| *count > 0).ok_or(TOO_FEW)? as usize;
+    const INVALID_NUMKEYS_ERROR: Error = Error::text("ERR numkeys should be greater than 0");
+    const NEGATIVE_LIMIT_ERROR: Error = Error::text("ERR LIMIT can't be negative");
+    let count = int(args.get(1)).ok().filter(|count| *count > 0).ok_or(INVALID_NUMKEYS_ERROR)? as usize;
     if count > args.len() - 2 {
         return Err(Error::text("ERR Number of keys can't be greater than number of args"));
     }
     let mut max_count = 0;
     for i in (2 + count..args.len()).step_by(2) {
         let limit = args.opt(i + 1).filter(|_| args.is(i, "limit")).ok_or(Error::Syntax)?;
-        max_count = int(limit).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE)?;
+        max_count = int(limit).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE_LIMIT_ERROR)?;
     }
-    let sets = smallest_first(&mut ctx.keys, args, 2, count)?.unwrap_or_default();
+    let sets = sets_sorted_by_size(&mut ctx.keys, args, 2, count)?.unwrap_or_default();
     let max_count = if max_count == 0 { usize::MAX } else { max_count };
     let found = intersection(&sets).take(max_count).count();
     ctx.out.int(found as i64);
@@ -105,7 +105,7 @@ pub(crate) fn sintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// SINTERSTORE destination key [key ...]
 pub(crate) fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = &ctx.encodings.set;
-    let sets = smallest_first(&mut ctx.keys, args, 2, args.len() - 2)?.unwrap_or_default();
+    let sets = sets_sorted_by_size(&mut ctx.keys, args, 2, args.len() - 2)?.unwrap_or_default();
     let mut result = match sets.first() {
         Some(SetRef::Compact(bytes)) if compact::is_intset(bytes) => Draft::integers(),
         Some(SetRef::Compact(_) | SetRef::Full(_) | SetRef::Live(..)) | None => Draft::Compact(compact::list()),
@@ -115,7 +115,7 @@ pub(crate) fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         result.add(member.text(&mut room), limits);
     }
     let result = to_intset_if_possible(result, limits);
-    if depends_on_time(&sets) {
+    if any_has_member_expiries(&sets) {
         propagate_result(ctx, args.get(1), &result);
     }
     store(ctx, args.get(1), result, "sinterstore");
@@ -126,7 +126,7 @@ pub(crate) fn sinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn to_intset_if_possible(draft: Draft, limits: &Limits) -> Draft {
     match draft {
         Draft::Compact(mut bytes) => {
-            compact::to_integers(&mut bytes, limits);
+            compact::convert_to_intset_if_possible(&mut bytes, limits);
             Draft::Compact(bytes)
         }
         Draft::Full(set) => {
@@ -178,7 +178,7 @@ pub(crate) fn sunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let existing = existing_sets(&mut ctx.keys, args, 2, args.len() - 2)?;
     let sets = sets_at(&ctx.keys, &existing);
     let all = union(&sets, &ctx.encodings.set);
-    if depends_on_time(&sets) {
+    if any_has_member_expiries(&sets) {
         propagate_result(ctx, args.get(1), &all);
     }
     store(ctx, args.get(1), all, "sunionstore");
@@ -207,7 +207,7 @@ impl<'k> Difference<'k> {
     /// Chooses the algorithm for a set difference. Returns true to copy the first set and remove the other sets'
     /// members from the copy. Returns false to look up each member of the first set in the other sets. The choice
     /// matches Redis, because it can affect the encoding of a stored result.
-    fn should_subtract(&self) -> bool {
+    fn should_subtract_from_copy(&self) -> bool {
         let looked_for = self.from.len() * (1 + self.others.len()) / 2;
         looked_for > self.from.len() + self.others.iter().map(|set| set.len()).sum::<usize>()
     }
@@ -222,7 +222,7 @@ impl<'k> Difference<'k> {
     fn result(&mut self, limits: &Limits) -> Draft {
         let mut result = Draft::integers();
         let mut room = [0; _];
-        if !self.should_subtract() {
+        if !self.should_subtract_from_copy() {
             for member in self.members() {
                 result.add(member.text(&mut room), limits);
             }
@@ -244,7 +244,7 @@ impl<'k> Difference<'k> {
 /// SDIFF key [key ...]
 pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 1)?;
-    if difference.should_subtract() {
+    if difference.should_subtract_from_copy() {
         write_all(&mut ctx.out, &difference.result(&ctx.encodings.set));
         return Ok(());
     }
@@ -263,14 +263,14 @@ pub(crate) fn sdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub(crate) fn sdiffstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let mut difference = Difference::new(&mut ctx.keys, args, 2)?;
     let result = difference.result(&ctx.encodings.set);
-    if difference.from.has_expiries() || depends_on_time(&difference.others) {
+    if difference.from.has_expiries() || any_has_member_expiries(&difference.others) {
         propagate_result(ctx, args.get(1), &result);
     }
     store(ctx, args.get(1), result, "sdiffstore");
     Ok(())
 }
 
-fn depends_on_time(sets: &[SetRef<'_>]) -> bool {
+fn any_has_member_expiries(sets: &[SetRef<'_>]) -> bool {
     sets.iter().any(|set| set.has_expiries())
 }
 

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 
 use super::{add, event, expire_and_read, found, notify_removed, remove};
 use crate::commands::field_options::{
-    AddOptions, CONDITION_NOT_MET, DELETED, DONE, ExpireOptions, Lifetime, MEMBERS, NO_EXPIRY, NO_FIELD, field_time,
+    AddOptions, CONDITION_NOT_MET, DELETED, EXPIRY_UPDATED, ExpireOptions, Lifetime, MEMBERS, NO_EXPIRY, NO_FIELD,
+    parse_field_expiry_ms,
 };
 use crate::commands::options::TimeForm;
 use crate::commands::{Ctx, Outcome};
@@ -63,7 +64,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let key = args.get(1);
     // The type is checked before the arguments.
     ctx.keys.collection_for_write::<Set>(key)?;
-    let at_ms = field_time(form, args.get(2), ctx.keys.now_ms(), command)?;
+    let at_ms = parse_field_expiry_ms(form, args.get(2), ctx.keys.now_ms(), command)?;
     let options = ExpireOptions::parse(args, &MEMBERS)?;
     ctx.keys.expire_fields(key, options.fields());
     let is_past = ctx.keys.is_past(at_ms);
@@ -76,9 +77,9 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
         let old_ms = if is_chosen { Some(at_ms) } else { set.expiry(member) };
         ctx.out.int(if !set.contains(member) || (is_chosen && is_past) {
             NO_FIELD
-        } else if options.allow(old_ms, at_ms) {
+        } else if options.conditions_hold(old_ms, at_ms) {
             chosen.insert(member);
-            if is_past { DELETED } else { DONE }
+            if is_past { DELETED } else { EXPIRY_UPDATED }
         } else {
             CONDITION_NOT_MET
         });
@@ -99,7 +100,7 @@ pub(crate) fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.int(if !set.contains(member) {
             NO_FIELD
         } else if set.expiry(member).is_some() && chosen.insert(member) {
-            DONE
+            EXPIRY_UPDATED
         } else {
             NO_EXPIRY
         });
@@ -119,7 +120,7 @@ pub(crate) fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.keys.expire_fields(key, options.fields());
     ctx.keys.collection_for_write::<Set>(key)?;
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);
-    if !options.allow(|member| set.contains(member)) {
+    if !options.conditions_hold(|member| set.contains(member)) {
         ctx.out.int(0);
         return Ok(());
     }

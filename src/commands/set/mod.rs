@@ -111,7 +111,7 @@ fn add<'m>(
                 draft.prepare_for(count, limits);
                 draft
             }
-            None => Draft::for_members_in(std::mem::take(room), first, count, limits),
+            None => Draft::new_for_members(std::mem::take(room), first, count, limits),
         };
         let added = members.filter(|member| draft.add(member, limits)).count();
         if added > 0 {

@@ -26,13 +26,14 @@ const COPY_UNEXPIRED_RATIO: usize = 8;
 
 /// SPOP key [count]
 pub(crate) fn spop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    const NEGATIVE: Error = Error::text("ERR value is out of range, must be positive");
+    const NEGATIVE_COUNT_ERROR: Error = Error::text("ERR value is out of range, must be positive");
     let key = args.get(1);
     ctx.keys.expire_fields(key, std::iter::empty());
     match args.len() {
         2 => pop_one(ctx, key),
         3 => {
-            let count = int(args.get(2)).ok().and_then(|count| usize::try_from(count).ok()).ok_or(NEGATIVE)?;
+            let count =
+                int(args.get(2)).ok().and_then(|count| usize::try_from(count).ok()).ok_or(NEGATIVE_COUNT_ERROR)?;
             pop_many(ctx, key, count)
         }
         _ => Err(Error::Syntax),
@@ -119,8 +120,8 @@ fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     ctx.out.set(count);
     match set {
         SetRef::Compact(_) => pop_from_compact(ctx, key, count)?,
-        SetRef::Live(..) => pop_live(ctx, key, count)?,
-        SetRef::Full(_) if set.has_expiries() => pop_live(ctx, key, count)?,
+        SetRef::Live(..) => pop_unexpired(ctx, key, count)?,
+        SetRef::Full(_) if set.has_expiries() => pop_unexpired(ctx, key, count)?,
         SetRef::Full(_) if (len - count) * PICK_SURVIVORS_RATIO > count => pop_from_full(ctx, key, count)?,
         SetRef::Full(_) => pop_all_but(ctx, key, len - count)?,
     }
@@ -138,7 +139,7 @@ struct SelectionSampler {
 
 impl SelectionSampler {
     /// Returns whether the next item is selected.
-    fn takes_next(&mut self) -> bool {
+    fn should_select_next(&mut self) -> bool {
         let takes = self.rng.below(self.left.max(1)) < self.wanted;
         self.left = self.left.saturating_sub(1);
         self.wanted -= usize::from(takes);
@@ -155,7 +156,7 @@ fn pop_from_compact(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
         let mut draw = SelectionSampler { wanted: count, left: compact::len(room), rng };
         let mut to_propagate = Vec::new();
         compact::retain(room, |member| {
-            let is_popped = draw.takes_next();
+            let is_popped = draw.should_select_next();
             if is_popped {
                 write_member(&mut ctx.out, member);
                 if ctx.propagation.is_some() {
@@ -186,7 +187,7 @@ fn pop_from_full(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
 }
 
 /// Pops from a set that has expiries and more than `count` unexpired members.
-fn pop_live(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
+fn pop_unexpired(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     let (rng, now_ms) = (ctx.keys.rng(), ctx.keys.fields_now_ms());
     let Some(CollectionMut::Full(set)) = ctx.keys.collection_for_write::<Set>(key)? else { return Ok(()) };
     let mut popped = Vec::with_capacity(count);
@@ -226,12 +227,12 @@ pub(crate) fn srandmember(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             Ok(())
         }
         3 => {
-            const TOO_LOW: Error = Error::text(
+            const COUNT_OUT_OF_RANGE_ERROR: Error = Error::text(
                 "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
             );
             let wanted = int(args.get(2))?;
             if wanted == i64::MIN {
-                return Err(TOO_LOW);
+                return Err(COUNT_OUT_OF_RANGE_ERROR);
             }
             let set = expire_and_read(&mut ctx.keys, key)?.unwrap_or(SetRef::NONE);
             write_random(&mut ctx.out, set, wanted, rng);
@@ -277,7 +278,9 @@ fn write_random(out: &mut Writer<'_>, set: SetRef<'_>, wanted: i64, rng: Rng) {
         match set {
             SetRef::Compact(bytes) => {
                 let mut draw = SelectionSampler { wanted: count, left: len, rng };
-                compact::members(bytes).filter(|_| draw.takes_next()).for_each(|member| write_member(out, member));
+                compact::members(bytes)
+                    .filter(|_| draw.should_select_next())
+                    .for_each(|member| write_member(out, member));
             }
             SetRef::Full(set) => pick_distinct(set, 0, count, rng, |member| out.bulk(member)),
             SetRef::Live(set, now_ms) => pick_distinct(set, now_ms, count, rng, |member| out.bulk(member)),

@@ -22,7 +22,7 @@ fn encoding(node: &mut Node, key: &str) -> String {
 }
 
 /// Returns a node with low encoding limits: 6 integers, or 4 members of 8 bytes.
-fn small() -> Node {
+fn node_with_low_encoding_limits() -> Node {
     let mut node = Node::new();
     node.encodings.set = Limits { intset_entries: 6, listpack_entries: 4, listpack_value: 8 };
     node
@@ -103,7 +103,7 @@ fn other_types_are_rejected() {
 
 /// The order of checks and the error texts match redis-server 7.0.15.
 #[test]
-fn arguments_are_refused_as_redis_does() {
+fn argument_errors_match_redis() {
     let mut node = Node::new();
     node.run("set k v");
     node.run("sadd s a");
@@ -193,7 +193,7 @@ fn a_stored_result_replaces_the_old_value() {
 /// The expected encodings follow `t_set.c` in Redis 7.2.
 #[test]
 fn encodings_change_when_redis_changes_them() {
-    let mut node = small();
+    let mut node = node_with_low_encoding_limits();
     fill(&mut node, "n", "", 6);
     assert_eq!(encoding(&mut node, "n"), "intset");
     fill(&mut node, "m", "m", 4);
@@ -244,7 +244,7 @@ fn encodings_change_when_redis_changes_them() {
 
 #[test]
 fn popping_most_members_rebuilds_the_set() {
-    let mut node = small();
+    let mut node = node_with_low_encoding_limits();
     fill(&mut node, "s", "m", 20);
     node.run("spop s 10");
     assert_eq!(encoding(&mut node, "s"), "hashtable");
@@ -256,7 +256,7 @@ fn popping_most_members_rebuilds_the_set() {
 #[test]
 fn random_members() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
-        let mut node = small();
+        let mut node = node_with_low_encoding_limits();
         fill(&mut node, "s", prefix, count);
         let all = sorted(&mut node, "smembers s");
         for wanted in [1, 2, 3, count / 4, count - 1, count, count + 10] {
@@ -282,7 +282,7 @@ fn random_members() {
 #[test]
 fn random_members_are_uniform() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
-        let mut node = small();
+        let mut node = node_with_low_encoding_limits();
         fill(&mut node, "s", prefix, count);
         for command in
             ["srandmember s".to_owned(), format!("srandmember s {}", count / 2), "srandmember s 2".to_owned()]
@@ -308,7 +308,7 @@ fn random_members_are_uniform() {
 fn popped_members_are_gone() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
         for wanted in [1, count / 2, count - 1, count, count + 1] {
-            let mut node = small();
+            let mut node = node_with_low_encoding_limits();
             fill(&mut node, "s", prefix, count);
             let mut all = sorted(&mut node, "smembers s");
             let (head, popped) = members(&node.ask(&format!("spop s {wanted}")));
@@ -318,7 +318,7 @@ fn popped_members_are_gone() {
             assert_eq!(sorted(&mut node, "smembers s"), all);
             assert_eq!(node.ask("exists s"), format!(":{}\r\n", u8::from(wanted < count)));
         }
-        let mut node = small();
+        let mut node = node_with_low_encoding_limits();
         fill(&mut node, "s", prefix, count);
         for left in (0..count).rev() {
             assert!(node.ask("spop s").starts_with('$'));
@@ -329,7 +329,7 @@ fn popped_members_are_gone() {
 }
 
 #[test]
-fn replies_of_resp3() {
+fn replies_use_resp3_types() {
     let mut node = Node::new();
     node.proto = Proto::Resp3;
     node.run("sadd s a");
@@ -357,7 +357,7 @@ fn replies_of_resp3() {
 #[test]
 fn a_scan_visits_every_member() {
     for (prefix, count) in [("", 6), ("m", 4), ("m", 500)] {
-        let mut node = small();
+        let mut node = node_with_low_encoding_limits();
         fill(&mut node, "s", prefix, count);
         let (mut cursor, mut seen, mut calls) = ("0".to_owned(), std::collections::BTreeSet::new(), 0);
         loop {
@@ -407,7 +407,7 @@ fn popped_members_are_propagated() {
     assert_eq!(node.propagated("spop s 10"), ["DEL s"]);
     node.run("sadd s a");
     assert_eq!(node.propagated("spop s"), ["SREM s a"]);
-    let mut node = small();
+    let mut node = node_with_low_encoding_limits();
     for (prefix, count) in [("", 6), ("m", 4), ("m", 60)] {
         for wanted in [2, count - 1] {
             node.run("del s");

@@ -13,7 +13,7 @@ use hashbrown::HashMap;
 
 use super::keys::KeyRange;
 use super::options::int;
-use super::propagation::chunk_elements;
+use super::propagation::elements_per_chunk;
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{CollectionRef, EventClass, KeyView, ValueRef};
@@ -351,9 +351,10 @@ impl Query {
         if self.is_alpha {
             order.sort_by(|a, b| directed(weight(*a).cmp(&weight(*b))));
         } else {
-            const NOT_NUMBERS: Error = Error::text("ERR One or more scores can't be converted into double");
+            const SCORE_NOT_A_DOUBLE_ERROR: Error =
+                Error::text("ERR One or more scores can't be converted into double");
             let numbers = order.iter().map(|index| weight(*index).map_or(Some(0.0), number));
-            let numbers: Vec<f64> = numbers.collect::<Option<_>>().ok_or(NOT_NUMBERS)?;
+            let numbers: Vec<f64> = numbers.collect::<Option<_>>().ok_or(SCORE_NOT_A_DOUBLE_ERROR)?;
             let by_text = |a: &usize, b: &usize| elements.element(*a).cmp(elements.element(*b));
             order.sort_by(|a, b| {
                 let ordering = numbers[*a].partial_cmp(&numbers[*b]).unwrap_or(Ordering::Equal);
@@ -397,7 +398,7 @@ impl Query {
     /// Writes the reply of a query without STORE.
     pub(crate) fn write(&self, out: &mut Writer<'_>, elements: &StringList, order: &[usize], values: &[StringList]) {
         out.array(self.parts(order));
-        self.for_each(elements, order, values, |part| write_part(out, part));
+        self.for_each(elements, order, values, |part| write_result_item(out, part));
     }
 
     /// Writes the reply when all keys are on this shard. Each GET value is looked up just before it is written, because
@@ -423,7 +424,7 @@ impl Query {
                         value.clear();
                         pattern.write_key(element, &mut key);
                         look_up(&mut ctx.keys, &key, pattern.field.as_deref(), &mut value);
-                        write_part(&mut ctx.out, value.get(0));
+                        write_result_item(&mut ctx.out, value.get(0));
                     }
                 }
             }
@@ -438,7 +439,7 @@ impl Query {
     }
 }
 
-fn write_part(out: &mut Writer<'_>, part: Option<&[u8]>) {
+fn write_result_item(out: &mut Writer<'_>, part: Option<&[u8]>) {
     match part {
         Some(text) => out.bulk(text),
         None => out.null(),
@@ -514,7 +515,7 @@ const ELEMENTS_PER_COMMAND: usize = 64 * 1024;
 /// replica still sees expired keys until the primary deletes them.
 pub(crate) fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl FnMut(&[&[u8]])) {
     emit(&[b"DEL", key]);
-    let chunk_len = chunk_elements(ELEMENTS_PER_COMMAND, &[key]);
+    let chunk_len = elements_per_chunk(ELEMENTS_PER_COMMAND, &[key]);
     for from in (0..result.len()).step_by(chunk_len) {
         let elements = (from..result.len().min(from + chunk_len)).map(|at| result.element(at));
         let words: Vec<&[u8]> = [&b"RPUSH"[..], key].into_iter().chain(elements).collect();
@@ -524,7 +525,7 @@ pub(crate) fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl F
 
 /// Returns the number of commands that [`propagate_stored`] emits.
 pub(crate) fn propagated_command_count(key: &[u8], result: &StringList) -> usize {
-    1 + result.len().div_ceil(chunk_elements(ELEMENTS_PER_COMMAND, &[key]))
+    1 + result.len().div_ceil(elements_per_chunk(ELEMENTS_PER_COMMAND, &[key]))
 }
 
 /// Replaces the value at `key` with `result` as a list, or deletes the key if `result` is empty. Replies with the

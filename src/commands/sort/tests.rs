@@ -6,7 +6,7 @@ use crate::commands::testing::Node;
 use crate::types::Collection;
 
 /// Returns a node with a list of `elements` at key `l`.
-fn with_list(elements: &[&str]) -> Node {
+fn node_with_list(elements: &[&str]) -> Node {
     let mut node = Node::new();
     node.put("l", |encodings| {
         let mut list = List::new(encodings.list_compress_depth);
@@ -27,7 +27,7 @@ fn bulks(reply: &str) -> String {
 }
 
 #[track_caller]
-fn asks(node: &mut Node, cases: &[(&str, &str)]) {
+fn check_replies(node: &mut Node, cases: &[(&str, &str)]) {
     for (line, expected) in cases {
         assert_eq!(bulks(&node.ask(line)), *expected, "{line}");
     }
@@ -35,8 +35,8 @@ fn asks(node: &mut Node, cases: &[(&str, &str)]) {
 
 #[test]
 fn lists_are_sorted_by_their_elements() {
-    let mut node = with_list(&["3", "10", "-1", "2.5", "3", "1e1"]);
-    asks(
+    let mut node = node_with_list(&["3", "10", "-1", "2.5", "3", "1e1"]);
+    check_replies(
         &mut node,
         &[
             ("sort l", "-1 2.5 3 3 10 1e1"),
@@ -64,11 +64,11 @@ fn lists_are_sorted_by_their_elements() {
 
 #[test]
 fn patterns_read_external_keys() {
-    let mut node = with_list(&["1", "2", "3"]);
+    let mut node = node_with_list(&["1", "2", "3"]);
     for line in ["set w_1 30", "set w_2 20", "set w_3 10", "set o_1 one", "set o_3 three", "set x_2y between"] {
         node.run(line);
     }
-    asks(
+    check_replies(
         &mut node,
         &[
             ("sort l by w_*", "3 2 1"),
@@ -86,12 +86,12 @@ fn patterns_read_external_keys() {
     );
     node.run("del w_3");
     node.run("sadd w_3 a");
-    asks(&mut node, &[("sort l by w_*", "3 2 1"), ("sort l get w_*", "30 20 $-1")]);
+    check_replies(&mut node, &[("sort l by w_*", "3 2 1"), ("sort l get w_*", "30 20 $-1")]);
 }
 
 #[test]
-fn fields_of_hashes() {
-    let mut node = with_list(&["1", "2", "3"]);
+fn patterns_read_hash_fields() {
+    let mut node = node_with_list(&["1", "2", "3"]);
     for (key, weight) in [("h_1", "9"), ("h_2", "8"), ("h_3", "7")] {
         node.put(key, |_| {
             let mut hash = Hash::new();
@@ -99,7 +99,7 @@ fn fields_of_hashes() {
             hash.into_object()
         });
     }
-    asks(
+    check_replies(
         &mut node,
         &[
             ("sort l by h_*->weight", "3 2 1"),
@@ -119,7 +119,7 @@ fn sets_and_sorted_sets() {
         }
         zset.into_object()
     });
-    asks(
+    check_replies(
         &mut node,
         &[
             ("sort s", "1 2 3"),
@@ -133,18 +133,18 @@ fn sets_and_sorted_sets() {
     );
     node.run("sadd t b a c");
     assert_eq!(node.ask("sort t by nosort store d"), ":3\r\n");
-    asks(&mut node, &[("sort d by nosort", "a b c")]);
+    check_replies(&mut node, &[("sort d by nosort", "a b c")]);
 }
 
 #[test]
 fn results_are_stored_as_lists() {
-    let mut node = with_list(&["2", "1"]);
+    let mut node = node_with_list(&["2", "1"]);
     node.run("set d text");
     node.run("expire d 100");
     assert_eq!(node.changes("sort l store d"), 2);
     assert_eq!(node.ask("type d"), "+list\r\n");
     assert_eq!(node.ask("ttl d"), ":-1\r\n");
-    asks(&mut node, &[("sort d by nosort", "1 2")]);
+    check_replies(&mut node, &[("sort d by nosort", "1 2")]);
     assert_eq!(node.ask("sort l store x store d get # get none_*"), ":4\r\n");
     assert_eq!(node.ask("exists x"), ":0\r\n");
     assert_eq!(node.ask("sort d by nosort"), "*4\r\n$1\r\n1\r\n$0\r\n\r\n$1\r\n2\r\n$0\r\n\r\n");
@@ -155,8 +155,8 @@ fn results_are_stored_as_lists() {
 }
 
 #[test]
-fn calls_are_refused_as_redis_does() {
-    let mut node = with_list(&["a", "1"]);
+fn argument_errors_match_redis() {
+    let mut node = node_with_list(&["a", "1"]);
     node.run("set k v");
     for (line, text) in [
         ("sort l", "ERR One or more scores can't be converted into double"),

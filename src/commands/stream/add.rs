@@ -1,6 +1,6 @@
 //! XADD and XTRIM.
 
-use super::delete::{Effects, References};
+use super::delete::{Effects, ReferencePolicy};
 use super::{INVALID_ID, event, parse_id, stream_for_write, write_id};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
@@ -17,28 +17,28 @@ const MAX_ENTRIES_PER_TRIM: u64 = 1_000_000;
 struct Trim {
     keep: Keep,
     precision: Precision,
-    references: References,
+    references: ReferencePolicy,
 }
 
 /// The result of a trim.
-struct Trimmed {
+struct TrimResult {
     entries: u64,
-    replay: Replay,
+    replay: TrimPropagation,
 }
 
 /// How a trim is propagated, so that a replica removes the same entries even if its stream blocks have different
 /// boundaries.
-enum Replay {
+enum TrimPropagation {
     Exactly(Keep),
     Effects(Effects),
 }
 
 impl Trim {
-    fn run(self, stream: &mut Stream) -> Trimmed {
-        if self.references != References::Keep {
+    fn run(self, stream: &mut Stream) -> TrimResult {
+        if self.references != ReferencePolicy::Keep {
             let before = stream.len();
             let effects = Effects::of_trim(stream, self.keep, self.precision, self.references);
-            return Trimmed { entries: before - stream.len(), replay: Replay::Effects(effects) };
+            return TrimResult { entries: before - stream.len(), replay: TrimPropagation::Effects(effects) };
         }
         let log = stream.log_mut();
         let entries = log.trim(self.keep, self.precision);
@@ -47,7 +47,7 @@ impl Trim {
             Keep::Last(_) => Keep::Last(log.len()),
             Keep::From(_) => Keep::From(log.first_block_id()),
         };
-        Trimmed { entries, replay: Replay::Exactly(exactly) }
+        TrimResult { entries, replay: TrimPropagation::Exactly(exactly) }
     }
 
     fn is_exact(self) -> bool {
@@ -61,7 +61,7 @@ struct Options {
     keep: Option<Keep>,
     approximate: bool,
     limit: Option<u64>,
-    references: Option<References>,
+    references: Option<ReferencePolicy>,
     no_mkstream: bool,
 }
 
@@ -72,10 +72,10 @@ impl Options {
         let remaining = args.len() - i - 1;
         let is_maxlen = args.is(i, "maxlen");
         if remaining > 0 && (is_maxlen || args.is(i, "minid")) {
-            const BOTH: Error =
+            const MAXLEN_WITH_MINID_ERROR: Error =
                 Error::text("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
             if self.keep.is_some() {
-                return Err(BOTH);
+                return Err(MAXLEN_WITH_MINID_ERROR);
             }
             let operator = remaining >= 2 && matches!(args.get(i + 1), b"~" | b"=");
             self.approximate = operator && args.get(i + 1) == b"~";
@@ -90,14 +90,14 @@ impl Options {
             return Ok(Some(2));
         }
         if self.references.is_none() {
-            self.references = References::from_word(args.get(i));
+            self.references = ReferencePolicy::from_word(args.get(i));
             return Ok(self.references.map(|_| 1));
         }
         Ok(None)
     }
 
     /// Returns whether the options have the same effect on any replica and are supported by Redis 7.0.
-    fn are_portable(&self) -> bool {
+    fn can_propagate_verbatim(&self) -> bool {
         !self.approximate && self.references.is_none()
     }
 
@@ -118,7 +118,7 @@ impl Options {
             (true, Some(limit)) => Precision::WholeBlocks { limit },
             (true, None) => Precision::WholeBlocks { limit: default_limit(limits) },
         };
-        Ok(Some(Trim { keep, precision, references: self.references.unwrap_or(References::Keep) }))
+        Ok(Some(Trim { keep, precision, references: self.references.unwrap_or(ReferencePolicy::Keep) }))
     }
 }
 
@@ -176,7 +176,7 @@ impl<'a> AddRequest<'a> {
         (self.id_at + 1..args.len()).step_by(2).map(move |i| (args.get(i), args.get(i + 1)))
     }
 
-    fn run(&self, stream: &mut Stream, now_ms: u64, limits: BlockLimits) -> Result<(Id, Option<Trimmed>), Error> {
+    fn run(&self, stream: &mut Stream, now_ms: u64, limits: BlockLimits) -> Result<(Id, Option<TrimResult>), Error> {
         let log = stream.log_mut();
         let id = log.append(self.new, now_ms, self.fields(), limits).map_err(|error| match error {
             AppendError::Exhausted => {
@@ -192,16 +192,16 @@ impl<'a> AddRequest<'a> {
 
     /// Propagates XADD with the assigned ID and a trim that removes the same entries on a replica. A command that
     /// already has an explicit ID and such a trim is propagated verbatim.
-    fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, trimmed: Option<Trimmed>) {
+    fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, trimmed: Option<TrimResult>) {
         let Some(propagation) = &mut ctx.propagation else { return };
-        if matches!(self.new, NewId::Given(_)) && self.options.are_portable() {
+        if matches!(self.new, NewId::Given(_)) && self.options.can_propagate_verbatim() {
             return;
         }
         let (mut number, mut text) = (itoa::Buffer::new(), [0; MAX_ID_TEXT]);
         let replay = trimmed.map(|trimmed| trimmed.replay);
         let trim = match replay {
-            Some(Replay::Exactly(keep)) => Some(exact_trim(keep, &mut number, &mut text)),
-            Some(Replay::Effects(_)) | None => None,
+            Some(TrimPropagation::Exactly(keep)) => Some(exact_trim_args(keep, &mut number, &mut text)),
+            Some(TrimPropagation::Effects(_)) | None => None,
         };
         let texts = self.args.iter_from(self.id_at + 1);
         let no_mkstream: &[&[u8]] = if self.options.no_mkstream { &[b"NOMKSTREAM"] } else { &[] };
@@ -211,14 +211,14 @@ impl<'a> AddRequest<'a> {
         let words = [&b"XADD"[..], self.args.get(1)].into_iter().chain(no_mkstream.iter().copied());
         let words = words.chain(trim.iter().copied()).chain([id.text(&mut id_text)]);
         propagation.push_all(count, words.chain(texts));
-        if let Some(Replay::Effects(effects)) = replay {
+        if let Some(TrimPropagation::Effects(effects)) = replay {
             effects.propagate(ctx, self.args.get(1));
         }
     }
 }
 
 /// Returns the arguments of an exact trim.
-fn exact_trim<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [u8; MAX_ID_TEXT]) -> [&'t [u8]; 3] {
+fn exact_trim_args<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [u8; MAX_ID_TEXT]) -> [&'t [u8]; 3] {
     match keep {
         Keep::Last(entries) => [b"MAXLEN", b"=", number.format(entries).as_bytes()],
         Keep::From(id) => [b"MINID", b"=", id.text(text)],
@@ -265,12 +265,13 @@ pub(crate) fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     while i < args.len() {
         i += options.parse_option(args, i)?.ok_or(Error::Syntax)?;
     }
-    const NO_STRATEGY: Error = Error::text("ERR syntax error, XTRIM must be called with a trimming strategy");
+    const MISSING_TRIM_STRATEGY_ERROR: Error =
+        Error::text("ERR syntax error, XTRIM must be called with a trimming strategy");
     // If XTRIM lacks both MAXLEN/MINID and the `~` that LIMIT requires, the missing MAXLEN/MINID is reported first.
     if options.keep.is_none() && options.limit == Some(0) {
-        return Err(NO_STRATEGY);
+        return Err(MISSING_TRIM_STRATEGY_ERROR);
     }
-    let trim = options.trim(&ctx.keys, ctx.encodings.stream)?.ok_or(NO_STRATEGY)?;
+    let trim = options.trim(&ctx.keys, ctx.encodings.stream)?.ok_or(MISSING_TRIM_STRATEGY_ERROR)?;
     let key = args.get(1);
     let trimmed = stream_for_write(&mut ctx.keys, key)?.map(|stream| trim.run(stream));
     let entries = trimmed.as_ref().map_or(0, |trimmed| trimmed.entries);
@@ -280,11 +281,11 @@ pub(crate) fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         event(&mut ctx.keys, key, "xtrim");
         ctx.changed(entries);
         match trimmed.replay {
-            Replay::Effects(effects) => effects.propagate(ctx, key),
-            Replay::Exactly(_) if options.are_portable() => {}
-            Replay::Exactly(keep) => {
+            TrimPropagation::Effects(effects) => effects.propagate(ctx, key),
+            TrimPropagation::Exactly(_) if options.can_propagate_verbatim() => {}
+            TrimPropagation::Exactly(keep) => {
                 let (mut number, mut text) = (itoa::Buffer::new(), [0; MAX_ID_TEXT]);
-                let [word, operator, value] = exact_trim(keep, &mut number, &mut text);
+                let [word, operator, value] = exact_trim_args(keep, &mut number, &mut text);
                 ctx.propagate_as(&[b"XTRIM", key, word, operator, value]);
             }
         }

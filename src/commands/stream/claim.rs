@@ -1,8 +1,8 @@
 //! Commands on pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use super::{
-    GroupPropagator, count_to_limit, event, no_key_or_group, note_active, now_ms, parse_count, parse_end, parse_id,
-    parse_int_or, parse_start, stream, stream_for_write, touch_consumer, write_entry, write_id,
+    GroupPropagator, count_to_limit, event, mark_consumer_active, no_key_or_group_error, now_ms, parse_count,
+    parse_end, parse_id, parse_int_or, parse_start, stream, stream_for_write, touch_consumer, write_entry, write_id,
 };
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
@@ -27,7 +27,7 @@ pub(crate) fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// The arguments of the extended form of XPENDING.
-struct Listing<'a> {
+struct ExtendedXpendingArgs<'a> {
     min_idle: i64,
     start: Id,
     end: Id,
@@ -35,8 +35,8 @@ struct Listing<'a> {
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Listing<'a> {
-    fn parse(args: &Args<'a>) -> Result<Listing<'a>, Error> {
+impl<'a> ExtendedXpendingArgs<'a> {
+    fn parse(args: &Args<'a>) -> Result<ExtendedXpendingArgs<'a>, Error> {
         let (mut at, mut min_idle) = (3, 0);
         if args.is(3, "idle") {
             min_idle = int(args.get(4))?;
@@ -47,7 +47,7 @@ impl<'a> Listing<'a> {
         }
         let count = parse_count(args.get(at + 2))?;
         let (start, end) = (parse_start(args.get(at))?, parse_end(args.get(at + 1))?);
-        Ok(Listing { min_idle, start, end, count, consumer: args.opt(at + 3) })
+        Ok(ExtendedXpendingArgs { min_idle, start, end, count, consumer: args.opt(at + 3) })
     }
 
     fn write(&self, out: &mut Writer<'_>, group: &Group, now_ms: i64) {
@@ -84,13 +84,13 @@ fn idle(pending: &Pending, now_ms: i64) -> i64 {
 pub(crate) fn xpending(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let listing = match args.len() {
         3 => None,
-        6..=9 => Some(Listing::parse(args)?),
+        6..=9 => Some(ExtendedXpendingArgs::parse(args)?),
         _ => return Err(Error::Syntax),
     };
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(1), args.get(2));
     let group = stream(&mut ctx.keys, key)?.and_then(|stream| stream.group(name));
-    let group = group.ok_or_else(|| no_key_or_group(key, name))?;
+    let group = group.ok_or_else(|| no_key_or_group_error(key, name))?;
     match listing {
         Some(listing) => listing.write(&mut ctx.out, group, now_ms),
         None => write_summary(&mut ctx.out, group),
@@ -232,7 +232,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, name) = (args.get(1), args.get(2));
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
-    let (log, group) = parts.ok_or_else(|| no_key_or_group(key, name))?;
+    let (log, group) = parts.ok_or_else(|| no_key_or_group_error(key, name))?;
     let min_idle = parse_int_or(args.get(4), "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids = args.iter_from(5).take_while(|id| Id::parse(id, 0).is_some()).count();
     let claim = Claim::parse(args, 5 + ids, min_idle, now_ms)?;
@@ -266,7 +266,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     out.array_from(mark, taken);
     if taken > 0 {
-        note_active(group, owner, now_ms);
+        mark_consumer_active(group, owner, now_ms);
     }
     if must_propagate_position {
         propagator.position(group);
@@ -296,13 +296,13 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             continue;
         }
         let value = args.opt(i + 1).filter(|_| args.is(i, "count")).ok_or(Error::Syntax)?;
-        count = claim_count(value)?;
+        count = parse_autoclaim_count(value)?;
         i += 2;
     }
     let (key, name) = (args.get(1), args.get(2));
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
-    let (log, group) = parts.ok_or_else(|| no_key_or_group(key, name))?;
+    let (log, group) = parts.ok_or_else(|| no_key_or_group_error(key, name))?;
 
     let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name };
     propagator.suppress_original();
@@ -335,7 +335,7 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         changes += 1;
     }
     if taken > 0 {
-        note_active(group, owner, now_ms);
+        mark_consumer_active(group, owner, now_ms);
     }
     out.array_from(mark, taken);
     // The cursor is only known at the end, but comes first in the reply.
@@ -353,7 +353,7 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Parses the COUNT of XAUTOCLAIM.
-fn claim_count(arg: &[u8]) -> Result<u64, Error> {
+fn parse_autoclaim_count(arg: &[u8]) -> Result<u64, Error> {
     /// A larger count would overflow in Redis.
     const MAX_COUNT: i64 = i64::MAX / 16;
     let count = parse_i64(arg).filter(|count| (1..=MAX_COUNT).contains(count));

@@ -18,7 +18,7 @@ const STILL_REFERENCED: i64 = 2;
 
 /// The policy for deleting an entry that consumer groups still reference.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum References {
+pub(super) enum ReferencePolicy {
     /// KEEPREF: the entry is deleted, and its ID stays pending.
     Keep,
     /// DELREF: the entry is deleted, and acknowledged in all groups.
@@ -27,10 +27,13 @@ pub(super) enum References {
     Respect,
 }
 
-impl References {
-    pub(super) fn from_word(word: &[u8]) -> Option<References> {
-        const WORDS: [(&[u8], References); 3] =
-            [(b"keepref", References::Keep), (b"delref", References::Delete), (b"acked", References::Respect)];
+impl ReferencePolicy {
+    pub(super) fn from_word(word: &[u8]) -> Option<ReferencePolicy> {
+        const WORDS: [(&[u8], ReferencePolicy); 3] = [
+            (b"keepref", ReferencePolicy::Keep),
+            (b"delref", ReferencePolicy::Delete),
+            (b"acked", ReferencePolicy::Respect),
+        ];
         keyword(word, &WORDS)
     }
 }
@@ -47,18 +50,23 @@ pub(super) struct Effects {
 
 impl Effects {
     /// Trims the stream entry by entry and returns the effects.
-    pub(super) fn of_trim(stream: &mut Stream, keep: Keep, precision: Precision, references: References) -> Effects {
+    pub(super) fn of_trim(
+        stream: &mut Stream,
+        keep: Keep,
+        precision: Precision,
+        references: ReferencePolicy,
+    ) -> Effects {
         let mut effects = Effects::default();
         let (mut oldest, mut has_skipped, mut referenced) = (0, false, Vec::new());
-        let end = if references == References::Respect { stream.read_by_all() } else { Id::MAX };
+        let end = if references == ReferencePolicy::Respect { stream.read_by_all() } else { Id::MAX };
         stream.log().select_for_trim(keep, precision, end, |id| {
             match (references, stream.groups().any(|group| group.get_pending(id).is_some())) {
-                (References::Respect, true) => {
+                (ReferencePolicy::Respect, true) => {
                     has_skipped = true;
                     return false;
                 }
-                (References::Delete, true) => referenced.push(id),
-                (References::Keep, _) | (_, false) => {}
+                (ReferencePolicy::Delete, true) => referenced.push(id),
+                (ReferencePolicy::Keep, _) | (_, false) => {}
             }
             if has_skipped {
                 effects.deleted.push(id);
@@ -90,8 +98,8 @@ impl Effects {
     }
 
     /// Deletes an entry if `references` allows it. Returns the reply for its ID.
-    fn delete(&mut self, stream: &mut Stream, id: Id, references: References) -> i64 {
-        if references == References::Respect && stream.is_referenced(id) {
+    fn delete(&mut self, stream: &mut Stream, id: Id, references: ReferencePolicy) -> i64 {
+        if references == ReferencePolicy::Respect && stream.is_referenced(id) {
             STILL_REFERENCED
         } else if stream.log_mut().delete(id) {
             self.deleted.push(id);
@@ -136,7 +144,7 @@ pub(crate) fn xdelex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for id in &ids {
         ctx.out.int(effects.delete(stream, *id, references));
     }
-    if references == References::Delete {
+    if references == ReferencePolicy::Delete {
         effects.acknowledge_in_all_groups(stream, &ids);
     }
     effects.notify_and_propagate(ctx, key);
@@ -162,7 +170,7 @@ pub(crate) fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             ctx.out.int(NOT_FOUND);
         }
     }
-    if references == References::Delete {
+    if references == ReferencePolicy::Delete {
         effects.acknowledge_in_all_groups(stream, &acknowledged);
     }
     effects.acknowledged.push((group.to_vec(), acknowledged));
@@ -171,7 +179,7 @@ pub(crate) fn xackdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 }
 
 /// Parses the options, in any order, starting at argument `i`. Returns the policy and the indices of the IDs.
-fn parse_options(args: &Args<'_>, mut i: usize) -> Result<(References, Range<usize>), Error> {
+fn parse_options(args: &Args<'_>, mut i: usize) -> Result<(ReferencePolicy, Range<usize>), Error> {
     let (mut references, mut ids) = (None, None);
     while i < args.len() {
         if let Some(count) = args.opt(i + 1).filter(|_| args.is(i, "ids")) {
@@ -183,12 +191,12 @@ fn parse_options(args: &Args<'_>, mut i: usize) -> Result<(References, Range<usi
             ids = Some(i + 2..i + 2 + count);
             i += 2 + count;
         } else {
-            let word = References::from_word(args.get(i)).filter(|_| references.is_none());
+            let word = ReferencePolicy::from_word(args.get(i)).filter(|_| references.is_none());
             references = Some(word.ok_or(Error::Syntax)?);
             i += 1;
         }
     }
-    Ok((references.unwrap_or(References::Keep), ids.ok_or(Error::Syntax)?))
+    Ok((references.unwrap_or(ReferencePolicy::Keep), ids.ok_or(Error::Syntax)?))
 }
 
 fn parse_ids(args: &Args<'_>, ids: Range<usize>) -> Result<Vec<Id>, Error> {

@@ -1,6 +1,6 @@
 //! XGROUP: creates, modifies and deletes consumer groups and their consumers.
 
-use super::{event, no_group, now_ms, parse_id, stream_for_write};
+use super::{event, no_group_error, now_ms, parse_id, stream_for_write};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::Args;
@@ -8,7 +8,7 @@ use crate::types::Collection;
 use crate::types::lazy_free;
 use crate::types::stream::{Group, Id, Stream};
 
-const NO_KEY: Error = Error::text(
+const KEY_REQUIRED_ERROR: Error = Error::text(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
 );
 
@@ -52,13 +52,13 @@ impl Options {
 
 /// Returns the stream at `key`, or an error if it is missing.
 fn required_stream<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<&'k mut Stream, Error> {
-    stream_for_write(&mut ctx.keys, key)?.ok_or(NO_KEY)
+    stream_for_write(&mut ctx.keys, key)?.ok_or(KEY_REQUIRED_ERROR)
 }
 
 /// Returns the group that `args` names, or an error if it is missing.
 fn required_group<'k>(ctx: &'k mut Ctx<'_>, args: &Args<'_>) -> Result<&'k mut Group, Error> {
     let (key, name) = (args.get(2), args.get(3));
-    required_stream(ctx, key)?.group_mut(name).ok_or_else(|| no_group(key, name))
+    required_stream(ctx, key)?.group_mut(name).ok_or_else(|| no_group_error(key, name))
 }
 
 /// XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]
@@ -69,7 +69,7 @@ pub(crate) fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, name) = (args.get(2), args.get(3));
     let stream = stream_for_write(&mut ctx.keys, key)?;
     if stream.is_none() && !options.mkstream {
-        return Err(NO_KEY);
+        return Err(KEY_REQUIRED_ERROR);
     }
     if args.len() > MAX_ARGS {
         return Err(Error::subcommand_syntax(args));

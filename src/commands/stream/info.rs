@@ -1,6 +1,6 @@
 //! XINFO: introspection of a stream, its groups and their consumers.
 
-use super::{count_to_limit, no_group, now_ms, stream, write_entries, write_entry, write_id};
+use super::{count_to_limit, no_group_error, now_ms, stream, write_entries, write_entry, write_id};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::{Args, Writer};
@@ -16,7 +16,7 @@ pub(crate) fn xinfo_consumers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(2), args.get(3));
     let stream = stream(&mut ctx.keys, key)?.ok_or(Error::NoSuchKey)?;
-    let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
+    let group = stream.group(name).ok_or_else(|| no_group_error(key, name))?;
     let out = &mut ctx.out;
     out.array(group.consumers_len());
     for consumer in group.consumers() {
@@ -46,12 +46,12 @@ pub(crate) fn xinfo_groups(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         out.int(group.consumers_len() as i64);
         out.bulk_str("pending");
         out.int(group.pending_len() as i64);
-        write_progress(out, group, stream.log());
+        write_group_progress(out, group, stream.log());
     }
     Ok(())
 }
 
-fn write_progress(out: &mut Writer<'_>, group: &Group, log: &Log) {
+fn write_group_progress(out: &mut Writer<'_>, group: &Group, log: &Log) {
     let int_or_null = |out: &mut Writer<'_>, value: Option<i64>| match value {
         Some(value) => out.int(value),
         None => out.null(),
@@ -93,12 +93,12 @@ pub(crate) fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     write_id(out, log.first_id());
     match full {
         Some(count) => write_full(out, stream, count_to_limit(count)),
-        None => write_edges(out, stream),
+        None => write_group_count_and_end_entries(out, stream),
     }
     Ok(())
 }
 
-fn write_edges(out: &mut Writer<'_>, stream: &Stream) {
+fn write_group_count_and_end_entries(out: &mut Writer<'_>, stream: &Stream) {
     let log = stream.log();
     let (mut up, mut down) = (log.range(Id::MIN, Id::MAX), log.range_reversed(Id::MIN, Id::MAX));
     out.bulk_str("groups");
@@ -121,7 +121,7 @@ fn write_full(out: &mut Writer<'_>, stream: &Stream, shown: usize) {
         out.map(7);
         out.bulk_str("name");
         out.bulk(group.name());
-        write_progress(out, group, stream.log());
+        write_group_progress(out, group, stream.log());
         out.bulk_str("pel-count");
         out.int(group.pending_len() as i64);
         out.bulk_str("pending");
@@ -172,8 +172,8 @@ fn radix_tree_nodes(log: &Log) -> usize {
     for id in log.block_ids().map(Id::to_bytes) {
         if let Some(last) = last {
             let common = id.iter().zip(&last).take_while(|(a, b)| a == b).count();
-            nodes += run_above(ID_BYTES, forks.last().copied().max(Some(common)));
-            nodes += close_forks(&mut forks, Some(common));
+            nodes += unbranched_node_count(ID_BYTES, forks.last().copied().max(Some(common)));
+            nodes += pop_forks_and_count_nodes(&mut forks, Some(common));
             if forks.last() != Some(&common) {
                 forks.push(common);
             }
@@ -181,25 +181,25 @@ fn radix_tree_nodes(log: &Log) -> usize {
         last = Some(id);
     }
     if last.is_some() {
-        nodes += run_above(ID_BYTES, forks.last().copied());
-        nodes += close_forks(&mut forks, None);
+        nodes += unbranched_node_count(ID_BYTES, forks.last().copied());
+        nodes += pop_forks_and_count_nodes(&mut forks, None);
     }
     nodes
 }
 
 /// Pops the branching points deeper than `below` from `forks`. Returns the number of radix tree nodes for these
 /// branching points and for the unbranched runs of bytes that lead to them.
-fn close_forks(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
+fn pop_forks_and_count_nodes(forks: &mut Vec<usize>, below: Option<usize>) -> usize {
     let mut nodes = 0;
     while let Some(fork) = forks.pop_if(|fork| Some(*fork) > below) {
-        nodes += 1 + run_above(fork, forks.last().copied().max(below));
+        nodes += 1 + unbranched_node_count(fork, forks.last().copied().max(below));
     }
     nodes
 }
 
 /// Returns the number of radix tree nodes (0 or 1) for the unbranched bytes between the branching point at depth `fork`
 /// and its child at `depth`. The first of those bytes is stored in the branching node itself.
-fn run_above(depth: usize, fork: Option<usize>) -> usize {
+fn unbranched_node_count(depth: usize, fork: Option<usize>) -> usize {
     usize::from(depth > fork.map_or(0, |fork| fork + 1))
 }
 

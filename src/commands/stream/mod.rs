@@ -100,11 +100,11 @@ fn parse_int_or(arg: &[u8], error: &'static str) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::text(error))
 }
 
-fn no_key_or_group(key: &[u8], group: &[u8]) -> Error {
+fn no_key_or_group_error(key: &[u8], group: &[u8]) -> Error {
     Error::concat(&[b"NOGROUP No such key '", c_string(key), b"' or consumer group '", c_string(group), b"'"])
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> Error {
+fn no_group_error(key: &[u8], group: &[u8]) -> Error {
     Error::concat(&[b"NOGROUP No such consumer group '", c_string(group), b"' for key name '", c_string(key), b"'"])
 }
 
@@ -161,7 +161,7 @@ fn touch_consumer(group: &mut Group, name: &[u8], now_ms: i64) -> (ConsumerId, b
 }
 
 /// Records that a consumer received an entry.
-fn note_active(group: &mut Group, owner: ConsumerId, now_ms: i64) {
+fn mark_consumer_active(group: &mut Group, owner: ConsumerId, now_ms: i64) {
     if let Some(consumer) = group.consumer_mut(owner) {
         consumer.active_ms = now_ms;
     }

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{
-    GroupPropagator, count_to_limit, event, note_active, now_ms, parse_count, parse_id, stream, stream_for_write,
-    touch_consumer, write_entries, write_entry, write_id,
+    GroupPropagator, count_to_limit, event, mark_consumer_active, now_ms, parse_count, parse_id, stream,
+    stream_for_write, touch_consumer, write_entries, write_entry, write_id,
 };
 use crate::commands::blocking::{Block, TimeoutReply, WakeCondition, deadline_from_millis};
 use crate::commands::error::c_string;
@@ -69,7 +69,7 @@ pub(crate) fn streams(args: &Args<'_>) -> Option<KeyRange> {
     let mut i = 1;
     while i < args.len() {
         match Keyword::at(args, i)? {
-            (Keyword::Streams, _) => return KeyRange::consecutive(first_half(args, i + 1)?),
+            (Keyword::Streams, _) => return KeyRange::consecutive(stream_key_indices(args, i + 1)?),
             (_, operands) => i += 1 + operands,
         }
     }
@@ -78,7 +78,7 @@ pub(crate) fn streams(args: &Args<'_>) -> Option<KeyRange> {
 
 /// Returns the indices of the keys, which are the first half of the arguments from `first` on. Returns `None` if the
 /// arguments cannot be split into equally many keys and IDs.
-fn first_half(args: &Args<'_>, first: usize) -> Option<Range<usize>> {
+fn stream_key_indices(args: &Args<'_>, first: usize) -> Option<Range<usize>> {
     let count = args.len() - first;
     count.is_multiple_of(2).then_some(first..first + count / 2)
 }
@@ -106,14 +106,14 @@ impl<'a> Options<'a> {
                 Keyword::Count => options.count = parse_count(args.get(i + 1))?,
                 Keyword::Group => {
                     options.reader = Some(Reader { group: args.get(i + 1), consumer: args.get(i + 2) });
-                    only_for_groups(command, "GROUP")?;
+                    require_xreadgroup(command, "GROUP")?;
                 }
                 Keyword::NoAck => {
                     options.no_ack = true;
-                    only_for_groups(command, "NOACK")?;
+                    require_xreadgroup(command, "NOACK")?;
                 }
                 Keyword::Streams => {
-                    options.keys = first_half(args, i + 1).ok_or_else(|| unbalanced(command))?;
+                    options.keys = stream_key_indices(args, i + 1).ok_or_else(|| unbalanced_streams_error(command))?;
                     break;
                 }
             }
@@ -134,14 +134,14 @@ impl<'a> Options<'a> {
     }
 }
 
-fn unbalanced(command: Command) -> Error {
+fn unbalanced_streams_error(command: Command) -> Error {
     let (name, symbol) = (command.name(), if command == Command::Xread { '$' } else { '>' });
     Error::with(format!(
         "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{symbol}' must be specified."
     ))
 }
 
-fn only_for_groups(command: Command, option: &str) -> Outcome {
+fn require_xreadgroup(command: Command, option: &str) -> Outcome {
     if command == Command::Xreadgroup {
         return Ok(());
     }
@@ -241,7 +241,7 @@ pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for at in wanted.clone() {
         let key = args.get(at);
         if stream(&mut ctx.keys, key)?.and_then(|stream| stream.group(reader.group)).is_none() {
-            return Err(no_group_to_read(key, reader.group));
+            return Err(xreadgroup_no_group_error(key, reader.group));
         }
         ReadFrom::parse(args.get(options.id_at(at)))?;
     }
@@ -266,7 +266,7 @@ pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-fn no_group_to_read(key: &[u8], group: &[u8]) -> Error {
+fn xreadgroup_no_group_error(key: &[u8], group: &[u8]) -> Error {
     Error::concat(&[
         b"NOGROUP No such key '",
         c_string(key),
@@ -316,7 +316,7 @@ fn read_for_group(
     let now_ms = now_ms(&ctx.keys);
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(reader.group));
-    let (log, group) = parts.ok_or_else(|| no_group_to_read(key, reader.group))?;
+    let (log, group) = parts.ok_or_else(|| xreadgroup_no_group_error(key, reader.group))?;
     let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: reader.group };
     let (owner, is_new) = touch_consumer(group, reader.consumer, now_ms);
     if is_new {
@@ -331,7 +331,7 @@ fn read_for_group(
         }
         ReadFrom::New if log.last_live_id() > Some(group.last_id) => {
             begin_stream(out, key);
-            let acknowledged = if options.no_ack { Acknowledged::Immediately } else { Acknowledged::Later };
+            let acknowledged = if options.no_ack { AckMode::Immediately } else { AckMode::Later };
             let delivery = Delivery { log, owner, now_ms, acknowledged };
             delivery.write(out, group, count, &mut propagator);
             true
@@ -380,7 +380,7 @@ fn write_history(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Acknowledged {
+enum AckMode {
     /// NOACK
     Immediately,
     Later,
@@ -391,7 +391,7 @@ struct Delivery<'l> {
     log: &'l Log,
     owner: ConsumerId,
     now_ms: i64,
-    acknowledged: Acknowledged,
+    acknowledged: AckMode,
 }
 
 impl Delivery<'_> {
@@ -404,7 +404,7 @@ impl Delivery<'_> {
         {
             group.advance(self.log, entry.id);
             write_entry(out, &entry);
-            if self.acknowledged == Acknowledged::Later {
+            if self.acknowledged == AckMode::Later {
                 group.deliver(entry.id, self.owner, self.now_ms);
                 if let Some(pending) = group.get_pending(entry.id) {
                     propagator.claim(group, entry.id, pending);
@@ -415,8 +415,8 @@ impl Delivery<'_> {
         out.array_from(mark, written);
         if written > 0 {
             propagator.position(group);
-            if self.acknowledged == Acknowledged::Later {
-                note_active(group, self.owner, self.now_ms);
+            if self.acknowledged == AckMode::Later {
+                mark_consumer_active(group, self.owner, self.now_ms);
             }
         }
     }

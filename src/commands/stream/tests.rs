@@ -13,7 +13,7 @@ fn node() -> Node {
 }
 
 /// Like [`node`], plus a group `g` whose consumer `alice` has received the first three entries.
-fn with_group() -> Node {
+fn node_with_group() -> Node {
     let mut node = node();
     node.run("XGROUP CREATE s g 0");
     node.run("XREADGROUP GROUP g alice COUNT 3 STREAMS s >");
@@ -23,7 +23,7 @@ fn with_group() -> Node {
 const NOW: u64 = Node::START_MS;
 
 #[test]
-fn ids_from_the_clock_go_to_replicas_as_they_are() {
+fn generated_ids_are_propagated_explicitly() {
     let mut node = Node::new();
     assert_eq!(node.propagated("XADD s * a 1"), [format!("XADD s {NOW}-0 a 1")]);
     assert_eq!(node.propagated("XADD s * a 1"), [format!("XADD s {NOW}-1 a 1")]);
@@ -36,7 +36,7 @@ fn ids_from_the_clock_go_to_replicas_as_they_are() {
 }
 
 #[test]
-fn approximate_trims_go_to_replicas_as_exact_ones() {
+fn approximate_trims_are_propagated_as_exact_trims() {
     let mut node = Node::new();
     node.encodings.stream.max_entries = 2;
     for ms in 1..=5 {
@@ -88,8 +88,8 @@ fn group_reads_are_propagated_as_claims() {
 }
 
 #[test]
-fn claims_go_to_replicas_with_their_times() {
-    let mut node = with_group();
+fn claims_are_propagated_with_their_delivery_times() {
+    let mut node = node_with_group();
     node.now_ms += 500;
     assert_eq!(
         node.propagated("XCLAIM s g bob 100 1-0 9-9 IDLE 50"),
@@ -109,7 +109,7 @@ fn claims_go_to_replicas_with_their_times() {
 }
 
 #[test]
-fn the_last_entry() {
+fn xread_with_plus_returns_the_last_entry() {
     let mut node = node();
     let entry = "*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n5-0\r\n*2\r\n$5\r\nfield\r\n$1\r\n5\r\n";
     assert_eq!(node.ask("XREAD STREAMS s +"), entry);
@@ -138,8 +138,8 @@ fn streams_in_resp3() {
 /// In Redis 7.2, a consumer's seen time records its last read attempt, and its active time records its last successful
 /// read.
 #[test]
-fn seen_and_active() {
-    let mut node = with_group();
+fn consumers_track_seen_and_active_times_separately() {
+    let mut node = node_with_group();
     let times = |node: &mut Node| {
         let text = node.ask("XINFO CONSUMERS s g");
         let after =

@@ -66,14 +66,14 @@ pub(crate) fn digest(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// DELEX key [IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest]
 pub(crate) fn delex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    const NO_STRING: Error = Error::text("ERR Key should be of string type if conditions are specified");
-    const NO_CONDITION: Error = Error::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+    const NOT_A_STRING_ERROR: Error = Error::text("ERR Key should be of string type if conditions are specified");
+    const INVALID_CONDITION_ERROR: Error = Error::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
     let key = args.get(1);
     let holds = match args.len() {
         2 => true,
-        4 => match ctx.keys.string_for_write(key).map_err(|_| NO_STRING)? {
+        4 => match ctx.keys.string_for_write(key).map_err(|_| NOT_A_STRING_ERROR)? {
             None => false,
-            value => Comparison::from_word(args.get(2)).ok_or(NO_CONDITION)?.holds(value, args.get(3))?,
+            value => Comparison::from_word(args.get(2)).ok_or(INVALID_CONDITION_ERROR)?.holds(value, args.get(3))?,
         },
         _ => return Err(Error::arity("delex")),
     };

@@ -9,7 +9,7 @@ use crate::resp::{Args, Proto, Writer};
 use crate::types::long_double::LongDouble;
 use crate::types::numbers::parse_i64;
 
-const CROSSED_BOUNDS: Error = Error::text("ERR LBOUND can't be greater than UBOUND");
+const LBOUND_ABOVE_UBOUND_ERROR: Error = Error::text("ERR LBOUND can't be greater than UBOUND");
 
 #[derive(Clone, Copy)]
 enum Increment {
@@ -65,13 +65,13 @@ impl<'a> Options<'a> {
         if args.is(i, "byint") && self.increment.is_none() {
             self.increment = Some(Increment::Integer(integer(value, "Increment")?));
         } else if args.is(i, "byfloat") && self.increment.is_none() {
-            let increment = finite(float(value, "Increment")?, "ERR BYFLOAT increment cannot be Infinity")?;
+            let increment = require_finite(float(value, "Increment")?, "ERR BYFLOAT increment cannot be Infinity")?;
             self.increment = Some(Increment::Float(increment));
         } else if args.is(i, "lbound") && self.lower.is_none() {
             self.lower = Some(value);
         } else if args.is(i, "ubound") && self.upper.is_none() {
             self.upper = Some(value);
-        } else if self.lifetime != Lifetime::Unspecified || !self.lifetime.take_time(args, i) {
+        } else if self.lifetime != Lifetime::Unspecified || !self.lifetime.accept_time_option(args, i) {
             return Err(Error::Syntax);
         }
         Ok(())
@@ -105,7 +105,7 @@ fn add_integer(ctx: &mut Ctx<'_>, key: &[u8], increment: i64, options: &Options<
     let lower = options.lower.map_or(Ok(i64::MIN), |bound| integer(bound, "LBOUND"))?;
     let upper = options.upper.map_or(Ok(i64::MAX), |bound| integer(bound, "UBOUND"))?;
     if upper < lower {
-        return Err(CROSSED_BOUNDS);
+        return Err(LBOUND_ABOVE_UBOUND_ERROR);
     }
     let expiry = options.expiry(ctx, key)?;
     let mut digits = itoa::Buffer::new();
@@ -127,14 +127,14 @@ fn add_float(ctx: &mut Ctx<'_>, key: &[u8], increment: LongDouble, options: &Opt
     let lower = options.lower.map_or(Ok(LongDouble::MIN), |bound| float(bound, "LBOUND"))?;
     let upper = options.upper.map_or(Ok(LongDouble::MAX), |bound| float(bound, "UBOUND"))?;
     if upper.is_below(lower) {
-        return Err(CROSSED_BOUNDS);
+        return Err(LBOUND_ABOVE_UBOUND_ERROR);
     }
     let expiry = options.expiry(ctx, key)?;
     let old = match ctx.keys.string_for_write(key)? {
         Some(value) => float(bytes_of(value, &mut itoa::Buffer::new()), "value")?,
         None => LongDouble::from(0),
     };
-    let sum = finite(old, "ERR value cannot be Infinity")? + increment;
+    let sum = require_finite(old, "ERR value cannot be Infinity")? + increment;
     let bounded = if upper.is_below(sum) {
         upper
     } else if sum.is_below(lower) {
@@ -144,7 +144,7 @@ fn add_float(ctx: &mut Ctx<'_>, key: &[u8], increment: LongDouble, options: &Opt
     };
     let applies = options.saturates || (sum.is_finite() && bounded == sum);
     let new = if applies { bounded } else { old };
-    let applied = finite(new - old, "ERR applied increment would be Infinity")?;
+    let applied = require_finite(new - old, "ERR applied increment would be Infinity")?;
     let text = new.to_text();
     if applies {
         store(ctx, key, NewStr::Text(text.clone().into()), &text, expiry, "incrbyfloat");
@@ -184,7 +184,7 @@ fn float(arg: &[u8], name: &str) -> Result<LongDouble, Error> {
     LongDouble::parse(arg).ok_or_else(|| Error::with(format!("ERR {name} is not a valid float")))
 }
 
-fn finite(number: LongDouble, error: &'static str) -> Result<LongDouble, Error> {
+fn require_finite(number: LongDouble, error: &'static str) -> Result<LongDouble, Error> {
     if number.is_finite() { Ok(number) } else { Err(Error::text(error)) }
 }
 

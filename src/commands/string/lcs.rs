@@ -76,7 +76,7 @@ pub(crate) fn lcs(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args)?;
     check_size(ctx, &a, &b)?;
     match options.report {
-        Report::Length => ctx.out.int(i64::from(prefix_lengths(&a, &b, |_, _| {}))),
+        Report::Length => ctx.out.int(i64::from(compute_lcs_length(&a, &b, |_, _| {}))),
         Report::Subsequence => {
             let mut common = Vec::new();
             for run in runs(&a, &b).0.iter().rev() {
@@ -145,7 +145,7 @@ struct Run {
 /// Returns the runs of the longest common subsequence in reverse order, and its total length.
 fn runs(a: &[u8], b: &[u8]) -> (Vec<Run>, u32) {
     let mut up_is_longer = Bits::new(a.len() * b.len());
-    let len = prefix_lengths(a, b, |i, j| up_is_longer.set(i * b.len() + j));
+    let len = compute_lcs_length(a, b, |i, j| up_is_longer.set(i * b.len() + j));
     let mut runs: Vec<Run> = Vec::new();
     let (mut i, mut j) = (a.len(), b.len());
     while i > 0 && j > 0 {
@@ -168,7 +168,7 @@ fn runs(a: &[u8], b: &[u8]) -> (Vec<Run>, u32) {
 
 /// Returns the length of the longest common subsequence of `a` and `b`. Calls `up_is_longer(i, j)` whenever `a[i]`
 /// differs from `b[j]` and skipping `a[i]` gives a longer subsequence than skipping `b[j]`.
-fn prefix_lengths(a: &[u8], b: &[u8], mut up_is_longer: impl FnMut(usize, usize)) -> u32 {
+fn compute_lcs_length(a: &[u8], b: &[u8], mut up_is_longer: impl FnMut(usize, usize)) -> u32 {
     // `lengths[j + 1]` is the LCS length of the processed prefix of `a` and the first `j + 1` bytes of `b`.
     let mut lengths = vec![0u32; b.len() + 1];
     for (i, x) in a.iter().enumerate() {
@@ -214,7 +214,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn known_runs() {
+    fn known_inputs_give_the_expected_matches() {
         let (runs, len) = runs(b"ohmytext", b"mynewtext");
         assert_eq!(len, 6);
         assert_eq!(runs, [Run { a: 4, b: 5, len: 4 }, Run { a: 2, b: 0, len: 2 }]);
@@ -234,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_common_and_longest(a in proptest::collection::vec(0u8..3, 0..9), b in proptest::collection::vec(0u8..3, 0..9)) {
+        fn the_result_is_a_longest_common_subsequence(a in proptest::collection::vec(0u8..3, 0..9), b in proptest::collection::vec(0u8..3, 0..9)) {
             let (runs, len) = runs(&a, &b);
             prop_assert_eq!(len, brute_force_length(&a, &b));
             prop_assert_eq!(runs.iter().map(|run| run.len).sum::<usize>() as u32, len);

@@ -157,9 +157,9 @@ fn getex_lifetime<'a>(args: &Args<'a>) -> Result<Lifetime<'a>, Error> {
     let mut lifetime = Lifetime::Unspecified;
     let mut i = 2;
     while i < args.len() {
-        if lifetime.take_time(args, i) {
+        if lifetime.accept_time_option(args, i) {
             i += 2;
-        } else if args.is(i, "persist") && lifetime.take_word(Lifetime::Persist) {
+        } else if args.is(i, "persist") && lifetime.accept_keepttl_or_persist(Lifetime::Persist) {
             i += 1;
         } else {
             return Err(Error::Syntax);

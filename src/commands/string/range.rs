@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{bytes_of, len_of, new_string};
-use crate::commands::options::{check_string_length, clamp_uncrossed, int};
+use crate::commands::options::{check_string_length, clamp_range_unless_reversed, int};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{Expiry, StrRef};
 use crate::resp::Args;
@@ -66,7 +66,7 @@ pub(crate) fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.bulk(b"");
         return Ok(());
     };
-    let Some(range) = clamp_uncrossed(start, end, len_of(value) as u64) else {
+    let Some(range) = clamp_range_unless_reversed(start, end, len_of(value) as u64) else {
         ctx.out.bulk(b"");
         return Ok(());
     };

@@ -35,15 +35,15 @@ pub(crate) fn setnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// SETEX key seconds value
 pub(crate) fn setex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    set_until(ctx, args, TimeForm::Seconds, "setex")
+    set_with_expiry(ctx, args, TimeForm::Seconds, "setex")
 }
 
 /// PSETEX key milliseconds value
 pub(crate) fn psetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    set_until(ctx, args, TimeForm::Millis, "psetex")
+    set_with_expiry(ctx, args, TimeForm::Millis, "psetex")
 }
 
-fn set_until(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
+fn set_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let at_ms = TimeArg { form, amount: args.get(2) }.at_ms(ctx.keys.now_ms(), command)?;
     let key = args.get(1);
     ctx.keys.set_string(key, new_string(args, 3), Expiry::AtMs(at_ms));
@@ -112,7 +112,7 @@ impl<'a> Options<'a> {
     /// Parses the option at argument `i`. Returns the number of arguments it consumes, or `None` if it is unknown,
     /// incomplete or conflicts with an earlier one.
     fn parse_option(&mut self, args: &Args<'a>, i: usize) -> Option<usize> {
-        if self.lifetime.take_time(args, i) {
+        if self.lifetime.accept_time_option(args, i) {
             Some(2)
         } else if args.is(i, "nx") {
             self.require(Condition::IfAbsent)
@@ -122,7 +122,7 @@ impl<'a> Options<'a> {
             self.reply = Reply::OldValue;
             Some(1)
         } else if args.is(i, "keepttl") {
-            self.lifetime.take_word(Lifetime::Keep).then_some(1)
+            self.lifetime.accept_keepttl_or_persist(Lifetime::Keep).then_some(1)
         } else {
             let comparison = Comparison::from_word(args.get(i))?;
             if self.condition != Condition::Always || self.comparison.is_some_and(|(earlier, _)| earlier != comparison)

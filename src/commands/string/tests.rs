@@ -15,7 +15,7 @@ fn check(node: &mut Node, steps: &[(&str, &str)]) {
     }
 }
 
-fn with_separate(words: &[&str], value: &Bytes) -> OwnedArgs {
+fn args_with_separate_value(words: &[&str], value: &Bytes) -> OwnedArgs {
     let mut args: OwnedArgs = words.iter().collect();
     args.push_separate(value.clone());
     args
@@ -144,13 +144,13 @@ fn expiry_follows_the_clock() {
 }
 
 #[test]
-fn large_values_are_taken_over_and_shared() {
+fn large_values_are_stored_and_returned_without_a_copy() {
     let value = Bytes::from(vec![b'x'; 4 * ATTACH_MIN_BYTES]);
     for setter in
         [&["set", "k"][..], &["getset", "k"], &["setex", "k", "10"], &["mset", "a", "1", "k"], &["append", "k"]]
     {
         let mut node = Node::new();
-        node.run_args(&with_separate(setter, &value));
+        node.run_args(&args_with_separate_value(setter, &value));
         let reply = node.run_attached(&["get", "k"].iter().collect());
         assert_eq!(reply.attached[0].1.as_ptr(), value.as_ptr(), "{setter:?}");
         let reply = node.run_attached(&["getrange", "k", "7", "-1"].iter().collect());
@@ -165,10 +165,10 @@ fn large_values_are_taken_over_and_shared() {
 /// An unread reply is accounted for by its length, so a reply with a small range of a value must not keep the whole
 /// value allocated.
 #[test]
-fn a_small_part_does_not_hold_on_to_the_whole() {
+fn a_small_range_reply_does_not_retain_the_whole_value() {
     let value = Bytes::from(vec![b'x'; 4 * ATTACH_MIN_BYTES]);
     let mut node = Node::new();
-    node.run_args(&with_separate(&["set", "k"], &value));
+    node.run_args(&args_with_separate_value(&["set", "k"], &value));
     let end = ATTACH_MIN_BYTES.to_string();
     let reply = node.run_attached(&["getrange", "k", "0", &end].iter().collect());
     assert_eq!(reply.attached[0].1.len(), ATTACH_MIN_BYTES + 1);
@@ -179,7 +179,7 @@ fn a_small_part_does_not_hold_on_to_the_whole() {
 #[test]
 fn a_change_does_not_affect_replies_in_flight() {
     let mut node = Node::new();
-    node.run_args(&with_separate(&["set", "k"], &Bytes::from(vec![b'x'; ATTACH_MIN_BYTES])));
+    node.run_args(&args_with_separate_value(&["set", "k"], &Bytes::from(vec![b'x'; ATTACH_MIN_BYTES])));
     let reply = node.run_attached(&["get", "k"].iter().collect());
     node.run("setrange k 0 y");
     assert_eq!(node.ask("getrange k 0 1"), "$2\r\nyx\r\n");
@@ -189,7 +189,8 @@ fn a_change_does_not_affect_replies_in_flight() {
 #[test]
 fn strings_stay_within_the_limit() {
     const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)\r\n";
-    const TOO_MUCH: &str = "-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len\r\n";
+    const LCS_MEMORY_ERROR_REPLY: &str =
+        "-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len\r\n";
     let mut node = Node::new();
     node.max_bulk_bytes = 100;
     check(
@@ -205,8 +206,8 @@ fn strings_stay_within_the_limit() {
             ("set a abcd", "+OK\r\n"),
             ("set b abcde", "+OK\r\n"),
             ("lcs a a", "$4\r\nabcd\r\n"),
-            ("lcs a b", TOO_MUCH),
-            ("lcs a b len", TOO_MUCH),
+            ("lcs a b", LCS_MEMORY_ERROR_REPLY),
+            ("lcs a b len", LCS_MEMORY_ERROR_REPLY),
             ("lcs a b len idx", "-ERR If you want both the length and indexes, please just use IDX.\r\n"),
         ],
     );
@@ -252,7 +253,7 @@ fn readers_count_hits_and_misses() {
 proptest! {
     /// Checks APPEND, SETRANGE and GETRANGE against a `Vec<u8>` model.
     #[test]
-    fn parts_of_strings_behave_as_bytes(
+    fn range_commands_match_a_byte_vector_model(
         steps in proptest::collection::vec(
             (any::<bool>(), 0usize..60, proptest::collection::vec(prop_oneof![Just(b'1'), any::<u8>()], 0..20), -70i64..70, -70i64..70),
             1..20,

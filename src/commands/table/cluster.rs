@@ -20,119 +20,127 @@ const fn migration(name: &'static str, arity: i16) -> Command {
         .flags(Flags::STALE.or(Flags::BARRIER).or(Flags::ADMIN).or(Flags::NO_ASYNC_LOADING).or(Flags::NOSCRIPT))
 }
 
-const fn read_mode(name: &'static str) -> Command {
+const fn read_mode_command(name: &'static str) -> Command {
     Command::new(name, 1, Group::Cluster, Handler::Server(Server::Client))
         .flags(LOADING_STALE.or(Flags::FAST).or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
 }
 
 const SLOT_RANGES: &str = "start-slot end-slot [start-slot end-slot ...]";
-const BY_SLOTS: &str = "O(N) where N is the number of slots.";
-const BY_JOBS: &str = "O(N) where N is the number of migrations.";
-const BY_NODES: &str = "O(N) where N is the number of nodes.";
+const COMPLEXITY_BY_SLOTS: &str = "O(N) where N is the number of slots.";
+const COMPLEXITY_BY_JOBS: &str = "O(N) where N is the number of migrations.";
+const COMPLEXITY_BY_NODES: &str = "O(N) where N is the number of nodes.";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("asking", 1, Group::Cluster, Handler::Server(Server::Client))
         .flags(Flags::FAST.or(Flags::BARRIER))
         .acl(Acl::CONNECTION)
-        .about("3.0.0", CONSTANT, "Allows the next command to use a hash slot that this node is importing."),
+        .about("3.0.0", COMPLEXITY_O1, "Allows the next command to use a hash slot that this node is importing."),
     Command::new("cluster", -2, Group::Cluster, Handler::Container)
-        .about("3.0.0", BY_SUBCOMMAND, "Commands about hash slots and the nodes that serve them.")
+        .about("3.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about hash slots and the nodes that serve them.")
         .subcommands(&[
             change("addslots", -3)
-                .about("3.0.0", BY_SLOTS, "Assigns hash slots to this node.")
+                .about("3.0.0", COMPLEXITY_BY_SLOTS, "Assigns hash slots to this node.")
                 .syntax("slot [slot ...]"),
             change("addslotsrange", -4)
-                .about("7.0.0", BY_SLOTS, "Assigns ranges of hash slots to this node.")
+                .about("7.0.0", COMPLEXITY_BY_SLOTS, "Assigns ranges of hash slots to this node.")
                 .syntax(SLOT_RANGES),
             change("bumpepoch", 2)
-                .about("3.0.0", CONSTANT, "Gives this node the greatest configuration epoch.")
-                .tips(&[RANDOM]),
+                .about("3.0.0", COMPLEXITY_O1, "Gives this node the greatest configuration epoch.")
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             migration("cancelslotmigrations", 2).about(
                 "9.0.0",
-                BY_JOBS,
+                COMPLEXITY_BY_JOBS,
                 "Cancels the migrations of slots from this node.",
             ),
             admin("count-failure-reports", 3)
-                .about("3.0.0", BY_NODES, "Counts the primaries that suspect a node.")
+                .about("3.0.0", COMPLEXITY_BY_NODES, "Counts the primaries that suspect a node.")
                 .syntax("node-id")
-                .tips(&[RANDOM]),
-            cluster("countkeysinslot", 3).about("3.0.0", CONSTANT, "Counts the keys of a hash slot.").syntax("slot"),
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
+            cluster("countkeysinslot", 3)
+                .about("3.0.0", COMPLEXITY_O1, "Counts the keys of a hash slot.")
+                .syntax("slot"),
             change("delslots", -3)
-                .about("3.0.0", BY_SLOTS, "Marks hash slots as unassigned.")
+                .about("3.0.0", COMPLEXITY_BY_SLOTS, "Marks hash slots as unassigned.")
                 .syntax("slot [slot ...]"),
             change("delslotsrange", -4)
-                .about("7.0.0", BY_SLOTS, "Marks ranges of hash slots as unassigned.")
+                .about("7.0.0", COMPLEXITY_BY_SLOTS, "Marks ranges of hash slots as unassigned.")
                 .syntax(SLOT_RANGES),
             change("failover", -2)
-                .about("3.0.0", CONSTANT, "Starts a manual failover to this replica.")
+                .about("3.0.0", COMPLEXITY_O1, "Starts a manual failover to this replica.")
                 .syntax("[FORCE | TAKEOVER]"),
             Command::new("flushslot", -3, Group::Cluster, Handler::Server(Server::Cluster))
                 .flags(Flags::WRITE.or(Flags::ADMIN).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER))
                 .acl(Acl::KEYSPACE)
                 .about("9.0.0", "O(N) where N is the number of keys in the slot.", "Removes all keys of a hash slot.")
                 .syntax("slot [ASYNC|SYNC]"),
-            change("flushslots", 2).about("3.0.0", CONSTANT, "Gives up all hash slots of this node."),
-            change("forget", 3).about("3.0.0", CONSTANT, "Removes a node from the node table.").syntax("node-id"),
+            change("flushslots", 2).about("3.0.0", COMPLEXITY_O1, "Gives up all hash slots of this node."),
+            change("forget", 3).about("3.0.0", COMPLEXITY_O1, "Removes a node from the node table.").syntax("node-id"),
             cluster("getkeysinslot", 4)
                 .about("3.0.0", "O(N) where N is the number of keys asked for.", "Returns keys of a hash slot.")
                 .syntax("slot count")
-                .tips(&[RANDOM]),
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             migration("getslotmigrations", 2)
-                .about("9.0.0", BY_JOBS, "Lists running and recent slot migrations.")
-                .tips(&[RANDOM]),
+                .about("9.0.0", COMPLEXITY_BY_JOBS, "Lists running and recent slot migrations.")
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             cluster("info", 2)
                 .flags(Flags::LOADING)
-                .about("3.0.0", CONSTANT, "Describes the state of the cluster.")
-                .tips(&[RANDOM]),
+                .about("3.0.0", COMPLEXITY_O1, "Describes the state of the cluster.")
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             cluster("keyslot", 3)
                 .about("3.0.0", "O(N) where N is the length of the key.", "Returns the hash slot of a key.")
                 .syntax("key"),
-            cluster("links", 2).about("7.0.0", BY_NODES, "Lists the connections of the cluster bus.").tips(&[RANDOM]),
+            cluster("links", 2)
+                .about("7.0.0", COMPLEXITY_BY_NODES, "Lists the connections of the cluster bus.")
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             change("meet", -4)
-                .about("3.0.0", CONSTANT, "Introduces this node to another.")
+                .about("3.0.0", COMPLEXITY_O1, "Introduces this node to another.")
                 .syntax("ip port [cluster-bus-port]"),
             migration("migrateslots", -4)
-                .about("9.0.0", BY_SLOTS, "Moves hash slots from this node to others, atomically.")
+                .about("9.0.0", COMPLEXITY_BY_SLOTS, "Moves hash slots from this node to others, atomically.")
                 .syntax("SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id"),
             migration("migration", -4)
-                .about("8.4.0", BY_SLOTS, "Begins, lists or cancels atomic imports of hash slots.")
+                .about("8.4.0", COMPLEXITY_BY_SLOTS, "Begins, lists or cancels atomic imports of hash slots.")
                 .syntax("<IMPORT start-slot end-slot | CANCEL <ID task-id | ALL> | STATUS <ID task-id | ALL>>"),
-            cluster("myid", 2).flags(Flags::LOADING).about("3.0.0", CONSTANT, "Returns the identifier of this node."),
+            cluster("myid", 2).flags(Flags::LOADING).about(
+                "3.0.0",
+                COMPLEXITY_O1,
+                "Returns the identifier of this node.",
+            ),
             cluster("myshardid", 2)
                 .flags(Flags::LOADING)
-                .about("7.2.0", CONSTANT, "Returns the identifier of this node's shard.")
-                .tips(&[RANDOM]),
+                .about("7.2.0", COMPLEXITY_O1, "Returns the identifier of this node's shard.")
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             cluster("nodes", 2)
                 .flags(Flags::LOADING)
-                .about("3.0.0", BY_NODES, "Lists the nodes in the format of the configuration file.")
-                .tips(&[RANDOM]),
+                .about("3.0.0", COMPLEXITY_BY_NODES, "Lists the nodes in the format of the configuration file.")
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             admin("replicas", 3)
-                .about("5.0.0", BY_NODES, "Lists the replicas of a primary.")
+                .about("5.0.0", COMPLEXITY_BY_NODES, "Lists the replicas of a primary.")
                 .syntax("node-id")
-                .tips(&[RANDOM]),
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             change("replicate", -3)
-                .about("3.0.0", CONSTANT, "Makes this node a replica of a primary, or of none.")
+                .about("3.0.0", COMPLEXITY_O1, "Makes this node a replica of a primary, or of none.")
                 .syntax("<node-id | NO ONE>"),
             admin("reset", -2)
-                .about("3.0.0", BY_NODES, "Forgets all other nodes and all hash slots.")
+                .about("3.0.0", COMPLEXITY_BY_NODES, "Forgets all other nodes and all hash slots.")
                 .syntax("[HARD | SOFT]")
                 .flags(Flags::NOSCRIPT),
-            change("saveconfig", 2).about("3.0.0", BY_NODES, "Writes the node table to disk."),
+            change("saveconfig", 2).about("3.0.0", COMPLEXITY_BY_NODES, "Writes the node table to disk."),
             change("set-config-epoch", 3)
-                .about("3.0.0", CONSTANT, "Sets the configuration epoch of a new node.")
+                .about("3.0.0", COMPLEXITY_O1, "Sets the configuration epoch of a new node.")
                 .syntax("config-epoch"),
             change("setslot", -4)
-                .about("3.0.0", CONSTANT, "Begins or ends the move of a hash slot.")
+                .about("3.0.0", COMPLEXITY_O1, "Begins or ends the move of a hash slot.")
                 .syntax("slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> [TIMEOUT timeout]"),
             cluster("shards", 2)
-                .about("7.0.0", BY_NODES, "Lists the shards with their hash slots and nodes.")
+                .about("7.0.0", COMPLEXITY_BY_NODES, "Lists the shards with their hash slots and nodes.")
                 .flags(Flags::LOADING)
-                .tips(&[RANDOM]),
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
             admin("slaves", 3)
-                .about("3.0.0", BY_NODES, "Lists the replicas of a primary.")
+                .about("3.0.0", COMPLEXITY_BY_NODES, "Lists the replicas of a primary.")
                 .syntax("node-id")
-                .tips(&[RANDOM])
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT])
                 .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
             cluster("slot-stats", -4)
                 .about(
@@ -142,14 +150,14 @@ pub(super) const COMMANDS: &[Command] = &[
                 )
                 .syntax("<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>")
                 .flags(Flags::LOADING)
-                .tips(&[RANDOM, ALL_SHARDS]),
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT, TIP_ALL_SHARDS]),
             cluster("slots", 2)
-                .about("3.0.0", BY_NODES, "Lists the ranges of hash slots with the nodes that serve them.")
+                .about("3.0.0", COMPLEXITY_BY_NODES, "Lists the ranges of hash slots with the nodes that serve them.")
                 .flags(Flags::LOADING)
-                .tips(&[RANDOM])
+                .tips(&[TIP_NONDETERMINISTIC_OUTPUT])
                 .deprecated("7.0.0", "`CLUSTER SHARDS`"),
             migration("syncslots", -3)
-                .about("9.0.0", BY_SLOTS, "An internal command that nodes exchange during a slot migration.")
+                .about("9.0.0", COMPLEXITY_BY_SLOTS, "An internal command that nodes exchange during a slot migration.")
                 .syntax("step [argument [argument ...]]")
                 .flags(Flags::NO_MULTI),
             help(Group::Cluster, Handler::Server(Server::Cluster), "5.0.0"),
@@ -164,9 +172,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ.or(Flags::BARRIER))
         .acl(Acl::KEYSPACE)
         .keys(&[first(KeyAccess::NOT_KEY)])
-        .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
-    read_mode("readonly").about("3.0.0", CONSTANT, "Allows this connection to read from a replica without a redirect."),
-    read_mode("readwrite").about("3.0.0", CONSTANT, "Disables the READONLY mode of this connection."),
+        .tips(&[TIP_NONDETERMINISTIC_OUTPUT, TIP_SPECIAL_REQUEST_POLICY, TIP_SPECIAL_RESPONSE_POLICY]),
+    read_mode_command("readonly").about(
+        "3.0.0",
+        COMPLEXITY_O1,
+        "Allows this connection to read from a replica without a redirect.",
+    ),
+    read_mode_command("readwrite").about("3.0.0", COMPLEXITY_O1, "Disables the READONLY mode of this connection."),
     Command::new("trimslots", -5, Group::Cluster, Handler::Server(Server::TrimSlots))
         .about(
             "8.4.0",

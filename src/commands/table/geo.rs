@@ -9,17 +9,17 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 }
 
 /// Returns the specification of the destination key that follows a STORE keyword.
-const fn key_after(word: &'static str, from: i8, parser: KeyParser) -> KeySpec {
+const fn key_spec_after_keyword(word: &'static str, from: i8, parser: KeyParser) -> KeySpec {
     let one = FindKeys::Range { last: 0, step: 1, limit: 0 };
     KeySpec::new(BeginSearch::Keyword(word, from), one, OW_UPDATE).found_by(parser)
 }
 
 /// A key parser that finds no key. STORE and STOREDIST have one key specification each, but a call has only one
 /// destination, which the first specification already finds.
-const NO_KEYS: KeyParser = |_| None;
+const PARSER_WITHOUT_KEYS: KeyParser = |_| None;
 
-const BY_MEMBER: &str = "O(N) where N is the number of members asked for.";
-const SEARCH: &str = "O(N+log(M)) with N locations in the cells that cover the area, of M in total.";
+const COMPLEXITY_BY_MEMBER: &str = "O(N) where N is the number of members asked for.";
+const COMPLEXITY_GEO_SEARCH: &str = "O(N+log(M)) with N locations in the cells that cover the area, of M in total.";
 
 pub(super) const COMMANDS: &[Command] = &[
     command("geoadd", -5, geo::geoadd)
@@ -32,30 +32,30 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(RW_UPDATE)]),
     command("geodist", -4, geo::geodist)
-        .about("3.2.0", CONSTANT, "Returns the distance between two locations.")
+        .about("3.2.0", COMPLEXITY_O1, "Returns the distance between two locations.")
         .syntax("key member1 member2 [M | KM | FT | MI]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geohash", -2, geo::geohash)
-        .about("3.2.0", BY_MEMBER, "Returns locations as standard geohashes.")
+        .about("3.2.0", COMPLEXITY_BY_MEMBER, "Returns locations as standard geohashes.")
         .syntax("key [member [member ...]]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geopos", -2, geo::geopos)
-        .about("3.2.0", BY_MEMBER, "Returns the longitudes and latitudes of locations.")
+        .about("3.2.0", COMPLEXITY_BY_MEMBER, "Returns the longitudes and latitudes of locations.")
         .syntax("key [member [member ...]]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("georadius", -6, geo::georadius)
-        .about("3.2.0", SEARCH, "Returns or stores the locations around a point.")
+        .about("3.2.0", COMPLEXITY_GEO_SEARCH, "Returns or stores the locations around a point.")
         .syntax(
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         )
         .flags(WRITE_OOM.or(Flags::MOVABLEKEYS))
-        .keys(&[first(RO_ACCESS), key_after("STORE", 6, geo::georadius_store_key), key_after("STOREDIST", 6, NO_KEYS)])
+        .keys(&[first(RO_ACCESS), key_spec_after_keyword("STORE", 6, geo::georadius_store_key), key_spec_after_keyword("STOREDIST", 6, PARSER_WITHOUT_KEYS)])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument"),
     command("georadius_ro", -6, geo::georadius_ro)
-        .about("3.2.10", SEARCH, "Returns the locations around a point.")
+        .about("3.2.10", COMPLEXITY_GEO_SEARCH, "Returns the locations around a point.")
         .syntax(
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         )
@@ -63,15 +63,15 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
     command("georadiusbymember", -5, geo::georadiusbymember)
-        .about("3.2.0", SEARCH, "Returns or stores the locations around a member.")
+        .about("3.2.0", COMPLEXITY_GEO_SEARCH, "Returns or stores the locations around a member.")
         .syntax(
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         )
         .flags(WRITE_OOM.or(Flags::MOVABLEKEYS))
-        .keys(&[first(RO_ACCESS), key_after("STORE", 5, geo::georadiusbymember_store_key), key_after("STOREDIST", 5, NO_KEYS)])
+        .keys(&[first(RO_ACCESS), key_spec_after_keyword("STORE", 5, geo::georadiusbymember_store_key), key_spec_after_keyword("STOREDIST", 5, PARSER_WITHOUT_KEYS)])
         .deprecated("6.2.0", "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     command("georadiusbymember_ro", -5, geo::georadiusbymember_ro)
-        .about("3.2.10", SEARCH, "Returns the locations around a member.")
+        .about("3.2.10", COMPLEXITY_GEO_SEARCH, "Returns the locations around a member.")
         .syntax(
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         )
@@ -79,14 +79,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     command("geosearch", -7, geo::geosearch)
-        .about("6.2.0", SEARCH, "Returns the locations in a circle or a box.")
+        .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Returns the locations in a circle or a box.")
         .syntax(
             "key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         )
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geosearchstore", -8, geo::geosearchstore)
-        .about("6.2.0", SEARCH, "Stores the locations in a circle or a box.")
+        .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Stores the locations in a circle or a box.")
         .syntax(
             "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         )

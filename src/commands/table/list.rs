@@ -9,26 +9,27 @@ const fn command(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>
 }
 
 const RW_DELETE: KeyAccess = KeyAccess::RW.or(KeyAccess::DELETE);
-const WAITS: Flags = Flags::BLOCKING.or(Flags::BARRIER);
+const BLOCKING_FLAGS: Flags = Flags::BLOCKING.or(Flags::BARRIER);
 
-const BY_LENGTH: &str = "O(N) where N is the length of the list.";
-const BY_COUNT: &str = "O(N) where N is the number of elements.";
-const BY_KEYS_AND_COUNT: &str = "O(N+M) where N is the number of keys and M the number of elements returned.";
+const COMPLEXITY_BY_LENGTH: &str = "O(N) where N is the length of the list.";
+const COMPLEXITY_BY_COUNT: &str = "O(N) where N is the number of elements.";
+const COMPLEXITY_BY_KEYS_AND_COUNT: &str =
+    "O(N+M) where N is the number of keys and M the number of elements returned.";
 /// The complexity of accessing a list element by index. It is logarithmic because the list's nodes form a tree.
-const BY_INDEX: &str = "O(log(N)) where N is the length of the list.";
+const COMPLEXITY_BY_INDEX: &str = "O(log(N)) where N is the length of the list.";
 
-const MOVES: &[KeySpec] = &[first(RW_ACCESS_DELETE), KeySpec::one(2, RW_INSERT)];
+const MOVE_KEY_SPECS: &[KeySpec] = &[first(RW_ACCESS_DELETE), KeySpec::one(2, RW_INSERT)];
 
 pub(super) const COMMANDS: &[Command] = &[
     command("blmove", 6, list::blmove)
-        .about("6.2.0", CONSTANT, "Moves an element from one list to another, or waits for one to move.")
+        .about("6.2.0", COMPLEXITY_O1, "Moves an element from one list to another, or waits for one to move.")
         .syntax("source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout")
-        .flags(WRITE_OOM.or(WAITS))
-        .keys(MOVES),
+        .flags(WRITE_OOM.or(BLOCKING_FLAGS))
+        .keys(MOVE_KEY_SPECS),
     command("blmpop", -5, list::blmpop)
-        .about("7.0.0", BY_KEYS_AND_COUNT, "Pops elements of the first non-empty list, or waits for one.")
+        .about("7.0.0", COMPLEXITY_BY_KEYS_AND_COUNT, "Pops elements of the first non-empty list, or waits for one.")
         .syntax("timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
-        .flags(WRITE.or(WAITS).or(Flags::MOVABLEKEYS))
+        .flags(WRITE.or(BLOCKING_FLAGS).or(Flags::MOVABLEKEYS))
         .keys(&[KeySpec::counted(2, RW_ACCESS_DELETE)]),
     command("blpop", -3, list::blpop)
         .about(
@@ -37,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Pops the first element of the first non-empty list, or waits for one.",
         )
         .syntax("key [key ...] timeout")
-        .flags(WRITE.or(WAITS))
+        .flags(WRITE.or(BLOCKING_FLAGS))
         .keys(&[KeySpec::range(1, -2, 1, RW_ACCESS_DELETE)]),
     command("brpop", -3, list::brpop)
         .about(
@@ -46,16 +47,16 @@ pub(super) const COMMANDS: &[Command] = &[
             "Pops the last element of the first non-empty list, or waits for one.",
         )
         .syntax("key [key ...] timeout")
-        .flags(WRITE.or(WAITS))
+        .flags(WRITE.or(BLOCKING_FLAGS))
         .keys(&[KeySpec::range(1, -2, 1, RW_ACCESS_DELETE)]),
     command("brpoplpush", 4, list::brpoplpush)
-        .about("2.2.0", CONSTANT, "Moves the last element of a list to the front of another, or waits for one.")
+        .about("2.2.0", COMPLEXITY_O1, "Moves the last element of a list to the front of another, or waits for one.")
         .syntax("source destination timeout")
-        .flags(WRITE_OOM.or(WAITS))
-        .keys(MOVES)
+        .flags(WRITE_OOM.or(BLOCKING_FLAGS))
+        .keys(MOVE_KEY_SPECS)
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments"),
     command("lindex", 3, list::lindex)
-        .about("1.0.0", BY_INDEX, "Returns the element at an index.")
+        .about("1.0.0", COMPLEXITY_BY_INDEX, "Returns the element at an index.")
         .syntax("key index")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
@@ -69,17 +70,17 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(RW_INSERT)]),
     command("llen", 2, list::llen)
-        .about("1.0.0", CONSTANT, "Returns the length of a list.")
+        .about("1.0.0", COMPLEXITY_O1, "Returns the length of a list.")
         .syntax("key")
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("lmove", 5, list::lmove)
-        .about("6.2.0", CONSTANT, "Moves an element from an end of a list to an end of another.")
+        .about("6.2.0", COMPLEXITY_O1, "Moves an element from an end of a list to an end of another.")
         .syntax("source destination <LEFT | RIGHT> <LEFT | RIGHT>")
         .flags(WRITE_OOM)
-        .keys(MOVES),
+        .keys(MOVE_KEY_SPECS),
     command("lmpop", -4, list::lmpop)
-        .about("7.0.0", BY_KEYS_AND_COUNT, "Pops elements of the first non-empty list.")
+        .about("7.0.0", COMPLEXITY_BY_KEYS_AND_COUNT, "Pops elements of the first non-empty list.")
         .syntax("numkeys key [key ...] <LEFT | RIGHT> [COUNT count]")
         .flags(WRITE.or(Flags::MOVABLEKEYS))
         .keys(&[KeySpec::counted(1, RW_ACCESS_DELETE)]),
@@ -89,17 +90,21 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE)]),
     command("lpos", -3, list::lpos)
-        .about("6.0.6", BY_LENGTH, "Returns at which indexes an element is found.")
+        .about("6.0.6", COMPLEXITY_BY_LENGTH, "Returns at which indexes an element is found.")
         .syntax("key element [RANK rank] [COUNT num-matches] [MAXLEN len]")
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("lpush", -3, list::lpush)
-        .about("1.0.0", BY_COUNT, "Pushes elements to the front of a list, creating the key if it is missing.")
+        .about(
+            "1.0.0",
+            COMPLEXITY_BY_COUNT,
+            "Pushes elements to the front of a list, creating the key if it is missing.",
+        )
         .syntax("key element [element ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_INSERT)]),
     command("lpushx", -3, list::lpushx)
-        .about("2.2.0", BY_COUNT, "Pushes elements to the front of a list, if there is one.")
+        .about("2.2.0", COMPLEXITY_BY_COUNT, "Pushes elements to the front of a list, if there is one.")
         .syntax("key element [element ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_INSERT)]),
@@ -113,17 +118,17 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("lrem", 4, list::lrem)
-        .about("1.0.0", BY_LENGTH, "Removes elements that equal a value.")
+        .about("1.0.0", COMPLEXITY_BY_LENGTH, "Removes elements that equal a value.")
         .syntax("key count element")
         .flags(WRITE)
         .keys(&[first(RW_DELETE)]),
     command("lset", 4, list::lset)
-        .about("1.0.0", BY_INDEX, "Replaces the element at an index.")
+        .about("1.0.0", COMPLEXITY_BY_INDEX, "Replaces the element at an index.")
         .syntax("key index element")
         .flags(WRITE_OOM)
         .keys(&[first(RW_UPDATE)]),
     command("ltrim", 4, list::ltrim)
-        .about("1.0.0", BY_INDEX, "Removes all elements but those between two indexes.")
+        .about("1.0.0", COMPLEXITY_BY_INDEX, "Removes all elements but those between two indexes.")
         .syntax("key start stop")
         .flags(WRITE)
         .keys(&[first(RW_DELETE)]),
@@ -133,18 +138,18 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_ACCESS_DELETE)]),
     command("rpoplpush", 3, list::rpoplpush)
-        .about("1.2.0", CONSTANT, "Moves the last element of a list to the front of another.")
+        .about("1.2.0", COMPLEXITY_O1, "Moves the last element of a list to the front of another.")
         .syntax("source destination")
         .flags(WRITE_OOM)
-        .keys(MOVES)
+        .keys(MOVE_KEY_SPECS)
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
     command("rpush", -3, list::rpush)
-        .about("1.0.0", BY_COUNT, "Pushes elements to the end of a list, creating the key if it is missing.")
+        .about("1.0.0", COMPLEXITY_BY_COUNT, "Pushes elements to the end of a list, creating the key if it is missing.")
         .syntax("key element [element ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_INSERT)]),
     command("rpushx", -3, list::rpushx)
-        .about("2.2.0", BY_COUNT, "Pushes elements to the end of a list, if there is one.")
+        .about("2.2.0", COMPLEXITY_BY_COUNT, "Pushes elements to the end of a list, if there is one.")
         .syntax("key element [element ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_INSERT)]),

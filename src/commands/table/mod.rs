@@ -52,9 +52,9 @@ const GROUPS: &[&[Command]] = &[
 ];
 
 /// Every command, in the order of the groups.
-pub static COMMANDS: &[Command] = &concat::<{ total() }>();
+pub static COMMANDS: &[Command] = &concat::<{ total_command_count() }>();
 
-const fn total() -> usize {
+const fn total_command_count() -> usize {
     let (mut total, mut i) = (0, 0);
     while i < GROUPS.len() {
         total += GROUPS[i].len();
@@ -99,8 +99,8 @@ const WRITE_OOM: Flags = WRITE.or(Flags::DENYOOM);
 const WRITE_OOM_FAST: Flags = WRITE_OOM.or(Flags::FAST);
 const LOADING_STALE: Flags = Flags::LOADING.or(Flags::STALE);
 /// The flags of most connection commands.
-const UNSCRIPTED: Flags = LOADING_STALE.or(Flags::NOSCRIPT);
-const ADMIN: Flags = UNSCRIPTED.or(Flags::ADMIN);
+const NOSCRIPT_LOADING_STALE: Flags = LOADING_STALE.or(Flags::NOSCRIPT);
+const ADMIN: Flags = NOSCRIPT_LOADING_STALE.or(Flags::ADMIN);
 
 const RO: KeyAccess = KeyAccess::RO;
 const RO_ACCESS: KeyAccess = RO.or(KeyAccess::ACCESS);
@@ -116,20 +116,20 @@ const fn first(access: KeyAccess) -> KeySpec {
     KeySpec::one(1, access)
 }
 
-const RANDOM: &str = "nondeterministic_output";
-const RANDOM_ORDER: &str = "nondeterministic_output_order";
-const MULTI_SHARD: &str = "request_policy:multi_shard";
-const ALL_SHARDS: &str = "request_policy:all_shards";
-const ALL_NODES: &str = "request_policy:all_nodes";
-const SPECIAL_REQUEST: &str = "request_policy:special";
-const ALL_SUCCEEDED: &str = "response_policy:all_succeeded";
-const SUM: &str = "response_policy:agg_sum";
-const SPECIAL_RESPONSE: &str = "response_policy:special";
+const TIP_NONDETERMINISTIC_OUTPUT: &str = "nondeterministic_output";
+const TIP_NONDETERMINISTIC_ORDER: &str = "nondeterministic_output_order";
+const TIP_MULTI_SHARD: &str = "request_policy:multi_shard";
+const TIP_ALL_SHARDS: &str = "request_policy:all_shards";
+const TIP_ALL_NODES: &str = "request_policy:all_nodes";
+const TIP_SPECIAL_REQUEST_POLICY: &str = "request_policy:special";
+const TIP_ALL_SUCCEEDED: &str = "response_policy:all_succeeded";
+const TIP_SUM_REPLIES: &str = "response_policy:agg_sum";
+const TIP_SPECIAL_RESPONSE_POLICY: &str = "response_policy:special";
 
-const CONSTANT: &str = "O(1)";
-const BY_SUBCOMMAND: &str = "Depends on subcommand.";
+const COMPLEXITY_O1: &str = "O(1)";
+const COMPLEXITY_DEPENDS_ON_SUBCOMMAND: &str = "Depends on subcommand.";
 
 /// Returns the HELP subcommand, which every container has.
 const fn help(group: Group, handler: Handler, since: &'static str) -> Command {
-    Command::new("help", 2, group, handler).about(since, CONSTANT, "Print this help.").flags(LOADING_STALE)
+    Command::new("help", 2, group, handler).about(since, COMPLEXITY_O1, "Print this help.").flags(LOADING_STALE)
 }

@@ -24,10 +24,10 @@ const fn pubsub(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::PubSub)
 }
 
-const BY_CHANNELS: &str = "O(N) where N is the number of channels.";
-const BY_ACTIVE: &str = "O(N) where N is the number of active channels.";
-const BY_NAMED: &str = "O(N) where N is the number of channels asked for.";
-const BY_SUBSCRIBERS: &str = "O(N) where N is the number of subscribers of the channel.";
+const COMPLEXITY_BY_CHANNELS: &str = "O(N) where N is the number of channels.";
+const COMPLEXITY_BY_ACTIVE_CHANNELS: &str = "O(N) where N is the number of active channels.";
+const COMPLEXITY_BY_REQUESTED_CHANNELS: &str = "O(N) where N is the number of channels asked for.";
+const COMPLEXITY_BY_SUBSCRIBERS: &str = "O(N) where N is the number of subscribers of the channel.";
 
 pub(super) const COMMANDS: &[Command] = &[
     subscription("psubscribe", -2, Server::Psubscribe)
@@ -41,20 +41,20 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .syntax("channel message"),
     Command::new("pubsub", -2, Group::PubSub, Handler::Container)
-        .about("2.8.0", BY_SUBCOMMAND, "Commands about channels and their subscribers.")
+        .about("2.8.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about channels and their subscribers.")
         .subcommands(&[
             pubsub("channels", -2)
-                .about("2.8.0", BY_ACTIVE, "Lists the channels that are subscribed to.")
+                .about("2.8.0", COMPLEXITY_BY_ACTIVE_CHANNELS, "Lists the channels that are subscribed to.")
                 .syntax("[pattern]"),
-            pubsub("numpat", 2).about("2.8.0", CONSTANT, "Counts the different patterns that are subscribed to."),
+            pubsub("numpat", 2).about("2.8.0", COMPLEXITY_O1, "Counts the different patterns that are subscribed to."),
             pubsub("numsub", -2)
-                .about("2.8.0", BY_NAMED, "Counts the subscribers of channels.")
+                .about("2.8.0", COMPLEXITY_BY_REQUESTED_CHANNELS, "Counts the subscribers of channels.")
                 .syntax("[channel [channel ...]]"),
             pubsub("shardchannels", -2)
-                .about("7.0.0", BY_ACTIVE, "Lists the shard channels that are subscribed to.")
+                .about("7.0.0", COMPLEXITY_BY_ACTIVE_CHANNELS, "Lists the shard channels that are subscribed to.")
                 .syntax("[pattern]"),
             pubsub("shardnumsub", -2)
-                .about("7.0.0", BY_NAMED, "Counts the subscribers of shard channels.")
+                .about("7.0.0", COMPLEXITY_BY_REQUESTED_CHANNELS, "Counts the subscribers of shard channels.")
                 .syntax("[shardchannel [shardchannel ...]]"),
             help(Group::PubSub, Handler::Server(Server::PubSub), "6.2.0"),
         ]),
@@ -62,21 +62,21 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("2.0.0", "O(N) where N is the number of patterns.", "Ends subscriptions to patterns.")
         .syntax("[pattern [pattern ...]]"),
     publish("spublish", Server::Spublish)
-        .about("7.0.0", BY_SUBSCRIBERS, "Sends a message to the subscribers of a shard channel.")
+        .about("7.0.0", COMPLEXITY_BY_SUBSCRIBERS, "Sends a message to the subscribers of a shard channel.")
         .syntax("shardchannel message")
         .keys(SHARD_CHANNEL),
     subscription("ssubscribe", -2, Server::Ssubscribe)
-        .about("7.0.0", BY_CHANNELS, "Subscribes to shard channels.")
+        .about("7.0.0", COMPLEXITY_BY_CHANNELS, "Subscribes to shard channels.")
         .syntax("shardchannel [shardchannel ...]")
         .keys(SHARD_CHANNELS),
     subscription("subscribe", -2, Server::Subscribe)
-        .about("2.0.0", BY_CHANNELS, "Subscribes to channels.")
+        .about("2.0.0", COMPLEXITY_BY_CHANNELS, "Subscribes to channels.")
         .syntax("channel [channel ...]"),
     subscription("sunsubscribe", -1, Server::Sunsubscribe)
-        .about("7.0.0", BY_CHANNELS, "Ends subscriptions to shard channels.")
+        .about("7.0.0", COMPLEXITY_BY_CHANNELS, "Ends subscriptions to shard channels.")
         .syntax("[shardchannel [shardchannel ...]]")
         .keys(SHARD_CHANNELS),
     subscription("unsubscribe", -1, Server::Unsubscribe)
-        .about("2.0.0", BY_CHANNELS, "Ends subscriptions to channels.")
+        .about("2.0.0", COMPLEXITY_BY_CHANNELS, "Ends subscriptions to channels.")
         .syntax("[channel [channel ...]]"),
 ];

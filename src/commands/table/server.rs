@@ -16,7 +16,7 @@ const fn introspection(name: &'static str, arity: i16) -> Command {
 }
 
 const fn acl(name: &'static str, arity: i16) -> Command {
-    command(name, arity, Server::Acl).flags(UNSCRIPTED.or(Flags::BARRIER))
+    command(name, arity, Server::Acl).flags(NOSCRIPT_LOADING_STALE.or(Flags::BARRIER))
 }
 
 const fn acl_admin(name: &'static str, arity: i16) -> Command {
@@ -28,11 +28,19 @@ const fn config(name: &'static str, arity: i16) -> Command {
 }
 
 const fn latency(name: &'static str, arity: i16) -> Command {
-    command(name, arity, Server::Latency).flags(ADMIN.or(Flags::BARRIER)).tips(&[RANDOM, ALL_NODES, SPECIAL_RESPONSE])
+    command(name, arity, Server::Latency).flags(ADMIN.or(Flags::BARRIER)).tips(&[
+        TIP_NONDETERMINISTIC_OUTPUT,
+        TIP_ALL_NODES,
+        TIP_SPECIAL_RESPONSE_POLICY,
+    ])
 }
 
 const fn memory(name: &'static str, arity: i16) -> Command {
-    command(name, arity, Server::Memory).flags(Flags::BARRIER).tips(&[RANDOM, ALL_SHARDS, SPECIAL_RESPONSE])
+    command(name, arity, Server::Memory).flags(Flags::BARRIER).tips(&[
+        TIP_NONDETERMINISTIC_OUTPUT,
+        TIP_ALL_SHARDS,
+        TIP_SPECIAL_RESPONSE_POLICY,
+    ])
 }
 
 const fn slowlog(name: &'static str, arity: i16) -> Command {
@@ -46,7 +54,7 @@ const fn commandlog(name: &'static str, arity: i16) -> Command {
 const fn hotkeys(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::BARRIER))
-        .tips(&[SPECIAL_REQUEST])
+        .tips(&[TIP_SPECIAL_REQUEST_POLICY])
 }
 
 const fn flush(name: &'static str, server: Server) -> Command {
@@ -54,7 +62,7 @@ const fn flush(name: &'static str, server: Server) -> Command {
         .syntax("[ASYNC | SYNC]")
         .flags(WRITE.or(Flags::BARRIER))
         .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
-        .tips(&[ALL_SHARDS, ALL_SUCCEEDED])
+        .tips(&[TIP_ALL_SHARDS, TIP_ALL_SUCCEEDED])
 }
 
 const fn replicaof(name: &'static str) -> Command {
@@ -71,40 +79,48 @@ const SYNC_FLAGS: Flags = SAVE_FLAGS.or(Flags::NO_MULTI);
 /// The flags of commands that start writing files.
 const SAVE_FLAGS: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER);
 
-const BY_USERS: &str = "O(N) where N is the number of users.";
-const BY_RULES: &str = "O(N) where N is the number of rules.";
-const BY_NAMES: &str = "O(N) where N is the number of names given.";
-const BY_ARGUMENTS: &str = "O(N) where N is the number of arguments of the command.";
-const BY_PARAMETERS: &str = "O(N) where N is the number of parameters given.";
-const BY_ALLOCATIONS: &str = "Depends on how much memory is allocated; can be slow.";
+const COMPLEXITY_BY_USERS: &str = "O(N) where N is the number of users.";
+const COMPLEXITY_BY_RULES: &str = "O(N) where N is the number of rules.";
+const COMPLEXITY_BY_NAMES: &str = "O(N) where N is the number of names given.";
+const COMPLEXITY_BY_ARGUMENTS: &str = "O(N) where N is the number of arguments of the command.";
+const COMPLEXITY_BY_PARAMETERS: &str = "O(N) where N is the number of parameters given.";
+const COMPLEXITY_DEPENDS_ON_MEMORY: &str = "Depends on how much memory is allocated; can be slow.";
 
 pub(super) const COMMANDS: &[Command] = &[
-    container("acl").about("6.0.0", BY_SUBCOMMAND, "Commands about users and their permissions.").subcommands(ACL),
+    container("acl")
+        .about("6.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about users and their permissions.")
+        .subcommands(ACL),
     introspection("command", -1)
         .about("2.8.13", "O(N) where N is the number of commands.", "Describes all commands.")
-        .tips(&[RANDOM_ORDER])
+        .tips(&[TIP_NONDETERMINISTIC_ORDER])
         .subcommands(COMMAND),
     container("commandlog")
-        .about("8.1.0", BY_SUBCOMMAND, "Commands about the logs of slow commands, large requests and large replies.")
+        .about(
+            "8.1.0",
+            COMPLEXITY_DEPENDS_ON_SUBCOMMAND,
+            "Commands about the logs of slow commands, large requests and large replies.",
+        )
         .subcommands(COMMANDLOG),
-    container("config").about("2.0.0", BY_SUBCOMMAND, "Commands about configuration parameters.").subcommands(CONFIG),
+    container("config")
+        .about("2.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about configuration parameters.")
+        .subcommands(CONFIG),
     command("bgrewriteaof", 1, Server::BgRewriteAof)
-        .about("1.0.0", CONSTANT, "Rewrites the append-only file in the background.")
+        .about("1.0.0", COMPLEXITY_O1, "Rewrites the append-only file in the background.")
         .flags(SAVE_FLAGS),
     command("bgsave", -1, Server::BgSave)
-        .about("1.0.0", CONSTANT, "Saves a snapshot in the background.")
+        .about("1.0.0", COMPLEXITY_O1, "Saves a snapshot in the background.")
         .syntax("[SCHEDULE]")
         .flags(SAVE_FLAGS),
     command("dbsize", 1, Server::DbSize)
-        .about("1.0.0", CONSTANT, "Counts the keys of the database.")
+        .about("1.0.0", COMPLEXITY_O1, "Counts the keys of the database.")
         .flags(READ_FAST.or(Flags::BARRIER))
         .acl(Acl::KEYSPACE)
-        .tips(&[ALL_SHARDS, SUM]),
+        .tips(&[TIP_ALL_SHARDS, TIP_SUM_REPLIES]),
     command("debug", -2, Server::Debug)
-        .about("1.0.0", BY_SUBCOMMAND, "Commands for tests and for developers of the server.")
+        .about("1.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands for tests and for developers of the server.")
         .flags(ADMIN.or(Flags::BARRIER).or(Flags::SYSCMD)),
     command("failover", -1, Server::Failover)
-        .about("6.2.0", CONSTANT, "Hands the primary role over to a replica.")
+        .about("6.2.0", COMPLEXITY_O1, "Hands the primary role over to a replica.")
         .syntax("[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]")
         .flags(ROLE_CHANGE_FLAGS),
     flush("flushall", Server::FlushAll).about(
@@ -118,26 +134,34 @@ pub(super) const COMMANDS: &[Command] = &[
         "Deletes the keys of the database.",
     ),
     container("hotkeys")
-        .about("8.6.0", BY_SUBCOMMAND, "Commands about the keys that take the most time and traffic.")
+        .about(
+            "8.6.0",
+            COMPLEXITY_DEPENDS_ON_SUBCOMMAND,
+            "Commands about the keys that take the most time and traffic.",
+        )
         .subcommands(HOTKEYS),
     command("info", -1, Server::Info)
-        .about("1.0.0", CONSTANT, "Returns statistics about the server, all or by section.")
+        .about("1.0.0", COMPLEXITY_O1, "Returns statistics about the server, all or by section.")
         .syntax("[section [section ...]]")
         .flags(LOADING_STALE.or(Flags::BARRIER))
         .acl(Acl::DANGEROUS)
-        .tips(&[RANDOM, ALL_SHARDS, SPECIAL_RESPONSE]),
+        .tips(&[TIP_NONDETERMINISTIC_OUTPUT, TIP_ALL_SHARDS, TIP_SPECIAL_RESPONSE_POLICY]),
     command("lastsave", 1, Server::LastSave)
-        .about("1.0.0", CONSTANT, "Returns the Unix time of the last successful save.")
+        .about("1.0.0", COMPLEXITY_O1, "Returns the Unix time of the last successful save.")
         .flags(LOADING_STALE.or(Flags::FAST).or(Flags::BARRIER))
         .acl(Acl::ADMIN.or(Acl::DANGEROUS))
-        .tips(&[RANDOM]),
-    container("latency").about("2.8.13", BY_SUBCOMMAND, "Commands about latency and its peaks.").subcommands(LATENCY),
+        .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
+    container("latency")
+        .about("2.8.13", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about latency and its peaks.")
+        .subcommands(LATENCY),
     command("lolwut", -1, Server::Lolwut)
         .about("5.0.0", "", "Shows the version of the server, with a picture.")
         .syntax("[VERSION version]")
         .flags(READ_FAST),
-    container("memory").about("4.0.0", BY_SUBCOMMAND, "Commands about the use of memory.").subcommands(MEMORY),
-    container("module").about("4.0.0", BY_SUBCOMMAND, "Commands about modules.").subcommands(MODULE),
+    container("memory")
+        .about("4.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about the use of memory.")
+        .subcommands(MEMORY),
+    container("module").about("4.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about modules.").subcommands(MODULE),
     command("monitor", 1, Server::Monitor)
         .about("1.0.0", "", "Shows every command that the server executes from now on.")
         .flags(ADMIN.or(Flags::BARRIER)),
@@ -146,12 +170,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .syntax("replicationid offset")
         .flags(SYNC_FLAGS),
     command("replconf", -1, Server::ReplConf)
-        .about("3.0.0", CONSTANT, "An internal command with which a replica configures its link.")
+        .about("3.0.0", COMPLEXITY_O1, "An internal command with which a replica configures its link.")
         .flags(ADMIN.or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
-    replicaof("replicaof").about("5.0.0", CONSTANT, "Makes the server a replica of another, or a primary."),
+    replicaof("replicaof").about("5.0.0", COMPLEXITY_O1, "Makes the server a replica of another, or a primary."),
     command("role", 1, Server::Role)
-        .about("2.8.12", CONSTANT, "Returns the role of the server in replication.")
-        .flags(UNSCRIPTED.or(Flags::FAST).or(Flags::BARRIER))
+        .about("2.8.12", COMPLEXITY_O1, "Returns the role of the server in replication.")
+        .flags(NOSCRIPT_LOADING_STALE.or(Flags::FAST).or(Flags::BARRIER))
         .acl(Acl::ADMIN.or(Acl::DANGEROUS)),
     command("save", 1, Server::Save)
         .about("1.0.0", "O(N) where N is the number of keys.", "Saves a snapshot and replies when it is complete.")
@@ -161,10 +185,10 @@ pub(super) const COMMANDS: &[Command] = &[
         .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [FAILOVER]")
         .flags(ADMIN.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
     replicaof("slaveof")
-        .about("1.0.0", CONSTANT, "Makes the server a replica of another, or a primary.")
+        .about("1.0.0", COMPLEXITY_O1, "Makes the server a replica of another, or a primary.")
         .deprecated("5.0.0", "`REPLICAOF`"),
     container("slowlog")
-        .about("2.2.12", BY_SUBCOMMAND, "Commands about the log of slow commands.")
+        .about("2.2.12", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about the log of slow commands.")
         .subcommands(SLOWLOG),
     command("swapdb", 3, Server::SwapDb)
         .about(
@@ -179,9 +203,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("1.0.0", "", "Starts replication on this connection with a full sync.")
         .flags(SYNC_FLAGS),
     command("time", 1, Server::Time)
-        .about("2.6.0", CONSTANT, "Returns the time of the server.")
+        .about("2.6.0", COMPLEXITY_O1, "Returns the time of the server.")
         .flags(LOADING_STALE.or(Flags::FAST))
-        .tips(&[RANDOM]),
+        .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
 ];
 
 const ACL: &[Command] = &[
@@ -189,47 +213,47 @@ const ACL: &[Command] = &[
         .about("6.0.0", "O(N) where N is the number of commands.", "Lists the categories, or the commands of one.")
         .syntax("[category]"),
     acl_admin("deluser", -3)
-        .about("6.0.0", BY_NAMES, "Removes users and closes their connections.")
+        .about("6.0.0", COMPLEXITY_BY_NAMES, "Removes users and closes their connections.")
         .syntax("username [username ...]")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     acl_admin("dryrun", -4)
-        .about("7.0.0", BY_RULES, "Returns whether a user may run a command, without running it.")
+        .about("7.0.0", COMPLEXITY_BY_RULES, "Returns whether a user may run a command, without running it.")
         .syntax("username command [arg [arg ...]]"),
-    acl("genpass", -2).about("6.0.0", CONSTANT, "Returns a random password.").syntax("[bits]"),
-    acl_admin("getuser", 3).about("6.0.0", BY_RULES, "Describes a user.").syntax("username"),
-    acl_admin("list", 2).about("6.0.0", BY_USERS, "Returns all users as lines of an ACL file."),
-    acl_admin("load", 2).about("6.0.0", BY_USERS, "Reloads all users from the ACL file."),
+    acl("genpass", -2).about("6.0.0", COMPLEXITY_O1, "Returns a random password.").syntax("[bits]"),
+    acl_admin("getuser", 3).about("6.0.0", COMPLEXITY_BY_RULES, "Describes a user.").syntax("username"),
+    acl_admin("list", 2).about("6.0.0", COMPLEXITY_BY_USERS, "Returns all users as lines of an ACL file."),
+    acl_admin("load", 2).about("6.0.0", COMPLEXITY_BY_USERS, "Reloads all users from the ACL file."),
     acl_admin("log", -2)
         .about("6.0.0", "O(N) where N is the number of entries.", "Returns or clears the log of recent denials.")
         .syntax("[count | RESET]"),
     acl_admin("save", 2)
-        .about("6.0.0", BY_USERS, "Writes all users to the ACL file.")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .about("6.0.0", COMPLEXITY_BY_USERS, "Writes all users to the ACL file.")
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     acl_admin("setuser", -3)
-        .about("6.0.0", BY_RULES, "Applies rules to a user, creating the user if needed.")
+        .about("6.0.0", COMPLEXITY_BY_RULES, "Applies rules to a user, creating the user if needed.")
         .syntax("username [rule [rule ...]]")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
-    acl_admin("users", 2).about("6.0.0", BY_USERS, "Returns the names of all users."),
-    acl("whoami", 2).about("6.0.0", CONSTANT, "Returns the name of the connection's user."),
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
+    acl_admin("users", 2).about("6.0.0", COMPLEXITY_BY_USERS, "Returns the names of all users."),
+    acl("whoami", 2).about("6.0.0", COMPLEXITY_O1, "Returns the name of the connection's user."),
     help(Group::Server, Handler::Server(Server::Acl), "6.0.0"),
 ];
 
 const COMMAND: &[Command] = &[
-    introspection("count", 2).about("2.8.13", CONSTANT, "Counts the commands."),
+    introspection("count", 2).about("2.8.13", COMPLEXITY_O1, "Counts the commands."),
     introspection("docs", -2)
-        .about("7.0.0", BY_NAMES, "Returns the documentation of all or the named commands.")
+        .about("7.0.0", COMPLEXITY_BY_NAMES, "Returns the documentation of all or the named commands.")
         .syntax("[command-name [command-name ...]]")
-        .tips(&[RANDOM_ORDER]),
+        .tips(&[TIP_NONDETERMINISTIC_ORDER]),
     introspection("getkeys", -3)
-        .about("2.8.13", BY_ARGUMENTS, "Returns the keys in a command line.")
+        .about("2.8.13", COMPLEXITY_BY_ARGUMENTS, "Returns the keys in a command line.")
         .syntax("command [arg [arg ...]]"),
     introspection("getkeysandflags", -3)
-        .about("7.0.0", BY_ARGUMENTS, "Returns the keys in a command line and their access flags.")
+        .about("7.0.0", COMPLEXITY_BY_ARGUMENTS, "Returns the keys in a command line and their access flags.")
         .syntax("command [arg [arg ...]]"),
     introspection("info", -2)
-        .about("2.8.13", BY_NAMES, "Describes all or the named commands.")
+        .about("2.8.13", COMPLEXITY_BY_NAMES, "Describes all or the named commands.")
         .syntax("[command-name [command-name ...]]")
-        .tips(&[RANDOM_ORDER]),
+        .tips(&[TIP_NONDETERMINISTIC_ORDER]),
     introspection("list", -2)
         .about(
             "7.0.0",
@@ -237,7 +261,7 @@ const COMMAND: &[Command] = &[
             "Returns the names of all commands, or those that pass a filter.",
         )
         .syntax("[FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern>]")
-        .tips(&[RANDOM_ORDER]),
+        .tips(&[TIP_NONDETERMINISTIC_ORDER]),
     help(Group::Server, Handler::Server(Server::Command), "5.0.0").acl(Acl::CONNECTION),
 ];
 
@@ -245,52 +269,52 @@ const COMMANDLOG: &[Command] = &[
     commandlog("get", 4)
         .about("8.1.0", "O(N) where N is the number of entries.", "Returns the latest entries of a log; -1 for all.")
         .syntax("count <SLOW | LARGE-REQUEST | LARGE-REPLY>")
-        .tips(&[ALL_NODES, RANDOM]),
+        .tips(&[TIP_ALL_NODES, TIP_NONDETERMINISTIC_OUTPUT]),
     commandlog("len", 3)
         .about("8.1.0", "O(N) where N is the number of entries.", "Counts the entries of a log.")
         .syntax("<SLOW | LARGE-REQUEST | LARGE-REPLY>")
-        .tips(&[ALL_NODES, SUM, RANDOM]),
+        .tips(&[TIP_ALL_NODES, TIP_SUM_REPLIES, TIP_NONDETERMINISTIC_OUTPUT]),
     commandlog("reset", 3)
         .about("8.1.0", "O(N) where N is the number of entries.", "Empties a log.")
         .syntax("<SLOW | LARGE-REQUEST | LARGE-REPLY>")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     help(Group::Server, Handler::Server(Server::CommandLog), "8.1.0"),
 ];
 
 const CONFIG: &[Command] = &[
     config("get", -3)
-        .about("2.0.0", BY_PARAMETERS, "Returns the parameters that match the patterns, with their values.")
+        .about("2.0.0", COMPLEXITY_BY_PARAMETERS, "Returns the parameters that match the patterns, with their values.")
         .syntax("parameter [parameter ...]"),
     config("resetstat", 2)
-        .about("2.0.0", CONSTANT, "Sets the counters that INFO shows to zero.")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .about("2.0.0", COMPLEXITY_O1, "Sets the counters that INFO shows to zero.")
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     config("rewrite", 2)
-        .about("2.8.0", CONSTANT, "Writes the current configuration to the configuration file.")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .about("2.8.0", COMPLEXITY_O1, "Writes the current configuration to the configuration file.")
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     config("set", -4)
-        .about("2.0.0", BY_PARAMETERS, "Changes parameters of the running server.")
+        .about("2.0.0", COMPLEXITY_BY_PARAMETERS, "Changes parameters of the running server.")
         .syntax("parameter value [parameter value ...]")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     help(Group::Server, Handler::Server(Server::Config), "5.0.0"),
 ];
 
 const HOTKEYS: &[Command] = &[
     hotkeys("get", 2)
         .about("8.6.0", "O(N) where N is the number of shards.", "Returns the hottest keys by each metric.")
-        .tips(&[RANDOM, SPECIAL_REQUEST, SPECIAL_RESPONSE]),
-    hotkeys("reset", 2).about("8.6.0", CONSTANT, "Frees the results, once tracking has stopped."),
+        .tips(&[TIP_NONDETERMINISTIC_OUTPUT, TIP_SPECIAL_REQUEST_POLICY, TIP_SPECIAL_RESPONSE_POLICY]),
+    hotkeys("reset", 2).about("8.6.0", COMPLEXITY_O1, "Frees the results, once tracking has stopped."),
     hotkeys("start", -2)
-        .about("8.6.0", CONSTANT, "Starts tracking keys by CPU time, network traffic or both.")
+        .about("8.6.0", COMPLEXITY_O1, "Starts tracking keys by CPU time, network traffic or both.")
         .syntax(
             "METRICS <count [CPU] [NET]> [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS <count slot [slot ...]>] [BACKGROUND]",
         ),
-    hotkeys("stop", 2).about("8.6.0", CONSTANT, "Ends tracking, and keeps the results."),
+    hotkeys("stop", 2).about("8.6.0", COMPLEXITY_O1, "Ends tracking, and keeps the results."),
     help(Group::Server, Handler::Server(Server::HotKeys), "8.6.1"),
 ];
 
 const LATENCY: &[Command] = &[
-    latency("doctor", 2).about("2.8.13", CONSTANT, "Explains the recorded latency peaks in words."),
-    latency("graph", 3).about("2.8.13", CONSTANT, "Draws the latency peaks of an event.").syntax("event"),
+    latency("doctor", 2).about("2.8.13", COMPLEXITY_O1, "Explains the recorded latency peaks in words."),
+    latency("graph", 3).about("2.8.13", COMPLEXITY_O1, "Draws the latency peaks of an event.").syntax("event"),
     latency("histogram", -2)
         .about(
             "7.0.0",
@@ -298,22 +322,22 @@ const LATENCY: &[Command] = &[
             "Returns how the latencies of commands are distributed.",
         )
         .syntax("[command [command ...]]"),
-    latency("history", 3).about("2.8.13", CONSTANT, "Returns the latency peaks of an event.").syntax("event"),
-    latency("latest", 2).about("2.8.13", CONSTANT, "Returns the last latency peak of every event."),
+    latency("history", 3).about("2.8.13", COMPLEXITY_O1, "Returns the latency peaks of an event.").syntax("event"),
+    latency("latest", 2).about("2.8.13", COMPLEXITY_O1, "Returns the last latency peak of every event."),
     latency("reset", -2)
-        .about("2.8.13", CONSTANT, "Forgets the latency peaks of all or the named events.")
+        .about("2.8.13", COMPLEXITY_O1, "Forgets the latency peaks of all or the named events.")
         .syntax("[event [event ...]]")
-        .tips(&[ALL_NODES, SUM]),
+        .tips(&[TIP_ALL_NODES, TIP_SUM_REPLIES]),
     help(Group::Server, Handler::Server(Server::Latency), "2.8.13"),
 ];
 
 const MEMORY: &[Command] = &[
-    memory("doctor", 2).about("4.0.0", CONSTANT, "Explains the use of memory in words."),
-    memory("malloc-stats", 2).about("4.0.0", BY_ALLOCATIONS, "Returns the statistics of the allocator."),
+    memory("doctor", 2).about("4.0.0", COMPLEXITY_O1, "Explains the use of memory in words."),
+    memory("malloc-stats", 2).about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Returns the statistics of the allocator."),
     memory("purge", 2)
-        .about("4.0.0", BY_ALLOCATIONS, "Gives unused memory back to the system.")
-        .tips(&[ALL_SHARDS, ALL_SUCCEEDED]),
-    memory("stats", 2).about("4.0.0", CONSTANT, "Returns what the memory is used for."),
+        .about("4.0.0", COMPLEXITY_DEPENDS_ON_MEMORY, "Gives unused memory back to the system.")
+        .tips(&[TIP_ALL_SHARDS, TIP_ALL_SUCCEEDED]),
+    memory("stats", 2).about("4.0.0", COMPLEXITY_O1, "Returns what the memory is used for."),
     Command::new("usage", -3, Group::Server, Handler::Data(generic::memory_usage))
         .about("4.0.0", "O(N) where N is the number of samples.", "Returns the bytes that a key and its value take.")
         .syntax("key [SAMPLES count]")
@@ -322,9 +346,9 @@ const MEMORY: &[Command] = &[
     help(Group::Server, Handler::Server(Server::Memory), "4.0.0"),
 ];
 
-const NO_MODULES: &str = "Fails, since modules are not supported.";
+const MODULES_UNSUPPORTED_SUMMARY: &str = "Fails, since modules are not supported.";
 
-const fn change_module(name: &'static str, arity: i16) -> Command {
+const fn module_change_subcommand(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::Modules)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::BARRIER))
 }
@@ -337,12 +361,14 @@ const MODULE: &[Command] = &[
             "Returns the loaded modules, of which there are none.",
         )
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::BARRIER))
-        .tips(&[RANDOM_ORDER]),
-    change_module("load", -3).about("4.0.0", CONSTANT, NO_MODULES).syntax("path [arg [arg ...]]"),
-    change_module("loadex", -3)
-        .about("7.0.0", CONSTANT, NO_MODULES)
+        .tips(&[TIP_NONDETERMINISTIC_ORDER]),
+    module_change_subcommand("load", -3)
+        .about("4.0.0", COMPLEXITY_O1, MODULES_UNSUPPORTED_SUMMARY)
+        .syntax("path [arg [arg ...]]"),
+    module_change_subcommand("loadex", -3)
+        .about("7.0.0", COMPLEXITY_O1, MODULES_UNSUPPORTED_SUMMARY)
         .syntax("path [CONFIG name value [CONFIG name value ...]] [ARGS args [args ...]]"),
-    change_module("unload", 3).about("4.0.0", CONSTANT, NO_MODULES).syntax("name"),
+    module_change_subcommand("unload", 3).about("4.0.0", COMPLEXITY_O1, MODULES_UNSUPPORTED_SUMMARY).syntax("name"),
     help(Group::Server, Handler::Server(Server::Modules), "5.0.0"),
 ];
 
@@ -350,10 +376,14 @@ const SLOWLOG: &[Command] = &[
     slowlog("get", -2)
         .about("2.2.12", "O(N) where N is the number of entries returned.", "Returns the latest slow commands.")
         .syntax("[count]")
-        .tips(&[ALL_NODES, RANDOM]),
-    slowlog("len", 2).about("2.2.12", CONSTANT, "Counts the entries of the slow log.").tips(&[ALL_NODES, SUM, RANDOM]),
+        .tips(&[TIP_ALL_NODES, TIP_NONDETERMINISTIC_OUTPUT]),
+    slowlog("len", 2).about("2.2.12", COMPLEXITY_O1, "Counts the entries of the slow log.").tips(&[
+        TIP_ALL_NODES,
+        TIP_SUM_REPLIES,
+        TIP_NONDETERMINISTIC_OUTPUT,
+    ]),
     slowlog("reset", 2)
         .about("2.2.12", "O(N) where N is the number of entries.", "Empties the slow log.")
-        .tips(&[ALL_NODES, ALL_SUCCEEDED]),
+        .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     help(Group::Server, Handler::Server(Server::SlowLog), "6.2.0"),
 ];

@@ -3,10 +3,10 @@
 use super::*;
 use crate::commands::{BeginSearch, FindKeys};
 
-const RECORDED: &str = include_str!("redis-7.0.15.txt");
+const RECORDED_REDIS_TABLE: &str = include_str!("redis-7.0.15.txt");
 
 /// Differences from Redis 7.0.15 that Redis 7.2 introduced: (command, column, Basalt's value).
-const CHANGED: &[(&str, &str, &str)] = &[
+const DIFFERENCES_FROM_REDIS_7_0: &[(&str, &str, &str)] = &[
     // In Redis 7.2, these subcommands also accept a command name without arguments.
     ("command|getkeys", "arity", "-3"),
     ("command|getkeysandflags", "arity", "-3"),
@@ -114,7 +114,7 @@ fn join<'a>(words: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// Formats the start position of a key specification. Unknown positions are not compared.
-fn place(begin: BeginSearch) -> String {
+fn format_begin_search(begin: BeginSearch) -> String {
     match begin {
         BeginSearch::Index(index) => index.to_string(),
         BeginSearch::Keyword(word, from) => format!("{word}/{from}"),
@@ -126,9 +126,11 @@ fn key_spec(spec: &KeySpec) -> String {
     let access = spec.access.names().collect::<Vec<_>>().join("+");
     match (spec.begin, spec.find) {
         (BeginSearch::Unknown, _) | (_, FindKeys::Unknown) => format!("{access}@unknown"),
-        (begin, FindKeys::Range { last, step, limit }) => format!("{access}@{}:{last}:{step}:{limit}", place(begin)),
+        (begin, FindKeys::Range { last, step, limit }) => {
+            format!("{access}@{}:{last}:{step}:{limit}", format_begin_search(begin))
+        }
         (begin, FindKeys::Counted { count, first, step }) => {
-            format!("{access}@{}:#{count}:{first}:{step}", place(begin))
+            format!("{access}@{}:#{count}:{first}:{step}", format_begin_search(begin))
         }
     }
 }
@@ -148,7 +150,7 @@ fn row(command: &Command) -> [String; 8] {
     ]
 }
 
-fn every() -> impl Iterator<Item = (String, &'static Command)> {
+fn all_commands() -> impl Iterator<Item = (String, &'static Command)> {
     COMMANDS.iter().flat_map(|command| {
         let subcommands = command.subcommands.iter().map(|sub| (format!("{}|{}", command.name, sub.name), sub));
         std::iter::once((command.name.to_owned(), command)).chain(subcommands)
@@ -163,17 +165,17 @@ fn has_no_keys(command: &Command) -> bool {
 #[test]
 fn the_table_matches_redis() {
     // The recording comes from a data node, not a Sentinel.
-    let of_nodes = every().filter(|(_, command)| command.group != Group::Sentinel);
+    let of_nodes = all_commands().filter(|(_, command)| command.group != Group::Sentinel);
     let mut missing: Vec<String> = of_nodes.map(|(name, _)| name).collect();
     let mut changes_seen = 0;
-    for line in RECORDED.lines().filter(|line| !line.starts_with('#')) {
+    for line in RECORDED_REDIS_TABLE.lines().filter(|line| !line.starts_with('#')) {
         let (name, rest) = line.split_once(' ').expect(line);
-        let (_, command) = every().find(|(own, _)| own == name).unwrap_or_else(|| panic!("{name} is missing"));
+        let (_, command) = all_commands().find(|(own, _)| own == name).unwrap_or_else(|| panic!("{name} is missing"));
         missing.retain(|own| own != name);
         let recorded: Vec<&str> = rest.split(' ').collect();
         assert_eq!(recorded.len(), COLUMNS.len(), "{name}");
         for ((column, recorded), own) in COLUMNS.into_iter().zip(recorded).zip(row(command)) {
-            match CHANGED.iter().find(|(changed, of, _)| (*changed, *of) == (name, column)) {
+            match DIFFERENCES_FROM_REDIS_7_0.iter().find(|(changed, of, _)| (*changed, *of) == (name, column)) {
                 None => assert_eq!(own, recorded, "{column} of {name}"),
                 Some((_, _, changed)) => {
                     changes_seen += 1;
@@ -183,14 +185,14 @@ fn the_table_matches_redis() {
             }
         }
     }
-    assert_eq!(changes_seen, CHANGED.len());
+    assert_eq!(changes_seen, DIFFERENCES_FROM_REDIS_7_0.len());
     missing.sort();
     assert_eq!(missing, NEWER);
 }
 
 #[test]
 fn every_entry_is_complete() {
-    for (name, command) in every() {
+    for (name, command) in all_commands() {
         assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_-|".contains(&byte)), "{name}");
         assert!(command.arity != 0, "{name}");
         assert!(command.summary.ends_with('.') && command.summary.len() <= 100, "{name}");
@@ -223,8 +225,8 @@ fn every_entry_is_complete() {
 }
 
 #[test]
-fn order_within_a_pipeline() {
-    let free: Vec<String> = every()
+fn commands_that_need_pipeline_order_are_barriers() {
+    let free: Vec<String> = all_commands()
         .filter(|(_, command)| has_no_keys(command) && !command.flags.has(Flags::BARRIER))
         .map(|(name, _)| name)
         .collect();
@@ -232,13 +234,13 @@ fn order_within_a_pipeline() {
         ["ping", "echo", "time", "lolwut", "command", "pfselftest"].contains(&name)
             || name.starts_with("command|")
             || name.ends_with("|help")
-            || every().any(|(own, command)| own == name && matches!(command.handler, Handler::Container))
+            || all_commands().any(|(own, command)| own == name && matches!(command.handler, Handler::Container))
     };
     for name in free {
         assert!(without_state(&name), "{name}");
     }
     let waits = |command: &Command| !has_no_keys(command) && command.flags.has(Flags::BARRIER);
-    let with_keys: Vec<String> = every().filter(|(_, command)| waits(command)).map(|(name, _)| name).collect();
+    let with_keys: Vec<String> = all_commands().filter(|(_, command)| waits(command)).map(|(name, _)| name).collect();
     // These commands may block or access undeclared keys, so they must wait until earlier commands have replied.
     let expected = [
         &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "xread", "xreadgroup"]
@@ -251,7 +253,7 @@ fn order_within_a_pipeline() {
 #[test]
 fn compatibility_lists_every_command_once() {
     let rows: Vec<_> = compatibility().collect();
-    assert_eq!(rows.len(), every().filter(|(name, _)| !name.starts_with("debug|")).count());
+    assert_eq!(rows.len(), all_commands().filter(|(name, _)| !name.starts_with("debug|")).count());
     assert!(rows.contains(&(Group::Connection, "client|kill".to_owned(), "2.4.0")));
     let mut names: Vec<_> = rows.iter().map(|(_, name, _)| name).collect();
     names.sort();

@@ -11,7 +11,7 @@ use crate::types::zset::{Change, Zset};
 
 const NOT_A_NUMBER: Error = Error::text("ERR resulting score is not a number (NaN)");
 /// Integers of up to this many characters convert to a double exactly.
-const EXACT_CHARS: usize = 15;
+const MAX_EXACT_INTEGER_CHARS: usize = 15;
 
 /// The options of ZADD, which precede the scores.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,7 +64,7 @@ impl Conditions {
 
     /// Returns the member's new score, or `None` to leave it unchanged.
     #[inline]
-    fn decide(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, Error> {
+    fn new_score(&self, current: Option<f64>, given: f64) -> Result<Option<f64>, Error> {
         let Some(current) = current else { return Ok((!self.if_present).then_some(given)) };
         if self.if_absent {
             return Ok(None);
@@ -97,14 +97,14 @@ impl<'a> Pairs<'a> {
 
 /// The combined result of all score-member pairs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct AddSummary {
     pub added: u64,
     pub updated: u64,
     /// The last score that the conditions accepted.
     score: Option<f64>,
 }
 
-impl Tally {
+impl AddSummary {
     pub(crate) fn changes(&self) -> u64 {
         self.added + self.updated
     }
@@ -149,7 +149,7 @@ fn zadd_with(ctx: &mut Ctx<'_>, args: &Args<'_>, mut conditions: Conditions) -> 
 
 #[inline]
 fn score(arg: &[u8]) -> Result<f64, Error> {
-    if arg.len() <= EXACT_CHARS
+    if arg.len() <= MAX_EXACT_INTEGER_CHARS
         && let Some(number) = parse_i64(arg)
     {
         return Ok(number as f64);
@@ -169,13 +169,13 @@ fn finish(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Outco
 }
 
 /// Sets scores in the sorted set at argument 1, emits the event and counts the changes. Does not write the reply.
-pub(crate) fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Result<Tally, Error> {
+pub(crate) fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) -> Result<AddSummary, Error> {
     let key = pairs.args.get(1);
     let tally = with_scratch(|new| {
         let held = ctx.keys.collection_for_write::<Zset>(key)?;
         let run = match held {
             Some(CollectionMut::Full(set)) => {
-                let mut tally = Tally::default();
+                let mut tally = AddSummary::default();
                 add_to_full(set, conditions, pairs.iter(), &mut tally)?;
                 if tally.changes() > 0 {
                     ctx.keys.changed(key);
@@ -183,10 +183,10 @@ pub(crate) fn add(ctx: &mut Ctx<'_>, conditions: Conditions, pairs: &Pairs<'_>) 
                 return Ok(tally);
             }
             Some(CollectionMut::Packed(run)) => run,
-            None if conditions.if_present => return Ok(Tally::default()),
+            None if conditions.if_present => return Ok(AddSummary::default()),
             None => &[],
         };
-        let mut tally = Tally::default();
+        let mut tally = AddSummary::default();
         let full = add_to_compact(run, new, conditions, pairs, ctx.encodings.zset, &mut tally)?;
         if tally.changes() > 0 {
             match full {
@@ -207,12 +207,12 @@ fn add_to_full<'a>(
     set: &mut Zset,
     conditions: Conditions,
     pairs: impl Iterator<Item = (f64, &'a [u8])>,
-    tally: &mut Tally,
+    tally: &mut AddSummary,
 ) -> Outcome {
     for (score, member) in pairs {
         let mut decided = Ok(None);
         let change = set.update(member, |current| {
-            decided = conditions.decide(current, score);
+            decided = conditions.new_score(current, score);
             decided.as_ref().ok().copied().flatten()
         });
         tally.count(change, decided?);
@@ -227,7 +227,7 @@ fn add_to_compact(
     conditions: Conditions,
     pairs: &Pairs<'_>,
     limits: Limits,
-    tally: &mut Tally,
+    tally: &mut AddSummary,
 ) -> Result<Option<Zset>, Error> {
     let mut walk = pairs.iter();
     // Convert up front if there are too many pairs for the compact encoding, even though some members may already
@@ -238,7 +238,7 @@ fn add_to_compact(
         let Some((score, member)) = walk.next() else { return Ok(None) };
         let mut decided = Ok(None);
         let decide = |current| {
-            decided = conditions.decide(current, score);
+            decided = conditions.new_score(current, score);
             decided.as_ref().ok().copied().flatten()
         };
         let unchanged = tally.changes() == 0;

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_ranges() {
+    fn range_bounds_are_parsed() {
         use ScoreBound::{Excluded, Included};
         assert_eq!(scores(b"(1.5", b"+inf"), Ok((Excluded(1.5), Included(f64::INFINITY))));
         assert_eq!(scores(b"(", b" 1"), Ok((Excluded(0.0), Included(1.0))), "as strtod reads them");

@@ -26,7 +26,7 @@ enum Operation {
 
 /// How the result is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+enum ResultUsage {
     Reply,
     Store,
     Count,
@@ -36,7 +36,7 @@ enum Purpose {
 struct CombineCommand {
     name: &'static str,
     operation: Operation,
-    purpose: Purpose,
+    purpose: ResultUsage,
 }
 
 /// AGGREGATE
@@ -125,7 +125,7 @@ impl<'a> Members<'a> {
     }
 
     /// Passes each member name to `each` until it returns `Break`.
-    fn names_until(self, mut each: impl FnMut(Item<'a>) -> ControlFlow<()>) {
+    fn try_for_each_name(self, mut each: impl FnMut(Item<'a>) -> ControlFlow<()>) {
         match self {
             Members::Plain(set) => {
                 // It does not matter whether the iteration stopped early.
@@ -177,8 +177,8 @@ impl<'a> Request<'a> {
     /// Parses the option at `at`. Returns the number of arguments it consumes.
     fn parse_option(&mut self, args: &Args<'a>, at: usize, form: &CombineCommand) -> Result<usize, Error> {
         const NOT_A_WEIGHT: Error = Error::text("ERR weight value is not a float");
-        const NEGATIVE: Error = Error::text("ERR LIMIT can't be negative");
-        let aggregates = form.operation != Operation::Diff && form.purpose != Purpose::Count;
+        const NEGATIVE_LIMIT_ERROR: Error = Error::text("ERR LIMIT can't be negative");
+        let aggregates = form.operation != Operation::Diff && form.purpose != ResultUsage::Count;
         let left = args.len() - at;
         if aggregates && left > self.sources.len() && args.is(at, "weights") {
             for (source, weight) in self.sources.iter_mut().zip(args.iter_from(at + 1)) {
@@ -188,11 +188,12 @@ impl<'a> Request<'a> {
         } else if aggregates && left >= 2 && args.is(at, "aggregate") {
             self.aggregate = Aggregate::parse(args.get(at + 1)).ok_or(Error::Syntax)?;
             Ok(2)
-        } else if form.purpose == Purpose::Reply && args.is(at, "withscores") {
+        } else if form.purpose == ResultUsage::Reply && args.is(at, "withscores") {
             self.with_scores = true;
             Ok(1)
-        } else if form.purpose == Purpose::Count && left >= 2 && args.is(at, "limit") {
-            let limit = int(args.get(at + 1)).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE)?;
+        } else if form.purpose == ResultUsage::Count && left >= 2 && args.is(at, "limit") {
+            let limit =
+                int(args.get(at + 1)).ok().and_then(|limit| usize::try_from(limit).ok()).ok_or(NEGATIVE_LIMIT_ERROR)?;
             self.limit = if limit == 0 { usize::MAX } else { limit };
             Ok(2)
         } else {
@@ -232,7 +233,7 @@ fn combine(ctx: &mut Ctx<'_>, mut request: Request<'_>, operation: Operation) ->
     Ok(result)
 }
 
-fn weighted(source: &Source<'_>, score: f64) -> f64 {
+fn weighted_score(source: &Source<'_>, score: f64) -> f64 {
     number_or_zero(source.weight * score)
 }
 
@@ -240,7 +241,7 @@ fn weighted(source: &Source<'_>, score: f64) -> f64 {
 fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>) -> Result<MemberList, Error> {
     let mut all = MemberList::default();
     if let Some(members) = members(ctx, source.key)? {
-        members.for_each(|name, score| all.push(name, weighted(source, score)));
+        members.for_each(|name, score| all.push(name, weighted_score(source, score)));
     }
     Ok(all)
 }
@@ -257,7 +258,7 @@ fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> 
     sources.try_for_each(|source| {
         if let Some(members) = members(ctx, source.key)? {
             members.for_each(|name, score| {
-                index.merge(&mut all, name, weighted(source, score), |a, b| aggregate.of(a, b));
+                index.merge(&mut all, name, weighted_score(source, score), |a, b| aggregate.of(a, b));
             });
         }
         Ok::<_, Error>(())
@@ -280,7 +281,7 @@ fn inter(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> 
 
 /// Counts the intersection up to the limit, without collecting it. With LIMIT 1, even large sets are only scanned up to
 /// their first common member.
-fn count_common(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
+fn count_intersection(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
     if request.sources.iter().any(|source| source.len == 0) {
         return 0;
     }
@@ -288,7 +289,7 @@ fn count_common(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return 0 };
     let mut count = 0;
-    smallest.names_until(|name| {
+    smallest.try_for_each_name(|name| {
         let mut room = [0; MAX_INTEGER_TEXT];
         let name = name.text(&mut room);
         count += usize::from(others.iter().all(|set| set.score(name).is_some()));
@@ -312,11 +313,11 @@ fn diff(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
 }
 
 fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
-    let numkeys = if form.purpose == Purpose::Store { 2 } else { 1 };
+    let numkeys = if form.purpose == ResultUsage::Store { 2 } else { 1 };
     let request = Request::parse(ctx, args, numkeys, form)?;
     match form.purpose {
-        Purpose::Count => ctx.out.int(count_common(&ctx.keys, &request) as i64),
-        Purpose::Store => {
+        ResultUsage::Count => ctx.out.int(count_intersection(&ctx.keys, &request) as i64),
+        ResultUsage::Store => {
             let depends_on_time = request.sources.iter().any(|source| source.has_expiries);
             let result = combine(ctx, request, form.operation)?;
             store(ctx, args.get(1), &result, form.name, 1);
@@ -324,7 +325,7 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
                 propagate_result(ctx, args.get(1), &result);
             }
         }
-        Purpose::Reply => {
+        ResultUsage::Reply => {
             let with_scores = request.with_scores;
             let result = combine(ctx, request, form.operation)?;
             reply(ctx, &result, with_scores);
@@ -352,35 +353,35 @@ fn reply(ctx: &mut Ctx<'_>, result: &MemberList, with_scores: bool) {
 
 /// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
 pub(crate) fn zunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zunion", operation: Operation::Union, purpose: Purpose::Reply })
+    run(ctx, args, &CombineCommand { name: "zunion", operation: Operation::Union, purpose: ResultUsage::Reply })
 }
 
 /// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
 pub(crate) fn zinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zinter", operation: Operation::Inter, purpose: Purpose::Reply })
+    run(ctx, args, &CombineCommand { name: "zinter", operation: Operation::Inter, purpose: ResultUsage::Reply })
 }
 
 /// ZDIFF numkeys key [key ...] [WITHSCORES]
 pub(crate) fn zdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zdiff", operation: Operation::Diff, purpose: Purpose::Reply })
+    run(ctx, args, &CombineCommand { name: "zdiff", operation: Operation::Diff, purpose: ResultUsage::Reply })
 }
 
 /// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]
 pub(crate) fn zunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zunionstore", operation: Operation::Union, purpose: Purpose::Store })
+    run(ctx, args, &CombineCommand { name: "zunionstore", operation: Operation::Union, purpose: ResultUsage::Store })
 }
 
 /// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]
 pub(crate) fn zinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zinterstore", operation: Operation::Inter, purpose: Purpose::Store })
+    run(ctx, args, &CombineCommand { name: "zinterstore", operation: Operation::Inter, purpose: ResultUsage::Store })
 }
 
 /// ZDIFFSTORE destination numkeys key [key ...]
 pub(crate) fn zdiffstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zdiffstore", operation: Operation::Diff, purpose: Purpose::Store })
+    run(ctx, args, &CombineCommand { name: "zdiffstore", operation: Operation::Diff, purpose: ResultUsage::Store })
 }
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
 pub(crate) fn zintercard(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    run(ctx, args, &CombineCommand { name: "zintercard", operation: Operation::Inter, purpose: Purpose::Count })
+    run(ctx, args, &CombineCommand { name: "zintercard", operation: Operation::Inter, purpose: ResultUsage::Count })
 }

@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_from_both_ends() {
+    fn rank_ranges_count_from_either_end() {
         for (start, stop, ranks) in [
             (0, -1, 0..5),
             (1, 3, 1..4),

@@ -60,7 +60,7 @@ fn changes_are_counted_as_redis_counts_them() {
 }
 
 #[test]
-fn small_sets_become_large_ones() {
+fn compact_sets_convert_to_the_full_encoding() {
     let mut node = Node::new();
     node.encodings.zset.entries = 4;
     node.encodings.zset.value = 5;
@@ -159,7 +159,7 @@ fn members_with_scores_in_either_protocol() {
 }
 
 #[test]
-fn plain_sets_among_the_sources() {
+fn plain_sets_are_accepted_as_inputs() {
     let mut node = Node::new();
     add_set(&mut node, "numbers", &["1", "2", "3"]);
     add_set(&mut node, "words", &["a", "b", "2"]);
@@ -196,7 +196,7 @@ fn plain_sets_among_the_sources() {
 
 /// This test would take an hour if ZINTERCARD with LIMIT scanned all members of a set.
 #[test]
-fn a_count_ends_at_the_limit() {
+fn zintercard_stops_at_its_limit() {
     let mut node = Node::new();
     for from in (0..100_000).step_by(1000) {
         let members: Vec<String> = (from..from + 1000).map(|n| format!("m{n}")).collect();
@@ -279,7 +279,7 @@ fn random_members_are_different_unless_they_may_repeat() {
 }
 
 #[test]
-fn a_scan_sees_everything() {
+fn a_scan_visits_every_member() {
     let mut node = Node::new();
     check(
         &mut node,

@@ -19,16 +19,16 @@ use crate::runtime::{Event as SocketEvent, SocketId};
 use crate::shard::ShardIo;
 use crate::shard::listeners::{self, Listeners};
 
-const LISTENER: u32 = 0;
+const LISTENER_TOKEN: u32 = 0;
 /// Token of the descriptor that signals finished DNS lookups.
-const RESOLVED: u32 = 19;
+const DNS_RESOLVED_TOKEN: u32 = 19;
 
 /// The maximum number of links: two for each of 2000 nodes, plus a reserve. Further connections are closed immediately.
 pub const MAX_LINKS: usize = 4096;
 /// The size limit of a link's send buffer when `cluster-link-sendbuf-limit` is 0.
 const DEFAULT_SEND_LIMIT_BYTES: usize = 1 << 30;
 /// The send buffer limit of an incoming link, which carries only replies. Any peer could send PINGs without reading.
-const MAX_UNSENT_ANSWER_BYTES: usize = 8 << 20;
+const MAX_UNSENT_REPLY_BYTES: usize = 8 << 20;
 /// The timeout for the TLS handshake of an incoming link.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -74,8 +74,8 @@ impl Bus {
         )?;
         Ok(Bus {
             port,
-            listeners: listeners::open_single(config, port, LISTENER)?,
-            links: Links::new(RESOLVED),
+            listeners: listeners::open_single(config, port, LISTENER_TOKEN)?,
+            links: Links::new(DNS_RESOLVED_TOKEN),
             sockets: HashMap::new(),
             ids: HashMap::new(),
             handshakes: HashMap::new(),
@@ -102,7 +102,7 @@ impl Bus {
     /// Sends bytes on a link. If its buffer is full, closes the link and returns [`Event::Lost`].
     pub(super) fn send(&mut self, io: &mut ShardIo, link: LinkId, bytes: &[u8]) -> Option<Event<'static>> {
         let socket = *self.sockets.get(&link)?;
-        let is_sent = !self.overflows(link) && self.links.send(io, socket, bytes);
+        let is_sent = !self.exceeds_send_limit(link) && self.links.send(io, socket, bytes);
         if is_sent { None } else { self.close_with_reason(io, link, LossReason::Overflow) }
     }
 
@@ -125,16 +125,16 @@ impl Bus {
     pub(super) fn on_timer(&mut self, io: &mut ShardIo) -> Vec<Event<'static>> {
         self.links.check_timeouts(io, Instant::now());
         let is_stalled = |link| self.handshakes.get(&link).is_some_and(|since| since.elapsed() > HANDSHAKE_TIMEOUT);
-        let over: Vec<_> = self.links().filter(|link| self.overflows(*link) || is_stalled(*link)).collect();
+        let over: Vec<_> = self.links().filter(|link| self.exceeds_send_limit(*link) || is_stalled(*link)).collect();
         over.into_iter().filter_map(|link| self.close_with_reason(io, link, LossReason::Overflow)).collect()
     }
 
     pub(super) fn owns(&self, event: &SocketEvent<'_>) -> bool {
         match event {
             SocketEvent::Accepted { listener, .. } | SocketEvent::AcceptFailed { listener, .. } => {
-                *listener == LISTENER
+                *listener == LISTENER_TOKEN
             }
-            SocketEvent::Readable { token } => *token == RESOLVED,
+            SocketEvent::Readable { token } => *token == DNS_RESOLVED_TOKEN,
             event => event.socket().is_some_and(|socket| self.ids.contains_key(&socket)),
         }
     }
@@ -152,7 +152,7 @@ impl Bus {
                 None
             }
             SocketEvent::Received { data, .. } => Some(Event::Received { link: link?, bytes: data }),
-            SocketEvent::Connected { socket, error: None } => self.connected(io, link?, socket),
+            SocketEvent::Connected { socket, error: None } => self.on_connected(io, link?, socket),
             SocketEvent::Connected { error: Some(error), .. } if error.kind() == ErrorKind::ConnectionRefused => {
                 self.close_with_reason(io, link?, LossReason::Refused)
             }
@@ -176,7 +176,7 @@ impl Bus {
         let link = LinkId::Incoming(self.accepted);
         self.register(link, socket);
         self.handshakes.insert(link, Instant::now());
-        Ok(if self.template.tls.is_some() { None } else { self.connected(io, link, socket) })
+        Ok(if self.template.tls.is_some() { None } else { self.on_connected(io, link, socket) })
     }
 
     fn register(&mut self, link: LinkId, socket: SocketId) {
@@ -184,7 +184,7 @@ impl Bus {
         self.ids.insert(socket, link);
     }
 
-    fn connected(&mut self, io: &mut ShardIo, link: LinkId, socket: SocketId) -> Option<Event<'static>> {
+    fn on_connected(&mut self, io: &mut ShardIo, link: LinkId, socket: SocketId) -> Option<Event<'static>> {
         let Some((own, peer)) = self.links.endpoints(socket).and_then(|ends| ends.local.zip(ends.peer)) else {
             return self.close_with_reason(io, link, LossReason::Other);
         };
@@ -193,9 +193,9 @@ impl Bus {
         Some(Event::Connected { link, own_ip: own.ip().to_canonical(), peer_ip: peer.ip().to_canonical() })
     }
 
-    fn overflows(&self, link: LinkId) -> bool {
+    fn exceeds_send_limit(&self, link: LinkId) -> bool {
         let bytes = self.pending_bytes(link);
-        bytes > self.send_limit_bytes || matches!(link, LinkId::Incoming(_)) && bytes > MAX_UNSENT_ANSWER_BYTES
+        bytes > self.send_limit_bytes || matches!(link, LinkId::Incoming(_)) && bytes > MAX_UNSENT_REPLY_BYTES
     }
 
     /// Closes a link. Returns the event for the state machine, unless the link was never reported to it.

@@ -3,8 +3,8 @@
 //!
 //! Invariants
 //! - Shards get a new topology first, then the matching role. Only then do paused writes resume.
-//! - Other nodes learn of a change once it is saved and applied here, or after [`MAX_HOLD_MS`] (a quarter of the node
-//!   timeout for imported slots). A vote always waits for the disk.
+//! - Other nodes learn of a change once it is saved and applied here, or after [`MAX_BUS_DELAY_MS`] (a quarter of the
+//!   node timeout for imported slots). A vote always waits for the disk.
 //! - A command is answered once its change is saved and every shard has applied it.
 //! - The bus starts after the node's files are loaded.
 
@@ -36,7 +36,7 @@ use crate::shard::cluster::BusDeliveries;
 use crate::shard::control::{ClusterCommand, ClusterControl};
 use crate::shard::mesh::tasks::{Answer, build_reply};
 use crate::shard::orders::Order;
-use crate::shard::{Hold, Message, ShardIo, Shared};
+use crate::shard::{Message, ShardIo, Shared, WritePauseReason};
 use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
 use bus::Bus;
 pub use bus::MAX_LINKS as MAX_BUS_LINKS;
@@ -44,10 +44,10 @@ pub(crate) use migration::Migrations;
 use nodes_file::NodesFile;
 
 /// Token of the descriptor that signals a finished write of `nodes.conf`.
-const SAVED: u32 = 20;
+const NODES_FILE_SAVED_TOKEN: u32 = 20;
 
 /// How long bus messages wait for the disk or a role change. A longer silence could make other nodes suspect this one.
-const MAX_HOLD_MS: u64 = 100;
+const MAX_BUS_DELAY_MS: u64 = 100;
 
 pub(crate) struct ClusterSide {
     pub machine: Cluster,
@@ -138,7 +138,7 @@ impl ClusterSide {
             paused_at: None,
             held: Vec::new(),
             bus_held_since_ms: None,
-            hold_ms: MAX_HOLD_MS,
+            hold_ms: MAX_BUS_DELAY_MS,
             is_claiming: false,
             replies: Vec::new(),
             awaiting_topology: Vec::new(),
@@ -184,7 +184,7 @@ impl ClusterSide {
         self.loading.is_none().then(|| self.send_event(Event::Leave)).is_some()
     }
 
-    pub(super) fn stay(&mut self) {
+    pub(super) fn cancel_leave(&mut self) {
         self.send_event(Event::Stay);
     }
 
@@ -208,7 +208,7 @@ impl ClusterSide {
         }
         if let Some((_, used)) = self.loading.take_if(|(shards, _)| *shards == 0) {
             self.send_event(Event::Loaded(&used));
-            self.file.watch(io, SAVED);
+            self.file.watch(io, NODES_FILE_SAVED_TOKEN);
             self.bus.listen(io);
         }
     }
@@ -254,7 +254,7 @@ impl ClusterSide {
 
     /// Sends the shards the next pending change: the topology first, then the role.
     fn update_shards(&mut self, io: &mut ShardIo) {
-        if self.unconfirmed > 0 || (self.is_claiming && self.file.is_behind()) {
+        if self.unconfirmed > 0 || (self.is_claiming && self.file.has_unsaved_changes()) {
             return;
         }
         if mem::take(&mut self.has_new_topology) {
@@ -275,7 +275,7 @@ impl ClusterSide {
         }
         let is_ready = |held: &mut HeldReply| {
             !(self.unconfirmed > 0
-                || held.awaits_disk && self.file.is_behind()
+                || held.awaits_disk && self.file.has_unsaved_changes()
                 || held.awaits_role && self.is_changing_role)
         };
         for held in self.replies.extract_if(.., is_ready) {
@@ -291,12 +291,12 @@ impl ClusterSide {
     fn take_due_actions(&mut self, now_ms: u64) -> Vec<Action> {
         self.held.append(&mut self.machine.take_actions());
         let are_shards_behind = self.unconfirmed > 0 || self.is_changing_role;
-        let is_behind = are_shards_behind || self.file.is_behind();
+        let is_behind = are_shards_behind || self.file.has_unsaved_changes();
         let since_ms = self.bus_held_since_ms.unwrap_or(now_ms);
         let holds_bus = is_behind && now_ms < since_ms + self.hold_ms;
         self.bus_held_since_ms = holds_bus.then_some(since_ms);
         if !holds_bus {
-            (self.hold_ms, self.is_claiming) = (MAX_HOLD_MS, false);
+            (self.hold_ms, self.is_claiming) = (MAX_BUS_DELAY_MS, false);
         }
         let is_due = |action: &mut Action| match action {
             Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
@@ -318,12 +318,12 @@ impl ClusterSide {
             None => primary.machine.stream().offset(),
             // A replica that refuses to copy an empty primary still reports its own offset, even after a start from
             // files, when the link has never been up.
-            Some(_) if is_primary_empty => replica.applier.applied(),
+            Some(_) if is_primary_empty => replica.applier.applied_offset(),
             Some(_) => progress.map_or(0, |(applied, _)| applied),
         };
         let primary_heard_ms = progress.map(|(_, silent_ms)| self.now_ms().saturating_sub(silent_ms));
         let is_link_down = !replica.is_streaming();
-        let synced_offset = primary.machine.on_disk();
+        let synced_offset = primary.machine.durable_offset();
         let state =
             ReplicationState { offset, primary_heard_ms, synced_offset, is_loading, is_link_down, is_primary_empty };
         if state != mem::replace(&mut self.replication, state) {
@@ -337,7 +337,7 @@ impl ClusterSide {
 
     /// Handles the cluster's socket events, and returns all others.
     pub(super) fn on_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<SocketEvent<'a>> {
-        if let SocketEvent::Readable { token: SAVED } = event {
+        if let SocketEvent::Readable { token: NODES_FILE_SAVED_TOKEN } = event {
             self.on_saved();
         } else if !self.bus.owns(&event) {
             return Some(event);
@@ -351,7 +351,7 @@ impl ClusterSide {
     ///
     /// `offset` is the end of the node's replication stream. The stream contains all batches numbered below
     /// `next_number`.
-    fn settle(&mut self, io: &mut ShardIo, next_number: u64, offset: u64) -> Vec<Action> {
+    fn apply_pending_changes(&mut self, io: &mut ShardIo, next_number: u64, offset: u64) -> Vec<Action> {
         // Wait until the stream has every batch from before the pause: the barrier's notification can overtake another
         // shard's last batch.
         if self.paused_at.take_if(|number| *number <= next_number).is_some() {
@@ -369,7 +369,13 @@ impl ClusterSide {
     }
 
     /// Pauses or resumes writes for a manual failover.
-    fn hold_for_failover(&mut self, io: &mut ShardIo, primary: &mut PrimarySide, barriers: &mut Barriers, hold: bool) {
+    fn set_failover_write_pause(
+        &mut self,
+        io: &mut ShardIo,
+        primary: &mut PrimarySide,
+        barriers: &mut Barriers,
+        hold: bool,
+    ) {
         self.pauses += 1;
         self.paused_at = None;
         primary.machine.is_paused = hold;
@@ -379,7 +385,7 @@ impl ClusterSide {
                 cluster.paused_at = Some(number);
             }
         };
-        barriers.request(io, BarrierWork::HoldWrites { why: Hold::Failover, hold }, Box::new(after));
+        barriers.request(io, BarrierWork::HoldWrites { why: WritePauseReason::Failover, hold }, Box::new(after));
     }
 }
 
@@ -447,15 +453,15 @@ impl ControlExecutor {
         if cluster.loading.is_some() {
             return cluster.release_replies(io);
         }
-        let actions = cluster.settle(io, next_number, offset);
+        let actions = cluster.apply_pending_changes(io, next_number, offset);
         let follows_primary = !cluster.is_changing_role && cluster.machine.has_primary_at(cluster.primary.as_ref());
         if follows_primary && cluster.machine.take_chosen_primary() {
-            self.replica.obey_choice_of_primary();
+            self.replica.allow_sync_from_empty_primary();
         }
-        self.act_for_cluster(io, actions);
+        self.run_cluster_actions(io, actions);
     }
 
-    fn act_for_cluster(&mut self, io: &mut ShardIo, actions: Vec<Action>) {
+    fn run_cluster_actions(&mut self, io: &mut ShardIo, actions: Vec<Action>) {
         let mut publications = Vec::new();
         for action in actions {
             let Some(cluster) = &mut self.cluster else { return };
@@ -468,8 +474,12 @@ impl ControlExecutor {
                     }
                 }
                 Action::Close { link } => cluster.bus.close(io, link),
-                Action::PauseWrites => cluster.hold_for_failover(io, &mut self.primary, &mut self.barriers, true),
-                Action::ResumeWrites => cluster.hold_for_failover(io, &mut self.primary, &mut self.barriers, false),
+                Action::PauseWrites => {
+                    cluster.set_failover_write_pause(io, &mut self.primary, &mut self.barriers, true)
+                }
+                Action::ResumeWrites => {
+                    cluster.set_failover_write_pause(io, &mut self.primary, &mut self.barriers, false)
+                }
                 Action::DropSlots(slots) => order_all(io, || Order::DropSlots(slots.clone())),
                 Action::Deliver(publication) => publications.push(publication),
                 Action::MayLeave => {

@@ -62,7 +62,7 @@ impl NodesFile {
     }
 
     /// Whether a change is waiting to be written or being written.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(super) fn has_unsaved_changes(&self) -> bool {
         self.is_writing || self.is_stale
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tracing::{info, warn};
 
-use super::{Failure, Files, Purpose, names, observe_latency};
+use super::{Failure, Files, Purpose, aof_names, observe_latency};
 use crate::base::clock;
 use crate::config::AppendFsync;
 use crate::control::replication::primary::io::PrimarySide;
@@ -18,7 +18,7 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, Shared};
 
 /// The conditions elsewhere in the node that decide when the append-only file is synced or closed.
-struct Demands {
+struct AofConditions {
     /// Whether the process is about to exit and the replication stream already contains the final writes.
     closes: bool,
     /// This replica has yet to receive its primary's data set.
@@ -36,7 +36,7 @@ impl Files {
         let offset = primary.machine.stream().offset();
         let signal = self.signal(io);
         let start =
-            |signal| AofWriter::start(self.previous_aof_thread.take(), signal, None, names(&env.config), offset);
+            |signal| AofWriter::start(self.previous_aof_thread.take(), signal, None, aof_names(&env.config), offset);
         match signal.and_then(start) {
             Ok(log) => self.log = Some(log),
             Err(error) => warn!("The append-only file cannot be started: {error}"),
@@ -46,8 +46,8 @@ impl Files {
 
     /// Submits pending writes and syncs to the AOF writer, and releases the replies whose data is on disk. Returns true
     /// if a shutdown was waiting for the file and may now exit.
-    fn pump(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, demands: Demands) -> bool {
-        let Demands { closes, awaits_data, is_replica, cluster_waits } = demands;
+    fn pump(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, demands: AofConditions) -> bool {
+        let AofConditions { closes, awaits_data, is_replica, cluster_waits } = demands;
         let (ends, saves) = (self.is_exiting, self.saving.is_some());
         if self.moving.is_some() && (awaits_data || self.log.as_ref().is_none_or(|log| log.has_base)) {
             self.moving = None;
@@ -89,7 +89,9 @@ impl Files {
     /// must be kept in memory, and releases waiting replies.
     pub(super) fn on_aof_progress(&self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide) {
         let log = self.log.as_ref();
-        primary.machine.saved_to(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
+        primary
+            .machine
+            .set_aof_synced_offset(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
         self.release_replies(io, env);
     }
 
@@ -105,7 +107,12 @@ impl Files {
 
     /// Pauses client writes and the primary's stream while the append-only file lags too far behind. Returns true if
     /// the pause has just ended. The caller must then resume the primary's stream.
-    pub(super) fn hold_for_disk(&mut self, io: &mut ShardIo, shared: &Shared, primary: &PrimarySide) -> bool {
+    pub(super) fn update_disk_backpressure(
+        &mut self,
+        io: &mut ShardIo,
+        shared: &Shared,
+        primary: &PrimarySide,
+    ) -> bool {
         let is_late = self.log.as_ref().is_some_and(|log| log.is_lagging(primary.machine.stream()));
         self.is_disk_lagging = is_late;
         let was_late = shared.sequencer.hold(is_late);
@@ -187,13 +194,13 @@ impl ControlExecutor {
         if rewrites {
             self.cancel_save(io, reason);
         }
-        if self.files.hold_for_disk(io, &self.env.shared, &self.primary) {
-            self.catch_up(io);
+        if self.files.update_disk_backpressure(io, &self.env.shared, &self.primary) {
+            self.resume_applying_stream(io);
         }
     }
 
     /// Suspends persistence because another node's data replaces the data set, so the file cannot be continued.
-    pub(in crate::control) fn data_replaced(&mut self, io: &mut ShardIo) {
+    pub(in crate::control) fn on_data_replaced(&mut self, io: &mut ShardIo) {
         if self.files.saving.is_some() {
             self.cancel_save(io, "the master's data set is replacing this node's");
         }
@@ -210,7 +217,7 @@ impl ControlExecutor {
     /// Advances the append-only file, and exits if a shutdown was waiting only for that.
     pub(crate) fn pump_aof(&mut self, io: &mut ShardIo) {
         let cluster = self.cluster.as_ref();
-        let demands = Demands {
+        let demands = AofConditions {
             closes: self.files.is_exiting && self.shutdown.has_last_writes(self.primary.machine.stream()),
             awaits_data: self.replica.awaits_data(),
             is_replica: self.roles.is_replica(&self.replica),
@@ -223,11 +230,11 @@ impl ControlExecutor {
     }
 
     /// Handles completions from the file threads.
-    pub(crate) fn on_files(&mut self, io: &mut ShardIo) {
+    pub(crate) fn on_file_completions(&mut self, io: &mut ShardIo) {
         if let Some(signal) = &self.files.signal {
             signal.take();
         }
-        self.files.on_emptying(io, &self.env);
+        self.files.on_empty_snapshots_written(io, &self.env);
         self.on_snapshot_file(io);
         let done = self.files.log.as_mut().map(AofWriter::completions).unwrap_or_default();
         for done in done {

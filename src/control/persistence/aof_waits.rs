@@ -7,7 +7,7 @@ use crate::journal::stream::Stream;
 use crate::shard::ShardIo;
 use crate::shard::mesh::tasks::Answer;
 
-const NOT_WRITTEN: Error =
+const AOF_WRITE_ERROR: Error =
     Error::text("ERR The command took effect, but the append-only file cannot be written. Check server logs.");
 
 pub(super) struct LogWait {
@@ -43,6 +43,6 @@ impl Files {
     }
 
     pub(super) fn fail_log_waits(&mut self, io: &mut ShardIo) {
-        self.log_waits.drain(..).for_each(|wait| wait.answer.send(io, Err(NOT_WRITTEN)));
+        self.log_waits.drain(..).for_each(|wait| wait.answer.send(io, Err(AOF_WRITE_ERROR)));
     }
 }

@@ -47,14 +47,14 @@ fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
 
 impl Files {
     /// Starts replacing `dump.rdb` with an empty snapshot. FLUSHALL is answered when the write has finished.
-    fn empty_snapshot(&mut self, io: &mut ShardIo, env: &Env, flush: Flush) {
-        match self.begin_emptying(io, env) {
+    fn save_empty_snapshot(&mut self, io: &mut ShardIo, env: &Env, flush: Flush) {
+        match self.submit_empty_snapshot(io, env) {
             Ok(emptying) => emptying.flushes.push_back(flush),
             Err(error) => self.finish_flush(io, env, flush, Err(error)),
         }
     }
 
-    fn begin_emptying(&mut self, io: &mut ShardIo, env: &Env) -> io::Result<&mut EmptySnapshots> {
+    fn submit_empty_snapshot(&mut self, io: &mut ShardIo, env: &Env) -> io::Result<&mut EmptySnapshots> {
         let destination = self.snapshot_destination(&env.config)?;
         let header = SnapshotHeader {
             unix_s: clock::unix_ms() / 1000,
@@ -75,7 +75,7 @@ impl Files {
 
     /// Answers the FLUSHALL commands whose empty snapshots have been written. Stops the writer thread when no command
     /// is left.
-    pub(super) fn on_emptying(&mut self, io: &mut ShardIo, env: &Env) {
+    pub(super) fn on_empty_snapshots_written(&mut self, io: &mut ShardIo, env: &Env) {
         let Some(mut emptying) = self.emptying.take() else { return };
         for result in emptying.writer.done() {
             if let Some(flush) = emptying.flushes.pop_front() {
@@ -118,6 +118,6 @@ impl ControlExecutor {
         if self.files.is_restoring() || self.env.config.save.0.is_empty() {
             return answer.send(io, Ok(()));
         }
-        self.files.empty_snapshot(io, &self.env, Flush { changes, began: Instant::now(), answer });
+        self.files.save_empty_snapshot(io, &self.env, Flush { changes, began: Instant::now(), answer });
     }
 }

@@ -52,7 +52,7 @@ use saving::Saving;
 pub(crate) use startup::{StartupFiles, find};
 
 /// The token of the descriptor that signals completions from the file threads.
-pub(crate) const FILES: u32 = 18;
+pub(crate) const FILE_THREADS_TOKEN: u32 = 18;
 
 /// What a snapshot is saved for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl Files {
             return Ok(signal.clone());
         }
         let signal = Arc::new(Signal::new()?);
-        io.watch(FILES, signal.fd());
+        io.watch(FILE_THREADS_TOKEN, signal.fd());
         Ok(self.signal.insert(signal).clone())
     }
 
@@ -258,7 +258,7 @@ impl Files {
     }
 }
 
-fn names(config: &Config) -> Names {
+fn aof_names(config: &Config) -> Names {
     let text = |name: &OsString| byte_text::encode(name.as_encoded_bytes());
     Names { folder: text(&config.appenddirname), file: text(&config.appendfilename) }
 }

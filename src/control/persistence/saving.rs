@@ -94,7 +94,11 @@ impl Failure {
 }
 
 /// Returns the job handler of the writer thread.
-fn work(target: Target, syncs: Syncs, is_wanted: Arc<AtomicBool>) -> impl FnMut(Job) -> Done + Send + 'static {
+fn snapshot_job_handler(
+    target: Target,
+    syncs: Syncs,
+    is_wanted: Arc<AtomicBool>,
+) -> impl FnMut(Job) -> Done + Send + 'static {
     let mut file: Option<SnapshotFile> = None;
     let mut run = move |job: Job| {
         if !is_wanted.load(Ordering::Relaxed) {
@@ -128,7 +132,7 @@ impl Files {
         self.lock(path).map_err(io::Error::other)?;
         let mut destination = self.destinations.next(path)?;
         if self.has_aof() && self.log.as_ref().is_some_and(|log| log.has_base && log.failed.is_none()) {
-            let names = super::names(config);
+            let names = super::aof_names(config);
             let manifest = byte_text::decode_os(&manifest_name(&names.folder, &names.file));
             destination.manifest = Some(destination.path.with_file_name(manifest));
         }
@@ -154,7 +158,7 @@ impl Files {
         }
         let is_wanted = saving.is_wanted.clone();
         let before = self.previous_save_thread.take();
-        let worker = Worker::start("saving", before, self.signal(io)?, work(target, syncs, is_wanted))?;
+        let worker = Worker::start("saving", before, self.signal(io)?, snapshot_job_handler(target, syncs, is_wanted))?;
         if let Some(saving) = &mut self.saving {
             saving.file = Some(worker);
         }
@@ -301,11 +305,13 @@ impl ControlExecutor {
             is_wanted: Arc::new(AtomicBool::new(true)),
         };
         self.files.saving = Some(saving);
-        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| executor.save_cut(io, id, cut);
+        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| {
+            executor.on_save_snapshot_started(io, id, cut)
+        };
         self.take_snapshot(io, CutRequest { id, format: SnapshotFormat::Rdb, logs: in_stream }, Box::new(then));
     }
 
-    fn save_cut(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {
+    fn on_save_snapshot_started(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {
         let Some(saving) = self.files.saving.as_mut().filter(|saving| saving.id == id) else {
             return; // abandoned meanwhile
         };
@@ -314,9 +320,9 @@ impl ControlExecutor {
         let took = saving.began.elapsed();
         observe_latency(io, &self.env.config, "rdb-cut", took);
         let is_in_stream = self.primary.machine.awaits_cut();
-        match self.primary.machine.cut_saving(at) {
+        match self.primary.machine.record_save_cut(at) {
             Some(offset) => self.on_save_cut_offset(io, offset),
-            None if !is_in_stream => self.save_from(io, None),
+            None if !is_in_stream => self.begin_writing_snapshot(io, None),
             None => {}
         }
     }
@@ -333,17 +339,17 @@ impl ControlExecutor {
             self.files.cut_log(&id, offset, db);
             self.files.on_aof_progress(io, &self.env, &mut self.primary);
         }
-        self.save_from(io, Some((offset, db)));
+        self.begin_writing_snapshot(io, Some((offset, db)));
         self.pump_aof(io);
     }
 
-    fn save_from(&mut self, io: &mut ShardIo, position: Option<(u64, u32)>) {
+    fn begin_writing_snapshot(&mut self, io: &mut ShardIo, position: Option<(u64, u32)>) {
         let history = self.primary.machine.stream().history().id().to_owned();
         let Some(saving) = &mut self.files.saving else { return };
         let Some(cut) = &saving.cut else { return };
         let position = position.map(|(offset, db)| StreamPosition { db: db.into(), replication_id: &history, offset });
         saving.snapshot.begin(&cut.header, position);
-        let early = saving.snapshot.take_early();
+        let early = saving.snapshot.take_deferred_chunks();
         if saving.purpose != Purpose::Base
             && let Err(error) = self.files.open_snapshot_file(io, &self.env.config, None)
         {

@@ -21,13 +21,13 @@ use crate::persistence::schedule;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::control::SaveOrder;
 use crate::shard::mesh::tasks::Answer;
-use crate::shard::{Hold, ShardIo, Shared};
+use crate::shard::{ShardIo, Shared, WritePauseReason};
 
-const SAVING: Error = Error::text("ERR Background save already in progress");
-const REWRITING: Error = Error::text("ERR Background append only file rewriting already in progress");
-const NO_REWRITE: Error =
+const SAVE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background save already in progress");
+const REWRITE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background append only file rewriting already in progress");
+const REWRITE_FAILED_ERROR: Error =
     Error::text("ERR Can't execute an AOF background rewriting. Please check the server logs for more information.");
-const BUSY: Error = Error::text(
+const SNAPSHOT_BUSY_ERROR: Error = Error::text(
     "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE whenever possible.",
 );
 
@@ -83,7 +83,7 @@ impl Files {
 
     /// Whether to save even though no save point is due. There are two cases. A full sync replaces the data without
     /// adding to the change count. A failed save blocks the writes that would make a save point due.
-    fn is_renewal_due(&self, config: &Config) -> bool {
+    fn needs_unscheduled_save(&self, config: &Config) -> bool {
         let has_failed = self.stats.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.snapshot_is_stale || has_failed && !config.save.0.is_empty();
         is_needed && self.save_retry.is_allowed(clock::unix_ms() / 1000)
@@ -102,9 +102,9 @@ impl ControlExecutor {
         self.preempt_automatic_save(io);
         let may_begin = self.files.may_save(&self.primary, &self.replica);
         let reply = match (order, &self.files.saving) {
-            (SaveOrder::Save { .. }, Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVING),
-            (SaveOrder::Rewrite, Some(saving)) if saving.purpose == Purpose::Base => Err(REWRITING),
-            (SaveOrder::Save { schedules: false }, _) if !may_begin => Err(BUSY),
+            (SaveOrder::Save { .. }, Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVE_IN_PROGRESS_ERROR),
+            (SaveOrder::Rewrite, Some(saving)) if saving.purpose == Purpose::Base => Err(REWRITE_IN_PROGRESS_ERROR),
+            (SaveOrder::Save { schedules: false }, _) if !may_begin => Err(SNAPSHOT_BUSY_ERROR),
             (SaveOrder::Save { .. }, _) if !may_begin => {
                 self.files.is_save_scheduled = true;
                 Ok("Background saving scheduled")
@@ -128,12 +128,12 @@ impl ControlExecutor {
     pub(crate) fn save_now(&mut self, io: &mut ShardIo, reloads: bool, answer: Answer<Saved>) {
         self.preempt_automatic_save(io);
         if !self.files.may_save(&self.primary, &self.replica) {
-            return answer.send(io, Err(SAVING));
+            return answer.send(io, Err(SAVE_IN_PROGRESS_ERROR));
         }
         if !reloads {
             return self.begin_saving(io, Purpose::Rdb, Some(answer));
         }
-        if self.replica.is_held() {
+        if self.replica.is_stream_paused() {
             return answer.send(io, Err(Error::text("ERR The node is busy, try again")));
         }
         // Pause writes, because any made between the snapshot and its loading would be lost.
@@ -144,17 +144,21 @@ impl ControlExecutor {
                     return executor.begin_saving(io, Purpose::Reload, Some(answer));
                 }
                 executor.end_reloading(io);
-                answer.send(io, Err(SAVING));
+                answer.send(io, Err(SAVE_IN_PROGRESS_ERROR));
             };
             executor.hold_stream(io, Box::new(begin));
         };
-        self.barriers.request(io, BarrierWork::HoldWrites { why: Hold::Reload, hold: true }, Box::new(then));
+        self.barriers.request(
+            io,
+            BarrierWork::HoldWrites { why: WritePauseReason::Reload, hold: true },
+            Box::new(then),
+        );
     }
 
     /// Resumes the writes that DEBUG RELOAD paused.
     pub(super) fn end_reloading(&mut self, io: &mut ShardIo) {
         self.release_stream(io);
-        self.barriers.resume_writes(io, Hold::Reload);
+        self.barriers.resume_writes(io, WritePauseReason::Reload);
     }
 
     /// Abandons a snapshot that the node started on its own, so that it does not block a client's request.
@@ -168,7 +172,7 @@ impl ControlExecutor {
         self.files.is_rewrite_scheduled = false;
         if self.files.log.is_none() {
             self.files.start_aof(io, &self.env, &self.primary);
-            self.files.log.as_ref().ok_or(NO_REWRITE)?;
+            self.files.log.as_ref().ok_or(REWRITE_FAILED_ERROR)?;
             self.files.rewrites_only = !self.env.config.appendonly;
         }
         self.begin_saving(io, Purpose::Base, None);
@@ -199,8 +203,8 @@ impl ControlExecutor {
             // A full synchronisation began while the final snapshot waited for its turn.
             self.on_final_snapshot(io, &Ok(()));
         }
-        if self.files.hold_for_disk(io, &self.env.shared, &self.primary) {
-            self.catch_up(io);
+        if self.files.update_disk_backpressure(io, &self.env.shared, &self.primary) {
+            self.resume_applying_stream(io);
         }
         if let Some(restore) = &mut self.files.restore {
             restore.log_progress();
@@ -212,7 +216,7 @@ impl ControlExecutor {
         self.start_scheduled_save(io);
         if may_schedule
             && self.files.may_save(&self.primary, &self.replica)
-            && self.files.is_renewal_due(&self.env.config)
+            && self.files.needs_unscheduled_save(&self.env.config)
         {
             self.begin_saving(io, Purpose::Rdb, None);
             if let Some(saving) = &mut self.files.saving {
@@ -228,19 +232,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_save_is_renewed_only_with_save_points() {
+    fn a_failed_save_is_retried_only_with_save_points() {
         let (mut files, mut config) = (Files::default(), Config::default());
-        assert!(!config.save.0.is_empty() && !files.is_renewal_due(&config));
+        assert!(!config.save.0.is_empty() && !files.needs_unscheduled_save(&config));
         files.stats.last_save = Some((false, 0));
-        assert!(files.is_renewal_due(&config));
+        assert!(files.needs_unscheduled_save(&config));
         config.save.0.clear();
-        assert!(!files.is_renewal_due(&config));
+        assert!(!files.needs_unscheduled_save(&config));
     }
 
     #[test]
     fn a_full_sync_makes_a_save_due() {
         let (mut files, config) = (Files::default(), Config::default());
         files.on_data_synchronised(&config);
-        assert!(files.is_renewal_due(&config));
+        assert!(files.needs_unscheduled_save(&config));
     }
 }

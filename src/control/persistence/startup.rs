@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use tracing::{info, warn};
 
-use super::{Names, names};
+use super::{Names, aof_names};
 use crate::config::Config;
 use crate::persistence::append_only::manifest_name;
 use crate::persistence::manifest::Manifest;
@@ -67,10 +67,10 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
             Err(error) => warn!("No snapshot can be saved here: {error}. Choose another 'dir', or write 'save \"\"'."),
         }
     }
-    let names = names(config);
+    let names = aof_names(config);
     leftovers::remove_snapshots(Path::new("."), found.locks.iter().find_map(Lock::killed_pid));
     // Read the modification times first, because opening the append-only file may write its manifest.
-    let (snapshot_time, log_time) = (modified(snapshot), log_modified(&names));
+    let (snapshot_time, log_time) = (modification_time(snapshot), aof_modification_time(&names));
     if config.appendonly {
         found.files = AppendOnly::open(Disk::here(), &names.folder, &names.file).map_err(|error| error.to_string())?;
         if let Some(files) = &found.files {
@@ -94,7 +94,7 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     match fs::metadata(snapshot) {
         Ok(file) if file.len() > 0 => {
             if config.appendonly {
-                let files = begin_from(snapshot, &names)?;
+                let files = create_aof_from_snapshot(snapshot, &names)?;
                 found.parts = files.parts().into();
                 found.files = Some(files);
                 return Ok(found);
@@ -112,27 +112,28 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     }
     if config.appendonly {
         let base = empty_rdb(&SnapshotHeader::default(), id, 0);
-        let created = AppendOnly::create(Disk::here(), &names.folder, &names.file, &base, &head(id, 0, 0));
+        let created =
+            AppendOnly::create(Disk::here(), &names.folder, &names.file, &base, &position_annotation(id, 0, 0));
         found.files = Some(created.map_err(|error| error.to_string())?);
     }
     Ok(found)
 }
 
-fn modified(path: &Path) -> Option<SystemTime> {
+fn modification_time(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|file| file.modified()).ok()
 }
 
 /// Returns the last time at which the append-only file was known to be up to date. Saving an RDB snapshot also counts,
 /// because it updates the modification time of the AOF manifest.
-fn log_modified(names: &Names) -> Option<SystemTime> {
+fn aof_modification_time(names: &Names) -> Option<SystemTime> {
     let path = PathBuf::from(byte_text::decode_os(&manifest_name(&names.folder, &names.file)));
     let Some(manifest) = fs::read(&path).ok().and_then(|text| Manifest::parse(&text).ok()) else {
-        return modified(Path::new(&byte_text::decode_os(&names.file)));
+        return modification_time(Path::new(&byte_text::decode_os(&names.file)));
     };
     let parts = manifest.base.iter().chain(&manifest.increments);
     parts
-        .map(|part| modified(&path.with_file_name(byte_text::decode_os(&part.name))))
-        .chain([modified(&path)])
+        .map(|part| modification_time(&path.with_file_name(byte_text::decode_os(&part.name))))
+        .chain([modification_time(&path)])
         .max()
         .flatten()
 }
@@ -145,7 +146,7 @@ fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
     if !snapshot.is_file() {
         return Ok(());
     }
-    let side = side_files::keep_whole(snapshot, "not-loaded").map_err(|error| {
+    let side = side_files::preserve_file(snapshot, "not-loaded").map_err(|error| {
         format!(
             "{name} is newer than the append-only file and cannot be kept in a side file: {error}. Move either {name} \
              or {folder} away."
@@ -161,7 +162,7 @@ fn keep_newer_snapshot(snapshot: &Path, names: &Names) -> Result<(), String> {
 }
 
 /// Returns the annotation that records the replication position at the start of an incremental AOF file.
-pub(super) fn head(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
+pub(super) fn position_annotation(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
     let mut head = Vec::new();
     Annotation::Position(StreamPosition { db: db.into(), replication_id, offset }).write(&mut head);
     head
@@ -169,7 +170,7 @@ pub(super) fn head(replication_id: &str, offset: u64, db: u16) -> Vec<u8> {
 
 /// Creates an append-only file whose base is a copy of the snapshot, so that it holds the whole data set from the
 /// start.
-fn begin_from(snapshot: &Path, names: &Names) -> Result<AppendOnly<Disk>, String> {
+fn create_aof_from_snapshot(snapshot: &Path, names: &Names) -> Result<AppendOnly<Disk>, String> {
     info!("There is no append-only file yet: it begins with a copy of {}", snapshot.display());
     let mut files =
         AppendOnly::begin(Disk::here(), &names.folder, &names.file, b"").map_err(|error| error.to_string())?;

@@ -28,7 +28,7 @@ impl Stats {
     }
 
     /// Converts lifetime counters into values since the last reset, and fills in the rates.
-    pub(crate) fn show(&self, counters: &mut Counters) {
+    pub(crate) fn adjust_counters_for_info(&self, counters: &mut Counters) {
         let zero = &self.baseline;
         for (counter, zero) in [
             (&mut counters.sync_full, zero.sync_full),
@@ -55,7 +55,7 @@ impl ControlExecutor {
             status.slot_import_bytes = self.migrations.received_bytes();
             status.slot_export_bytes = self.migrations.buffered_bytes();
         }
-        self.stats.show(&mut status.counters);
+        self.stats.adjust_counters_for_info(&mut status.counters);
         status
     }
 
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_from_the_last_reset_on() {
+    fn counters_are_relative_to_the_last_reset() {
         let mut stats = Stats::default();
         let mut counters = Counters { sync_full: 3, input_bytes: 1000, ..Counters::default() };
         stats.sample(0, &counters);
@@ -98,7 +98,7 @@ mod tests {
             counters.input_bytes += 500;
         }
         let mut shown = counters;
-        stats.show(&mut shown);
+        stats.adjust_counters_for_info(&mut shown);
         assert_eq!((shown.sync_full, shown.input_bytes, shown.input_rate), (1, 17 * 500, 500));
     }
 }

@@ -67,7 +67,7 @@ impl Encoding {
         }
     }
 
-    pub(super) fn full(kind: Kind) -> Self {
+    pub(super) fn unpacked(kind: Kind) -> Self {
         match kind {
             Kind::List => Self::List,
             Kind::Set => Self::Set,
@@ -149,7 +149,7 @@ impl<'a> StoredValue<'a> {
             Self::Shared(_) => Encoding::Shared,
             Self::Growing(_) => Encoding::Growing,
             Self::Packed(kind, _) | Self::PackedOwned(kind, _) => Encoding::packed(*kind),
-            Self::Object(object) => Encoding::full(object.kind()),
+            Self::Object(object) => Encoding::unpacked(object.kind()),
         }
     }
 

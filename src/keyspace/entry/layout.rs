@@ -8,15 +8,15 @@ use super::encoding::Encoding;
 use crate::types::Object;
 
 const HEADER_BYTES: usize = 8;
-const LENGTHS_AT: usize = 4;
+const LENGTHS_OFFSET: usize = 4;
 /// A special value of the key length field. It means that the lengths do not fit in the short header and are stored in
 /// two 32-bit fields after it.
 const WIDE: u32 = 0xff;
 const WIDE_HEADER_BYTES: usize = 16;
-const WIDE_LENGTHS_AT: usize = 8;
+const WIDE_LENGTHS_OFFSET: usize = 8;
 const KEY_LENGTH_BITS: u32 = 8;
-const MAX_NARROW_KEY: usize = WIDE as usize - 1;
-pub(super) const MAX_NARROW_VALUE: usize = (1 << (u32::BITS - KEY_LENGTH_BITS)) - 1;
+const MAX_NARROW_KEY_BYTES: usize = WIDE as usize - 1;
+pub(super) const MAX_NARROW_VALUE_BYTES: usize = (1 << (u32::BITS - KEY_LENGTH_BITS)) - 1;
 const EXPIRY_BYTES: usize = 8;
 const ALIGN: usize = 8;
 
@@ -32,13 +32,13 @@ pub(super) struct Lengths {
 impl Lengths {
     #[inline]
     pub(super) fn new(key: usize, value: usize) -> Self {
-        Self { key, value, wide: key > MAX_NARROW_KEY || value > MAX_NARROW_VALUE }
+        Self { key, value, wide: key > MAX_NARROW_KEY_BYTES || value > MAX_NARROW_VALUE_BYTES }
     }
 
     /// Returns these lengths with a new value length, or `None` if the header is too narrow for it.
     #[inline]
     pub(super) fn with_value(self, value: usize) -> Option<Self> {
-        (self.wide || value <= MAX_NARROW_VALUE).then_some(Self { value, ..self })
+        (self.wide || value <= MAX_NARROW_VALUE_BYTES).then_some(Self { value, ..self })
     }
 
     #[inline]
@@ -61,12 +61,12 @@ impl Lengths {
         // SAFETY: the 32-bit lengths field is aligned and always present. The two wide length fields are read only if
         // it says that they exist.
         unsafe {
-            let lengths = block.add(LENGTHS_AT).cast::<u32>().read();
+            let lengths = block.add(LENGTHS_OFFSET).cast::<u32>().read();
             if lengths & WIDE != WIDE {
                 let (key, value) = (lengths & WIDE, lengths >> KEY_LENGTH_BITS);
                 return Self { key: key as usize, value: value as usize, wide: false };
             }
-            let [key, value] = block.add(WIDE_LENGTHS_AT).cast::<[u32; 2]>().read();
+            let [key, value] = block.add(WIDE_LENGTHS_OFFSET).cast::<[u32; 2]>().read();
             Self { key: key as usize, value: value as usize, wide: true }
         }
     }
@@ -82,9 +82,9 @@ impl Lengths {
         let narrow = self.key as u32 | (self.value as u32) << KEY_LENGTH_BITS;
         // SAFETY: guaranteed by the caller. The block's alignment also aligns the fields.
         unsafe {
-            block.add(LENGTHS_AT).cast::<u32>().write(if self.wide { WIDE } else { narrow });
+            block.add(LENGTHS_OFFSET).cast::<u32>().write(if self.wide { WIDE } else { narrow });
             if self.wide {
-                block.add(WIDE_LENGTHS_AT).cast::<[u32; 2]>().write([self.key as u32, self.value as u32]);
+                block.add(WIDE_LENGTHS_OFFSET).cast::<[u32; 2]>().write([self.key as u32, self.value as u32]);
             }
         }
     }
@@ -92,14 +92,14 @@ impl Lengths {
 
 /// The size of an entry's allocation, and the offsets of the key and the value in it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct EntryLayout {
     pub(super) lengths: Lengths,
     pub(super) key_at: usize,
     pub(super) value_at: usize,
     pub(super) size: usize,
 }
 
-impl Shape {
+impl EntryLayout {
     #[inline]
     pub(super) fn new(lengths: Lengths, has_expiry: bool, form: Encoding) -> Self {
         let (key_length, value_length) = (lengths.key, lengths.value);

@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-use super::{ADDRESS, Entry, LENT_BIT};
+use super::{ADDRESS_MASK, Entry, LENT_BIT};
 
 /// A read-only alias of an entry, held by another shard.
 #[derive(Debug)]
@@ -41,13 +41,13 @@ impl Entry {
     /// Returns an alias that another shard can read until [`Entry::end_lending`].
     pub fn lend(&mut self) -> Lent {
         self.share();
-        self.set_bits(self.tagged.addr().get() & !ADDRESS | LENT_BIT);
+        self.set_pointer_tag_bits(self.tagged.addr().get() & !ADDRESS_MASK | LENT_BIT);
         Lent(Entry { tagged: self.tagged })
     }
 
     /// Makes the entry writable again. The owner calls this once all aliases are gone.
     pub fn end_lending(&mut self) {
-        self.set_bits(self.tagged.addr().get() & !ADDRESS & !LENT_BIT);
+        self.set_pointer_tag_bits(self.tagged.addr().get() & !ADDRESS_MASK & !LENT_BIT);
     }
 
     /// Panics if the entry is lent. Guards every mutation, so callers that may see a lent entry check

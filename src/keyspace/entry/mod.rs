@@ -35,7 +35,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::{Bytes, BytesMut};
 
 use encoding::{Encoding, StoredValue};
-use layout::{Lengths, Shape, layout};
+use layout::{EntryLayout, Lengths, layout};
 pub(super) use lent::Lent;
 
 use super::hash::TAG_BITS;
@@ -50,10 +50,10 @@ pub const SHARED_BYTES: usize = 16 << 10;
 /// Maximum length of a string for which Redis reports the encoding `embstr`, if it was set as a whole.
 pub const EMBEDDED_BYTES: usize = 44;
 /// Redis's encoding name for strings that are neither `int` nor `embstr`.
-pub(super) const RAW: &str = "raw";
+pub(super) const RAW_ENCODING_NAME: &str = "raw";
 
 const ADDRESS_BITS: u32 = 48;
-const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;
+const ADDRESS_MASK: usize = (1 << ADDRESS_BITS) - 1;
 const EXPIRY_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS);
 const LENT_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS + 1);
 
@@ -63,7 +63,7 @@ const MARK_SHIFT: u32 = 29;
 const MARK_MASK: u32 = 3 << MARK_SHIFT;
 /// Header flag that is set when an inline string is modified in place. OBJECT ENCODING then reports `raw` for any
 /// length.
-const CHANGED: u32 = 1 << 31;
+const MODIFIED_IN_PLACE_BIT: u32 = 1 << 31;
 
 /// An owned entry; dropping it frees key and value, unless it is [lent](Entry::lend).
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Entry {
     fn from_stored(tag: u16, key: &[u8], value: StoredValue<'_>, expire_at_ms: Option<u64>, clock: u32) -> Self {
         assert!(u32::try_from(key.len()).is_ok(), "key too long: {} bytes", key.len());
         let lengths = Lengths::new(key.len(), value.inline_length());
-        let shape = Shape::new(lengths, expire_at_ms.is_some(), value.encoding());
+        let shape = EntryLayout::new(lengths, expire_at_ms.is_some(), value.encoding());
         let layout = layout(shape.size);
         // SAFETY: the layout is not empty.
         let block = unsafe { alloc::alloc(layout) };
@@ -118,25 +118,25 @@ impl Entry {
 
     #[inline]
     fn block(&self) -> *mut u8 {
-        self.tagged.as_ptr().map_addr(|address| address & ADDRESS)
+        self.tagged.as_ptr().map_addr(|address| address & ADDRESS_MASK)
     }
 
     #[inline]
-    fn word(&self) -> u32 {
-        self.atomic_word().load(Ordering::Relaxed)
+    fn header_word(&self) -> u32 {
+        self.atomic_header_word().load(Ordering::Relaxed)
     }
 
     /// Returns the first header word. Shards that share a lent entry may each set its access clock. The other bits do
     /// not change while it is lent.
     #[inline]
-    fn atomic_word(&self) -> &AtomicU32 {
+    fn atomic_header_word(&self) -> &AtomicU32 {
         // SAFETY: the block starts with this aligned word, and all access to it after construction is atomic.
         unsafe { AtomicU32::from_ptr(self.block().cast::<u32>()) }
     }
 
     #[inline]
-    fn set_word(&mut self, word: u32) {
-        self.atomic_word().store(word, Ordering::Relaxed);
+    fn set_header_word(&mut self, word: u32) {
+        self.atomic_header_word().store(word, Ordering::Relaxed);
     }
 
     #[inline]
@@ -146,8 +146,8 @@ impl Entry {
     }
 
     #[inline]
-    fn shape(&self) -> Shape {
-        Shape::new(self.lengths(), self.has_expiry(), Encoding::of(self.word()))
+    fn shape(&self) -> EntryLayout {
+        EntryLayout::new(self.lengths(), self.has_expiry(), Encoding::of(self.header_word()))
     }
 
     /// Returns the 14 hash bits stored in the pointer.
@@ -187,32 +187,32 @@ impl Entry {
 
     #[inline]
     pub fn kind(&self) -> Kind {
-        Encoding::of(self.word()).kind()
+        Encoding::of(self.header_word()).kind()
     }
 
     /// Returns the earliest expiry among the fields of a hash or the members of a set.
     #[inline]
     pub fn field_expiry(&self) -> Option<u64> {
-        let may_have = Encoding::of(self.word()).allows_field_expiry();
-        if may_have { super::field_expiry::earliest_of(self.value()) } else { None }
+        let may_have = Encoding::of(self.header_word()).allows_field_expiry();
+        if may_have { super::field_expiry::earliest_field_expiry(self.value()) } else { None }
     }
 
     /// Returns the 24-bit access clock.
     #[inline]
     pub fn clock(&self) -> u32 {
-        self.word() & CLOCK_MASK
+        self.header_word() & CLOCK_MASK
     }
 
     #[inline]
     pub fn set_clock(&mut self, clock: u32) {
-        self.set_word(self.word() & !CLOCK_MASK | clock & CLOCK_MASK);
+        self.set_header_word(self.header_word() & !CLOCK_MASK | clock & CLOCK_MASK);
     }
 
     /// Returns the entry's snapshot mark (0 to 3), by which a running snapshot recognises entries to skip. A new entry
     /// has mark 0, and changing the value keeps the mark.
     #[inline]
     pub fn mark(&self) -> u8 {
-        ((self.word() & MARK_MASK) >> MARK_SHIFT) as u8
+        ((self.header_word() & MARK_MASK) >> MARK_SHIFT) as u8
     }
 
     /// Sets the snapshot mark. The entry must not be lent, because another shard could be updating the clock in the
@@ -220,7 +220,7 @@ impl Entry {
     #[inline]
     pub fn set_mark(&mut self, mark: u8) {
         debug_assert!(mark <= 3 && !self.is_lent());
-        self.set_word(self.word() & !MARK_MASK | u32::from(mark) << MARK_SHIFT);
+        self.set_header_word(self.header_word() & !MARK_MASK | u32::from(mark) << MARK_SHIFT);
     }
 
     /// Returns the value of a string entry. Panics for other types.
@@ -236,7 +236,7 @@ impl Entry {
     #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         let shape = self.shape();
-        let form = Encoding::of(self.word());
+        let form = Encoding::of(self.header_word());
         // SAFETY: each arm reads the type that the encoding specifies, and the borrow prevents changes to the block.
         unsafe {
             let value = self.block().add(shape.value_at);
@@ -261,7 +261,7 @@ impl Entry {
     pub fn object_mut(&mut self) -> Option<&mut Object> {
         self.assert_not_lent();
         let shape = self.shape();
-        match Encoding::of(self.word()) {
+        match Encoding::of(self.header_word()) {
             Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
                 // SAFETY: this encoding stores the pointer of a box that the entry owns, and `&mut self` makes the
                 // access exclusive.
@@ -275,7 +275,7 @@ impl Entry {
     /// Converts a large `BytesMut` string to `Bytes` without copying, so that it can be shared. This must be done
     /// before the entry is lent to another shard.
     pub fn share(&mut self) {
-        if Encoding::of(self.word()) != Encoding::Growing || self.is_lent() {
+        if Encoding::of(self.header_word()) != Encoding::Growing || self.is_lent() {
             return;
         }
         let large = matches!(self.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES);
@@ -300,7 +300,7 @@ impl Entry {
 
     pub fn set_expire_at_ms(&mut self, at_ms: Option<u64>) {
         if at_ms.is_some() != self.has_expiry() {
-            self.shift_for_expiry();
+            self.toggle_expiry_field();
         }
         self.write_expiry(at_ms);
     }
@@ -308,9 +308,9 @@ impl Entry {
     /// Returns the string as writable bytes, zero-extended to at least `min_length`.
     pub fn bytes_mut(&mut self, min_length: usize) -> &mut [u8] {
         self.assert_not_lent();
-        let word = self.word();
+        let word = self.header_word();
         if Encoding::of(word) == Encoding::Inline && self.lengths().value >= min_length {
-            self.set_word(word | CHANGED);
+            self.set_header_word(word | MODIFIED_IN_PLACE_BIT);
             let shape = self.shape();
             // SAFETY: the inline value extends to the end of the allocation, and `&mut self` makes the slice exclusive.
             return unsafe {
@@ -361,7 +361,7 @@ impl Entry {
         self.share();
         let value = match self.value() {
             ValueRef::Str(StrRef::Int(number)) => StoredValue::Int(number),
-            ValueRef::Str(StrRef::Inline(text)) if Encoding::of(self.word()) == Encoding::Inline => {
+            ValueRef::Str(StrRef::Inline(text)) if Encoding::of(self.header_word()) == Encoding::Inline => {
                 StoredValue::Inline(text)
             }
             ValueRef::Str(StrRef::Inline(text)) => StoredValue::Growing(text.into()),
@@ -370,7 +370,7 @@ impl Entry {
             ValueRef::Object(object) => StoredValue::Object(Box::new(object.clone())),
         };
         let mut copy = Self::from_stored(self.tag(), self.key(), value, self.expire_at_ms(), self.clock());
-        copy.set_word(copy.word() | self.word() & CHANGED);
+        copy.set_header_word(copy.header_word() | self.header_word() & MODIFIED_IN_PLACE_BIT);
         copy
     }
 
@@ -389,11 +389,11 @@ impl Entry {
 
     /// Returns the encoding name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
-        let word = self.word();
+        let word = self.header_word();
         match Encoding::of(word) {
             Encoding::Int => "int",
-            Encoding::Inline if word & CHANGED == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
-            Encoding::Inline | Encoding::Shared | Encoding::Growing => RAW,
+            Encoding::Inline if word & MODIFIED_IN_PLACE_BIT == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
+            Encoding::Inline | Encoding::Shared | Encoding::Growing => RAW_ENCODING_NAME,
             Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
                 match self.value() {
                     ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
@@ -413,7 +413,7 @@ impl Entry {
         // SAFETY: each arm reads the type that the encoding specifies.
         let own = unsafe {
             let value = self.block().add(shape.value_at);
-            match Encoding::of(self.word()) {
+            match Encoding::of(self.header_word()) {
                 Encoding::Int | Encoding::Inline => 0,
                 Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => 0,
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
@@ -445,7 +445,7 @@ impl Entry {
         // empty.
         unsafe {
             let value = self.block().add(shape.value_at);
-            let taken = match Encoding::of(self.word()) {
+            let taken = match Encoding::of(self.header_word()) {
                 Encoding::Int => StoredValue::Int(value.cast::<i64>().read_unaligned()),
                 Encoding::Inline => {
                     let text = std::slice::from_raw_parts(value, shape.size - shape.value_at);
@@ -470,8 +470,8 @@ impl Entry {
     ///
     /// # Safety
     /// `shape` is the current shape, and anything the value owned has been moved out or dropped.
-    unsafe fn forget_value(&mut self, shape: Shape) {
-        let empty = Shape::new(Lengths { value: 0, ..shape.lengths }, self.has_expiry(), Encoding::Inline);
+    unsafe fn forget_value(&mut self, shape: EntryLayout) {
+        let empty = EntryLayout::new(Lengths { value: 0, ..shape.lengths }, self.has_expiry(), Encoding::Inline);
         // SAFETY: the block shrinks to the header and key, and the header is rewritten to match.
         unsafe {
             self.resize_block(shape.size, empty.size);
@@ -487,11 +487,11 @@ impl Entry {
         let Some(lengths) = old.lengths.with_value(value.inline_length()) else {
             return self.reallocate_wide(value, with_expiry);
         };
-        let new = Shape::new(lengths, with_expiry, value.encoding());
+        let new = EntryLayout::new(lengths, with_expiry, value.encoding());
         // SAFETY: the old value is dropped once. While the key is moved, the allocation is large enough for both the
         // old and the new layout. It has the new size when the header is written.
         unsafe {
-            self.drop_owned(old);
+            self.drop_value_in_place(old);
             if new.size > old.size {
                 self.resize_block(old.size, new.size);
             }
@@ -518,10 +518,10 @@ impl Entry {
 
     /// Adds or removes the expiry field. Key and value shift together by 8 bytes, which preserves the value's
     /// alignment.
-    fn shift_for_expiry(&mut self) {
+    fn toggle_expiry_field(&mut self) {
         self.assert_not_lent();
         let old = self.shape();
-        let new = Shape::new(old.lengths, !self.has_expiry(), Encoding::of(self.word()));
+        let new = EntryLayout::new(old.lengths, !self.has_expiry(), Encoding::of(self.header_word()));
         // SAFETY: while the key and value are moved, the allocation is large enough for both the old and the new
         // layout. Flipping the pointer's expiry bit afterwards makes the pointer describe the new layout.
         unsafe {
@@ -538,11 +538,11 @@ impl Entry {
     }
 
     fn flip_expiry_bit(&mut self) {
-        self.set_bits(self.tagged.addr().get() & !ADDRESS ^ EXPIRY_BIT);
+        self.set_pointer_tag_bits(self.tagged.addr().get() & !ADDRESS_MASK ^ EXPIRY_BIT);
     }
 
-    fn set_bits(&mut self, bits: usize) {
-        let block = self.tagged.as_ptr().map_addr(|address| address & ADDRESS | bits);
+    fn set_pointer_tag_bits(&mut self, bits: usize) {
+        let block = self.tagged.as_ptr().map_addr(|address| address & ADDRESS_MASK | bits);
         let Some(tagged) = NonNull::new(block) else { unreachable!("a block at address 0") };
         self.tagged = tagged;
     }
@@ -559,7 +559,7 @@ impl Entry {
         // SAFETY: the block was allocated with the layout of `old`; sizes are not 0.
         let moved = unsafe { alloc::realloc(self.block(), layout(old), new) };
         let Some(moved) = NonNull::new(moved) else { alloc::handle_alloc_error(layout(new)) };
-        self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS);
+        self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS_MASK);
     }
 
     /// Writes the value, its encoding and the lengths.
@@ -567,9 +567,9 @@ impl Entry {
     /// # Safety
     /// The block matches `shape`, which was computed for this value, and holds no value that owns memory.
     #[inline]
-    unsafe fn write_value(&mut self, shape: Shape, value: StoredValue<'_>) {
-        let word = self.word() & (CLOCK_MASK | MARK_MASK) | (value.encoding() as u32) << Encoding::SHIFT;
-        self.set_word(word);
+    unsafe fn write_value(&mut self, shape: EntryLayout, value: StoredValue<'_>) {
+        let word = self.header_word() & (CLOCK_MASK | MARK_MASK) | (value.encoding() as u32) << Encoding::SHIFT;
+        self.set_header_word(word);
         // SAFETY: guaranteed by the caller. The shape aligns the offset for a `Bytes` or `BytesMut`.
         unsafe {
             shape.lengths.write(self.block());
@@ -594,11 +594,11 @@ impl Entry {
     /// # Safety
     /// `shape` is the entry's current layout. The caller must then overwrite the value or free the allocation.
     #[inline]
-    unsafe fn drop_owned(&mut self, shape: Shape) {
+    unsafe fn drop_value_in_place(&mut self, shape: EntryLayout) {
         // SAFETY: drops the type that the encoding specifies, exactly once.
         unsafe {
             let value = self.block().add(shape.value_at);
-            match Encoding::of(self.word()) {
+            match Encoding::of(self.header_word()) {
                 Encoding::Int | Encoding::Inline => {}
                 Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {}
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
@@ -619,7 +619,7 @@ impl Drop for Entry {
         let shape = self.shape();
         // SAFETY: the entry owns the block, which has this shape. It is not lent, so no other shard refers to it.
         unsafe {
-            self.drop_owned(shape);
+            self.drop_value_in_place(shape);
             alloc::dealloc(self.block(), layout(shape.size));
         }
     }
@@ -628,7 +628,7 @@ impl Drop for Entry {
 #[inline]
 fn tag_pointer(block: NonNull<u8>, bits: usize) -> NonNull<u8> {
     // Linux returns addresses above 48 bits only on explicit request.
-    assert!(block.addr().get() <= ADDRESS, "an address of more than 48 bits");
+    assert!(block.addr().get() <= ADDRESS_MASK, "an address of more than 48 bits");
     block.map_addr(|address| address | bits)
 }
 

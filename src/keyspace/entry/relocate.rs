@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::encoding::Encoding;
 use super::layout::layout;
-use super::{ADDRESS, Entry, tag_pointer};
+use super::{ADDRESS_MASK, Entry, tag_pointer};
 use crate::base::memory::{DefragStats, is_sparse};
 use crate::types::Object;
 
@@ -27,7 +27,7 @@ impl Entry {
         // SAFETY: the encoding specifies the stored type, and `&mut self` makes the access exclusive.
         unsafe {
             let value = self.block().add(shape.value_at);
-            match Encoding::of(self.word()) {
+            match Encoding::of(self.header_word()) {
                 Encoding::Shared => moves.bytes += relocate_shared(&mut *value.cast::<Bytes>()),
                 Encoding::Growing => moves.bytes += relocate_growing(&mut *value.cast::<BytesMut>()),
                 Encoding::Int | Encoding::Inline => {}
@@ -51,7 +51,7 @@ impl Entry {
                 && let Some(new) = NonNull::new(alloc::alloc(layout(shape.size)))
             {
                 ptr::copy_nonoverlapping(old, new.as_ptr(), shape.size);
-                self.tagged = tag_pointer(new, self.tagged.addr().get() & !ADDRESS);
+                self.tagged = tag_pointer(new, self.tagged.addr().get() & !ADDRESS_MASK);
                 alloc::dealloc(old, layout(shape.size));
                 moves.bytes += shape.size;
             }

@@ -1,4 +1,4 @@
-use super::layout::MAX_NARROW_VALUE;
+use super::layout::MAX_NARROW_VALUE_BYTES;
 use super::*;
 use proptest::prelude::*;
 
@@ -65,7 +65,7 @@ fn a_20_byte_key_with_a_64_byte_value_takes_96_bytes() {
 }
 
 #[test]
-fn a_value_of_the_same_class_stays_in_place() {
+fn a_value_of_the_same_size_class_reuses_the_allocation() {
     let mut entry = Entry::new(1, &[b'k'; 20], NewStr::Copy(&[b'v'; 64]), None, 0);
     let at = entry.key().as_ptr();
     for length in [64, 60, 58, 64] {
@@ -147,7 +147,7 @@ fn a_value_outgrows_its_header() {
         for expiry in [None, Some(77)] {
             let mut entry = Entry::new(9, key, NewStr::Int(5), expiry, 3);
             entry.set_mark(2);
-            for length in [10, MAX_NARROW_VALUE, MAX_NARROW_VALUE + 1, 10, MAX_NARROW_VALUE + 2] {
+            for length in [10, MAX_NARROW_VALUE_BYTES, MAX_NARROW_VALUE_BYTES + 1, 10, MAX_NARROW_VALUE_BYTES + 2] {
                 let packed = of(length);
                 entry.assign_collection(NewCollection::Packed(Kind::Hash, &packed), expiry);
                 assert!(matches!(entry.value(), ValueRef::Packed(Kind::Hash, bytes) if bytes == packed));

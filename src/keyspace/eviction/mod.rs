@@ -73,32 +73,32 @@ impl PolicyKind {
     }
 
     /// Returns which keys the policy may evict.
-    fn scope(self) -> Scope {
+    fn scope(self) -> EvictionScope {
         match self {
-            Self::NoEviction => Scope::Nothing,
-            Self::AllKeysLru | Self::AllKeysLfu | Self::AllKeysRandom => Scope::All,
-            Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl => Scope::Volatile,
+            Self::NoEviction => EvictionScope::Nothing,
+            Self::AllKeysLru | Self::AllKeysLfu | Self::AllKeysRandom => EvictionScope::All,
+            Self::VolatileLru | Self::VolatileLfu | Self::VolatileRandom | Self::VolatileTtl => EvictionScope::Volatile,
         }
     }
 
-    fn order(self) -> Order {
+    fn order(self) -> EvictionOrder {
         match self {
-            Self::AllKeysLru | Self::VolatileLru => Order::Idle,
-            Self::AllKeysLfu | Self::VolatileLfu => Order::Frequency,
-            Self::VolatileTtl => Order::Expiry,
-            Self::NoEviction | Self::AllKeysRandom | Self::VolatileRandom => Order::Random,
+            Self::AllKeysLru | Self::VolatileLru => EvictionOrder::Idle,
+            Self::AllKeysLfu | Self::VolatileLfu => EvictionOrder::Frequency,
+            Self::VolatileTtl => EvictionOrder::Expiry,
+            Self::NoEviction | Self::AllKeysRandom | Self::VolatileRandom => EvictionOrder::Random,
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum EvictionScope {
     Nothing,
     All,
     Volatile,
 }
 
-impl Scope {
+impl EvictionScope {
     fn size(self, table: &Table) -> usize {
         match self {
             Self::Nothing => 0,
@@ -107,7 +107,7 @@ impl Scope {
         }
     }
 
-    fn has(self, segment: &Segment) -> bool {
+    fn has_evictable_key(self, segment: &Segment) -> bool {
         match self {
             Self::Nothing => false,
             Self::All => segment.len() > 0,
@@ -125,7 +125,7 @@ impl Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum EvictionOrder {
     Idle,
     Frequency,
     Expiry,
@@ -152,56 +152,56 @@ impl Default for Policy {
     }
 }
 
-const CLOCK_SECONDS: u64 = 1 << 24;
-const CLOCK_MINUTES: u32 = 1 << 16;
+const LRU_CLOCK_PERIOD_SECONDS: u64 = 1 << 24;
+const LFU_CLOCK_PERIOD_MINUTES: u32 = 1 << 16;
 /// Initial LFU counter of a new key, so that the key is not evicted before it can be accessed.
-const NEW_FREQUENCY: u8 = 5;
+const INITIAL_LFU_COUNTER: u8 = 5;
 
-fn second(now_ms: u64) -> u32 {
-    (now_ms / 1000 % CLOCK_SECONDS) as u32
+fn lru_clock_seconds(now_ms: u64) -> u32 {
+    (now_ms / 1000 % LRU_CLOCK_PERIOD_SECONDS) as u32
 }
 
-fn minute(now_ms: u64) -> u32 {
-    (now_ms / 60_000) as u32 % CLOCK_MINUTES
+fn lfu_clock_minutes(now_ms: u64) -> u32 {
+    (now_ms / 60_000) as u32 % LFU_CLOCK_PERIOD_MINUTES
 }
 
 impl Policy {
     /// Returns the access clock for a new key.
     #[inline]
     pub(super) fn new_clock(&self, now_ms: u64) -> u32 {
-        if self.kind.is_lfu() { Self::frequency_clock(NEW_FREQUENCY, now_ms) } else { second(now_ms) }
+        if self.kind.is_lfu() { Self::frequency_clock(INITIAL_LFU_COUNTER, now_ms) } else { lru_clock_seconds(now_ms) }
     }
 
     /// Returns the clock value after an access.
     #[inline]
-    pub(super) fn touched(&self, clock: u32, now_ms: u64, rng: &mut Rng) -> u32 {
+    pub(super) fn clock_after_access(&self, clock: u32, now_ms: u64, rng: &mut Rng) -> u32 {
         if self.kind.is_lfu() {
             let counter = self.increment_counter(self.frequency(clock, now_ms), rng);
             Self::frequency_clock(counter, now_ms)
         } else {
-            second(now_ms)
+            lru_clock_seconds(now_ms)
         }
     }
 
     pub(super) fn frequency_clock(counter: u8, now_ms: u64) -> u32 {
-        minute(now_ms) << 8 | u32::from(counter)
+        lfu_clock_minutes(now_ms) << 8 | u32::from(counter)
     }
 
     /// Returns the LRU clock for an access `idle_ms` milliseconds ago.
     pub(super) fn idle_clock(idle_ms: u64, now_ms: u64) -> u32 {
-        second(now_ms.saturating_sub(idle_ms))
+        lru_clock_seconds(now_ms.saturating_sub(idle_ms))
     }
 
     /// Returns the LFU counter, reduced by one per decay period since the last access.
     pub(super) fn frequency(&self, clock: u32, now_ms: u64) -> u8 {
-        let elapsed = minute(now_ms).wrapping_sub(clock >> 8) % CLOCK_MINUTES;
+        let elapsed = lfu_clock_minutes(now_ms).wrapping_sub(clock >> 8) % LFU_CLOCK_PERIOD_MINUTES;
         let lost = elapsed.checked_div(self.lfu_decay_time).unwrap_or(0);
         (clock as u8).saturating_sub(u8::try_from(lost).unwrap_or(u8::MAX))
     }
 
     /// Counts one access. The higher the counter, the less likely it is to increase.
     fn increment_counter(&self, counter: u8, rng: &mut Rng) -> u8 {
-        let above = u64::from(counter.saturating_sub(NEW_FREQUENCY));
+        let above = u64::from(counter.saturating_sub(INITIAL_LFU_COUNTER));
         let one_in = above * u64::from(self.lfu_log_factor) + 1;
         let hit = rng.below(one_in as usize) == 0;
         counter.saturating_add(u8::from(hit))
@@ -209,26 +209,26 @@ impl Policy {
 
     /// Returns the milliseconds since the last access, at a resolution of one second.
     pub(super) fn idle_ms(clock: u32, now_ms: u64) -> u64 {
-        let now = u64::from(second(now_ms));
-        (now + CLOCK_SECONDS - u64::from(clock)) % CLOCK_SECONDS * 1000
+        let now = u64::from(lru_clock_seconds(now_ms));
+        (now + LRU_CLOCK_PERIOD_SECONDS - u64::from(clock)) % LRU_CLOCK_PERIOD_SECONDS * 1000
     }
 
     /// Returns whether the entry's access clock (or its expiry, under `volatile-ttl`) is unchanged since it was sampled
     /// as `candidate`.
     fn is_candidate_current(&self, candidate: &Candidate, entry: &Entry, now_ms: u64) -> bool {
         match self.kind.order() {
-            Order::Idle | Order::Frequency => entry.clock() == candidate.clock,
-            Order::Expiry | Order::Random => self.score(entry, now_ms) == candidate.score,
+            EvictionOrder::Idle | EvictionOrder::Frequency => entry.clock() == candidate.clock,
+            EvictionOrder::Expiry | EvictionOrder::Random => self.score(entry, now_ms) == candidate.score,
         }
     }
 
     /// Returns the eviction score. Entries with higher scores are evicted first.
     fn score(&self, entry: &Entry, now_ms: u64) -> u64 {
         match self.kind.order() {
-            Order::Idle => Self::idle_ms(entry.clock(), now_ms),
-            Order::Frequency => u64::from(u8::MAX - self.frequency(entry.clock(), now_ms)),
-            Order::Expiry => u64::MAX - entry.expire_at_ms().unwrap_or(u64::MAX),
-            Order::Random => 0,
+            EvictionOrder::Idle => Self::idle_ms(entry.clock(), now_ms),
+            EvictionOrder::Frequency => u64::from(u8::MAX - self.frequency(entry.clock(), now_ms)),
+            EvictionOrder::Expiry => u64::MAX - entry.expire_at_ms().unwrap_or(u64::MAX),
+            EvictionOrder::Random => 0,
         }
     }
 }
@@ -262,7 +262,7 @@ impl Sampler {
         self.pool.clear();
     }
 
-    fn offer(&mut self, candidate: Candidate) {
+    fn add_candidate(&mut self, candidate: Candidate) {
         if self.pool.iter().any(|known| known.hash == candidate.hash && known.db == candidate.db) {
             return;
         }
@@ -309,8 +309,12 @@ impl Keyspace {
             return None;
         }
         let (db, place) = match policy.kind.order() {
-            Order::Random => (0..MAX_SAMPLING_ROUNDS).find_map(|_| self.pick_any(scope, &is_unlocked))?,
-            Order::Idle | Order::Frequency | Order::Expiry => self.pick_best(policy, scope, now_ms, &is_unlocked)?,
+            EvictionOrder::Random => {
+                (0..MAX_SAMPLING_ROUNDS).find_map(|_| self.pick_random_key(scope, &is_unlocked))?
+            }
+            EvictionOrder::Idle | EvictionOrder::Frequency | EvictionOrder::Expiry => {
+                self.pick_best(policy, scope, now_ms, &is_unlocked)?
+            }
         };
         let hash = self.hasher.hash(self.tables[db].entry(place).key());
         let entry = self.remove(db, place, hash);
@@ -321,7 +325,11 @@ impl Keyspace {
     }
 
     /// Picks a random key among those that the policy may evict, visiting the databases round-robin.
-    fn pick_any(&mut self, scope: Scope, is_unlocked: &impl Fn(KeyHash) -> bool) -> Option<(usize, EntryPlace)> {
+    fn pick_random_key(
+        &mut self,
+        scope: EvictionScope,
+        is_unlocked: &impl Fn(KeyHash) -> bool,
+    ) -> Option<(usize, EntryPlace)> {
         for _ in 0..self.tables.len() {
             let db = self.sampler.next_db % self.tables.len();
             self.sampler.next_db = db + 1;
@@ -341,13 +349,13 @@ impl Keyspace {
     fn pick_best(
         &mut self,
         policy: &Policy,
-        scope: Scope,
+        scope: EvictionScope,
         now_ms: u64,
         is_unlocked: &impl Fn(KeyHash) -> bool,
     ) -> Option<(usize, EntryPlace)> {
         for _ in 0..MAX_SAMPLING_ROUNDS {
             for db in 0..self.tables.len() {
-                self.offer_samples(db, policy, scope, now_ms);
+                self.sample_candidates(db, policy, scope, now_ms);
             }
             while let Some(candidate) = self.sampler.pool.pop() {
                 let db = candidate.db as usize;
@@ -363,7 +371,7 @@ impl Keyspace {
         None
     }
 
-    fn offer_samples(&mut self, db: usize, policy: &Policy, scope: Scope, now_ms: u64) {
+    fn sample_candidates(&mut self, db: usize, policy: &Policy, scope: EvictionScope, now_ms: u64) {
         let table = &self.tables[db];
         let wanted = policy.samples.max(1).min(scope.size(table));
         let per_segment = if table.segments() == 1 { wanted } else { SAMPLES_PER_SEGMENT };
@@ -381,23 +389,23 @@ impl Keyspace {
                     continue;
                 }
                 let hash = self.hasher.hash(entry.key());
-                self.sampler.offer(Candidate { score, hash, clock: entry.clock(), db: db as u32 });
+                self.sampler.add_candidate(Candidate { score, hash, clock: entry.clock(), db: db as u32 });
             }
         }
     }
 }
 
 /// Picks a random segment with at least one key that the policy may evict.
-fn pick_segment(table: &Table, rng: &mut Rng, scope: Scope) -> Option<u32> {
+fn pick_segment(table: &Table, rng: &mut Rng, scope: EvictionScope) -> Option<u32> {
     match table.pick_segment(rng) {
-        Some(number) if scope.has(table.segment(number)) => Some(number),
-        Some(_) | None if scope == Scope::Volatile => table.find_volatile_segment(rng),
-        Some(_) | None => table.walk_to_segment(rng),
+        Some(number) if scope.has_evictable_key(table.segment(number)) => Some(number),
+        Some(_) | None if scope == EvictionScope::Volatile => table.find_volatile_segment(rng),
+        Some(_) | None => table.find_non_empty_segment(rng),
     }
 }
 
 /// Iterates over the indexes of a segment's evictable entries, starting at a random index and wrapping around.
-fn sample<'a>(segment: &'a Segment, rng: &mut Rng, scope: Scope) -> impl Iterator<Item = usize> + 'a {
+fn sample<'a>(segment: &'a Segment, rng: &mut Rng, scope: EvictionScope) -> impl Iterator<Item = usize> + 'a {
     let buckets = segment.len();
     let start = rng.below(buckets);
     (start..buckets)

@@ -8,7 +8,12 @@ fn policy(kind: PolicyKind) -> Policy {
     Policy { kind, ..Policy::default() }
 }
 
-fn filled(kind: PolicyKind, keys: usize, expiry: impl Fn(usize) -> Expiry, now: impl Fn(usize) -> u64) -> Keyspace {
+fn filled_keyspace(
+    kind: PolicyKind,
+    keys: usize,
+    expiry: impl Fn(usize) -> Expiry,
+    now: impl Fn(usize) -> u64,
+) -> Keyspace {
     let mut space = Keyspace::new(0..SLOTS, 4, 77);
     let policy = policy(kind);
     for n in 0..keys {
@@ -24,7 +29,7 @@ fn evict(space: &mut Keyspace, policy: &Policy, count: usize, now_ms: u64) -> Ve
 
 #[test]
 fn nothing_is_evicted_under_noeviction_or_out_of_scope() {
-    let mut space = filled(PolicyKind::NoEviction, 100, |_| Expiry::None, |_| 0);
+    let mut space = filled_keyspace(PolicyKind::NoEviction, 100, |_| Expiry::None, |_| 0);
     for kind in [PolicyKind::NoEviction, PolicyKind::VolatileLru, PolicyKind::VolatileRandom, PolicyKind::VolatileTtl] {
         assert!(space.evict_one(&policy(kind), 0, |_| true).is_none());
     }
@@ -32,10 +37,10 @@ fn nothing_is_evicted_under_noeviction_or_out_of_scope() {
 }
 
 #[test]
-fn every_policy_empties_its_scope() {
+fn every_policy_can_evict_all_eligible_keys() {
     for kind in PolicyKind::ALL.into_iter().filter(|kind| *kind != PolicyKind::NoEviction) {
         let expiry = |n| if n % 5 == 0 { Expiry::AtMs(DAY_MS + n as u64) } else { Expiry::None };
-        let mut space = filled(kind, 3000, expiry, |_| 0);
+        let mut space = filled_keyspace(kind, 3000, expiry, |_| 0);
         let gone = evict(&mut space, &policy(kind), usize::MAX, 1000);
         if kind.name().starts_with("allkeys") {
             assert_eq!(gone.len(), 3000, "{}", kind.name());
@@ -51,7 +56,7 @@ fn every_policy_empties_its_scope() {
 #[test]
 fn idle_keys_are_evicted_first() {
     let kind = PolicyKind::AllKeysLru;
-    let mut space = filled(kind, 4000, |_| Expiry::None, |n| n as u64 * 1000);
+    let mut space = filled_keyspace(kind, 4000, |_| Expiry::None, |n| n as u64 * 1000);
     let gone = evict(&mut space, &policy(kind), 1000, 4_000_000);
     let old = gone.iter().filter(|n| **n < 1500).count();
     assert!(old > 900, "{old} of 1000");
@@ -60,10 +65,10 @@ fn idle_keys_are_evicted_first() {
 }
 
 #[test]
-fn a_candidate_that_is_used_is_spared() {
+fn a_candidate_accessed_after_sampling_is_not_evicted() {
     let kind = PolicyKind::AllKeysLru;
     let policy = policy(kind);
-    let mut space = filled(kind, 10, |_| Expiry::None, |n| n as u64 * 1000);
+    let mut space = filled_keyspace(kind, 10, |_| Expiry::None, |n| n as u64 * 1000);
     assert_eq!(evict(&mut space, &Policy { samples: 10, ..policy }, 1, 100_000), [0]);
     assert!(space.view(1, 200_000, &policy).touch(b"1"));
     assert_eq!(evict(&mut space, &Policy { samples: 10, ..policy }, 1, 200_000), [2]);
@@ -72,7 +77,7 @@ fn a_candidate_that_is_used_is_spared() {
 #[test]
 fn keys_that_expire_soonest_are_evicted_first() {
     let kind = PolicyKind::VolatileTtl;
-    let mut space = filled(kind, 4000, |n| Expiry::AtMs(DAY_MS + n as u64), |_| 0);
+    let mut space = filled_keyspace(kind, 4000, |n| Expiry::AtMs(DAY_MS + n as u64), |_| 0);
     let gone = evict(&mut space, &policy(kind), 1000, 0);
     assert!(gone.iter().filter(|n| **n < 1500).count() > 900);
 }
@@ -81,7 +86,7 @@ fn keys_that_expire_soonest_are_evicted_first() {
 fn rarely_used_keys_are_evicted_first() {
     let kind = PolicyKind::AllKeysLfu;
     let policy = policy(kind);
-    let mut space = filled(kind, 2000, |_| Expiry::None, |_| 0);
+    let mut space = filled_keyspace(kind, 2000, |_| Expiry::None, |_| 0);
     for n in (0..2000).filter(|n| n % 2 == 0) {
         for _ in 0..200 {
             assert!(space.view(n % 2, 0, &policy).touch(format!("{n}").as_bytes()));
@@ -93,9 +98,9 @@ fn rarely_used_keys_are_evicted_first() {
 
 #[test]
 fn clocks_wrap() {
-    assert_eq!(Policy::idle_ms(second(5000), 9999), 4000);
-    let wrap_ms = CLOCK_SECONDS * 1000;
-    assert_eq!(Policy::idle_ms(second(wrap_ms - 2000), wrap_ms + 3000), 5000);
+    assert_eq!(Policy::idle_ms(lru_clock_seconds(5000), 9999), 4000);
+    let wrap_ms = LRU_CLOCK_PERIOD_SECONDS * 1000;
+    assert_eq!(Policy::idle_ms(lru_clock_seconds(wrap_ms - 2000), wrap_ms + 3000), 5000);
     let policy = policy(PolicyKind::AllKeysLfu);
     let clock = Policy::frequency_clock(100, 65_535 * 60_000);
     assert_eq!(policy.frequency(clock, 65_538 * 60_000), 97);
@@ -108,21 +113,22 @@ fn clocks_wrap() {
 fn the_counter_is_logarithmic() {
     let mut rng = Rng::new(1);
     let policy = policy(PolicyKind::AllKeysLfu);
-    let after =
-        |hits: usize, rng: &mut Rng| (0..hits).fold(NEW_FREQUENCY, |counter, _| policy.increment_counter(counter, rng));
+    let after = |hits: usize, rng: &mut Rng| {
+        (0..hits).fold(INITIAL_LFU_COUNTER, |counter, _| policy.increment_counter(counter, rng))
+    };
     // Redis documents 10, 18, 142 and 255 for 100, 1000, 100 000 and a million hits at factor 10.
     assert!((7..=13).contains(&after(100, &mut rng)));
     assert!((14..=22).contains(&after(1000, &mut rng)));
     assert!((130..=155).contains(&after(100_000, &mut rng)));
     assert_eq!(after(1_000_000, &mut rng), 255);
     let flat = Policy { lfu_log_factor: 0, ..policy };
-    assert_eq!((0..300).fold(NEW_FREQUENCY, |counter, _| flat.increment_counter(counter, &mut rng)), 255);
+    assert_eq!((0..300).fold(INITIAL_LFU_COUNTER, |counter, _| flat.increment_counter(counter, &mut rng)), 255);
 }
 
 #[test]
-fn evicted_bytes_are_those_freed() {
+fn reported_evicted_bytes_match_the_freed_memory() {
     let kind = PolicyKind::AllKeysRandom;
-    let mut space = filled(kind, 1, |_| Expiry::None, |_| 0);
+    let mut space = filled_keyspace(kind, 1, |_| Expiry::None, |_| 0);
     let evicted = space.evict_one(&policy(kind), 0, |_| true).expect("the key");
     assert_eq!((evicted.db, evicted.key(), evicted.bytes), (0, &b"0"[..], 80));
     assert!(space.evict_one(&policy(kind), 0, |_| true).is_none());

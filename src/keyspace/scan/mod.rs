@@ -39,16 +39,16 @@ const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
 /// Number of bits in a SCAN cursor: 14 for the slot and 32 from the hash. Some clients store cursors in doubles, and
 /// Lua and PHP print doubles with only 14 digits. Numbers below 2^46 survive both.
 const CURSOR_BITS: u32 = 46;
-const DROPPED_BITS: u32 = u64::BITS - CURSOR_BITS;
+const POSITION_BITS_NOT_IN_CURSOR: u32 = u64::BITS - CURSOR_BITS;
 
 /// Returns the client's cursor for the position at which a walk stopped.
 pub fn cursor_of(position: u64) -> u64 {
-    position >> DROPPED_BITS
+    position >> POSITION_BITS_NOT_IN_CURSOR
 }
 
 /// Returns the position at which a client's cursor resumes a walk. An oversized cursor maps to the end.
 pub fn position_of(cursor: u64) -> u64 {
-    cursor.saturating_mul(1 << DROPPED_BITS)
+    cursor.saturating_mul(1 << POSITION_BITS_NOT_IN_CURSOR)
 }
 
 impl Keyspace {

@@ -35,7 +35,7 @@ fn scan_all(space: &Keyspace, count: usize, now_ms: u64) -> Vec<String> {
 }
 
 #[test]
-fn finds_everything_once_without_changes() {
+fn a_scan_of_an_unchanged_keyspace_returns_each_key_once() {
     for (shard, shards) in [(0, 1), (1, 3), (2, 3), (6, 7)] {
         let slots = SlotMap::even(shards).range_of(shard);
         let mut space = Keyspace::new(slots.clone(), 1, 5);
@@ -126,7 +126,7 @@ proptest! {
 
     /// A scan returns every key that exists from its start to its end, and no key that never existed.
     #[test]
-    fn keeps_the_guarantee(seed: u64, steps in steps()) {
+    fn a_scan_returns_every_key_that_exists_throughout(seed: u64, steps in steps()) {
         let mut space = Keyspace::new(0..SLOTS, 1, seed);
         let mut present: BTreeSet<usize> = (0..2000).collect();
         present.iter().for_each(|n| put(&mut space, &name(*n), Expiry::None));

@@ -35,7 +35,7 @@ use crate::types::Object;
 /// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Extra capacity, so that the last record of a chunk usually fits without reallocation.
-const CHUNK_SLACK: usize = 4 << 10;
+const CHUNK_SLACK_BYTES: usize = 4 << 10;
 
 /// Maximum open chunks. Each database has its own, and this limit bounds memory when there are many databases.
 const MAX_OPEN_CHUNKS: usize = 8;
@@ -44,10 +44,10 @@ const MAX_OPEN_CHUNKS: usize = 8;
 pub const BACKLOG_BYTES: usize = 4 << 20;
 
 /// Number of distinct non-zero mark values.
-const MARKS: u64 = 3;
+const MARK_VALUE_COUNT: u64 = 3;
 
 /// The number of bytes that visiting one segment counts against the byte budget of a snapshot step.
-const SEGMENT_BYTES: usize = 256;
+const SEGMENT_VISIT_COST_BYTES: usize = 256;
 
 /// A table's progress in the running snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -188,7 +188,7 @@ impl Snapshot {
     /// of the segment are in the range `slots`. Returns the number of bytes written.
     fn write_segment(&mut self, db: u32, slots: RangeInclusive<u16>, segment: &mut Segment) -> usize {
         let before = self.queued_bytes;
-        let mut chunk = self.take_open(db);
+        let mut chunk = self.take_open_chunk(db);
         for entry in segment.iter_mut() {
             let mark = entry.mark();
             if mark != 0 {
@@ -203,7 +203,7 @@ impl Snapshot {
             }
             chunk = self.write_entry(chunk, &slots, entry);
         }
-        self.keep_open(chunk);
+        self.store_open_chunk(chunk);
         self.queued_bytes - before
     }
 
@@ -219,7 +219,7 @@ impl Snapshot {
         let length = chunk.bytes.len();
         self.writer.write(&mut chunk.bytes, entry);
         chunk.records += 1;
-        chunk.widen(slots);
+        chunk.widen_slot_range(slots);
         let written = chunk.bytes.len() - length;
         self.queued_bytes += written;
         self.stats.keys += 1;
@@ -250,7 +250,7 @@ impl Snapshot {
         let written = chunk.bytes.len();
         self.queued_bytes += written;
         self.stats.bytes += written as u64;
-        chunk.widen(&(large.slot..=large.slot));
+        chunk.widen_slot_range(&(large.slot..=large.slot));
         chunk.records = 1;
         chunk.open = piece == Piece::Open;
         if piece == Piece::Last {
@@ -261,7 +261,7 @@ impl Snapshot {
     }
 
     /// Takes the oldest complete chunk. The chunks of one record are always consecutive.
-    fn take_closed(&mut self) -> Option<SnapshotChunk> {
+    fn take_complete_chunk(&mut self) -> Option<SnapshotChunk> {
         let next = if self.mid_record { None } else { self.closed.pop_front() };
         let chunk = next.or_else(|| self.closed_large.pop_front())?;
         self.mid_record = chunk.open;
@@ -269,14 +269,14 @@ impl Snapshot {
     }
 
     /// Takes the database's open chunk, or creates one.
-    fn take_open(&mut self, db: u32) -> SnapshotChunk {
+    fn take_open_chunk(&mut self, db: u32) -> SnapshotChunk {
         match self.open.iter().position(|chunk| chunk.db == db) {
             Some(index) => self.open.swap_remove(index),
             None => SnapshotChunk::new(db),
         }
     }
 
-    fn keep_open(&mut self, chunk: SnapshotChunk) {
+    fn store_open_chunk(&mut self, chunk: SnapshotChunk) {
         if chunk.records == 0 {
             return;
         }
@@ -291,16 +291,16 @@ impl Snapshot {
     fn walk_next_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
         let (number, last) = table.segment_at(table.clamp_position(cut.at));
         let mut written = 0;
-        if table.is_unwritten(number) {
+        if table.is_pending_in_snapshot(number) {
             table.segment(number).iter().for_each(Entry::prefetch);
-            written = self.write_whole(hasher, table, number, cut);
+            written = self.write_whole_segment(hasher, table, number, cut);
             self.stats.walked_segments += 1;
         }
         table.cut = table.position_after(last).map(|at| SnapshotProgress { at, ..cut });
         written
     }
 
-    fn write_whole(&mut self, hasher: &Hasher, table: &mut Table, number: u32, cut: SnapshotProgress) -> usize {
+    fn write_whole_segment(&mut self, hasher: &Hasher, table: &mut Table, number: u32, cut: SnapshotProgress) -> usize {
         let slots = table.slots_of(hasher, table.segment(number));
         let segment = table.segment_mut(number);
         segment.version = cut.epoch;
@@ -327,14 +327,14 @@ impl Snapshot {
     fn write_before_change(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
         let before = self.stats.keys;
         match self.mark {
-            None => drop(self.write_whole(hasher, table, place.segment, cut)),
+            None => drop(self.write_whole_segment(hasher, table, place.segment, cut)),
             Some(mark) => {
                 let entry = table.entry_mut(place);
                 if entry.mark() != mark {
                     let slot = slots::slot_of(entry.key());
-                    let chunk = self.take_open(cut.db);
+                    let chunk = self.take_open_chunk(cut.db);
                     let chunk = self.write_entry(chunk, &(slot..=slot), entry);
-                    self.keep_open(chunk);
+                    self.store_open_chunk(chunk);
                     entry.set_mark(mark);
                 }
             }
@@ -347,10 +347,10 @@ impl SnapshotChunk {
     fn new(db: u32) -> Self {
         // An empty range.
         let slots = RangeInclusive::new(u16::MAX, 0);
-        Self { db, records: 0, slots, open: false, bytes: Vec::with_capacity(CHUNK_BYTES + CHUNK_SLACK) }
+        Self { db, records: 0, slots, open: false, bytes: Vec::with_capacity(CHUNK_BYTES + CHUNK_SLACK_BYTES) }
     }
 
-    fn widen(&mut self, slots: &RangeInclusive<u16>) {
+    fn widen_slot_range(&mut self, slots: &RangeInclusive<u16>) {
         self.slots = *self.slots.start().min(slots.start())..=*self.slots.end().max(slots.end());
     }
 }
@@ -366,8 +366,8 @@ impl Keyspace {
         for (db, table) in self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0) {
             table.cut = Some(SnapshotProgress { epoch: self.epoch, db: db as u32, at: 0 });
         }
-        let ambiguous = self.stale_marks.is_some_and(|oldest| self.epoch - oldest >= MARKS);
-        let mark = (!ambiguous).then_some((self.epoch % MARKS) as u8 + 1);
+        let ambiguous = self.stale_marks.is_some_and(|oldest| self.epoch - oldest >= MARK_VALUE_COUNT);
+        let mark = (!ambiguous).then_some((self.epoch % MARK_VALUE_COUNT) as u8 + 1);
         let writer = RecordWriter { compression, pieces, policy: *policy, now_ms };
         self.snapshot = Some(Box::new(Snapshot::new(writer, mark)));
     }
@@ -377,7 +377,7 @@ impl Keyspace {
         let Some(snapshot) = &mut self.snapshot else { return Walk::Done };
         let mut spent = 0;
         while spent < budget {
-            spent += SEGMENT_BYTES;
+            spent += SEGMENT_VISIT_COST_BYTES;
             if !snapshot.large.is_empty() {
                 spent += snapshot.write_large();
             } else if !snapshot.detached.is_empty() {
@@ -399,7 +399,7 @@ impl Keyspace {
     /// Takes the oldest complete chunk.
     pub fn take_chunk(&mut self) -> Option<SnapshotChunk> {
         let snapshot = self.snapshot.as_deref_mut()?;
-        let chunk = snapshot.take_closed()?;
+        let chunk = snapshot.take_complete_chunk()?;
         snapshot.queued_bytes -= chunk.bytes.len();
         Some(chunk)
     }
@@ -439,9 +439,9 @@ impl Keyspace {
 
     /// Stops snapshots from marking entries until one complete snapshot has cleared all old marks. Needed when entries
     /// may carry stale marks of any value.
-    pub(super) fn distrust_marks(&mut self) {
+    pub(super) fn disable_marks_until_cleared(&mut self) {
         self.stale_marks.get_or_insert(self.epoch);
-        self.epoch += MARKS;
+        self.epoch += MARK_VALUE_COUNT;
     }
 
     /// Lets a running snapshot write the entry at `place` first. Must be called before the entry is modified in any
@@ -457,7 +457,7 @@ impl Keyspace {
     #[inline]
     pub(super) fn before_insert(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
         if self.snapshot.is_some() {
-            self.mark_new(db, hash, entry);
+            self.exclude_new_entry_from_snapshot(db, hash, entry);
         }
     }
 
@@ -465,24 +465,24 @@ impl Keyspace {
     fn write_before_change(&mut self, db: usize, place: EntryPlace) {
         let table = &mut self.tables[db];
         let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
-        if table.is_unwritten(place.segment) {
+        if table.is_pending_in_snapshot(place.segment) {
             snapshot.write_before_change(&self.hasher, table, place, cut);
         }
     }
 
     #[cold]
-    fn mark_new(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
+    fn exclude_new_entry_from_snapshot(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
         let table = &mut self.tables[db];
         let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
         let number = table.segment_of(hash);
-        if !table.is_unwritten(number) {
+        if !table.is_pending_in_snapshot(number) {
             return;
         }
         match snapshot.mark {
             Some(mark) => entry.set_mark(mark),
             None => {
                 let before = snapshot.stats.keys;
-                snapshot.write_whole(&self.hasher, table, number, cut);
+                snapshot.write_whole_segment(&self.hasher, table, number, cut);
                 snapshot.stats.forced_keys += snapshot.stats.keys - before;
             }
         }

@@ -125,7 +125,7 @@ impl World {
             63..66 => drop(self.space.evict_one(&self.policy, self.now_ms, |_| true)),
             66..75 => self.check_out(db),
             75..82 => self.check_in(),
-            82..84 => self.whole(db),
+            82..84 => self.run_whole_database_operation(db),
             84..86 => self.begin(),
             86..99 => self.walk(),
             _ => drop(self.space.random_key(db, self.now_ms)),
@@ -227,7 +227,7 @@ impl World {
     }
 
     /// Runs a random operation that affects a whole database and therefore needs all key locks.
-    fn whole(&mut self, db: usize) {
+    fn run_whole_database_operation(&mut self, db: usize) {
         self.check_in_all();
         match self.rng.below(6) {
             0 => drop(self.space.flush(db)),
@@ -273,7 +273,7 @@ impl World {
 }
 
 #[test]
-fn matches_the_contents_at_the_cut_despite_concurrent_changes() {
+fn a_snapshot_has_the_contents_at_its_start_despite_concurrent_changes() {
     let (mut complete, mut forced, mut unmarked) = (0, 0, 0);
     for seed in 0..60 {
         let world = std::panic::catch_unwind(|| {
@@ -290,7 +290,7 @@ fn matches_the_contents_at_the_cut_despite_concurrent_changes() {
     assert!(complete > 60 && forced > 1000 && unmarked > 20, "too little was tried: {complete}, {forced}, {unmarked}");
 }
 
-fn filled(keys: usize) -> Keyspace {
+fn filled_keyspace(keys: usize) -> Keyspace {
     let mut space = Keyspace::new(0..SLOTS, DATABASES, 7);
     let policy = Policy::default();
     for n in 0..keys {
@@ -301,12 +301,12 @@ fn filled(keys: usize) -> Keyspace {
 }
 
 #[test]
-fn the_cut_touches_no_segment_and_empty_databases_end_at_once() {
-    let mut space = filled(20_000);
+fn starting_a_snapshot_touches_no_segment_and_empty_databases_finish_at_once() {
+    let mut space = filled_keyspace(20_000);
     space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     assert_eq!((space.queued_bytes(), space.snapshot_stats()), (0, SnapshotStats::default()));
     for table in &space.tables {
-        let unwritten = (0..table.segments() as u32).filter(|number| table.is_unwritten(*number)).count();
+        let unwritten = (0..table.segments() as u32).filter(|number| table.is_pending_in_snapshot(*number)).count();
         assert_eq!(unwritten, if table.len() > 0 { table.segments() } else { 0 });
         assert!((0..table.segments() as u32).all(|number| table.segment(number).version == 0));
     }
@@ -323,7 +323,7 @@ fn the_cut_touches_no_segment_and_empty_databases_end_at_once() {
 
 #[test]
 fn a_flushed_table_is_written_and_freed_incrementally() {
-    let mut space = filled(20_000);
+    let mut space = filled_keyspace(20_000);
     let before = contents(&space);
     space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     space.snapshot_some(100_000);
@@ -412,8 +412,8 @@ fn overwrite(space: &mut Keyspace, keys: usize) {
 }
 
 #[test]
-fn a_change_writes_its_key_and_no_more() {
-    let mut space = filled(10_000);
+fn a_change_makes_the_snapshot_write_only_the_changed_key() {
+    let mut space = filled_keyspace(10_000);
     let before = contents(&space);
     space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     for _ in 0..3 {
@@ -426,7 +426,7 @@ fn a_change_writes_its_key_and_no_more() {
 
 #[test]
 fn stale_marks_are_never_mistaken_for_current_ones() {
-    let mut space = filled(5000);
+    let mut space = filled_keyspace(5000);
     let mut with_marks = Vec::new();
     for _ in 0..8 {
         space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
@@ -496,10 +496,10 @@ fn read_large(chunks: Vec<SnapshotChunk>) -> HashMap<(u32, Vec<u8>), Value> {
 }
 
 #[test]
-fn large_values_are_written_in_pieces_as_of_the_cut() {
+fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
     let policy = Policy::default();
     for pieces in [SplitMode::Whole, SplitMode::Parts] {
-        let mut space = filled(500);
+        let mut space = filled_keyspace(500);
         let sizes = [("a", 30_000), ("b", 20_000), ("c", 10_000), ("gone", 15_000)];
         sizes.iter().for_each(|(key, members)| large_set(&mut space, 0, key, *members));
         large_set(&mut space, 1, "flushed", 12_000);
@@ -544,9 +544,9 @@ fn large_values_are_written_in_pieces_as_of_the_cut() {
 }
 
 #[test]
-fn marks_and_versions_of_another_shard_hide_no_key() {
+fn keys_moved_from_another_shard_are_all_in_the_next_snapshot() {
     let policy = Policy::default();
-    for earlier in 0..=MARKS {
+    for earlier in 0..=MARK_VALUE_COUNT {
         let [mut giver, mut taker] = [(); 2].map(|()| Keyspace::new(0..SLOTS, 1, 7));
         for _ in 0..=earlier {
             giver.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);

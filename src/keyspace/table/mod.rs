@@ -64,7 +64,7 @@ impl Table {
     pub(super) fn new(slots: &Range<u16>) -> Self {
         let mut segments = Arena::new();
         let only = segments.insert(Segment::default());
-        let (first, last) = positions(slots);
+        let (first, last) = position_bounds(slots);
         Self {
             directory: Directory::new(only, first, last),
             segments,
@@ -117,7 +117,7 @@ impl Table {
     /// Returns the segment at `position` and the last position that it covers, which may be beyond the shard's range.
     pub(super) fn segment_at(&self, position: u64) -> (u32, u64) {
         let number = self.directory.find(position);
-        (number, position | self.segments.get(number).free_bits())
+        (number, position | self.segments.get(number).varying_bits_mask())
     }
 
     /// Returns the position after `last`, or `None` at the end of the table's range.
@@ -133,13 +133,13 @@ impl Table {
     /// Iterates over the segments that may hold keys of these slots, each with the slots that it fully or partly
     /// covers.
     pub(super) fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {
-        let mut at = self.start_position(positions(&slots).0);
+        let mut at = self.start_position(position_bounds(&slots).0);
         std::iter::from_fn(move || {
             let position = at.filter(|position| slots.contains(&slot_at(*position)))?;
             let (number, last) = self.segment_at(position);
             let segment = self.segment(number);
             at = self.position_after(last);
-            Some((segment, slot_at(position & !segment.free_bits())..=slot_at(last)))
+            Some((segment, slot_at(position & !segment.varying_bits_mask())..=slot_at(last)))
         })
     }
 
@@ -166,12 +166,12 @@ impl Table {
     /// Returns the range of slots that a segment's keys can be in.
     pub(super) fn slots_of(&self, hasher: &Hasher, segment: &Segment) -> RangeInclusive<u16> {
         let position = segment.iter().next().map_or(0, |entry| hasher.position(entry.key()));
-        let free = if segment.len() > 0 { segment.free_bits() } else { u64::MAX };
+        let free = if segment.len() > 0 { segment.varying_bits_mask() } else { u64::MAX };
         slot_at(self.clamp_position(position & !free))..=slot_at(self.clamp_position(position | free))
     }
 
     /// Returns whether the running snapshot has yet to write the segment.
-    pub(super) fn is_unwritten(&self, number: u32) -> bool {
+    pub(super) fn is_pending_in_snapshot(&self, number: u32) -> bool {
         self.cut.is_some_and(|cut| self.segments.get(number).version < cut.epoch)
     }
 
@@ -190,11 +190,11 @@ impl Table {
     /// Prefetches the entries of these keys. See the `prefetch` module.
     pub(super) fn prefetch(&self, keys: &[KeyHash]) {
         for keys in keys.chunks(prefetch::PREFETCH_BATCH) {
-            self.prefetch_some(keys);
+            self.prefetch_batch(keys);
         }
     }
 
-    fn prefetch_some(&self, keys: &[KeyHash]) {
+    fn prefetch_batch(&self, keys: &[KeyHash]) {
         let mut segments = [0; prefetch::PREFETCH_BATCH];
         for (segment, key) in segments.iter_mut().zip(keys) {
             *segment = self.directory.find(key.position());
@@ -236,7 +236,7 @@ impl Table {
     pub(super) fn insert(&mut self, hasher: &Hasher, hash: KeyHash, entry: Entry) -> EntryPlace {
         let position = hash.position();
         let mut number = self.directory.find(position);
-        while self.segments.get(number).len() >= MAX_SEGMENT_LEN && self.segments.get(number).free_bits() > 0 {
+        while self.segments.get(number).len() >= MAX_SEGMENT_LEN && self.segments.get(number).varying_bits_mask() > 0 {
             number = self.split(hasher, position, number);
         }
         if let Some(at_ms) = entry.expire_at_ms() {
@@ -254,7 +254,7 @@ impl Table {
     /// Splits the segment at `position`, and returns the half that covers `position`.
     #[cold]
     fn split(&mut self, hasher: &Hasher, position: u64, number: u32) -> u32 {
-        let free = self.segments.get(number).free_bits();
+        let free = self.segments.get(number).varying_bits_mask();
         // Choose the split bit from only those positions of the segment that are within the shard's range.
         let bit = (self.clamp_position(position & !free) ^ self.clamp_position(position | free)).leading_zeros() as u8;
         let segment = self.segments.get_mut(number);
@@ -263,7 +263,7 @@ impl Table {
         self.segment_table_bytes = self.segment_table_bytes - before + segment.table_bytes() + upper.table_bytes();
         let moved = upper.volatile() as u32;
         let upper = self.segments.insert(upper);
-        self.move_volatile(number, upper, moved);
+        self.move_volatile_count(number, upper, moved);
         self.directory.split(position, bit, upper);
         self.directory.find(position)
     }
@@ -298,17 +298,17 @@ impl Table {
         // half of that. It tries only when its length is a multiple of 4, because reading the neighbour costs a cache
         // miss.
         if len <= MAX_MERGED_LEN / 2 && len.is_multiple_of(4) {
-            self.merge_around(position);
+            self.merge_with_neighbours(position);
         }
     }
 
     #[cold]
-    fn merge_around(&mut self, position: u64) {
+    fn merge_with_neighbours(&mut self, position: u64) {
         loop {
             let number = self.directory.find(position);
             let depth = self.segments.get(number).depth;
             let Neighbour::Segment(other) = self.directory.neighbour(position, depth) else { return };
-            if self.is_unwritten(number) != self.is_unwritten(other) {
+            if self.is_pending_in_snapshot(number) != self.is_pending_in_snapshot(other) {
                 return;
             }
             let (segment, neighbour) = self.segments.pair_mut(number, other);
@@ -318,11 +318,11 @@ impl Table {
             let before = segment.table_bytes() + neighbour.table_bytes();
             let moved = neighbour.volatile() as u32;
             segment.merge(std::mem::take(neighbour));
-            segment.depth = self.directory.least_depth(position, depth - 1);
+            segment.depth = self.directory.required_depth(position, depth - 1);
             let together = segment.depth;
             self.segment_table_bytes = self.segment_table_bytes - before + segment.table_bytes();
             self.segments.remove(other);
-            self.move_volatile(other, number, moved);
+            self.move_volatile_count(other, number, moved);
             self.directory.merge(position, depth, together, number);
         }
     }
@@ -332,17 +332,17 @@ impl Table {
     pub(super) fn assign(&mut self, place: EntryPlace, value: NewStr<'_>, expire_at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).assign(value, expire_at_ms);
-        self.recount(place, old, expire_at_ms);
+        self.update_expiry_counts(place, old, expire_at_ms);
     }
 
     pub(super) fn set_expire_at_ms(&mut self, place: EntryPlace, at_ms: Option<u64>) {
         let old = self.entry(place).expire_at_ms();
         self.entry_mut(place).set_expire_at_ms(at_ms);
-        self.recount(place, old, at_ms);
+        self.update_expiry_counts(place, old, at_ms);
     }
 
     #[inline]
-    fn recount(&mut self, place: EntryPlace, old: Option<u64>, new: Option<u64>) {
+    fn update_expiry_counts(&mut self, place: EntryPlace, old: Option<u64>, new: Option<u64>) {
         if old == new {
             return;
         }
@@ -370,7 +370,7 @@ impl Table {
         self.expiry_sum_ms -= u128::from(capped_expiry(at_ms));
     }
 
-    fn move_volatile(&mut self, from: u32, to: u32, count: u32) {
+    fn move_volatile_count(&mut self, from: u32, to: u32, count: u32) {
         if count > 0 {
             *self.chunk_volatile_mut(from) -= count;
             *self.chunk_volatile_mut(to) += count;
@@ -388,9 +388,9 @@ impl Table {
     }
 
     /// Recomputes and returns the segment's earliest expiry, after its expired entries were removed.
-    pub(super) fn tighten_earliest(&mut self, number: u32) -> u64 {
+    pub(super) fn recompute_earliest_expiry(&mut self, number: u32) -> u64 {
         let segment = self.segments.get_mut(number);
-        segment.tighten_earliest();
+        segment.recompute_earliest_expiry();
         segment.earliest_ms
     }
 
@@ -398,7 +398,7 @@ impl Table {
     /// it gives every entry of the table the same chance. Returns `None` if all attempts fail.
     pub(super) fn pick_segment(&self, rng: &mut Rng) -> Option<u32> {
         for _ in 0..MAX_RANDOM_PICKS {
-            let Some(number) = self.segments.pick(rng.next_u64()) else { continue };
+            let Some(number) = self.segments.pick_random_cell(rng.next_u64()) else { continue };
             if rng.below(MAX_SEGMENT_LEN) < self.segments.get(number).len() {
                 return Some(number);
             }
@@ -407,7 +407,7 @@ impl Table {
     }
 
     /// Returns the first non-empty segment from a random position onwards, wrapping around.
-    pub(super) fn walk_to_segment(&self, rng: &mut Rng) -> Option<u32> {
+    pub(super) fn find_non_empty_segment(&self, rng: &mut Rng) -> Option<u32> {
         let (first, range) = (self.directory.first(), self.directory.last() - self.directory.first());
         let start = first + ((u128::from(rng.next_u64()) * u128::from(range)) >> 64) as u64;
         let mut at = start;
@@ -445,7 +445,7 @@ impl Table {
         }
         let segment = match self.pick_segment(rng) {
             Some(number) => number,
-            None => self.walk_to_segment(rng)?,
+            None => self.find_non_empty_segment(rng)?,
         };
         Some(EntryPlace { segment, bucket: rng.below(self.segment(segment).len()) })
     }
@@ -475,7 +475,7 @@ impl Table {
 
 /// Returns the first and last position of a slot range. An empty range is treated as one adjacent slot, because a table
 /// always covers at least one slot.
-fn positions(slots: &Range<u16>) -> (u64, u64) {
+fn position_bounds(slots: &Range<u16>) -> (u64, u64) {
     let first = slots.start.min(SLOTS - 1);
     (first_position(first), first_position(first.max(slots.end.saturating_sub(1))) | (first_position(1) - 1))
 }

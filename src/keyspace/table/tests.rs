@@ -14,11 +14,11 @@ impl Table {
         loop {
             let (number, last) = self.segment_at(at);
             let segment = self.segment(number);
-            let start = last & !segment.free_bits();
+            let start = last & !segment.varying_bits_mask();
             assert!(start == at || at == first && start < at, "each begins where the one before ends");
-            assert_eq!(self.directory.least_depth(at, segment.depth), segment.depth);
+            assert_eq!(self.directory.required_depth(at, segment.depth), segment.depth);
             assert_eq!(self.directory.find(last.min(end)), number);
-            if segment.free_bits() > 0 {
+            if segment.varying_bits_mask() > 0 {
                 assert!(segment.len() <= MAX_SEGMENT_LEN);
             }
             let slots = self.slots_of(hasher, segment);
@@ -54,7 +54,7 @@ impl Table {
     }
 }
 
-fn fill(table: &mut Table, hasher: &Hasher, key: impl AsRef<[u8]>, expiry: Option<u64>) {
+fn insert_key(table: &mut Table, hasher: &Hasher, key: impl AsRef<[u8]>, expiry: Option<u64>) {
     let key = key.as_ref();
     let hash = hasher.hash(key);
     assert_eq!(table.find(hash, key), None);
@@ -62,13 +62,13 @@ fn fill(table: &mut Table, hasher: &Hasher, key: impl AsRef<[u8]>, expiry: Optio
     assert_eq!(table.entry(place).key(), key);
 }
 
-fn empty(table: &mut Table, hasher: &Hasher, key: impl AsRef<[u8]>) {
+fn remove_key(table: &mut Table, hasher: &Hasher, key: impl AsRef<[u8]>) {
     let hash = hasher.hash(key.as_ref());
     let place = table.find(hash, key.as_ref()).expect("the key");
     assert_eq!(table.remove(place, hash).key(), key.as_ref());
 }
 
-fn owned(slots: &Range<u16>, name: &str, count: usize) -> Vec<String> {
+fn keys_in_slots(slots: &Range<u16>, name: &str, count: usize) -> Vec<String> {
     let keys = (0..).map(|n| format!("{name}:{n}"));
     keys.filter(|key| slots.contains(&crate::slots::slot_of(key.as_bytes()))).take(count).collect()
 }
@@ -79,9 +79,9 @@ fn grows_and_shrinks_back_to_empty() {
         let slots = SlotMap::even(shards).range_of(shard);
         let hasher = Hasher::new(shard as u64);
         let mut table = Table::new(&slots);
-        let keys = owned(&slots, "key", 40_000);
+        let keys = keys_in_slots(&slots, "key", 40_000);
         for (n, key) in keys.iter().enumerate() {
-            fill(&mut table, &hasher, key, (n % 3 == 0).then_some(n as u64));
+            insert_key(&mut table, &hasher, key, (n % 3 == 0).then_some(n as u64));
             if n % 8000 == 0 {
                 table.check(&hasher);
             }
@@ -91,7 +91,7 @@ fn grows_and_shrinks_back_to_empty() {
         let full = table.overhead_bytes();
         assert!(full < keys.len() * 20, "{full}");
         for (n, key) in keys.iter().enumerate() {
-            empty(&mut table, &hasher, key);
+            remove_key(&mut table, &hasher, key);
             if n % 8000 == 0 {
                 table.check(&hasher);
             }
@@ -167,12 +167,12 @@ proptest! {
             match step {
                 Step::Add(first, count) => for n in (first..first + count).filter(fits) {
                     if present.insert(n) {
-                        fill(&mut tables[owner(&map, n)], &hasher, name(n), (n % 5 == 0).then_some(n as u64));
+                        insert_key(&mut tables[owner(&map, n)], &hasher, name(n), (n % 5 == 0).then_some(n as u64));
                     }
                 },
                 Step::Remove(first, count) => for n in first..first + count {
                     if present.remove(&n) {
-                        empty(&mut tables[owner(&map, n)], &hasher, name(n));
+                        remove_key(&mut tables[owner(&map, n)], &hasher, name(n));
                     }
                 },
                 Step::Move(slot, pins) => {
@@ -203,12 +203,12 @@ fn all_keys_in_one_slot() {
     let mut table = Table::new(&(0..SLOTS));
     let count = 500_000;
     for n in 0..count {
-        fill(&mut table, &hasher, format!("{{tag}}{n}"), None);
+        insert_key(&mut table, &hasher, format!("{{tag}}{n}"), None);
     }
     table.check(&hasher);
     assert!(table.overhead_bytes() < count * 24);
     for n in 0..count {
-        empty(&mut table, &hasher, format!("{{tag}}{n}"));
+        remove_key(&mut table, &hasher, format!("{{tag}}{n}"));
     }
     table.check(&hasher);
     assert_eq!(table.segments(), 1);
@@ -236,13 +236,13 @@ fn all_keys_at_one_position() {
 }
 
 #[test]
-fn picks_are_fair() {
+fn random_picks_are_nearly_uniform() {
     let hasher = Hasher::new(3);
     let mut table = Table::new(&(0..SLOTS));
     // Half of the keys are in one slot, and half are spread out.
     let keys = 2000;
     for n in 0..keys {
-        fill(&mut table, &hasher, if n % 2 == 0 { format!("{{tag}}{n}") } else { format!("spread:{n}") }, None);
+        insert_key(&mut table, &hasher, if n % 2 == 0 { format!("{{tag}}{n}") } else { format!("spread:{n}") }, None);
     }
     let mut rng = Rng::new(11);
     let mut picked = std::collections::HashMap::<Vec<u8>, usize>::new();
@@ -257,15 +257,15 @@ fn picks_are_fair() {
 }
 
 #[test]
-fn rare_expiries_are_found() {
+fn the_few_keys_with_an_expiry_are_found_in_a_large_table() {
     let hasher = Hasher::new(3);
     let mut table = Table::new(&(0..SLOTS));
     for n in 0..50_000 {
-        fill(&mut table, &hasher, format!("key:{n}"), (n == 31_000).then_some(7));
+        insert_key(&mut table, &hasher, format!("key:{n}"), (n == 31_000).then_some(7));
     }
     let number = table.find_volatile_segment(&mut Rng::new(1)).expect("the segment");
     assert_eq!(table.segment(number).volatile(), 1);
-    empty(&mut table, &hasher, "key:31000");
+    remove_key(&mut table, &hasher, "key:31000");
     assert_eq!(table.find_volatile_segment(&mut Rng::new(1)), None);
 }
 
@@ -314,7 +314,8 @@ fn million_keys() {
 fn a_large_table_moves_by_whole_segments_in_either_direction() {
     let hasher = Hasher::new(7);
     let mut tables = [Table::new(&(0..SLOTS)), Table::new(&(SLOTS..SLOTS))];
-    (0..100_000).for_each(|n| fill(&mut tables[0], &hasher, name(n), (n % 5 == 0).then_some(u64::MAX >> (1 + n % 60))));
+    (0..100_000)
+        .for_each(|n| insert_key(&mut tables[0], &hasher, name(n), (n % 5 == 0).then_some(u64::MAX >> (1 + n % 60))));
     let (segments, tagged, mut map) = (tables[0].segments(), slot_of(b"tag"), map_of(0..SLOTS, SLOTS));
     let exact = tables[0].transfers_of(&(tagged..tagged + 1), usize::MAX);
     assert!((exact / 2..=2 * exact).contains(&tables[0].estimate_transfers(tagged)));

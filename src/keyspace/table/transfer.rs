@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::{EntryPlace, Table, positions};
+use super::{EntryPlace, Table, position_bounds};
 use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::{Hasher, KeyHash, first_position};
 use crate::keyspace::segment::Segment;
@@ -15,7 +15,7 @@ use crate::slots::{SLOT_BITS, SlotSet, slot_of};
 
 /// Keys in transit between two tables.
 #[derive(Debug, Default)]
-pub(crate) struct Detached {
+pub(crate) struct DetachedKeys {
     /// Whole segments, each with the first position that it covers.
     segments: Vec<(u64, Segment)>,
     /// The earliest field expiry of hashes in those segments.
@@ -57,13 +57,13 @@ impl Table {
     }
 
     /// Removes the keys of these slots. [`Table::change_slots`] frees the empty segments that remain.
-    pub(crate) fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> Detached {
-        let (first, last) = positions(slots);
-        let mut detached = Detached::default();
+    pub(crate) fn detach(&mut self, hasher: &Hasher, slots: &Range<u16>) -> DetachedKeys {
+        let (first, last) = position_bounds(slots);
+        let mut detached = DetachedKeys::default();
         let mut at = self.start_position(first).filter(|_| !slots.is_empty());
         while let Some(position) = at.filter(|position| *position <= last) {
             let (number, end) = self.segment_at(position);
-            let start = position & !self.segment(number).free_bits();
+            let start = position & !self.segment(number).varying_bits_mask();
             if start < first || end > last {
                 self.detach_entries(hasher, number, slots, &mut detached.entries);
             } else if self.segment(number).len() > 0 {
@@ -102,9 +102,13 @@ impl Table {
     }
 
     /// Adds the keys of slots that this table has gained through [`Table::change_slots`].
-    pub(crate) fn attach(&mut self, hasher: &Hasher, Detached { segments, field_expiries, mut entries }: Detached) {
+    pub(crate) fn attach(
+        &mut self,
+        hasher: &Hasher,
+        DetachedKeys { segments, field_expiries, mut entries }: DetachedKeys,
+    ) {
         for (start, segment) in segments {
-            match self.make_empty_segment(hasher, start, start | segment.free_bits()) {
+            match self.make_empty_segment(hasher, start, start | segment.varying_bits_mask()) {
                 Some(number) => drop(self.replace_segment(number, segment)),
                 None => entries.extend(segment.into_entries()),
             }
@@ -123,8 +127,10 @@ impl Table {
         let mut number = self.directory.find(first);
         loop {
             let segment = self.segment(number);
-            let (start, end) =
-                (self.clamp_position(first & !segment.free_bits()), self.clamp_position(first | segment.free_bits()));
+            let (start, end) = (
+                self.clamp_position(first & !segment.varying_bits_mask()),
+                self.clamp_position(first | segment.varying_bits_mask()),
+            );
             if start == first && end <= last {
                 return (end == last && segment.len() == 0).then_some(number);
             }
@@ -163,7 +169,7 @@ impl Table {
     }
 
     fn set_range(&mut self, slots: &Range<u16>) {
-        let (first, last) = positions(slots);
+        let (first, last) = position_bounds(slots);
         let (from, to) = (self.directory.first().max(first), self.directory.last().min(last));
         debug_assert!(self.cut.is_none(), "a snapshot has yet to write the table");
         if from > to || self.len == 0 {
@@ -171,23 +177,23 @@ impl Table {
             *self = Table::new(slots);
             return;
         }
-        for number in self.directory.narrow(from, to) {
+        for number in self.directory.narrow_range(from, to) {
             let segment = self.segments.remove(number);
             debug_assert_eq!(segment.len(), 0, "keys of other shards");
             self.segment_table_bytes -= segment.table_bytes();
         }
         for end in [from, to] {
             let segment = self.segments.get_mut(self.directory.find(end));
-            segment.depth = self.directory.least_depth(end, segment.depth);
+            segment.depth = self.directory.required_depth(end, segment.depth);
         }
         let mut above = self.segment_at(to).1;
-        let mut below = from & !self.segment(self.directory.find(from)).free_bits();
-        self.directory.widen(first, last);
+        let mut below = from & !self.segment(self.directory.find(from)).varying_bits_mask();
+        self.directory.widen_range(first, last);
         while above < last {
-            above = self.cover(above + 1, |start, free| start | free);
+            above = self.add_empty_segment_at_border(above + 1, |start, free| start | free);
         }
         while below > first {
-            below = self.cover(below, |end, free| (end - 1) & !free);
+            below = self.add_empty_segment_at_border(below, |end, free| (end - 1) & !free);
         }
         self.directory.finish_range_change();
         self.walk_at = 0;
@@ -195,20 +201,20 @@ impl Table {
 
     /// Merges the empty segments left by slots that moved away from the middle of the table's range.
     fn merge_within(&mut self, slots: &Range<u16>) {
-        let (first, last) = positions(slots);
+        let (first, last) = position_bounds(slots);
         let mut at = self.start_position(first);
         while let Some(position) = at.filter(|position| *position <= last) {
-            self.merge_around(position);
+            self.merge_with_neighbours(position);
             at = self.position_after(self.segment_at(position).1);
         }
     }
 
     /// Adds an empty segment next to the position `border`, as large as the alignment of `border` allows. Returns the
     /// position at the segment's other end, which the `end` closure computes.
-    fn cover(&mut self, border: u64, end: impl Fn(u64, u64) -> u64) -> u64 {
+    fn add_empty_segment_at_border(&mut self, border: u64, end: impl Fn(u64, u64) -> u64) -> u64 {
         let depth = (u64::BITS - border.trailing_zeros()) as u8;
         let number = self.segments.insert(Segment::of_depth(depth));
-        let end = end(border, self.segment(number).free_bits());
+        let end = end(border, self.segment(number).varying_bits_mask());
         self.directory.put(end, depth, number);
         end
     }

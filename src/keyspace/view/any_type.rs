@@ -1,7 +1,7 @@
 //! Operations on whole values of any type (moving, exporting, importing), and a key's metadata.
 
 use super::KeyView;
-use crate::keyspace::entry::{EMBEDDED_BYTES, Entry, RAW};
+use crate::keyspace::entry::{EMBEDDED_BYTES, Entry, RAW_ENCODING_NAME};
 use crate::keyspace::eviction::Policy;
 use crate::types::value::{DetachedValue, Expiry, Meta, NewCollection, NewStr, Value};
 
@@ -11,8 +11,8 @@ impl KeyView<'_> {
         let place = self.lookup(key)?;
         let hash = self.hash(key);
         let entry = self.remove_at(hash, key, place);
-        self.modified(hash, key);
-        let (raw, expire_at_ms) = (entry.encoding() == RAW, entry.expire_at_ms());
+        self.record_modification(hash, key);
+        let (raw, expire_at_ms) = (entry.encoding() == RAW_ENCODING_NAME, entry.expire_at_ms());
         Some(DetachedValue { value: entry.into_value(), raw, expire_at_ms })
     }
 
@@ -21,7 +21,7 @@ impl KeyView<'_> {
     pub fn copy(&mut self, key: &[u8]) -> Option<DetachedValue> {
         let place = self.lookup(key)?;
         let entry = self.table().entry_mut(place);
-        let (raw, expire_at_ms) = (entry.encoding() == RAW, entry.expire_at_ms());
+        let (raw, expire_at_ms) = (entry.encoding() == RAW_ENCODING_NAME, entry.expire_at_ms());
         Some(DetachedValue { value: entry.shared_value(), raw, expire_at_ms })
     }
 
@@ -53,8 +53,8 @@ impl KeyView<'_> {
         let hash = self.hash(key);
         let entry = Entry::of_collection(hash.tag(), key, value, expire_at_ms, self.policy.new_clock(self.now_ms));
         self.insert_entry(hash, entry);
-        self.created(hash, key);
-        self.modified(hash, key);
+        self.record_creation(hash, key);
+        self.record_modification(hash, key);
     }
 
     /// Returns the metadata for OBJECT and MEMORY USAGE. Updates neither statistics nor the access clock.

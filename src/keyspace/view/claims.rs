@@ -7,7 +7,7 @@ use crate::keyspace::space::Keyspace;
 
 /// The keyspace that holds the most recently accessed key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Home {
+pub(super) enum KeyLocation {
     /// This shard's own keyspace.
     Here,
     /// The keyspace of keys borrowed from other shards.
@@ -17,23 +17,23 @@ pub(super) enum Home {
 }
 
 impl KeyView<'_> {
-    pub(super) fn home_of(&self, hash: KeyHash) -> Home {
+    pub(super) fn location_of(&self, hash: KeyHash) -> KeyLocation {
         if self.space.is_stray(self.db, hash) {
-            Home::Strays
+            KeyLocation::Strays
         } else if self.space.slots.contains(hash.slot) {
-            Home::Here
+            KeyLocation::Here
         } else if self.borrowed.as_ref().is_some_and(|borrowed| borrowed.claims.has(self.db, hash)) {
-            Home::Borrowed
+            KeyLocation::Borrowed
         } else {
-            Home::Strays
+            KeyLocation::Strays
         }
     }
 
     /// Selects the keyspace for a key that may belong to another shard.
     #[inline]
-    pub(super) fn find_home(&mut self, hash: KeyHash, key: &[u8]) {
-        self.home = self.home_of(hash);
-        if self.home == Home::Strays && !self.space.is_stray(self.db, hash) {
+    pub(super) fn select_keyspace(&mut self, hash: KeyHash, key: &[u8]) {
+        self.home = self.location_of(hash);
+        if self.home == KeyLocation::Strays && !self.space.is_stray(self.db, hash) {
             self.redirect_to_scratch(hash, key, "uses a key that it has not declared");
         }
     }
@@ -41,14 +41,14 @@ impl KeyView<'_> {
     #[cold]
     fn redirect_to_scratch(&mut self, hash: KeyHash, key: &[u8], what: &str) {
         self.space.add_stray(self.db, hash, key, what);
-        self.home = Home::Strays;
+        self.home = KeyLocation::Strays;
         self.is_mixed = true;
     }
 
     /// Returns the borrowed or scratch keyspace, whichever holds the current key.
     pub(super) fn foreign_space(&mut self) -> &mut Keyspace {
         match &mut self.borrowed {
-            Some(borrowed) if self.home == Home::Borrowed => borrowed,
+            Some(borrowed) if self.home == KeyLocation::Borrowed => borrowed,
             _ => self.space.strays(),
         }
     }
@@ -71,7 +71,7 @@ impl KeyView<'_> {
     /// Inserts an entry whose key is absent.
     pub(super) fn insert_entry(&mut self, hash: KeyHash, entry: Entry) -> EntryPlace {
         let db = self.db;
-        if self.home == Home::Borrowed
+        if self.home == KeyLocation::Borrowed
             && let Some(borrowed) = &self.borrowed
             && !borrowed.claims.may_change(db, hash)
         {

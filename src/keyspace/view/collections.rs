@@ -1,7 +1,7 @@
 //! [`KeyView`] methods for keys that hold collections.
 
 use super::KeyView;
-use super::claims::Home;
+use super::claims::KeyLocation;
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::expiry::ExpiryMode;
@@ -26,11 +26,11 @@ impl KeyView<'_> {
     /// Updates neither statistics nor the access clock.
     pub fn peek_collection<T: Collection>(&self, key: &[u8]) -> Option<CollectionRef<'_, T>> {
         let hash = self.space.hasher.hash(key);
-        let space = match (self.home_of(hash), &self.borrowed) {
-            (Home::Here, _) => &*self.space,
-            (Home::Borrowed, Some(borrowed)) => borrowed,
+        let space = match (self.location_of(hash), &self.borrowed) {
+            (KeyLocation::Here, _) => &*self.space,
+            (KeyLocation::Borrowed, Some(borrowed)) => borrowed,
             // A command that accesses an undeclared key replies with an error, so the result does not matter.
-            (Home::Borrowed | Home::Strays, _) => return None,
+            (KeyLocation::Borrowed | KeyLocation::Strays, _) => return None,
         };
         let table = &space.tables[self.db];
         match table.entry(table.find(hash, key)?).value() {
@@ -128,6 +128,6 @@ impl KeyView<'_> {
                 self.insert_absent(hash, key, entry);
             }
         }
-        self.modified(hash, key);
+        self.record_modification(hash, key);
     }
 }

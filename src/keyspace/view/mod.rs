@@ -4,7 +4,7 @@ mod any_type;
 mod claims;
 mod collections;
 
-use claims::Home;
+use claims::KeyLocation;
 
 use super::changes::{ChangeKind, EventClass};
 use super::entry::Entry;
@@ -25,7 +25,7 @@ struct RecentKey {
 }
 
 /// Maximum length of a cached key.
-const RECENT_BYTES: usize = 32;
+const MAX_CACHED_KEY_BYTES: usize = 32;
 
 impl RecentKey {
     const NONE: Self = Self { length: usize::MAX, words: [0; 4], hash: KeyHash { slot: 0, hash: 0 } };
@@ -54,7 +54,7 @@ pub struct KeyView<'a> {
     /// Keys borrowed from other shards, if the running command names any.
     borrowed: Option<&'a mut Keyspace>,
     /// The keyspace that holds the most recently accessed key.
-    home: Home,
+    home: KeyLocation,
     /// Whether every access must look up which keyspace holds the key. Set if the view has borrowed keys or a key was
     /// redirected to the scratch keyspace.
     is_mixed: bool,
@@ -73,7 +73,7 @@ impl<'v> KeyView<'v> {
         Self {
             space,
             borrowed: None,
-            home: Home::Here,
+            home: KeyLocation::Here,
             is_mixed: false,
             policy,
             now_ms,
@@ -87,7 +87,7 @@ impl<'v> KeyView<'v> {
     /// setting for recording removals.
     pub fn with_borrowed(self, borrowed: &'v mut Keyspace) -> Self {
         borrowed.expiry_mode = self.space.expiry_mode;
-        borrowed.removals.set_enabled(self.space.removals.is_on());
+        borrowed.removals.set_enabled(self.space.removals.is_enabled());
         Self { borrowed: Some(borrowed), is_mixed: true, ..self }
     }
 }
@@ -138,7 +138,7 @@ impl KeyView<'_> {
     #[inline]
     pub fn hint_slot(&mut self, key: &[u8], slot: u16) {
         debug_assert_eq!(slot, crate::slots::slot_of(key));
-        self.remember(key, RecentKey::words, slot);
+        self.hash_and_cache(key, RecentKey::words, slot);
     }
 
     /// Supplies the precomputed hash of the key that the next calls will use. The key is recognised by its address, so
@@ -150,9 +150,9 @@ impl KeyView<'_> {
     }
 
     #[inline]
-    fn remember(&mut self, key: &[u8], words: impl Fn(&[u8]) -> [u64; 4], slot: u16) -> KeyHash {
+    fn hash_and_cache(&mut self, key: &[u8], words: impl Fn(&[u8]) -> [u64; 4], slot: u16) -> KeyHash {
         let hash = self.space.hasher.hash_in_slot(key, slot);
-        if key.len() <= RECENT_BYTES {
+        if key.len() <= MAX_CACHED_KEY_BYTES {
             self.recent = RecentKey { length: key.len(), words: words(key), hash };
         }
         hash
@@ -163,7 +163,7 @@ impl KeyView<'_> {
     fn hash(&mut self, key: &[u8]) -> KeyHash {
         let hash = self.find_hash(key);
         if self.is_mixed || !self.space.slots.contains(hash.slot) {
-            self.find_home(hash, key);
+            self.select_keyspace(hash, key);
         }
         hash
     }
@@ -176,20 +176,20 @@ impl KeyView<'_> {
         {
             return hash;
         }
-        if key.len() > RECENT_BYTES {
+        if key.len() > MAX_CACHED_KEY_BYTES {
             return self.space.hasher.hash(key);
         }
         let words = RecentKey::words(key);
         if self.recent.length == key.len() && self.recent.words == words {
             return self.recent.hash;
         }
-        self.remember(key, |_| words, crate::slots::slot_of(key))
+        self.hash_and_cache(key, |_| words, crate::slots::slot_of(key))
     }
 
     /// Returns the keyspace that holds the most recently accessed key.
     #[inline]
     fn space(&mut self) -> &mut Keyspace {
-        if self.home == Home::Here { self.space } else { self.foreign_space() }
+        if self.home == KeyLocation::Here { self.space } else { self.foreign_space() }
     }
 
     /// Prepares the entry at `place` for modification. Returns the table and the place to modify.
@@ -217,7 +217,7 @@ impl KeyView<'_> {
 
     /// Records a modification of the most recently accessed key.
     #[inline]
-    fn modified(&mut self, hash: KeyHash, key: &[u8]) {
+    fn record_modification(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
         self.space().changes.note(db, hash, key, ChangeKind::Modified);
     }
@@ -241,7 +241,7 @@ impl KeyView<'_> {
 
     /// Records the creation of the most recently accessed key.
     #[inline]
-    fn created(&mut self, hash: KeyHash, key: &[u8]) {
+    fn record_creation(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
         self.space().changes.note(db, hash, key, ChangeKind::Event(EventClass::New, "new"));
     }
@@ -278,7 +278,7 @@ impl KeyView<'_> {
         let (policy, now_ms, db) = (self.policy, self.now_ms, self.db);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
-        let touched = policy.touched(entry.clock(), now_ms, &mut space.rng);
+        let touched = policy.clock_after_access(entry.clock(), now_ms, &mut space.rng);
         // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
         if touched != entry.clock() {
             entry.set_clock(touched);
@@ -351,7 +351,7 @@ impl KeyView<'_> {
             self.remove_at(hash, key, place);
         }
         self.insert_entry(hash, entry);
-        self.created(hash, key);
+        self.record_creation(hash, key);
     }
 
     /// Stores a string, replacing any existing value.
@@ -382,9 +382,9 @@ impl KeyView<'_> {
             note_expired(&mut space.changes, &space.hasher, db, key);
             let clock = self.policy.new_clock(self.now_ms);
             self.table().entry_mut(place).set_clock(clock);
-            self.created(hash, key);
+            self.record_creation(hash, key);
         }
-        self.modified(hash, key);
+        self.record_modification(hash, key);
     }
 
     fn insert(&mut self, hash: KeyHash, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
@@ -394,8 +394,8 @@ impl KeyView<'_> {
         };
         let entry = Entry::new(hash.tag(), key, value, expire_at_ms, self.policy.new_clock(self.now_ms));
         self.insert_entry(hash, entry);
-        self.created(hash, key);
-        self.modified(hash, key);
+        self.record_creation(hash, key);
+        self.record_modification(hash, key);
     }
 
     /// Returns the string at `key` as writable bytes, zero-extended to at least `min_len`. Creates a missing key,
@@ -408,7 +408,7 @@ impl KeyView<'_> {
                 let hash = self.hash(key);
                 let clock = self.policy.new_clock(self.now_ms);
                 let entry = Entry::new(hash.tag(), key, NewStr::Copy(b""), None, clock);
-                self.created(hash, key);
+                self.record_creation(hash, key);
                 self.insert_entry(hash, entry)
             }
         };
@@ -436,7 +436,7 @@ impl KeyView<'_> {
     pub fn changed(&mut self, key: &[u8]) {
         if self.is_watched() {
             let hash = self.hash(key);
-            self.modified(hash, key);
+            self.record_modification(hash, key);
         }
     }
 
@@ -445,7 +445,7 @@ impl KeyView<'_> {
         let Some(place) = self.lookup(key) else { return false };
         let hash = self.hash(key);
         self.remove_at(hash, key, place);
-        self.modified(hash, key);
+        self.record_modification(hash, key);
         true
     }
 
@@ -455,7 +455,7 @@ impl KeyView<'_> {
         let hash = self.hash(key);
         let Some(place) = self.table().find(hash, key) else { return false };
         self.remove_at(hash, key, place);
-        self.modified(hash, key);
+        self.record_modification(hash, key);
         true
     }
 

@@ -70,7 +70,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 type Model = Vec<HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>>;
 
-fn forget_due(model: &mut Model, now_ms: u64) {
+fn remove_expired_from_model(model: &mut Model, now_ms: u64) {
     for db in model {
         db.retain(|_, (_, expiry)| !expiry.is_some_and(|at_ms| at_ms < now_ms));
     }
@@ -168,14 +168,14 @@ fn apply(space: &mut Keyspace, model: &mut Model, db: usize, key: &[u8], step: S
         }
         Step::Later(ms) => *now_ms += ms,
     }
-    forget_due(model, *now_ms);
+    remove_expired_from_model(model, *now_ms);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn behaves_as_maps(seed: u64, steps in proptest::collection::vec((0..DBS, 0..600u32, step()), 1..2500)) {
+    fn the_keyspace_matches_a_hash_map_model(seed: u64, steps in proptest::collection::vec((0..DBS, 0..600u32, step()), 1..2500)) {
         let mut space = Keyspace::new(0..SLOTS, DBS, seed);
         let mut model: Model = vec![HashMap::new(); DBS];
         let mut now_ms = 1;
@@ -207,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn every_byte_is_in_the_words(key in proptest::collection::vec(any::<u8>(), 1..33), at: prop::sample::Index) {
+    fn changing_any_key_byte_changes_the_cached_words(key in proptest::collection::vec(any::<u8>(), 1..33), at: prop::sample::Index) {
         let mut other = key.clone();
         other[at.index(key.len())] ^= 1;
         prop_assert_ne!(RecentKey::words(&key), RecentKey::words(&other));
@@ -215,7 +215,7 @@ proptest! {
 }
 
 #[test]
-fn due_only_once_the_time_has_passed() {
+fn a_key_expires_only_after_its_expiry_time() {
     let mut space = Keyspace::new(0..SLOTS, 1, 1);
     let policy = Policy::default();
     space.view(0, 10, &policy).set_string(b"k", NewStr::Int(1), Expiry::AtMs(20));

@@ -75,7 +75,7 @@ impl Links {
     /// Creates an empty set of links. The service must not use `token` for any other descriptor that it
     /// [watches](Io::watch).
     pub(crate) fn new(token: u32) -> Links {
-        Links { token, links: HashMap::new(), lookup: resolver::system, resolver: None }
+        Links { token, links: HashMap::new(), lookup: resolver::resolve_with_system, resolver: None }
     }
 
     #[cfg(test)]
@@ -120,7 +120,7 @@ impl Links {
         let id = io.attach(fd.into());
         match transport {
             Some(transport) => io.accept_handshake(id, transport),
-            None => link.connected(io, id),
+            None => link.mark_connected(io, id),
         }
         self.links.insert(id, link);
         Ok(id)
@@ -132,7 +132,7 @@ impl Links {
         let Some(link) = self.links.remove(&id) else { return };
         let name = &link.target.host;
         if let Some(resolver) = &mut self.resolver
-            && !self.links.values().any(|other| other.waits_for(name))
+            && !self.links.values().any(|other| other.is_resolving(name))
         {
             resolver.cancel(name);
         }
@@ -164,14 +164,14 @@ impl Links {
     /// Consumes events that concern only the links, and returns all other events to the service.
     pub(crate) fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
         if matches!(event, Event::Readable { token } if token == self.token) {
-            self.on_answers(io);
+            self.on_resolver_answers(io);
             return None;
         }
         let Some((id, link)) = event.socket().and_then(|id| Some((id, self.links.get_mut(&id)?))) else {
             return Some(event);
         };
         match &event {
-            Event::Connected { error: None, .. } => link.connected(io, id),
+            Event::Connected { error: None, .. } => link.mark_connected(io, id),
             Event::Connected { error: Some(_), .. } if link.connect(io, id) => return None,
             Event::Ended { error: Some(error), .. } if tls::is_failure(error) => {
                 tls::log_failure(link.endpoints.peer, error)
@@ -211,10 +211,10 @@ impl Links {
         Ok(())
     }
 
-    fn on_answers<M>(&mut self, io: &mut Io<M>) {
+    fn on_resolver_answers<M>(&mut self, io: &mut Io<M>) {
         let Some(resolver) = &mut self.resolver else { return };
         for (name, found) in resolver.answers() {
-            for (id, link) in self.links.iter_mut().filter(|(_, link)| link.waits_for(&name)) {
+            for (id, link) in self.links.iter_mut().filter(|(_, link)| link.is_resolving(&name)) {
                 match &found {
                     Ok(addresses) => {
                         link.stage = Stage::Connecting(addresses.clone().into_iter());
@@ -230,7 +230,7 @@ impl Links {
 }
 
 impl Link {
-    fn waits_for(&self, name: &str) -> bool {
+    fn is_resolving(&self, name: &str) -> bool {
         matches!(self.stage, Stage::Resolving(_)) && self.target.host == name
     }
 
@@ -259,7 +259,7 @@ impl Link {
         io.fail_connect(id, error);
     }
 
-    fn connected<M>(&mut self, io: &mut Io<M>, id: SocketId) {
+    fn mark_connected<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         self.stage = Stage::Connected;
         if let Some(fd) = io.borrow_fd(id) {
             prepare_tcp(&fd, self.target.keepalive);

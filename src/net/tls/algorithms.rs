@@ -52,8 +52,8 @@ pub(super) fn versions(protocols: &str) -> Result<Vec<&'static SupportedProtocol
     reason = "ring has no post-quantum key exchange, but builds much faster than the provider that has"
 )]
 pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvider, String> {
-    let mut cipher_suites = select("tls-ciphersuites", ciphersuites, &TLS13_CIPHERS)?;
-    cipher_suites.extend(select("tls-ciphers", ciphers, &TLS12_CIPHERS)?);
+    let mut cipher_suites = select_cipher_suites("tls-ciphersuites", ciphersuites, &TLS13_CIPHERS)?;
+    cipher_suites.extend(select_cipher_suites("tls-ciphers", ciphers, &TLS12_CIPHERS)?);
     // Do not offer the P-384 key exchange. A rustls server chooses P-384 whenever the client supports it, which costs a
     // millisecond and usually a second round trip.
     let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
@@ -61,7 +61,7 @@ pub(super) fn provider(ciphers: &str, ciphersuites: &str) -> Result<CryptoProvid
 }
 
 /// Evaluates a cipher list. As in OpenSSL, an unknown name selects nothing, and an empty result is an error.
-fn select(directive: &str, list: &str, known: &[Cipher]) -> Result<Vec<SupportedCipherSuite>, String> {
+fn select_cipher_suites(directive: &str, list: &str, known: &[Cipher]) -> Result<Vec<SupportedCipherSuite>, String> {
     let list = if list.is_empty() { "DEFAULT".to_owned() } else { list.replace('@', ":@") };
     let mut allowed: Vec<&Cipher> = known.iter().collect();
     let mut chosen: Vec<&Cipher> = Vec::new();

@@ -67,7 +67,8 @@ impl<'a> Certificate<'a> {
     /// Returns whether this certificate may sign other certificates.
     pub(super) fn is_authority(&self) -> bool {
         let flag = || {
-            let constraints = decodable::<Extension>(self.extensions?).find(|e| e.extn_id == BasicConstraints::OID)?;
+            let constraints =
+                decodable_elements::<Extension>(self.extensions?).find(|e| e.extn_id == BasicConstraints::OID)?;
             // Decoding all of `BasicConstraints` would fail for a path length above 255.
             bool::from_der(elements(constraints.extn_value.as_bytes())?.first()?).ok()
         };
@@ -101,7 +102,7 @@ impl Summary {
 /// Returns the first common name in a certificate's subject.
 pub(crate) fn common_name(der: &[u8]) -> Option<Vec<u8>> {
     let subject = elements(Certificate::parse(der)?.subject)?;
-    let mut attributes = subject.into_iter().flat_map(decodable::<AttributeTypeAndValue>);
+    let mut attributes = subject.into_iter().flat_map(decodable_elements::<AttributeTypeAndValue>);
     let name = attributes.find(|attribute| attribute.oid == COMMON_NAME)?.value;
     let is_text = matches!(name.tag(), Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::TeletexString);
     is_text.then(|| name.value().to_vec())
@@ -126,6 +127,6 @@ fn elements(der: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 /// Returns the elements of a SEQUENCE or SET that decode as `T`, and skips the others.
-fn decodable<'a, T: Decode<'a>>(der: &'a [u8]) -> impl Iterator<Item = T> {
+fn decodable_elements<'a, T: Decode<'a>>(der: &'a [u8]) -> impl Iterator<Item = T> {
     elements(der).into_iter().flatten().filter_map(|element| T::from_der(element).ok())
 }

@@ -53,19 +53,21 @@ impl Files {
         let (cert_file, key_file) = (Path::new(identity.cert_file), Path::new(identity.key_file));
         let chain = self.certificates(cert_file)?;
         let own = chain.first().and_then(|der| Certificate::parse(der).zip(Summary::of(der)));
-        let (certificate, summary) = own.ok_or_else(|| failed(cert_file, "it has no valid certificate"))?;
-        let key = private_key(&self.read(key_file)?, identity.passphrase).map_err(|reason| failed(key_file, reason))?;
-        let key = any_supported_type(&key)
-            .map_err(|_| failed(key_file, "the key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"))?;
+        let (certificate, summary) = own.ok_or_else(|| load_error_message(cert_file, "it has no valid certificate"))?;
+        let key = private_key(&self.read(key_file)?, identity.passphrase)
+            .map_err(|reason| load_error_message(key_file, reason))?;
+        let key = any_supported_type(&key).map_err(|_| {
+            load_error_message(key_file, "the key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
+        })?;
         if key.public_key().is_some_and(|public| public.as_ref() != certificate.public_key) {
-            return Err(failed(key_file, format!("it is not the key of '{}'", cert_file.display())));
+            return Err(load_error_message(key_file, format!("it is not the key of '{}'", cert_file.display())));
         }
         Ok((CertifiedKey::new(chain, key), summary))
     }
 
     /// Loads the CA certificates from a file and a directory. Either name may be empty.
     pub(super) fn authorities(&mut self, file: &OsStr, dir: &OsStr) -> Result<Vec<CertificateDer<'static>>, String> {
-        let mut paths = if dir.is_empty() { Vec::new() } else { hashed_files(Path::new(dir))? };
+        let mut paths = if dir.is_empty() { Vec::new() } else { files_with_hashed_names(Path::new(dir))? };
         paths.extend((!file.is_empty()).then(|| file.into()));
         let mut all = Vec::new();
         for path in paths {
@@ -77,45 +79,45 @@ impl Files {
     fn certificates(&mut self, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
         let pem = self.read(path)?;
         match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
-            Ok(found) if found.is_empty() => Err(failed(path, "it has no certificate in PEM format")),
-            found => found.map_err(|error| failed(path, error)),
+            Ok(found) if found.is_empty() => Err(load_error_message(path, "it has no certificate in PEM format")),
+            found => found.map_err(|error| load_error_message(path, error)),
         }
     }
 
     fn read(&mut self, path: &Path) -> Result<String, String> {
         // A pipe or a terminal could block forever, which would also block every later configuration or role change.
-        if !fs::metadata(path).map_err(|error| failed(path, error))?.is_file() {
-            return Err(failed(path, "it is not a regular file"));
+        if !fs::metadata(path).map_err(|error| load_error_message(path, error))?.is_file() {
+            return Err(load_error_message(path, "it is not a regular file"));
         }
         let mut bytes = Vec::new();
         let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| failed(path, error))? as u64 > MAX_FILE_BYTES {
-            return Err(failed(path, format!("it is larger than {MAX_FILE_BYTES} bytes")));
+        if read.map_err(|error| load_error_message(path, error))? as u64 > MAX_FILE_BYTES {
+            return Err(load_error_message(path, format!("it is larger than {MAX_FILE_BYTES} bytes")));
         }
         self.0.update(&bytes);
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 
-fn failed(path: &Path, reason: impl Display) -> String {
+fn load_error_message(path: &Path, reason: impl Display) -> String {
     format!("Failed to load '{}': {reason}", path.display())
 }
 
 /// Returns the files with names like `5ed36f99.0`. OpenSSL trusts only these in a CA directory.
-fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, String> {
+fn files_with_hashed_names(dir: &Path) -> Result<Vec<PathBuf>, String> {
     let is_hashed = |(hash, number): (&str, &str)| {
         hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u32>().is_ok()
     };
     let mut paths = Vec::new();
-    for entry in fs::read_dir(dir).map_err(|error| failed(dir, error))? {
-        let entry = entry.map_err(|error| failed(dir, error))?;
+    for entry in fs::read_dir(dir).map_err(|error| load_error_message(dir, error))? {
+        let entry = entry.map_err(|error| load_error_message(dir, error))?;
         // Skip dangling symbolic links, which remain when a certificate file is deleted.
         if entry.file_name().to_string_lossy().split_once('.').is_some_and(is_hashed) && entry.path().exists() {
             paths.push(entry.path());
         }
     }
     if paths.is_empty() {
-        return Err(failed(dir, "it has no certificate under a hashed name; run 'openssl rehash' on it"));
+        return Err(load_error_message(dir, "it has no certificate under a hashed name; run 'openssl rehash' on it"));
     }
     paths.sort();
     Ok(paths)

@@ -36,7 +36,7 @@ use verify::Verifier;
 
 /// The maximum number of TLS failures per second that are logged as warnings. Any peer that can reach a port can cause
 /// such failures.
-const WARNINGS_PER_SECOND: u32 = 10;
+const MAX_WARNINGS_PER_SECOND: u32 = 10;
 
 /// Whether clients have to present a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,9 +72,9 @@ pub struct Certificates {
 
 /// TLS settings with their files loaded. Cloning is cheap, and a context is equal only to its clones.
 #[derive(Clone)]
-pub struct Context(Arc<Loaded>);
+pub struct Context(Arc<LoadedContext>);
 
-struct Loaded {
+struct LoadedContext {
     server: Arc<ServerConfig>,
     /// The server configuration for the cluster bus, whose only authentication is the certificate.
     bus: Arc<ServerConfig>,
@@ -117,7 +117,7 @@ impl Context {
         // Links to other nodes are few and long-lived, so they need no session resumption.
         client.resumption = Resumption::disabled();
 
-        Ok(Context(Arc::new(Loaded {
+        Ok(Context(Arc::new(LoadedContext {
             server,
             bus,
             client: Arc::new(client),
@@ -234,7 +234,7 @@ pub(crate) fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
         recent.1
     };
     let peer = peer.map_or_else(|| "a peer".to_owned(), |peer| peer.to_string());
-    if failures <= WARNINGS_PER_SECOND {
+    if failures <= MAX_WARNINGS_PER_SECOND {
         warn!("TLS with {peer} failed: {reason}");
     } else {
         debug!("TLS with {peer} failed: {reason}");

@@ -66,7 +66,7 @@ impl Store {
 }
 
 /// Returns the session from the output of [`Store::with_deadline`], unless it has expired.
-fn unless_expired(stored: &[u8]) -> Option<Vec<u8>> {
+fn session_if_unexpired(stored: &[u8]) -> Option<Vec<u8>> {
     let (deadline_ms, session) = stored.split_first_chunk()?;
     (clock::unix_ms() < u64::from_le_bytes(*deadline_ms)).then(|| session.to_vec())
 }
@@ -88,7 +88,7 @@ impl ProducesTickets for Store {
     }
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
-        unless_expired(&self.ticketer.decrypt(ticket)?)
+        session_if_unexpired(&self.ticketer.decrypt(ticket)?)
     }
 }
 
@@ -109,11 +109,11 @@ impl StoresServerSessions for Store {
     }
 
     fn get(&self, id: &[u8]) -> Option<Vec<u8>> {
-        unless_expired(self.cache().sessions.get(id)?)
+        session_if_unexpired(self.cache().sessions.get(id)?)
     }
 
     fn take(&self, id: &[u8]) -> Option<Vec<u8>> {
-        unless_expired(&self.cache().sessions.remove(id)?)
+        session_if_unexpired(&self.cache().sessions.remove(id)?)
     }
 
     fn can_cache(&self) -> bool {

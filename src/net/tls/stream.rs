@@ -28,7 +28,7 @@ impl Stream {
             self.connection.read_tls(&mut wire)?;
             let state = self.connection.process_new_packets().map_err(|error| self.fail(error))?;
             if was_handshaking {
-                self.check_resumed()?;
+                self.reject_expired_resumption()?;
             }
             let end = plain.len() + state.plaintext_bytes_to_read();
             let mut reader = self.connection.reader();
@@ -50,7 +50,7 @@ impl Stream {
 
     /// Rejects a resumed session whose certificate has expired. Each resumption issues a new ticket, so a client could
     /// otherwise outlive its certificate.
-    fn check_resumed(&mut self) -> io::Result<()> {
+    fn reject_expired_resumption(&mut self) -> io::Result<()> {
         if self.connection.handshake_kind() == Some(HandshakeKind::Resumed)
             && let Some(certificate) = self.peer_certificate().and_then(Certificate::parse)
             && certificate.has_expired()

@@ -22,7 +22,7 @@ use webpki::RawPublicKeyEntity;
 use super::ClientAuth;
 use super::certificate::{Certificate, content};
 
-type Signed = Result<HandshakeSignatureValid, Error>;
+type SignatureCheckResult = Result<HandshakeSignatureValid, Error>;
 
 #[derive(Debug)]
 pub(super) struct Verifier {
@@ -42,13 +42,13 @@ impl Verifier {
         client_auth: ClientAuth,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Verifier, String> {
-        const INVALID: &str = "A certificate of 'tls-ca-cert-file' or 'tls-ca-cert-dir' is invalid";
+        const INVALID_CA_ERROR: &str = "A certificate of 'tls-ca-cert-file' or 'tls-ca-cert-dir' is invalid";
         let (mut roots, mut root_keys) = (RootCertStore::empty(), Vec::new());
         for der in &trusted {
-            let certificate = Certificate::parse(der).ok_or(INVALID)?;
+            let certificate = Certificate::parse(der).ok_or(INVALID_CA_ERROR)?;
             // rustls does not check that a root is a CA or that it is unexpired, so check both here.
             if certificate.is_authority() && !certificate.has_expired() {
-                roots.add(der.clone()).map_err(|error| format!("{INVALID}: {error}"))?;
+                roots.add(der.clone()).map_err(|error| format!("{INVALID_CA_ERROR}: {error}"))?;
                 root_keys.push(certificate.public_key.to_vec());
             }
         }
@@ -81,21 +81,31 @@ impl Verifier {
         self.roots.roots.iter().zip(&self.root_keys).any(|(root, key)| {
             content(certificate.issuer) == Some(root.subject.as_ref())
                 && root.name_constraints.is_none()
-                && is_signature(key, &algorithms, certificate.signed, certificate.signature)
+                && is_valid_signature(key, &algorithms, certificate.signed, certificate.signature)
         })
     }
 
-    fn verify_tls12(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Signed {
+    fn verify_tls12(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> SignatureCheckResult {
         let Some(key) = version_1_key(der) else {
             return crypto::verify_tls12_signature(message, der, signed, &self.algorithms);
         };
         let is_valid = self.algorithms.mapping.iter().any(|(scheme, algorithms)| {
-            *scheme == signed.scheme && is_signature(key, algorithms, message, signed.signature())
+            *scheme == signed.scheme && is_valid_signature(key, algorithms, message, signed.signature())
         });
         if is_valid { Ok(HandshakeSignatureValid::assertion()) } else { Err(CertificateError::BadSignature.into()) }
     }
 
-    fn verify_tls13(&self, message: &[u8], der: &CertificateDer<'_>, signed: &DigitallySignedStruct) -> Signed {
+    fn verify_tls13(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> SignatureCheckResult {
         match version_1_key(der) {
             Some(key) => crypto::verify_tls13_signature_with_raw_key(message, &key.into(), signed, &self.algorithms),
             None => crypto::verify_tls13_signature(message, der, signed, &self.algorithms),
@@ -107,7 +117,7 @@ fn version_1_key(der: &[u8]) -> Option<&[u8]> {
     Certificate::parse(der).filter(|certificate| certificate.is_version_1).map(|certificate| certificate.public_key)
 }
 
-fn is_signature(
+fn is_valid_signature(
     key: &[u8],
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     message: &[u8],
@@ -150,7 +160,7 @@ impl ClientCertVerifier for Verifier {
         message: &[u8],
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-    ) -> Signed {
+    ) -> SignatureCheckResult {
         self.verify_tls12(message, der, signed)
     }
 
@@ -159,7 +169,7 @@ impl ClientCertVerifier for Verifier {
         message: &[u8],
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-    ) -> Signed {
+    ) -> SignatureCheckResult {
         self.verify_tls13(message, der, signed)
     }
 
@@ -189,7 +199,7 @@ impl ServerCertVerifier for Verifier {
         message: &[u8],
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-    ) -> Signed {
+    ) -> SignatureCheckResult {
         self.verify_tls12(message, der, signed)
     }
 
@@ -198,7 +208,7 @@ impl ServerCertVerifier for Verifier {
         message: &[u8],
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-    ) -> Signed {
+    ) -> SignatureCheckResult {
         self.verify_tls13(message, der, signed)
     }
 

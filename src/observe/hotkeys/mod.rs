@@ -152,11 +152,11 @@ pub fn write_report(out: &mut Writer<'_>, shards: &[HotKeys], now: Times) {
     }
     if options.cpu {
         out.bulk_str("by-cpu-time-us");
-        write_keys(out, &summary::heaviest(shards.iter().map(|shard| &shard.by_cpu), options.count), 1000);
+        write_keys(out, &summary::top_keys_by_weight(shards.iter().map(|shard| &shard.by_cpu), options.count), 1000);
     }
     if options.net {
         out.bulk_str("by-net-bytes");
-        write_keys(out, &summary::heaviest(shards.iter().map(|shard| &shard.by_net), options.count), 1);
+        write_keys(out, &summary::top_keys_by_weight(shards.iter().map(|shard| &shard.by_net), options.count), 1);
     }
 }
 

@@ -43,12 +43,13 @@ impl Options {
             }
             let value = args.opt(at + 1).ok_or(Error::Syntax)?;
             if args.is(at, "count") {
-                options.count = bounded("COUNT", value, MAX_COUNT)?;
+                options.count = parse_bounded_option("COUNT", value, MAX_COUNT)?;
             } else if args.is(at, "duration") {
-                options.duration_ms = Some(bounded("DURATION", value, MAX_DURATION_SECONDS)? as u64 * 1000);
+                options.duration_ms =
+                    Some(parse_bounded_option("DURATION", value, MAX_DURATION_SECONDS)? as u64 * 1000);
             } else if args.is(at, "sample") {
                 options.sample_ratio =
-                    positive(value, MAX_SAMPLE_RATIO).ok_or(Error::text("ERR SAMPLE ratio must be positive"))?;
+                    parse_positive(value, MAX_SAMPLE_RATIO).ok_or(Error::text("ERR SAMPLE ratio must be positive"))?;
             } else if args.is(at, "slots") {
                 if !matches!(mode, Mode::Cluster) {
                     return Err(Error::text("ERR SLOTS parameter cannot be used in non-cluster mode"));
@@ -71,7 +72,7 @@ impl Options {
         if args.len() < 4 || !args.is(2, "metrics") {
             return Err(Error::text("ERR METRICS parameter is required"));
         }
-        let end = 4 + positive(args.get(3), 2).ok_or(Error::text("ERR METRICS count must be > 0 and <= 2"))?;
+        let end = 4 + parse_positive(args.get(3), 2).ok_or(Error::text("ERR METRICS count must be > 0 and <= 2"))?;
         if end > args.len() {
             return Err(Error::text("ERR METRICS count does not match number of metric types provided"));
         }
@@ -90,7 +91,7 @@ impl Options {
 
 /// Parses a count at argument `at`, followed by that many slots.
 fn parse_slots(args: &Args<'_>, at: usize) -> Result<Vec<u16>, Error> {
-    let count = bounded("SLOTS count", args.get(at), SLOTS.into())?;
+    let count = parse_bounded_option("SLOTS count", args.get(at), SLOTS.into())?;
     if at + count >= args.len() {
         return Err(Error::text("ERR not enough slot numbers provided"));
     }
@@ -103,10 +104,10 @@ fn parse_slots(args: &Args<'_>, at: usize) -> Result<Vec<u16>, Error> {
     Ok(slots.into_iter().collect())
 }
 
-fn positive(word: &[u8], max: usize) -> Option<usize> {
+fn parse_positive(word: &[u8], max: usize) -> Option<usize> {
     usize::try_from(parse_i64(word)?).ok().filter(|number| (1..=max).contains(number))
 }
 
-fn bounded(name: &str, word: &[u8], max: usize) -> Result<usize, Error> {
-    positive(word, max).ok_or_else(|| Error::with(format!("ERR {name} must be between 1 and {max}")))
+fn parse_bounded_option(name: &str, word: &[u8], max: usize) -> Result<usize, Error> {
+    parse_positive(word, max).ok_or_else(|| Error::with(format!("ERR {name} must be between 1 and {max}")))
 }

@@ -57,7 +57,10 @@ impl Summary {
 }
 
 /// Returns the `count` heaviest keys across several summaries, heaviest first.
-pub(super) fn heaviest<'a>(summaries: impl Iterator<Item = &'a Summary>, count: usize) -> Vec<(&'a [u8], u64)> {
+pub(super) fn top_keys_by_weight<'a>(
+    summaries: impl Iterator<Item = &'a Summary>,
+    count: usize,
+) -> Vec<(&'a [u8], u64)> {
     let mut sums: HashMap<u64, (&[u8], u64)> = HashMap::new();
     for (hash, counter) in summaries.flat_map(|summary| &summary.counters) {
         sums.entry(*hash).or_insert((&counter.name, 0)).1 += counter.weight;
@@ -88,7 +91,7 @@ mod tests {
             }
             assert!(summary.counters.len() <= MAX_KEYS && summary.floor <= 2 * total / MAX_KEYS as u64);
         }
-        let (name, weight) = heaviest([&summary].into_iter(), 1)[0];
+        let (name, weight) = top_keys_by_weight([&summary].into_iter(), 1)[0];
         assert_eq!(name, b"hot");
         assert!((20_000 - summary.floor..=20_000).contains(&weight), "{weight}");
     }

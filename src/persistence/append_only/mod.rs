@@ -27,7 +27,7 @@ use names::Names;
 pub(super) const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
 /// The kernel's limit on buffers per vectored write.
-const MAX_PIECES: usize = 1024;
+const MAX_BUFFERS_PER_WRITE: usize = 1024;
 
 /// The path of the manifest, relative to `dir`.
 pub(crate) fn manifest_name(dir_name: &str, file_name: &str) -> String {
@@ -58,10 +58,10 @@ pub struct Part {
 pub struct AppendOnly<S: Storage> {
     storage: S,
     names: Names,
-    base: Option<Piece>,
-    increments: Vec<Piece>,
+    base: Option<ListedFile>,
+    increments: Vec<ListedFile>,
     /// The last increment, once it is open for appending.
-    tail: Option<Tail<S::File>>,
+    tail: Option<OpenIncrement<S::File>>,
     /// The sequence number of the first incremental file that follows the new base file, while that base is being
     /// written.
     first_after_new_base: Option<u64>,
@@ -76,21 +76,21 @@ pub struct AppendOnly<S: Storage> {
 }
 
 #[derive(Clone)]
-struct Piece {
+struct ListedFile {
     entry: Entry,
     kind: Kind,
     len: u64,
 }
 
-struct Tail<F> {
+struct OpenIncrement<F> {
     file: F,
     /// The length that is known to be on disk.
     synced: u64,
-    state: State,
+    state: IncrementState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum IncrementState {
     Sound,
     /// An append failed and may have been partly written.
     Torn,
@@ -123,22 +123,23 @@ impl<S: Storage> AppendOnly<S> {
     /// Redis 7, such a single file becomes the base. Files that the manifest does not list are removed.
     pub fn open(storage: S, dir_name: &str, file_name: &str) -> Result<Option<Self>, Error> {
         let mut files = AppendOnly::new(storage, dir_name, file_name);
-        let Some(manifest) = files.find()? else {
+        let Some(manifest) = files.read_or_upgrade_manifest()? else {
             files.remove_leftovers(&[]);
             return Ok(None);
         };
         // The previous process may have replaced the manifest without syncing it.
         files.sync_folder(&files.names.folder)?;
         files.has_manifest = true;
-        files.base = manifest.base.map(|entry| files.piece(entry)).transpose()?;
-        files.increments = manifest.increments.into_iter().map(|entry| files.piece(entry)).collect::<Result<_, _>>()?;
+        files.base = manifest.base.map(|entry| files.inspect_listed_file(entry)).transpose()?;
+        files.increments =
+            manifest.increments.into_iter().map(|entry| files.inspect_listed_file(entry)).collect::<Result<_, _>>()?;
         files.next_base = files.base.as_ref().map_or(1, |base| base.entry.sequence + 1);
         files.next_increment = files.increments.last().map_or(1, |last| last.entry.sequence + 1);
         files.base_size = files.base.as_ref().map_or(0, |base| base.len);
         if !manifest.history.is_empty() {
             files.write_manifest().and_then(|()| files.sync_manifest()).map_err(|error| files.error(error))?;
         }
-        files.keep_unlisted(&manifest.history).map_err(|error| files.error(error))?;
+        files.preserve_unlisted_increments(&manifest.history).map_err(|error| files.error(error))?;
         files.remove_leftovers(&manifest.history);
         Ok(Some(files))
     }
@@ -164,7 +165,7 @@ impl<S: Storage> AppendOnly<S> {
         let mut files = AppendOnly::new(storage, dir_name, file_name);
         let old = files.read_manifest()?;
         if old.is_none() {
-            files.refuse_orphans()?;
+            files.refuse_parts_without_manifest()?;
         }
         if let Some(old) = &old {
             files.next_base = old.base.as_ref().map_or(1, |base| base.sequence + 1);
@@ -186,8 +187,8 @@ impl<S: Storage> AppendOnly<S> {
 
     /// Returns the parts in load order.
     pub fn parts(&self) -> Vec<Part> {
-        let part = |piece: &Piece| {
-            let path = self.storage.path(&self.names.within(&piece.entry.name));
+        let part = |piece: &ListedFile| {
+            let path = self.storage.path(&self.names.path_in_folder(&piece.entry.name));
             Part { path, kind: piece.kind, len: piece.len }
         };
         self.base.iter().chain(&self.increments).map(part).collect()
@@ -197,7 +198,7 @@ impl<S: Storage> AppendOnly<S> {
     pub fn truncate_last(&mut self, len: u64) -> Result<(), Error> {
         debug_assert!(self.tail.is_none(), "the increment is already open for appending");
         let Some(piece) = self.increments.last_mut().or(self.base.as_mut()) else { return Ok(()) };
-        let name = self.names.within(&piece.entry.name);
+        let name = self.names.path_in_folder(&piece.entry.name);
         let cut = self.storage.open(&name).and_then(|mut file| {
             self.storage.truncate(&mut file, len)?;
             self.storage.sync(&mut file)
@@ -212,14 +213,14 @@ impl<S: Storage> AppendOnly<S> {
         let Some(last) = self.increments.last() else {
             return self.begin_increment(&[]).map_err(|error| self.error(error));
         };
-        let name = self.names.within(&last.entry.name);
+        let name = self.names.path_in_folder(&last.entry.name);
         let opened = self.storage.open(&name).and_then(|mut file| {
             // The previous process may not have synced the file.
             self.storage.sync(&mut file)?;
             Ok(file)
         });
         let file = opened.map_err(|error| Error::io(self.storage.path(&name), error))?;
-        self.tail = Some(Tail { file, synced: last.len, state: State::Sound });
+        self.tail = Some(OpenIncrement { file, synced: last.len, state: IncrementState::Sound });
         self.generation += 1;
         Ok(())
     }
@@ -231,9 +232,9 @@ impl<S: Storage> AppendOnly<S> {
         };
         tail.check()?;
         // The state stays `Torn` unless the whole write succeeds.
-        tail.state = State::Torn;
+        tail.state = IncrementState::Torn;
         piece.len += write_all(&self.storage, &mut tail.file, pieces)?;
-        tail.state = State::Sound;
+        tail.state = IncrementState::Sound;
         Ok(())
     }
 
@@ -253,7 +254,7 @@ impl<S: Storage> AppendOnly<S> {
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last()) else { return settled.map(|()| 0) };
         tail.check()?;
         if settled.is_err() {
-            tail.state = State::Unsynced;
+            tail.state = IncrementState::Unsynced;
         }
         settled.map(|()| piece.len)
     }
@@ -261,9 +262,9 @@ impl<S: Storage> AppendOnly<S> {
     pub fn end_sync(&mut self, len: u64, result: io::Result<()>) -> io::Result<()> {
         let Some(tail) = &mut self.tail else { return result };
         if result.is_err() {
-            tail.state = State::Unsynced;
+            tail.state = IncrementState::Unsynced;
         }
-        if tail.state == State::Unsynced {
+        if tail.state == IncrementState::Unsynced {
             // Even a successful sync counts as failed if another one failed first.
             return result.and_then(|()| tail.check());
         }
@@ -275,7 +276,7 @@ impl<S: Storage> AppendOnly<S> {
     /// descriptor opened before an append sees all errors of that append.
     pub fn open_tail(&self) -> io::Result<S::File> {
         let last = self.increments.last().ok_or_else(|| io::Error::other("there is nothing to append to"))?;
-        self.storage.open(&self.names.within(&last.entry.name))
+        self.storage.open(&self.names.path_in_folder(&last.entry.name))
     }
 
     /// Returns a counter that changes whenever files from [`Self::open_tail`] become stale.
@@ -290,7 +291,7 @@ impl<S: Storage> AppendOnly<S> {
 
     /// Whether appends can continue without [`Self::roll_back`].
     pub fn is_sound(&self) -> bool {
-        self.tail.as_ref().is_none_or(|tail| tail.state == State::Sound)
+        self.tail.as_ref().is_none_or(|tail| tail.state == IncrementState::Sound)
     }
 
     /// Repairs the file after an error so that appends can resume. The caller may retry if the repair fails.
@@ -300,16 +301,16 @@ impl<S: Storage> AppendOnly<S> {
     pub fn roll_back(&mut self) -> io::Result<u64> {
         let (Some(tail), Some(piece)) = (&mut self.tail, self.increments.last_mut()) else { return Ok(0) };
         let len = match tail.state {
-            State::Sound => return Ok(0),
-            State::Torn => piece.len,
-            State::Unsynced => tail.synced,
+            IncrementState::Sound => return Ok(0),
+            IncrementState::Torn => piece.len,
+            IncrementState::Unsynced => tail.synced,
         };
         self.storage.truncate(&mut tail.file, len)?;
         // The truncation must be durable before that range is written again.
-        tail.state = State::Unsynced;
+        tail.state = IncrementState::Unsynced;
         self.storage.sync(&mut tail.file)?;
         tail.synced = len;
-        tail.state = State::Sound;
+        tail.state = IncrementState::Sound;
         let taken_back = piece.len - len;
         piece.len = len;
         self.generation += 1;
@@ -328,17 +329,17 @@ impl<S: Storage> AppendOnly<S> {
     fn add_increment(&mut self, head: &[u8]) -> io::Result<()> {
         let number = self.next_increment;
         let entry = Entry { name: self.names.increment(number), sequence: number };
-        let file = self.write_file(&self.names.within(&entry.name), head)?;
+        let file = self.write_file(&self.names.path_in_folder(&entry.name), head)?;
         // The file must be durable before the manifest lists it.
         self.storage.sync_folder(&self.names.folder)?;
         let len = head.len() as u64;
-        self.increments.push(Piece { entry, kind: Kind::Commands, len });
+        self.increments.push(ListedFile { entry, kind: Kind::Commands, len });
         if let Err(error) = self.write_manifest() {
             self.increments.pop();
             return Err(error);
         }
         self.next_increment += 1;
-        self.tail = Some(Tail { file, synced: len, state: State::Sound });
+        self.tail = Some(OpenIncrement { file, synced: len, state: IncrementState::Sound });
         self.generation += 1;
         // If syncing the manifest fails here, the next sync of the file retries it and reports any error.
         let _ = self.sync_manifest();
@@ -369,10 +370,10 @@ impl<S: Storage> AppendOnly<S> {
     fn replace_base(&mut self) -> io::Result<()> {
         let Some(first) = self.first_after_new_base else { return Err(io::Error::other("no base is being written")) };
         let entry = Entry { name: self.names.base(self.next_base), sequence: self.next_base };
-        let name = self.names.within(&entry.name);
+        let name = self.names.path_in_folder(&entry.name);
         self.storage.rename(&self.names.new_base(), &name)?;
         self.storage.sync_folder(&self.names.folder)?;
-        let piece = Piece { entry, kind: Kind::Rdb, len: self.storage.length(&name)? };
+        let piece = ListedFile { entry, kind: Kind::Rdb, len: self.storage.length(&name)? };
         let first_kept = self.increments.partition_point(|increment| increment.entry.sequence < first);
         let increments = self.increments.split_off(first_kept);
         let old = (self.base.replace(piece), std::mem::replace(&mut self.increments, increments), self.has_manifest);
@@ -393,7 +394,7 @@ impl<S: Storage> AppendOnly<S> {
     pub fn abandon_base(&mut self) {
         self.first_after_new_base = None;
         // The files may not exist. Any leftover is removed with the next base or at the next start.
-        for name in [self.names.new_base(), self.names.within(&self.names.base(self.next_base))] {
+        for name in [self.names.new_base(), self.names.path_in_folder(&self.names.base(self.next_base))] {
             let _ = self.storage.remove(&name);
         }
     }
@@ -448,9 +449,9 @@ impl<S: Storage> AppendOnly<S> {
     /// Reads the manifest. If there is only an append-only file in Redis 6's single-file format, creates a manifest for
     /// that file and moves the file into the folder. The manifest is written first, so that an interrupted upgrade can
     /// be detected.
-    fn find(&mut self) -> Result<Option<Manifest>, Error> {
+    fn read_or_upgrade_manifest(&mut self) -> Result<Option<Manifest>, Error> {
         let single = self.names.file.clone();
-        let inside = self.names.within(&single);
+        let inside = self.names.path_in_folder(&single);
         let manifest = self.read_manifest()?;
         let may_move = match &manifest {
             Some(manifest) => {
@@ -458,7 +459,7 @@ impl<S: Storage> AppendOnly<S> {
                 names_it && manifest.increments.is_empty() && !self.exists(&inside)?
             }
             None => {
-                self.refuse_orphans()?;
+                self.refuse_parts_without_manifest()?;
                 true
             }
         };
@@ -474,8 +475,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(Some(manifest))
     }
 
-    fn piece(&self, entry: Entry) -> Result<Piece, Error> {
-        let name = self.names.within(&entry.name);
+    fn inspect_listed_file(&self, entry: Entry) -> Result<ListedFile, Error> {
+        let name = self.names.path_in_folder(&entry.name);
         let looked = self.storage.length(&name).and_then(|len| {
             let begins = self.storage.read(&name, SIGNATURE_BYTES as u64)?;
             Ok((len, if has_signature(&begins) { Kind::Rdb } else { Kind::Commands }))
@@ -485,7 +486,7 @@ impl<S: Storage> AppendOnly<S> {
             Ok((0, _)) if entry.name.ends_with(".base.rdb") => {
                 Err(Error::io(self.storage.path(&name), io::Error::other("it has 0 bytes. Restore it from a backup.")))
             }
-            Ok((len, kind)) => Ok(Piece { entry, kind, len }),
+            Ok((len, kind)) => Ok(ListedFile { entry, kind, len }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::Missing {
                 manifest: self.storage.path(&self.names.manifest()),
                 file: self.storage.path(&name),
@@ -496,16 +497,16 @@ impl<S: Storage> AppendOnly<S> {
 
     /// Fails if base or incremental files exist without a manifest, unless the marker file shows that their creation
     /// was interrupted.
-    fn refuse_orphans(&self) -> Result<(), Error> {
+    fn refuse_parts_without_manifest(&self) -> Result<(), Error> {
         let names = self.storage.list(&self.names.folder).map_err(|error| self.error(error))?;
         let begun = self.names.creation_marker();
-        if names.iter().any(|name| self.names.within(name) == begun) {
+        if names.iter().any(|name| self.names.path_in_folder(name) == begun) {
             return Ok(());
         }
         match names.iter().find(|name| self.names.is_part(name)) {
             Some(part) => Err(Error::NoManifest {
                 manifest: self.storage.path(&self.names.manifest()),
-                part: self.storage.path(&self.names.within(part)),
+                part: self.storage.path(&self.names.path_in_folder(part)),
             }),
             None => Ok(()),
         }
@@ -530,7 +531,7 @@ impl<S: Storage> AppendOnly<S> {
     }
 
     fn replace_manifest(&mut self, manifest: &Manifest) -> io::Result<()> {
-        let temporary = self.names.new_manifest();
+        let temporary = self.names.temporary_manifest_path();
         self.write_file(&temporary, manifest.text().as_bytes())?;
         self.storage.rename(&temporary, &self.names.manifest())?;
         self.is_manifest_synced = false;
@@ -549,24 +550,26 @@ impl<S: Storage> AppendOnly<S> {
     /// Preserves incremental files that are newer than those in the manifest, by renaming them. Such a file may be a
     /// harmless leftover of a crash. But if the manifest has lost its last line, the file is the only copy of its
     /// writes.
-    fn keep_unlisted(&self, history: &[Entry]) -> io::Result<()> {
+    fn preserve_unlisted_increments(&self, history: &[Entry]) -> io::Result<()> {
         const SUFFIX: &str = "unlisted";
         let names = self.storage.list(&self.names.folder)?;
         let is_unfinished_base = |name: &String| {
-            self.names.within(name) == self.names.new_base() || *name == self.names.base(self.next_base)
+            self.names.path_in_folder(name) == self.names.new_base() || *name == self.names.base(self.next_base)
         };
         if names.iter().any(is_unfinished_base) {
             return Ok(()); // The unlisted increments are useless without the unfinished base.
         }
         let listed = || self.increments.iter().map(|piece| &piece.entry).chain(history);
         for name in names.iter().filter(|name| self.names.increment_number(name) >= Some(self.next_increment)) {
-            let path = self.names.within(name);
+            let path = self.names.path_in_folder(name);
             if listed().any(|entry| entry.name == *name) || self.storage.length(&path)? == 0 {
                 continue;
             }
-            let mut sides = side_files::endings(SUFFIX).map(|ending| format!("{name}{ending}"));
-            let side = sides.find(|side| !names.contains(side)).ok_or_else(|| side_files::too_many(SUFFIX))?;
-            self.storage.rename(&path, &self.names.within(&side))?;
+            let mut sides = side_files::candidate_suffixes(SUFFIX).map(|ending| format!("{name}{ending}"));
+            let side = sides
+                .find(|side| !names.contains(side))
+                .ok_or_else(|| side_files::too_many_side_files_error(SUFFIX))?;
+            self.storage.rename(&path, &self.names.path_in_folder(&side))?;
             self.storage.sync_folder(&self.names.folder)?;
             warn!(
                 "The manifest of the append-only file does not list {name}. It is not loaded, and is kept as {side}."
@@ -592,7 +595,7 @@ impl<S: Storage> AppendOnly<S> {
         let begun = self.names.creation_marker();
         let mut was_begun = false;
         for name in self.storage.list(&self.names.folder)?.iter().filter(|name| is_old(name) && !is_named(name)) {
-            let name = self.names.within(name);
+            let name = self.names.path_in_folder(name);
             if name == begun {
                 was_begun = true;
             } else {
@@ -609,11 +612,13 @@ impl<S: Storage> AppendOnly<S> {
     }
 }
 
-impl<F> Tail<F> {
+impl<F> OpenIncrement<F> {
     fn check(&self) -> io::Result<()> {
         match self.state {
-            State::Sound => Ok(()),
-            State::Torn | State::Unsynced => Err(io::Error::other("a write to the append-only file has failed before")),
+            IncrementState::Sound => Ok(()),
+            IncrementState::Torn | IncrementState::Unsynced => {
+                Err(io::Error::other("a write to the append-only file has failed before"))
+            }
         }
     }
 }
@@ -621,7 +626,7 @@ impl<F> Tail<F> {
 /// Writes all pieces and returns their total length.
 fn write_all<S: Storage>(storage: &S, file: &mut S::File, pieces: &[&[u8]]) -> io::Result<u64> {
     let mut total = 0;
-    for pieces in pieces.chunks(MAX_PIECES) {
+    for pieces in pieces.chunks(MAX_BUFFERS_PER_WRITE) {
         let mut slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
         let mut rest = &mut slices[..];
         // Skips leading empty slices.

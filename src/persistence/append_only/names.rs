@@ -12,7 +12,7 @@ impl Names {
     }
 
     /// Returns the path of `name` relative to the storage root.
-    pub(super) fn within(&self, name: &str) -> String {
+    pub(super) fn path_in_folder(&self, name: &str) -> String {
         format!("{}/{name}", self.folder)
     }
 
@@ -26,24 +26,24 @@ impl Names {
 
     /// Returns the manifest's path. Like the temporary names, it includes the folder.
     pub(super) fn manifest(&self) -> String {
-        self.within(&format!("{}.manifest", self.file))
+        self.path_in_folder(&format!("{}.manifest", self.file))
     }
 
-    pub(super) fn new_manifest(&self) -> String {
-        self.temporary("manifest")
+    pub(super) fn temporary_manifest_path(&self) -> String {
+        self.temporary_path("manifest")
     }
 
     pub(super) fn new_base(&self) -> String {
-        self.temporary("base")
+        self.temporary_path("base")
     }
 
     /// Returns the path of the marker file that exists while the first parts have no manifest yet.
     pub(super) fn creation_marker(&self) -> String {
-        self.temporary("begun")
+        self.temporary_path("begun")
     }
 
-    fn temporary(&self, what: &str) -> String {
-        self.within(&format!("temp-{}.{what}", self.file))
+    fn temporary_path(&self, what: &str) -> String {
+        self.path_in_folder(&format!("temp-{}.{what}", self.file))
     }
 
     /// The number in the name of an increment.

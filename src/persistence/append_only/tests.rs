@@ -73,7 +73,7 @@ impl History {
             self.files = AppendOnly::create(disk, FOLDER, FILE, &base(self.made), HEAD).ok();
             if self.files.is_some() {
                 self.has_base = true;
-                self.is_synced();
+                self.record_successful_sync();
             }
         } else {
             self.files = AppendOnly::begin(disk, FOLDER, FILE, HEAD).ok();
@@ -84,7 +84,7 @@ impl History {
         }
     }
 
-    fn is_synced(&mut self) {
+    fn record_successful_sync(&mut self) {
         if self.has_base {
             (self.synced, self.exists) = (self.made, true);
         }
@@ -106,7 +106,7 @@ impl History {
     fn sync(&mut self) {
         let result = if self.rng.below(2) == 0 { self.files().sync() } else { self.sync_during_append() };
         match result {
-            Ok(()) => self.is_synced(),
+            Ok(()) => self.record_successful_sync(),
             Err(_) => self.roll_back(),
         }
     }
@@ -150,7 +150,7 @@ impl History {
     fn begin_base(&mut self) {
         match self.files().begin_increment(HEAD) {
             Ok(()) => {
-                self.is_synced();
+                self.record_successful_sync();
                 self.files().new_base();
                 self.rewrites = Some(self.made);
             }
@@ -212,7 +212,7 @@ impl History {
         self.files = Some(files);
         self.made = found;
         self.has_base = true;
-        self.is_synced();
+        self.record_successful_sync();
         let mut names = self.disk.list(FOLDER).unwrap();
         names.retain(|name| !name.contains(".unlisted"));
         assert_eq!(names.len(), 1 + self.files().parts().len(), "something is left over: {names:?}");
@@ -344,7 +344,7 @@ fn foreign_files_stay_and_history_files_are_removed() {
 }
 
 #[test]
-fn files_that_do_not_fit_together_are_left_alone() {
+fn inconsistent_files_are_left_unchanged() {
     let disk = SimulatedDisk::new(1);
     disk.create_folder(FOLDER).unwrap();
     put(&disk, "appendonlydir/a.1.incr.aof", "data");

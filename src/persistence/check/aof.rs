@@ -6,7 +6,7 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use super::commands::{End, Scan, scan};
-use super::conversion::ADVICE;
+use super::conversion::CONVERSION_ADVICE;
 use super::rdb;
 use super::source::Source;
 use crate::base::clock;
@@ -65,19 +65,19 @@ impl Session<'_> {
         let mut text = Vec::new();
         let read = File::open(path).and_then(|file| file.take(MAX_MANIFEST_BYTES).read_to_end(&mut text));
         if let Err(error) = read {
-            return self.refuse(format_args!("Cannot open file {}: {error}", path.display()));
+            return self.report_failure(format_args!("Cannot open file {}: {error}", path.display()));
         }
         if is_manifest(&text) {
             return match Manifest::parse(&text) {
                 Ok(manifest) => self.check_parts(path, &manifest),
-                Err(bad) => self.refuse(format_args!("{}, {bad}", path.display())),
+                Err(bad) => self.report_failure(format_args!("{}, {bad}", path.display())),
             };
         }
         writeln!(self.out, "Start checking Old-Style AOF")?;
         self.check_part(&Part { path, name: path.display().to_string(), kind: "AOF", is_last: true })
     }
 
-    fn refuse(&mut self, why: std::fmt::Arguments<'_>) -> io::Result<bool> {
+    fn report_failure(&mut self, why: std::fmt::Arguments<'_>) -> io::Result<bool> {
         writeln!(self.out, "{why}")?;
         Ok(false)
     }
@@ -113,7 +113,9 @@ impl Session<'_> {
         let opened = OpenOptions::new().read(true).write(may_cut).open(part.path);
         let (mapped, file) = match opened.and_then(|file| Ok((MappedFile::new(&file)?, file))) {
             Ok(opened) => opened,
-            Err(error) => return self.refuse(format_args!("Cannot open file {}: {error}", part.path.display())),
+            Err(error) => {
+                return self.report_failure(format_args!("Cannot open file {}: {error}", part.path.display()));
+            }
         };
         let mut source = Source::of_file(&mapped, &file);
         if source.is_empty() {
@@ -124,7 +126,7 @@ impl Session<'_> {
         if begins_as_rdb(part.path) {
             match rdb::check(&part.name, &mut source, clock::unix_ms(), self.out)? {
                 Some(end) => from = end,
-                None => return self.refuse(format_args!("RDB preamble of AOF file is not sane, aborting.")),
+                None => return self.report_failure(format_args!("RDB preamble of AOF file is not sane, aborting.")),
             }
             writeln!(self.out, "RDB preamble is OK, proceeding with AOF tail...")?;
         }
@@ -133,17 +135,19 @@ impl Session<'_> {
             && let Some(conversion) = scan.conversion
         {
             let (name, at) = (&part.name, flaw.at);
-            return self.refuse(format_args!("[offset {at}] AOF {name} is not valid: {conversion}. {ADVICE}"));
+            return self.report_failure(format_args!(
+                "[offset {at}] AOF {name} is not valid: {conversion}. {CONVERSION_ADVICE}"
+            ));
         }
-        self.conclude(part, &file, source.len(), &scan)
+        self.report_and_truncate(part, &file, source.len(), &scan)
     }
 
     /// Reports the scan's result and truncates the file if requested.
-    fn conclude(&mut self, part: &Part<'_>, file: &File, size: usize, scan: &Scan) -> io::Result<bool> {
+    fn report_and_truncate(&mut self, part: &Part<'_>, file: &File, size: usize, scan: &Scan) -> io::Result<bool> {
         let Part { name, kind, .. } = part;
         let Scan { valid_bytes: whole_bytes, line, end, .. } = scan;
         match (end, self.options.until_s) {
-            (End::Later, Some(until_s)) => return self.cut_to_time(part, file, *whole_bytes, until_s),
+            (End::Later, Some(until_s)) => return self.truncate_to_timestamp(part, file, *whole_bytes, until_s),
             (End::Whole, Some(until_s)) => writeln!(self.out, "Truncate nothing in AOF {name} to timestamp {until_s}")?,
             (End::Damaged(flaw), _) => writeln!(self.out, "[offset {}] {name}: {}", flaw.at, flaw.what)?,
             (End::Whole | End::Later, None) => {}
@@ -158,10 +162,11 @@ impl Session<'_> {
             return Ok(true);
         }
         if !self.options.fixes {
-            return self.refuse(format_args!("AOF {name} is not valid. Use the --fix option to try fixing it."));
+            return self
+                .report_failure(format_args!("AOF {name} is not valid. Use the --fix option to try fixing it."));
         }
         if !part.is_last {
-            return self.refuse(format_args!(
+            return self.report_failure(format_args!(
                 "Failed to truncate AOF {name} because it is not the last file: the later files depend on it. Restore it from a backup."
             ));
         }
@@ -171,35 +176,42 @@ impl Session<'_> {
         let mut answer = Vec::new();
         self.input.take(16).read_until(b'\n', &mut answer)?;
         if !answer.first().is_some_and(|byte| byte.eq_ignore_ascii_case(&b'y')) {
-            return self.refuse(format_args!("Aborting..."));
+            return self.report_failure(format_args!("Aborting..."));
         }
-        self.cut(part, file, *whole_bytes, format_args!("Successfully truncated AOF {name}"))
+        self.truncate_part(part, file, *whole_bytes, format_args!("Successfully truncated AOF {name}"))
     }
 
-    fn cut_to_time(&mut self, part: &Part<'_>, file: &File, len: usize, until_s: u64) -> io::Result<bool> {
+    fn truncate_to_timestamp(&mut self, part: &Part<'_>, file: &File, len: usize, until_s: u64) -> io::Result<bool> {
         let name = &part.name;
         if len == 0 {
-            return self.refuse(format_args!("AOF {name} has nothing before timestamp {until_s}, aborting..."));
+            return self.report_failure(format_args!("AOF {name} has nothing before timestamp {until_s}, aborting..."));
         }
         if !part.is_last {
-            return self.refuse(format_args!(
+            return self.report_failure(format_args!(
                 "Failed to truncate AOF {name} to timestamp {until_s} to offset {len} because it is not the last file.\n\
                  To truncate it anyway, first remove the later files from the manifest."
             ));
         }
-        self.cut(part, file, len, format_args!("Successfully truncated AOF {name} to timestamp {until_s}"))
+        self.truncate_part(part, file, len, format_args!("Successfully truncated AOF {name} to timestamp {until_s}"))
     }
 
-    fn cut(&mut self, part: &Part<'_>, file: &File, len: usize, done: std::fmt::Arguments<'_>) -> io::Result<bool> {
+    fn truncate_part(
+        &mut self,
+        part: &Part<'_>,
+        file: &File,
+        len: usize,
+        done: std::fmt::Arguments<'_>,
+    ) -> io::Result<bool> {
         let name = &part.name;
-        match side_files::keep_tail(part.path, len as u64) {
+        match side_files::preserve_tail(part.path, len as u64) {
             Ok(side) => writeln!(self.out, "The bytes from offset {len} on are kept in {}", side.display())?,
             Err(error) => {
-                return self.refuse(format_args!("Failed to truncate AOF {name}: its end cannot be kept: {error}"));
+                return self
+                    .report_failure(format_args!("Failed to truncate AOF {name}: its end cannot be kept: {error}"));
             }
         }
         if let Err(error) = file.set_len(len as u64).and_then(|()| file.sync_all()) {
-            return self.refuse(format_args!("Failed to truncate AOF {name}: {error}"));
+            return self.report_failure(format_args!("Failed to truncate AOF {name}: {error}"));
         }
         writeln!(self.out, "{done}")?;
         Ok(true)

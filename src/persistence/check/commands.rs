@@ -1,7 +1,7 @@
 //! Scans the commands and annotations of an append-only file for damage.
 
-use super::conversion::conversion;
-use super::rdb::shown;
+use super::conversion::detect_conversion;
+use super::rdb::quote_excerpt;
 use super::source::{Flaw, Source};
 use crate::persistence::annotations::{Annotation, MAX_LINE_BYTES};
 use crate::types::numbers::parse_i64;
@@ -67,7 +67,7 @@ pub(crate) fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -
         let conversion = match &end {
             // Do not look for a file conversion inside an argument, which can hold any bytes, such as a gzip-compressed
             // value.
-            End::Damaged(flaw) if !scanner.is_in_argument => conversion(scanner.source.rest(flaw.at as usize)),
+            End::Damaged(flaw) if !scanner.is_in_argument => detect_conversion(scanner.source.rest(flaw.at as usize)),
             End::Damaged(_) | End::Whole | End::Later => None,
         };
         return Scan { valid_bytes: whole_bytes, line, end, is_torn: scanner.is_torn, conversion };
@@ -127,7 +127,7 @@ impl<'a> Scanner<'_, 'a> {
         match digits.and_then(parse_i64).filter(|&number| number >= min) {
             Some(number) => Ok(number as u64),
             None => {
-                let what = format!("expected '{}' and a number, read {}", char::from(prefix), shown(line));
+                let what = format!("expected '{}' and a number, read {}", char::from(prefix), quote_excerpt(line));
                 Err(Flaw { at: begin as u64, what })
             }
         }
@@ -184,7 +184,7 @@ impl<'a> Scanner<'_, 'a> {
     }
 
     fn next_bytes(&self) -> String {
-        shown(self.source.rest(self.at))
+        quote_excerpt(self.source.rest(self.at))
     }
 
     fn flaw<T>(&self, what: String) -> Result<T, Flaw> {
@@ -292,7 +292,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_file_is_whole_up_to_the_cut(cut in 0..200usize) {
+        fn a_truncated_file_is_valid_up_to_its_last_complete_command(cut in 0..200usize) {
             let text = SET.repeat(8);
             let cut = cut.min(text.len());
             let scan = scan_text(&text[..cut], None);

@@ -2,7 +2,7 @@
 //! wrong.
 
 /// The advice printed for a file that an editor, git or a file transfer has altered.
-pub(crate) const ADVICE: &str =
+pub(crate) const CONVERSION_ADVICE: &str =
     "Undo that change or restore the original file; editors and git must treat it as binary.";
 
 const SIGNATURES: [(&[u8], &str); 7] = [
@@ -17,7 +17,7 @@ const SIGNATURES: [(&[u8], &str); 7] = [
 
 /// Describes the file conversion (such as UTF-16, gzip or changed line ends) that `bytes` show signs of, if any.
 /// `bytes` must start where the file or one of its commands should start.
-pub(crate) fn conversion(bytes: &[u8]) -> Option<&'static str> {
+pub(crate) fn detect_conversion(bytes: &[u8]) -> Option<&'static str> {
     if let Some((_, name)) = SIGNATURES.iter().find(|(signature, _)| bytes.starts_with(signature)) {
         return Some(name);
     }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::conversion::{ADVICE, conversion};
+use super::conversion::{CONVERSION_ADVICE, detect_conversion};
 use super::source::{Flaw, Source};
 use crate::rdb::{Item, Reader, Reason, Record};
 use crate::resp::parser::MAX_BULK_BYTES;
@@ -14,7 +14,7 @@ use crate::types::quote::quote;
 const MAX_DECODED_BYTES: usize = 1 << 20;
 
 /// The maximum number of bytes shown of a key or of damaged data.
-const SHOWN_BYTES: usize = 32;
+const MAX_EXCERPT_BYTES: usize = 32;
 
 #[derive(Default)]
 struct Counts {
@@ -63,7 +63,7 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
             }
             Ok(Some(Item::Record { record, .. })) => {
                 if let Err(reason) = decode(&record) {
-                    let what = format!("the value of {}: {reason}", shown(&record.key));
+                    let what = format!("the value of {}: {reason}", quote_excerpt(&record.key));
                     break (Flaw { at: at as u64, what }, reason.is_unsupported());
                 }
                 counts.add(&record, now_ms);
@@ -93,11 +93,11 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
     writeln!(out, "[offset {}] {name}: {}", flaw.at, flaw.what)?;
     let begins = source.rest(at);
     if !begins.is_empty() {
-        writeln!(out, "[additional info] The item being read begins at byte {at}: {}", shown(begins))?;
+        writeln!(out, "[additional info] The item being read begins at byte {at}: {}", quote_excerpt(begins))?;
     }
     counts.print(out)?;
-    if let Some(conversion) = conversion(source.rest(0)) {
-        writeln!(out, "The file cannot be read because {conversion}. {ADVICE}")?;
+    if let Some(conversion) = detect_conversion(source.rest(0)) {
+        writeln!(out, "The file cannot be read because {conversion}. {CONVERSION_ADVICE}")?;
     } else if is_unsupported {
         writeln!(out, "The file may be sound, but has data that Basalt does not support.")?;
     } else {
@@ -135,9 +135,9 @@ fn decode(record: &Record<'_>) -> Result<(), Reason> {
     record.decode(MAX_BULK_BYTES, &Encodings::default()).map(drop)
 }
 
-pub(super) fn shown(bytes: &[u8]) -> String {
-    let more = if bytes.len() > SHOWN_BYTES { "..." } else { "" };
-    quote(&bytes[..bytes.len().min(SHOWN_BYTES)]) + more
+pub(super) fn quote_excerpt(bytes: &[u8]) -> String {
+    let more = if bytes.len() > MAX_EXCERPT_BYTES { "..." } else { "" };
+    quote(&bytes[..bytes.len().min(MAX_EXCERPT_BYTES)]) + more
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ fn restore(payload: &[u8], max_bulk_bytes: u64) -> Result<Value, RestoreError> {
     super::restore(payload, max_bulk_bytes, &Encodings::default())
 }
 
-const LIMIT: u64 = 1 << 20;
+const MAX_STRING_BYTES: u64 = 1 << 20;
 
 /// DUMP replies recorded from redis-server 7.0.15.
-fn recorded() -> Vec<(Vec<u8>, &'static [u8])> {
+fn recorded_redis_payloads() -> Vec<(Vec<u8>, &'static [u8])> {
     vec![
         (b"".to_vec(), b"\x00\x00\x0a\x00]\x9b\x5c@\x0f\x7f\xa2\xda"),
         (b"0".to_vec(), b"\x00\xc0\x00\x0a\x00\x98@\xa7x\xf8P\x03\x08"),
@@ -41,7 +41,7 @@ fn value_of(bytes: &[u8]) -> Value {
     }
 }
 
-fn sealed(content: &[u8], version: u16) -> Vec<u8> {
+fn with_trailer(content: &[u8], version: u16) -> Vec<u8> {
     let mut payload = content.to_vec();
     seal(&mut payload, version);
     payload
@@ -49,11 +49,11 @@ fn sealed(content: &[u8], version: u16) -> Vec<u8> {
 
 #[test]
 fn payloads_are_those_of_redis() {
-    for (bytes, payload) in recorded() {
+    for (bytes, payload) in recorded_redis_payloads() {
         let value = value_of(&bytes);
         assert_eq!(dump(&value, Compression::Lzf), payload, "{bytes:?}");
         assert_eq!(dump(&Value::Str(bytes.into()), Compression::Lzf), payload, "as a string");
-        assert_eq!(restore(payload, LIMIT), Ok(value));
+        assert_eq!(restore(payload, MAX_STRING_BYTES), Ok(value));
     }
 }
 
@@ -63,18 +63,21 @@ fn the_trailer_is_always_checked() {
     for at in 0..good.len() {
         let mut bad = good.clone();
         bad[at] ^= 0x10;
-        assert_eq!(restore(&bad, LIMIT), Err(RestoreError::BadChecksumOrVersion), "byte {at}");
-        assert_eq!(restore(&good[..at], LIMIT), Err(RestoreError::BadChecksumOrVersion), "cut at {at}");
+        assert_eq!(restore(&bad, MAX_STRING_BYTES), Err(RestoreError::BadChecksumOrVersion), "byte {at}");
+        assert_eq!(restore(&good[..at], MAX_STRING_BYTES), Err(RestoreError::BadChecksumOrVersion), "cut at {at}");
     }
     let mut unsummed = good.clone();
     let len = unsummed.len();
     unsummed[len - CRC_BYTES..].fill(0);
-    assert_eq!(restore(&unsummed, LIMIT), Err(RestoreError::BadChecksumOrVersion));
+    assert_eq!(restore(&unsummed, MAX_STRING_BYTES), Err(RestoreError::BadChecksumOrVersion));
     for version in [0, MAX_READ_VERSION + 1, u16::MAX] {
-        assert_eq!(restore(&sealed(b"\x00\x01a", version), LIMIT), Err(RestoreError::BadChecksumOrVersion));
+        assert_eq!(
+            restore(&with_trailer(b"\x00\x01a", version), MAX_STRING_BYTES),
+            Err(RestoreError::BadChecksumOrVersion)
+        );
     }
     for version in (1..=MAX_READ_VERSION).chain([80]) {
-        assert_eq!(restore(&sealed(b"\x00\x01a", version), LIMIT), Ok(Value::Str("a".into())));
+        assert_eq!(restore(&with_trailer(b"\x00\x01a", version), MAX_STRING_BYTES), Ok(Value::Str("a".into())));
     }
 }
 
@@ -83,7 +86,7 @@ fn other_types_and_malformed_content_are_bad_format() {
     for content in
         [&b""[..], b"\x00", b"\x06\x01\x01a", b"\x12\x01a", b"\x00\x02a", b"\x00\x01ab", b"\x00\xc4\x00", b"\x00\xc0"]
     {
-        assert_eq!(restore(&sealed(content, 10), LIMIT), Err(RestoreError::BadFormat), "{content:?}");
+        assert_eq!(restore(&with_trailer(content, 10), MAX_STRING_BYTES), Err(RestoreError::BadFormat), "{content:?}");
     }
     let long = dump(&Value::Str(vec![b'a'; 1000].into()), Compression::Lzf);
     assert_eq!(restore(&long, 999), Err(RestoreError::BadFormat));
@@ -105,14 +108,14 @@ proptest! {
     fn any_value_round_trips(bytes in any_bytes(), compress: bool) {
         let compression = if compress { Compression::Lzf } else { Compression::None };
         let value = value_of(&bytes);
-        prop_assert_eq!(restore(&dump(&value, compression), LIMIT), Ok(value));
+        prop_assert_eq!(restore(&dump(&value, compression), MAX_STRING_BYTES), Ok(value));
     }
 }
 
 #[test]
 fn fuzz_no_payload_panics_or_expands_without_bound() {
     let iterations = std::env::var("BASALT_FUZZ_ITERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(30_000);
-    let seeds = recorded();
+    let seeds = recorded_redis_payloads();
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     let mut below = move |bound: usize| {
         state ^= state << 13;
@@ -133,7 +136,7 @@ fn fuzz_no_payload_panics_or_expands_without_bound() {
             }
         }
         let plausible = content.len() * lzf::MAX_EXPANSION as usize;
-        if let Ok(Value::Str(bytes)) = restore(&sealed(&content, 10), u64::MAX) {
+        if let Ok(Value::Str(bytes)) = restore(&with_trailer(&content, 10), u64::MAX) {
             assert!(bytes.len() <= plausible, "round {round}: {} bytes from {content:?}", bytes.len());
         }
         // The content is not parsed unless the checksum is valid.

@@ -13,16 +13,16 @@ const MAX_COMPRESSED_BYTES: usize = 16 << 20;
 const MIN_COMPRESSED_BYTES: usize = 64;
 /// Compression is used only if it saves at least the batch's size divided by this number. A smaller saving is not worth
 /// the CPU time on both nodes.
-const MIN_GAIN: usize = 8;
+const MIN_SAVING_DIVISOR: usize = 8;
 /// The number of frames stored uncompressed after compression failed to gain enough. Incompressible data is usually
 /// followed by more.
 const COMPRESSION_BACKOFF_FRAMES: u32 = 15;
 /// The largest scratch buffer that is kept between frames.
-const KEEP_BYTES: usize = 1 << 20;
+const MAX_RETAINED_BUFFER_BYTES: usize = 1 << 20;
 
 /// Metadata for a batch of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Contents {
+pub(crate) struct BatchMetadata {
     pub db: u16,
     /// A slot range that contains all keys of the batch.
     pub slots: RangeInclusive<u16>,
@@ -49,7 +49,7 @@ impl FrameEncoder {
     }
 
     /// Returns the frame for a batch of records. Allocates only the frame.
-    pub(crate) fn encode(&mut self, contents: &Contents, records: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode(&mut self, contents: &BatchMetadata, records: &[u8]) -> Vec<u8> {
         let (payload, flags) = match self.compress(records) {
             Some(len) => (&self.compressed[..len], FLAG_LZ4),
             None => (records, 0),
@@ -64,8 +64,8 @@ impl FrameEncoder {
             records_len: records.len() as u64,
             records: contents.records,
         };
-        let frame = sealed(header, payload);
-        if self.compressed.len() > KEEP_BYTES {
+        let frame = build_checksummed_frame(header, payload);
+        if self.compressed.len() > MAX_RETAINED_BUFFER_BYTES {
             self.compressed = Vec::new();
         }
         frame
@@ -85,7 +85,7 @@ impl FrameEncoder {
             self.compressed.resize(longest, 0);
         }
         let len = compress_into_with_table(records, &mut self.compressed, &mut self.table).ok()?;
-        if len > records.len() - records.len() / MIN_GAIN {
+        if len > records.len() - records.len() / MIN_SAVING_DIVISOR {
             self.backoff_frames = COMPRESSION_BACKOFF_FRAMES;
             return None;
         }
@@ -121,20 +121,20 @@ impl Totals {
             records_len: self.frames,
             records: self.records,
         };
-        sealed(header, &[])
+        build_checksummed_frame(header, &[])
     }
 }
 
 /// Returns the frame for a function library.
 pub(crate) fn library_frame(code: &[u8]) -> Vec<u8> {
     let len = code.len() as u64;
-    sealed(
+    build_checksummed_frame(
         FrameHeader { payload_len: len, records_len: len, mark: MARK | FLAG_LIBRARY, ..FrameHeader::default() },
         code,
     )
 }
 
-fn sealed(mut header: FrameHeader, payload: &[u8]) -> Vec<u8> {
+fn build_checksummed_frame(mut header: FrameHeader, payload: &[u8]) -> Vec<u8> {
     header.checksum = frame_checksum(&header.encode(), payload);
     let mut frame = Vec::with_capacity(HEADER_BYTES + payload.len());
     frame.extend_from_slice(&header.encode());

@@ -31,7 +31,7 @@
 mod encode;
 mod read;
 
-pub(crate) use encode::{Contents, FrameEncoder, Totals, library_frame};
+pub(crate) use encode::{BatchMetadata, FrameEncoder, Totals, library_frame};
 pub(crate) use read::{Frame, FrameItem, FrameReader, decode_frame};
 
 use std::ops::RangeInclusive;
@@ -39,16 +39,16 @@ use std::ops::RangeInclusive;
 use super::{Reason, take_array};
 
 /// The maximum size of a frame's records, excluding the last record.
-pub(crate) const MAX_BEFORE_LAST_RECORD: usize = 4 << 20;
+pub(crate) const MAX_BYTES_BEFORE_LAST_RECORD: usize = 4 << 20;
 
 /// An upper bound on the bytes that a record needs for opcodes, type and lengths, in addition to its key and value.
-const RECORD_OVERHEAD: u64 = 64;
+const MAX_RECORD_OVERHEAD_BYTES: u64 = 64;
 
 const PREAMBLE_MAGIC: &[u8; 8] = b"BASALTF1";
 const PREAMBLE_BYTES: usize = 36;
 const HEADER_BYTES: usize = 42;
 /// The header offsets at which the checksum starts and ends.
-const CHECKSUM_AT: usize = 12;
+const CHECKSUM_OFFSET: usize = 12;
 const CHECKSUM_END: usize = 20;
 
 /// The magic number in the upper 16 bits of each frame's mark field. It distinguishes a frame from other bytes.
@@ -146,8 +146,8 @@ impl FrameHeader {
         if !matches!(self.mark ^ MARK, 0 | FLAG_LZ4 | FLAG_END | FLAG_LIBRARY) {
             return Err(Reason::FrameMark(self.mark));
         }
-        let longest_record = max_string_bytes.saturating_mul(2).saturating_add(RECORD_OVERHEAD);
-        let max = longest_record.saturating_add(MAX_BEFORE_LAST_RECORD as u64);
+        let longest_record = max_string_bytes.saturating_mul(2).saturating_add(MAX_RECORD_OVERHEAD_BYTES);
+        let max = longest_record.saturating_add(MAX_BYTES_BEFORE_LAST_RECORD as u64);
         let (sent, records) = (self.payload_len, self.records_len);
         let fits = match self.mark ^ MARK {
             FLAG_END => sent == 0,
@@ -164,7 +164,7 @@ impl FrameHeader {
 
 /// Returns the checksum over all bytes of a frame except the checksum field.
 fn frame_checksum(header: &[u8; HEADER_BYTES], payload: &[u8]) -> u64 {
-    checksum(&[&header[..CHECKSUM_AT], &header[CHECKSUM_END..], payload])
+    checksum(&[&header[..CHECKSUM_OFFSET], &header[CHECKSUM_END..], payload])
 }
 
 fn checksum(pieces: &[&[u8]]) -> u64 {

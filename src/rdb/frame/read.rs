@@ -8,7 +8,7 @@ use super::{
 use crate::rdb::{Error, Reason, Record, Records};
 
 /// The most memory reserved up front for a frame. Larger frames grow as their bytes arrive.
-const RESERVE_BYTES: usize = 512 << 10;
+const MAX_RESERVED_BYTES: usize = 512 << 10;
 
 /// The largest expansion ratio of the LZ4 block format.
 const MAX_LZ4_EXPANSION: u64 = 255;
@@ -135,13 +135,13 @@ impl FrameReader {
             State::Preamble => {
                 let preamble = Preamble::decode(self.arriving.first_chunk().ok_or(Reason::FrameMagic)?)?;
                 self.state = State::Header;
-                self.begin_next();
+                self.take_buffered_item();
                 Ok(Some(FrameItem::Preamble(preamble)))
             }
             State::Header => {
                 let header = FrameHeader::decode(&self.arriving)?;
                 header.check(self.max_string_bytes)?;
-                let reserve = usize::try_from(header.payload_len).unwrap_or(usize::MAX).min(RESERVE_BYTES);
+                let reserve = usize::try_from(header.payload_len).unwrap_or(usize::MAX).min(MAX_RESERVED_BYTES);
                 self.arriving.reserve_exact(reserve);
                 self.state = State::Payload(header);
                 Ok(None)
@@ -154,7 +154,7 @@ impl FrameReader {
                     let pair = |totals: Totals| (totals.frames, totals.records);
                     return Err(Reason::Totals { announced: pair(announced), counted: pair(self.totals) });
                 }
-                self.begin_next();
+                self.take_buffered_item();
                 Ok(Some(FrameItem::End(announced)))
             }
             State::Payload(header) => {
@@ -162,7 +162,7 @@ impl FrameReader {
                 self.totals.records = self.totals.records.saturating_add(header.records);
                 self.state = State::Header;
                 let offset = self.offset;
-                let bytes = self.begin_next();
+                let bytes = self.take_buffered_item();
                 Ok(Some(FrameItem::Frame(Frame { offset, header, bytes })))
             }
             State::Ended => Ok(None),
@@ -170,7 +170,7 @@ impl FrameReader {
     }
 
     /// Takes the buffered bytes and advances the offset to the next item.
-    fn begin_next(&mut self) -> Vec<u8> {
+    fn take_buffered_item(&mut self) -> Vec<u8> {
         self.offset += self.arriving.len() as u64;
         std::mem::take(&mut self.arriving)
     }
@@ -229,7 +229,7 @@ fn decompress<'a>(payload: &[u8], len: u64, scratch: &'a mut Vec<u8>) -> Result<
     }
     let len = usize::try_from(len).map_err(|_| Reason::Lz4)?;
     scratch.clear();
-    scratch.shrink_to(RESERVE_BYTES.max(len));
+    scratch.shrink_to(MAX_RESERVED_BYTES.max(len));
     scratch.resize(len, 0);
     match lz4_flex::block::decompress_into(payload, scratch) {
         Ok(written) if written == len => Ok(scratch),

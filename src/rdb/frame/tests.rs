@@ -6,10 +6,10 @@ use super::*;
 use crate::rdb::reader::tests::{TestKey, any_test_key};
 use crate::rdb::{Compression, Error};
 
-const LIMIT: u64 = 1 << 20;
+const MAX_STRING_BYTES: u64 = 1 << 20;
 
-fn contents(db: u16, records: u64) -> Contents {
-    Contents { db, slots: 100..=8191, records }
+fn contents(db: u16, records: u64) -> BatchMetadata {
+    BatchMetadata { db, slots: 100..=8191, records }
 }
 
 /// Encodes `keys` as a stream with `per_frame` keys per frame.
@@ -35,7 +35,7 @@ struct Outcome {
 }
 
 /// Reads a stream in chunks. Only valid frames contribute keys.
-fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome {
+fn read_in_chunks(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome {
     let mut reader = FrameReader::new(max);
     let mut outcome = Outcome { keys: vec![], ended: false, left: 0, result: Ok(()) };
     let (mut at, mut scratch) = (0, Vec::new());
@@ -74,7 +74,7 @@ fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome
 }
 
 fn read_whole(stream: &[u8]) -> Outcome {
-    read_in(stream, LIMIT, || usize::MAX / 2)
+    read_in_chunks(stream, MAX_STRING_BYTES, || usize::MAX / 2)
 }
 
 fn noise() -> impl Iterator<Item = u8> {
@@ -105,7 +105,7 @@ proptest! {
         let mut stream = stream_of(&keys, per_frame);
         stream.extend(&behind);
         let mut sizes = pieces.iter().cycle();
-        let outcome = read_in(&stream, LIMIT, || *sizes.next().unwrap());
+        let outcome = read_in_chunks(&stream, MAX_STRING_BYTES, || *sizes.next().unwrap());
         prop_assert_eq!(outcome.result, Ok(()));
         prop_assert_eq!(&outcome.keys, &keys);
         prop_assert_eq!(outcome.left, behind.len());
@@ -133,7 +133,7 @@ fn a_frame_describes_its_contents_and_is_compressed_if_worthwhile() {
     }
     assert!(lengths[0] < 50 && lengths[1] == run(&noise).len() && lengths[2] == run(b"short").len());
     stream.extend(totals.end_frame());
-    let (mut reader, mut input) = (FrameReader::new(LIMIT), &stream[..]);
+    let (mut reader, mut input) = (FrameReader::new(MAX_STRING_BYTES), &stream[..]);
     let preamble = Preamble { databases: 16, shards: 4, stream_db: 3, keys: 3 };
     assert_eq!(reader.next(&mut input), Ok(Some(FrameItem::Preamble(preamble))));
     for len in lengths {
@@ -159,7 +159,7 @@ fn truncation_at_any_byte_is_detected() {
 }
 
 #[test]
-fn any_change_of_a_byte_is_an_error_before_a_wrong_key() {
+fn any_corrupt_byte_is_detected_before_a_wrong_key_is_returned() {
     let keys = some_keys();
     let stream = stream_of(&keys, 5);
     for at in 0..stream.len() {
@@ -186,7 +186,7 @@ fn lost_or_duplicated_frames_are_detected_at_the_end() {
 }
 
 /// Returns a stream of one frame with the given header and payload, and a valid checksum.
-fn sealed(change: impl FnOnce(&mut FrameHeader), payload: &[u8]) -> Vec<u8> {
+fn stream_with_one_frame(change: impl FnOnce(&mut FrameHeader), payload: &[u8]) -> Vec<u8> {
     let mut header = FrameHeader {
         payload_len: payload.len() as u64,
         mark: MARK,
@@ -206,27 +206,40 @@ fn sealed(change: impl FnOnce(&mut FrameHeader), payload: &[u8]) -> Vec<u8> {
 fn invalid_headers_are_refused_before_their_payload() {
     let record = b"\x00\x01k\x01v";
     let reason = |stream: Vec<u8>| read_whole(&stream).result.unwrap_err().reason;
-    assert!(matches!(reason(sealed(|_| {}, record)), Reason::Incomplete { .. }), "sound, but not the end");
-    assert_eq!(reason(sealed(|header| header.mark = 7, record)), Reason::FrameMark(7));
-    assert_eq!(reason(sealed(|header| header.mark |= 3, record)), Reason::FrameMark(MARK | 3));
-    let max = 2 * LIMIT + RECORD_OVERHEAD + MAX_BEFORE_LAST_RECORD as u64;
-    let endless = sealed(|header| (header.payload_len, header.records_len) = (max + 1, max + 1), record);
+    assert!(
+        matches!(reason(stream_with_one_frame(|_| {}, record)), Reason::Incomplete { .. }),
+        "sound, but not the end"
+    );
+    assert_eq!(reason(stream_with_one_frame(|header| header.mark = 7, record)), Reason::FrameMark(7));
+    assert_eq!(reason(stream_with_one_frame(|header| header.mark |= 3, record)), Reason::FrameMark(MARK | 3));
+    let max = 2 * MAX_STRING_BYTES + MAX_RECORD_OVERHEAD_BYTES + MAX_BYTES_BEFORE_LAST_RECORD as u64;
+    let endless = stream_with_one_frame(|header| (header.payload_len, header.records_len) = (max + 1, max + 1), record);
     assert_eq!(reason(endless), Reason::FrameLength { len: max + 1, max });
-    let differs = sealed(|header| header.records_len += 1, record);
+    let differs = stream_with_one_frame(|header| header.records_len += 1, record);
     assert_eq!(reason(differs), Reason::FrameLength { len: 6, max });
-    assert_eq!(reason(sealed(|header| header.records = 2, record)), Reason::FrameRecords { announced: 2 });
-    assert_eq!(reason(sealed(|header| header.records = 0, record)), Reason::FrameRecords { announced: 0 });
-    let inflated = sealed(|header| (header.mark, header.records_len) = (MARK | FLAG_LZ4, 5 * 255 + 1), record);
+    assert_eq!(
+        reason(stream_with_one_frame(|header| header.records = 2, record)),
+        Reason::FrameRecords { announced: 2 }
+    );
+    assert_eq!(
+        reason(stream_with_one_frame(|header| header.records = 0, record)),
+        Reason::FrameRecords { announced: 0 }
+    );
+    let inflated =
+        stream_with_one_frame(|header| (header.mark, header.records_len) = (MARK | FLAG_LZ4, 5 * 255 + 1), record);
     assert_eq!(reason(inflated), Reason::Lz4);
-    assert_eq!(reason(sealed(|header| (header.mark, header.records_len) = (MARK | FLAG_LZ4, 50), record)), Reason::Lz4);
-    assert_eq!(reason(sealed(|_| {}, b"\x06\x01k\x01v")), Reason::Type(6));
+    assert_eq!(
+        reason(stream_with_one_frame(|header| (header.mark, header.records_len) = (MARK | FLAG_LZ4, 50), record)),
+        Reason::Lz4
+    );
+    assert_eq!(reason(stream_with_one_frame(|_| {}, b"\x06\x01k\x01v")), Reason::Type(6));
     assert_eq!(reason(b"REDIS0010 and so on, for more than a preamble".to_vec()), Reason::FrameMagic);
 }
 
 #[test]
 fn a_claimed_length_reserves_bounded_memory() {
     let mut reader = FrameReader::new(u64::MAX);
-    let stream = sealed(|header| (header.payload_len, header.records_len) = (1 << 60, 1 << 60), b"some");
+    let stream = stream_with_one_frame(|header| (header.payload_len, header.records_len) = (1 << 60, 1 << 60), b"some");
     let mut input = &stream[..];
     while reader.next(&mut input).unwrap().is_some() {}
     assert!(input.is_empty() && reader.buffer_capacity() < 1 << 20);

@@ -26,21 +26,21 @@ use crate::types::packed::Item;
 use crate::types::value::{Kind, Value};
 use crate::types::{Encodings, Object, dict};
 
-const PLAIN: u8 = 4;
-const ZIPMAP: u8 = 9;
-const ZIPLIST: u8 = 13;
-const LISTPACK: u8 = 16;
-const EXPIRING_VALKEY: u8 = 22;
-const EXPIRING_LISTPACK_EARLY: u8 = 23;
-const EXPIRING: u8 = 24;
-const EXPIRING_LISTPACK: u8 = 25;
+const TYPE_PLAIN: u8 = 4;
+const TYPE_ZIPMAP: u8 = 9;
+const TYPE_ZIPLIST: u8 = 13;
+const TYPE_LISTPACK: u8 = 16;
+const TYPE_EXPIRING_VALKEY: u8 = 22;
+const TYPE_EXPIRING_LISTPACK_PRERELEASE: u8 = 23;
+const TYPE_EXPIRING: u8 = 24;
+const TYPE_EXPIRING_LISTPACK: u8 = 25;
 
-const EARLIEST_BYTES: usize = 8;
+const EARLIEST_EXPIRY_BYTES: usize = 8;
 
 /// The maximum number of fields for which duplicates are found by linear search. Larger hashes use a hash set.
-const FEW_FIELDS: usize = 16;
+const MAX_FIELDS_FOR_LINEAR_SEARCH: usize = 16;
 /// The largest scratch buffer that is kept between calls.
-const KEEP_BYTES: usize = 64 * 1024;
+const MAX_RETAINED_BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {
     /// A buffer for building listpacks, which are written as strings.
@@ -49,12 +49,12 @@ thread_local! {
 
 /// Returns the RDB type byte of a compact hash.
 pub(super) fn type_of_packed(bytes: &[u8]) -> u8 {
-    if compact::earliest_expiry(bytes).is_some() { EXPIRING_LISTPACK } else { LISTPACK }
+    if compact::earliest_expiry(bytes).is_some() { TYPE_EXPIRING_LISTPACK } else { TYPE_LISTPACK }
 }
 
 /// Returns the RDB type byte of a full hash.
 pub(super) fn type_of(hash: &Hash) -> u8 {
-    if hash.earliest_expiry().is_some() { EXPIRING } else { PLAIN }
+    if hash.earliest_expiry().is_some() { TYPE_EXPIRING } else { TYPE_PLAIN }
 }
 
 /// Appends a compact hash.
@@ -81,21 +81,21 @@ pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
     }
     listpack.finish();
     string::write_bytes(out, &scratch, compression);
-    if scratch.capacity() <= KEEP_BYTES {
+    if scratch.capacity() <= MAX_RETAINED_BUFFER_BYTES {
         SCRATCH.set(scratch);
     }
 }
 
 /// Appends a full hash.
 pub(super) fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
-    write_earliest(out, hash);
+    write_earliest_expiry(out, hash);
     length::write(out, hash.len() as u64);
     let earliest_ms = hash.earliest_expiry();
     hash.iter().for_each(|pair| write_pair(out, pair, earliest_ms, compression));
 }
 
 /// Appends the earliest expiry of a full hash, if any. It precedes the field count.
-pub(super) fn write_earliest(out: &mut Vec<u8>, hash: &Hash) {
+pub(super) fn write_earliest_expiry(out: &mut Vec<u8>, hash: &Hash) {
     if let Some(earliest_ms) = hash.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
@@ -113,24 +113,24 @@ pub(super) fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64
 
 /// Skips a hash in `input` without decoding it.
 pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
-    if matches!(kind, EXPIRING | EXPIRING_LISTPACK) {
-        take(input, EARLIEST_BYTES)?;
+    if matches!(kind, TYPE_EXPIRING | TYPE_EXPIRING_LISTPACK) {
+        take(input, EARLIEST_EXPIRY_BYTES)?;
     }
     match kind {
-        PLAIN | EXPIRING | EXPIRING_VALKEY => {
+        TYPE_PLAIN | TYPE_EXPIRING | TYPE_EXPIRING_VALKEY => {
             for _ in 0..length::read_plain(input)? {
-                if kind == EXPIRING {
+                if kind == TYPE_EXPIRING {
                     length::read_plain(input)?;
                 }
                 string::skip(input, max_string_bytes)?;
                 string::skip(input, max_string_bytes)?;
-                if kind == EXPIRING_VALKEY {
+                if kind == TYPE_EXPIRING_VALKEY {
                     take_array::<8>(input)?;
                 }
             }
             Ok(())
         }
-        ZIPMAP | ZIPLIST | LISTPACK | EXPIRING_LISTPACK | EXPIRING_LISTPACK_EARLY => {
+        TYPE_ZIPMAP | TYPE_ZIPLIST | TYPE_LISTPACK | TYPE_EXPIRING_LISTPACK | TYPE_EXPIRING_LISTPACK_PRERELEASE => {
             string::skip(input, max_string_bytes)
         }
         _ => Err(Reason::Type(kind)),
@@ -141,13 +141,13 @@ pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result
 pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
     let limits = encodings.hash;
     match kind {
-        PLAIN | EXPIRING | EXPIRING_VALKEY => read_pairs(kind, input, max_string_bytes, limits),
-        EXPIRING_LISTPACK => {
+        TYPE_PLAIN | TYPE_EXPIRING | TYPE_EXPIRING_VALKEY => read_pairs(kind, input, max_string_bytes, limits),
+        TYPE_EXPIRING_LISTPACK => {
             // Skip the earliest expiry, which can be derived from the fields.
-            take(input, EARLIEST_BYTES)?;
+            take(input, EARLIEST_EXPIRY_BYTES)?;
             read_blob(kind, &string::read_text(input, max_string_bytes)?, limits)
         }
-        ZIPMAP | ZIPLIST | LISTPACK | EXPIRING_LISTPACK_EARLY => {
+        TYPE_ZIPMAP | TYPE_ZIPLIST | TYPE_LISTPACK | TYPE_EXPIRING_LISTPACK_PRERELEASE => {
             read_blob(kind, &string::read_text(input, max_string_bytes)?, limits)
         }
         _ => Err(Reason::Type(kind)),
@@ -155,11 +155,11 @@ pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings
 }
 
 fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits) -> Result<Value, Reason> {
-    let earliest_ms = if kind == EXPIRING { u64::from_le_bytes(take_array(input)?) } else { 1 };
+    let earliest_ms = if kind == TYPE_EXPIRING { u64::from_le_bytes(take_array(input)?) } else { 1 };
     let count = length::read_plain(input)?;
     let mut hash = HashBuilder::new(limits, count);
     for _ in 0..count {
-        let mut expire_at_ms = match if kind == EXPIRING { length::read_plain(input)? } else { 0 } {
+        let mut expire_at_ms = match if kind == TYPE_EXPIRING { length::read_plain(input)? } else { 0 } {
             0 => None,
             // The stored number is the offset from the hash's earliest expiry plus 1, because 0 means no expiry.
             ttl => Some(
@@ -168,7 +168,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
         };
         let field = string::read_text(input, max_string_bytes)?;
         let value = string::read_text(input, max_string_bytes)?;
-        if kind == EXPIRING_VALKEY {
+        if kind == TYPE_EXPIRING_VALKEY {
             expire_at_ms = match u64::from_le_bytes(take_array(input)?) {
                 u64::MAX => None,
                 // Valkey allows later expiry times than Basalt can store. Clamping is harmless, because Basalt's
@@ -184,7 +184,7 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
 }
 
 fn read_blob(kind: u8, blob: &[u8], limits: Limits) -> Result<Value, Reason> {
-    if kind == ZIPMAP {
+    if kind == TYPE_ZIPMAP {
         let zipmap = Zipmap::new(blob).map_err(|_| Reason::Packed)?;
         let mut hash = HashBuilder::new(limits, zipmap.len() as u64);
         for (field, value) in zipmap.iter() {
@@ -195,7 +195,7 @@ fn read_blob(kind: u8, blob: &[u8], limits: Limits) -> Result<Value, Reason> {
         }
         return hash.finish();
     }
-    if kind == ZIPLIST {
+    if kind == TYPE_ZIPLIST {
         let ziplist = Ziplist::new(blob).map_err(|_| Reason::Packed)?;
         return read_items(ziplist.len(), ziplist.iter(), kind, limits);
     }
@@ -209,7 +209,7 @@ fn read_items<'a>(
     kind: u8,
     limits: Limits,
 ) -> Result<Value, Reason> {
-    let expiring = matches!(kind, EXPIRING_LISTPACK | EXPIRING_LISTPACK_EARLY);
+    let expiring = matches!(kind, TYPE_EXPIRING_LISTPACK | TYPE_EXPIRING_LISTPACK_PRERELEASE);
     let parts = if expiring { 3 } else { 2 };
     if !len.is_multiple_of(parts) {
         return Err(Reason::Packed);
@@ -287,7 +287,7 @@ impl HashBuilder {
 /// Returns whether `field` is not yet in the compact hash `bytes`. `count` is the number of fields including this one,
 /// and `seen` caches the hash codes of earlier fields.
 fn is_new(bytes: &[u8], seen: &mut HashSet<u64>, count: usize, field: &[u8]) -> bool {
-    if count <= FEW_FIELDS {
+    if count <= MAX_FIELDS_FOR_LINEAR_SEARCH {
         return compact::field_state(bytes, field).is_none();
     }
     if seen.is_empty() {

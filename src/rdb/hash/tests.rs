@@ -42,13 +42,15 @@ fn compact_of(fields: &Fields) -> Vec<u8> {
 
 /// Uses `{a: 1, b: xy}` as written by Redis 2.4, 2.6 and 7.0.
 #[test]
-fn every_form_without_expiries() {
+fn every_encoding_without_field_expiries_is_read() {
     let expected = texts(&[("a", "1"), ("b", "xy")]);
     let zipmap = b"\x0d\x02\x01a\x01\x001\x01b\x02\x00xy\xff";
     let ziplist = b"\x17\x17\0\0\0\x12\0\0\0\x04\0\0\x01a\x03\xf2\x02\x01b\x03\x02xy\xff";
     let listpack = b"\x13\x13\0\0\0\x04\0\x81a\x02\x01\x01\x81b\x02\x82xy\x03\xff";
     let plain = b"\x02\x01a\xc0\x01\x01b\x02xy";
-    for (kind, bytes) in [(ZIPMAP, &zipmap[..]), (ZIPLIST, ziplist), (LISTPACK, listpack), (PLAIN, plain)] {
+    for (kind, bytes) in
+        [(TYPE_ZIPMAP, &zipmap[..]), (TYPE_ZIPLIST, ziplist), (TYPE_LISTPACK, listpack), (TYPE_PLAIN, plain)]
+    {
         let value = decode(kind, bytes).unwrap_or_else(|reason| panic!("type {kind}: {reason:?}"));
         assert!(matches!(value, Value::Packed(..)));
         assert_eq!(fields_of(value.as_ref()), expected, "type {kind}");
@@ -66,7 +68,7 @@ fn decode_cut(kind: u8, mut bytes: &[u8]) -> Result<Value, Reason> {
 }
 
 #[test]
-fn every_form_with_expiries() {
+fn every_encoding_with_field_expiries_is_read() {
     let mut expected = texts(&[("a", "1"), ("b", "2")]);
     expected[1].2 = Some(258);
     let with_earliest = |bytes: &[u8]| [&258u64.to_le_bytes()[..], bytes].concat();
@@ -74,37 +76,37 @@ fn every_form_with_expiries() {
     let plain = b"\x02\x00\x01a\xc0\x01\x01\x01b\xc0\x02";
     let valkey = b"\x02\x01a\xc0\x01\xff\xff\xff\xff\xff\xff\xff\xff\x01b\xc0\x02\x02\x01\0\0\0\0\0\0";
     for (kind, bytes) in [
-        (EXPIRING, with_earliest(plain)),
-        (EXPIRING_VALKEY, valkey.to_vec()),
-        (EXPIRING_LISTPACK, with_earliest(listpack)),
-        (EXPIRING_LISTPACK_EARLY, listpack.to_vec()),
+        (TYPE_EXPIRING, with_earliest(plain)),
+        (TYPE_EXPIRING_VALKEY, valkey.to_vec()),
+        (TYPE_EXPIRING_LISTPACK, with_earliest(listpack)),
+        (TYPE_EXPIRING_LISTPACK_PRERELEASE, listpack.to_vec()),
     ] {
         let value = decode(kind, &bytes).unwrap_or_else(|reason| panic!("type {kind}: {reason:?}"));
         assert_eq!(fields_of(value.as_ref()), expected, "type {kind}");
     }
     // Fields with an expiry come first.
     let bytes = compact_of(&expected);
-    assert_eq!(type_of_packed(&bytes), EXPIRING_LISTPACK);
+    assert_eq!(type_of_packed(&bytes), TYPE_EXPIRING_LISTPACK);
     let mut out = Vec::new();
     write_packed(&mut out, &bytes, Compression::None);
     expected.swap(0, 1);
-    assert_eq!(fields_of(decode(EXPIRING_LISTPACK, &out).expect("sound").as_ref()), expected);
+    assert_eq!(fields_of(decode(TYPE_EXPIRING_LISTPACK, &out).expect("sound").as_ref()), expected);
 }
 
 #[test]
 fn damaged_hashes_are_refused() {
-    assert_eq!(decode_cut(PLAIN, b"\x00").err(), Some(Reason::Empty));
-    assert_eq!(decode_cut(PLAIN, b"\x02\x01a\x01b\x01a\x01c").err(), Some(Reason::DuplicateElement));
-    let dense = decode_cut(PLAIN, b"\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a");
+    assert_eq!(decode_cut(TYPE_PLAIN, b"\x00").err(), Some(Reason::Empty));
+    assert_eq!(decode_cut(TYPE_PLAIN, b"\x02\x01a\x01b\x01a\x01c").err(), Some(Reason::DuplicateElement));
+    let dense = decode_cut(TYPE_PLAIN, b"\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a");
     assert!(matches!(dense, Err(Reason::Incomplete { .. })));
     for (kind, bytes, reason) in [
         // An odd number of elements.
-        (LISTPACK, &b"\x0a\x0a\0\0\0\x01\0\x81a\x02\xff"[..], Reason::Packed),
-        (LISTPACK, b"\x07\x07\0\0\0\0\0\xff", Reason::Empty),
+        (TYPE_LISTPACK, &b"\x0a\x0a\0\0\0\x01\0\x81a\x02\xff"[..], Reason::Packed),
+        (TYPE_LISTPACK, b"\x07\x07\0\0\0\0\0\xff", Reason::Empty),
         // An invalid expiry.
-        (EXPIRING_LISTPACK_EARLY, b"\x0f\x0f\0\0\0\x03\0\x81a\x02\x01\x01\x81b\x02\xff", Reason::Packed),
-        (EXPIRING_VALKEY, b"\x01\x01a\x01b\xfe\xff\xff\xff\xff\xff\xff\xff", Reason::Packed),
-        (EXPIRING, b"\xff\xff\xff\xff\xff\xff\xff\xff\x01\x02\x01a\x01b", Reason::Packed),
+        (TYPE_EXPIRING_LISTPACK_PRERELEASE, b"\x0f\x0f\0\0\0\x03\0\x81a\x02\x01\x01\x81b\x02\xff", Reason::Packed),
+        (TYPE_EXPIRING_VALKEY, b"\x01\x01a\x01b\xfe\xff\xff\xff\xff\xff\xff\xff", Reason::Packed),
+        (TYPE_EXPIRING, b"\xff\xff\xff\xff\xff\xff\xff\xff\x01\x02\x01a\x01b", Reason::Packed),
         (99, b"", Reason::Type(99)),
     ] {
         assert_eq!(decode_cut(kind, bytes).err(), Some(reason), "type {kind}: {}", bytes.escape_ascii());
@@ -132,7 +134,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_understood_or_refused(kind in prop::sample::select(vec![4u8, 9, 13, 16, 22, 23, 24, 25]), bytes: Vec<u8>) {
+    fn arbitrary_bytes_are_decoded_or_rejected(kind in prop::sample::select(vec![4u8, 9, 13, 16, 22, 23, 24, 25]), bytes: Vec<u8>) {
         let _ = skip(kind, &mut &bytes[..], MAX_BYTES);
         let _ = read(kind, &mut &bytes[..], MAX_BYTES, &Encodings::default());
     }

@@ -26,10 +26,10 @@ pub(super) const PART: u8 = 0xf3;
 
 /// A collection with at least this many elements is written in pieces. Writing a smaller one takes less than a
 /// millisecond.
-pub(super) const LARGE_ELEMENTS: usize = 2048;
+pub(super) const MIN_LARGE_VALUE_ELEMENTS: usize = 2048;
 
 /// The number of elements written between checks of the piece length.
-const STEP_ELEMENTS: usize = 64;
+const ELEMENTS_PER_STEP: usize = 64;
 
 const LIST: u8 = 1;
 const ZSET_2: u8 = 5;
@@ -80,7 +80,7 @@ pub struct LargeWriter {
 
 /// Returns whether `object` is large enough to be written in pieces.
 pub fn is_large(object: &Object) -> bool {
-    object.len() >= LARGE_ELEMENTS
+    object.len() >= MIN_LARGE_VALUE_ELEMENTS
 }
 
 impl LargeWriter {
@@ -145,8 +145,8 @@ impl LargeWriter {
         string::write_bytes(out, &self.key, Compression::None);
         // Every part carries the earliest expiry of the whole value.
         match object {
-            Object::Hash(hash) => hash::write_earliest(out, hash),
-            Object::Set(set) => set::write_earliest(out, set),
+            Object::Hash(hash) => hash::write_earliest_expiry(out, hash),
+            Object::Set(set) => set::write_earliest_expiry(out, set),
             Object::List(_) | Object::Zset(_) | Object::Stream(_) => {}
         }
         if !parts {
@@ -219,7 +219,7 @@ impl LargeWriter {
         let mut count = 0;
         match object {
             Object::Set(set) => {
-                *at = set.scan(*at, STEP_ELEMENTS, |member| {
+                *at = set.scan(*at, ELEMENTS_PER_STEP, |member| {
                     set::write_member(out, set, member, Compression::None);
                     count += 1;
                 });
@@ -227,7 +227,7 @@ impl LargeWriter {
             }
             Object::Hash(hash) => {
                 let earliest_ms = hash.earliest_expiry();
-                *at = hash.walk(*at, STEP_ELEMENTS, |pair| {
+                *at = hash.walk(*at, ELEMENTS_PER_STEP, |pair| {
                     hash::write_pair(out, pair, earliest_ms, Compression::None);
                     count += 1;
                 });
@@ -235,7 +235,7 @@ impl LargeWriter {
             }
             Object::Zset(zset) => {
                 let end = zset.len() - *at as usize;
-                let begin = end.saturating_sub(STEP_ELEMENTS);
+                let begin = end.saturating_sub(ELEMENTS_PER_STEP);
                 for element in zset.descending(begin..end) {
                     string::write_bytes(out, element.name(), Compression::None);
                     out.extend_from_slice(&element.score().to_le_bytes());
@@ -245,7 +245,7 @@ impl LargeWriter {
                 (count, begin > 0)
             }
             Object::List(list) => {
-                list.range(Side::Front, *at, STEP_ELEMENTS as u64, |item| {
+                list.range(Side::Front, *at, ELEMENTS_PER_STEP as u64, |item| {
                     string::write_bytes(out, item.text(&mut [0; _]), Compression::None);
                     count += 1;
                 });

@@ -7,10 +7,10 @@ use crate::types::hash::Ttl;
 use crate::types::list::CompressDepth;
 use crate::types::stream::{BlockLimits, NewId, Stream};
 
-const LONGEST: u64 = 1 << 20;
+const MAX_STRING_BYTES: u64 = 1 << 20;
 const ELEMENTS: usize = 10_000;
 
-fn of_every_type() -> Vec<Object> {
+fn objects_of_every_type() -> Vec<Object> {
     let (mut list, mut set, mut zset) = (List::new(CompressDepth::All), Set::new(), Zset::new());
     let (mut hash, mut stream) = (Hash::new(), Stream::new());
     for n in 0..ELEMENTS {
@@ -46,8 +46,8 @@ fn digest(value: &Value) -> (String, Vec<(Vec<u8>, u64)>) {
 }
 
 #[test]
-fn one_record_in_many_pieces() {
-    for object in of_every_type() {
+fn one_record_can_be_written_in_many_pieces() {
+    for object in objects_of_every_type() {
         assert!(is_large(&object));
         let mut writer = LargeWriter::new(b"key", &object, Some(77), Access::IdleSeconds(5), SplitMode::Whole);
         let (mut bytes, mut pieces) = (Vec::new(), 1);
@@ -55,18 +55,18 @@ fn one_record_in_many_pieces() {
             pieces += 1;
         }
         assert!(pieces > 20, "{object:?} in {pieces} pieces");
-        let mut records = Records::new(&bytes, LONGEST);
+        let mut records = Records::new(&bytes, MAX_STRING_BYTES);
         let record = records.next().expect("a record").expect("a sound one");
         assert!(records.next().is_none() && !record.part);
         assert_eq!((&*record.key, record.expire_at_ms, record.access), (&b"key"[..], Some(77), Access::IdleSeconds(5)));
-        let read = record.decode(LONGEST, &Encodings::default()).expect("a value");
+        let read = record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a value");
         assert_eq!(digest(&read), digest(&Value::Object(Box::new(object))));
     }
 }
 
 #[test]
 fn parts_reassemble_to_the_original() {
-    for object in of_every_type() {
+    for object in objects_of_every_type() {
         let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, SplitMode::Parts);
         let (mut bytes, mut pieces) = (Vec::new(), 1);
         while writer.step(&mut bytes, 5000) == Piece::Part {
@@ -74,10 +74,10 @@ fn parts_reassemble_to_the_original() {
         }
         assert!(pieces > 5, "{object:?} in {pieces} pieces");
         let mut whole: Option<Box<Object>> = None;
-        for record in Records::new(&bytes, LONGEST) {
+        for record in Records::new(&bytes, MAX_STRING_BYTES) {
             let record = record.expect("a sound record");
             assert_eq!((&*record.key, record.part), (&b"key"[..], whole.is_some()));
-            let value = record.decode(LONGEST, &Encodings::default()).expect("a value");
+            let value = record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a value");
             match &mut whole {
                 Some(whole) => append(whole, &value, &Encodings::default()).expect("new elements"),
                 None => {
@@ -105,7 +105,7 @@ fn parts_reassemble_to_the_original() {
 
 #[test]
 fn a_part_of_another_type_is_refused() {
-    let mut objects = of_every_type();
+    let mut objects = objects_of_every_type();
     let set = Value::Object(Box::new(objects.remove(1)));
     let mut list = objects.remove(0);
     assert_eq!(append(&mut list, &set, &Encodings::default()), Err(Reason::OrphanPart));
@@ -114,7 +114,7 @@ fn a_part_of_another_type_is_refused() {
 /// Dropping one writer must not free nodes that another writer still uses.
 #[test]
 fn the_writer_sees_a_frozen_copy() {
-    for object in of_every_type() {
+    for object in objects_of_every_type() {
         let expected = digest(&Value::Object(Box::new(object.clone())));
         let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, SplitMode::Whole);
         let mut bytes = Vec::new();
@@ -131,8 +131,8 @@ fn the_writer_sees_a_frozen_copy() {
             }
         }
         while writer.step(&mut bytes, 100_000) == Piece::Open {}
-        let record = Records::new(&bytes, LONGEST).next().expect("a record").expect("a sound one");
-        let read = record.decode(LONGEST, &Encodings::default()).expect("a value");
+        let record = Records::new(&bytes, MAX_STRING_BYTES).next().expect("a record").expect("a sound one");
+        let read = record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a value");
         assert_eq!(digest(&read), expected);
     }
 }
@@ -140,7 +140,7 @@ fn the_writer_sees_a_frozen_copy() {
 /// Counters, deleted entries and groups match the original, wherever the parts are split.
 #[test]
 fn parts_of_a_stream_keep_its_metadata() {
-    let Some(Object::Stream(mut original)) = of_every_type().pop() else { panic!("a stream") };
+    let Some(Object::Stream(mut original)) = objects_of_every_type().pop() else { panic!("a stream") };
     for n in (3..ELEMENTS as u64).step_by(7) {
         assert!(original.log_mut().delete(Id::new(1000 + n, 0)));
     }
@@ -161,8 +161,9 @@ fn parts_of_a_stream_keep_its_metadata() {
         let mut bytes = Vec::new();
         while writer.step(&mut bytes, budget) == Piece::Part {}
         let mut whole: Option<Box<Object>> = None;
-        for record in Records::new(&bytes, LONGEST) {
-            let value = record.and_then(|record| record.decode(LONGEST, &Encodings::default())).expect("a sound part");
+        for record in Records::new(&bytes, MAX_STRING_BYTES) {
+            let value =
+                record.and_then(|record| record.decode(MAX_STRING_BYTES, &Encodings::default())).expect("a sound part");
             match (&mut whole, value) {
                 (Some(whole), value) => append(whole, &value, &Encodings::default()).expect("a continuation part"),
                 (None, Value::Object(object)) => whole = Some(object),

@@ -15,7 +15,7 @@ use crate::types::packed::Item;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 /// The element count stored in a listpack's header if the real count is too large for the field.
-const UNCOUNTED: u16 = u16::MAX;
+const UNKNOWN_COUNT: u16 = u16::MAX;
 /// The maximum size of the back-length that follows an element.
 const MAX_BACK_LENGTH_BYTES: usize = 5;
 
@@ -45,7 +45,7 @@ impl<'a> Listpack<'a> {
             counted += 1;
         }
         let announced = u16::from_le_bytes([count_low, count_high]);
-        if announced != UNCOUNTED && usize::from(announced) != counted {
+        if announced != UNKNOWN_COUNT && usize::from(announced) != counted {
             return Err(Flaw::Count { announced: announced.into(), counted: counted as u64 }.at(4));
         }
         Ok(Self { body, count: counted })

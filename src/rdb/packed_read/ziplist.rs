@@ -17,8 +17,8 @@ use crate::types::packed::Item;
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
 /// The element count stored in a ziplist's header if the real count is too large for the field.
-const UNCOUNTED: u16 = u16::MAX;
-const LONG_LENGTH: u8 = 0xfe;
+const UNKNOWN_COUNT: u16 = u16::MAX;
+const LONG_LENGTH_MARKER: u8 = 0xfe;
 
 /// A validated ziplist.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ impl<'a> Ziplist<'a> {
         let tail = u32::from_le_bytes([e, f, g, h]) as usize;
         let count = check(body, tail)?;
         let announced = u16::from_le_bytes([count_low, count_high]);
-        if announced != UNCOUNTED && usize::from(announced) != count {
+        if announced != UNKNOWN_COUNT && usize::from(announced) != count {
             return Err(Flaw::Count { announced: announced.into(), counted: count as u64 }.at(8));
         }
         Ok(Self { body, count })
@@ -90,7 +90,7 @@ fn element(body: &[u8], at: usize) -> Result<Element<'_>, Error> {
     let body = Body(body);
     let (before, at) = match body.byte(at)? {
         END => return Err(Flaw::EndMark.at(at)),
-        LONG_LENGTH => (u32::from_le_bytes(body.array(at + 1)?) as usize, at + 5),
+        LONG_LENGTH_MARKER => (u32::from_le_bytes(body.array(at + 1)?) as usize, at + 5),
         short => (usize::from(short), at + 1),
     };
     let tag = body.byte(at)?;

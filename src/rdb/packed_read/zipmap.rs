@@ -7,8 +7,8 @@ use crate::types::packed::Item;
 
 const HEADER_BYTES: usize = 1;
 const END: u8 = 0xff;
-const LONG_LENGTH: u8 = 0xfe;
-const UNCOUNTED: u8 = 0xfe;
+const LONG_LENGTH_MARKER: u8 = 0xfe;
+const UNKNOWN_COUNT: u8 = 0xfe;
 
 /// A validated, non-empty zipmap.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ impl<'a> Zipmap<'a> {
         if counted == 0 {
             return Err(Flaw::Empty.at(0));
         }
-        if announced != UNCOUNTED && usize::from(announced) != counted {
+        if announced != UNKNOWN_COUNT && usize::from(announced) != counted {
             return Err(Flaw::Count { announced: announced.into(), counted: counted as u64 }.at(0));
         }
         Ok(Self { body, count: counted })
@@ -75,7 +75,7 @@ fn pair(body: &[u8], at: usize) -> Result<(Item<'_>, Item<'_>, usize), Error> {
 fn length(body: &Body<'_>, at: usize) -> Result<(usize, usize), Error> {
     Ok(match body.byte(at)? {
         END => return Err(Flaw::EndMark.at(at)),
-        LONG_LENGTH => (u32::from_le_bytes(body.array(at + 1)?) as usize, at + 5),
+        LONG_LENGTH_MARKER => (u32::from_le_bytes(body.array(at + 1)?) as usize, at + 5),
         short => (usize::from(short), at + 1),
     })
 }

@@ -11,14 +11,14 @@ use crate::types::list::{List, Side};
 use crate::types::packed::{self, Item};
 
 /// Redis's default node size.
-const ONE_NODE_BYTES: u64 = 8192;
+const MAX_SINGLE_NODE_BYTES: u64 = 8192;
 
 /// An element of at least this size gets its own node (`packed_threshold` in Redis).
 const LARGE_ELEMENT_BYTES: usize = 1 << 30;
 
 /// A node that was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct WrittenNode {
     pub kind: u64,
     /// The index of the first element of the next node.
     pub next: u64,
@@ -30,24 +30,24 @@ pub(crate) fn node_count(list: &List) -> u64 {
 }
 
 fn is_one_node(list: &List) -> bool {
-    list.listpack_bytes() <= ONE_NODE_BYTES && !list.is_empty()
+    list.listpack_bytes() <= MAX_SINGLE_NODE_BYTES && !list.is_empty()
 }
 
 /// Appends the node that starts at index `element`. Returns `None` past the end of the list.
-pub(crate) fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<Written> {
+pub(crate) fn write_node(list: &List, element: u64, out: &mut Vec<u8>) -> Option<WrittenNode> {
     if is_one_node(list) {
         return (element == 0).then(|| {
             let mut listpack = ListpackWriter::new(out);
             list.range(Side::Front, 0, u64::MAX, |item| listpack.push(item));
             listpack.finish();
-            Written { kind: PACKED, next: list.len() }
+            WrittenNode { kind: PACKED, next: list.len() }
         });
     }
     let mut written = None;
     let _ = list.runs(Side::Front, element, |run, first| {
         debug_assert_eq!(first, element);
         let (kind, count) = write_run(run, out);
-        written = Some(Written { kind, next: first + count });
+        written = Some(WrittenNode { kind, next: first + count });
         ControlFlow::Break(())
     });
     written

@@ -6,7 +6,7 @@ use crate::types::packed::Item;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 /// The element count stored in a listpack's header if the real count is too large for the field.
-const UNCOUNTED: usize = u16::MAX as usize;
+const UNKNOWN_COUNT: usize = u16::MAX as usize;
 
 /// Builds a listpack at the end of a vector.
 #[derive(Debug)]
@@ -69,6 +69,6 @@ impl<'a> ListpackWriter<'a> {
         let len = u32::try_from(len).unwrap_or_else(|_| panic!("a listpack of {len} bytes"));
         let header = &mut self.out[self.start..self.start + HEADER_BYTES];
         header[..4].copy_from_slice(&len.to_le_bytes());
-        header[4..].copy_from_slice(&(self.count.min(UNCOUNTED) as u16).to_le_bytes());
+        header[4..].copy_from_slice(&(self.count.min(UNKNOWN_COUNT) as u16).to_le_bytes());
     }
 }

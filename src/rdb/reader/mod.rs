@@ -39,15 +39,15 @@ pub(super) const VALKEY_VERSION: u32 = 80;
 pub const SIGNATURE_BYTES: usize = VALKEY_SIGNATURE.len();
 
 /// The first version with a checksum at the end.
-const CHECKSUM_SINCE: u32 = 5;
+const FIRST_VERSION_WITH_CHECKSUM: u32 = 5;
 const END_MARK_BYTES: usize = 1;
 
 /// The buffer capacity that is kept between items that span chunks.
-const KEEP_BYTES: usize = 64 << 10;
+const MAX_RETAINED_BUFFER_BYTES: usize = 64 << 10;
 
 /// While an incomplete item is shorter than this, parsing is retried as soon as the bytes known to be missing have
 /// arrived. Longer items must first grow by half.
-const SHORT_BYTES: usize = 1 << 10;
+const SHORT_ITEM_BYTES: usize = 1 << 10;
 
 /// An item in an RDB stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,7 +170,7 @@ impl Reader {
     /// Buffers the start of an incomplete item.
     fn start_buffering(&mut self, bytes: &[u8], missing: u64) {
         self.buffer.clear();
-        self.buffer.shrink_to(KEEP_BYTES);
+        self.buffer.shrink_to(MAX_RETAINED_BUFFER_BYTES);
         self.buffer.extend_from_slice(bytes);
         self.consumed = 0;
         self.missing = missing;
@@ -186,7 +186,7 @@ impl Reader {
                         self.buffer.drain(..self.consumed);
                         self.consumed = 0;
                         let length = self.buffer.len() as u64;
-                        self.missing = if length < SHORT_BYTES as u64 { missing } else { missing.max(length / 2) };
+                        self.missing = if length < SHORT_ITEM_BYTES as u64 { missing } else { missing.max(length / 2) };
                     }
                     Ok(length) => {
                         // Bytes after the item that were buffered from the current chunk are given back to `input`.
@@ -267,15 +267,15 @@ impl Progress {
     fn parse<'a>(&self, input: &mut &'a [u8], max: u64) -> Result<Item<'a>, Reason> {
         match self.state {
             State::Body { version: VALKEY_VERSION } if input.first() == Some(&SLOT_IMPORT) => {
-                parse_other(input, VALKEY_VERSION, max)
+                parse_non_record_item(input, VALKEY_VERSION, max)
             }
             // The `PART` marker, which continues a large value, is valid only in Basalt's frames and not in an RDB
             // stream.
             State::Body { .. } if input.first() == Some(&PART) => take_array::<1>(input).and(Err(Reason::Type(PART))),
-            State::Body { .. } if input.first().is_some_and(|&byte| Record::begins_with(byte)) => {
+            State::Body { .. } if input.first().is_some_and(|&byte| Record::is_record_start(byte)) => {
                 Ok(Item::Record { offset: self.offset, record: Record::read(input, max)? })
             }
-            State::Body { version } => parse_other(input, version, max),
+            State::Body { version } => parse_non_record_item(input, version, max),
             State::Signature => parse_signature(input).map(Item::Version),
             State::Ended => Err(Reason::Trailing),
         }
@@ -291,16 +291,16 @@ impl Progress {
             }
             Item::Version(version) => {
                 self.state = State::Body { version: *version };
-                self.sum(bytes);
+                self.update_checksum(bytes);
             }
-            _ => self.sum(bytes),
+            _ => self.update_checksum(bytes),
         }
         self.offset += bytes.len() as u64;
         Ok(())
     }
 
     #[inline]
-    fn sum(&mut self, bytes: &[u8]) {
+    fn update_checksum(&mut self, bytes: &[u8]) {
         if let Some(checksum) = &mut self.checksum {
             checksum.update(bytes);
         }
@@ -348,7 +348,7 @@ fn parse_signature(input: &mut &[u8]) -> Result<u32, Reason> {
 }
 
 /// Parses an item other than a record from `input`.
-fn parse_other<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Result<Item<'a>, Reason> {
+fn parse_non_record_item<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Result<Item<'a>, Reason> {
     let [opcode] = take_array(input)?;
     Ok(match opcode {
         AUX => Item::Aux { key: string::read_text(input, max)?, value: string::read_text(input, max)? },
@@ -369,7 +369,7 @@ fn parse_other<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Result<Item<
         }
         FUNCTION => Item::FunctionLibrary { code: string::read_text(input, max)? },
         END => {
-            if version >= CHECKSUM_SINCE {
+            if version >= FIRST_VERSION_WITH_CHECKSUM {
                 take_array::<8>(input)?;
             }
             Item::End

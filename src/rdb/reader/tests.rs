@@ -11,7 +11,7 @@ use crate::types::numbers::parse_i64;
 use crate::types::value::StrRef;
 use crate::types::value::Value;
 
-const LIMIT: u64 = 1 << 20;
+const MAX_STRING_BYTES: u64 = 1 << 20;
 
 /// A key with its expected value and metadata.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,7 +35,7 @@ impl TestKey {
     }
 
     pub(crate) fn of(db: u64, record: &Record<'_>) -> Result<TestKey, Reason> {
-        let value = record.decode(LIMIT, &Encodings::default())?;
+        let value = record.decode(MAX_STRING_BYTES, &Encodings::default())?;
         let key = record.key.to_vec();
         Ok(TestKey { db, key, value, expire_at_ms: record.expire_at_ms, access: record.access })
     }
@@ -96,7 +96,7 @@ struct Outcome {
     result: Result<(), Error>,
 }
 
-fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome {
+fn read_in_chunks(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome {
     let mut reader = Reader::new(max, true);
     let mut outcome = Outcome { keys: vec![], others: vec![], left: 0, result: Ok(()) };
     let (mut at, mut db) = (0, 0);
@@ -147,7 +147,7 @@ fn read_in(stream: &[u8], max: u64, mut piece: impl FnMut() -> usize) -> Outcome
 }
 
 fn read_whole(stream: &[u8]) -> Outcome {
-    read_in(stream, LIMIT, || usize::MAX / 2)
+    read_in_chunks(stream, MAX_STRING_BYTES, || usize::MAX / 2)
 }
 
 fn text(bytes: &'static [u8]) -> Value {
@@ -203,7 +203,7 @@ fn databases_are_selected_where_they_change_and_sized_once() {
 
 /// A value with many elements that arrives in small chunks is not parsed again for every chunk.
 #[test]
-fn a_long_item_in_small_pieces() {
+fn a_long_item_in_small_chunks_is_not_reparsed_per_chunk() {
     let mut set = crate::types::set::Set::new();
     (0..200_000).for_each(|n: u32| assert!(set.add(&n.to_be_bytes())));
     let set = Value::Object(Box::new(crate::types::Object::Set(set)));
@@ -223,7 +223,7 @@ fn a_long_item_in_small_pieces() {
     stream.extend(record);
     stream.extend(writer.finish());
     for piece in [100, 4096, 1 << 20] {
-        let outcome = read_in(&stream, LIMIT, || piece);
+        let outcome = read_in_chunks(&stream, MAX_STRING_BYTES, || piece);
         assert_eq!(outcome.result, Ok(()));
         let keys: Vec<&[u8]> = outcome.keys.iter().map(|known| &known.key[..]).collect();
         assert_eq!(keys, [&b"set"[..], b"behind"]);
@@ -243,7 +243,7 @@ proptest! {
         let mut stream = stream_of(&keys, compression, checksum);
         stream.extend(&behind);
         let mut sizes = pieces.iter().cycle();
-        let outcome = read_in(&stream, LIMIT, || *sizes.next().unwrap());
+        let outcome = read_in_chunks(&stream, MAX_STRING_BYTES, || *sizes.next().unwrap());
         prop_assert_eq!(outcome.result, Ok(()));
         prop_assert_eq!(outcome.keys, keys);
         prop_assert_eq!(outcome.left, behind.len());
@@ -257,7 +257,7 @@ proptest! {
 fn raw_record_bytes_are_a_valid_batch() {
     let keys = some_keys();
     let stream = stream_of(&keys, Compression::Lzf, true);
-    let mut reader = Reader::new(LIMIT, true);
+    let mut reader = Reader::new(MAX_STRING_BYTES, true);
     let (mut runs, mut count) = (Vec::new(), 0);
     let mut input = &stream[..];
     while let Some(item) = reader.next(&mut input).unwrap() {
@@ -267,7 +267,7 @@ fn raw_record_bytes_are_a_valid_batch() {
             count += 1;
         }
     }
-    let again: Vec<TestKey> = crate::rdb::Records::new(&runs, LIMIT)
+    let again: Vec<TestKey> = crate::rdb::Records::new(&runs, MAX_STRING_BYTES)
         .zip(&keys)
         .map(|(record, known)| TestKey::of(known.db, &record.unwrap()).unwrap())
         .collect();
@@ -332,7 +332,7 @@ fn fuzz_no_stream_panics_or_succeeds_with_wrong_keys() {
             }
         }
         let piece = 1 + below(90);
-        let outcome = read_in(&damaged, u64::MAX, || piece);
+        let outcome = read_in_chunks(&damaged, u64::MAX, || piece);
         let unsummed = damaged.windows(9).any(|end| *end == [0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
         if outcome.result.is_ok() && !unsummed {
             assert_eq!(outcome.keys, keys, "round {round}: {}", damaged.escape_ascii());
@@ -380,7 +380,7 @@ fn every_version_has_its_own_trailer() {
 fn error_of(body: &[u8]) -> String {
     let stream = [b"REDIS0012", body].concat();
     let whole = read_whole(&stream).result.expect_err("refused");
-    let pieces = read_in(&stream, LIMIT, || 1).result.expect_err("refused");
+    let pieces = read_in_chunks(&stream, MAX_STRING_BYTES, || 1).result.expect_err("refused");
     assert_eq!(whole, pieces, "the pieces make a difference");
     whole.to_string()
 }
@@ -421,7 +421,7 @@ fn unused_items_are_reported_and_skipped() {
     let mut body = b"REDIS0012\xf4\x05\x02\x01\xf5".to_vec();
     string::write_bytes(&mut body, code, Compression::Lzf);
     body.extend_from_slice(b"\xff\0\0\0\0\0\0\0\0");
-    let outcome = read_in(&body, LIMIT, || 1);
+    let outcome = read_in_chunks(&body, MAX_STRING_BYTES, || 1);
     assert_eq!(outcome.result, Ok(()));
     assert_eq!(outcome.others[1], "SlotInfo { slot: 5, keys: 2, expires: 1 }");
     assert!(outcome.others[2].starts_with("FunctionLibrary"), "{:?}", outcome.others);
@@ -442,7 +442,7 @@ fn a_checksum_error_shows_both_values_and_zero_is_not_checked() {
         "RDB: at byte {end}: CRC error, wrong checksum: the data has {computed:016x}, {stored:016x} was stored with it"
     );
     assert_eq!(error.to_string(), text);
-    let mut unverified = Reader::new(LIMIT, false);
+    let mut unverified = Reader::new(MAX_STRING_BYTES, false);
     let mut input = &stream[..];
     while unverified.next(&mut input).unwrap().is_some() {}
     assert!(unverified.has_ended());
@@ -460,7 +460,7 @@ fn a_claimed_length_reserves_no_memory() {
 }
 
 #[test]
-fn times_before_1970_are_long_ago() {
+fn expiry_times_before_1970_become_zero() {
     let stream = b"REDIS0003\xfd\xff\xff\xff\xff\x00\x01a\x01b\xfc\xff\xff\xff\xff\xff\xff\xff\xff\x00\x01a\x01b\xff";
     let outcome = read_whole(stream);
     assert_eq!(outcome.result, Ok(()));

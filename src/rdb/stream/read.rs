@@ -12,7 +12,7 @@ use crate::rdb::{Reason, length, string, take, take_array};
 use crate::types::Object;
 use crate::types::packed::Item;
 use crate::types::stream::load::{Block, Delta, Fields, State, read_flags};
-use crate::types::stream::{Group, Id, Log, Stream, entries_up_to};
+use crate::types::stream::{Group, Id, Log, Stream, entries_added_up_to};
 use crate::types::value::Value;
 
 /// The reason why a stream is rejected.
@@ -65,7 +65,7 @@ impl From<Flaw> for Reason {
 
 /// Skips a stream of type `kind` in `input` without decoding it.
 pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
-    let kind = known(kind)?;
+    let kind = check_stream_type(kind)?;
     for _ in 0..length::read_plain(input)? {
         string::skip(input, max_string_bytes)?;
         string::skip(input, max_string_bytes)?;
@@ -120,7 +120,7 @@ fn expect_no_producers(kind: u8, input: &mut &[u8]) -> Result<(), Reason> {
     Ok(())
 }
 
-fn known(kind: u8) -> Result<u8, Reason> {
+fn check_stream_type(kind: u8) -> Result<u8, Reason> {
     if matches!(kind, LISTPACKS | LISTPACKS_2 | LISTPACKS_3 | LISTPACKS_4 | LISTPACKS_5) {
         Ok(kind)
     } else {
@@ -130,7 +130,7 @@ fn known(kind: u8) -> Result<u8, Reason> {
 
 /// Reads a stream of type `kind` from `input`. An empty stream is valid.
 pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
-    let stream = read_stream(known(kind)?, input, max_string_bytes)?;
+    let stream = read_stream(check_stream_type(kind)?, input, max_string_bytes)?;
     Ok(Value::Object(Box::new(Object::Stream(stream))))
 }
 
@@ -183,21 +183,21 @@ fn read_counters(kind: u8, input: &mut &[u8], log: &mut Log) -> Result<(), Reaso
 
 /// Reads a block of stream entries whose IDs are relative to `base`. Returns `None` if the block has no live entries.
 fn read_block(base: Id, listpack: &[u8]) -> Result<Option<Block>, Flaw> {
-    match read_entries(base, listpack, Take::All) {
+    match read_entries(base, listpack, EntryFilter::All) {
         // After XSETID, Redis can leave deleted entries out of order. They are not needed, so drop them.
-        Err(Flaw::Order) => read_entries(base, listpack, Take::Live),
+        Err(Flaw::Order) => read_entries(base, listpack, EntryFilter::Live),
         result => result,
     }
 }
 
 /// Selects the entries to load.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Take {
+enum EntryFilter {
     All,
     Live,
 }
 
-fn read_entries(base: Id, listpack: &[u8], taken: Take) -> Result<Option<Block>, Flaw> {
+fn read_entries(base: Id, listpack: &[u8], taken: EntryFilter) -> Result<Option<Block>, Flaw> {
     let sound = Listpack::new(listpack).map_err(|_| Flaw::Block)?;
     let mut reader = Reader { items: sound.iter() };
     let (live, deleted) = (reader.count()?, reader.count()?);
@@ -211,7 +211,7 @@ fn read_entries(base: Id, listpack: &[u8], taken: Take) -> Result<Option<Block>,
     for _ in 0..live.checked_add(deleted).ok_or(Flaw::Block)? {
         let entry = read_entry(&mut reader, base, fields)?;
         found_live += usize::from(entry.state == State::Live);
-        if taken == Take::Live && entry.state == State::Deleted {
+        if taken == EntryFilter::Live && entry.state == State::Deleted {
             continue;
         }
         let first = block.is_none();
@@ -296,7 +296,7 @@ fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> 
     let name = string::read_text(input, max_string_bytes)?;
     let last_id = read_id(input)?;
     let entries_read = if kind == LISTPACKS {
-        entries_up_to(log, last_id)
+        entries_added_up_to(log, last_id)
     } else {
         // Accept any value: XGROUP and XSETID can make this counter wrap around in Redis.
         Some(length::read_plain(input)? as i64).filter(|&read| read != -1)

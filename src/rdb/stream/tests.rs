@@ -7,10 +7,12 @@ use super::write::write_block;
 use super::{Flaw, LISTPACKS_2, read, skip, write};
 use crate::rdb::string::Compression;
 use crate::rdb::{Reason, length, string};
-use crate::types::stream::tests::{LIMITS, apply, built, model_of, op, pairs, same, texts_of, with_entries};
+use crate::types::stream::tests::{
+    LIMITS, apply, assert_matches_model, build_stream_and_model, model_of, op, pairs, texts_of, with_entries,
+};
 use crate::types::stream::{Entries, Id, Keep, NewId, Precision, Stream};
 
-fn saved(stream: &Stream, compression: Compression) -> Vec<u8> {
+fn encode_stream(stream: &Stream, compression: Compression) -> Vec<u8> {
     let mut out = Vec::new();
     write(&mut out, stream, compression);
     out
@@ -18,7 +20,7 @@ fn saved(stream: &Stream, compression: Compression) -> Vec<u8> {
 
 const MAX_STRING: u64 = 1 << 20;
 
-fn loaded(bytes: &[u8]) -> Result<Stream, Reason> {
+fn decode_stream(bytes: &[u8]) -> Result<Stream, Reason> {
     let mut input = bytes;
     let stream = read_stream(LISTPACKS_2, &mut input, MAX_STRING)?;
     let mut skipped = bytes;
@@ -32,20 +34,20 @@ proptest! {
 
     #[test]
     fn streams_round_trip(ops in proptest::collection::vec(op(), 0..200)) {
-        let (stream, model) = built(&ops);
-        let bytes = saved(&stream, Compression::None);
-        let again = loaded(&bytes).expect("what was written");
-        same(&again, &model);
-        prop_assert_eq!(saved(&again, Compression::None), bytes.clone());
-        let compressed = loaded(&saved(&stream, Compression::Lzf)).expect("what was written");
-        same(&compressed, &model);
+        let (stream, model) = build_stream_and_model(&ops);
+        let bytes = encode_stream(&stream, Compression::None);
+        let again = decode_stream(&bytes).expect("what was written");
+        assert_matches_model(&again, &model);
+        prop_assert_eq!(encode_stream(&again, Compression::None), bytes.clone());
+        let compressed = decode_stream(&encode_stream(&stream, Compression::Lzf)).expect("what was written");
+        assert_matches_model(&compressed, &model);
         for block in stream.log().blocks_from(Id::MIN) {
             let mut listpack = Vec::new();
             write_block(&mut listpack, &block);
             prop_assert_eq!(listpack.len(), block.listpack_bytes());
         }
         for cut in 0..bytes.len() {
-            prop_assert!(matches!(loaded(&bytes[..cut]), Err(Reason::Incomplete { .. })), "cut at {}", cut);
+            prop_assert!(matches!(decode_stream(&bytes[..cut]), Err(Reason::Incomplete { .. })), "cut at {}", cut);
         }
         // A loaded stream must behave like the original under further operations.
         let (mut first, mut second, mut model_2) = (stream, again, model.clone());
@@ -54,7 +56,7 @@ proptest! {
             apply(&mut first, &mut model, op);
             apply(&mut second, &mut model_2, op);
         }
-        same(&second, &model);
+        assert_matches_model(&second, &model);
     }
 
     #[test]
@@ -63,8 +65,8 @@ proptest! {
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..4u8), 1..4),
         kind in prop::sample::select(vec![15u8, 19, 21]),
     ) {
-        let (stream, _) = built(&ops);
-        let mut bytes = saved(&stream, Compression::None);
+        let (stream, _) = build_stream_and_model(&ops);
+        let mut bytes = encode_stream(&stream, Compression::None);
         for (at, byte, how) in damage {
             let at = at.index(bytes.len());
             match how {
@@ -79,7 +81,7 @@ proptest! {
             stream.check();
             let all: Vec<Id> = stream.log().range(Id::MIN, Id::MAX).map(|entry| texts_of(&entry).len().min(1)).map(|_| Id::MIN).collect();
             prop_assert_eq!(all.len() as u64, stream.len());
-            loaded(&saved(&stream, Compression::None)).expect("what was written");
+            decode_stream(&encode_stream(&stream, Compression::None)).expect("what was written");
             let one = vec![(b"field".to_vec(), b"value".to_vec())];
             let _ = stream.log_mut().append(NewId::Auto, 5, pairs(&one), LIMITS);
             let _: Vec<_> = stream.groups().map(|group| group.lag(stream.log())).collect();
@@ -90,7 +92,7 @@ proptest! {
 }
 
 /// Encodes the stream as RDB type `kind`.
-fn saved_as(kind: u8, stream: &Stream) -> Vec<u8> {
+fn encode_as_type(kind: u8, stream: &Stream) -> Vec<u8> {
     let (log, mut out) = (stream.log(), Vec::new());
     let write_id = |out: &mut Vec<u8>, id: Id| [id.ms, id.seq].map(|number| length::write(out, number));
     let write_text = |out: &mut Vec<u8>, text: &[u8]| string::write_bytes(out, text, Compression::None);
@@ -136,7 +138,7 @@ fn saved_as(kind: u8, stream: &Stream) -> Vec<u8> {
 }
 
 #[test]
-fn older_and_newer_types() {
+fn older_and_newer_rdb_stream_types_are_read() {
     let mut stream = with_entries(20);
     for name in [&b"group"[..], b"other"] {
         stream.create_group(name, Id::MIN, Some(0));
@@ -151,9 +153,9 @@ fn older_and_newer_types() {
     }
     stream.log_mut().delete(Id::new(7, 0));
     stream.log_mut().delete(Id::new(1, 0));
-    assert_eq!(saved_as(19, &stream), saved(&stream, Compression::None));
+    assert_eq!(encode_as_type(19, &stream), encode_stream(&stream, Compression::None));
     for (kind, active_ms) in [(15, 1234), (19, 1234), (21, 99)] {
-        let bytes = saved_as(kind, &stream);
+        let bytes = encode_as_type(kind, &stream);
         let (mut input, mut skipped) = (&bytes[..], &bytes[..]);
         let again = read_stream(kind, &mut input, MAX_STRING).unwrap();
         skip(kind, &mut skipped, MAX_STRING).unwrap();
@@ -162,7 +164,7 @@ fn older_and_newer_types() {
         if kind == 15 {
             (model.added, model.max_deleted_id) = (18, Id::MIN);
         }
-        same(&again, &model);
+        assert_matches_model(&again, &model);
         let group = again.group(b"group").unwrap();
         assert_eq!(group.consumers().next().unwrap().active_ms, active_ms);
         // Type 15 does not store this counter, so it is estimated.
@@ -177,17 +179,17 @@ fn older_and_newer_types() {
 fn deleted_entries_out_of_order() {
     let mut stream = with_entries(5);
     stream.log_mut().delete(Id::new(5, 0));
-    let mut bytes = saved(&stream, Compression::None);
+    let mut bytes = encode_stream(&stream, Compression::None);
     // Find the last ID, which follows the entry count.
     let at = bytes.windows(3).rposition(|window| window == [4, 5, 0]).unwrap();
     bytes[at + 1] = 4;
-    let mut again = loaded(&bytes).unwrap();
+    let mut again = decode_stream(&bytes).unwrap();
     again.check();
     assert_eq!((again.log().last_id(), again.len()), (Id::new(4, 0), 4));
     let fields = [(&b"field"[..], &b"value"[..])];
     assert_eq!(again.log_mut().append(NewId::Auto, 0, fields.into_iter(), LIMITS), Ok(Id::new(4, 1)));
     bytes[at + 1] = 3;
-    assert_eq!(loaded(&bytes).err(), Some(Flaw::LastId.into()));
+    assert_eq!(decode_stream(&bytes).err(), Some(Flaw::LastId.into()));
     bytes[at] = 3;
-    assert_eq!(loaded(&bytes).err(), Some(Flaw::Length.into()));
+    assert_eq!(decode_stream(&bytes).err(), Some(Flaw::Length.into()));
 }

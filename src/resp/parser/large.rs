@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_its_own_bytes_and_no_more() {
+    fn fill_copies_no_more_than_the_announced_length() {
         let mut bulk = LargeBulk::new(5);
         assert_eq!(bulk.fill(b"abc"), 3);
         assert_eq!(bulk.missing(), 2);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn can_be_received_into() {
+    fn bytes_can_be_received_directly_into_the_lent_buffer() {
         let mut bulk = LargeBulk::new(3);
         let mut buf = bulk.lend();
         assert!(buf.capacity() >= 3);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_alone_reserves_little() {
+    fn a_bulk_length_without_data_reserves_little_memory() {
         let announced = 512 * 1024 * 1024;
         let mut bulk = LargeBulk::new(announced);
         assert_eq!(bulk.reserved_bytes(), 0);

@@ -48,8 +48,8 @@ pub const LARGE_MIN_BYTES: usize = ATTACH_MIN_BYTES;
 const MAX_INPUT_BYTES: usize = u32::MAX as usize - 1;
 
 /// The number of spans for which [`Parser::reset`] keeps capacity after an unusually long command.
-const KEEP_SPANS: usize = 1024;
-const KEEP_SCRATCH_BYTES: usize = MAX_INLINE_BYTES_DEFAULT;
+const MAX_RETAINED_SPANS: usize = 1024;
+const MAX_RETAINED_SCRATCH_BYTES: usize = MAX_INLINE_BYTES_DEFAULT;
 
 /// The size limits for a request.
 #[derive(Clone, Copy, Debug)]
@@ -211,13 +211,13 @@ impl Parser {
         self.searched = 0;
         self.remaining = 0;
         self.spans.clear();
-        self.spans.shrink_to(KEEP_SPANS);
+        self.spans.shrink_to(MAX_RETAINED_SPANS);
         self.bigs.clear();
         self.large = None;
         if self.in_scratch {
             self.in_scratch = false;
             self.scratch.clear();
-            self.scratch.shrink_to(KEEP_SCRATCH_BYTES);
+            self.scratch.shrink_to(MAX_RETAINED_SCRATCH_BYTES);
         }
     }
 
@@ -244,7 +244,7 @@ impl Parser {
     }
 
     fn parse_multibulk(&mut self, input: &[u8], limits: &Limits) -> Result<Parsed, ProtocolError> {
-        let (count, next) = match short_length(input, 0, b'*') {
+        let (count, next) = match parse_short_length_line(input, 0, b'*') {
             Some((count, next)) => (count as i64, next),
             None => {
                 let Some(end) = self.find_cr(input, limits, ProtocolError::TooBigMultibulkCount)? else {
@@ -303,7 +303,7 @@ impl Parser {
         let max_len = limits.max_bulk_bytes.min(UNAUTHENTICATED_MAX_BULK_BYTES) as usize;
         let mut pos = self.pos;
         while self.remaining > 0 {
-            let Some((len, start)) = short_length(input, pos, b'$') else { break };
+            let Some((len, start)) = parse_short_length_line(input, pos, b'$') else { break };
             if len > max_len || input.len() - start < len + 2 {
                 break;
             }
@@ -423,7 +423,7 @@ impl Parser {
 /// Parses `<marker><one to seven digits>\r` and the byte after it. Returns the number and the next offset. Returns
 /// `None` for any other input, which then takes the slow path.
 #[inline(always)]
-fn short_length(input: &[u8], pos: usize, marker: u8) -> Option<(usize, usize)> {
+fn parse_short_length_line(input: &[u8], pos: usize, marker: u8) -> Option<(usize, usize)> {
     const MAX_DIGITS: usize = 7;
     let line = input.get(pos..)?;
     if *line.first()? != marker {

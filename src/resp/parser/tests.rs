@@ -28,7 +28,7 @@ struct Feeder {
 
 /// Returns the expected result of `Args::frame`: the whole command, or `None` if it is an inline command or has
 /// separately allocated arguments.
-fn frame_expected<'a>(command: &'a [u8], args: &Args<'_>) -> Option<&'a [u8]> {
+fn expected_frame<'a>(command: &'a [u8], args: &Args<'_>) -> Option<&'a [u8]> {
     let whole = command.starts_with(b"*") && (0..args.len()).all(|i| args.separate(i).is_none());
     whole.then_some(command)
 }
@@ -64,7 +64,7 @@ impl Feeder {
                     let args = self.parser.args(&self.buf[..consumed]);
                     self.separate += (0..args.len()).filter(|&i| args.separate(i).is_some()).count();
                     let words: Words = args.iter_from(0).map(<[u8]>::to_vec).collect();
-                    assert_eq!(args.frame(), frame_expected(&self.buf[..consumed], &args));
+                    assert_eq!(args.frame(), expected_frame(&self.buf[..consumed], &args));
                     assert_eq!(args.clean_frame(), args.frame().filter(|frame| *frame == encode(&words)));
                     self.commands.push(words);
                     self.buf.drain(..consumed);
@@ -99,7 +99,7 @@ fn error_of(bytes: &[u8], limits: Limits) -> String {
     whole.to_string()
 }
 
-fn unauthenticated() -> Limits {
+fn unauthenticated_limits() -> Limits {
     Limits { authenticated: false, ..Limits::default() }
 }
 
@@ -108,7 +108,7 @@ fn words(list: &[&str]) -> Words {
 }
 
 #[test]
-fn commands_of_both_kinds_in_one_stream() {
+fn inline_and_multibulk_commands_can_be_mixed() {
     let stream = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\nPING\r\n\r\n*0\r\n*-1\r\n\nset \"a b\" 'c'\n*1\r\n$0\r\n\r\n";
     let expected = [words(&["GET", "k"]), words(&["PING"]), words(&["set", "a b", "c"]), words(&[""])];
     assert_eq!(parse_all(stream, Limits::default()).unwrap(), expected);
@@ -138,7 +138,7 @@ fn errors_match_redis() {
         (b"*+1\r\n", open, "invalid multibulk length"),
         (b"*2147483648\r\n", open, "invalid multibulk length"),
         (b"*99999999999999999999\r\n", open, "invalid multibulk length"),
-        (b"*11\r\n", unauthenticated(), "unauthenticated multibulk length"),
+        (b"*11\r\n", unauthenticated_limits(), "unauthenticated multibulk length"),
         (b"*1\r\nx\r\n", open, "expected '$', got 'x'"),
         (b"*1\r\n\r\n", open, "expected '$', got '\r'"),
         (b"*1\r\n$\r\n", open, "invalid bulk length"),
@@ -147,7 +147,7 @@ fn errors_match_redis() {
         (b"*1\r\n$536870913\r\n", open, "invalid bulk length"),
         (b"*1\r\n$9223372036854775808\r\n", open, "invalid bulk length"),
         (b"*1\r\n$4294967296\r\n", Limits { max_bulk_bytes: u64::MAX, ..open }, "invalid bulk length"),
-        (b"*1\r\n$16385\r\n", unauthenticated(), "unauthenticated bulk length"),
+        (b"*1\r\n$16385\r\n", unauthenticated_limits(), "unauthenticated bulk length"),
         (b"set \"a\r\n", open, "unbalanced quotes in request"),
         (b"set 'a'b\n", open, "unbalanced quotes in request"),
     ];
@@ -157,7 +157,7 @@ fn errors_match_redis() {
 }
 
 #[test]
-fn endless_lines_are_cut_off() {
+fn overlong_lines_are_rejected() {
     for (start, text) in
         [("", "too big inline request"), ("*", "too big mbulk count string"), ("*1\r\n$", "too big bulk count string")]
     {
@@ -172,9 +172,9 @@ fn endless_lines_are_cut_off() {
 }
 
 #[test]
-fn bounds_themselves_are_allowed() {
+fn sizes_exactly_at_the_limits_are_accepted() {
     let args = vec![vec![b'x'; UNAUTHENTICATED_MAX_BULK_BYTES as usize]; UNAUTHENTICATED_MAX_MULTIBULK as usize];
-    assert_eq!(parse_all(&encode(&args), unauthenticated()).unwrap(), [args]);
+    assert_eq!(parse_all(&encode(&args), unauthenticated_limits()).unwrap(), [args]);
     let mut feeder = Feeder::new(Limits::default());
     assert_eq!(feeder.feed(b"*2147483647\r\n$536870912\r\n"), Ok(()));
     assert!(feeder.parser.held_bytes() + feeder.parser.spans.capacity() < 2 * FIRST_STEP_BYTES);
@@ -196,7 +196,7 @@ fn a_large_payload_never_enters_the_input() {
 }
 
 #[test]
-fn a_large_payload_that_is_already_here_stays_where_it_is() {
+fn a_fully_received_large_payload_is_parsed_in_place() {
     let args = vec![b"ECHO".to_vec(), vec![b'v'; LARGE_MIN_BYTES]];
     let mut feeder = Feeder::new(Limits::default());
     let bytes = encode(&args);
@@ -207,7 +207,7 @@ fn a_large_payload_that_is_already_here_stays_where_it_is() {
 }
 
 #[test]
-fn parse_asks_again_until_the_large_payload_is_full() {
+fn parse_requests_more_input_until_the_large_payload_is_complete() {
     let mut parser = Parser::default();
     let header = b"*1\r\n$20000\r\n";
     for _ in 0..2 {
@@ -222,11 +222,11 @@ fn parse_asks_again_until_the_large_payload_is_full() {
 
 #[test]
 fn capacity_is_released_after_a_long_command() {
-    let args = vec![b"x".to_vec(); 50 * KEEP_SPANS];
+    let args = vec![b"x".to_vec(); 50 * MAX_RETAINED_SPANS];
     let mut feeder = Feeder::new(Limits::default());
     feeder.feed(&encode(&args)).unwrap();
     feeder.parser.reset();
-    assert!(feeder.parser.spans.capacity() <= KEEP_SPANS);
+    assert!(feeder.parser.spans.capacity() <= MAX_RETAINED_SPANS);
 }
 
 fn any_args() -> impl Strategy<Value = Words> {
@@ -239,7 +239,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn any_cut_yields_the_same_arguments(
+    fn any_split_of_the_input_yields_the_same_arguments(
         commands in prop::collection::vec(any_args(), 1..4),
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..12),
     ) {
@@ -288,8 +288,8 @@ impl Random {
     }
 
     fn byte(&mut self) -> u8 {
-        const LIKELY: &[u8] = b"*$\r\n0123456789- \"'\\x\0\xff";
-        if self.below(4) == 0 { self.below(256) as u8 } else { LIKELY[self.below(LIKELY.len())] }
+        const PROTOCOL_BYTES: &[u8] = b"*$\r\n0123456789- \"'\\x\0\xff";
+        if self.below(4) == 0 { self.below(256) as u8 } else { PROTOCOL_BYTES[self.below(PROTOCOL_BYTES.len())] }
     }
 
     fn garbage(&mut self) -> Vec<u8> {
@@ -329,7 +329,7 @@ fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
     let iterations = std::env::var("BASALT_FUZZ_ITERATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(30_000);
     let limits = [
         Limits { max_inline_bytes: 100, max_bulk_bytes: 30_000, ..Limits::default() },
-        Limits { max_inline_bytes: 100, ..unauthenticated() },
+        Limits { max_inline_bytes: 100, ..unauthenticated_limits() },
         Limits::default(),
     ];
     for seed in 0..iterations {
@@ -359,7 +359,7 @@ fn fuzz_no_stream_panics_or_holds_more_than_it_received() {
 }
 
 #[test]
-fn frames_are_clean_where_every_line_ends_well() {
+fn clean_frame_requires_crlf_after_every_line() {
     let eleven = encode(&vec![b"x".to_vec(); 11]);
     let cases: [(&[u8], bool); 7] = [
         (b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", true),

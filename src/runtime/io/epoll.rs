@@ -53,11 +53,11 @@ const READABLE: u32 = libc::EPOLLIN as u32;
 const WRITABLE: u32 = libc::EPOLLOUT as u32;
 const EDGE_TRIGGERED: u32 = libc::EPOLLET as u32;
 /// The events that every socket is watched for. epoll always reports errors.
-const RECEIVING: u32 = READABLE | libc::EPOLLRDHUP as u32 | libc::EPOLLPRI as u32 | EDGE_TRIGGERED;
-const BROKEN: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
+const INPUT_EVENTS: u32 = READABLE | libc::EPOLLRDHUP as u32 | libc::EPOLLPRI as u32 | EDGE_TRIGGERED;
+const ERROR_EVENTS: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 /// Work queued for the start of the next tick.
-enum Due {
+enum QueuedWork {
     /// The socket may have something to receive.
     Read(SocketId),
     Event(Event<'static>),
@@ -70,7 +70,7 @@ pub(super) struct Epoll {
     taken: usize,
     /// The listener with pending connections, and how many more may be accepted from it in this tick.
     accepting: Option<(usize, usize)>,
-    due: VecDeque<Due>,
+    due: VecDeque<QueuedWork>,
     /// The number of `due` entries that belong to the current tick.
     due_this_tick: usize,
     /// The number of `due` entries for the next tick that only report the completion of an `Io::send_quietly`. These
@@ -114,11 +114,11 @@ impl Epoll {
             waits: 0,
         };
         // The eventfd is edge-triggered, so each write produces an event and the eventfd never has to be read.
-        epoll.control(libc::EPOLL_CTL_ADD, event_fd, READABLE | EDGE_TRIGGERED, token_data(Source::Wakeup, 0))?;
+        epoll.epoll_ctl(libc::EPOLL_CTL_ADD, event_fd, READABLE | EDGE_TRIGGERED, token_data(Source::Wakeup, 0))?;
         Ok(epoll)
     }
 
-    fn control(&self, operation: i32, fd: RawFd, events: u32, data: u64) -> io::Result<()> {
+    fn epoll_ctl(&self, operation: i32, fd: RawFd, events: u32, data: u64) -> io::Result<()> {
         let mut event = libc::epoll_event { events, u64: data };
         // SAFETY: the kernel only reads the event, which is alive.
         match unsafe { libc::epoll_ctl(self.epoll.as_raw_fd(), operation, fd, &mut event) } {
@@ -128,7 +128,7 @@ impl Epoll {
     }
 
     fn queue_event(&mut self, event: Event<'static>) {
-        self.due.push_back(Due::Event(event));
+        self.due.push_back(QueuedWork::Event(event));
     }
 
     // Receiving
@@ -137,7 +137,7 @@ impl Epoll {
     fn read_later(&mut self, id: SocketId, socket: &mut Socket) {
         if socket.ready.readable && !socket.ready.queued {
             socket.ready.queued = true;
-            self.due.push_back(Due::Read(id));
+            self.due.push_back(QueuedWork::Read(id));
         }
     }
 
@@ -224,7 +224,7 @@ impl Epoll {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 // `EPOLL_CTL_MOD` checks readiness immediately, so buffer space that was freed since the failed send
                 // still triggers an event.
-                match self.control(libc::EPOLL_CTL_MOD, fd, RECEIVING | WRITABLE, data(Source::Socket, id)) {
+                match self.epoll_ctl(libc::EPOLL_CTL_MOD, fd, INPUT_EVENTS | WRITABLE, data(Source::Socket, id)) {
                     Ok(()) => {
                         socket.ready.blocked = true;
                         return;
@@ -248,7 +248,7 @@ impl Epoll {
     /// Stops watching the socket for writability. A local socket reports writability each time its peer reads, which
     /// would cause needless wake-ups.
     fn watch_only_input(&mut self, id: SocketId, socket: &Socket) {
-        if let Err(error) = self.control(libc::EPOLL_CTL_MOD, socket.fd, RECEIVING, data(Source::Socket, id)) {
+        if let Err(error) = self.epoll_ctl(libc::EPOLL_CTL_MOD, socket.fd, INPUT_EVENTS, data(Source::Socket, id)) {
             self.queue_event(Event::Ended { socket: id, error: Some(error) });
         }
     }
@@ -260,7 +260,7 @@ impl Epoll {
         if socket.connecting.is_some() {
             return self.finish_connect(id, socket);
         }
-        if socket.ready.blocked && events & (WRITABLE | BROKEN) != 0 {
+        if socket.ready.blocked && events & (WRITABLE | ERROR_EVENTS) != 0 {
             self.resume_write(id, socket);
         }
         if events & !WRITABLE == 0 {
@@ -305,7 +305,7 @@ impl Epoll {
             // Out of descriptors or memory: retrying immediately would only spin.
             Err(error) => {
                 self.accepting = None;
-                if let Err(error) = self.control(libc::EPOLL_CTL_DEL, fd.as_raw_fd(), 0, 0) {
+                if let Err(error) = self.epoll_ctl(libc::EPOLL_CTL_DEL, fd.as_raw_fd(), 0, 0) {
                     self.fatal_error.get_or_insert(error);
                 }
                 self.pause_listener(place);
@@ -377,7 +377,7 @@ impl Driver for Epoll {
         let Some((listener, Some(fd))) = open.listeners.get(place).map(|of| (of.token, of.fd.as_ref())) else { return };
         let watched = SockRef::from(fd).set_nonblocking(true).and_then(|()| {
             let data = token_data(Source::Listener, place as u32);
-            self.control(libc::EPOLL_CTL_ADD, fd.as_raw_fd(), READABLE, data)
+            self.epoll_ctl(libc::EPOLL_CTL_ADD, fd.as_raw_fd(), READABLE, data)
         });
         if let Err(error) = watched {
             self.pause_listener(place);
@@ -393,21 +393,21 @@ impl Driver for Epoll {
 
     fn watch(&mut self, token: u32, fd: RawFd) {
         let watched =
-            self.control(libc::EPOLL_CTL_ADD, fd, READABLE | EDGE_TRIGGERED, token_data(Source::Watched, token));
+            self.epoll_ctl(libc::EPOLL_CTL_ADD, fd, READABLE | EDGE_TRIGGERED, token_data(Source::Watched, token));
         if let Err(error) = watched {
             self.fatal_error.get_or_insert(error);
         }
     }
 
     fn attach(&mut self, id: SocketId, socket: &mut Socket) {
-        if let Err(error) = self.control(libc::EPOLL_CTL_ADD, socket.fd, RECEIVING, data(Source::Socket, id)) {
+        if let Err(error) = self.epoll_ctl(libc::EPOLL_CTL_ADD, socket.fd, INPUT_EVENTS, data(Source::Socket, id)) {
             self.queue_event(Event::Ended { socket: id, error: Some(error) });
         }
     }
 
     fn detach(&mut self, socket: &Socket) {
         // Fails if attaching the socket had failed.
-        let _ = self.control(libc::EPOLL_CTL_DEL, socket.fd, 0, 0);
+        let _ = self.epoll_ctl(libc::EPOLL_CTL_DEL, socket.fd, 0, 0);
     }
 
     fn connect(&mut self, id: SocketId, socket: &mut Socket) {
@@ -416,7 +416,7 @@ impl Driver for Epoll {
         let begun = connecting.and_then(|()| match SockRef::from(&fd).connect(address) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
             // Register only after `connect`, because epoll reports an unconnected socket as hung up.
-            _ => self.control(libc::EPOLL_CTL_ADD, socket.fd, RECEIVING | WRITABLE, data(Source::Socket, id)),
+            _ => self.epoll_ctl(libc::EPOLL_CTL_ADD, socket.fd, INPUT_EVENTS | WRITABLE, data(Source::Socket, id)),
         });
         if let Err(error) = begun {
             socket.connecting = None;
@@ -512,13 +512,15 @@ impl Driver for Epoll {
         if self.due_this_tick > 0 {
             self.due_this_tick -= 1;
             return self.due.pop_front().map(|due| match due {
-                Due::Read(id) => open.socket(id).map_or(Completed::Nothing, |socket| {
+                QueuedWork::Read(id) => open.socket(id).map_or(Completed::Nothing, |socket| {
                     socket.ready.queued = false;
                     self.read(id, socket, buffer)
                 }),
                 // The socket may have been closed since the event was queued.
-                Due::Event(event) if event.socket().is_some_and(|id| open.socket(id).is_none()) => Completed::Nothing,
-                Due::Event(event) => event.into(),
+                QueuedWork::Event(event) if event.socket().is_some_and(|id| open.socket(id).is_none()) => {
+                    Completed::Nothing
+                }
+                QueuedWork::Event(event) => event.into(),
             });
         }
         let libc::epoll_event { events, u64: data } = *self.events.get(self.taken)?;

@@ -21,7 +21,7 @@ impl<M> Io<M> {
         self.set_transport(id, transport);
         if let Some(layer) = self.layer(id) {
             layer.connecting = true;
-            self.receive_wire(id, 0);
+            self.receive_encoded_input(id, 0);
         }
     }
 
@@ -44,7 +44,7 @@ impl<M> Io<M> {
         let is_wanted = !self.open.is_shutting_down && self.open.is_open(id);
         let Some(layer) = self.layer(id).filter(|_| is_wanted) else { return Some(Completed::Nothing) };
         let (input, started) = (mem::take(&mut layer.handshake_input), Instant::now());
-        let completed = self.on_wire(id, &input);
+        let completed = self.on_encoded_input(id, &input);
         self.handshake_time += started.elapsed();
         Some(completed)
     }
@@ -54,13 +54,13 @@ impl<M> Io<M> {
         let Some(layer) = self.layer(id) else { return };
         layer.into = Some((buffer, max));
         if layer.buffered.is_empty() {
-            self.receive_wire(id, max);
+            self.receive_encoded_input(id, max);
         } else {
             self.pending.push_back(Pending::BufferedInput(id));
         }
     }
 
-    fn receive_wire(&mut self, id: SocketId, max: usize) {
+    fn receive_encoded_input(&mut self, id: SocketId, max: usize) {
         let Some(socket) = self.open.socket(id) else { return };
         let max = max.clamp(*WIRE_BYTES.start(), *WIRE_BYTES.end());
         socket.receive_into(Vec::with_capacity(max), max);
@@ -73,7 +73,7 @@ impl<M> Io<M> {
         let is_armed = matches!(socket.receiving, Receiving::Armed | Receiving::Starved);
         let Some(layer) = &mut socket.layer else { return Completed::Nothing };
         let mut plain = mem::take(&mut layer.buffered);
-        let filled = layer.fill(&mut plain);
+        let filled = layer.fill_receive_buffer(&mut plain);
         if filled.is_none() && is_armed {
             return Completed::Decoded { socket: id, plain, stopped: false };
         }
@@ -89,7 +89,7 @@ impl<M> Io<M> {
 
     /// Translates a completion of the raw socket into the completion that the service sees, by passing it through the
     /// socket's transport.
-    pub(super) fn through_layer(&mut self, completed: Completed, buffers: &mut Buffers) -> Completed {
+    pub(super) fn apply_transport(&mut self, completed: Completed, buffers: &mut Buffers) -> Completed {
         let id = match &completed {
             Completed::Received { socket, .. } => Some(*socket),
             Completed::Event { event, .. } => event.socket(),
@@ -98,11 +98,11 @@ impl<M> Io<M> {
         let Some(id) = id.filter(|id| self.layer(*id).is_some()) else { return completed };
         match completed {
             Completed::Received { buffer, len, stopped, .. } => {
-                let decoded = self.decode_wire(id, buffers.get(buffer, len));
+                let decoded = self.decode_input(id, buffers.get(buffer, len));
                 buffers.give_back(buffer);
                 match decoded {
                     Ok(plain) => Completed::Decoded { socket: id, plain, stopped },
-                    Err(error) => self.end_layer(id, Some(error)),
+                    Err(error) => self.report_connection_ended(id, Some(error)),
                 }
             }
             Completed::Event { event: Event::ReceivedInto { buffer, .. }, .. } => match self.layer(id) {
@@ -111,19 +111,19 @@ impl<M> Io<M> {
                     self.handshakes.push_back(id);
                     Completed::Nothing
                 }
-                _ => self.on_wire(id, &buffer),
+                _ => self.on_encoded_input(id, &buffer),
             },
             Completed::Event { event: Event::Connected { error: None, .. }, .. } => {
                 if let Some(layer) = self.layer(id) {
                     layer.connecting = true;
                 }
-                self.on_wire(id, &[])
+                self.on_encoded_input(id, &[])
             }
             Completed::Event { event: Event::Ended { error, .. }, buffer } => {
                 if let Some(buffer) = buffer {
                     buffers.give_back(buffer);
                 }
-                self.on_wire_end(id, error)
+                self.on_transport_closed(id, error)
             }
             completed => {
                 if let Some(socket) = self.open.socket(id)
@@ -138,7 +138,7 @@ impl<M> Io<M> {
     }
 
     /// Decodes `wire` and returns the plaintext, preceded by any buffered plaintext.
-    fn decode_wire(&mut self, id: SocketId, wire: &[u8]) -> io::Result<Vec<u8>> {
+    fn decode_input(&mut self, id: SocketId, wire: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = mem::take(&mut self.plain);
         let Some(socket) = self.open.socket(id) else { return Ok(plain) };
         let (fd, has_send) = (socket.fd, socket.sending.is_some());
@@ -159,10 +159,10 @@ impl<M> Io<M> {
     }
 
     /// Handles raw bytes that the socket received for a handshake or for [`Io::receive_into`].
-    fn on_wire(&mut self, id: SocketId, wire: &[u8]) -> Completed {
-        let mut plain = match self.decode_wire(id, wire) {
+    fn on_encoded_input(&mut self, id: SocketId, wire: &[u8]) -> Completed {
+        let mut plain = match self.decode_input(id, wire) {
             Ok(plain) => plain,
-            Err(error) => return self.end_layer(id, Some(error)),
+            Err(error) => return self.report_connection_ended(id, Some(error)),
         };
         let Some(layer) = self.layer(id) else { return Completed::Nothing };
         let max = layer.into.as_ref().map_or(0, |(_, max)| *max);
@@ -170,21 +170,21 @@ impl<M> Io<M> {
             layer.connecting = false;
             Some(Event::Connected { socket: id, error: None })
         } else {
-            layer.fill(&mut plain).map(|buffer| Event::ReceivedInto { socket: id, buffer })
+            layer.fill_receive_buffer(&mut plain).map(|buffer| Event::ReceivedInto { socket: id, buffer })
         };
         layer.buffered.append(&mut plain);
         self.recycle_plaintext(plain);
         match event {
             Some(event) => event.into(),
             None => {
-                self.receive_wire(id, max);
+                self.receive_encoded_input(id, max);
                 Completed::Nothing
             }
         }
     }
 
     /// Handles EOF or a receive error on a socket that has a transport.
-    fn on_wire_end(&mut self, id: SocketId, mut error: Option<io::Error>) -> Completed {
+    fn on_transport_closed(&mut self, id: SocketId, mut error: Option<io::Error>) -> Completed {
         // If the transport has failed, the service has already received `Event::Ended`.
         let Some(layer) = self.layer(id).filter(|layer| !layer.has_failed) else { return Completed::Nothing };
         if !layer.is_open && error.is_none() {
@@ -193,7 +193,7 @@ impl<M> Io<M> {
         }
         let plain = mem::take(&mut layer.buffered);
         if plain.is_empty() {
-            return self.end_layer(id, error);
+            return self.report_connection_ended(id, error);
         }
         // The service has just asked for the buffered plaintext. Deliver the plaintext first and `Event::Ended`
         // afterwards.
@@ -202,7 +202,7 @@ impl<M> Io<M> {
     }
 
     /// Reports that the connection has ended or its transport has failed.
-    fn end_layer(&mut self, id: SocketId, error: Option<io::Error>) -> Completed {
+    fn report_connection_ended(&mut self, id: SocketId, error: Option<io::Error>) -> Completed {
         if let Some(layer) = self.layer(id) {
             layer.into = None;
             layer.connecting = false;

@@ -293,7 +293,7 @@ impl<M> Io<M> {
         if let Some(socket) = self.open.socket(id) {
             // The socket must be idle. A plaintext send in flight would be mistaken for a send that waits for the
             // handshake, and its buffer could be freed while the kernel reads it.
-            assert!(!socket.busy(), "a transport for a socket in use");
+            assert!(!socket.has_operation_in_flight(), "a transport for a socket in use");
             socket.layer = Some(Box::new(Layer::new(transport)));
         }
     }
@@ -323,7 +323,7 @@ impl<M> Io<M> {
     pub fn connect(&mut self, id: SocketId, fd: OwnedFd, address: SocketAddr) {
         let Some(socket) = self.open.socket(id) else { return };
         // Starting a second connect would free the address of the first connect while the kernel reads it.
-        assert!(!socket.busy(), "a second connect on a socket");
+        assert!(!socket.has_operation_in_flight(), "a second connect on a socket");
         let failed = std::mem::replace(&mut socket.fd, fd.into_raw_fd());
         if failed >= 0 {
             // SAFETY: the socket owned the descriptor of the failed attempt, and the kernel has no operation on that
@@ -341,7 +341,9 @@ impl<M> Io<M> {
 
     /// Returns whether the connection is open and has no receive or send in flight.
     pub fn can_detach(&mut self, id: SocketId) -> bool {
-        self.open.socket(id).is_some_and(|socket| !(socket.busy() || socket.is_receiving() || socket.closing))
+        self.open
+            .socket(id)
+            .is_some_and(|socket| !(socket.has_operation_in_flight() || socket.is_receiving() || socket.closing))
     }
 
     /// Removes a connection from this executor, so that another can attach it. If an operation is in flight, closes the
@@ -580,7 +582,7 @@ impl<M> Io<M> {
         let Some(completed) = ask!(&mut self.kernel, driver => driver.next(&mut self.open, buffers)) else {
             return self.next_handshake();
         };
-        Some(if self.has_layers { self.through_layer(completed, buffers) } else { completed })
+        Some(if self.has_layers { self.apply_transport(completed, buffers) } else { completed })
     }
 
     /// Notifies the driver that all events were delivered and the receive buffers are reusable.
@@ -627,7 +629,7 @@ impl<M> Io<M> {
         self.again = true;
     }
 
-    pub(super) fn take_again(&mut self) -> bool {
+    pub(super) fn take_tick_request(&mut self) -> bool {
         std::mem::take(&mut self.again)
     }
 

@@ -13,7 +13,7 @@ use crate::runtime::ring::Wait;
 use crate::runtime::testing::drivers;
 
 /// Returns an executor's end of a connection with a receive in flight, and the peer's end.
-fn receiving(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {
+fn connection_with_pending_receive(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {
     let mailboxes = mailbox::mesh(0).expect("a mailbox").remove(0);
     let (mut io, buffers) = Io::new(kind, mailboxes).expect("a driver");
     let (own, peer) = UnixStream::pair().expect("a pair");
@@ -25,9 +25,9 @@ fn receiving(kind: DriverKind) -> (Io<()>, Buffers, SocketId, UnixStream) {
 }
 
 #[test]
-fn a_peer_learns_at_once_that_its_connection_has_ended() {
+fn a_peer_sees_eof_immediately_after_close() {
     for kind in drivers() {
-        let (mut io, _, socket, mut peer) = receiving(kind);
+        let (mut io, _, socket, mut peer) = connection_with_pending_receive(kind);
         io.close(socket);
         assert_eq!(peer.read(&mut [0]).expect("the end"), 0, "{kind:?}");
     }
@@ -36,7 +36,7 @@ fn a_peer_learns_at_once_that_its_connection_has_ended() {
 #[test]
 fn a_quiet_send_completion_is_urgent_only_if_awaited() {
     for kind in drivers() {
-        let (mut io, mut buffers, socket, _peer) = receiving(kind);
+        let (mut io, mut buffers, socket, _peer) = connection_with_pending_receive(kind);
         for is_awaited in [false, true] {
             io.send_quietly(socket, Out::from(b"+OK\r\n".to_vec()));
             if is_awaited {
@@ -84,9 +84,9 @@ fn the_last_send_completes_during_shutdown() {
 }
 
 #[test]
-fn peers_learn_of_the_end_before_the_process_has_ended() {
+fn peers_see_eof_before_the_process_exits() {
     for kind in drivers() {
-        let (mut io, mut buffers, _, mut peer) = receiving(kind);
+        let (mut io, mut buffers, _, mut peer) = connection_with_pending_receive(kind);
         io.shut_down(&mut buffers).expect("the kernel");
         assert_eq!(peer.read(&mut [0]).expect("the end"), 0, "{kind:?}");
     }

@@ -50,7 +50,7 @@ fn is_end_of_quiet_send(open: &mut SocketTable, completion: &cqueue::Entry) -> b
     let (op, id) = untag(completion.user_data());
     op == Op::Send as u8
         && usize::try_from(completion.result())
-            .is_ok_and(|bytes| open.socket(id).is_some_and(|socket| socket.ends_quietly(bytes)))
+            .is_ok_and(|bytes| open.socket(id).is_some_and(|socket| socket.completes_quiet_send(bytes)))
 }
 
 pub(super) struct Uring {
@@ -196,7 +196,7 @@ impl Uring {
     /// Restarts the receives of sockets that found no free receive buffer. Restarts only as many as are likely to get a
     /// buffer. Restarting all of them would make most fail again, which takes quadratic time with thousands of busy
     /// connections.
-    fn rearm_starved(&mut self, open: &mut SocketTable) {
+    fn retry_receives_without_buffer(&mut self, open: &mut SocketTable) {
         for _ in 0..usize::from(RECEIVE_BUFFERS / 2).min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
             let ending = open.is_shutting_down;
@@ -212,7 +212,7 @@ impl Uring {
     }
 
     fn finish_close(&mut self, open: &mut SocketTable, id: SocketId) {
-        if open.socket(id).is_some_and(|socket| socket.closing && !socket.busy()) {
+        if open.socket(id).is_some_and(|socket| socket.closing && !socket.has_operation_in_flight()) {
             let socket = open.remove(id);
             self.close_fd(socket.fd);
         }
@@ -495,7 +495,9 @@ impl Driver for Uring {
         match wait {
             Wait::No if is_entered => {}
             Wait::No => self.ring.enter(wait, 0)?,
-            Wait::Event | Wait::EventOr(_) => self.ring.enter(wait, self.activity.gather(Instant::now()))?,
+            Wait::Event | Wait::EventOr(_) => {
+                self.ring.enter(wait, self.activity.extra_events_to_wait_for(Instant::now()))?
+            }
         }
         self.is_urgent = false;
         self.left = self.early.len() + self.ring.completions();
@@ -514,9 +516,9 @@ impl Driver for Uring {
             return;
         }
         if let Buffers::Provided(buffers) = buffers {
-            buffers.circulate_more();
+            buffers.double_available_buffers();
         }
-        self.rearm_starved(open);
+        self.retry_receives_without_buffer(open);
     }
 
     fn enters(&self) -> u64 {

@@ -23,7 +23,7 @@ use super::{CONTROL, ExecutorId};
 /// The shared state that other executors use to wake one executor and to pass new queues to it. The struct is aligned
 /// to avoid false sharing, because `parked` is written before every sleep.
 #[repr(align(128))]
-struct Sleeper<M> {
+struct WakeupState<M> {
     parked: AtomicBool,
     /// The ring that a wake-up is posted to, or [`NO_RING`].
     ring_fd: AtomicI32,
@@ -41,9 +41,9 @@ struct NewQueue<M> {
     consumer: Consumer<M>,
 }
 
-impl<M> Sleeper<M> {
-    fn new() -> io::Result<Sleeper<M>> {
-        Ok(Sleeper {
+impl<M> WakeupState<M> {
+    fn new() -> io::Result<WakeupState<M>> {
+        Ok(WakeupState {
             parked: AtomicBool::new(false),
             ring_fd: AtomicI32::new(NO_RING),
             signal: Signal::new()?,
@@ -62,7 +62,7 @@ const NO_RING: RawFd = -1;
 
 /// One executor's queues to and from another. An executor's link to itself has no queues.
 struct Link<M> {
-    sleeper: Arc<Sleeper<M>>,
+    sleeper: Arc<WakeupState<M>>,
     to: Option<Producer<M>>,
     /// Whether `to` was used since the last [`Mailboxes::free_idle_queues`].
     is_used: bool,
@@ -74,7 +74,7 @@ struct Link<M> {
 }
 
 impl<M> Link<M> {
-    fn new(sleeper: &Arc<Sleeper<M>>) -> Link<M> {
+    fn new(sleeper: &Arc<WakeupState<M>>) -> Link<M> {
         let (outbox, earlier) = (VecDeque::new(), VecDeque::new());
         Link { sleeper: sleeper.clone(), to: None, is_used: false, outbox, from: None, leftover_messages: earlier }
     }
@@ -166,7 +166,7 @@ fn position(id: ExecutorId) -> usize {
 }
 
 /// The executors of a mesh, by [`position`].
-pub struct Members<M>(Vec<Arc<Sleeper<M>>>);
+pub struct Members<M>(Vec<Arc<WakeupState<M>>>);
 
 impl<M> Default for Members<M> {
     fn default() -> Members<M> {
@@ -191,7 +191,7 @@ impl<M> Members<M> {
     pub(super) fn extend(self, shards: usize) -> io::Result<Extension<M>> {
         let (present, mut sleepers) = (self.0.len(), self.0);
         for _ in present..=shards {
-            sleepers.push(Arc::new(Sleeper::new()?));
+            sleepers.push(Arc::new(WakeupState::new()?));
         }
         let links_from = |first: usize| sleepers[first..].iter().map(Link::new).collect();
         Ok(Extension {
@@ -225,7 +225,7 @@ impl<M> Mailboxes<M> {
     pub(super) fn add_links(&mut self, links: Links<M>) {
         self.links.extend(links.0);
         // The new shards may have sent messages already.
-        self.adopt_now();
+        self.adopt_queues_unconditionally();
     }
 
     #[inline]
@@ -233,14 +233,14 @@ impl<M> Mailboxes<M> {
         &self.links[position(to)]
     }
 
-    fn own(&self) -> &Sleeper<M> {
+    fn own_wakeup_state(&self) -> &WakeupState<M> {
         &self.link(self.id).sleeper
     }
 
     /// Publishes the descriptor of the ring in which this executor will sleep. A wake-up that is still in flight to the
     /// previous ring may safely get lost, because the sleep that it was meant for has ended.
     pub(super) fn publish_ring(&self, ring_fd: RawFd) {
-        self.own().ring_fd.store(ring_fd, Ordering::Release);
+        self.own_wakeup_state().ring_fd.store(ring_fd, Ordering::Release);
         // This fence ensures that a sender that sees `parked` set for the next sleep also sees the new ring descriptor.
         fence(Ordering::Release);
     }
@@ -248,7 +248,7 @@ impl<M> Mailboxes<M> {
     /// Returns the eventfd that becomes readable when another thread [signals](super::signal) this executor. It lives
     /// as long as any link to this executor.
     pub(super) fn event_fd(&self) -> RawFd {
-        self.own().signal.fd()
+        self.own_wakeup_state().signal.fd()
     }
 
     /// Queues a message. It is sent at the end of the tick.
@@ -306,19 +306,19 @@ impl<M> Mailboxes<M> {
     /// Returns whether messages may be waiting in queues that [`Mailboxes::adopt_queues`] has not adopted yet.
     #[inline]
     pub(super) fn has_new_queues(&self) -> bool {
-        self.own().has_new_queues.load(Ordering::Relaxed)
+        self.own_wakeup_state().has_new_queues.load(Ordering::Relaxed)
     }
 
     /// Adopts the queues that senders have allocated. Call this before counting or taking messages.
     #[inline]
     pub(super) fn adopt_queues(&mut self) {
         if self.has_new_queues() {
-            self.adopt_now();
+            self.adopt_queues_unconditionally();
         }
     }
 
     #[cold]
-    fn adopt_now(&mut self) {
+    fn adopt_queues_unconditionally(&mut self) {
         let (own, known) = (self.link(self.id).sleeper.clone(), self.links.len());
         let mut queues = own.new_queues();
         own.has_new_queues.store(false, Ordering::Relaxed);
@@ -344,9 +344,9 @@ impl<M> Mailboxes<M> {
     /// Otherwise they would wait forever for mailbox space.
     pub(super) fn leave(&mut self) {
         // Drop the queues explicitly, because tasks may keep this `Mailboxes` alive until the process exits.
-        let unadopted = self.own().new_queues().take();
+        let unadopted = self.own_wakeup_state().new_queues().take();
         drop(unadopted);
-        self.own().has_new_queues.store(false, Ordering::Relaxed);
+        self.own_wakeup_state().has_new_queues.store(false, Ordering::Relaxed);
         for link in &mut self.links {
             link.from = None;
             link.leftover_messages.clear();
@@ -363,7 +363,7 @@ impl<M> Mailboxes<M> {
     /// sleep.
     #[inline]
     pub(super) fn park(&self) -> bool {
-        self.own().parked.store(true, Ordering::Relaxed);
+        self.own_wakeup_state().parked.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.waiting() {
             self.unpark();
@@ -378,7 +378,7 @@ impl<M> Mailboxes<M> {
     }
 
     pub(super) fn unpark(&self) {
-        self.own().parked.store(false, Ordering::Relaxed);
+        self.own_wakeup_state().parked.store(false, Ordering::Relaxed);
     }
 }
 

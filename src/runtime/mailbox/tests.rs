@@ -22,7 +22,7 @@ fn take_all(receiver: &mut Mailboxes<usize>, from: ExecutorId) -> Vec<usize> {
 }
 
 #[test]
-fn a_queue_is_allocated_by_its_first_message_which_prevents_a_sleep() {
+fn the_first_message_allocates_the_queue_and_keeps_the_receiver_awake() {
     let (mut sender, mut receiver) = pair();
     assert_eq!(sender.link(0).capacity(), 0);
     send(&mut sender, 0, 0..1);
@@ -49,7 +49,7 @@ fn a_queue_grows_up_to_the_limit_and_keeps_the_order() {
 }
 
 #[test]
-fn an_idle_queue_is_freed_but_not_with_messages() {
+fn an_idle_queue_is_freed_only_when_empty() {
     let (mut sender, mut receiver) = pair();
     let shed = |sender: &mut Mailboxes<usize>, receiver: &mut Mailboxes<usize>| {
         (0..2).for_each(|_| sender.free_idle_queues());
@@ -76,7 +76,7 @@ fn messages_of_a_new_shard_wait_until_its_link_is_taken() {
 }
 
 #[test]
-fn nothing_is_kept_for_an_executor_that_left_before_the_first_message() {
+fn messages_to_a_stopped_executor_are_dropped_without_keeping_a_queue() {
     let (mut sender, mut receiver) = pair();
     receiver.leave();
     send(&mut sender, 0, 0..2 * MAILBOX_MESSAGES);

@@ -136,7 +136,7 @@ impl Layer {
     }
 
     /// Appends the pending control messages and then the encoding of `plain` to `wire`.
-    pub(super) fn seal(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
+    pub(super) fn encode_output(&mut self, plain: &[IoSlice<'_>], wire: &mut Vec<u8>) {
         wire.append(&mut self.control_output);
         self.transport.send(plain, wire);
     }
@@ -151,7 +151,7 @@ impl Layer {
 
     /// Moves bytes from `plain` into the service's pending receive buffer and returns that buffer. Returns `None` if
     /// there is no such buffer or no data.
-    pub(super) fn fill(&mut self, plain: &mut Vec<u8>) -> Option<Vec<u8>> {
+    pub(super) fn fill_receive_buffer(&mut self, plain: &mut Vec<u8>) -> Option<Vec<u8>> {
         let (mut buffer, max) = self.into.take_if(|_| !plain.is_empty())?;
         let taken = plain.len().min(max).min(buffer.capacity() - buffer.len());
         buffer.extend_from_slice(&plain[..taken]);

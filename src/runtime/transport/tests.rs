@@ -12,7 +12,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::resp::Out;
 use crate::runtime::limits::SEALED_BYTES;
-use crate::runtime::testing::{TestExecutor, draws, drivers};
+use crate::runtime::testing::{TestExecutor, drivers, generated_attachment};
 use crate::runtime::{Event, Progress, SocketId, Transport};
 
 /// The kinds of records.
@@ -28,7 +28,7 @@ const RECORD_BYTES: usize = 16 * 1024;
 /// A test transport. Each record has a kind, a length and bytes, scrambled with its sequence number so that a lost or
 /// reordered record is invalid.
 #[derive(Default)]
-struct Scrambled {
+struct ScramblingTransport {
     unread: Vec<u8>,
     sent: u8,
     received: u8,
@@ -38,7 +38,7 @@ struct Scrambled {
     answers: usize,
 }
 
-impl Scrambled {
+impl ScramblingTransport {
     fn record(&mut self, kind: u8, bytes: &[u8], wire: &mut Vec<u8>) {
         let key = self.sent ^ 0x50;
         self.sent = self.sent.wrapping_add(1);
@@ -48,7 +48,7 @@ impl Scrambled {
     }
 }
 
-impl Transport for Scrambled {
+impl Transport for ScramblingTransport {
     fn receive(&mut self, wire: &[u8], plain: &mut Vec<u8>, answer: &mut Vec<u8>) -> io::Result<Progress> {
         if !mem::replace(&mut self.has_greeted, true) {
             self.record(GREETING, b"good day", answer);
@@ -96,13 +96,13 @@ impl Transport for Scrambled {
 /// The other end of a connection.
 struct Peer<S> {
     stream: S,
-    transport: Scrambled,
+    transport: ScramblingTransport,
     plaintext: Vec<u8>,
 }
 
 impl<S: Read + Write> Peer<S> {
     fn new(stream: S) -> Peer<S> {
-        Peer { stream, transport: Scrambled::default(), plaintext: Vec::new() }
+        Peer { stream, transport: ScramblingTransport::default(), plaintext: Vec::new() }
     }
 
     /// Returns the peer's greeting, and treats the other side's greeting as received.
@@ -130,15 +130,15 @@ impl<S: Read + Write> Peer<S> {
     }
 }
 
-fn attached(lone: &mut TestExecutor) -> (SocketId, Peer<UnixStream>) {
+fn attach_test_peer(lone: &mut TestExecutor) -> (SocketId, Peer<UnixStream>) {
     let (own, peer) = UnixStream::pair().expect("a pair");
     let socket = lone.io.attach(own.into());
-    lone.io.set_transport(socket, Box::new(Scrambled::default()));
+    lone.io.set_transport(socket, Box::new(ScramblingTransport::default()));
     (socket, Peer::new(peer))
 }
 
-fn connected(lone: &mut TestExecutor) -> (SocketId, Peer<UnixStream>) {
-    let (socket, peer) = attached(lone);
+fn attach_test_peer_and_receive(lone: &mut TestExecutor) -> (SocketId, Peer<UnixStream>) {
+    let (socket, peer) = attach_test_peer(lone);
     lone.io.start_receiving(socket);
     (socket, peer)
 }
@@ -171,7 +171,7 @@ fn pattern(len: usize) -> Vec<u8> {
 fn records_are_decoded_in_any_chunking() {
     for mut lone in TestExecutor::with_each_driver() {
         for step in [1, 5, usize::MAX] {
-            let (socket, mut peer) = connected(&mut lone);
+            let (socket, mut peer) = attach_test_peer_and_receive(&mut lone);
             let mut wire = peer.greeting();
             for message in ["one", "", "two", "three"] {
                 peer.transport.record(DATA, message.as_bytes(), &mut wire);
@@ -196,10 +196,15 @@ fn records_are_decoded_in_any_chunking() {
 #[test]
 fn sent_bytes_are_counted_as_plaintext() {
     let large = Bytes::from(pattern(5 * SEALED_BYTES + 1));
-    let out = || Out::with(b"headtail", [(4, large.clone().into()), (4, draws(50_000)), (8, large.clone().into())]);
+    let out = || {
+        Out::with(
+            b"headtail",
+            [(4, large.clone().into()), (4, generated_attachment(50_000)), (8, large.clone().into())],
+        )
+    };
     let whole = out().to_vec();
     for mut lone in TestExecutor::with_each_driver() {
-        let (socket, mut peer) = connected(&mut lone);
+        let (socket, mut peer) = attach_test_peer_and_receive(&mut lone);
         // The send must wait for the handshake, and control replies to the peer must wait for the send.
         lone.io.send_quietly(socket, out());
         let len = whole.len();
@@ -242,7 +247,7 @@ fn a_connection_moves_with_its_buffered_plaintext() {
     let whole = pattern(1_000_000);
     for kind in drivers() {
         let mut lones = [0, 1].map(|_| TestExecutor::new(kind).expect("a driver"));
-        let (mut socket, mut peer) = connected(&mut lones[0]);
+        let (mut socket, mut peer) = attach_test_peer_and_receive(&mut lones[0]);
         let said = whole.clone();
         let peer = thread::spawn(move || {
             let greeting = peer.greeting();
@@ -288,7 +293,7 @@ fn a_connection_moves_with_its_buffered_plaintext() {
 #[test]
 fn invalid_input_ends_a_connection_once_and_alerts_the_peer() {
     for mut lone in TestExecutor::with_each_driver() {
-        let (socket, mut peer) = connected(&mut lone);
+        let (socket, mut peer) = attach_test_peer_and_receive(&mut lone);
         let mut wire = peer.greeting();
         peer.transport.record(99, b"what?", &mut wire);
         peer.transport.record(DATA, b"never mind", &mut wire);
@@ -311,7 +316,7 @@ fn invalid_input_ends_a_connection_once_and_alerts_the_peer() {
 #[test]
 fn a_disconnect_during_the_handshake_leaks_nothing() {
     for mut lone in TestExecutor::with_each_driver() {
-        let (socket, mut peer) = connected(&mut lone);
+        let (socket, mut peer) = attach_test_peer_and_receive(&mut lone);
         lone.io.send(socket, Out::from(b"welcome".to_vec()));
         let greeting = peer.greeting();
         peer.stream.write_all(&greeting[..5]).expect("room");
@@ -335,7 +340,7 @@ fn a_disconnect_during_the_handshake_leaks_nothing() {
 #[test]
 fn the_end_is_reported_after_buffered_plaintext() {
     for mut lone in TestExecutor::with_each_driver() {
-        let (socket, mut peer) = attached(&mut lone);
+        let (socket, mut peer) = attach_test_peer(&mut lone);
         let mut wire = peer.greeting();
         peer.transport.record(DATA, b"first", &mut wire);
         peer.stream.write_all(&wire).expect("room");
@@ -366,9 +371,9 @@ fn the_end_is_reported_after_buffered_plaintext() {
 }
 
 #[test]
-fn a_peer_that_asks_and_does_not_read_loses_its_connection() {
+fn a_peer_that_never_reads_its_control_replies_is_disconnected() {
     for mut lone in TestExecutor::with_each_driver() {
-        let (socket, mut peer) = connected(&mut lone);
+        let (socket, mut peer) = attach_test_peer_and_receive(&mut lone);
         let mut wire = peer.greeting();
         let mut error = None;
         while error.is_none() {
@@ -395,7 +400,7 @@ fn connect(
     let address = listener.local_addr().expect("an address");
     let server = thread::spawn(move || serve(Peer::new(listener.accept().expect("a connection").0)));
     let socket = lone.io.new_socket();
-    lone.io.set_transport(socket, Box::new(Scrambled::default()));
+    lone.io.set_transport(socket, Box::new(ScramblingTransport::default()));
     let fd = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
     lone.io.connect(socket, fd.into(), address);
     let mut outcome = None;
@@ -410,7 +415,7 @@ fn connect(
 }
 
 #[test]
-fn a_connection_is_made_when_the_handshake_is_over() {
+fn connected_is_reported_only_after_the_handshake() {
     for mut lone in TestExecutor::with_each_driver() {
         let (socket, error) = connect(&mut lone, |mut peer| {
             while !peer.transport.is_open {

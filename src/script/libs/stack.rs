@@ -101,7 +101,7 @@ impl<'call> Stack<'call> {
 
     /// Accounts for a value that is about to be pushed.
     #[inline]
-    fn pushing(&mut self) -> *mut lua_State {
+    fn prepare_push(&mut self) -> *mut lua_State {
         if !self.reserve(1) {
             self.fail("stack overflow");
         }
@@ -111,7 +111,7 @@ impl<'call> Stack<'call> {
 
     /// Accounts for values that are about to be popped.
     #[inline]
-    fn popping(&mut self, count: c_int) -> *mut lua_State {
+    fn prepare_pop(&mut self, count: c_int) -> *mut lua_State {
         assert!((0..=self.top - self.pinned).contains(&count));
         self.top -= count;
         self.state
@@ -195,23 +195,23 @@ impl<'call> Stack<'call> {
     #[inline]
     pub(super) fn push_nil(&mut self) {
         // SAFETY: `prepare_push` makes space.
-        unsafe { lua_pushnil(self.pushing()) }
+        unsafe { lua_pushnil(self.prepare_push()) }
     }
 
     pub(super) fn push_null(&mut self) {
         // SAFETY: `prepare_push` makes space.
-        unsafe { lua_pushlightuserdata(self.pushing(), ptr::null_mut()) }
+        unsafe { lua_pushlightuserdata(self.prepare_push(), ptr::null_mut()) }
     }
 
     pub(super) fn push_boolean(&mut self, value: bool) {
         // SAFETY: `prepare_push` makes space.
-        unsafe { lua_pushboolean(self.pushing(), value.into()) }
+        unsafe { lua_pushboolean(self.prepare_push(), value.into()) }
     }
 
     #[inline]
     pub(super) fn push_number(&mut self, value: f64) {
         // SAFETY: `prepare_push` makes space.
-        unsafe { lua_pushnumber(self.pushing(), value) }
+        unsafe { lua_pushnumber(self.prepare_push(), value) }
     }
 
     #[inline]
@@ -219,19 +219,19 @@ impl<'call> Stack<'call> {
         // An empty slice may have a dangling pointer, which C does not allow.
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
         // SAFETY: `prepare_push` makes space, and Lua copies the bytes.
-        unsafe { lua_pushlstring_(self.pushing(), start, bytes.len()) }
+        unsafe { lua_pushlstring_(self.prepare_push(), start, bytes.len()) }
     }
 
     pub(super) fn push_table(&mut self, array_slots: u8, hash_slots: u8) {
         // SAFETY: `prepare_push` makes space.
-        unsafe { lua_createtable(self.pushing(), array_slots.into(), hash_slots.into()) }
+        unsafe { lua_createtable(self.prepare_push(), array_slots.into(), hash_slots.into()) }
     }
 
     /// Replaces the top `count` values by an array of them.
     pub(super) fn collect_array(&mut self, count: c_int, slots: u8) {
         self.push_table(slots, 0);
         self.move_below(count);
-        let state = self.popping(count);
+        let state = self.prepare_pop(count);
         for position in (1..=count).rev() {
             // SAFETY: exactly `position` values remain above the table, so the table is at index `-1 - position`.
             unsafe { lua_rawseti_(state, -1 - position, position) };
@@ -248,10 +248,10 @@ impl<'call> Stack<'call> {
             self.push_copy(first + 2 * c_int::from(pair));
             self.push_copy(first + 2 * c_int::from(pair) + 1);
             // SAFETY: the table is below the two copies.
-            unsafe { lua_rawset(self.popping(2), -3) };
+            unsafe { lua_rawset(self.prepare_pop(2), -3) };
         }
         // SAFETY: the slot exists and is not pinned.
-        unsafe { lua_replace(self.popping(1), first) };
+        unsafe { lua_replace(self.prepare_pop(1), first) };
         self.pop(count - 1);
     }
 
@@ -259,13 +259,13 @@ impl<'call> Stack<'call> {
     pub(super) fn push_copy(&mut self, index: c_int) {
         assert!(index != 0 && (-self.top..=self.top).contains(&index));
         // SAFETY: the index is valid, and `prepare_push` makes space.
-        unsafe { lua_pushvalue(self.pushing(), index) }
+        unsafe { lua_pushvalue(self.prepare_push(), index) }
     }
 
     #[inline]
     pub(super) fn pop(&mut self, count: c_int) {
         // SAFETY: `prepare_pop` checks the count.
-        unsafe { lua_pop(self.popping(count), count) }
+        unsafe { lua_pop(self.prepare_pop(count), count) }
     }
 
     /// Moves the top value below the `count` values under it.
@@ -280,21 +280,21 @@ impl<'call> Stack<'call> {
     pub(super) fn push_element(&mut self, position: i32) {
         assert!(self.type_of(-1) == LUA_TTABLE);
         // SAFETY: the value on top is a table, as asserted above, and `prepare_push` makes space.
-        unsafe { lua_rawgeti_(self.pushing(), -1, position) }
+        unsafe { lua_rawgeti_(self.prepare_push(), -1, position) }
     }
 
     /// Pops a value into `table`.
     pub(super) fn set_element(&mut self, table: c_int, position: i32) {
         assert!(self.type_of(table) == LUA_TTABLE);
         // SAFETY: `table` is a table, as asserted above, and `prepare_pop` checks that there is a value to pop.
-        unsafe { lua_rawseti_(self.popping(1), table, position) }
+        unsafe { lua_rawseti_(self.prepare_pop(1), table, position) }
     }
 
     /// Pops a value and its key into `table`.
     pub(super) fn set_entry(&mut self, table: c_int) {
         assert!(self.type_of(table) == LUA_TTABLE);
         // SAFETY: `table` is a table, as asserted above, and `prepare_pop` checks that there are two values to pop.
-        unsafe { lua_rawset(self.popping(2), table) }
+        unsafe { lua_rawset(self.prepare_pop(2), table) }
     }
 
     /// Advances a table traversal, like `lua_next`. Pops the current key (nil at the start), which must be directly
@@ -307,7 +307,7 @@ impl<'call> Stack<'call> {
         assert!(self.type_of(-2) == LUA_TTABLE && self.top > self.pinned);
         // SAFETY: the assertion above ensures that index -2 is a table and that the key may be popped. `prepare_push`
         // makes space.
-        let found = unsafe { lua_next(self.pushing(), -2) } != 0;
+        let found = unsafe { lua_next(self.prepare_push(), -2) } != 0;
         if !found {
             self.top -= 2;
         }
@@ -348,7 +348,7 @@ impl<'call> Stack<'call> {
         self.push_boolean(true);
         self.set_entry(-3);
         // SAFETY: both values are tables, and `prepare_pop` checks that the upper one is not pinned.
-        unsafe { lua_setmetatable(self.popping(1), -2) };
+        unsafe { lua_setmetatable(self.prepare_pop(1), -2) };
     }
 
     /// Returns whether the value on top has a metatable in which the field `flag` is neither nil nor false.
@@ -401,7 +401,7 @@ impl<'call> Stack<'call> {
     ) {
         self.push_table(0, 0);
         // SAFETY: `prepare_push` makes space, and the block has the size and alignment of `Settings`.
-        unsafe { lua_newuserdata(self.pushing(), size_of::<Settings>()).cast::<Settings>().write(settings) };
+        unsafe { lua_newuserdata(self.prepare_push(), size_of::<Settings>()).cast::<Settings>().write(settings) };
         for &(name, function) in functions {
             self.push_string(name.as_bytes());
             self.push_copy(-2);
@@ -451,7 +451,7 @@ impl<'call> Stack<'call> {
     pub(super) fn fail(&self, message: impl Display + Copy) -> ! {
         let message = Message::new(message);
         // SAFETY: the message is terminated, and nothing reads the stack after the error.
-        unsafe { luaL_error(self.cleared(), c"%s".as_ptr(), message.bytes.as_ptr()) };
+        unsafe { luaL_error(self.clear_for_error(), c"%s".as_ptr(), message.bytes.as_ptr()) };
         unreachable!("luaL_error does not return")
     }
 
@@ -459,7 +459,7 @@ impl<'call> Stack<'call> {
     pub(super) fn bad_argument(&self, index: c_int, message: impl Display + Copy) -> ! {
         let message = Message::new(message);
         // SAFETY: the message is terminated, and nothing reads the stack after the error.
-        unsafe { luaL_argerror(self.cleared(), index, message.bytes.as_ptr().cast()) };
+        unsafe { luaL_argerror(self.clear_for_error(), index, message.bytes.as_ptr().cast()) };
         unreachable!("luaL_argerror does not return")
     }
 
@@ -471,7 +471,7 @@ impl<'call> Stack<'call> {
     ///
     /// # Safety
     /// Breaks the invariants: the caller raises an error next.
-    unsafe fn cleared(&self) -> *mut lua_State {
+    unsafe fn clear_for_error(&self) -> *mut lua_State {
         // SAFETY: zero is always a valid height.
         unsafe { lua_settop(self.state, 0) };
         self.state

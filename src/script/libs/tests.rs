@@ -163,7 +163,7 @@ fn struct_sizes_and_offsets_do_not_overflow() {
 
 /// Regression test for CVE-2022-24834, an integer overflow in buffer sizes.
 #[test]
-fn output_of_any_size_ends_at_the_memory_limit() {
+fn oversized_output_fails_at_the_memory_limit() {
     run(r"local shared = ('x'):rep(1000)
         for _ = 1, 15 do shared = {shared, shared, shared, shared, shared, shared} end
         cjson.encode_sparse_array(false, 0)
@@ -183,12 +183,12 @@ fn output_of_any_size_ends_at_the_memory_limit() {
 
 /// Regression test for CVE-2024-31449.
 #[test]
-fn to_hex_takes_the_lowest_width() {
+fn to_hex_accepts_the_most_negative_width() {
     run("same(bit.tohex(65535, -2147483648), '0000FFFF')");
 }
 
 #[test]
-fn a_hook_can_end_a_long_conversion_or_use_the_library_meanwhile() {
+fn a_hook_can_abort_a_long_conversion_or_reenter_the_library() {
     run(r#"local long = '[' .. ('"a\\n",'):rep(20000) .. '1]'
         local value, calls = cjson.decode(long), 0
         debug.sethook(function()

@@ -1,19 +1,27 @@
 //! Replacements for Lua's global functions.
 
 use super::optional_int;
-use crate::script::context::{Kind, STEP, charge, checkpoint, current};
+use crate::script::context::{Kind, LOOP_ITERATION_COST, charge, checkpoint, current};
 use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, is_proxy, resolve_proxy};
 use crate::types::numbers::{as_integer, parse_i64};
 
 /// Lua's default value for the garbage collector's pause and for its step multiplier.
-const COLLECTOR_PERCENT: f64 = 200.0;
+const DEFAULT_GC_PARAMETER_PERCENT: f64 = 200.0;
 
 pub(super) unsafe fn install(l: State) {
     // SAFETY: `set_functions` has made `next` a closure, so `lua_getupvalue` pushes Lua's original.
     unsafe {
         lua_pushvalue(l, LUA_GLOBALSINDEX);
-        set_functions(l, &[(c"rawset", writing), (c"setmetatable", writing), (c"rawget", reading), (c"next", reading)]);
+        set_functions(
+            l,
+            &[
+                (c"rawset", call_if_writable),
+                (c"setmetatable", call_if_writable),
+                (c"rawget", call_on_real_table),
+                (c"next", call_on_real_table),
+            ],
+        );
         set_functions(
             l,
             &[(c"getmetatable", getmetatable), (c"pcall", pcall), (c"xpcall", xpcall), (c"unpack", unpack)],
@@ -28,7 +36,7 @@ pub(super) unsafe fn install(l: State) {
     }
 }
 
-unsafe extern "C-unwind" fn writing(l: State) -> c_int {
+unsafe extern "C-unwind" fn call_if_writable(l: State) -> c_int {
     // SAFETY: `install` gave this closure Lua's `rawset` or `setmetatable` as its upvalue.
     unsafe {
         check_writable(l);
@@ -36,7 +44,7 @@ unsafe extern "C-unwind" fn writing(l: State) -> c_int {
     }
 }
 
-unsafe extern "C-unwind" fn reading(l: State) -> c_int {
+unsafe extern "C-unwind" fn call_on_real_table(l: State) -> c_int {
     // SAFETY: the upvalue is Lua's `rawget` or `next`, which neither change nor return the table itself.
     unsafe {
         resolve_proxy(l);
@@ -110,7 +118,7 @@ unsafe extern "C-unwind" fn unpack(l: State) -> c_int {
         luaL_checktype(l, 1, LUA_TTABLE);
         let (first, last) = (optional_int(l, 2, 1), optional_int(l, 3, lua_objlen(l, 1) as c_int));
         let count = (i64::from(last) - i64::from(first) + 1).clamp(0, c_int::MAX.into()) as c_int;
-        charge(l, count as usize * STEP);
+        charge(l, count as usize * LOOP_ITERATION_COST);
         if lua_checkstack(l, count) == 0 {
             raise(l, "too many results to unpack");
         }
@@ -138,18 +146,18 @@ unsafe extern "C-unwind" fn load(l: State) -> c_int {
         while source.bytes().len() <= MAX_SOURCE_BYTES {
             lua_pushvalue(l, 1);
             if lua_pcall(l, 0, 1, 0) != LUA_OK {
-                return load_failed(l);
+                return return_load_error(l);
             }
             match to_bytes(l, -1) {
                 None if lua_isnil(l, -1) == 0 => {
                     push_bytes(l, b"reader function must return a string");
-                    return load_failed(l);
+                    return return_load_error(l);
                 }
                 None | Some([]) => break,
                 Some(piece) => source.add(piece),
             }
             lua_pop(l, 1);
-            charge(l, STEP);
+            charge(l, LOOP_ITERATION_COST);
         }
         load_text(l, source.bytes(), name)
     }
@@ -158,7 +166,7 @@ unsafe extern "C-unwind" fn load(l: State) -> c_int {
 /// Compiles `source` inside a separate protected call. Without that call, some parser errors would invoke the handler
 /// of an enclosing `xpcall`.
 unsafe fn load_text(l: State, source: &[u8], name: &CStr) -> c_int {
-    unsafe extern "C-unwind" fn protected(l: State) -> c_int {
+    unsafe extern "C-unwind" fn compile_protected(l: State) -> c_int {
         // SAFETY: the only argument points to `input` below, which outlives the call.
         unsafe {
             let (source, name) = *lua_touserdata(l, 1).cast::<(&[u8], &CStr)>();
@@ -168,15 +176,15 @@ unsafe fn load_text(l: State, source: &[u8], name: &CStr) -> c_int {
     }
     // SAFETY: the caller keeps `source` and `name` alive while `charge` suspends. The call leaves one value.
     unsafe {
-        charge(l, source.len() * STEP);
+        charge(l, source.len() * LOOP_ITERATION_COST);
         let mut input = (source, name);
-        lua_pushcfunction(l, protected);
+        lua_pushcfunction(l, compile_protected);
         lua_pushlightuserdata(l, (&raw mut input).cast());
-        if lua_pcall(l, 1, 1, 0) == LUA_OK { 1 } else { load_failed(l) }
+        if lua_pcall(l, 1, 1, 0) == LUA_OK { 1 } else { return_load_error(l) }
     }
 }
 
-unsafe fn load_failed(l: State) -> c_int {
+unsafe fn return_load_error(l: State) -> c_int {
     // SAFETY: the message is on top.
     unsafe {
         lua_pushnil(l);
@@ -191,7 +199,7 @@ unsafe extern "C-unwind" fn collectgarbage(l: State) -> c_int {
     unsafe {
         match CStr::from_ptr(luaL_optstring(l, 1, c"collect".as_ptr())).to_bytes() {
             b"stop" | b"restart" => lua_pushnumber(l, 0.0),
-            b"setpause" | b"setstepmul" => lua_pushnumber(l, COLLECTOR_PERCENT),
+            b"setpause" | b"setstepmul" => lua_pushnumber(l, DEFAULT_GC_PARAMETER_PERCENT),
             _ => {
                 checkpoint(l);
                 return call_replaced(l);

@@ -1,14 +1,14 @@
 //! Replacements for Lua's `coroutine` functions. The allocator must know which coroutine is running, and a run's own
 //! thread must look like the main thread.
 
-use crate::script::context::{STEP, charge, current};
+use crate::script::context::{LOOP_ITERATION_COST, charge, current};
 use crate::script::lua::*;
 
 pub(super) const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[(c"resume", resume), (c"wrap", wrap), (c"running", running)];
 
 /// The work that each coroutine resume is charged for. Lua counts instructions per coroutine, so a script with many
 /// short coroutines would otherwise never trigger the instruction hook.
-const RESUME_COST: usize = 256 * STEP;
+const RESUME_COST: usize = 256 * LOOP_ITERATION_COST;
 
 unsafe extern "C-unwind" {
     /// Copies the depth of nested C calls to another thread.
@@ -32,7 +32,7 @@ unsafe extern "C-unwind" fn resume(l: State) -> c_int {
     unsafe {
         let thread = lua_tothread(l, 1);
         luaL_argcheck(l, (!thread.is_null()).into(), 1, c"coroutine expected".as_ptr());
-        let succeeded = transfer(l, thread, lua_gettop(l) - 1);
+        let succeeded = resume_and_move_results(l, thread, lua_gettop(l) - 1);
         lua_pushboolean(l, succeeded.into());
         lua_replace(l, 1);
         lua_gettop(l)
@@ -52,7 +52,7 @@ unsafe extern "C-unwind" fn wrap(l: State) -> c_int {
 unsafe extern "C-unwind" fn resume_wrapped(l: State) -> c_int {
     // SAFETY: the upvalue is a thread, and a failed transfer leaves its error on top.
     unsafe {
-        if transfer(l, lua_tothread(l, lua_upvalueindex(1)), lua_gettop(l)) {
+        if resume_and_move_results(l, lua_tothread(l, lua_upvalueindex(1)), lua_gettop(l)) {
             return lua_gettop(l);
         }
         if lua_isstring(l, -1) != 0 {
@@ -65,7 +65,7 @@ unsafe extern "C-unwind" fn resume_wrapped(l: State) -> c_int {
 }
 
 /// Resumes `thread` and replaces the arguments with its results or its error. Returns whether it succeeded.
-unsafe fn transfer(l: State, thread: State, arguments: c_int) -> bool {
+unsafe fn resume_and_move_results(l: State, thread: State, arguments: c_int) -> bool {
     // SAFETY: the caller keeps `thread` alive. It is resumed only if it is suspended or new, and the receiving stack is
     // checked before each move. A zeroed `lua_Debug` is valid.
     unsafe {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use crate::commands::c_string;
-use crate::script::context::{STEP, charge, may_recurse};
+use crate::script::context::{LOOP_ITERATION_COST, charge, may_recurse};
 use crate::script::lua::*;
 
 /// The maximum number of captures in a pattern, as in Lua.
@@ -91,50 +91,57 @@ impl<'a> Matcher<'a> {
                 raise(self.l, "pattern too complex");
             }
             loop {
-                charge(self.l, STEP);
+                charge(self.l, LOOP_ITERATION_COST);
                 (at, pattern) = match pattern {
                     [] => return Some(at),
                     [b'$'] => return (at == self.text.len()).then_some(at),
                     [b'(', b')', rest @ ..] => return self.open(Capture::Position(at), at, rest, depth),
                     [b'(', rest @ ..] => return self.open(Capture::Open(at), at, rest, depth),
                     [b')', rest @ ..] => return self.close(at, rest, depth),
-                    [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
+                    [b'%', b'b', open, close, rest @ ..] => (self.match_balanced(at, *open, *close)?, rest),
                     [b'%', b'b', ..] => raise(self.l, "unbalanced pattern"),
-                    [b'%', b'f', rest @ ..] => (at, self.frontier(at, rest)?),
+                    [b'%', b'f', rest @ ..] => (at, self.match_frontier(at, rest)?),
                     [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.back_reference(at, *digit)?, rest),
                     _ => match self.split_class(pattern) {
-                        (class, [b'*', rest @ ..]) => return self.longest(at, 0, class, rest, depth),
-                        (class, [b'+', rest @ ..]) => return self.longest(at, 1, class, rest, depth),
-                        (class, [b'-', rest @ ..]) => return self.shortest(at, class, rest, depth),
+                        (class, [b'*', rest @ ..]) => return self.match_greedy(at, 0, class, rest, depth),
+                        (class, [b'+', rest @ ..]) => return self.match_greedy(at, 1, class, rest, depth),
+                        (class, [b'-', rest @ ..]) => return self.match_lazy(at, class, rest, depth),
                         (class, [b'?', rest @ ..]) => {
-                            if self.accepts(class, at)
+                            if self.class_matches_at(class, at)
                                 && let Some(end) = self.matches(at + 1, rest, depth + 1)
                             {
                                 return Some(end);
                             }
                             (at, rest)
                         }
-                        (class, rest) => self.accepts(class, at).then_some((at + 1, rest))?,
+                        (class, rest) => self.class_matches_at(class, at).then_some((at + 1, rest))?,
                     },
                 };
             }
         }
     }
 
-    unsafe fn longest(&mut self, at: usize, least: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
+    unsafe fn match_greedy(
+        &mut self,
+        at: usize,
+        least: usize,
+        class: &[u8],
+        rest: &'a [u8],
+        depth: usize,
+    ) -> Option<usize> {
         // SAFETY: the iterators have no destructors, and `depth` grows with the recursion.
         unsafe {
-            let max_repeats = (at..).take_while(|at| self.accepts(class, *at)).count();
+            let max_repeats = (at..).take_while(|at| self.class_matches_at(class, *at)).count();
             (least..max_repeats + 1).rev().find_map(|taken| self.matches(at + taken, rest, depth + 1))
         }
     }
 
-    unsafe fn shortest(&mut self, mut at: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
+    unsafe fn match_lazy(&mut self, mut at: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
         // SAFETY: the frame owns nothing, and `depth` grows with the recursion.
         unsafe {
             loop {
                 let end = self.matches(at, rest, depth + 1);
-                if end.is_some() || !self.accepts(class, at) {
+                if end.is_some() || !self.class_matches_at(class, at) {
                     return end;
                 }
                 at += 1;
@@ -168,7 +175,7 @@ impl<'a> Matcher<'a> {
         unsafe { raise(self.l, "invalid pattern capture") }
     }
 
-    unsafe fn balanced(&self, at: usize, open: u8, close: u8) -> Option<usize> {
+    unsafe fn match_balanced(&self, at: usize, open: u8, close: u8) -> Option<usize> {
         let mut level = 1isize;
         let inner = self.text[at..].strip_prefix(&[open])?.iter().position(|byte| {
             // SAFETY: the text stays alive during a suspension, and the iterator has no destructor.
@@ -181,7 +188,7 @@ impl<'a> Matcher<'a> {
 
     /// Matches a `%f` frontier at offset `at`, using the set at the start of `pattern`. Returns the rest of the
     /// pattern.
-    unsafe fn frontier(&self, at: usize, pattern: &'a [u8]) -> Option<&'a [u8]> {
+    unsafe fn match_frontier(&self, at: usize, pattern: &'a [u8]) -> Option<&'a [u8]> {
         if !pattern.starts_with(b"[") {
             // SAFETY: the frame owns nothing that the error would skip.
             unsafe { raise(self.l, "missing '[' after '%f' in pattern") };
@@ -229,7 +236,7 @@ impl<'a> Matcher<'a> {
     }
 
     #[inline]
-    unsafe fn accepts(&self, class: &[u8], at: usize) -> bool {
+    unsafe fn class_matches_at(&self, class: &[u8], at: usize) -> bool {
         // SAFETY: the text and the pattern stay alive during a suspension.
         unsafe { charge(self.l, 4 * class.len()) };
         self.text.get(at).is_some_and(|byte| in_class(class, *byte))

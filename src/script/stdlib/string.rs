@@ -6,7 +6,7 @@ use super::pattern::Matcher;
 use super::{check_int, optional_int};
 use crate::base::sys;
 use crate::commands::c_string;
-use crate::script::context::{STEP, charge};
+use crate::script::context::{LOOP_ITERATION_COST, charge};
 use crate::script::lua::*;
 
 pub(super) const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
@@ -42,7 +42,7 @@ unsafe extern "C-unwind" fn find(l: State) -> c_int {
             let last = if matcher.take_anchor() { from } else { text.len() };
             matcher.search(from..last + 1)
         };
-        let Some(found) = found else { return not_found(l) };
+        let Some(found) = found else { return return_nil(l) };
         lua_pushnumber(l, (found.start + 1) as f64);
         lua_pushnumber(l, found.end as f64);
         2 + if matcher.capture_count() > 0 { matcher.push_captures(&found) } else { 0 }
@@ -55,11 +55,11 @@ unsafe extern "C-unwind" fn first_match(l: State) -> c_int {
         let (text, pattern, from) = search_arguments(l);
         let mut matcher = Matcher::new(l, text, pattern);
         let last = if matcher.take_anchor() { from } else { text.len() };
-        matcher.search(from..last + 1).map_or_else(|| not_found(l), |found| matcher.push_captures(&found))
+        matcher.search(from..last + 1).map_or_else(|| return_nil(l), |found| matcher.push_captures(&found))
     }
 }
 
-unsafe fn not_found(l: State) -> c_int {
+unsafe fn return_nil(l: State) -> c_int {
     // SAFETY: needs one free slot.
     unsafe { lua_pushnil(l) };
     1
@@ -111,7 +111,7 @@ unsafe extern "C-unwind" fn gsub(l: State) -> c_int {
             match to_bytes(l, REPLACEMENT) {
                 Some(template) => expand(l, &mut result, template, &matcher, text, &found),
                 None => {
-                    result.add(look_up(l, &matcher, &found).unwrap_or(&text[found.clone()]));
+                    result.add(call_or_index_replacement(l, &matcher, &found).unwrap_or(&text[found.clone()]));
                     lua_pop(l, 1);
                 }
             }
@@ -137,7 +137,7 @@ unsafe fn expand(
     // SAFETY: each capture is copied before it is popped, and `template` and `text` are arguments of `gsub`.
     unsafe {
         while let Some(byte) = bytes.next() {
-            charge(l, STEP);
+            charge(l, LOOP_ITERATION_COST);
             match (byte == b'%').then(|| bytes.next().unwrap_or(0)) {
                 Some(b'0') => result.add(&text[found.clone()]),
                 Some(digit @ b'1'..=b'9') => {
@@ -152,7 +152,7 @@ unsafe fn expand(
 }
 
 /// Pushes the result of the replacement function or table for a match. Returns its text, or `None` to keep the match.
-unsafe fn look_up<'a>(l: State, matcher: &Matcher<'_>, found: &Range<usize>) -> Option<&'a [u8]> {
+unsafe fn call_or_index_replacement<'a>(l: State, matcher: &Matcher<'_>, found: &Range<usize>) -> Option<&'a [u8]> {
     // SAFETY: `gsub` checked that the replacement is a table or a function. Both branches leave one value on top.
     unsafe {
         if lua_istable(l, REPLACEMENT) != 0 {

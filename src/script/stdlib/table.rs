@@ -2,7 +2,7 @@
 //! does not bound these loops.
 
 use super::{check_int, optional_int};
-use crate::script::context::{STEP, charge};
+use crate::script::context::{LOOP_ITERATION_COST, charge};
 use crate::script::lua::*;
 use crate::script::sandbox::{check_writable, resolve_proxy};
 
@@ -33,7 +33,7 @@ unsafe fn move_element(l: State, from: c_int, to: c_int) {
     unsafe {
         lua_rawgeti_(l, 1, from);
         lua_rawseti_(l, 1, to);
-        charge(l, STEP);
+        charge(l, LOOP_ITERATION_COST);
     }
 }
 
@@ -87,7 +87,7 @@ unsafe extern "C-unwind" fn concat(l: State) -> c_int {
             if index < last {
                 text.add(separator);
             }
-            charge(l, STEP + element.len());
+            charge(l, LOOP_ITERATION_COST + element.len());
             lua_pop(l, 1);
         }
         push_bytes(l, text.bytes());
@@ -106,7 +106,7 @@ unsafe extern "C-unwind" fn maxn(l: State) -> c_int {
             if lua_type(l, -1) == LUA_TNUMBER {
                 max_index = max_index.max(lua_tonumber(l, -1));
             }
-            charge(l, STEP);
+            charge(l, LOOP_ITERATION_COST);
         }
         lua_pushnumber(l, max_index);
     }
@@ -130,7 +130,7 @@ unsafe extern "C-unwind" fn sort(l: State) -> c_int {
 unsafe extern "C-unwind" fn less_than(l: State) -> c_int {
     // SAFETY: Lua's `sort` calls this inside a run with two arguments.
     unsafe {
-        charge(l, STEP + if lua_type(l, 1) == LUA_TSTRING { lua_objlen(l, 1) } else { 0 });
+        charge(l, LOOP_ITERATION_COST + if lua_type(l, 1) == LUA_TSTRING { lua_objlen(l, 1) } else { 0 });
         lua_pushboolean(l, lua_lessthan(l, 1, 2));
     }
     1
@@ -148,10 +148,10 @@ unsafe extern "C-unwind" fn foreach(l: State) -> c_int {
 /// If the second argument is a C function, wraps it so that each call counts against the script's work budget. A C
 /// function executes no Lua instructions, so the instruction hook would not interrupt a loop that calls it.
 unsafe fn meter_callback(l: State) {
-    unsafe extern "C-unwind" fn metered(l: State) -> c_int {
+    unsafe extern "C-unwind" fn call_with_charge(l: State) -> c_int {
         // SAFETY: the upvalue is the callback, and it is moved below the arguments before the call.
         unsafe {
-            charge(l, STEP);
+            charge(l, LOOP_ITERATION_COST);
             lua_pushvalue(l, lua_upvalueindex(1));
             lua_insert(l, 1);
             lua_call(l, lua_gettop(l) - 1, 1);
@@ -162,7 +162,7 @@ unsafe fn meter_callback(l: State) {
     unsafe {
         if lua_iscfunction(l, 2) != 0 {
             lua_settop(l, 2);
-            lua_pushcclosure(l, metered, 1);
+            lua_pushcclosure(l, call_with_charge, 1);
         }
     }
 }

@@ -9,7 +9,7 @@ fn two_engines() -> [Engine; 2] {
     [Engine::new(Arc::clone(&registry)), Engine::new(registry)]
 }
 
-fn returning(name: &str, value: u32) -> String {
+fn function_source_returning(name: &str, value: u32) -> String {
     format!("redis.register_function('{name}', function() return {value} end)")
 }
 
@@ -43,13 +43,13 @@ fn eviction_and_flush_reach_every_shard() {
 #[test]
 fn libraries_change_on_every_shard_or_not_at_all() {
     let [first, second] = &mut two_engines();
-    load(first, "a", &returning("f", 1)).unwrap();
+    load(first, "a", &function_source_returning("f", 1)).unwrap();
     let payload = dump(first);
     assert_eq!(invoke(second, Source::Function, "F"), ":1");
-    load(first, "a", &returning("f", 2)).unwrap();
-    load(first, "b", &returning("g", 3)).unwrap();
+    load(first, "a", &function_source_returning("f", 2)).unwrap();
+    load(first, "b", &function_source_returning("g", 3)).unwrap();
     for (source, error) in [
-        (&*returning("G", 4), "Function G already exists"),
+        (&*function_source_returning("G", 4), "Function G already exists"),
         ("", "No functions registered"),
         ("redis.call('ECHO', 1)", "nonexistent global variable 'call'"),
         ("server.register_function()", "arguments to server.register_function"),
@@ -67,7 +67,7 @@ fn libraries_change_on_every_shard_or_not_at_all() {
 fn a_damaged_payload_is_restored_or_changes_nothing() {
     let variable = |name, default| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default);
     let (engine, mut rng) = (&mut engine(), Rng::new(variable("BASALT_TEST_SEED", 1)));
-    load(engine, "a", &[returning("f", 1), returning("g", 2)].concat()).unwrap();
+    load(engine, "a", &[function_source_returning("f", 1), function_source_returning("g", 2)].concat()).unwrap();
     load(engine, "b", "redis.register_function{function_name='h', callback=redis.log, flags={'no-writes'}}").unwrap();
     let (original, mut accepted) = (dump(engine), 0);
     for _ in 0..variable("BASALT_FUZZ_ITERATIONS", 0).max(2000) {

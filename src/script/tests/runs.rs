@@ -75,7 +75,7 @@ fn interleaved_runs_keep_their_own_state() {
 }
 
 #[test]
-fn a_dropped_run_executes_nothing_more_and_leaks_nothing() {
+fn a_dropped_run_stops_and_leaks_no_memory() {
     let engine = &mut engine();
     let source = "local count, thread = 0
         local function work() local s = ('x'):rep(9999) pcall(redis.call, 'ECHO', s) count = count + 1 end

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const MEMORY_LIMIT: &str = "exceeded the memory limit";
+const MEMORY_LIMIT_ERROR: &str = "exceeded the memory limit";
 
 fn small_engine() -> Engine {
     let mut engine = engine();
@@ -124,7 +124,7 @@ fn recursion_ends_with_an_error() {
 }
 
 #[test]
-fn endless_work_ticks_and_can_be_killed() {
+fn an_endless_script_yields_and_can_be_killed() {
     let sparse: String = (0..30).map(|bit| format!("[{}] = 1,", 1 << bit)).collect();
     let engine = &mut engine();
     for body in [
@@ -157,13 +157,13 @@ fn endless_work_ticks_and_can_be_killed() {
 fn memory_and_replies_are_bounded() {
     let engine = &mut small_engine();
     for (body, error) in [
-        ("local t while true do pcall(function() t = {t} end) end", MEMORY_LIMIT),
-        ("coroutine.wrap(function() while true do KEYS[1] = {KEYS[1]} end end)()", MEMORY_LIMIT),
-        ("local s = 'x' while true do s = s .. s end", MEMORY_LIMIT),
-        ("string.rep('abc', 2^31 - 1)", MEMORY_LIMIT),
-        ("local s = ('x'):rep(9999) s:gsub('.', {x = s})", MEMORY_LIMIT),
-        ("cjson.decode('[' .. ('[[[[]]]],'):rep(40000) .. '1]')", MEMORY_LIMIT),
-        ("redis.call('DRAW', 2^50)", MEMORY_LIMIT),
+        ("local t while true do pcall(function() t = {t} end) end", MEMORY_LIMIT_ERROR),
+        ("coroutine.wrap(function() while true do KEYS[1] = {KEYS[1]} end end)()", MEMORY_LIMIT_ERROR),
+        ("local s = 'x' while true do s = s .. s end", MEMORY_LIMIT_ERROR),
+        ("string.rep('abc', 2^31 - 1)", MEMORY_LIMIT_ERROR),
+        ("local s = ('x'):rep(9999) s:gsub('.', {x = s})", MEMORY_LIMIT_ERROR),
+        ("cjson.decode('[' .. ('[[[[]]]],'):rep(40000) .. '1]')", MEMORY_LIMIT_ERROR),
+        ("redis.call('DRAW', 2^50)", MEMORY_LIMIT_ERROR),
         ("local s = ('x'):rep(400000) redis.call('ECHO', s, s, s)", "exceed the memory limit"),
         ("string.format('%999999999s', '')", "invalid format"),
         ("local t = {} for i = 1, 60 do t = {t, t} end return t", "too large"),
@@ -175,7 +175,7 @@ fn memory_and_replies_are_bounded() {
 }
 
 #[test]
-fn garbage_alone_fails_no_script() {
+fn garbage_alone_does_not_exceed_the_memory_limit() {
     let engine = &mut small_engine();
     let body = "collectgarbage('stop') local s = ('x'):rep(250000)
         for i = 1, 30 do local copy = s .. i end
@@ -209,7 +209,7 @@ fn no_error_handler_runs_inside_of_the_parser() {
 /// Lua grows a table's array part before its hash part. If the second allocation fails, key 1 is in both parts, and a
 /// traversal with `next` never ends.
 #[test]
-fn the_endless_traversal_of_a_table_that_failed_to_grow_ticks() {
+fn an_endless_traversal_of_a_table_that_failed_to_grow_still_yields() {
     for (base, convert) in [("1e6", "cjson.encode"), ("1e6", "cmsgpack.pack"), ("0.5", "cmsgpack.pack")] {
         let source = format!(
             "local t = {{}}
@@ -223,7 +223,7 @@ fn the_endless_traversal_of_a_table_that_failed_to_grow_ticks() {
         let mut run = start(engine, Source::Function, "grow", &[]).unwrap();
         assert_eq!(step(&mut run), Event::Call);
         engine.set_memory_limit(0);
-        assert!(finish(&mut run).contains(MEMORY_LIMIT));
+        assert!(finish(&mut run).contains(MEMORY_LIMIT_ERROR));
         engine.set_memory_limit(1 << 20);
         let mut run = start(engine, Source::Function, "convert", &[]).unwrap();
         (0..3).for_each(|_| assert_eq!(run.resume(), Event::Tick, "{convert}"));
@@ -245,9 +245,9 @@ fn a_library_that_keeps_all_memory_is_reloaded() {
         redis.register_function('fill', function() for i = 1, 1e9 do a[i], b[i] = i, i end end)";
     load(engine, "a", source).unwrap();
     assert_eq!(invoke(engine, Source::Function, "count"), ":1");
-    assert_fails(engine, "local t while true do t = {t} end", MEMORY_LIMIT);
+    assert_fails(engine, "local t while true do t = {t} end", MEMORY_LIMIT_ERROR);
     assert_eq!(invoke(engine, Source::Function, "count"), ":2");
-    assert!(invoke(engine, Source::Function, "fill").contains(MEMORY_LIMIT));
+    assert!(invoke(engine, Source::Function, "fill").contains(MEMORY_LIMIT_ERROR));
     assert_eq!(eval(engine, "return 1"), ":1");
     assert_eq!(invoke(engine, Source::Function, "count"), ":1");
 }

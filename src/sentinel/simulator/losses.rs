@@ -1,12 +1,12 @@
 //! Simulations in which no acknowledged write may be lost, with the leader dying at every step.
 
-use super::node::Support;
+use super::node::FailoverSupport;
 use super::world::World;
 use super::{each_seed, settle};
 use crate::keyspace::Rng;
 
 /// Returns a group with some data, on a network fast enough that a healthy primary is never marked down.
-fn calm_world(seed: u64, support: Support) -> World {
+fn calm_world(seed: u64, support: FailoverSupport) -> World {
     let mut world = World::new(&mut Rng::new(seed));
     world.delay_ms = world.delay_ms.min(5);
     world.nodes.iter_mut().for_each(|node| node.support = support);
@@ -16,7 +16,7 @@ fn calm_world(seed: u64, support: Support) -> World {
 
 /// Runs a scenario repeatedly, killing the leader just before a different one of its commands each time. A last run
 /// leaves the leader alive. The scenario returns the writes that must survive.
-fn with_leader_dying_at_every_step(support: Support, scenario: impl Fn(&mut World) -> Vec<u64>) {
+fn with_leader_dying_at_every_step(support: FailoverSupport, scenario: impl Fn(&mut World) -> Vec<u64>) {
     for step in 0.. {
         let seed = u64::from(step) + 1;
         let mut world = calm_world(seed, support);
@@ -37,7 +37,7 @@ fn with_leader_dying_at_every_step(support: Support, scenario: impl Fn(&mut Worl
 
 #[test]
 fn a_hand_over_loses_nothing_whenever_its_leader_dies() {
-    for support in Support::ALL {
+    for support in FailoverSupport::ALL {
         with_leader_dying_at_every_step(support, |world| {
             (1..world.nodes.len()).for_each(|number| world.lag(number, 300));
             world.ask_for_failover(0, &[]);
@@ -49,11 +49,11 @@ fn a_hand_over_loses_nothing_whenever_its_leader_dies() {
 
 #[test]
 fn a_hand_over_succeeds_on_every_kind_of_primary() {
-    for support in Support::ALL {
+    for support in FailoverSupport::ALL {
         let mut world = calm_world(1, support);
         // With `FailoverSupport::Ancient`, a primary that is demoted disconnects its replicas, and any writes that they
         // lack are lost.
-        world.clients_write = support != Support::Ancient;
+        world.clients_write = support != FailoverSupport::Ancient;
         world.run_for(100);
         world.ask_for_failover(0, &[]);
         world.run_for(2_000);
@@ -63,8 +63,8 @@ fn a_hand_over_succeeds_on_every_kind_of_primary() {
 }
 
 #[test]
-fn a_hand_over_that_waits_makes_no_sentinel_find_the_primary_down() {
-    for (seed, support) in (1..=8).zip([Support::Failover, Support::Pause].into_iter().cycle()) {
+fn a_slow_hand_over_does_not_get_the_primary_marked_down() {
+    for (seed, support) in (1..=8).zip([FailoverSupport::Failover, FailoverSupport::Pause].into_iter().cycle()) {
         let mut world = calm_world(seed, support);
         (1..world.nodes.len()).for_each(|number| world.lag(number, 10_000));
         world.run_for(100);
@@ -75,8 +75,8 @@ fn a_hand_over_that_waits_makes_no_sentinel_find_the_primary_down() {
 }
 
 #[test]
-fn the_furthest_replica_takes_over_whenever_the_leader_dies() {
-    with_leader_dying_at_every_step(Support::Failover, |world| {
+fn the_most_advanced_replica_takes_over_whenever_the_leader_dies() {
+    with_leader_dying_at_every_step(FailoverSupport::Failover, |world| {
         (2..world.nodes.len()).for_each(|number| world.lag(number, 2_000));
         world.run_for(1_000);
         world.end_node(0);
@@ -88,7 +88,7 @@ fn the_furthest_replica_takes_over_whenever_the_leader_dies() {
 
 #[test]
 fn an_empty_restart_loses_no_replicated_write_whenever_the_leader_dies() {
-    with_leader_dying_at_every_step(Support::Failover, |world| {
+    with_leader_dying_at_every_step(FailoverSupport::Failover, |world| {
         // Only the first replica refuses to sync from the empty primary, so the others soon lose their data.
         world.nodes[2..].iter_mut().for_each(|node| node.guards_data = false);
         world.sync_ms = 0;
@@ -104,7 +104,7 @@ fn an_empty_restart_loses_no_replicated_write_whenever_the_leader_dies() {
 #[test]
 fn replicas_that_would_copy_an_empty_primary_are_promoted_in_time() {
     for seed in 1..=5 {
-        let mut world = calm_world(seed, Support::Failover);
+        let mut world = calm_world(seed, FailoverSupport::Failover);
         world.nodes.iter_mut().for_each(|node| node.guards_data = false);
         world.sync_ms = 5_000;
         let replicated = world.nodes[1].data.clone();
@@ -117,7 +117,7 @@ fn replicas_that_would_copy_an_empty_primary_are_promoted_in_time() {
 
 #[test]
 fn a_replica_that_is_loading_takes_over_when_it_has_finished() {
-    let mut world = calm_world(1, Support::Failover);
+    let mut world = calm_world(1, FailoverSupport::Failover);
     (2..world.nodes.len()).for_each(|number| world.end_node(number));
     world.restart_empty(1);
     let mut snapshot = Vec::new();
@@ -136,11 +136,11 @@ fn a_replica_that_is_loading_takes_over_when_it_has_finished() {
 fn no_planned_operation_loses_an_acknowledged_write() {
     each_seed(4, |seed| {
         let mut rng = Rng::new(seed);
-        let mut world = calm_world(seed, Support::ALL[rng.below(Support::ALL.len())]);
+        let mut world = calm_world(seed, FailoverSupport::ALL[rng.below(FailoverSupport::ALL.len())]);
         let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
         for _ in 0..20 {
             let number = rng.below(nodes);
-            let is_spare = world.is_spare(number);
+            let is_spare = world.can_restart_without_data_loss(number);
             match rng.below(12) {
                 0..=3 => world.ask_for_failover(rng.below(sentinels), &[]),
                 4 => world.ask_for_failover(rng.below(sentinels), &["COORDINATED"]),

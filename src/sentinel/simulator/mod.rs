@@ -15,7 +15,7 @@ mod replication;
 mod world;
 
 use crate::keyspace::Rng;
-use node::Support;
+use node::FailoverSupport;
 use world::{Host, World};
 
 /// Duration of the fault phase, in simulated milliseconds.
@@ -30,7 +30,7 @@ fn number(name: &str, default: u64) -> u64 {
 fn run(seed: u64) {
     let mut rng = Rng::new(seed);
     let mut world = World::new(&mut rng);
-    world.nodes.iter_mut().for_each(|node| node.support = Support::ALL[rng.below(Support::ALL.len())]);
+    world.nodes.iter_mut().for_each(|node| node.support = FailoverSupport::ALL[rng.below(FailoverSupport::ALL.len())]);
     // Let the Sentinels discover each other first.
     world.run_until(3_000);
     let mut at_ms = world.now_ms();
@@ -44,7 +44,7 @@ fn run(seed: u64) {
     settle(&mut world, "no agreement after the trouble");
 
     let sentinels = world.sentinels.len();
-    (0..rng.below(sentinels.div_ceil(2))).for_each(|number| world.cut_off(Host::Sentinel(number)));
+    (0..rng.below(sentinels.div_ceil(2))).for_each(|number| world.partition_host(Host::Sentinel(number)));
     world.end_node(world.primary().expect("the group has converged"));
     settle(&mut world, "no failover by the majority");
 }
@@ -69,9 +69,9 @@ fn inject_fault(world: &mut World, rng: &mut Rng) {
         7 => {
             let host =
                 if rng.below(2) == 0 { Host::Node(rng.below(nodes)) } else { Host::Sentinel(rng.below(sentinels)) };
-            world.cut_off(host);
+            world.partition_host(host);
         }
-        8 => world.join_all(),
+        8 => world.end_partitions(),
         9 => world.fill_disk(rng.below(sentinels)),
         10 => world.restart_empty(rng.below(nodes)),
         11 => world.lag(rng.below(nodes), rng.below(5_000) as u64),
@@ -105,16 +105,16 @@ fn each_seed(share: u64, run: fn(u64)) {
 fn a_connection_that_outlasts_a_partition_loses_nothing() {
     let mut world = World::new(&mut Rng::new(1));
     world.run_until(3_000);
-    world.cut_off(Host::Node(0));
+    world.partition_host(Host::Node(0));
     world.run_until(3_800);
     let unanswered = world.max_pending();
-    world.join_all();
+    world.end_partitions();
     world.run_until(6_000);
     assert!(world.max_pending() < unanswered);
 }
 
 #[test]
-fn the_last_node_is_a_primary_again_after_following_a_dead_one() {
+fn the_only_running_node_is_promoted_if_it_replicates_a_dead_node() {
     for seed in 1..=5 {
         let mut world = World::new(&mut Rng::new(seed));
         world.run_until(3_000);

@@ -8,7 +8,7 @@ pub(super) type ConnectionId = u64;
 
 /// The commands that a node supports for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Support {
+pub(super) enum FailoverSupport {
     Failover,
     /// FAILOVER is denied.
     Pause,
@@ -18,8 +18,9 @@ pub(super) enum Support {
     Ancient,
 }
 
-impl Support {
-    pub(super) const ALL: [Support; 4] = [Support::Failover, Support::Pause, Support::Nothing, Support::Ancient];
+impl FailoverSupport {
+    pub(super) const ALL: [FailoverSupport; 4] =
+        [FailoverSupport::Failover, FailoverSupport::Pause, FailoverSupport::Nothing, FailoverSupport::Ancient];
 }
 
 /// The link of a replica to its primary.
@@ -55,7 +56,7 @@ pub(super) struct HandOver {
 pub(super) struct Node {
     pub address: Address,
     pub is_running: bool,
-    pub support: Support,
+    pub support: FailoverSupport,
     /// Whether the node refuses to sync from a primary that has restarted empty. Basalt refuses, and Redis does not.
     pub guards_data: bool,
     /// The node's current primary. `saved_primary` is the one in its configuration file.
@@ -100,7 +101,7 @@ impl Node {
         Node {
             address,
             is_running: true,
-            support: Support::Failover,
+            support: FailoverSupport::Failover,
             guards_data: true,
             upstream: if primary.is_some() { Upstream::Up { id: "first".to_owned() } } else { Upstream::Down },
             saved_primary: primary.clone(),
@@ -260,7 +261,7 @@ impl Node {
                     return "+OK Already connected to specified master\r\n";
                 }
             }
-            ["FAILOVER", ..] if self.support != Support::Failover => return DENIED,
+            ["FAILOVER", ..] if self.support != FailoverSupport::Failover => return DENIED,
             ["FAILOVER", "ABORT"] if self.hand_over.is_none() => return "-ERR No failover in progress.\r\n",
             ["FAILOVER", "ABORT"] => self.abort_hand_over(),
             ["FAILOVER", ..] if self.hand_over.is_some() => return "-ERR FAILOVER already in progress.\r\n",
@@ -272,7 +273,9 @@ impl Node {
                 }
                 self.hand_over = Some(HandOver { to, deadline_ms: after(timeout) });
             }
-            ["CLIENT", "PAUSE", ..] if matches!(self.support, Support::Nothing | Support::Ancient) => return DENIED,
+            ["CLIENT", "PAUSE", ..] if matches!(self.support, FailoverSupport::Nothing | FailoverSupport::Ancient) => {
+                return DENIED;
+            }
             ["CLIENT", "PAUSE", ms, ..] => self.paused_until_ms = self.paused_until_ms.max(after(ms)),
             ["CLIENT", "UNPAUSE"] => self.paused_until_ms = 0,
             _ => {}

@@ -1,6 +1,6 @@
 //! Replication between simulated nodes: streams, full syncs, and the FAILOVER command.
 
-use super::node::{Node, Support, Upstream};
+use super::node::{FailoverSupport, Node, Upstream};
 use crate::sentinel::address::Address;
 
 /// How long a replica needs to load a snapshot.
@@ -74,9 +74,9 @@ impl Replication<'_> {
         let is_continued = history.contains(&node.history());
         let stays_up = matches!(&node.upstream, Upstream::Up { id } if *id == history.id)
             && is_continued
-            && (source.primary.is_none() || source.support != Support::Ancient);
+            && (source.primary.is_none() || source.support != FailoverSupport::Ancient);
         let accepts = source.hand_over.is_none() && (source.primary.is_none() || source.is_linked());
-        let is_emptied = source.started_empty && history.shared_with(&node.history()).is_none();
+        let is_emptied = source.started_empty && history.shared_offset(&node.history()).is_none();
         match node.upstream {
             _ if stays_up && now_ms < node.lags_until_ms => {}
             _ if stays_up => node.data.extend_from_slice(&source.data[node.data.len()..]),

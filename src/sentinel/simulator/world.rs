@@ -9,7 +9,7 @@ use crate::keyspace::Rng;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer, reply};
 use crate::sentinel::address::Address;
-use crate::sentinel::link::{Line, LinkId};
+use crate::sentinel::link::{ConnectionKind, LinkId};
 use crate::sentinel::{Action, Event, Sentinel};
 
 const GROUP: &str = "group";
@@ -33,7 +33,7 @@ pub(super) struct Watcher {
     /// Clock drift in parts per thousand. The clock counts from `began_ms`.
     drift: i64,
     began_ms: u64,
-    connections: BTreeMap<(LinkId, Line), ConnectionId>,
+    connections: BTreeMap<(LinkId, ConnectionKind), ConnectionId>,
     /// Time of its next wake-up.
     wakes_ms: Option<u64>,
 }
@@ -41,7 +41,7 @@ pub(super) struct Watcher {
 struct Connection {
     sentinel: usize,
     link: LinkId,
-    line: Line,
+    line: ConnectionKind,
     to: Host,
     is_up: bool,
 }
@@ -115,7 +115,7 @@ fn host_at(address: &Address) -> Option<Host> {
 }
 
 /// Returns whether the action is a command that a leader sends as a step of its failover.
-fn is_step(action: &Action) -> bool {
+fn is_failover_command(action: &Action) -> bool {
     let Action::Send { bytes, .. } = action else { return false };
     let command = bytes.split(|byte| *byte == b'\n').nth(2).unwrap_or_default().trim_ascii_end();
     [&b"FAILOVER"[..], b"CLIENT", b"SLAVEOF", b"EXEC", b"PUBLISH", b"SENTINEL"].contains(&command)
@@ -240,7 +240,7 @@ impl World {
 
     /// Whether the node can restart without data loss: it is a replica, also in its saved configuration, and a running
     /// primary has its data.
-    pub(super) fn is_spare(&self, number: usize) -> bool {
+    pub(super) fn can_restart_without_data_loss(&self, number: usize) -> bool {
         let node = &self.nodes[number];
         let is_source =
             |other: &Node| other.is_running && other.primary.is_none() && node.primary.as_ref() == Some(&other.address);
@@ -274,11 +274,11 @@ impl World {
 
     /// Partitions a host from all others until `end_partitions` is called. Data sent on a connection that has ended by
     /// then is lost.
-    pub(super) fn cut_off(&mut self, host: Host) {
+    pub(super) fn partition_host(&mut self, host: Host) {
         self.cut.insert(host);
     }
 
-    pub(super) fn join_all(&mut self) {
+    pub(super) fn end_partitions(&mut self) {
         self.cut.clear();
         for (connection, to_peer, bytes) in std::mem::take(&mut self.held) {
             self.transmit(connection, to_peer, bytes);
@@ -290,7 +290,7 @@ impl World {
     }
 
     pub(super) fn heal(&mut self) {
-        self.join_all();
+        self.end_partitions();
         self.sentinels.iter_mut().for_each(|watcher| watcher.is_disk_full = false);
         (0..self.nodes.len()).for_each(|number| self.start_node(number));
         self.leader_dies_in = None;
@@ -423,7 +423,7 @@ impl World {
         let leads = watcher.machine.groups[GROUP].failover.stage.is_some();
         for action in watcher.machine.take_actions() {
             if leads
-                && is_step(&action)
+                && is_failover_command(&action)
                 && let Some(steps) = self.leader_dies_in
             {
                 self.leader_dies_in = steps.checked_sub(1);
@@ -465,7 +465,7 @@ impl World {
         }
     }
 
-    fn connect(&mut self, sentinel: usize, link: LinkId, line: Line, address: &Address) {
+    fn connect(&mut self, sentinel: usize, link: LinkId, line: ConnectionKind, address: &Address) {
         let Some(to) = host_at(address) else { return };
         let id = self.next;
         self.next += 1;

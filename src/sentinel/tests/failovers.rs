@@ -44,10 +44,10 @@ impl Fixture {
         lines.extend(["down-after-milliseconds group 1000", "announce-ip 10.0.1.9"].map(str::to_owned));
         let lines: Vec<&str> = lines.iter().map(String::as_str).chain(more.iter().copied()).collect();
         let infos = infos.iter().map(|info| (*info).to_owned()).collect();
-        let sentinel = watching(&lines);
+        let sentinel = connecting_sentinel(&lines);
         let mut bench = Fixture { sentinel, infos, errors: vec![], sent: vec![], unanswered: vec![], now_ms: 0 };
         for link in 0..bench.infos.len() as LinkId {
-            bench.sentinel.handle(connected(link, Line::Commands), 0);
+            bench.sentinel.handle(connected(link, ConnectionKind::Commands), 0);
         }
         bench.pass(100);
         bench
@@ -70,7 +70,7 @@ impl Fixture {
                     self.sent.push((link, line.clone()));
                     self.unanswered.push((link, line));
                 }
-                Action::Close { link, line: Line::Commands } => self.unanswered.retain(|(to, _)| *to != link),
+                Action::Close { link, line: ConnectionKind::Commands } => self.unanswered.retain(|(to, _)| *to != link),
                 _ => {}
             }
         }
@@ -88,7 +88,7 @@ impl Fixture {
             }
             None => Reply::Simple("OK".to_owned()),
         };
-        self.sentinel.handle(Event::Replied { link, line: Line::Commands, reply: &reply }, self.now_ms);
+        self.sentinel.handle(Event::Replied { link, line: ConnectionKind::Commands, reply: &reply }, self.now_ms);
         true
     }
 
@@ -100,14 +100,15 @@ impl Fixture {
     fn lose_primary(&mut self) {
         self.infos[0].clear();
         self.unanswered.retain(|(link, _)| *link != PRIMARY);
-        self.sentinel.handle(Event::Lost { link: PRIMARY, line: Line::Commands, refused: false }, self.now_ms);
+        self.sentinel
+            .handle(Event::Lost { link: PRIMARY, line: ConnectionKind::Commands, refused: false }, self.now_ms);
     }
 
     fn restart_primary(&mut self, info: &str) {
         self.lose_primary();
         self.pass(100);
         self.infos[0] = format!("run_id:{OTHER_ID}\r\n{info}");
-        self.sentinel.handle(connected(PRIMARY, Line::Commands), self.now_ms);
+        self.sentinel.handle(connected(PRIMARY, ConnectionKind::Commands), self.now_ms);
     }
 
     /// Returns the node that was sent SLAVEOF NO ONE.
@@ -129,7 +130,7 @@ impl Fixture {
 // The ranking
 
 #[test]
-fn the_node_with_most_of_the_primary_s_history_is_chosen() {
+fn the_node_with_the_most_replicated_data_is_chosen() {
     let first = |info: String| info + "slave_priority:1\r\n";
     let cases = [
         (promoted(200, 200), REPLICA),
@@ -192,7 +193,7 @@ fn a_primary_that_stays_busy_is_sent_script_kill() {
 // Planned failovers
 
 /// Sets up a hand-over that the primary has accepted.
-fn delegated(replica_offset: u64) -> Fixture {
+fn start_delegated_hand_over(replica_offset: u64) -> Fixture {
     let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.fail_over("");
     while bench.role_commands(PRIMARY).is_empty() {
@@ -205,7 +206,7 @@ fn delegated(replica_offset: u64) -> Fixture {
 
 #[test]
 fn a_hand_over_to_a_lagging_replica_is_cancelled() {
-    let mut bench = delegated(50);
+    let mut bench = start_delegated_hand_over(50);
     bench.pass(10_000);
     assert_eq!(bench.role_commands(PRIMARY), ["FAILOVER TO 10.0.0.2 6379 TIMEOUT 20000", "FAILOVER ABORT"]);
     let failover = &bench.group().failover;
@@ -214,7 +215,7 @@ fn a_hand_over_to_a_lagging_replica_is_cancelled() {
 
 #[test]
 fn a_hand_over_is_complete_when_the_old_primary_follows() {
-    let mut bench = delegated(100);
+    let mut bench = start_delegated_hand_over(100);
     bench.infos[1] = promoted(100, 100);
     bench.pass(500);
     assert_eq!(bench.group().config_epoch, 0, "the old primary may still take its role back");
@@ -271,7 +272,7 @@ fn a_fence_that_does_not_stop_writes_is_lifted() {
 }
 
 #[test]
-fn a_fence_is_lifted_also_in_tilt_mode_and_by_reset() {
+fn a_fenced_primary_is_restored_in_tilt_mode_and_by_reset() {
     let mut bench = fenced(50, "");
     bench.now_ms += 3500;
     bench.pass(2100);
@@ -302,7 +303,9 @@ fn a_planned_failover_proceeds_without_a_dead_primary() {
     for (option, chosen) in [("", Some(REPLICA)), ("COORDINATED", None)] {
         let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", 50)], &[]);
         bench.lose_primary();
-        bench.sentinel.handle(Event::Lost { link: PRIMARY, line: Line::Commands, refused: true }, bench.now_ms);
+        bench
+            .sentinel
+            .handle(Event::Lost { link: PRIMARY, line: ConnectionKind::Commands, refused: true }, bench.now_ms);
         bench.fail_over(option);
         bench.pass(200);
         assert_eq!(bench.chosen(), chosen, "{option}");
@@ -317,13 +320,13 @@ fn failover_names_the_replica_as_the_primary_lists_it() {
     let reply = Reply::Bulk("role:master\r\nslave0:ip=10.0.0.2,port=6379\r\n".into());
     while !sentinel.groups["group"].failover.is_handing_over() {
         assert!(!sentinel.links[&PRIMARY].pending.is_empty());
-        sentinel.handle(Event::Replied { link: PRIMARY, line: Line::Commands, reply: &reply }, 2);
+        sentinel.handle(Event::Replied { link: PRIMARY, line: ConnectionKind::Commands, reply: &reply }, 2);
     }
     assert!(sent(&mut sentinel, PRIMARY).contains(&"FAILOVER TO 10.0.0.2 6379 TIMEOUT 20000".to_owned()));
 }
 
 #[test]
-fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own() {
+fn an_uncoordinated_failover_needs_no_votes_and_takes_a_unique_epoch() {
     let alone = |own: &str, other: &str, words: &str| {
         let mut sentinel = with_replica(&[&format!("myid {own}"), &format!("known-sentinel group 10.0.1.1 1 {other}")]);
         command(&mut sentinel, words, 2, Disk::Works);
@@ -338,7 +341,7 @@ fn only_a_coordinated_failover_needs_votes_and_others_take_an_epoch_of_their_own
 
 /// Redis stays in `failover-in-progress` indefinitely, so a Sentinel has to abort it.
 #[test]
-fn a_hand_over_without_leader_and_target_is_aborted() {
+fn a_hand_over_is_aborted_if_its_leader_and_target_are_gone() {
     let stuck = replica_of("10.0.0.2", "a", 100) + "master_failover_state:failover-in-progress\r\n";
     let mut bench = Fixture::new(&[&stuck, "", &replica("a", 100)], &[]);
     bench.pass(5500);
@@ -355,7 +358,7 @@ fn a_hand_over_that_its_leader_has_not_announced_is_adopted() {
 }
 
 #[test]
-fn a_new_primary_is_not_down_for_an_outage_before_its_promotion() {
+fn an_outage_before_the_promotion_does_not_mark_the_new_primary_down() {
     let mut bench = Fixture::new(&[&primary("a", 100), ""], &[]);
     bench.pass(3000);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.2,6379,1");
@@ -389,7 +392,7 @@ fn only_a_primary_that_restarts_without_its_data_is_replaced() {
 }
 
 #[test]
-fn a_refused_sync_makes_the_primary_down_also_if_its_restart_was_missed() {
+fn a_refused_sync_marks_the_primary_down_even_if_its_restart_was_missed() {
     let refusing = replica_of("10.0.0.1", "a", 100)
         + "master_sync_refused:empty-primary\r\nmaster_link_down_since_seconds:3600\r\n";
     let mut bench = Fixture::new(&[&primary("new", 500), &replica("new", 500), &refusing], &[]);
@@ -408,7 +411,7 @@ fn a_replica_that_refuses_the_empty_primary_is_preferred_to_one_that_may_copy_it
 }
 
 #[test]
-fn a_replica_that_has_copied_the_empty_primary_by_its_promotion_is_not_announced() {
+fn a_chosen_replica_that_synced_from_the_empty_primary_is_not_announced() {
     let mut bench = before_restart(&[]);
     bench.restart_primary(&(primary("new", 0) + "# Keyspace\r\n"));
     bench.pass(500);
@@ -446,7 +449,7 @@ fn a_promotion_is_announced_between_two_connection_attempts_of_redis_sentinels()
         let other = format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}");
         let mut bench = Fixture::new(&[&primary("a", 10), &replica("a", 10)], &[&other]);
         bench.infos.push(server.to_owned());
-        bench.sentinel.handle(connected(SECOND, Line::Commands), bench.now_ms);
+        bench.sentinel.handle(connected(SECOND, ConnectionKind::Commands), bench.now_ms);
         bench.lose_primary();
         bench.pass(1000);
         bench.fail_over("FORCE");

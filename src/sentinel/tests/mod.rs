@@ -39,23 +39,23 @@ fn command(sentinel: &mut Sentinel, command: &str, now_ms: u64, disk: Disk) -> S
 }
 
 /// Returns a Sentinel that has requested both connections to the primary.
-fn watching(more: &[&str]) -> Sentinel {
+fn connecting_sentinel(more: &[&str]) -> Sentinel {
     let mut sentinel = Sentinel::new(1, 0);
     let lines = ["monitor group 10.0.0.1 6379 1"].iter().chain(more);
     let words = |line: &&str| line.split(' ').map(str::to_owned).collect();
     sentinel.load(&lines.map(words).collect::<Vec<_>>()).expect("valid directives");
-    assert_eq!(opened(&mut sentinel, Event::Woken, 0)[..2], [Line::Commands, Line::Hellos]);
+    assert_eq!(opened(&mut sentinel, Event::Woken, 0)[..2], [ConnectionKind::Commands, ConnectionKind::Hellos]);
     sentinel
 }
 
 /// Handles an event and returns the connections that the Sentinel requests.
-fn opened(sentinel: &mut Sentinel, event: Event<'_>, now_ms: u64) -> Vec<Line> {
+fn opened(sentinel: &mut Sentinel, event: Event<'_>, now_ms: u64) -> Vec<ConnectionKind> {
     sentinel.handle(event, now_ms);
     let line = |action| if let Action::Connect { line, .. } = action { Some(line) } else { None };
     sentinel.take_actions().into_iter().filter_map(line).collect()
 }
 
-fn connected(link: LinkId, line: Line) -> Event<'static> {
+fn connected(link: LinkId, line: ConnectionKind) -> Event<'static> {
     Event::Connected { link, line, own_ip: None, peer_ip: None }
 }
 
@@ -72,7 +72,7 @@ fn answer(sentinel: &mut Sentinel, link: LinkId, info: &str, now_ms: u64) -> Vec
             }
             _ => Reply::Simple("OK".to_owned()),
         };
-        sentinel.handle(Event::Replied { link, line: Line::Commands, reply: &reply }, now_ms);
+        sentinel.handle(Event::Replied { link, line: ConnectionKind::Commands, reply: &reply }, now_ms);
         save(sentinel, Disk::Works);
         for action in sentinel.take_actions() {
             if let Action::Send { link: to, bytes, .. } = action
@@ -87,42 +87,42 @@ fn answer(sentinel: &mut Sentinel, link: LinkId, info: &str, now_ms: u64) -> Vec
 
 #[test]
 fn a_failing_connection_is_not_reopened_immediately() {
-    let mut sentinel = watching(&[]);
-    let lost = || Event::Lost { link: PRIMARY, line: Line::Commands, refused: false };
-    opened(&mut sentinel, connected(PRIMARY, Line::Commands), 1);
+    let mut sentinel = connecting_sentinel(&[]);
+    let lost = || Event::Lost { link: PRIMARY, line: ConnectionKind::Commands, refused: false };
+    opened(&mut sentinel, connected(PRIMARY, ConnectionKind::Commands), 1);
     assert_eq!(opened(&mut sentinel, lost(), 1), []);
-    assert_eq!(opened(&mut sentinel, Event::Woken, 100), [Line::Commands]);
-    opened(&mut sentinel, connected(PRIMARY, Line::Commands), 101);
+    assert_eq!(opened(&mut sentinel, Event::Woken, 100), [ConnectionKind::Commands]);
+    opened(&mut sentinel, connected(PRIMARY, ConnectionKind::Commands), 101);
     answer(&mut sentinel, PRIMARY, "", 102);
-    assert_eq!(opened(&mut sentinel, lost(), 200), [Line::Commands]);
+    assert_eq!(opened(&mut sentinel, lost(), 200), [ConnectionKind::Commands]);
     // A connection that ends right after its first replies is not reopened immediately either.
-    opened(&mut sentinel, connected(PRIMARY, Line::Commands), 201);
+    opened(&mut sentinel, connected(PRIMARY, ConnectionKind::Commands), 201);
     answer(&mut sentinel, PRIMARY, "", 202);
     assert_eq!(opened(&mut sentinel, lost(), 203), []);
 }
 
 #[test]
 fn a_refused_subscribe_closes_the_connection() {
-    let mut sentinel = watching(&[]);
-    sentinel.handle(connected(PRIMARY, Line::Hellos), 1);
+    let mut sentinel = connecting_sentinel(&[]);
+    sentinel.handle(connected(PRIMARY, ConnectionKind::Hellos), 1);
     sentinel.take_actions();
     let reply = Reply::Error("NOAUTH Authentication required.".to_owned());
     for _ in 0..2 {
         assert_eq!(sentinel.links[&PRIMARY].hellos, State::Up { since_ms: 1 });
-        sentinel.handle(Event::Replied { link: PRIMARY, line: Line::Hellos, reply: &reply }, 2);
+        sentinel.handle(Event::Replied { link: PRIMARY, line: ConnectionKind::Hellos, reply: &reply }, 2);
     }
-    assert_eq!(sentinel.take_actions(), [Action::Close { link: PRIMARY, line: Line::Hellos }]);
+    assert_eq!(sentinel.take_actions(), [Action::Close { link: PRIMARY, line: ConnectionKind::Hellos }]);
     assert_eq!(opened(&mut sentinel, Event::Woken, 1001), []);
-    assert_eq!(opened(&mut sentinel, Event::Woken, 1002), [Line::Hellos]);
+    assert_eq!(opened(&mut sentinel, Event::Woken, 1002), [ConnectionKind::Hellos]);
 }
 
 #[test]
 fn the_first_ping_uses_the_renamed_command() {
-    let mut sentinel = watching(&["rename-command group PING ALIVE"]);
-    sentinel.handle(connected(PRIMARY, Line::Commands), 1);
+    let mut sentinel = connecting_sentinel(&["rename-command group PING ALIVE"]);
+    sentinel.handle(connected(PRIMARY, ConnectionKind::Commands), 1);
     let actions = sentinel.take_actions();
-    assert!(actions.contains(&send(PRIMARY, Line::Commands, &["ALIVE"])), "{actions:?}");
-    assert!(!actions.contains(&send(PRIMARY, Line::Commands, &["PING"])));
+    assert!(actions.contains(&send(PRIMARY, ConnectionKind::Commands, &["ALIVE"])), "{actions:?}");
+    assert!(!actions.contains(&send(PRIMARY, ConnectionKind::Commands, &["PING"])));
 }
 
 /// All Sentinels notice a misconfigured node at about the same time, so it may be fixed before this one's turn.
@@ -130,9 +130,9 @@ fn the_first_ping_uses_the_renamed_command() {
 fn a_node_is_checked_again_before_it_is_reconfigured() {
     const PLACE: &str = "10.0.0.2:6379";
     for is_right_then in [false, true] {
-        let mut sentinel = watching(&["known-replica group 10.0.0.2 6379"]);
+        let mut sentinel = connecting_sentinel(&["known-replica group 10.0.0.2 6379"]);
         for link in [PRIMARY, REPLICA] {
-            sentinel.handle(connected(link, Line::Commands), 1);
+            sentinel.handle(connected(link, ConnectionKind::Commands), 1);
         }
         let mut sent = Vec::new();
         for now_ms in (100..20_000).step_by(100) {
@@ -157,7 +157,7 @@ fn vote(sentinel: &mut Sentinel, primary: &str, epoch: u64, candidate: &str, dis
 
 #[test]
 fn a_vote_that_cannot_be_saved_is_not_given() {
-    let mut sentinel = watching(&[]);
+    let mut sentinel = connecting_sentinel(&[]);
     assert_eq!(vote(&mut sentinel, "10.0.0.1", 7, "a", Disk::IsFull), "*");
     assert_eq!(vote(&mut sentinel, "10.0.0.1", 7, "b", Disk::Works), "b");
     assert_eq!(vote(&mut sentinel, "10.0.0.1", 7, "a", Disk::Works), "b");
@@ -167,8 +167,8 @@ fn a_vote_that_cannot_be_saved_is_not_given() {
 #[test]
 fn a_sentinel_that_cannot_save_its_vote_does_not_stand_for_election() {
     let (id, other) = (format!("myid {OWN_ID}"), format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}"));
-    let mut sentinel = watching(&[&id, "down-after-milliseconds group 100", &other]);
-    sentinel.handle(connected(1, Line::Commands), 1);
+    let mut sentinel = connecting_sentinel(&[&id, "down-after-milliseconds group 100", &other]);
+    sentinel.handle(connected(1, ConnectionKind::Commands), 1);
     for (disk, from_ms) in [(Disk::IsFull, 100), (Disk::Works, 6000)] {
         let mut stands = false;
         for now_ms in (from_ms..from_ms + 5900).step_by(100) {
@@ -189,14 +189,14 @@ fn a_sentinel_that_cannot_save_its_vote_does_not_stand_for_election() {
 
 #[test]
 fn the_election_of_one_group_takes_no_vote_from_another() {
-    let mut sentinel = watching(&["monitor other 10.0.0.9 6379 1"]);
+    let mut sentinel = connecting_sentinel(&["monitor other 10.0.0.9 6379 1"]);
     assert_eq!(vote(&mut sentinel, "10.0.0.9", 12, "a", Disk::Works), "a");
     assert_eq!(vote(&mut sentinel, "10.0.0.1", 11, "b", Disk::Works), "b");
     assert_eq!(vote(&mut sentinel, "10.0.0.9", 11, "b", Disk::Works), "a");
 }
 
 #[test]
-fn groups_that_fail_together_are_led_together() {
+fn one_sentinel_can_lead_simultaneous_failovers_of_several_groups() {
     const SENTINEL: LinkId = 2;
     let id = format!("myid {OWN_ID}");
     let mut lines = vec![id.clone(), "monitor other 10.0.0.9 6379 1".to_owned()];
@@ -204,8 +204,8 @@ fn groups_that_fail_together_are_led_together() {
         lines.push(format!("down-after-milliseconds {group} 100"));
         lines.push(format!("known-sentinel {group} 10.0.1.1 26379 {OTHER_ID}"));
     }
-    let mut sentinel = watching(&lines.iter().map(String::as_str).collect::<Vec<_>>());
-    sentinel.handle(connected(SENTINEL, Line::Commands), 1);
+    let mut sentinel = connecting_sentinel(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+    sentinel.handle(connected(SENTINEL, ConnectionKind::Commands), 1);
     let mut now_ms = 1;
     while sentinel.groups.values().any(|group| group.failover.stage.is_none()) {
         now_ms += 10;
@@ -229,7 +229,7 @@ fn assert_links_are_used(sentinel: &mut Sentinel) {
 
 #[test]
 fn an_old_primary_also_known_as_a_replica_is_listed_once() {
-    let mut sentinel = watching(&["known-replica group 10.0.0.1 6379", "known-replica group 10.0.0.2 6379"]);
+    let mut sentinel = connecting_sentinel(&["known-replica group 10.0.0.1 6379", "known-replica group 10.0.0.2 6379"]);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},1,group,10.0.0.2,6379,1");
     command(&mut sentinel, &hello, 1, Disk::Works);
     assert_eq!(sentinel.groups["group"].replicas.keys().collect::<Vec<_>>(), ["10.0.0.1:6379"]);
@@ -240,14 +240,14 @@ fn an_old_primary_also_known_as_a_replica_is_listed_once() {
 fn a_node_with_two_addresses_is_listed_once() {
     let places = ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];
     let lines = places.map(|place| format!("known-replica group {place} 6379"));
-    let mut sentinel = watching(&lines.each_ref().map(String::as_str));
+    let mut sentinel = connecting_sentinel(&lines.each_ref().map(String::as_str));
     let id = |number: u8| format!("run_id:{number:040}\r\n");
     // The second and third addresses are the same node, and the fourth is the primary.
     for (link, number) in [(1, 1), (2, 2), (3, 2), (4, 0)] {
-        sentinel.handle(connected(link, Line::Commands), 1);
+        sentinel.handle(connected(link, ConnectionKind::Commands), 1);
         answer(&mut sentinel, link, &(id(number) + "role:slave\r\n"), 2);
     }
-    sentinel.handle(connected(PRIMARY, Line::Commands), 3);
+    sentinel.handle(connected(PRIMARY, ConnectionKind::Commands), 3);
     let named = "role:master\r\nslave0:ip=10.0.0.3,port=6379,state=online\r\n";
     answer(&mut sentinel, PRIMARY, &(id(0) + named), 4);
     // A replica that is currently disconnected stays known.
@@ -258,8 +258,8 @@ fn a_node_with_two_addresses_is_listed_once() {
 /// The pings must be sent even if the only events are the wake-ups that the Sentinel requests.
 #[test]
 fn a_primary_is_pinged_several_times_before_it_can_be_down() {
-    let mut sentinel = watching(&["down-after-milliseconds group 1000"]);
-    for line in [Line::Commands, Line::Hellos] {
+    let mut sentinel = connecting_sentinel(&["down-after-milliseconds group 1000"]);
+    for line in [ConnectionKind::Commands, ConnectionKind::Hellos] {
         sentinel.handle(connected(PRIMARY, line), 1);
     }
     let mut now_ms = 1;
@@ -286,8 +286,8 @@ fn sent(sentinel: &mut Sentinel, to: LinkId) -> Vec<String> {
 #[test]
 fn votes_are_asked_for_in_the_epoch_of_the_election() {
     let (id, other) = (format!("myid {OWN_ID}"), format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}"));
-    let mut sentinel = watching(&[&id, "monitor other 10.0.0.9 6379 1", &other]);
-    sentinel.handle(connected(2, Line::Commands), 1);
+    let mut sentinel = connecting_sentinel(&[&id, "monitor other 10.0.0.9 6379 1", &other]);
+    sentinel.handle(connected(2, ConnectionKind::Commands), 1);
     for group in ["group", "other"] {
         sentinel.with_group(group, Sentinel::start_failover);
     }
@@ -299,10 +299,11 @@ fn votes_are_asked_for_in_the_epoch_of_the_election() {
 /// Returns a Sentinel with reports from the primary and one replica. The Sentinel knows the replica by name, while the
 /// primary lists it by IP address.
 fn with_replica(more: &[&str]) -> Sentinel {
-    let mut sentinel = watching(&[&["known-replica group cache-2 6379", "announce-ip 10.0.1.9"], more].concat());
+    let mut sentinel =
+        connecting_sentinel(&[&["known-replica group cache-2 6379", "announce-ip 10.0.1.9"], more].concat());
     sentinel.handle(Event::Resolved { name: "cache-2", ip: [10, 0, 0, 2].into() }, 1);
     for (link, info) in [(PRIMARY, "role:master\r\nslave0:ip=10.0.0.2,port=6379\r\n"), (REPLICA, "role:slave\r\n")] {
-        sentinel.handle(connected(link, Line::Commands), 1);
+        sentinel.handle(connected(link, ConnectionKind::Commands), 1);
         answer(&mut sentinel, link, info, 2);
     }
     sentinel
@@ -310,10 +311,10 @@ fn with_replica(more: &[&str]) -> Sentinel {
 
 #[test]
 fn a_process_that_returns_within_refused_after_is_not_down() {
-    let mut sentinel = watching(&["refused-after-milliseconds group 1000"]);
+    let mut sentinel = connecting_sentinel(&["refused-after-milliseconds group 1000"]);
     for now_ms in 1..2000 {
         sentinel.handle(Event::Woken, now_ms);
-        for line in [Line::Commands, Line::Hellos] {
+        for line in [ConnectionKind::Commands, ConnectionKind::Hellos] {
             if matches!(sentinel.links.get_mut(&PRIMARY).expect("a link").state(line), State::Connecting { .. }) {
                 let refused = Event::Lost { link: PRIMARY, line, refused: true };
                 sentinel.handle(if now_ms < 900 { refused } else { connected(PRIMARY, line) }, now_ms);
@@ -324,8 +325,8 @@ fn a_process_that_returns_within_refused_after_is_not_down() {
 }
 
 #[test]
-fn a_sentinel_that_is_far_ahead_is_caught_up_with() {
-    let mut sentinel = watching(&[]);
+fn the_epoch_catches_up_with_a_sentinel_that_is_far_ahead() {
+    let mut sentinel = connecting_sentinel(&[]);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OTHER_ID},{},group,10.0.0.1,6379,0", 3_u64 << 32);
     for known in [0, 0, 1] {
         command(&mut sentinel, &hello, 1, Disk::Works);
@@ -334,9 +335,9 @@ fn a_sentinel_that_is_far_ahead_is_caught_up_with() {
 }
 
 #[test]
-fn another_id_at_the_own_address_is_removed() {
+fn another_sentinel_id_at_this_sentinels_address_is_removed() {
     let mut sentinel =
-        watching(&[&format!("myid {OWN_ID}"), &format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
+        connecting_sentinel(&[&format!("myid {OWN_ID}"), &format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
     let hello = format!("PUBLISH __sentinel__:hello 10.0.1.1,26379,{OWN_ID},0,group,10.0.0.1,6379,0");
     command(&mut sentinel, &hello, 1, Disk::Works);
     assert!(sentinel.groups["group"].sentinels.is_empty());
@@ -345,15 +346,15 @@ fn another_id_at_the_own_address_is_removed() {
 
 #[test]
 fn a_vote_for_an_invalid_id_is_ignored() {
-    let mut sentinel = watching(&[&format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
+    let mut sentinel = connecting_sentinel(&[&format!("known-sentinel group 10.0.1.1 26379 {OTHER_ID}")]);
     let reply = Reply::Array(vec![Reply::Int(1), Reply::Bulk("a\n+switch-master".into()), Reply::Int(1)]);
     sentinel.with_group("group", |sentinel, group| sentinel.on_opinion(group, OTHER_ID, &reply));
     assert_eq!(sentinel.groups["group"].sentinels[OTHER_ID].opinion.leader, None);
 }
 
 #[test]
-fn a_replica_at_the_former_address_of_another_leaves_no_link_behind() {
-    let mut sentinel = watching(&[]);
+fn replacing_a_replica_at_the_same_address_leaks_no_link() {
+    let mut sentinel = connecting_sentinel(&[]);
     for (name, other) in [("cache-2", "cache-3"), ("cache-3", "cache-2")] {
         sentinel.names.learn(name, [10, 0, 0, 2].into());
         sentinel.names.learn(other, [10, 0, 0, 3].into());
@@ -364,7 +365,7 @@ fn a_replica_at_the_former_address_of_another_leaves_no_link_behind() {
 
 #[test]
 fn a_save_that_has_failed_is_tried_again() {
-    let mut sentinel = watching(&[]);
+    let mut sentinel = connecting_sentinel(&[]);
     sentinel.saved(false);
     let saves = (1..20).filter(|second| {
         sentinel.handle(Event::Woken, second * 1000);
@@ -376,9 +377,9 @@ fn a_save_that_has_failed_is_tried_again() {
 }
 
 #[test]
-fn a_script_starts_with_the_event_that_calls_for_it() {
-    let mut sentinel = watching(&["notification-script group /bin/sh", "down-after-milliseconds group 100"]);
-    sentinel.handle(Event::Lost { link: PRIMARY, line: Line::Commands, refused: false }, 100);
+fn a_script_starts_immediately_on_its_triggering_event() {
+    let mut sentinel = connecting_sentinel(&["notification-script group /bin/sh", "down-after-milliseconds group 100"]);
+    sentinel.handle(Event::Lost { link: PRIMARY, line: ConnectionKind::Commands, refused: false }, 100);
     assert!(sentinel.take_actions().iter().any(|action| matches!(action, Action::RunScript { .. })));
 }
 
@@ -386,13 +387,13 @@ fn a_script_starts_with_the_event_that_calls_for_it() {
 fn damaged_epochs_and_ids_are_refused() {
     let id = format!("myid {}", ",".repeat(40));
     for line in ["current-epoch 18446744073709551615", "leader-epoch group 7x", "config-epoch group -1", &id] {
-        assert!(watching(&[]).load(&[line.split(' ').map(str::to_owned).collect()]).is_err(), "{line}");
+        assert!(connecting_sentinel(&[]).load(&[line.split(' ').map(str::to_owned).collect()]).is_err(), "{line}");
     }
 }
 
 #[test]
 fn no_instance_is_down_after_a_clock_jump() {
-    let mut sentinel = watching(&[]);
+    let mut sentinel = connecting_sentinel(&[]);
     sentinel.handle(Event::Woken, 60_000);
     let info = sentinel.info();
     assert!(["sentinel_tilt:1", "sentinel_total_tilt:1", "status=ok"].iter().all(|part| info.contains(part)), "{info}");
@@ -400,7 +401,8 @@ fn no_instance_is_down_after_a_clock_jump() {
 
 #[test]
 fn saved_state_loads_after_host_names_were_switched_off() {
-    let mut sentinel = watching(&["resolve-hostnames yes", "monitor other cache-1 6379 1", &format!("myid {OWN_ID}")]);
+    let mut sentinel =
+        connecting_sentinel(&["resolve-hostnames yes", "monitor other cache-1 6379 1", &format!("myid {OWN_ID}")]);
     command(&mut sentinel, "SENTINEL CONFIG SET resolve-hostnames no", 1, Disk::Works);
     let words = |line: &String| line.split(' ').skip(1).map(str::to_owned).collect();
     assert_eq!(Sentinel::new(1, 0).load(&sentinel.directives().iter().map(words).collect::<Vec<_>>()), Ok(()));
@@ -427,7 +429,7 @@ fn no_node_is_pointed_at_a_disconnected_primary() {
         sentinel.handle(Event::Woken, now_ms);
         answer(&mut sentinel, PRIMARY, "role:master\r\n", now_ms);
         if now_ms == 5000 {
-            sentinel.handle(Event::Lost { link: PRIMARY, line: Line::Commands, refused: false }, now_ms);
+            sentinel.handle(Event::Lost { link: PRIMARY, line: ConnectionKind::Commands, refused: false }, now_ms);
         }
         let commands = answer(&mut sentinel, REPLICA, "role:master\r\n", now_ms);
         assert!(!commands.iter().any(|word| word == "SLAVEOF"), "at {now_ms} ms");
@@ -441,8 +443,8 @@ fn a_primary_that_follows_a_dead_node_is_promoted_if_no_replica_can_be() {
         [(dead, "down", 100, true), (dead, "up", 100, false), (dead, "down", 0, false), (unknown, "down", 100, false)]
     {
         let mut sentinel =
-            watching(&["down-after-milliseconds group 1000", &format!("known-replica group {dead} 6379")]);
-        sentinel.handle(connected(PRIMARY, Line::Commands), 1);
+            connecting_sentinel(&["down-after-milliseconds group 1000", &format!("known-replica group {dead} 6379")]);
+        sentinel.handle(connected(PRIMARY, ConnectionKind::Commands), 1);
         let info = format!(
             "role:slave\r\nmaster_host:{host}\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\nslave_priority:{priority}\r\n"
         );
@@ -457,7 +459,7 @@ fn a_primary_that_follows_a_dead_node_is_promoted_if_no_replica_can_be() {
 /// Returns a Sentinel whose links `REPLICA` and `REPLICA + 1` lead to cache-2 and cache-3. The last known address of
 /// cache-2 is the one that cache-3 has.
 fn with_inherited_address() -> Sentinel {
-    let mut sentinel = watching(&[
+    let mut sentinel = connecting_sentinel(&[
         "resolve-hostnames yes",
         "announce-hostnames yes",
         "known-replica group cache-2 6379",
@@ -472,12 +474,12 @@ fn with_inherited_address() -> Sentinel {
 #[test]
 fn a_last_known_address_is_dropped_when_another_name_resolves_to_it() {
     let mut sentinel = with_inherited_address();
-    sentinel.handle(Event::Lost { link: REPLICA, line: Line::Commands, refused: false }, 1);
+    sentinel.handle(Event::Lost { link: REPLICA, line: ConnectionKind::Commands, refused: false }, 1);
     sentinel.handle(Event::Woken, 200);
-    sentinel.handle(connected(REPLICA, Line::Commands), 201);
+    sentinel.handle(connected(REPLICA, ConnectionKind::Commands), 201);
     sentinel.handle(Event::Woken, 300);
     assert!(sentinel.links[&REPLICA].is_up());
-    sentinel.handle(connected(REPLICA + 1, Line::Commands), 301);
+    sentinel.handle(connected(REPLICA + 1, ConnectionKind::Commands), 301);
     sentinel.handle(Event::Woken, 400);
     assert!(!sentinel.links[&REPLICA].is_up() && sentinel.links[&(REPLICA + 1)].is_up());
     assert_eq!(sentinel.names.ip("cache-2"), None);
@@ -487,7 +489,7 @@ fn a_last_known_address_is_dropped_when_another_name_resolves_to_it() {
 fn two_replicas_at_one_address_are_looked_up_again() {
     let mut sentinel = with_inherited_address();
     for link in [PRIMARY, REPLICA, REPLICA + 1] {
-        sentinel.handle(connected(link, Line::Commands), 1);
+        sentinel.handle(connected(link, ConnectionKind::Commands), 1);
     }
     answer(&mut sentinel, PRIMARY, "role:master\r\nslave0:ip=cache-2,port=6379\r\nslave1:ip=cache-3,port=6379\r\n", 2);
     // Both links reconnect, because either DNS answer may be the outdated one.

@@ -15,8 +15,8 @@ use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
 
-const REFUSED_FULL: &[u8] = b"-ERR max number of clients reached\r\n";
-pub(super) const REFUSED_PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
+const MAX_CLIENTS_ERROR_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(super) const PROTECTED_MODE_ERROR_REPLY: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
 
 /// Refuses a new connection or assigns it to a shard. Returns the connection if this shard was chosen to serve it.
 pub(in crate::shard) fn accept(
@@ -33,14 +33,14 @@ pub(in crate::shard) fn accept(
         counters.connections_rejected += 1;
         // As in Redis, no TLS handshake is performed just to report the error.
         if is_plain {
-            net::refuse(fd, REFUSED_FULL);
+            net::refuse(fd, MAX_CLIENTS_ERROR_REPLY);
         }
         return None;
     }
     // A TLS client gets the error after its handshake.
-    if is_plain && is_protected_from(&env.config, users, &ends) {
+    if is_plain && is_refused_by_protected_mode(&env.config, users, &ends) {
         counters.connections_rejected += 1;
-        net::refuse(fd, REFUSED_PROTECTED);
+        net::refuse(fd, PROTECTED_MODE_ERROR_REPLY);
         return None;
     }
     assign_to_shard(env, io, Arrival { fd, ends, listener })
@@ -60,7 +60,7 @@ pub(super) fn assign_to_shard(env: &Env, io: &mut ShardIo, arrival: Arrival) -> 
 }
 
 /// Returns whether protected mode refuses a connection.
-pub(super) fn is_protected_from(config: &Config, users: &Users, ends: &Endpoints) -> bool {
+pub(super) fn is_refused_by_protected_mode(config: &Config, users: &Users, ends: &Endpoints) -> bool {
     let is_remote = |ip: IpAddr| !ip.to_canonical().is_loopback();
     config.protected_mode
         && users.default_user().takes_any_password()

@@ -93,18 +93,18 @@ impl Shard {
         for socket in unfinished {
             self.fail_tls(io, socket, "the handshake has timed out");
         }
-        self.end_hung_up(io, &silent);
+        self.end_disconnected_clients(io, &silent);
     }
 
     /// Ends any of these clients whose peer hung up without an event. Before Linux 6.18.20, a multishot receive can
     /// miss an EOF that directly follows the last bytes, and nothing else would reveal it for a silent client.
-    pub(in crate::shard) fn end_hung_up(&mut self, io: &mut ShardIo, sockets: &[SocketId]) {
+    pub(in crate::shard) fn end_disconnected_clients(&mut self, io: &mut ShardIo, sockets: &[SocketId]) {
         // Unprocessed completions may still hold some clients' last bytes.
         if sockets.is_empty() || !io.has_delivered_all_events() {
             return;
         }
         let fds: Vec<RawFd> = sockets.iter().map(|socket| io.fd(*socket).unwrap_or(-1)).collect();
-        let gone = sockets.iter().zip(net::hung_up(&fds)).filter(|(_, gone)| *gone);
+        let gone = sockets.iter().zip(net::detect_hang_ups(&fds)).filter(|(_, gone)| *gone);
         for (socket, _) in gone {
             // Unread input must be executed first, unless the client is blocked: then its later commands never run.
             let waits = self.clients.get(*socket).is_some_and(|client| client.blocked.is_some());

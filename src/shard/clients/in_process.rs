@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::accepting::{assign_to_shard, is_protected_from};
+use super::accepting::{assign_to_shard, is_refused_by_protected_mode};
 use crate::acl::Users;
 use crate::config::Config;
 use crate::net::Endpoints;
@@ -25,7 +25,7 @@ const MAX_WAITING: usize = 32;
 
 /// Whether an in-process client is accepted when the default user, or the `user` that the client will log in as, has no
 /// password.
-pub(crate) enum OpenNode {
+pub(crate) enum PasswordlessAccess {
     /// Allowed, subject to protected mode.
     Allowed,
     Refused {
@@ -40,7 +40,7 @@ pub(crate) struct InProcess {
 }
 
 struct State {
-    waiting: Vec<(Arrival, OpenNode)>,
+    waiting: Vec<(Arrival, PasswordlessAccess)>,
     config: Arc<Config>,
 }
 
@@ -50,7 +50,7 @@ impl InProcess {
     }
 
     /// Opens a connection to the node. If the node refuses it, it is closed without a reply.
-    pub(crate) fn connect(&self, ends: Endpoints, open_node: OpenNode) -> io::Result<UnixStream> {
+    pub(crate) fn connect(&self, ends: Endpoints, open_node: PasswordlessAccess) -> io::Result<UnixStream> {
         let (own, other) = UnixStream::pair()?;
         let mut state = self.state();
         if state.waiting.len() >= MAX_WAITING {
@@ -89,9 +89,9 @@ pub(in crate::shard) fn accept(env: &Env, users: &Users, counters: &mut Counters
     let waiting = std::mem::take(&mut in_process.state().waiting);
     let mut own = Vec::new();
     for (arrival, open_node) in waiting {
-        let is_refused = matches!(open_node, OpenNode::Refused { user }
+        let is_refused = matches!(open_node, PasswordlessAccess::Refused { user }
             if users.allows_anonymous() || users.get(&user).is_some_and(|user| user.takes_any_password()));
-        if is_protected_from(&env.config, users, &arrival.ends) || is_refused {
+        if is_refused_by_protected_mode(&env.config, users, &arrival.ends) || is_refused {
             counters.connections_rejected += 1;
         } else {
             own.extend(assign_to_shard(env, io, arrival));

@@ -63,7 +63,7 @@ pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, Str
 /// Opens listeners on `port` at every `bind` address, for use by a single executor.
 pub(crate) fn open_single(config: &Config, port: u16, token: u32) -> Result<Listeners, String> {
     let nothing = [Vec::new()];
-    let mut opening = Opening::new(config, &nothing, ADDRESS_RELEASE_TIMEOUT);
+    let mut opening = ListenerOpener::new(config, &nothing, ADDRESS_RELEASE_TIMEOUT);
     match opening.open_port(config, port, 0..1, token) {
         Ok(1..) => Ok(opening.new.opened.swap_remove(0)),
         Ok(0) => Err(format!("'bind' names no address of this host. Failed listening on port {port}, aborting.")),
@@ -75,7 +75,7 @@ pub(crate) fn open_single(config: &Config, port: u16, token: u32) -> Result<List
 pub(crate) fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result<(), String> {
     let nothing = [Vec::new()];
     shards.filter(|_| config.core_endpoints).try_for_each(|shard| {
-        let mut opening = Opening::new(config, &nothing, Duration::ZERO);
+        let mut opening = ListenerOpener::new(config, &nothing, Duration::ZERO);
         opening.open_port(config, shard_port(config, shard)?, 0..1, LISTENER_SHARD).map(drop)
     })
 }
@@ -123,7 +123,7 @@ pub(crate) fn replace_listeners(io: &mut ShardIo, opened: Listeners, wanted: &[(
 
 fn open_tcp(config: &Config, held: &[Vec<(u32, OwnListener)>], free_within: Duration) -> Result<NewListeners, String> {
     let shards = held.len();
-    let mut opening = Opening::new(config, held, free_within);
+    let mut opening = ListenerOpener::new(config, held, free_within);
     for (port, token) in [(config.port, LISTENER_TCP), (config.tls_port, LISTENER_TLS)] {
         if port != 0 && !config.bind.is_empty() && opening.open_port(config, port, 0..shards, token)? == 0 {
             return Err("Failed listening on any address of 'bind', aborting.".into());
@@ -144,7 +144,7 @@ fn shard_port(config: &Config, shard: usize) -> Result<u16, String> {
 }
 
 /// Listeners that are being opened.
-struct Opening<'a> {
+struct ListenerOpener<'a> {
     backlog: i32,
     free_within: Duration,
     /// The existing listeners, by shard.
@@ -153,9 +153,9 @@ struct Opening<'a> {
     new: NewListeners,
 }
 
-impl<'a> Opening<'a> {
-    fn new(config: &Config, held: &'a [Vec<(u32, OwnListener)>], free_within: Duration) -> Opening<'a> {
-        Opening {
+impl<'a> ListenerOpener<'a> {
+    fn new(config: &Config, held: &'a [Vec<(u32, OwnListener)>], free_within: Duration) -> ListenerOpener<'a> {
+        ListenerOpener {
             backlog: config.tcp_backlog as i32,
             free_within,
             held,
@@ -183,7 +183,7 @@ impl<'a> Opening<'a> {
 
     /// Makes the shards in `owners` listen on `address`. Fails if anything else uses the address.
     fn open_address(&mut self, address: SocketAddr, owners: Range<usize>, token: u32) -> Result<(), ListenError> {
-        if self.new.wanted.iter().any(|(_, other)| net::overlap(*other, address)) {
+        if self.new.wanted.iter().any(|(_, other)| net::addresses_overlap(*other, address)) {
             let error = io::Error::other(
                 "the configuration names it twice; correct 'bind', 'port', 'tls-port' or 'core-port-base'",
             );
@@ -192,7 +192,7 @@ impl<'a> Opening<'a> {
         let has = |shard: &usize| self.held[*shard].iter().any(|(of, own)| (*of, own.address) == (token, address));
         let missing: Vec<usize> = owners.filter(|shard| !has(shard)).collect();
         if !missing.is_empty() {
-            net::check_free(address, &self.all_held, self.free_within)?;
+            net::check_address_is_free(address, &self.all_held, self.free_within)?;
         }
         for shard in missing {
             self.new.opened[shard].push((token, net::listen_tcp(address, self.backlog)?));

@@ -16,7 +16,7 @@ pub(crate) struct Pause {
 
 /// A reason for pausing writes, other than CLIENT PAUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum WritePauseReason {
     Failover,
     Shutdown,
     /// DEBUG RELOAD.
@@ -29,7 +29,7 @@ pub(crate) enum Hold {
 #[derive(Default)]
 pub(crate) struct Pauses {
     by_client: Option<Pause>,
-    /// Whether writes are paused for each reason, as by CLIENT PAUSE WRITE. Indexed by [`Hold`].
+    /// Whether writes are paused for each reason, as by CLIENT PAUSE WRITE. Indexed by [`WritePauseReason`].
     by_node: [bool; 4],
     /// Number of CLIENT PAUSE commands waiting for running scripts. Writes are paused meanwhile, so that no new scripts
     /// start.
@@ -52,12 +52,12 @@ impl Pauses {
         self.by_client
     }
 
-    pub(crate) fn is_held_for(&self, why: Hold) -> bool {
+    pub(crate) fn is_held_for(&self, why: WritePauseReason) -> bool {
         self.by_node[why as usize]
     }
 
     /// Returns whether writes are paused for any reason other than `why`.
-    pub(crate) fn is_paused_except_for(&self, why: Hold) -> bool {
+    pub(crate) fn is_paused_except_for(&self, why: WritePauseReason) -> bool {
         let is_held = self.by_node.iter().enumerate().any(|(other, holds)| *holds && other != why as usize);
         is_held || self.by_client.is_some() || self.pending > 0
     }
@@ -130,7 +130,7 @@ impl Shard {
     }
 
     /// Pauses or resumes writes for the given reason. As in Redis, CLIENT PAUSE and UNPAUSE do not affect this.
-    pub(crate) fn hold_writes(&mut self, why: Hold, hold: bool) {
+    pub(crate) fn hold_writes(&mut self, why: WritePauseReason, hold: bool) {
         self.pauses.by_node[why as usize] = hold;
         self.apply_holds();
     }
@@ -156,7 +156,7 @@ mod tests {
         pauses.begin_pending();
         pauses.begin_pending();
         pauses.end_pending();
-        assert!(pauses.are_writes_held() && pauses.is_paused_except_for(Hold::Failover));
+        assert!(pauses.are_writes_held() && pauses.is_paused_except_for(WritePauseReason::Failover));
         pauses.end_pending();
         assert!(!pauses.is_paused());
     }

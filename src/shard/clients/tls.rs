@@ -5,7 +5,7 @@
 use std::fmt::Display;
 use std::io;
 
-use super::accepting::{REFUSED_PROTECTED, is_protected_from};
+use super::accepting::{PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode};
 use crate::acl::Users;
 use crate::commands::Error;
 use crate::config::{Config, TlsUserField};
@@ -46,9 +46,9 @@ impl Shard {
             // If a password was set during the handshake, protected mode is off, so the client must be asked for that
             // password. Start a fresh session.
             client.session = Session::new(users);
-            if is_protected_from(config, users, &client.identity.ends) {
+            if is_refused_by_protected_mode(config, users, &client.identity.ends) {
                 shard.metrics.stats.counters.connections_rejected += 1;
-                let text = String::from_utf8_lossy(REFUSED_PROTECTED[1..].trim_ascii_end());
+                let text = String::from_utf8_lossy(PROTECTED_MODE_ERROR_REPLY[1..].trim_ascii_end());
                 shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
             } else if let Some(user) = io.peer_certificate(socket).and_then(|der| user_named_by(config, users, der)) {
                 // Without such a user the client may still use AUTH.

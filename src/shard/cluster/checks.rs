@@ -10,7 +10,7 @@
 
 use std::rc::Rc;
 
-use super::route::{Demand, Presence, Redirect, Served, View, moves_keys};
+use super::route::{Presence, Redirect, RoutingRequirements, ServeCondition, View, moves_keys};
 use super::{ClusterPart, is_bus_behind};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -58,7 +58,7 @@ impl Shard {
         request: &Request<'_>,
     ) -> Step {
         let Request { command, known, .. } = *request;
-        client.begin_routing();
+        client.capture_routing_flags();
         let is_served = known.slot.is_some_and(|slot| self.cluster.view.serves_all(slot) && !self.gates.guarded);
         let step = if !is_served && let Some(step) = self.route(io, client, request) {
             step
@@ -68,7 +68,7 @@ impl Shard {
             self.execute_command(io, client, request)
         };
         if client.session.asking && !matches!(step, Step::Wait) && command.name != "asking" {
-            client.session.end_asking();
+            client.session.clear_asking_flag();
         }
         step
     }
@@ -84,7 +84,7 @@ impl Shard {
         }
         let demand = match &client.block.queued {
             Some(multi) if id == self.dispatch.exec_id => demand_of_block(&self.env, &multi.batch),
-            _ => Demand::of(command, args),
+            _ => RoutingRequirements::of(command, args),
         };
         let slot = demand.ok().and_then(|demand| demand.slot);
         if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
@@ -133,7 +133,7 @@ impl ClusterPart {
 
     fn check_command(&self, env: &Env, data: &mut Data, used: Invocation<'_>, routing: Routing) -> Outcome {
         let command = env.commands.get(used.0);
-        self.check(env, data, Demand::of(command, &used.1), routing, std::iter::once(used))?;
+        self.check(env, data, RoutingRequirements::of(command, &used.1), routing, std::iter::once(used))?;
         sort::check_slots(command.name, &used.1)
     }
 
@@ -141,24 +141,24 @@ impl ClusterPart {
     fn check_in_block(&self, env: &Env, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
         let command = env.commands.get(id);
         if command.flags.has(Flags::WRITE) {
-            let kept = Demand::of(command, args).and_then(|demand| self.check_not_lost(demand));
+            let kept = RoutingRequirements::of(command, args).and_then(|demand| self.check_not_lost(demand));
             kept.map_err(|redirect| self.redirection(env, redirect, routing))?;
         }
         sort::check_slots(command.name, args)
     }
 
-    fn check_not_lost(&self, demand: Demand) -> Result<(), Redirect> {
-        demand.slot.and_then(|slot| self.loss_of(slot)).map_or(Ok(()), Err)
+    fn check_not_lost(&self, demand: RoutingRequirements) -> Result<(), Redirect> {
+        demand.slot.and_then(|slot| self.redirect_if_slot_lost(slot)).map_or(Ok(()), Err)
     }
 
-    fn loss_of(&self, slot: u16) -> Option<Redirect> {
+    fn redirect_if_slot_lost(&self, slot: u16) -> Option<Redirect> {
         let owner = (!self.view.accepts_writes(slot)).then(|| self.topology().owner(slot))?;
         Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
     }
 
     /// Fails with a redirection if this node has lost `slot`, which a MULTI block or a task has written to.
     pub(crate) fn check_slot_kept(&self, env: &Env, slot: u16, routing: Routing) -> Outcome {
-        self.loss_of(slot).map_or(Ok(()), |redirect| Err(self.redirection(env, redirect, routing)))
+        self.redirect_if_slot_lost(slot).map_or(Ok(()), |redirect| Err(self.redirection(env, redirect, routing)))
     }
 
     /// Returns the slot of a block's keys, if this node accepts writes to it.
@@ -194,7 +194,7 @@ impl ClusterPart {
         let served = if view.topology.is_down {
             Err(Redirect::Down)
         } else {
-            let demand = Demand::of(env.commands.get(blocked.command), &blocked.args.args());
+            let demand = RoutingRequirements::of(env.commands.get(blocked.command), &blocked.args.args());
             demand.and_then(|demand| view.check_route(demand, client.routing, &env.config))
         };
         served.map(drop).map_err(|redirect| self.redirection(env, redirect, client.routing))
@@ -212,7 +212,7 @@ impl ClusterPart {
         origin: Origin,
         traits: CombinedFlags,
     ) -> Outcome {
-        let demand = Demand::of(env.commands.get(id), args).map(|demand| demand.with(traits));
+        let demand = RoutingRequirements::of(env.commands.get(id), args).map(|demand| demand.with(traits));
         self.check(env, data, demand, origin.routing, std::iter::once((id, *args, origin.database.into())))
     }
 
@@ -236,8 +236,8 @@ impl ClusterPart {
         used: Invocation<'_>,
     ) -> Outcome {
         let command = env.commands.get(used.0);
-        let slot = Demand::of(command, &used.1).and_then(|demand| {
-            decide(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
+        let slot = RoutingRequirements::of(command, &used.1).and_then(|demand| {
+            check_route_and_keys(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
             if command.flags.has(Flags::WRITE) {
                 self.check_not_lost(demand)?;
                 if let Some(slot) = demand.slot.filter(|slot| *script.written.get_or_insert(*slot) != *slot) {
@@ -246,7 +246,7 @@ impl ClusterPart {
             }
             Ok(demand.slot)
         });
-        match slot.map_err(|redirect| redirect.in_script(env.commands.full_name(used.0)))? {
+        match slot.map_err(|redirect| redirect.to_script_error(env.commands.full_name(used.0)))? {
             Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
             Some(_) | None => Ok(()),
         }
@@ -258,7 +258,9 @@ impl ClusterPart {
         let Some(first) = script.written else { return Ok(()) };
         match &script.also_written {
             None => self.check_slot_kept(env, first, script.routing),
-            Some(others) if others.iter().chain([first]).any(|slot| self.loss_of(slot).is_some()) => Err(SLOT_LOST),
+            Some(others) if others.iter().chain([first]).any(|slot| self.redirect_if_slot_lost(slot).is_some()) => {
+                Err(SLOT_LOST)
+            }
             Some(_) => Ok(()),
         }
     }
@@ -269,11 +271,11 @@ impl ClusterPart {
         &self,
         env: &Env,
         data: &mut Data,
-        demand: Result<Demand, Redirect>,
+        demand: Result<RoutingRequirements, Redirect>,
         routing: Routing,
         uses: impl Iterator<Item = Invocation<'a>>,
     ) -> Outcome {
-        let served = demand.and_then(|demand| decide(env, data, &self.view, demand, routing, uses));
+        let served = demand.and_then(|demand| check_route_and_keys(env, data, &self.view, demand, routing, uses));
         served.map_err(|redirect| self.redirection(env, redirect, routing))
     }
 
@@ -282,28 +284,33 @@ impl ClusterPart {
     }
 }
 
-fn demand_of_block(env: &Env, batch: &Batch) -> Result<Demand, Redirect> {
+fn demand_of_block(env: &Env, batch: &Batch) -> Result<RoutingRequirements, Redirect> {
     let mut commands = batch.requests.iter().map(|request| (env.commands.get(request.command), batch.args(request)));
-    commands.try_fold(Demand::default(), |demand, (command, args)| demand.and(command, &args))
+    commands.try_fold(RoutingRequirements::default(), |demand, (command, args)| demand.and(command, &args))
 }
 
 /// Routes by the topology and, in an open slot, by which keys are present.
-fn decide<'a>(
+fn check_route_and_keys<'a>(
     env: &Env,
     data: &mut Data,
     view: &View,
-    demand: Demand,
+    demand: RoutingRequirements,
     routing: Routing,
     uses: impl Iterator<Item = Invocation<'a>>,
 ) -> Result<(), Redirect> {
     match (view.check_route(demand, routing, &env.config)?, demand.slot) {
-        (Served::Always, _) | (_, None) => Ok(()),
-        (served, Some(slot)) => served.check_presence(slot, &presence(env, data, slot, uses)),
+        (ServeCondition::Always, _) | (_, None) => Ok(()),
+        (served, Some(slot)) => served.check_presence(slot, &find_present_keys(env, data, slot, uses)),
     }
 }
 
 #[cold]
-fn presence<'a>(env: &Env, data: &mut Data, slot: u16, uses: impl Iterator<Item = Invocation<'a>>) -> Presence {
+fn find_present_keys<'a>(
+    env: &Env,
+    data: &mut Data,
+    slot: u16,
+    uses: impl Iterator<Item = Invocation<'a>>,
+) -> Presence {
     let (mut presence, mut first) = (Presence::default(), None);
     let space = data.keyspace_with(slot);
     for (id, args, database) in uses.filter(|(id, ..)| !moves_keys(env.commands.get(*id))) {

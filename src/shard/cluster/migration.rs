@@ -21,12 +21,12 @@ use crate::shard::data::eviction::is_memory_full;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{Answer, SHUTTING_DOWN, TaskCall, ask_control};
 use crate::shard::role::Role;
-use crate::shard::{Hold, Shard, ShardIo, send_to_control};
+use crate::shard::{Shard, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode};
 
 /// The delay before a shard retries work that it could not do.
-const RETRY: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// How long imported commands wait for eviction to free memory. After that, only imported keys are assumed to remain.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -143,14 +143,18 @@ impl Shard {
                 report(&core, Report::Purged { task });
             }),
             MigrationOrder::Read { task, wanted } => tasks.spawn(async move {
-                let part =
-                    locked(&core, Mode::Shared, wanted, |shard, io, wanted| Ok(shard.read_part(io, wanted))).await;
+                let part = run_with_all_keys_locked(&core, Mode::Shared, wanted, |shard, io, wanted| {
+                    Ok(shard.read_part(io, wanted))
+                })
+                .await;
                 report(&core, Report::Read { task, part: part.flatten() });
             }),
             MigrationOrder::Run { task, batch } => {
                 let id = self.env.id;
                 tasks.spawn(async move {
-                    if let Some(result) = locked(&core, Mode::Exclusive, (batch, None), Shard::try_import).await {
+                    if let Some(result) =
+                        run_with_all_keys_locked(&core, Mode::Exclusive, (batch, None), Shard::try_import).await
+                    {
                         report(&core, Report::Ran { task, core: id, result });
                     }
                 });
@@ -166,12 +170,16 @@ impl Shard {
 
     /// Runs a batch of imported commands. While writes must wait, returns the batch as `Err` so that the caller can
     /// retry.
-    fn try_import(&mut self, io: &mut ShardIo, (batch, full_since): Delayed) -> Result<Result<(), String>, Delayed> {
+    fn try_import(
+        &mut self,
+        io: &mut ShardIo,
+        (batch, full_since): DelayedImport,
+    ) -> Result<Result<(), String>, DelayedImport> {
         if self.env.role != Role::Primary {
             return Ok(Err("A failover occurred during slot import".to_owned()));
         }
         // Ignore the migration pause. Otherwise two nodes that export to each other would deadlock.
-        if self.pauses.is_paused_except_for(Hold::Migration)
+        if self.pauses.is_paused_except_for(WritePauseReason::Migration)
             || !backpressure::may_run_remote_commands(&self.env, &self.gates, io)
         {
             return Err((batch, None));
@@ -190,7 +198,7 @@ impl Shard {
     }
 
     fn run_imported(&mut self, io: &mut ShardIo, batch: &Batch) -> Result<(), String> {
-        self.env.disk_trouble().map_err(|error| error.message().escape_ascii().to_string())?;
+        self.env.check_can_persist().map_err(|error| error.message().escape_ascii().to_string())?;
         self.metrics.begin_command();
         let mut reply = Out::default();
         for request in &batch.requests {
@@ -210,7 +218,7 @@ impl Shard {
 }
 
 /// Imported commands, and when they began to wait for memory.
-type Delayed = (Box<Batch>, Option<Instant>);
+type DelayedImport = (Box<Batch>, Option<Instant>);
 
 fn report(core: &Rc<Core<Shard>>, report: Report) {
     core.with(|shard, io| {
@@ -221,7 +229,7 @@ fn report(core: &Rc<Core<Shard>>, report: Report) {
 
 /// Runs `work` with all keys of this shard locked. Retries for as long as `work` hands its input back as `Err`. Returns
 /// `None` if the executor is shutting down.
-async fn locked<I: 'static, R: 'static>(
+async fn run_with_all_keys_locked<I: 'static, R: 'static>(
     core: &Rc<Core<Shard>>,
     mode: Mode,
     mut input: I,
@@ -238,6 +246,6 @@ async fn locked<I: 'static, R: 'static>(
             Ok(result) => return Some(result),
             Err(returned) => input = returned,
         }
-        core.tasks.sleep(RETRY).await;
+        core.tasks.sleep(RETRY_DELAY).await;
     }
 }

@@ -32,7 +32,7 @@ use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_task};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
 use crate::shard::transactions::Waiter;
-use crate::shard::{Env, Hold, Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo, WritePauseReason};
 use crate::slots::SlotSet;
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
@@ -83,7 +83,11 @@ impl Removal {
     /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the stream must not grow.
     fn announce_pending(&mut self, env: &Env, pauses: &Pauses, data: &mut Data) {
         let is_held = |why| pauses.is_held_for(why);
-        if env.role != Role::Primary || [Hold::Failover, Hold::Shutdown, Hold::Reload].into_iter().any(is_held) {
+        if env.role != Role::Primary
+            || [WritePauseReason::Failover, WritePauseReason::Shutdown, WritePauseReason::Reload]
+                .into_iter()
+                .any(is_held)
+        {
             return;
         }
         let own = self.pending.intersection(data.keyspace().slots());
@@ -105,7 +109,7 @@ impl Removal {
     }
 
     /// Returns the pending slots that clients may write to.
-    fn returned_slots(&self, view: &View) -> impl Iterator<Item = u16> {
+    fn writable_pending_slots(&self, view: &View) -> impl Iterator<Item = u16> {
         self.pending.iter().filter(|slot| view.accepts_writes(*slot))
     }
 
@@ -116,7 +120,7 @@ impl Removal {
         // removal ends.
         let own = self.pending.intersection(data.keyspace().slots());
         self.pending = if data.key_count() > 0 { own } else { SlotSet::default() };
-        let next = self.returned_slots(view).chain(self.pending.iter());
+        let next = self.writable_pending_slots(view).chain(self.pending.iter());
         let mut budget = KEYS_REMOVED_PER_STEP;
         for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
             let keys = data.remove_from_slot(slot, budget, env.now_ms);
@@ -174,8 +178,8 @@ pub(crate) async fn await_removal(call: &TaskCall, slot: u16) {
     }
 }
 
-/// `CLUSTER FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background in both
-/// modes.
+/// `CLUSTER_METRICS FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background
+/// in both modes.
 pub(crate) async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let slot = options::slot(args.get(2))?;
@@ -215,8 +219,8 @@ pub(super) async fn flush(call: &TaskCall, slot: u16) -> Result<Out, Error> {
 
 impl ClusterPart {
     /// Returns whether clients may write to a slot that is still being removed.
-    fn has_returned_slots(&self) -> bool {
-        self.removal.returned_slots(&self.view).next().is_some()
+    fn has_writable_pending_slots(&self) -> bool {
+        self.removal.writable_pending_slots(&self.view).next().is_some()
     }
 }
 
@@ -235,7 +239,7 @@ impl Shard {
     /// Requests the lock for the next step, ahead of all later commands. Call this whenever writes to a pending slot
     /// may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
-        if !self.env.shared.long_scripts.is_any_blocking() || self.cluster.has_returned_slots() {
+        if !self.env.shared.long_scripts.is_any_blocking() || self.cluster.has_writable_pending_slots() {
             self.queue_removal_step();
         }
     }
@@ -270,7 +274,7 @@ impl Shard {
                 self.process_key_changes(io, None);
                 io.tick_again();
             }
-            if !may_remove(&self.env, &self.pauses) || !self.cluster.has_returned_slots() {
+            if !may_remove(&self.env, &self.pauses) || !self.cluster.has_writable_pending_slots() {
                 self.cluster.removal.state = State::Unlocked;
                 self.rounds().release_lock(ticket);
             }

@@ -25,7 +25,7 @@ pub(super) enum Redirect {
 
 /// The condition under which a command on a slot is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Served {
+pub(super) enum ServeCondition {
     Always,
     /// The slot is migrating to the given node. The command is served only if all its keys are still here.
     Migrating(NodeIndex),
@@ -43,34 +43,36 @@ pub(super) struct Presence {
     pub crosses_databases: bool,
 }
 
-impl Served {
+impl ServeCondition {
     pub(super) fn check_presence(self, slot: u16, keys: &Presence) -> Result<(), Redirect> {
         match self {
-            Served::Migrating(_) | Served::Importing if keys.crosses_databases => Err(Redirect::TryAgain),
-            Served::Migrating(_) if keys.any_missing && keys.any_present => Err(Redirect::TryAgain),
-            Served::Migrating(target) if keys.any_missing => Err(Redirect::Ask(slot, target)),
-            Served::Importing if keys.any_missing && keys.several => Err(Redirect::TryAgain),
-            Served::Always | Served::Migrating(_) | Served::Importing => Ok(()),
+            ServeCondition::Migrating(_) | ServeCondition::Importing if keys.crosses_databases => {
+                Err(Redirect::TryAgain)
+            }
+            ServeCondition::Migrating(_) if keys.any_missing && keys.any_present => Err(Redirect::TryAgain),
+            ServeCondition::Migrating(target) if keys.any_missing => Err(Redirect::Ask(slot, target)),
+            ServeCondition::Importing if keys.any_missing && keys.several => Err(Redirect::TryAgain),
+            ServeCondition::Always | ServeCondition::Migrating(_) | ServeCondition::Importing => Ok(()),
         }
     }
 }
 
 /// The routing requirements of a command or block: its slot and its kind of access.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Demand {
+pub(super) struct RoutingRequirements {
     pub slot: Option<u16>,
     /// The combined traits of the commands that have keys.
     traits: CombinedFlags,
 }
 
-impl Demand {
-    pub(super) fn of(command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
-        Demand::default().and(command, args)
+impl RoutingRequirements {
+    pub(super) fn of(command: &Command, args: &Args<'_>) -> Result<RoutingRequirements, Redirect> {
+        RoutingRequirements::default().and(command, args)
     }
 
-    pub(super) fn and(mut self, command: &Command, args: &Args<'_>) -> Result<Demand, Redirect> {
+    pub(super) fn and(mut self, command: &Command, args: &Args<'_>) -> Result<RoutingRequirements, Redirect> {
         let (mut names_any, mut crosses) = (false, false);
-        keys::for_each_routed(command, args, |index| {
+        keys::for_each_routing_arg(command, args, |index| {
             let slot = slot_of(args.get(index));
             names_any = true;
             crosses |= *self.slot.get_or_insert(slot) != slot;
@@ -84,7 +86,7 @@ impl Demand {
 
     /// Marks this demand as a write if `traits` has the write flag. For a script, `traits` includes the flags that the
     /// script declares.
-    pub(super) fn with(mut self, traits: CombinedFlags) -> Demand {
+    pub(super) fn with(mut self, traits: CombinedFlags) -> RoutingRequirements {
         if traits.flags().has(Flags::WRITE) && !self.writes() {
             self.traits = self.traits.and(CombinedFlags::of_flags(Flags::WRITE));
         }
@@ -96,7 +98,7 @@ impl Demand {
     }
 
     fn all_have(self, flag: Flags) -> bool {
-        !self.traits.lacking().has(flag)
+        !self.traits.missing_flags().has(flag)
     }
 }
 
@@ -165,8 +167,13 @@ impl View {
     }
 
     /// Makes all routing decisions that do not depend on which keys are present.
-    pub(super) fn check_route(&self, demand: Demand, routing: Routing, config: &Config) -> Result<Served, Redirect> {
-        let Some(slot) = demand.slot.filter(|slot| !self.serves_all(*slot)) else { return Ok(Served::Always) };
+    pub(super) fn check_route(
+        &self,
+        demand: RoutingRequirements,
+        routing: Routing,
+        config: &Config,
+    ) -> Result<ServeCondition, Redirect> {
+        let Some(slot) = demand.slot.filter(|slot| !self.serves_all(*slot)) else { return Ok(ServeCondition::Always) };
         let topology = &*self.topology;
         let owner = topology.owner(slot).ok_or(Redirect::Unassigned)?;
         let is_pubsub = demand.all_have(Flags::PUBSUB);
@@ -187,11 +194,14 @@ impl View {
             return Err(Redirect::Moved(slot, owner));
         }
         if self.is_owned_by_self_or_primary(slot) {
-            return Ok(topology.migrating.get(&slot).map_or(Served::Always, |target| Served::Migrating(*target)));
+            return Ok(topology
+                .migrating
+                .get(&slot)
+                .map_or(ServeCondition::Always, |target| ServeCondition::Migrating(*target)));
         }
         let asks = routing.has(Routing::ASKING) || demand.all_have(Flags::ASKING);
         if asks && topology.importing.contains_key(&slot) {
-            Ok(Served::Importing)
+            Ok(ServeCondition::Importing)
         } else {
             Err(Redirect::Moved(slot, owner))
         }
@@ -220,7 +230,7 @@ impl Redirect {
     /// Returns the error for a command called by a script. It must not look like a redirection, because the script may
     /// already have written.
     #[cold]
-    pub(super) fn in_script(self, command: &str) -> Error {
+    pub(super) fn to_script_error(self, command: &str) -> Error {
         match self {
             Redirect::Moved(..) | Redirect::Ask(..) => {
                 Error::text("ERR Script attempted to access a non local key in a cluster node")

@@ -23,7 +23,7 @@ use crate::types::lazy_free;
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Freed bytes, summed over all shards, at which memory is returned to the operating system.
-const GIVE_BACK_BYTES: i64 = 16 * 1024 * 1024;
+const MEMORY_RELEASE_THRESHOLD_BYTES: i64 = 16 * 1024 * 1024;
 
 /// Entries examined per expiry turn, for each step of `active-expire-effort`.
 const EXPIRE_PER_TURN: usize = 256;
@@ -56,7 +56,7 @@ impl Upkeep {
     /// otherwise delay that.
     pub(crate) fn give_back_memory(&mut self, env: &Env) {
         let used = self.update_peak_memory();
-        let enough = (GIVE_BACK_BYTES / env.shards() as i64).max(used / 4);
+        let enough = (MEMORY_RELEASE_THRESHOLD_BYTES / env.shards() as i64).max(used / 4);
         let is_quiet = self.garbage.is_empty() && lazy_free::is_empty();
         // While a compaction runs, keep the recorded peak. That compaction may already have passed the memory that was
         // just freed, so another one must start after it ends.
@@ -202,14 +202,14 @@ impl Shard {
         memory::peak_bytes();
         // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
         self.clients.trim_spare_buffers();
-        self.batches.shed();
+        self.batches.trim_spare_batches();
         io.free_idle_mailboxes();
         self.data.upkeep.give_back_memory(&self.env);
         self.sweep_clients(io);
-        self.find_hung_up(io);
+        self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);
-        self.data.note_importing(&self.env, &self.pauses);
+        self.data.log_importing_slots_if_due(&self.env, &self.pauses);
         self.scripts.maintain();
         self.migrate_pool.close_timed_out_links(io);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
@@ -223,7 +223,7 @@ impl Shard {
             return false;
         }
         if self.env.role.is_replica() {
-            return self.expire_own(io, now_ms, entries);
+            return self.expire_locally_written_keys(io, now_ms, entries);
         }
         // Follow the locking rules of a read: expire a key that is unlocked or share-locked, but not one whose lock
         // holder may have written it.

@@ -58,7 +58,7 @@ pub(crate) fn policy(config: &Config) -> Policy {
 const OTHER_SHARDS_POLL: Duration = Duration::from_millis(1);
 
 /// The work that remains after one turn of eviction.
-enum Remaining {
+enum RemainingEviction {
     Nothing,
     /// This shard has more to evict.
     More,
@@ -70,9 +70,9 @@ enum Remaining {
 async fn evict_in_turns(core: Rc<Core<Shard>>) {
     loop {
         match core.with(|shard, io| shard.evict_turn(io)) {
-            Remaining::Nothing => return,
-            Remaining::More => core.tasks.turn().await,
-            Remaining::Others => core.tasks.sleep(OTHER_SHARDS_POLL).await,
+            RemainingEviction::Nothing => return,
+            RemainingEviction::More => core.tasks.turn().await,
+            RemainingEviction::Others => core.tasks.sleep(OTHER_SHARDS_POLL).await,
         }
     }
 }
@@ -190,7 +190,7 @@ impl Evictor<'_> {
     /// Returns whether the next remote command must wait, because remote commands have allocated too much since this
     /// shard found memory full.
     #[cold]
-    pub(crate) fn has_filled_memory(&mut self, next: CommandId) -> bool {
+    pub(crate) fn must_delay_remote_command(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
         let waits = grown > OVERSHOOT_BYTES as i64
             && self.env.commands.get(next).flags.has(Flags::DENYOOM)
@@ -281,16 +281,16 @@ impl Evictor<'_> {
     }
 
     /// Decides whether background eviction continues after a turn that evicted `evicted` keys.
-    fn end_turn(&mut self, evicted: usize) -> Remaining {
+    fn end_turn(&mut self, evicted: usize) -> RemainingEviction {
         let wanted = self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates);
         // The remaining evictable keys may be on other shards.
         self.data.eviction.is_wanted |= wanted;
         self.data.eviction.is_on = self.gates.full
             || (wanted && (evicted > 0 || self.gates.locks || self.pauses.is_data_frozen(self.transactions)));
         match self.data.eviction.is_on {
-            false => Remaining::Nothing,
-            true if evicted > 0 => Remaining::More,
-            true => Remaining::Others,
+            false => RemainingEviction::Nothing,
+            true if evicted > 0 => RemainingEviction::More,
+            true => RemainingEviction::Others,
         }
     }
 }
@@ -361,7 +361,7 @@ impl Shard {
     }
 
     /// Runs one bounded step of background eviction.
-    fn evict_turn(&mut self, io: &mut ShardIo) -> Remaining {
+    fn evict_turn(&mut self, io: &mut ShardIo) -> RemainingEviction {
         let mut evicted = 0;
         if self.data.policy.kind != PolicyKind::NoEviction {
             evicted = self.evictor().evict(EVICTIONS_PER_TURN);

@@ -33,7 +33,7 @@ impl Shared {
 
     /// Requests a notification for `shard` when more data is on disk. The caller must then recheck the durable
     /// position.
-    fn awaits_disk(&self, shard: usize) {
+    fn request_fsync_notification(&self, shard: usize) {
         self.of(shard).awaits_disk.store(true, Ordering::SeqCst);
     }
 
@@ -84,19 +84,19 @@ impl Unsaved {
         }
     }
 
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn has_waiting_clients(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Records a write that may affect any key of this shard.
-    pub(crate) fn note_any_key(&mut self, gates: Gates) {
+    pub(crate) fn note_write_to_any_key(&mut self, gates: Gates) {
         if gates.unsaved {
             self.anything = self.open();
         }
     }
 
     /// Returns whether keys lent to another shard may have writes that are not on disk.
-    pub(crate) fn affects(&mut self, env: &Env, claims: &Claims) -> bool {
+    pub(crate) fn may_have_unsynced_writes(&mut self, env: &Env, claims: &Claims) -> bool {
         let below = env.shared.on_disk_below();
         self.advance(below);
         let saved = self.saved;
@@ -140,7 +140,7 @@ impl Unsaved {
         }
         // Every batch that the output can reveal is already closed, on any shard.
         let number = env.shared.sequencer.next();
-        shared.awaits_disk(env.id);
+        shared.request_fsync_notification(env.id);
         if number <= shared.on_disk_below() {
             return Some(out);
         }
@@ -164,7 +164,7 @@ impl Unsaved {
             if self.waiting.is_empty() {
                 return true;
             }
-            env.shared.awaits_disk(env.id);
+            env.shared.request_fsync_notification(env.id);
             if env.shared.on_disk_below() == below {
                 return false;
             }

@@ -6,11 +6,11 @@ use crate::cluster::migration::Note;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::ControlRequest;
 use crate::shard::migration::Report;
-use crate::shard::{Env, Hold, ShardIo, send_to_control};
+use crate::shard::{Env, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::SlotSet;
 
 /// How often the importing slots are logged again, for replicas and files that have started since.
-const NOTE_INTERVAL_MS: u64 = 1000;
+const IMPORT_LOG_INTERVAL_MS: u64 = 1000;
 
 /// The slots that are being imported.
 #[derive(Default)]
@@ -43,18 +43,18 @@ impl Data {
     pub(crate) fn set_importing(&mut self, env: &Env, pauses: &Pauses, slots: SlotSet) {
         self.importing.slots = Some(slots).filter(|slots| !slots.is_empty());
         self.importing.note_at_ms = (env.id == 0).then_some(0);
-        self.note_importing(env, pauses);
+        self.log_importing_slots_if_due(env, pauses);
     }
 
     /// Logs the set of importing slots for replicas and the append-only file, if it is time to do so.
-    pub(super) fn note_importing(&mut self, env: &Env, pauses: &Pauses) {
+    pub(super) fn log_importing_slots_if_due(&mut self, env: &Env, pauses: &Pauses) {
         if self.importing.note_at_ms.is_none_or(|at_ms| at_ms > env.now_ms)
-            || pauses.is_paused_except_for(Hold::Migration)
+            || pauses.is_paused_except_for(WritePauseReason::Migration)
         {
             return;
         }
         let importing = &mut self.importing;
-        importing.note_at_ms = importing.slots.as_ref().map(|_| env.now_ms + NOTE_INTERVAL_MS);
+        importing.note_at_ms = importing.slots.as_ref().map(|_| env.now_ms + IMPORT_LOG_INTERVAL_MS);
         let slots = importing.slots.clone().unwrap_or_default();
         self.log_slot_note(Note::Importing, &slots);
     }

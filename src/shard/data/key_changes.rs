@@ -17,7 +17,7 @@ pub(crate) type Author = (ExecutorId, SocketId);
 
 impl Shard {
     /// Returns whether any key-change hook is active.
-    pub(in crate::shard) fn watches_keys(&self) -> bool {
+    pub(in crate::shard) fn has_key_change_hooks(&self) -> bool {
         !self.transactions.watches().is_empty()
             || self.tracking.watches_keys()
             || !self.transactions.waiters().is_empty()

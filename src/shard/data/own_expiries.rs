@@ -81,7 +81,7 @@ impl OwnExpiries {
     }
 
     /// Returns whether all deadline updates have been sent.
-    pub(crate) fn are_all_sent(&self) -> bool {
+    pub(crate) fn are_all_updates_sent(&self) -> bool {
         self.unsent.is_empty()
     }
 
@@ -116,7 +116,7 @@ impl Shard {
 
     /// Removes up to `most` expired keys that clients wrote on this writable replica. Returns whether there may be
     /// more.
-    pub(super) fn expire_own(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {
+    pub(super) fn expire_locally_written_keys(&mut self, io: &mut ShardIo, now_ms: u64, most: usize) -> bool {
         for _ in 0..most {
             let Some((at_ms, name)) = self.data.own_expiries.first_due(now_ms) else { return false };
             if !self.transactions.lock_table().is_free(lock_key(name.key_hash()), Mode::Exclusive) {

@@ -6,7 +6,7 @@
 //! snapshot. Records that writers force out ahead of the task are queued in the keyspace.
 //!
 //! Invariants
-//! - Unacknowledged bytes stay below [`CREDIT_BYTES`] plus one chunk.
+//! - Unacknowledged bytes stay below [`MAX_UNACKNOWLEDGED_BYTES`] plus one chunk.
 //! - Writers wait while more than [`BACKLOG_BYTES`](crate::keyspace::BACKLOG_BYTES) are queued, but only as long as the
 //!   consumer makes progress ([`CONSUMER_STALL_MS`]). Otherwise they resume, and the snapshot is abandoned when it
 //!   reaches its share of the replica output limit.
@@ -23,7 +23,7 @@ use super::Data;
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::observe::stats::Counters;
-use crate::rdb::frame::{Contents, FrameEncoder};
+use crate::rdb::frame::{BatchMetadata, FrameEncoder};
 use crate::rdb::{Compression, SplitMode};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{CONTROL, Core};
@@ -34,22 +34,22 @@ use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 use crate::snapshot::{Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
-pub(crate) const CREDIT_BYTES: usize = 1 << 20;
+pub(crate) const MAX_UNACKNOWLEDGED_BYTES: usize = 1 << 20;
 
 /// Record bytes serialised per turn: some tens of microseconds of work.
 const TURN_BYTES: usize = 16 << 10;
 
 /// Sleep between turns while commands run, as a multiple of the turn's duration. The snapshot gets an eighth of the
 /// time.
-const REST_TURNS: u32 = 7;
+const SLEEP_TO_WORK_RATIO: u32 = 7;
 
 /// If no command has run for this long, the snapshot task stops sleeping between turns. The value allows for clients
 /// that go unscheduled for a few milliseconds because they share a CPU with the snapshot's reader or with other nodes.
-const IDLE: Duration = Duration::from_millis(10);
+const IDLE_THRESHOLD: Duration = Duration::from_millis(10);
 
 /// Upper limit on the snapshot task's sleep between turns. The sleep is proportional to the turn, which may have been
 /// slow only because the thread was preempted.
-const MAX_REST: Duration = Duration::from_millis(1);
+const MAX_SLEEP: Duration = Duration::from_millis(1);
 
 /// Queued bytes at which the snapshot stops sleeping, because writers are outrunning it.
 const FULL_SPEED_BYTES: usize = BACKLOG_BYTES / 4;
@@ -58,7 +58,7 @@ const FULL_SPEED_BYTES: usize = BACKLOG_BYTES / 4;
 const CONSUMER_STALL_MS: u64 = 300;
 
 /// State of the snapshot being sent.
-struct Sending {
+struct ActiveSnapshot {
     id: u64,
     encoder: Option<FrameEncoder>,
     /// Bytes sent but not yet acknowledged.
@@ -74,16 +74,16 @@ struct Sending {
     counted: SnapshotStats,
 }
 
-impl Sending {
+impl ActiveSnapshot {
     /// Encodes a chunk for the snapshot's consumer, and counts its bytes as unacknowledged.
     fn encode(&mut self, shard: usize, chunk: SnapshotChunk) -> Chunk {
         let SnapshotChunk { db, records, slots, open, bytes } = chunk;
         let data = match &mut self.encoder {
             None => bytes,
-            Some(encoder) => encoder.encode(&Contents { db: db as u16, slots, records }, &bytes),
+            Some(encoder) => encoder.encode(&BatchMetadata { db: db as u16, slots, records }, &bytes),
         };
         self.unacknowledged += data.len();
-        Chunk { db, open, data: Bytes::from(data), ..empty(self.id, shard) }
+        Chunk { db, open, data: Bytes::from(data), ..empty_chunk(self.id, shard) }
     }
 
     /// Adds the snapshot's progress since the last call to the counters.
@@ -98,7 +98,7 @@ impl Sending {
 /// Per-shard snapshot state.
 #[derive(Default)]
 pub(crate) struct Snapshots {
-    sending: Option<Sending>,
+    sending: Option<ActiveSnapshot>,
     /// Snapshots with ids up to this one are aborted.
     pub(super) aborted: Option<u64>,
     /// Duration of the last complete snapshot.
@@ -118,7 +118,7 @@ impl Snapshots {
         debug_assert!(bytes <= sending.unacknowledged);
         sending.unacknowledged = sending.unacknowledged.saturating_sub(bytes);
         sending.granted_ms = now_ms;
-        if sending.unacknowledged < CREDIT_BYTES
+        if sending.unacknowledged < MAX_UNACKNOWLEDGED_BYTES
             && let Some(task) = sending.waiting.take()
         {
             task.send(());
@@ -126,7 +126,7 @@ impl Snapshots {
     }
 
     /// Returns how long the last complete snapshot took.
-    pub(crate) fn last_took_s(&self) -> Option<u64> {
+    pub(crate) fn last_duration_seconds(&self) -> Option<u64> {
         self.last_took_ms.map(|ms| ms / 1000)
     }
 }
@@ -148,7 +148,7 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
         let began = Instant::now();
         match core.with(|shard, io| shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id)) {
             Turn::Again => core.tasks.turn().await,
-            Turn::AfterRest => core.tasks.sleep((began.elapsed() * REST_TURNS).min(MAX_REST)).await,
+            Turn::AfterRest => core.tasks.sleep((began.elapsed() * SLEEP_TO_WORK_RATIO).min(MAX_SLEEP)).await,
             Turn::After(delay) => core.tasks.sleep(delay).await,
             Turn::Wait(credit) => drop(credit.await),
             Turn::Over => return,
@@ -171,7 +171,7 @@ impl Data {
             SnapshotFormat::Frames => (Compression::None, SplitMode::Parts, Some(FrameEncoder::new())),
         };
         self.keyspace.begin_snapshot(compression, pieces, &self.policy, env.now_ms);
-        self.snapshots.sending = Some(Sending {
+        self.snapshots.sending = Some(ActiveSnapshot {
             id,
             encoder,
             unacknowledged: 0,
@@ -197,7 +197,7 @@ impl Data {
         let Some(sending) = self.snapshots.sending.as_mut().filter(|sending| sending.id == id) else {
             return Turn::Over;
         };
-        if sending.unacknowledged >= CREDIT_BYTES {
+        if sending.unacknowledged >= MAX_UNACKNOWLEDGED_BYTES {
             let Some(core) = env.core.upgrade() else { return Turn::Over };
             let (sender, receiver) = core.tasks.oneshot();
             sending.waiting = Some(sender);
@@ -212,7 +212,7 @@ impl Data {
                     (Walk::More, None) => return self.next_turn(gates, metrics),
                     (Walk::Done, None) => {
                         self.snapshots.last_took_ms = Some(env.now_ms.saturating_sub(sending.started_ms));
-                        post_chunk(io, Chunk { last: true, ..empty(id, env.id) });
+                        post_chunk(io, Chunk { last: true, ..empty_chunk(id, env.id) });
                         self.end_snapshot(env, &mut metrics.stats.counters);
                         return Turn::Over;
                     }
@@ -233,7 +233,7 @@ impl Data {
     fn next_turn(&self, gates: Gates, metrics: &Metrics) -> Turn {
         let is_ahead = self.keyspace.queued_bytes() < FULL_SPEED_BYTES && !gates.log_backpressure;
         let idle = metrics.idle_nanoseconds();
-        if is_ahead && idle < IDLE.as_nanos() as u64 { Turn::AfterRest } else { Turn::Again }
+        if is_ahead && idle < IDLE_THRESHOLD.as_nanos() as u64 { Turn::AfterRest } else { Turn::Again }
     }
 
     /// Drops the running snapshot, if any.
@@ -301,6 +301,6 @@ fn post_chunk(io: &mut ShardIo, chunk: Chunk) {
     io.post(CONTROL, Message::Chunk(Box::new(chunk)));
 }
 
-fn empty(id: u64, shard: usize) -> Chunk {
+fn empty_chunk(id: u64, shard: usize) -> Chunk {
     Chunk { id, shard, db: 0, open: false, data: Bytes::new(), last: false }
 }

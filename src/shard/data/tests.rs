@@ -49,12 +49,12 @@ fn the_log_stays_on_while_the_stream_or_an_export_needs_it() {
 fn a_write_is_unsaved_until_its_batch_is_on_disk() {
     let (env, mut unsaved) = (Env::for_tests(), fsync_gate::Unsaved::default());
     let (gates, claims) = (Gates { unsaved: true, ..Gates::default() }, Claims::all(Mode::Shared));
-    assert!(!unsaved.affects(&env, &claims));
-    unsaved.note_any_key(gates);
+    assert!(!unsaved.may_have_unsynced_writes(&env, &claims));
+    unsaved.note_write_to_any_key(gates);
     unsaved.note_closed(gates, 4);
     for (below, is_unsaved) in [(4, true), (5, false)] {
         assert_eq!(env.shared.set_on_disk(below, 1).count(), 0, "no reply waits");
-        assert_eq!(unsaved.affects(&env, &claims), is_unsaved);
+        assert_eq!(unsaved.may_have_unsynced_writes(&env, &claims), is_unsaved);
     }
 }
 

@@ -75,7 +75,7 @@ impl Data {
             // Log removals first: after a SWAPDB they would refer to another database.
             self.log_removals();
             self.log.enter(1, |batch| batch.command(database, args));
-            self.unsaved.note_any_key(gates);
+            self.unsaved.note_write_to_any_key(gates);
         }
     }
 
@@ -124,7 +124,7 @@ impl Data {
     }
 
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
-    pub(crate) fn is_log_behind(&self, env: &Env, gates: &mut Gates) -> bool {
+    pub(crate) fn must_writers_wait_for_log(&self, env: &Env, gates: &mut Gates) -> bool {
         if gates.log_backpressure {
             gates.log_backpressure =
                 env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers(env.now_ms);

@@ -15,7 +15,7 @@ pub(in crate::shard) fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo
     if !client.paused_by.has(PauseReason::OUTBOX) && is_outbox_full(env, io) {
         clients.throttle(client);
     }
-    client.limit_replies();
+    client.pause_if_too_much_in_flight();
 }
 
 /// Resumes throttled clients and held-back batches once the outboxes, the cluster bus and the log have caught up.
@@ -36,7 +36,7 @@ pub(in crate::shard) fn release(
         io.poll_soon();
         return;
     }
-    if data.is_log_behind(env, gates) {
+    if data.must_writers_wait_for_log(env, gates) {
         return;
     }
     // Schedule another tick for the held-back batches. That is unnecessary if they wait for eviction, which schedules
@@ -74,7 +74,7 @@ pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, cl
     } else {
         // The client's queued output cannot be sent until the oldest missing reply arrives, so the shard that owes that
         // reply must not hold back the client's commands.
-        client.output.replies.first_awaited().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
+        client.output.replies.shard_of_oldest_pending_reply().map_or(HeldBackOn::Everywhere, HeldBackOn::NotOn)
     };
     let before = std::mem::replace(&mut client.output.held_back, held);
     let (here, socket) = (env.id, client.socket);

@@ -5,7 +5,7 @@
 //! - Commands from one shard run in arrival order. While any of them wait, that shard's later commands and MULTI blocks
 //!   wait too; other shards' commands pass them.
 //! - As the only exception, a light batch overtakes a queue of only heavy batches, which belong to other clients.
-//! - The commands of a client that is not reading its replies wait separately ([`Unread`]).
+//! - The commands of a client that is not reading its replies wait separately ([`StalledClients`]).
 //!
 //! Check-outs, task questions and the virtual client's commands never wait here, because they arrive only after
 //! everything before them was answered. The queues are bounded by the senders' limits on requests in flight.
@@ -117,11 +117,11 @@ impl HeldBack {
 /// commands can be in flight before the first reply reveals how large the replies are. Running them all would pile up
 /// their replies in memory.
 #[derive(Default)]
-pub(crate) struct Unread {
+pub(crate) struct StalledClients {
     clients: HashMap<(ExecutorId, SocketId), Box<Batch>>,
 }
 
-impl Unread {
+impl StalledClients {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.clients.is_empty()

@@ -221,7 +221,9 @@ impl Shard {
                     .map(|client| client_line(&self.env, self.pubsub.registry(), Some(io), client));
                 self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
             }
-            Notice::TransactionIsStuck(transaction, kind) => self.on_stuck(io, transaction, kind),
+            Notice::TransactionIsStuck(transaction, kind) => {
+                self.on_transaction_blocked_by_script(io, transaction, kind)
+            }
             Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
             Notice::Blocked(requests) => {
                 self.transactions.register_waiter(requests);
@@ -243,7 +245,9 @@ impl Shard {
                 self.monitors.set_count(from, count);
                 self.set_gates();
             }
-            Notice::MonitorLine(line) => self.monitors.show(&self.env, &mut self.clients, &mut self.pubsub, &line),
+            Notice::MonitorLine(line) => {
+                self.monitors.write_to_local_monitors(&self.env, &mut self.clients, &mut self.pubsub, &line)
+            }
             Notice::KeysRead { keys, reader } => {
                 self.tracking.remember_keys(&keys, reader);
                 self.on_tracking_table_grown();

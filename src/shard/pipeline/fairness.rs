@@ -24,7 +24,7 @@ use crate::shard::{Shard, ShardIo};
 
 /// Once this many heavy clients and batches are waiting, together they get as much time as all other work. A smaller
 /// number gets proportionally less time.
-const HEAVY_FOR_EQUAL_TIME: u64 = 4;
+const HEAVY_WAITERS_FOR_EQUAL_SHARE: u64 = 4;
 
 #[derive(Default)]
 pub(crate) struct Fairness {
@@ -154,7 +154,7 @@ impl Shard {
         if !fairness.has_skipped {
             let waiting = (fairness.run_queue.len() + self.batches.held_back_len()) as u64;
             let waited_ns = fairness.waiting_since.map_or(0, |since| self.metrics.nanoseconds_since(since));
-            let share_ns = waited_ns / HEAVY_FOR_EQUAL_TIME * waiting.min(HEAVY_FOR_EQUAL_TIME);
+            let share_ns = waited_ns / HEAVY_WAITERS_FOR_EQUAL_SHARE * waiting.min(HEAVY_WAITERS_FOR_EQUAL_SHARE);
             let slice_ns = fairness.slice_ns.max(share_ns);
             fairness.slice_ns = slice_ns;
             fairness.batches_first ^= true;

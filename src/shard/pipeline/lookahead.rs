@@ -16,21 +16,21 @@ use crate::shard::Env;
 use crate::slots;
 
 /// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.
-pub(crate) const COMMANDS: usize = 16;
+pub(crate) const MAX_LOOKAHEAD_COMMANDS: usize = 16;
 
 /// One command that was parsed ahead.
 #[derive(Default)]
-struct Ahead {
+struct ParsedCommand {
     parser: Parser,
     /// The command's byte range in the input.
     start: usize,
     end: usize,
-    known: Known,
+    known: LookaheadHints,
 }
 
 /// Facts about a command that lookahead has already computed.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Known {
+pub(crate) struct LookaheadHints {
     /// The command that matches the name in the request. The arity is not checked yet.
     pub command: Option<CommandId>,
     /// The slot of the command's key, if the command has exactly one key.
@@ -41,7 +41,7 @@ pub(crate) struct Known {
 
 #[derive(Default)]
 pub(crate) struct Lookahead {
-    commands: [Ahead; COMMANDS],
+    commands: [ParsedCommand; MAX_LOOKAHEAD_COMMANDS],
     count: usize,
     hashes: Vec<KeyHash>,
 }
@@ -89,7 +89,7 @@ impl Lookahead {
 
     /// Returns the arguments of a command parsed from `bytes`, and its precomputed facts.
     #[inline]
-    pub(crate) fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, Known) {
+    pub(crate) fn get<'a>(&'a self, index: usize, bytes: &'a [u8]) -> (Args<'a>, LookaheadHints) {
         let ahead = &self.commands[index];
         (ahead.parser.args(&bytes[ahead.start..]), ahead.known)
     }
@@ -111,14 +111,14 @@ impl Lookahead {
     /// Parses whole commands from the front of `bytes`.
     fn parse(&mut self, bytes: &[u8], limits: &Limits) {
         let mut at = 0;
-        while self.count < COMMANDS {
+        while self.count < MAX_LOOKAHEAD_COMMANDS {
             let ahead = &mut self.commands[self.count];
             match ahead.parser.parse(&bytes[at..], limits) {
                 Ok(Parsed::Command { consumed }) => {
                     ahead.start = at;
                     at += consumed;
                     ahead.end = at;
-                    ahead.known = Known::default();
+                    ahead.known = LookaheadHints::default();
                     self.count += 1;
                 }
                 Ok(Parsed::Nothing { .. } | Parsed::Incomplete | Parsed::Large { .. }) | Err(_) => {

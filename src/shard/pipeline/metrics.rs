@@ -3,8 +3,8 @@
 //! is recorded, and `observe/` stores and formats it.
 //!
 //! Command logs, hot keys, slot statistics and the latency monitor together cost a command one comparison,
-//! [`Metrics::observes`]. While sizes are logged, or hot keys or slots are tracked, it is true for every command. The
-//! same comparison samples commands by time, for the placement of slots and connections.
+//! [`Metrics::charge_and_should_observe`]. While sizes are logged, or hot keys or slots are tracked, it is true for
+//! every command. The same comparison samples commands by time, for the placement of slots and connections.
 
 use std::sync::atomic::Ordering;
 
@@ -202,7 +202,7 @@ impl Metrics {
     /// Subtracts a command's duration from the sampling budget. Returns true if the command must be passed to
     /// [`Metrics::observe`].
     #[inline]
-    pub(crate) fn observes(&mut self, nanoseconds: u64) -> bool {
+    pub(crate) fn charge_and_should_observe(&mut self, nanoseconds: u64) -> bool {
         self.budget_nanoseconds = self.budget_nanoseconds.wrapping_sub_unsigned(nanoseconds);
         self.budget_nanoseconds <= 0
     }
@@ -225,7 +225,7 @@ impl Metrics {
         response: &Response,
     ) {
         self.record(id, response);
-        if self.observes(response.nanoseconds) {
+        if self.charge_and_should_observe(response.nanoseconds) {
             self.observe(env, client, id, args, response.nanoseconds, response.reply_bytes as usize);
         }
         clients.mark_for_flush(client);
@@ -301,7 +301,7 @@ impl Metrics {
 
     /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
     /// time. Slots may repeat.
-    pub(crate) fn take_heat(&mut self) -> Vec<(u16, u32)> {
+    pub(crate) fn take_slot_load_samples(&mut self) -> Vec<(u16, u32)> {
         // Keep the buffer, so that sampling does not allocate.
         let heat = self.heat.clone();
         self.heat.clear();
@@ -328,7 +328,7 @@ impl Metrics {
 
 fn first_slot(command: &Command, args: &Args<'_>) -> Option<u16> {
     let mut first = None;
-    keys::for_each_routed(command, args, |index| first = first.or(Some(index)));
+    keys::for_each_routing_arg(command, args, |index| first = first.or(Some(index)));
     first.and_then(|index| args.opt(index)).map(slot_of)
 }
 

@@ -22,7 +22,7 @@ mod route;
 mod run;
 
 use call::Route;
-use lookahead::{Known, Lookahead};
+use lookahead::{Lookahead, LookaheadHints};
 
 use super::scripts::Scripts;
 use crate::commands::Command;
@@ -38,7 +38,7 @@ pub(in crate::shard) struct Request<'a> {
     pub id: CommandId,
     pub command: &'a Command,
     pub args: &'a Args<'a>,
-    pub known: Known,
+    pub known: LookaheadHints,
 }
 
 impl Request<'_> {

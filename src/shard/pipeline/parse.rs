@@ -3,7 +3,7 @@
 //! Sets the limits `proto-max-bulk-len` and `proto-inline-max-size` for the parser, `resp/parser/mod.rs`.
 
 use super::Step;
-use super::lookahead::Known;
+use super::lookahead::LookaheadHints;
 use crate::base::clock;
 use crate::commands::Error;
 use crate::config::Config;
@@ -24,7 +24,7 @@ enum Stop {
 /// The limits that end a client's turn.
 #[derive(Clone, Copy)]
 struct Turn {
-    /// The value of [`Client::written_bytes`] beyond which the turn ends.
+    /// The value of [`Client::buffered_output_bytes`] beyond which the turn ends.
     enough_bytes: usize,
     /// Deadline in clock ticks; `u64::MAX` for a light client.
     slice_end: u64,
@@ -91,7 +91,7 @@ impl Shard {
             client.output.pipeline_began_ms = None;
         }
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
-        let turn = Turn { enough_bytes: client.written_bytes() + OUTPUT_PER_TURN_BYTES, slice_end };
+        let turn = Turn { enough_bytes: client.buffered_output_bytes() + OUTPUT_PER_TURN_BYTES, slice_end };
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
         let nanoseconds = self.metrics.nanoseconds_since(began);
         connection.client.traffic.usage.add(nanoseconds);
@@ -155,7 +155,7 @@ impl Shard {
                     }
                 }
             };
-            match self.execute(io, client, &parser.args(rest), Known::default()) {
+            match self.execute(io, client, &parser.args(rest), LookaheadHints::default()) {
                 Step::Done | Step::Queued => {
                     at += length;
                     parser.reset();
@@ -187,7 +187,7 @@ impl Shard {
         let (mut length, mut count) = (0, 0);
         while count < ahead.len()
             && !client.paused_by.any()
-            && client.written_bytes() <= turn.enough_bytes
+            && client.buffered_output_bytes() <= turn.enough_bytes
             && self.metrics.command_began() <= turn.slice_end
         {
             let (args, known) = ahead.get(count, bytes);
@@ -208,8 +208,8 @@ impl Shard {
 #[inline]
 fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, enough: usize) {
     // Local replies also queue up after a pending reply from another shard.
-    client.limit_replies();
-    if (commands >= COMMANDS_PER_TURN || client.written_bytes() > enough) && !client.paused_by.any() {
+    client.pause_if_too_much_in_flight();
+    if (commands >= COMMANDS_PER_TURN || client.buffered_output_bytes() > enough) && !client.paused_by.any() {
         client.paused_by.add(PauseReason::TURN);
         clients.schedule(client.socket);
     }

@@ -4,19 +4,25 @@
 //! `clients/output.rs` sends them at the end of the tick.
 
 use super::Step;
-use super::lookahead::Known;
+use super::lookahead::LookaheadHints;
 use crate::commands::Error;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::CommandId;
 use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::transactions::multi::{aborted_by, forget_block};
+use crate::shard::transactions::multi::{execabort_error_for, forget_block};
 use crate::shard::{Shard, ShardIo};
 
 impl Shard {
     /// Executes a parsed command in the client's reply mode.
     #[inline]
-    pub(super) fn execute(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, known: Known) -> Step {
+    pub(super) fn execute(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        args: &Args<'_>,
+        known: LookaheadHints,
+    ) -> Step {
         if client.session.reply_mode == ReplyMode::On {
             return self.check_and_execute(io, client, args, known);
         }
@@ -32,7 +38,7 @@ impl Shard {
             client.session.reply_mode = ReplyMode::On;
         }
         client.output.muted = true;
-        let step = self.check_and_execute(io, client, args, Known::default());
+        let step = self.check_and_execute(io, client, args, LookaheadHints::default());
         // CLIENT REPLY ON does reply, and so does RESET if replies were off.
         if client.output.muted {
             client.drop_reply(start);
@@ -87,14 +93,14 @@ impl Shard {
         id: Option<CommandId>,
         error: &Error,
     ) {
-        client.session.end_asking();
+        client.session.clear_asking_flag();
         if let Some(multi) = &mut client.block.queued {
             multi.fail();
         }
         if id == Some(self.dispatch.exec_id) {
             forget_block(&mut self.batches, client);
             self.unwatch(io, client);
-            let error = aborted_by(error);
+            let error = execabort_error_for(error);
             return self.clients.reply_error(&mut self.metrics.stats, client, &error);
         }
         self.clients.reply_error(&mut self.metrics.stats, client, error);

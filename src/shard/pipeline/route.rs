@@ -9,13 +9,13 @@ use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::client::Client;
 use crate::shard::limits::OUTBOX_BATCHES;
-use crate::shard::mesh::batches::Gathered;
-use crate::shard::transactions::multi::NOT_IN_BLOCK;
+use crate::shard::mesh::batches::BatchFill;
+use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::slots;
 
 /// Where a command's keys are, for routing.
-enum Location {
+enum KeyLocation {
     /// The keys are on this shard, or the command has no keys.
     Here,
     There(usize),
@@ -65,7 +65,7 @@ impl Shard {
         let Request { id, command, args, .. } = *request;
         if client.session.modes.in_multi && !bypasses_multi_queue(command) {
             let outcome = if command.flags.has(Flags::NO_MULTI) {
-                Err(NOT_IN_BLOCK)
+                Err(NOT_ALLOWED_IN_MULTI_ERROR)
             } else {
                 self.enqueue(client, id, command, args)
             };
@@ -94,23 +94,23 @@ impl Shard {
         let is_locked =
             || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace().hasher());
         match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
-            Location::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
-            Location::Here => self.execute_here(io, client, call, args),
-            Location::There(shard) => {
+            KeyLocation::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
+            KeyLocation::Here => self.execute_here(io, client, call, args),
+            KeyLocation::There(shard) => {
                 let counters = &mut self.metrics.stats.counters;
                 counters.remote_commands_sent += 1;
-                if self.batches.gather(shard, client, call, args, slot) == Gathered::Full {
+                if self.batches.gather(shard, client, call, args, slot) == BatchFill::Full {
                     self.batches.post(counters, io, shard);
                 }
                 if io.outbox_len(shard) > OUTBOX_BATCHES {
                     self.clients.throttle(client);
                 }
-                client.limit_replies();
+                client.pause_if_too_much_in_flight();
             }
-            Location::Many => return self.execute_cross_shard(io, client, call, args),
-            Location::Elsewhere => self.sort_across_shards(client, call.id, args),
-            Location::Blocks if self.gates.locks => return self.execute_cross_shard(io, client, call, args),
-            Location::Blocks => {
+            KeyLocation::Many => return self.execute_cross_shard(io, client, call, args),
+            KeyLocation::Elsewhere => self.sort_across_shards(client, call.id, args),
+            KeyLocation::Blocks if self.gates.locks => return self.execute_cross_shard(io, client, call, args),
+            KeyLocation::Blocks => {
                 let call = Call { blocks: true, ..*call };
                 self.execute_blocking(io, client, &call, args);
             }
@@ -128,19 +128,19 @@ fn locate(
     id: CommandId,
     args: &Args<'_>,
     slot: Option<u16>,
-) -> Location {
+) -> KeyLocation {
     let slots = &env.slots;
     if slots.shard_count() == 1 {
-        return if matches!(dispatch.route(id), Route::Blocking) { Location::Blocks } else { Location::Here };
+        return if matches!(dispatch.route(id), Route::Blocking) { KeyLocation::Blocks } else { KeyLocation::Here };
     }
-    let at = |shard: usize| if shard == env.id { Location::Here } else { Location::There(shard) };
+    let at = |shard: usize| if shard == env.id { KeyLocation::Here } else { KeyLocation::There(shard) };
     match dispatch.route(id) {
-        Route::Keyless => Location::Here,
+        Route::Keyless => KeyLocation::Here,
         Route::One(index) => {
             let slot = slot.unwrap_or_else(|| slots::slot_of(args.get(index.into())));
             at(slots.shard_of(slot))
         }
-        Route::Many if uses_pattern_keys(env.commands.get(id).name, args) => Location::Elsewhere,
+        Route::Many if uses_pattern_keys(env.commands.get(id).name, args) => KeyLocation::Elsewhere,
         route @ (Route::Many | Route::Blocking) => {
             let mut first = None;
             let (mut several, mut first_slot, mut several_slots) = (false, None, false);
@@ -156,14 +156,14 @@ fn locate(
             });
             counters.coordinated_commands += u64::from(several_slots);
             match (found, several) {
-                (Ok(()), true) => Location::Many,
+                (Ok(()), true) => KeyLocation::Many,
                 // A command may block only on its client's shard.
-                (Ok(()), false) if matches!(route, Route::Blocking) => match first.map_or(Location::Here, at) {
-                    Location::There(_) => Location::Many,
-                    _ => Location::Blocks,
+                (Ok(()), false) if matches!(route, Route::Blocking) => match first.map_or(KeyLocation::Here, at) {
+                    KeyLocation::There(_) => KeyLocation::Many,
+                    _ => KeyLocation::Blocks,
                 },
                 // If the keys cannot be extracted, the handler reports the error.
-                (Ok(()), false) | (Err(_), _) => first.map_or(Location::Here, at),
+                (Ok(()), false) | (Err(_), _) => first.map_or(KeyLocation::Here, at),
             }
         }
     }

@@ -69,7 +69,7 @@ impl Monitors {
     pub(crate) fn send(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, io: &mut ShardIo, line: &Out) {
         for shard in (0..env.shards()).filter(|shard| self.everywhere[*shard] > 0) {
             if shard == env.id {
-                self.show(env, clients, pubsub, line);
+                self.write_to_local_monitors(env, clients, pubsub, line);
             } else {
                 post_notice(io, shard, Notice::MonitorLine(Out::from(line.buf.clone())));
             }
@@ -78,7 +78,13 @@ impl Monitors {
 
     /// Writes a line to this shard's monitors. The client whose command is running is temporarily out of the connection
     /// table, and gets its line separately.
-    pub(crate) fn show(&self, env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub, line: &Out) {
+    pub(crate) fn write_to_local_monitors(
+        &self,
+        env: &Env,
+        clients: &mut ClientTable,
+        pubsub: &mut PubSub,
+        line: &Out,
+    ) {
         for &socket in &self.here {
             clients.with_client(socket, |clients, client| write_monitor_line(env, clients, pubsub, client, line));
         }

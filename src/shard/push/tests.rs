@@ -25,7 +25,7 @@ use crate::tracking::{Place, Reader, Settings};
 const SOCKET: SocketId = SocketId { index: 0, generation: 0 };
 
 /// Returns the environment and the I/O of the only shard of a node, and a table with one RESP3 client.
-fn one_client() -> (Env, ShardIo, ClientTable) {
+fn setup_with_one_client() -> (Env, ShardIo, ClientTable) {
     let (config, shared) = (Config::default(), Shared::new(1, String::new(), mpsc::channel().0));
     let session = Session::new(&Users::new(&config.requirepass));
     let mut client = Client::new(1, SOCKET, Endpoints { peer: None, local: None }, None, session, 0);
@@ -43,7 +43,7 @@ fn take_output(clients: &mut ClientTable) -> String {
 
 #[test]
 fn a_message_to_the_running_client_follows_its_reply() {
-    let (env, mut io, mut clients) = one_client();
+    let (env, mut io, mut clients) = setup_with_one_client();
     let (mut pubsub, mut slot_stats) = (PubSub::new(0), SlotStats::default());
     pubsub.set_shards(1);
     clients.with_client(SOCKET, |clients, client| {
@@ -59,7 +59,7 @@ fn a_message_to_the_running_client_follows_its_reply() {
 
 #[test]
 fn a_read_is_invalidated_once() {
-    let (env, mut io, mut clients) = one_client();
+    let (env, mut io, mut clients) = setup_with_one_client();
     let mut tracking = Tracking::new(1);
     tracking.set_shards(1);
     clients.with_client(SOCKET, |_, client| tracking.enable(&env, &mut io, client, Settings::default()));
@@ -74,13 +74,13 @@ fn a_read_is_invalidated_once() {
 
 #[test]
 fn a_monitor_gets_each_line_once_until_it_is_removed() {
-    let (env, _, mut clients) = one_client();
+    let (env, _, mut clients) = setup_with_one_client();
     let (mut monitors, mut pubsub, line) = (Monitors::default(), PubSub::new(0), Out::from(b"+line\r\n".to_vec()));
     for is_new in [true, false] {
         assert_eq!(clients.with_client(SOCKET, |_, client| monitors.add(client)), Some(is_new));
     }
-    monitors.show(&env, &mut clients, &mut pubsub, &line);
+    monitors.write_to_local_monitors(&env, &mut clients, &mut pubsub, &line);
     assert_eq!(clients.with_client(SOCKET, |_, client| monitors.remove(client)), Some(true));
-    monitors.show(&env, &mut clients, &mut pubsub, &line);
+    monitors.write_to_local_monitors(&env, &mut clients, &mut pubsub, &line);
     assert_eq!(take_output(&mut clients), "+line\r\n");
 }

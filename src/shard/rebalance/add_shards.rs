@@ -26,7 +26,7 @@ use crate::shard::control::ControlRequest;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::mesh::tasks::{ask, ask_control};
 use crate::shard::role::Role;
-use crate::shard::{Hold, Message, Notice, Shard, ShardIo, data};
+use crate::shard::{Message, Notice, Shard, ShardIo, WritePauseReason, data};
 use crate::slots::{SlotMap, Topology};
 use crate::tracking::Mode;
 
@@ -157,7 +157,7 @@ impl Shard {
             role: self.env.role,
             primary: self.replication.primary.clone(),
             data: self.data.settings(),
-            is_shutting_down: self.pauses.is_held_for(Hold::Shutdown),
+            is_shutting_down: self.pauses.is_held_for(WritePauseReason::Shutdown),
             topology: self.cluster.topology().clone(),
             hot_keys: self.metrics.hot_keys().map(|hot_keys| hot_keys.for_another_shard(random_u64())),
             scripts_may_debug: self.scripts.may_debug,
@@ -174,6 +174,6 @@ impl Shard {
         self.metrics.set_hot_keys(state.hot_keys);
         self.take_topology(io, state.topology);
         self.set_role(state.role);
-        self.hold_writes(Hold::Shutdown, state.is_shutting_down);
+        self.hold_writes(WritePauseReason::Shutdown, state.is_shutting_down);
     }
 }

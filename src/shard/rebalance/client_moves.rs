@@ -35,7 +35,7 @@ const REQUEST_OVERHEAD_US: f64 = 20.0;
 
 /// Per-shard state of connection moves.
 #[derive(Default)]
-pub(crate) struct Moves {
+pub(crate) struct ClientMoves {
     /// The moves in progress, one for each client with [`PauseReason::MOVING`].
     departures: Vec<Departure>,
     /// The slot map seen by the last placement round. Records of which shard owns a client's keys are invalid if they
@@ -44,7 +44,7 @@ pub(crate) struct Moves {
     slots_since_ms: u64,
 }
 
-impl Moves {
+impl ClientMoves {
     #[inline]
     pub(crate) fn has_pending(&self) -> bool {
         !self.departures.is_empty()
@@ -68,7 +68,7 @@ impl Moves {
         let counts = (0..busy.len()).map(|shard| env.shared.of(shard).clients.load(Ordering::Relaxed));
         let shard_states: Vec<_> =
             busy.iter().zip(counts).map(|(&busy, connections)| ShardLoad { busy, connections }).collect();
-        let candidates = self.weigh_clients(env, clients, io, shard_states.get(env.id));
+        let candidates = self.estimate_client_loads(env, clients, io, shard_states.get(env.id));
         for (socket, to) in placement::plan(env.id, &shard_states, candidates) {
             self.begin(env, clients, fairness, io, socket, to);
         }
@@ -80,14 +80,14 @@ impl Moves {
         if others.is_empty() {
             return;
         }
-        let movable = clients.iter().filter(|connection| may_begin(io, connection, env.now_ms));
+        let movable = clients.iter().filter(|connection| may_begin_move(io, connection, env.now_ms));
         for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
             self.begin(env, clients, fairness, io, socket, others[random_u64() as usize % others.len()]);
         }
     }
 
     /// Estimates the load of the next [`CLIENTS_WEIGHED_PER_ROUND`] clients, and returns those that can move.
-    fn weigh_clients(
+    fn estimate_client_loads(
         &self,
         env: &Env,
         clients: &mut ClientTable,
@@ -96,7 +96,7 @@ impl Moves {
     ) -> Vec<Candidate<SocketId>> {
         let now_ms = env.now_ms;
         let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
-        for connection in clients.next_to_weigh(CLIENTS_WEIGHED_PER_ROUND) {
+        for connection in clients.next_for_load_estimate(CLIENTS_WEIGHED_PER_ROUND) {
             let client = &mut connection.client;
             if client.placement.weighed_ms < self.slots_since_ms {
                 client.placement.affinity.take();
@@ -109,7 +109,7 @@ impl Moves {
             };
             weighed += 1;
             total += candidate.load;
-            if may_begin(io, connection, now_ms) {
+            if may_begin_move(io, connection, now_ms) {
                 candidates.push(candidate);
             }
         }
@@ -166,12 +166,12 @@ pub(crate) struct MovedClient {
 /// Mutual exclusion between connection moves and queries over all clients. Moves and queries each have a counter, and
 /// each increments its own counter before it reads the other.
 #[derive(Default)]
-pub(crate) struct Transit {
+pub(crate) struct MoveExclusion {
     clients: Arc<AtomicUsize>,
     holds: Arc<AtomicUsize>,
 }
 
-impl Transit {
+impl MoveExclusion {
     fn enter(&self) -> Option<CountGuard> {
         let is_open = || self.holds.load(Ordering::SeqCst) == 0;
         is_open().then(|| CountGuard::new(&self.clients)).filter(|_| is_open())
@@ -303,7 +303,7 @@ fn take_load(client: &mut Client, now_ms: u64) -> f64 {
     (f64::from(placement.sampled_us.take()) + overhead_us) / (now_ms.saturating_sub(since_ms).max(1) as f64 * 1000.0)
 }
 
-fn may_begin(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
+fn may_begin_move(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
     let client = &connection.client;
     let reads_slowly = client.output.sending_bytes > 0
         && client.paused_by.has(PauseReason::OUTPUT)

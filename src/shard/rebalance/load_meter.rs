@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::balance::{LoadMetrics, WARM};
+use crate::balance::{LoadMetrics, MIN_CPUS_FOR_BALANCING};
 use crate::base::sys;
 use crate::observe::stats::Counters;
 use crate::session::client::{Connection, PauseReason};
@@ -15,7 +15,7 @@ use crate::shard::{Env, ShardIo};
 
 /// The longest time that a busy executor is assumed to sleep, in seconds. Any further time that is unaccounted for is
 /// attributed to interrupts or the hypervisor.
-const LONGEST_SLEEP: f64 = 1e-3;
+const MAX_BUSY_SLEEP_SECONDS: f64 = 1e-3;
 /// CPU share below which a shard's connections are not inspected.
 const IDLE_CPU_SHARE: f64 = 0.01;
 
@@ -60,7 +60,7 @@ impl LoadMeter {
         let rate = |counter: fn(&Counters) -> u64| per_second(counter(&now.counters), counter(&last.counters));
         let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);
         let parks = per_second(now.parks, last.parks);
-        let missing = if busy > WARM { 1.0 - busy - parks * LONGEST_SLEEP } else { 0.0 };
+        let missing = if busy > MIN_CPUS_FOR_BALANCING { 1.0 - busy - parks * MAX_BUSY_SLEEP_SECONDS } else { 0.0 };
         let (clients, queued) = if busy > IDLE_CPU_SHARE { count_clients(env, clients, elapsed) } else { (0.0, 0.0) };
         LoadMetrics {
             busy,

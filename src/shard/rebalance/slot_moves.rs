@@ -141,9 +141,10 @@ impl Shard {
             return Some(Obstacle::Snapshot);
         }
         let (kept_commands_stay, calls) = match step {
-            Step::Move(next) => {
-                (self.batches.kept().all(|batch| keys_stay(&self.env, batch, next)), self.slot_moves.routed_calls)
-            }
+            Step::Move(next) => (
+                self.batches.batches_of_stalled_clients().all(|batch| keys_stay_on_their_shard(&self.env, batch, next)),
+                self.slot_moves.routed_calls,
+            ),
             // Any command task may be halfway through a broadcast to all shards, so count all of them.
             Step::AddShards => (true, self.slot_moves.calls),
         };
@@ -157,7 +158,7 @@ impl Shard {
             && self.batches.is_idle()
             && self.scripts.is_idle()
             && !self.cluster.removal.is_running()
-            && self.data.own_expiries().are_all_sent()
+            && self.data.own_expiries().are_all_updates_sent()
             && calls == 0;
         (!is_idle).then_some(Obstacle::Commands)
     }
@@ -213,7 +214,7 @@ pub(super) fn longest_step(env: &Env, data: &Data, tracked_keys: usize, target: 
 }
 
 /// Returns whether all keys of a batch stay on their shard under the new map.
-fn keys_stay(env: &Env, batch: &Batch, next: &SlotMap) -> bool {
+fn keys_stay_on_their_shard(env: &Env, batch: &Batch, next: &SlotMap) -> bool {
     let mut stays = true;
     for request in &batch.requests {
         for_each_claim(env.commands.get(request.command), &batch.args(request), 0, |_, key, _| {

@@ -30,7 +30,7 @@ impl Applier {
     /// Reports the virtual client's errors, and its completion, to the control executor.
     pub(crate) fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
-        for error in errors(&client.output.ready) {
+        for error in error_replies(&client.output.ready) {
             // The error belongs to the last command, because at most one cross-shard command finishes per tick. All
             // errors of a block are reported under its last command.
             let command =
@@ -79,7 +79,7 @@ impl Shard {
 }
 
 /// Returns the errors among RESP2 replies.
-fn errors(replies: &Out) -> impl Iterator<Item = &[u8]> {
+fn error_replies(replies: &Out) -> impl Iterator<Item = &[u8]> {
     let mut rest = &replies.buf[..];
     std::iter::from_fn(move || {
         loop {
@@ -109,11 +109,11 @@ mod tests {
     use crate::resp::{ATTACH_MIN_BYTES, Proto, Writer};
 
     fn error(replies: &[u8]) -> Option<Vec<u8>> {
-        errors(&Out::from(replies.to_vec())).next().map(<[u8]>::to_vec)
+        error_replies(&Out::from(replies.to_vec())).next().map(<[u8]>::to_vec)
     }
 
     #[test]
-    fn finds_errors_and_nothing_that_looks_like_one() {
+    fn finds_error_replies_and_ignores_error_like_data() {
         assert_eq!(error(b"+OK\r\n:1\r\n"), None);
         assert_eq!(error(b"$7\r\na\r\n-ERR\r\n$-1\r\n*2\r\n:1\r\n+OK\r\n"), None);
         assert_eq!(error(b"$-1\r\n*2\r\n:1\r\n-ERR no\r\n+OK\r\n"), Some(b"ERR no".to_vec()));
@@ -125,8 +125,8 @@ mod tests {
         let mut writer = Writer::new(&mut out, Proto::Resp2);
         writer.bulk_shared(&vec![b'v'; 2 * ATTACH_MIN_BYTES].into());
         writer.bulk(b"\r\n-ERR\r\n");
-        assert_eq!(errors(&out).next(), None);
+        assert_eq!(error_replies(&out).next(), None);
         Writer::new(&mut out, Proto::Resp2).error(b"ERR no");
-        assert_eq!(errors(&out).next(), Some(&b"ERR no"[..]));
+        assert_eq!(error_replies(&out).next(), Some(&b"ERR no"[..]));
     }
 }

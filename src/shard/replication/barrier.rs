@@ -16,7 +16,7 @@ use crate::shard::limits::BUSY_RETRY;
 use crate::shard::mesh::tasks::on_all;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
-use crate::shard::{Env, Hold, Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
@@ -37,7 +37,7 @@ pub(crate) enum BarrierWork {
     LogForExport(bool),
     /// Pause or resume writing clients.
     HoldWrites {
-        why: Hold,
+        why: WritePauseReason,
         hold: bool,
     },
     /// Start loading a snapshot from the primary. With `flushes`, delete the current data first.
@@ -62,7 +62,7 @@ pub(crate) enum BarrierWork {
 
 /// Runs `work` on every shard at one logical moment: no write is half done, and each log batch is entirely before
 /// or after it.
-pub(super) fn pass(env: &Env, work: BarrierWork) {
+pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
     let Some((core, tasks)) = env.executor() else {
         return; // the executor is stopping
     };
@@ -70,7 +70,7 @@ pub(super) fn pass(env: &Env, work: BarrierWork) {
         // An endless script must not prevent shutdown. Ignoring the script is safe, because none of its writes is in
         // the log.
         let locked = match work {
-            BarrierWork::HoldWrites { why: Hold::Shutdown, .. } => lock_all_unless_busy(&core).await,
+            BarrierWork::HoldWrites { why: WritePauseReason::Shutdown, .. } => lock_all_unless_busy(&core).await,
             _ => lock_all(&core).await.map(Ok),
         };
         let Some(lock) = locked else { return };

@@ -50,7 +50,7 @@ impl LateReads {
     }
 
     /// Parks the client and returns true if its read must wait for stream input that has already arrived.
-    pub(crate) fn waits_for_stream(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
+    pub(crate) fn park_if_stream_has_input(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client) -> bool {
         self.reads_this_tick += 1;
         if !self.due || client.session.modes.from_primary {
             return false;

@@ -14,8 +14,8 @@ use crate::shard::control::{Acknowledged, ClusterControl, ControlRequest};
 use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
-use crate::shard::transactions::blocking::note_wait;
-use crate::shard::{Env, Hold, Shard, ShardIo, send_to_control};
+use crate::shard::transactions::blocking::record_wait_number;
+use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
@@ -116,7 +116,7 @@ impl CutStats {
 impl Shard {
     pub(in crate::shard) fn on_order(&mut self, io: &mut ShardIo, order: Order) {
         match order {
-            Order::HoldWritesForShutdown => self.hold_writes(Hold::Shutdown, true),
+            Order::HoldWritesForShutdown => self.hold_writes(WritePauseReason::Shutdown, true),
             Order::ShutDown => self.shut_down(io),
             // The shard rechecks after every message anyway.
             Order::Wake => {}
@@ -145,10 +145,10 @@ impl Shard {
             }
             Order::DropSlots(slots) => self.begin_removal(io, &slots),
             Order::BusMessages(messages) => self.on_bus_messages(io, &messages),
-            Order::WaitBegun { who, number } => note_wait(&mut self.clients, io, who, number),
+            Order::WaitBegun { who, number } => record_wait_number(&mut self.clients, io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
-            Order::PassBarrier(work) => barrier::pass(&self.env, work),
+            Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
             Order::LookForSentinels => {

@@ -9,7 +9,7 @@ use crate::shard::Env;
 use crate::shard::role::Role;
 
 /// Substrings of error messages that report a missing feature or a limit of this node.
-const UNSUPPORTED: [&str; 19] = [
+const UNSUPPORTED_ERROR_FRAGMENTS: [&str; 19] = [
     "ERR syntax error",
     "ERR unknown ",
     "ERR Unsupported option",
@@ -32,7 +32,8 @@ const UNSUPPORTED: [&str; 19] = [
 ];
 
 /// Substrings of Lua's error messages for a missing library or function, and for exhausted memory.
-const UNSUPPORTED_IN_LUA: [&str; 3] = ["nonexistent global variable", "attempt to call", "not enough memory"];
+const UNSUPPORTED_LUA_ERROR_FRAGMENTS: [&str; 3] =
+    ["nonexistent global variable", "attempt to call", "not enough memory"];
 
 fn contains_any(error: &[u8], parts: &[&str]) -> bool {
     let error = String::from_utf8_lossy(error);
@@ -42,7 +43,7 @@ fn contains_any(error: &[u8], parts: &[&str]) -> bool {
 /// Returns whether this error can be caused by the data, as opposed to a missing feature or a limit.
 #[cold]
 pub(crate) fn may_depend_on_data(error: &[u8]) -> bool {
-    !contains_any(error, &UNSUPPORTED)
+    !contains_any(error, &UNSUPPORTED_ERROR_FRAGMENTS)
 }
 
 impl Replication {
@@ -64,8 +65,8 @@ impl Replication {
             return;
         }
         let own_error = reply.buf.strip_prefix(b"-");
-        let own_error =
-            own_error.filter(|error| !may_depend_on_data(error) || contains_any(error, &UNSUPPORTED_IN_LUA));
+        let own_error = own_error
+            .filter(|error| !may_depend_on_data(error) || contains_any(error, &UNSUPPORTED_LUA_ERROR_FRAGMENTS));
         let error = self.failed_script_call.take().or_else(|| Some(own_error?.trim_ascii_end().to_vec()));
         reply.clear();
         let mut writer = Writer::new(reply, Proto::Resp2);

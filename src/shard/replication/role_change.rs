@@ -15,14 +15,14 @@ use crate::shard::mesh::tasks::{TaskCall, ask_control};
 use crate::shard::server::reconfigure;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
-const WITH_KEYS: Error =
+const REPLICAOF_HOLDS_LOCKS_ERROR: Error =
     Error::text("ERR the role of the node cannot change in a transaction that also has commands over keys");
 
 /// Runs REPLICAOF. Returns whether anything changed.
 pub(crate) async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Result<bool, Error> {
     if call.here(|shard, _| holds_locks(&mut shard.clients, call.socket)) {
         // The role change locks all keys, so it would deadlock on the locks of the client's own block.
-        return Err(WITH_KEYS);
+        return Err(REPLICAOF_HOLDS_LOCKS_ERROR);
     }
     Ok(change_role(&call.core, target).await)
 }

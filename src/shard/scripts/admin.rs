@@ -15,7 +15,7 @@ use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::transactions::busy::ScriptKind;
 use crate::transaction::locks::Mode;
 
-const NOT_BUSY: Error = Error::text("NOTBUSY No scripts in execution right now.");
+const NOT_BUSY_ERROR: Error = Error::text("NOTBUSY No scripts in execution right now.");
 
 impl Shard {
     pub(in crate::shard) fn script_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
@@ -89,7 +89,7 @@ async fn kill(call: Rc<TaskCall>, kind: ScriptKind) -> Result<Out, Error> {
         }
         outcomes
     });
-    outcomes.await.into_iter().flatten().reduce(Result::or).unwrap_or(Err(NOT_BUSY))?;
+    outcomes.await.into_iter().flatten().reduce(Result::or).unwrap_or(Err(NOT_BUSY_ERROR))?;
     call.ok()
 }
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::footprint::{Effect, Footprint};
 use super::invocation::Invocation;
-use super::rules::{ARITY, NOT_ALLOWED, Rules};
+use super::rules::{COMMAND_NOT_ALLOWED_ERROR, Rules, WRONG_ARITY_ERROR};
 use super::{Attempt, Need};
 use crate::acl::Denial;
 use crate::base::clock;
@@ -33,7 +33,7 @@ use crate::shard::push::pubsub::PubSub;
 use crate::shard::{Env, Shard, ShardIo, server};
 use crate::tracking::Reader;
 
-const UNKNOWN: Error = Error::text("ERR Unknown Redis command called from script");
+const UNKNOWN_COMMAND_ERROR: Error = Error::text("ERR Unknown Redis command called from script");
 const REPLY_TOO_LARGE: Error =
     Error::text("ERR the reply is larger than script-max-memory or client-output-buffer-limit allows");
 
@@ -102,7 +102,7 @@ impl Shard {
         call: &mut ScriptCall<'_>,
     ) -> Result<u64, Need> {
         let Some(id) = self.env.commands.lookup(&call.args) else {
-            return Ok(fail_call(&mut self.metrics, call, &UNKNOWN));
+            return Ok(fail_call(&mut self.metrics, call, &UNKNOWN_COMMAND_ERROR));
         };
         let command = self.env.commands.get(id);
         let rules = Rules::new(&self.env, &self.gates, invocation);
@@ -115,7 +115,7 @@ impl Shard {
         let writes = command.flags.has(Flags::WRITE);
         let is_task = match command.handler {
             Handler::Data(_) => uses_pattern_keys(command.name, &call.args),
-            Handler::Server(server) => !answers_at_once(server) && !self.env.commands.is_help(id),
+            Handler::Server(server) => !replies_without_a_task(server) && !self.env.commands.is_help(id),
             Handler::Container => false,
         };
         // Claim the whole node if the command runs as a task. Also claim it for the script's first write if a client
@@ -165,7 +165,7 @@ impl Shard {
                 Ok(count_call(&mut self.metrics, id))
             }
             Handler::Server(server) => Ok(self.run_session_call(io, footprint, id, server, call)),
-            Handler::Container => Ok(fail_call(&mut self.metrics, call, &ARITY)),
+            Handler::Container => Ok(fail_call(&mut self.metrics, call, &WRONG_ARITY_ERROR)),
         }
     }
 
@@ -251,7 +251,7 @@ fn publish_later(
 fn check_acl(env: &Env, invocation: &Invocation, database: usize, call: ScriptCall<'_>) {
     let mut out = Writer::new(call.reply, call.proto);
     match env.commands.lookup(&call.args) {
-        Some(id) if !env.commands.get(id).accepts_arg_count(call.args.len()) => out.error(ARITY.message()),
+        Some(id) if !env.commands.get(id).accepts_arg_count(call.args.len()) => out.error(WRONG_ARITY_ERROR.message()),
         Some(id) => {
             let request = env.acl_request(id, &call.args, database);
             out.int(invocation.user.as_ref().is_none_or(|user| user.check(&request).is_ok()).into());
@@ -299,7 +299,7 @@ fn new_client(now_ms: u64) -> Box<Client> {
     Box::new(client)
 }
 
-fn answers_at_once(server: Server) -> bool {
+fn replies_without_a_task(server: Server) -> bool {
     use Server::{Command, Echo, LastSave, Lolwut, Ping, PubSub, Publish, Select, Spublish, Time};
     matches!(server, Command | Echo | LastSave | Lolwut | Ping | PubSub | Publish | Select | Spublish | Time)
 }
@@ -316,7 +316,7 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
         footprint.now_ms,
     ));
     let started = clock::ticks();
-    let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(NOT_ALLOWED));
+    let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(COMMAND_NOT_ALLOWED_ERROR));
     if call.replicates
         && let Some(log) = task.script_log.take()
     {

@@ -62,7 +62,7 @@ use rules::Rules;
 pub(super) struct Scripts {
     engine: Engine,
     /// The scripts that are waiting or suspended on this shard.
-    pending: pending::Pending,
+    pending: pending::PendingScripts,
     /// Number of scripts that resume in the next tick.
     waiting_for_turn: u64,
     /// The last script's footprint, kept for reuse.
@@ -123,7 +123,7 @@ impl Scripts {
     }
 
     /// Returns whether a script of this shard has been running for `duration`.
-    pub(super) fn has_older_than(&self, duration: Duration) -> bool {
+    pub(super) fn has_script_older_than(&self, duration: Duration) -> bool {
         self.pending.iter().filter_map(|status| status.running_since).any(|start| start.elapsed() >= duration)
     }
 }
@@ -255,7 +255,7 @@ impl Shard {
                 progress => {
                     let batch = await_script(&mut self.batches, client, self.env.id, id, args);
                     self.pubsub.flush_deferred(&mut self.clients, client);
-                    let job = self.scripts.adopt(&self.env, invocation, batch, started);
+                    let job = self.scripts.register_pending_script(&self.env, invocation, batch, started);
                     return self.continue_script(io, job, progress);
                 }
             },
@@ -285,7 +285,7 @@ impl Shard {
             Ok(invocation) => match self.begin_script(io, &invocation, &args) {
                 Progress::Ended(ending) => ending,
                 progress => {
-                    let job = self.scripts.adopt(&self.env, invocation, batch, started);
+                    let job = self.scripts.register_pending_script(&self.env, invocation, batch, started);
                     return self.continue_script(io, job, progress);
                 }
             },

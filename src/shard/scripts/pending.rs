@@ -12,10 +12,10 @@ use crate::resp::OwnedArgs;
 use crate::shard::limits::SCRIPT_KILLABLE_AFTER;
 use crate::shard::transactions::busy::ScriptKind;
 
-const HAS_WRITTEN: Error = Error::text(
+const UNKILLABLE_AFTER_WRITE_ERROR: Error = Error::text(
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
 );
-const FROM_PRIMARY: Error = Error::text(
+const UNKILLABLE_FROM_PRIMARY_ERROR: Error = Error::text(
     "UNKILLABLE The busy script was sent by a master instance in the context of replication and cannot be killed.",
 );
 
@@ -37,8 +37,8 @@ impl Status {
     /// Marks the script to end in its next turn, if it is of this kind and has not written.
     pub(super) fn kill(&mut self, kind: ScriptKind) -> Outcome {
         match *self {
-            Status { is_from_primary: true, .. } => Err(FROM_PRIMARY),
-            Status { wrote: true, .. } => Err(HAS_WRITTEN),
+            Status { is_from_primary: true, .. } => Err(UNKILLABLE_FROM_PRIMARY_ERROR),
+            Status { wrote: true, .. } => Err(UNKILLABLE_AFTER_WRITE_ERROR),
             Status { kind: other, .. } if other != kind => Err(other.busy()),
             Status { .. } => {
                 self.is_killed = true;
@@ -50,9 +50,9 @@ impl Status {
 
 /// The status of each waiting or suspended script, by index.
 #[derive(Default)]
-pub(super) struct Pending(Slab<Status>);
+pub(super) struct PendingScripts(Slab<Status>);
 
-impl Pending {
+impl PendingScripts {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -84,7 +84,7 @@ impl Pending {
     }
 }
 
-impl Index<usize> for Pending {
+impl Index<usize> for PendingScripts {
     type Output = Status;
 
     fn index(&self, index: usize) -> &Status {
@@ -92,7 +92,7 @@ impl Index<usize> for Pending {
     }
 }
 
-impl IndexMut<usize> for Pending {
+impl IndexMut<usize> for PendingScripts {
     fn index_mut(&mut self, index: usize) -> &mut Status {
         &mut self.0[index]
     }

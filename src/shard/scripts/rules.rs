@@ -16,12 +16,13 @@ use crate::shard::data::Data;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
 
-const NO_CLUSTER: Error = Error::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
-const NOT_READ_ONLY: Error = Error::text("ERR Can not execute a script with write flag using *_ro command.");
-pub(super) const ARITY: Error = Error::text("ERR Wrong number of args calling Redis command from script");
-pub(super) const NOT_ALLOWED: Error = Error::text("ERR This Redis command is not allowed from script");
-const READ_ONLY: Error = Error::text("ERR Write commands are not allowed from read-only scripts.");
-const STALE: Error = Error::text("ERR Can not execute the command on a stale replica");
+const NO_CLUSTER_FLAG_ERROR: Error = Error::text("ERR Can not run script on cluster, 'no-cluster' flag is set.");
+const WRITE_SCRIPT_IN_RO_COMMAND_ERROR: Error =
+    Error::text("ERR Can not execute a script with write flag using *_ro command.");
+pub(super) const WRONG_ARITY_ERROR: Error = Error::text("ERR Wrong number of args calling Redis command from script");
+pub(super) const COMMAND_NOT_ALLOWED_ERROR: Error = Error::text("ERR This Redis command is not allowed from script");
+const READ_ONLY_SCRIPT_ERROR: Error = Error::text("ERR Write commands are not allowed from read-only scripts.");
+const STALE_REPLICA_ERROR: Error = Error::text("ERR Can not execute the command on a stale replica");
 const WRITES_TOO_LARGE: Error =
     Error::text("OOM the writes of this script take more than script-max-memory in the replication log");
 
@@ -54,7 +55,7 @@ impl<'a> Rules<'a> {
                 cluster.check_script(self.env, data, id, args, origin, traits).map_err(rejected)?;
             }
             if program.flags().is_some_and(|flags| flags.no_cluster) {
-                return Err((NO_CLUSTER, CallResult::Failed));
+                return Err((NO_CLUSTER_FLAG_ERROR, CallResult::Failed));
             }
         }
         if self.gates.guarded {
@@ -64,7 +65,7 @@ impl<'a> Rules<'a> {
             return Err(rejected(Error::OutOfMemory));
         }
         if traits.flags().has(Flags::READONLY | Flags::WRITE) {
-            return Err((NOT_READ_ONLY, CallResult::Failed));
+            return Err((WRITE_SCRIPT_IN_RO_COMMAND_ERROR, CallResult::Failed));
         }
         Ok(())
     }
@@ -82,17 +83,17 @@ impl<'a> Rules<'a> {
     ) -> Outcome {
         let command = self.env.commands.get(id);
         if !command.accepts_arg_count(args.len()) {
-            return Err(ARITY);
+            return Err(WRONG_ARITY_ERROR);
         }
         let is_exempt = may_debug && command.name == "debug" && (args.is(1, "protocol") || args.is(1, "sleep"));
         if command.flags.has(Flags::NOSCRIPT) && !is_exempt {
-            return Err(NOT_ALLOWED);
+            return Err(COMMAND_NOT_ALLOWED_ERROR);
         }
         if self.invocation.origin.from_primary {
             return Ok(());
         }
         if self.gates.guarded && self.env.refuses_stale_data() && !command.flags.has(Flags::STALE) {
-            return Err(STALE);
+            return Err(STALE_REPLICA_ERROR);
         }
         if let Some(user) = &self.invocation.user {
             let request = self.env.acl_request(id, args, footprint.database);
@@ -106,7 +107,7 @@ impl<'a> Rules<'a> {
         }
         let traits = CombinedFlags::of_flags(command.flags);
         if traits.may_propagate() && !self.invocation.traits.may_propagate() {
-            return Err(READ_ONLY);
+            return Err(READ_ONLY_SCRIPT_ERROR);
         }
         if traits.may_propagate() && footprint.log.bytes() as u64 > self.env.config.script_max_memory {
             return Err(WRITES_TOO_LARGE);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::footprint::{Fetched, Footprint};
+use super::footprint::{FetchedKeys, Footprint};
 use super::invocation::{Invocation, declared_keys};
 use super::long::Stage;
 use super::pending::Status;
@@ -44,7 +44,7 @@ pub(crate) struct Job {
 
 enum Awaited {
     Locks(Scope),
-    Keys(Attempt, Fetched),
+    Keys(Attempt, FetchedKeys),
 }
 
 impl Job {
@@ -90,7 +90,13 @@ impl Job {
 
 impl Scripts {
     /// Registers a script that cannot finish at once.
-    pub(super) fn adopt(&mut self, env: &Env, invocation: Invocation, batch: Box<Batch>, started: u64) -> Box<Job> {
+    pub(super) fn register_pending_script(
+        &mut self,
+        env: &Env,
+        invocation: Invocation,
+        batch: Box<Batch>,
+        started: u64,
+    ) -> Box<Job> {
         let is_function = matches!(env.commands.get(invocation.id).handler, Handler::Server(Server::Fcall));
         let status = self.pending.insert(Status {
             kind: if is_function { ScriptKind::Function } else { ScriptKind::Eval },
@@ -209,7 +215,7 @@ impl Shard {
                 }
             }
             Progress::Suspended(mut attempt, need) => {
-                self.watch_duration(io, &mut job, &mut attempt.footprint);
+                self.mark_busy_if_overdue(io, &mut job, &mut attempt.footprint);
                 self.satisfy_need(io, job, attempt, need);
             }
             Progress::Delivering(ending) => {
@@ -268,7 +274,7 @@ impl Shard {
     }
 
     /// Marks the locks of a script as busy once it has run for too long.
-    fn watch_duration(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
+    fn mark_busy_if_overdue(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
         let status = &mut self.scripts.pending[job.status];
         status.wrote = footprint.wrote;
         let (kind, running) = (status.kind, status.running_since.get_or_insert_with(Instant::now).elapsed());

@@ -30,10 +30,10 @@ use crate::shard::{Env, Shard};
 const DEFAULT_LOG_ENTRIES: i64 = 10;
 const DEFAULT_GENERATED_BITS: i64 = 256;
 
-const NO_FILE: Error = Error::text(
+const NO_ACL_FILE_ERROR: Error = Error::text(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.",
 );
-const NOT_SAVED: Error =
+const ACL_SAVE_FAILED_ERROR: Error =
     Error::text("ERR There was an error trying to save the ACLs. Please check the server logs for more information");
 
 impl Shard {
@@ -94,7 +94,7 @@ fn dry_run(env: &Env, users: &Users, client: &Client, args: &Args<'_>, out: &mut
 }
 
 fn acl_file(config: &Config) -> Result<&Path, Error> {
-    if config.aclfile.is_empty() { Err(NO_FILE) } else { Ok(Path::new(&config.aclfile)) }
+    if config.aclfile.is_empty() { Err(NO_ACL_FILE_ERROR) } else { Ok(Path::new(&config.aclfile)) }
 }
 
 /// Derives a change from the current users and a command's arguments.
@@ -176,7 +176,7 @@ async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
     let saved = call.on(0, |shard, _| {
         file::save(&shard.access.users, acl_file(&shard.env.config)?).map_err(|error| {
             warn!("Writing ACL file for ACL SAVE: {error}");
-            NOT_SAVED
+            ACL_SAVE_FAILED_ERROR
         })
     });
     saved.await.ok_or(SHUTTING_DOWN)??;
@@ -198,7 +198,7 @@ async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
         let mut out = Out::default();
         core.with(|shard, _| {
             let (log, mut out) = (&mut shard.access.log, Writer::new(&mut out, proto));
-            log.absorb(recent);
+            log.merge_from(recent);
             if let Some(count) = count {
                 log.write(&mut out, count as usize, clock::unix_us());
             } else {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::replication;
 use crate::commands::Error;
-use crate::commands::clients::{ClientFlags, ClientInfo, Events, redirection};
+use crate::commands::clients::{ClientFlags, ClientInfo, Events, redirect_client_id};
 use crate::observe::replication::{LinkState, LinkStatus, ReplicaStatus};
 use crate::pubsub::Registry;
 use crate::session::client::{Client, Connection, PauseReason};
@@ -70,7 +70,7 @@ pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32,
         },
         command: client.traffic.last_command.map(|id| env.commands.full_name(id).to_owned()),
         user: client.session.user().map(|user| user.name().to_owned()),
-        redirect: Some(redirection(client.tracking.as_deref())),
+        redirect: Some(redirect_client_id(client.tracking.as_deref())),
         proto: client.session.proto,
         lib_name: client.identity.lib_name.clone(),
         lib_ver: client.identity.lib_version.clone(),
@@ -105,8 +105,8 @@ fn describe_replica(replica: &ReplicaStatus, now_ms: u64) -> ClientInfo {
     let output = replica.output_bytes as usize;
     ClientInfo {
         id: replica.client_id,
-        addr: shown(replica.peer),
-        laddr: shown(replica.local),
+        addr: format_address(replica.peer),
+        laddr: format_address(replica.local),
         fd: replica.fd,
         name: replica.name.clone(),
         age: now_ms.saturating_sub(replica.connected_ms) / 1000,
@@ -125,8 +125,8 @@ fn describe_replica(replica: &ReplicaStatus, now_ms: u64) -> ClientInfo {
 fn describe_primary(link: &LinkStatus, now_ms: u64) -> ClientInfo {
     ClientInfo {
         id: link.client_id,
-        addr: shown(link.peer),
-        laddr: shown(link.local),
+        addr: format_address(link.peer),
+        laddr: format_address(link.local),
         fd: -1,
         age: now_ms.saturating_sub(link.connected_ms) / 1000,
         idle: now_ms.saturating_sub(link.active_ms) / 1000,
@@ -136,6 +136,6 @@ fn describe_primary(link: &LinkStatus, now_ms: u64) -> ClientInfo {
     }
 }
 
-fn shown(address: Option<SocketAddr>) -> String {
+fn format_address(address: Option<SocketAddr>) -> String {
     address.map_or_else(|| "?:0".to_owned(), |address| address.to_string())
 }

@@ -9,7 +9,7 @@ use super::client_info::{describe, describe_all, links};
 use super::session::ok;
 use crate::commands::clients::{
     ClientInfo, FilterContext, KillRequest, ListRequest, PauseMode, PauseRequest, ReplyMode, SetInfo, Switch,
-    UnblockRequest, parse_name, redirection, set_caching, write_tracking_info,
+    UnblockRequest, parse_name, redirect_client_id, set_caching, write_tracking_info,
 };
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
@@ -127,7 +127,7 @@ fn client_attribute(env: &Env, client: &mut Client, id: CommandId, args: &Args<'
             client.tracks = client.tracking.as_ref().is_some_and(|settings| settings.tracks_reads());
             writer.ok();
         }
-        "getredir" => writer.int(redirection(client.tracking.as_deref())),
+        "getredir" => writer.int(redirect_client_id(client.tracking.as_deref())),
         "trackinginfo" => write_tracking_info(&mut writer, client.tracking.as_deref()),
         _ => return Err(Error::Syntax),
     }
@@ -162,7 +162,7 @@ fn extend_pause(old: Option<Pause>, new: Pause) -> Pause {
     })
 }
 
-fn with_existing<R>(call: &TaskCall, parse: impl FnOnce(&FilterContext<'_>) -> R) -> R {
+fn with_filter_context<R>(call: &TaskCall, parse: impl FnOnce(&FilterContext<'_>) -> R) -> R {
     call.here(|shard, _| {
         let is_user = &|user: &[u8]| shard.access.users.get(user).is_some();
         parse(&FilterContext { databases: shard.env.config.databases as usize, is_user })
@@ -170,7 +170,7 @@ fn with_existing<R>(call: &TaskCall, parse: impl FnOnce(&FilterContext<'_>) -> R
 }
 
 async fn list(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let request = with_existing(&call, |existing| ListRequest::parse(&call.args(), existing))?;
+    let request = with_filter_context(&call, |existing| ListRequest::parse(&call.args(), existing))?;
     let links = links(&call).await?;
     let clients =
         call.on_all_clients(|shard, io| describe_all(&shard.env, shard.pubsub.registry(), &shard.clients, io)).await;
@@ -183,7 +183,7 @@ async fn list(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let request = with_existing(&call, |existing| KillRequest::parse(&call.args(), existing))?;
+    let request = with_filter_context(&call, |existing| KillRequest::parse(&call.args(), existing))?;
     let (wanted, asking) = (request.clone(), call.client_id);
     let links = links(&call).await?;
     let killed = call.on_all_clients(move |shard, io| shard.kill(io, &wanted, asking)).await;

@@ -28,13 +28,13 @@ const INVALID_SLOT_OR_COUNT: Error = Error::text("ERR Invalid slot or number of 
 pub(super) async fn cluster(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let (name, config) = call.here(|shard, _| (shard.env.commands.get(id).name, shard.env.config.clone()));
     match name {
-        "setslot" if call.applied => follow_set_slot(&call).await,
+        "setslot" if call.applied => apply_replicated_set_slot(&call).await,
         "flushslot" if call.applied || config.cluster_enabled => flush_slot(call).await,
         _ if !config.cluster_enabled && !config.core_endpoints => Err(NOT_ENABLED),
         "keyslot" => call.int(slots::slot_of(call.args().get(2)).into()),
         "countkeysinslot" => {
             let (slot, db) = (parse_slot(&call.args())?, call.database);
-            call.int(look_at_slot(&call, slot, move |keys| keys.count_in_slots(db, slot..=slot)).await? as i64)
+            call.int(with_slot_locked(&call, slot, move |keys| keys.count_in_slots(db, slot..=slot)).await? as i64)
         }
         "getkeysinslot" => keys_in_slot(&call).await,
         "slot-stats" => super::slot_stats::slot_stats(&call).await,
@@ -92,7 +92,7 @@ async fn has_keys(call: &TaskCall, name: &str) -> bool {
 
 /// Applies a CLUSTER SETSLOT received from the primary, since Valkey replicates that command. It changes no data, so a
 /// failure does not break the replication stream.
-async fn follow_set_slot(call: &TaskCall) -> Result<Out, Error> {
+async fn apply_replicated_set_slot(call: &TaskCall) -> Result<Out, Error> {
     let follows = call.here(|shard, _| shard.env.config.cluster_enabled && shard.env.role != Role::Restoring);
     if follows && let Err(error) = ask_cluster_state_machine(call, "setslot").await {
         warn!("A CLUSTER SETSLOT of the primary has no effect here: {}", String::from_utf8_lossy(error.message()));
@@ -126,7 +126,7 @@ async fn keys_in_slot(call: &TaskCall) -> Result<Out, Error> {
         keys.keys_in_slot(db, slot, max, |key| found.push(key.to_vec()));
         found
     };
-    let found = look_at_slot(call, slot, collect).await?;
+    let found = with_slot_locked(call, slot, collect).await?;
     build_reply(call.proto, |out| {
         out.array(found.len());
         found.iter().for_each(|key| out.bulk(key));
@@ -135,7 +135,7 @@ async fn keys_in_slot(call: &TaskCall) -> Result<Out, Error> {
 }
 
 /// Runs `look` on the shard that owns a slot, while none of its keys is checked out.
-async fn look_at_slot<R: Send + 'static>(
+async fn with_slot_locked<R: Send + 'static>(
     call: &TaskCall,
     slot: u16,
     look: impl FnOnce(&Keyspace) -> R + Send + 'static,

@@ -58,7 +58,7 @@ pub(super) async fn cluster_scan(call: Rc<TaskCall>, id: CommandId) -> Result<Ou
         Some(from) if wanted.contains(&slot_at(from)) => {
             let check = call.slot_check(id);
             call.here(|shard, _| check(shard))?;
-            scan_served(&call, from, wanted.end, options).await?
+            scan_served_slots(&call, from, wanted.end, options).await?
         }
         _ => (from.max(Some(first_position(wanted.start))), Vec::new()),
     };
@@ -67,7 +67,7 @@ pub(super) async fn cluster_scan(call: Rc<TaskCall>, id: CommandId) -> Result<Ou
 }
 
 /// Scans one page, from the contiguous slots below `end` that this node serves.
-async fn scan_served(
+async fn scan_served_slots(
     call: &TaskCall,
     from: u64,
     end: u16,

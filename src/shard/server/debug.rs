@@ -17,14 +17,15 @@ use crate::shard::Env;
 use crate::shard::control::{ClusterControl, ControlRequest};
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask, ask_control, build_reply};
-use crate::shard::rebalance::coordinator::slot_moves::{Need, move_slots};
+use crate::shard::rebalance::coordinator::slot_moves::{MoveUrgency, move_slots};
 use crate::shard::send_to_control;
-use crate::shard::transactions::multi::NOT_IN_BLOCK;
+use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
 use crate::slots::{self, SlotMap};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::numbers::parse_f64;
 
-const NOT_ALL_SLOTS: Error = Error::text("ERR a count for each core is needed, and 16384 slots altogether");
+const INCOMPLETE_SLOT_COUNTS_ERROR: Error =
+    Error::text("ERR a count for each core is needed, and 16384 slots altogether");
 
 pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
@@ -144,7 +145,7 @@ async fn sleep(call: &TaskCall) -> Result<Out, Error> {
 async fn reload(call: &TaskCall) -> Result<Out, Error> {
     // Inside a block, the reload would deadlock on the lock that the block holds.
     if call.locked {
-        return Err(NOT_IN_BLOCK);
+        return Err(NOT_ALLOWED_IN_MULTI_ERROR);
     }
     let done = ask_control(&call.core, |answer| ControlRequest::SaveNow { reloads: true, answer });
     done.await.ok_or(SHUTTING_DOWN)??;
@@ -179,7 +180,9 @@ fn parse_slot_map(args: &Args<'_>, shards: usize) -> Result<SlotMap, Error> {
     let map = counts.filter(|counts| counts.len() == shards).and_then(|counts| SlotMap::with_counts(&counts));
     let pin = |at: usize| Some((below(at, slots::SLOTS.into())?, below(at + 1, shards)?.into()));
     let pins: Option<Vec<_>> = (pins_at + 1..args.len()).step_by(2).map(pin).collect();
-    Ok(map.ok_or(NOT_ALL_SLOTS)?.with_pins(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
+    Ok(map
+        .ok_or(INCOMPLETE_SLOT_COUNTS_ERROR)?
+        .with_pins(pins.ok_or(Error::text("ERR PIN takes pairs of a slot and a core"))?))
 }
 
 async fn core_slots(call: &TaskCall) -> Result<Out, Error> {
@@ -193,7 +196,7 @@ async fn core_slots(call: &TaskCall) -> Result<Out, Error> {
         if args.len() > 2 + call.shards() && call.here(|shard, _| shard.env.config.core_endpoints) {
             return Err(Error::text("ERR a core with an endpoint has one range of slots, so none can be pinned"));
         }
-        move_slots(&call.core, &target, Need::Required).await?;
+        move_slots(&call.core, &target, MoveUrgency::Required).await?;
     }
     let counts = call.here(|shard, _| shard.env.slots.slot_counts());
     build_reply(call.proto, |out| {
@@ -259,9 +262,9 @@ const MIN_KEY_BYTES: usize = 16;
 /// meant for a primary without replicas.
 async fn populate(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
-    let count = amount(args.get(2))?;
+    let count = parse_amount(args.get(2))?;
     let prefix: Arc<[u8]> = args.opt(3).unwrap_or(b"key").into();
-    let size = args.opt(4).map_or(Ok(0), amount)?;
+    let size = args.opt(4).map_or(Ok(0), parse_amount)?;
     if size as u64 > call.here(|shard, _| shard.env.config.max_bulk_bytes()) {
         return Err(STRING_TOO_LONG);
     }
@@ -282,7 +285,7 @@ async fn populate(call: &TaskCall) -> Result<Out, Error> {
     call.ok()
 }
 
-fn amount(arg: &[u8]) -> Result<usize, Error> {
+fn parse_amount(arg: &[u8]) -> Result<usize, Error> {
     usize::try_from(int(arg)?).map_err(|_| Error::text("ERR value is out of range, must be positive"))
 }
 

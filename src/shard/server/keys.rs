@@ -22,7 +22,7 @@ use crate::types::glob;
 use crate::types::numbers::parse_u64;
 
 /// Interval at which a synchronous flush checks whether the memory has been freed.
-const FLUSH_POLL: Duration = Duration::from_millis(1);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
@@ -36,20 +36,20 @@ pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Freeing {
+enum FlushMode {
     Now,
     Background,
 }
 
 /// Parses the optional SYNC or ASYNC argument of FLUSHALL and FLUSHDB.
-fn freeing(call: &TaskCall) -> Result<Freeing, Error> {
+fn freeing(call: &TaskCall) -> Result<FlushMode, Error> {
     let args = call.args();
     let lazy = call.here(|shard, _| shard.env.config.lazyfree_lazy_user_flush);
     match args.len() {
-        1 if lazy => Ok(Freeing::Background),
-        1 => Ok(Freeing::Now),
-        2 if args.is(1, "async") => Ok(Freeing::Background),
-        2 if args.is(1, "sync") => Ok(Freeing::Now),
+        1 if lazy => Ok(FlushMode::Background),
+        1 => Ok(FlushMode::Now),
+        2 if args.is(1, "async") => Ok(FlushMode::Background),
+        2 if args.is(1, "sync") => Ok(FlushMode::Now),
         _ => Err(Error::Syntax),
     }
 }
@@ -102,10 +102,10 @@ async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
 }
 
 /// For SYNC, waits until the flushed keys have been freed in the background.
-async fn await_freeing(call: &TaskCall, freeing: Freeing) {
-    if freeing == Freeing::Now {
+async fn await_freeing(call: &TaskCall, freeing: FlushMode) {
+    if freeing == FlushMode::Now {
         while call.on_all(|shard, _| shard.data.upkeep().has_garbage()).await.contains(&true) {
-            call.core.tasks.sleep(FLUSH_POLL).await;
+            call.core.tasks.sleep(FLUSH_POLL_INTERVAL).await;
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) async fn commandlog(call: Rc<TaskCall>, id: CommandId) -> Result<Out,
 
 async fn log_command(call: &TaskCall, id: CommandId, kind: &[u8]) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
-    let count = if name == "get" { commandlog::parse_get(call.args().opt(2))? } else { 0 };
+    let count = if name == "get" { commandlog::parse_get_count(call.args().opt(2))? } else { 0 };
     let kind = Kind::parse(kind)?;
     if name == "reset" {
         call.on_all(move |shard, _| shard.metrics.log(kind).reset()).await;
@@ -56,7 +56,7 @@ pub(super) async fn latency(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
             let names: Vec<Vec<u8>> = args.iter_from(2).map(<[u8]>::to_vec).collect();
             let forgotten =
                 call.on_all(move |shard, _| shard.metrics.latency.reset(names.iter().map(Vec::as_slice))).await;
-            return call.int(latency::reset_count(forgotten));
+            return call.int(latency::count_distinct_reset_events(forgotten));
         }
         _ => {}
     }

@@ -29,7 +29,7 @@ mod tracking;
 pub(super) use client_info::describe;
 pub(super) use config::may_debug;
 pub(super) use migrate::MigratePool;
-pub(super) use pubsub::is_for_subscribers;
+pub(super) use pubsub::is_allowed_in_subscriber_mode;
 pub(super) use session::{log_in_as, write_time};
 
 use std::rc::Rc;
@@ -86,7 +86,7 @@ impl Shard {
             Server::Script => self.script_command(client, id, args),
             Server::Function => self.function_command(client, id, args),
             Server::Ping => self.answer(client, id, args, |shard, client, out| {
-                shard.env.disk_trouble()?;
+                shard.env.check_can_persist()?;
                 if !client.session.modes.in_block {
                     shard.env.shared.long_scripts.check_not_busy()?;
                 }
@@ -205,7 +205,7 @@ impl Shard {
         }
         let nanoseconds = self.metrics.nanoseconds_since(started);
         self.metrics.stats.record_call(id.index(), nanoseconds, result);
-        if self.metrics.observes(nanoseconds) {
+        if self.metrics.charge_and_should_observe(nanoseconds) {
             self.metrics.observe(&self.env, client, id, args, nanoseconds, out.len());
         }
         self.clients.write(client, |output| output.append(&out));
@@ -260,7 +260,7 @@ pub(super) async fn run_task(call: Rc<TaskCall>, id: CommandId) -> Option<Result
         Server::SlowLog => logs::slowlog(call, id).await,
         Server::SwapDb => watch::swap_db(call).await,
         Server::Wait => replication::count_acknowledged(call).await,
-        Server::WaitAof => replication::count_on_disks(call).await,
+        Server::WaitAof => replication::count_fsynced(call).await,
         _ => return None,
     })
 }

@@ -24,11 +24,11 @@ use crate::shard::{Env, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 
 /// The error for SSUBSCRIBE inside MULTI. As in Redis, the other subscribe commands are allowed there.
-const NOT_IN_BLOCK: Error = Error::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
+const SSUBSCRIBE_IN_MULTI_ERROR: Error = Error::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client");
 
 /// Returns whether a RESP2 subscriber may use the command. The replies to other commands could not be distinguished
 /// from messages.
-pub(crate) fn is_for_subscribers(command: &Command) -> bool {
+pub(crate) fn is_allowed_in_subscriber_mode(command: &Command) -> bool {
     match command.handler {
         Handler::Server(server) => matches!(
             server,
@@ -130,7 +130,7 @@ impl Shard {
 
     pub(super) fn subscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
         if kind == Kind::ShardChannel && client.session.modes.in_block {
-            return self.answer(client, id, args, |_, _, _| Err(NOT_IN_BLOCK));
+            return self.answer(client, id, args, |_, _, _| Err(SSUBSCRIBE_IN_MULTI_ERROR));
         }
         let started = clock::ticks();
         let names = names(args);
@@ -140,7 +140,7 @@ impl Shard {
         }
         let mut out = Out::default();
         self.pubsub.subscribe(client, kind, &names, &mut out);
-        self.pubsub.confirm(&mut self.clients, client, &out);
+        self.pubsub.send_confirmations(&mut self.clients, client, &out);
         record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
     }
 
@@ -149,7 +149,7 @@ impl Shard {
         let mut out = Out::default();
         let left = self.pubsub.unsubscribe(client, kind, names(args), &mut out);
         if self.env.shards() == 1 || left.is_empty() {
-            self.pubsub.confirm(&mut self.clients, client, &out);
+            self.pubsub.send_confirmations(&mut self.clients, client, &out);
             return record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
         }
         self.start_call(client, id, args, move |call| async move {
@@ -191,7 +191,7 @@ fn record_success(
 ) {
     let nanoseconds = metrics.nanoseconds_since(started);
     metrics.stats.record_call(id.index(), nanoseconds, CallResult::Ok);
-    if metrics.observes(nanoseconds) {
+    if metrics.charge_and_should_observe(nanoseconds) {
         metrics.observe(env, client, id, args, nanoseconds, reply_bytes);
     }
 }

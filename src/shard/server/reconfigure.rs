@@ -41,14 +41,15 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
         if is_changed("maxclients") {
             let shards = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
-            file_limit::check_limit(new.maxclients, shards).map_err(|reason| failure("maxclients", &reason))?;
+            file_limit::check_limit(new.maxclients, shards)
+                .map_err(|reason| config_set_error_text("maxclients", &reason))?;
         }
         // Reload even if the value is unchanged: the files may have been replaced.
         let mut named = pairs.iter().filter_map(|(name, _)| table::find(&String::from_utf8_lossy(name)));
         if let Some(directive) = named.find(|directive| directive.feature == Feature::Tls) {
             new.tls = load_tls(&core, Arc::new(new.clone())).await.map_err(|reason| {
                 warn!("Failed to configure TLS. {reason}");
-                failure(directive.name, "Unable to update TLS configuration. Check server logs.")
+                config_set_error_text(directive.name, "Unable to update TLS configuration. Check server logs.")
             })?;
         }
         let listeners = match () {
@@ -67,17 +68,17 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             let may_log = ask_control(&core, |answer| ControlRequest::MayLog { dir: new.dir.clone(), answer });
             may_log.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned())).map_err(|error| {
                 warn!("Unable to turn on AOF: {error}");
-                failure(name, "Unable to turn on AOF. Check server logs.")
+                config_set_error_text(name, "Unable to turn on AOF. Check server logs.")
             })?;
         }
         // Start new shards after the other checks, because their memory may cause evictions.
         let newcomers = match is_changed("shards") {
-            true => add_shards::start(&core, &new).await.map_err(|reason| failure("shards", &reason))?,
+            true => add_shards::start(&core, &new).await.map_err(|reason| config_set_error_text("shards", &reason))?,
             false => None,
         };
         // Change directory even if the value is unchanged: the directory may have been replaced.
         if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")) {
-            std::env::set_current_dir(&new.dir).map_err(|error| failure("dir", &error.to_string()))?;
+            std::env::set_current_dir(&new.dir).map_err(|error| config_set_error_text("dir", &error.to_string()))?;
         }
         // Nothing fails from here on.
         if newcomers.is_some() {
@@ -102,7 +103,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
 }
 
 /// Opens the configured listeners for newly added shards. The error text is meant for the operator.
-pub(in crate::shard) async fn complete_listeners(core: &Rc<Core<Shard>>) -> Result<(), String> {
+pub(in crate::shard) async fn open_listeners_for_new_shards(core: &Rc<Core<Shard>>) -> Result<(), String> {
     let completed = with_config_lock(core, |core| async move {
         let config = core.with(|shard, _| shard.env.config.clone());
         let held = on_all(&core, |_, io| listeners::held(io)).await;
@@ -135,7 +136,7 @@ pub(crate) async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
 /// Returns the configuration to write to the file, including the current ACL users.
 pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
     let mut config = current.clone();
-    config.rewritten_users = Some(acl::file::directives(users, &config));
+    config.rewritten_users = Some(acl::file::directives_for_rewrite(users, &config));
     // In a cluster, the node table records the primary.
     config.replicaof.take_if(|_| config.cluster_enabled);
     config
@@ -190,7 +191,7 @@ async fn load_tls(core: &Core<Shard>, config: Arc<Config>) -> Result<Option<tls:
     loading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn failure(argument: &str, reason: &str) -> String {
+fn config_set_error_text(argument: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{argument}') - {reason}")
 }
 
@@ -219,7 +220,7 @@ async fn open(core: &Rc<Core<Shard>>, new: &Config, argument: &str, reason: &str
     let held = on_all(core, |_, io| listeners::held(io)).await;
     listeners::reopen(new, &held).map_err(|error| {
         warn!("{error}");
-        failure(argument, reason)
+        config_set_error_text(argument, reason)
     })
 }
 

@@ -20,7 +20,7 @@ use crate::session::table::ClientTable;
 use crate::shard::control::{ControlRequest, Durability, WaitFor};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::replication::role_change;
-use crate::shard::transactions::blocking::NO_FILE;
+use crate::shard::transactions::blocking::AOF_DISABLED_ERROR;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 const WAIT_ON_REPLICA: Error = Error::text(
@@ -173,20 +173,20 @@ impl Shard {
                 return self.start_call(client, id, args, count_acknowledged);
             }
             Durability::Disk { .. } if client.session.modes.in_block => {
-                return self.start_call(client, id, args, count_on_disks);
+                return self.start_call(client, id, args, count_fsynced);
             }
             Durability::Memory => TimeoutReply::Int(0),
             Durability::Disk { .. } => TimeoutReply::Pair(0, 0),
         };
         // As in Redis, a client that has not written has nothing to wait for.
-        let target = if client.wrote { self.written_so_far(io) } else { WaitFor::Nothing };
+        let target = if client.wrote { self.wait_target_for_all_writes(io) } else { WaitFor::Nothing };
         let who = self.wait_for_replicas(io, client, id, args, on_timeout);
         send_to_control(io, ControlRequest::Wait { who, replicas, place, target, timeout_ms });
     }
 
     /// Returns a target that covers all writes so far on any shard. It includes the client's own writes, since they
     /// have been answered.
-    fn written_so_far(&mut self, io: &mut ShardIo) -> WaitFor {
+    fn wait_target_for_all_writes(&mut self, io: &mut ShardIo) -> WaitFor {
         self.close_log(io);
         WaitFor::Number(self.env.shared.sequencer.next())
     }
@@ -223,7 +223,7 @@ pub(super) fn parse_wait_aof(env: &Env, args: &Args<'_>) -> Result<Wait, Error> 
         return Err(WAITAOF_ON_REPLICA);
     }
     if local && !env.config.appendonly {
-        return Err(NO_FILE);
+        return Err(AOF_DISABLED_ERROR);
     }
     Ok(Wait { replicas, place: Durability::Disk { local }, timeout_ms })
 }
@@ -234,7 +234,8 @@ fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
 
 /// Runs WAIT inside a block, where it reports the current count without waiting.
 pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let (wanted, target) = call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.written_so_far(io)));
+    let (wanted, target) =
+        call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.wait_target_for_all_writes(io)));
     wanted?;
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let replicas = count.await.flatten().ok_or(WAIT_ON_REPLICA)?.replicas;
@@ -242,8 +243,8 @@ pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error>
 }
 
 /// Runs WAITAOF inside a block, without waiting.
-pub(super) async fn count_on_disks(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let target = call.here(|shard, io| shard.written_so_far(io));
+pub(super) async fn count_fsynced(call: Rc<TaskCall>) -> Result<Out, Error> {
+    let target = call.here(|shard, io| shard.wait_target_for_all_writes(io));
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });
     let acknowledged = count.await.flatten().ok_or(WAITAOF_ON_REPLICA)?;
     build_reply(call.proto, |out| {

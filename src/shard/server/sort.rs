@@ -26,7 +26,7 @@ impl Shard {
     }
 
     /// Runs `f` on this shard's keys on behalf of a task on any shard.
-    fn for_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&Env, &mut Data) -> R) -> R {
+    fn run_for_sort_task<R>(&mut self, io: &mut ShardIo, task: Task, f: impl FnOnce(&Env, &mut Data) -> R) -> R {
         // On a replica, a SORT that writes ignores expiry, like any write from the primary. Otherwise expired keys are
         // hidden, and their removal is left to active expiry, because this task may be part of a MULTI block that wrote
         // those keys and is not logged yet.
@@ -77,8 +77,9 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let check = call.slot_check(id);
     let loaded = call.on(slots.shard_of_key(&key), move |shard, io| {
         check(shard)?;
-        let loaded =
-            shard.for_task(io, task, |env, data| query.load(&mut data.view(task.database, env.now_ms, false), &key));
+        let loaded = shard.run_for_sort_task(io, task, |env, data| {
+            query.load(&mut data.view(task.database, env.now_ms, false), &key)
+        });
         loaded.map(|elements| (query, elements))
     });
     let (query, elements) = loaded.await.ok_or(SHUTTING_DOWN)??;
@@ -112,7 +113,7 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let check = call.slot_check(id);
     let done = call.on(slots.shard_of_key(&destination), move |shard, io| {
         check(shard)?;
-        let changed = shard.for_task(io, task, |env, data| {
+        let changed = shard.run_for_sort_task(io, task, |env, data| {
             data.write_unlogged(task.database, env.now_ms, |ctx| store(ctx, &destination, &result))
         });
         Ok::<_, Error>((changed, destination, result))
@@ -147,7 +148,7 @@ async fn values_of(
     for (shard, elements) in asked.into_iter().enumerate() {
         let pattern = pattern.clone();
         let answer = call.on(shard, move |shard, io| {
-            shard.for_task(io, task, |env, data| {
+            shard.run_for_sort_task(io, task, |env, data| {
                 look_up_all(&mut data.view(task.database, env.now_ms, false), &pattern, elements.elements())
             })
         });

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn write_skew() {
+    fn write_skew_is_rejected() {
         let one = operation((1, 9), "MULTI\nGET a\nSET b v\nEXEC", "+OK +QUEUED +QUEUED *2 $-1 +OK ");
         let other = operation((1, 9), "MULTI\nGET b\nSET a v\nEXEC", "+OK +QUEUED +QUEUED *2 $-1 +OK ");
         assert_fails(&[one, other], &[0, 1], "operation 1 was to be answered");

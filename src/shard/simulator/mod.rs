@@ -17,7 +17,7 @@ mod world;
 
 /// Which clients disconnect during a history.
 #[derive(Clone, Copy, Debug)]
-enum Deaths {
+enum Disconnects {
     /// Chosen by the seed.
     Random,
     None,
@@ -29,7 +29,7 @@ enum Deaths {
 }
 
 /// Prints the seed when a history fails.
-struct Seed(u64, Deaths);
+struct Seed(u64, Disconnects);
 
 impl Drop for Seed {
     fn drop(&mut self) {
@@ -39,14 +39,14 @@ impl Drop for Seed {
     }
 }
 
-pub(crate) fn number_from(variable: &str) -> Option<u64> {
+pub(crate) fn number_from_env(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")))
 }
 
 /// Returns the seeds to run: `histories` of them, or the single one to replay.
 pub(crate) fn seeds(histories: u64) -> std::ops::Range<u64> {
-    match number_from("BASALT_TEST_SEED") {
+    match number_from_env("BASALT_TEST_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..histories,
     }

@@ -20,7 +20,7 @@ fn writable_replica() -> World {
     world
 }
 
-fn tracked(world: &World) -> usize {
+fn tracked_expiry_count(world: &World) -> usize {
     (0..2).map(|core| world.with(core, |shard, _| shard.data.own_expiries().len())).sum()
 }
 
@@ -31,7 +31,7 @@ fn keys_written_on_a_replica_expire_after_swapdb() {
     let write = |world: &mut World| {
         world.send(client, &format!("SET {} v PX 5\nSET {} v PX 5", key(0, "k"), key(1, "k")));
         world.settle();
-        assert_eq!(tracked(world), 2);
+        assert_eq!(tracked_expiry_count(world), 2);
     };
     write(&mut world);
     world.send(client, "SWAPDB 0 1");
@@ -42,7 +42,7 @@ fn keys_written_on_a_replica_expire_after_swapdb() {
     write(&mut world);
     world.send(client, "FLUSHALL ASYNC");
     world.settle();
-    assert_eq!(tracked(&world), 0);
+    assert_eq!(tracked_expiry_count(&world), 0);
 }
 
 #[test]
@@ -72,11 +72,11 @@ fn a_replica_expires_the_keys_that_its_clients_wrote() {
     let mut expected = [&of_primary[..], &[here("stays")]].concat();
     expected.sort();
     assert_eq!(left, expected);
-    assert_eq!(world.logged(), "", "the removals are not propagated");
-    assert_eq!(tracked(&world), 0);
+    assert_eq!(world.log_as_text(), "", "the removals are not propagated");
+    assert_eq!(tracked_expiry_count(&world), 0);
     world.send(client, &format!("SET {} v PX 5\nEXPIRE {} 1", here("a"), here("a")));
     world.settle();
-    assert_eq!(tracked(&world), 1);
+    assert_eq!(tracked_expiry_count(&world), 1);
     on_all(&world, |shard, io| shard.become_primary(io, false));
-    assert_eq!(tracked(&world), 0, "a primary tracks no own expiries");
+    assert_eq!(tracked_expiry_count(&world), 0, "a primary tracks no own expiries");
 }

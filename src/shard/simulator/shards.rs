@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use super::world::{Peer, World};
-use super::{Deaths, Seed, number_from, seeds};
+use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::base::clock;
 use crate::base::memory;
 use crate::keyspace::Rng;
-use crate::session::limits::SWEEP_PARTS;
-use crate::shard::Hold;
+use crate::session::limits::SWEEPS_PER_FULL_PASS;
+use crate::shard::WritePauseReason;
 use crate::shard::limits::COALESCE_MS;
 use crate::shard::limits::{MAX_PENDING_REPLIES, OUTPUT_PAUSE_BYTES};
 use crate::slots::SlotMap;
@@ -26,14 +26,14 @@ pub(super) fn key(core: usize, name: &str) -> String {
 
 /// A world of two shards with one key on each. A client of the first shard holds both keys in a block that waits for a
 /// task.
-pub(super) struct Held {
+pub(super) struct BlockHoldingKeys {
     pub world: World,
     pub keys: [String; 2],
     pub holder: Peer,
 }
 
-impl Held {
-    pub(super) fn by(commands: impl Fn(&[String; 2]) -> String) -> Held {
+impl BlockHoldingKeys {
+    pub(super) fn by(commands: impl Fn(&[String; 2]) -> String) -> BlockHoldingKeys {
         let mut world = World::new(2);
         let keys = [key(0, "k"), key(1, "k")];
         let holder = world.connect(0);
@@ -43,7 +43,7 @@ impl Held {
         world.tick(1, || usize::MAX);
         world.tick(0, || usize::MAX);
         assert_eq!(world.replies(holder).matches("QUEUED").count(), commands(&keys).lines().count() + 1);
-        Held { world, keys, holder }
+        BlockHoldingKeys { world, keys, holder }
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn write_both(keys: &[String; 2]) -> String {
 
 #[test]
 fn writes_queued_after_a_demotion_are_refused() {
-    let Held { mut world, keys: [here, there], holder } = Held::by(write_both);
+    let BlockHoldingKeys { mut world, keys: [here, there], holder } = BlockHoldingKeys::by(write_both);
     world.begin_demotion();
     world.run_tasks(0);
     world.tick(1, || usize::MAX);
@@ -78,12 +78,12 @@ fn writes_queued_after_a_demotion_are_refused() {
     }
     assert!(world.replies(holder).contains("maxmemory"), "its block has run to its end");
     world.assert_idle(&writers);
-    assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
+    assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
 }
 
 #[test]
 fn writes_pending_when_a_pause_begins_wait_for_its_end() {
-    let Held { mut world, keys: [here, there], .. } = Held::by(write_both);
+    let BlockHoldingKeys { mut world, keys: [here, there], .. } = BlockHoldingKeys::by(write_both);
     let writers: Vec<Peer> = (0..5).map(|n| world.connect(n % 2)).collect();
     world.send(writers[0], &format!("SET {here} late\nGET {here}"));
     world.send(writers[1], &format!("SET {here} late\nGET {here}"));
@@ -91,14 +91,14 @@ fn writes_pending_when_a_pause_begins_wait_for_its_end() {
     world.send(writers[3], &format!("MULTI\nSET {here} late\nSET {there} late\nEXEC"));
     world.send(writers[4], "SELECT 1\nFLUSHDB ASYNC");
     let hold = |world: &World, hold| {
-        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, hold)))
+        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
     let replies = |world: &World| writers.iter().map(|writer| world.replies(*writer)).collect::<Vec<_>>();
     hold(&world, true);
     world.settle();
     assert_eq!(replies(&world), ["", "", "", "+OK +QUEUED +QUEUED ", "+OK "]);
     let data = world.data();
-    assert_eq!(data, world.data_of_replica(), "{}", world.logged());
+    assert_eq!(data, world.data_of_replica(), "{}", world.log_as_text());
     // The paused writers hold no locks, so a reader gets through.
     let reader = world.connect(1);
     world.send(reader, &format!("MGET {here} {there}"));
@@ -109,14 +109,14 @@ fn writes_pending_when_a_pause_begins_wait_for_its_end() {
     let in_order = "+OK $4 late ";
     assert_eq!(replies(&world), [in_order, in_order, "+OK ", "*2 +OK +OK ", "+OK "]);
     world.assert_idle(&writers);
-    assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
+    assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
 }
 
 #[test]
 fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
     let expiring = |keys: &[String; 2]| format!("SET {} block PX 5\nSET {} block PX 5", keys[0], keys[1]);
     for (writes, evicts) in [(&write_both as &dyn Fn(&[String; 2]) -> String, true), (&expiring, false)] {
-        let Held { mut world, keys, holder } = Held::by(writes);
+        let BlockHoldingKeys { mut world, keys, holder } = BlockHoldingKeys::by(writes);
         world.now_ms += 10;
         for core in 0..2 {
             let other = world.connect(core);
@@ -128,13 +128,13 @@ fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
         }
         world.settle();
         world.assert_idle(&[holder]);
-        assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
+        assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
         (0..2).for_each(|core| world.expire(core));
         world.settle();
         let data = world.data();
         let left = data.keys().filter(|(_, key)| keys.contains(key)).count();
         assert_eq!(left, if evicts { 2 } else { 0 });
-        assert_eq!(data, world.data_of_replica(), "{}", world.logged());
+        assert_eq!(data, world.data_of_replica(), "{}", world.log_as_text());
     }
 }
 
@@ -155,7 +155,7 @@ fn a_key_written_by_a_block_can_expire_within_it() {
         world.tick(1, || 1);
     }
     world.settle();
-    assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
+    assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
 }
 
 /// SCAN and SWAPDB remove expired keys, but not those written by a block that is not logged yet.
@@ -177,7 +177,7 @@ fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
         }
         world.settle();
         assert!(world.replies(client).ends_with(":1 "), "{task}: the key was gone");
-        assert_eq!(world.data(), world.data_of_replica(), "{task}: {}", world.logged());
+        assert_eq!(world.data(), world.data_of_replica(), "{task}: {}", world.log_as_text());
     }
 }
 
@@ -226,7 +226,7 @@ fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
     let (waiter, reader) = (world.connect(0), world.connect(0));
     world.send(waiter, &format!("BLPOP {here} 0"));
     let hold = |world: &World, hold| {
-        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, hold)))
+        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
     // The key becomes ready during the first pause, when a block that began earlier returns it.
     world.send(reader, &format!("MULTI\nRPUSH {here} v\nRPUSH {there} v\nCONFIG GET maxmemory\nEXEC"));
@@ -257,8 +257,9 @@ fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
 /// One command waits for a lock when the pause begins. The next arrives during the pause or just after it.
 #[test]
 fn a_pause_keeps_the_commands_of_a_connection_in_order() {
-    let Held { mut world, keys: [here, there], .. } = Held::by(write_both);
-    let hold = |world: &World, core, hold| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, hold));
+    let BlockHoldingKeys { mut world, keys: [here, there], .. } = BlockHoldingKeys::by(write_both);
+    let hold =
+        |world: &World, core, hold| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold));
     let (near, far) = (world.connect(0), world.connect(0));
     world.send(near, &format!("SET {here} 1"));
     let send_far = |world: &mut World, value| {
@@ -289,7 +290,7 @@ fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     let mut world = World::new(2);
     let there = key(1, "k");
     let client = world.connect(0);
-    let hold = |world: &World, hold| world.with(1, |shard, _| shard.hold_writes(Hold::Failover, hold));
+    let hold = |world: &World, hold| world.with(1, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold));
     hold(&world, true);
     world.send(client, &format!("SET {there} 1"));
     world.tick(0, || usize::MAX);
@@ -297,7 +298,10 @@ fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     world.send(client, &format!("SET {there} 2"));
     world.leave_unread(client, OUTPUT_PAUSE_BYTES + 1);
     world.settle();
-    assert!(!world.with(1, |shard, _| shard.batches.kept().next().is_none()), "the second waits for the client");
+    assert!(
+        !world.with(1, |shard, _| shard.batches.batches_of_stalled_clients().next().is_none()),
+        "the second waits for the client"
+    );
     hold(&world, false);
     world.settle();
     world.leave_unread(client, 1);
@@ -340,11 +344,11 @@ fn readers_do_not_wait_for_eviction_during_a_pause() {
     world.tick(0, || usize::MAX);
     world.tick(1, || usize::MAX);
     assert!(!world.with(1, |shard, _| !shard.batches.has_held_back()), "the second has to wait");
-    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, true)));
+    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, true)));
     world.send(reader, &format!("STRLEN {there}"));
     world.settle();
     assert_eq!(world.replies(reader), ":4000001 ");
-    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, false)));
+    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, false)));
     world.set_memory_pressure(1, false);
     world.settle();
     world.assert_idle(&[writer, reader]);
@@ -395,11 +399,11 @@ fn a_block_that_locks_everything_fetches_the_keys_of_many_commands_at_once() {
 /// Thousands of whole-node requests in every shard's lock queue would stall all other clients.
 #[test]
 fn whole_node_transactions_resume_one_at_a_time_after_a_pause() {
-    let Held { mut world, keys: [here, _], .. } = Held::by(write_both);
+    let BlockHoldingKeys { mut world, keys: [here, _], .. } = BlockHoldingKeys::by(write_both);
     let writers: Vec<Peer> = (0..20).map(|_| world.connect(0)).collect();
     writers.iter().for_each(|writer| world.send(*writer, &format!("MULTI\nSET {here} late\nDBSIZE\nEXEC")));
     let hold = |world: &World, hold| {
-        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(Hold::Failover, hold)))
+        (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
     hold(&world, true);
     world.settle();
@@ -462,7 +466,7 @@ fn sort_store_replicates_correctly_with_expired_keys_present() {
     world.send(client, "SORT l BY nosort GET w* STORE sorted\nLRANGE sorted 0 -1");
     world.settle();
     assert!(world.replies(client).ends_with(":2 *2 $0  $1 v "));
-    assert_eq!(world.data(), world.data_of_replica(), "{}", world.logged());
+    assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
 }
 
 #[test]
@@ -472,11 +476,11 @@ fn an_unreported_hang_up_of_a_blocked_client_is_detected() {
     world.send(peer, "BLPOP none 0");
     world.settle();
     let is_there = |world: &World| world.with(0, |shard, _| shard.clients.get(peer.socket).is_some());
-    world.with(0, |shard, io| shard.find_hung_up(io));
+    world.with(0, |shard, io| shard.end_disconnected_blocked_clients(io));
     assert!(is_there(&world), "it waits");
     drop(stream);
     // The first round finds that all clients were checked, and starts over.
-    (0..2).for_each(|_| world.with(0, |shard, io| shard.find_hung_up(io)));
+    (0..2).for_each(|_| world.with(0, |shard, io| shard.end_disconnected_blocked_clients(io)));
     assert!(!is_there(&world));
     world.settle();
     world.assert_idle(&[]);
@@ -489,7 +493,7 @@ fn an_unreported_hang_up_of_an_idle_client_is_detected() {
         (world.connect_without_events(0), world.connect_without_events(0));
     let sweep = |world: &mut World| {
         world.now_ms += 2000;
-        (0..SWEEP_PARTS).for_each(|_| world.with(0, |shard, io| shard.sweep_clients(io)));
+        (0..SWEEPS_PER_FULL_PASS).for_each(|_| world.with(0, |shard, io| shard.sweep_clients(io)));
         world.settle();
         [silent, unheard].map(|peer| world.with(0, |shard, _| shard.clients.get(peer.socket).is_some()))
     };
@@ -525,7 +529,7 @@ fn keys_that_swapdb_expires_are_logged_before_it() {
     world.send(client, "SWAPDB 0 1");
     world.settle();
     assert!(world.data().is_empty());
-    assert_eq!(world.data_of_replica(), world.data(), "{}", world.logged());
+    assert_eq!(world.data_of_replica(), world.data(), "{}", world.log_as_text());
 }
 
 /// If memory is freed during a compaction, entries that the compaction has already visited can be left alone in
@@ -725,7 +729,7 @@ impl Scenario {
         }
         self.world.assert_idle(&self.peers);
         let data = self.world.data();
-        assert_eq!(data, self.world.data_of_replica(), "{}", self.world.logged());
+        assert_eq!(data, self.world.data_of_replica(), "{}", self.world.log_as_text());
         self.assert_in_order();
         cores.map(|core| self.world.with(core, |shard, _| shard.metrics.stats.counters.slot_moves)).sum()
     }
@@ -734,8 +738,8 @@ impl Scenario {
 #[test]
 fn random_histories_of_shards() {
     let mut moves = 0;
-    for seed in seeds(number_from("BASALT_SIM_HISTORIES").unwrap_or(2000) / 20) {
-        let _printed_on_failure = Seed(seed, Deaths::Random);
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) / 20) {
+        let _printed_on_failure = Seed(seed, Disconnects::Random);
         let mut rng = Rng::new(seed);
         let world = World::new(1 + rng.below(3));
         let peers: Vec<Peer> = (0..CLIENTS).map(|_| world.connect(world.any_shard(&mut rng))).collect();
@@ -751,5 +755,5 @@ fn random_histories_of_shards() {
         }
         moves += play.end();
     }
-    assert!(moves > 0 || number_from("BASALT_TEST_SEED").is_some(), "no slots have moved");
+    assert!(moves > 0 || number_from_env("BASALT_TEST_SEED").is_some(), "no slots have moved");
 }

@@ -1,6 +1,6 @@
 //! Tests of slot moves while clients block on, watch or track the moved keys.
 
-use super::shards::{Held, key, write_both};
+use super::shards::{BlockHoldingKeys, key, write_both};
 use crate::config::Permission;
 use crate::shard::simulator::world::{Peer, World};
 
@@ -103,16 +103,20 @@ fn a_tracking_client_gets_invalidations_after_a_move() {
 /// Work in flight cannot finish because clients are paused. The move times out, commands resume, and the slots stay.
 #[test]
 fn a_move_gives_up_in_time() {
-    let Held { mut world, keys: [here, there], .. } = Held::by(write_both);
+    let BlockHoldingKeys { mut world, keys: [here, there], .. } = BlockHoldingKeys::by(write_both);
     allow_debug(&world);
     let (mover, writer, reader) = (world.connect(0), world.connect(1), world.connect(1));
     world.send(writer, &format!("MSET {here} late {there} late"));
-    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(crate::shard::Hold::Failover, true)));
+    (0..2).for_each(|core| {
+        world.with(core, |shard, _| shard.hold_writes(crate::shard::WritePauseReason::Failover, true))
+    });
     assert!(move_to(&mut world, mover, "0 16384").starts_with("-BUSY"));
     world.send(reader, &format!("GET {here}"));
     world.settle();
     assert_eq!(world.replies(reader), "$5 block ");
-    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(crate::shard::Hold::Failover, false)));
+    (0..2).for_each(|core| {
+        world.with(core, |shard, _| shard.hold_writes(crate::shard::WritePauseReason::Failover, false))
+    });
     assert_eq!(move_to(&mut world, mover, "0 16384"), "*2 :0 :16384 ");
     assert_eq!(world.replies(writer), "+OK ");
     assert!(move_to(&mut world, mover, "16384").starts_with("-ERR"));

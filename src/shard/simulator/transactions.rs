@@ -7,11 +7,11 @@
 
 use super::history::{Operation, check};
 use super::world::{Peer, World};
-use super::{Deaths, Seed, number_from, seeds};
+use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::keyspace::Rng;
 
 /// The parameters of a history, derived from its seed.
-struct Setting {
+struct HistoryParameters {
     keys: usize,
     /// Total operations of all clients.
     operations: usize,
@@ -27,9 +27,9 @@ struct Setting {
 }
 
 struct Scenario {
-    setting: Setting,
+    setting: HistoryParameters,
     rng: Rng,
-    deaths: Deaths,
+    deaths: Disconnects,
     now: usize,
     world: World,
     /// Each client with its unanswered operation, if any.
@@ -40,11 +40,11 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn new(seed: u64, deaths: Deaths) -> Scenario {
+    fn new(seed: u64, deaths: Disconnects) -> Scenario {
         let mut rng = Rng::new(seed);
         let world = World::new(1 + rng.below(4));
         let (cores, clients) = (world.cores.len(), 1 + rng.below(10));
-        let mut setting = Setting {
+        let mut setting = HistoryParameters {
             keys: 1 + rng.below(8),
             operations: clients * (1 + rng.below(8)),
             messages: [1, 2, 10][rng.below(3)],
@@ -53,7 +53,7 @@ impl Scenario {
             writes: 100 + rng.below(900),
             kill_every: [0, 0, 300, 60, 15][rng.below(5)],
         };
-        if !matches!(deaths, Deaths::Random) {
+        if !matches!(deaths, Disconnects::Random) {
             // Keep the history short, because it is replayed once for each of its steps.
             setting.operations = setting.operations.min(15);
         }
@@ -100,9 +100,9 @@ impl Scenario {
     fn maybe_kill_client(&mut self) {
         let every = self.setting.kill_every;
         let victim = match self.deaths {
-            Deaths::One { step, client } if step == self.now => client % self.clients.len(),
-            Deaths::Random if every > 0 && self.rng.below(every) == 0 => self.rng.below(self.clients.len()),
-            Deaths::One { .. } | Deaths::Random | Deaths::None => return,
+            Disconnects::One { step, client } if step == self.now => client % self.clients.len(),
+            Disconnects::Random if every > 0 && self.rng.below(every) == 0 => self.rng.below(self.clients.len()),
+            Disconnects::One { .. } | Disconnects::Random | Disconnects::None => return,
         };
         self.world.hang_up(self.clients[victim].0);
         self.clients[victim] = (self.world.connect(self.world.any_shard(&mut self.rng)), None);
@@ -189,13 +189,13 @@ impl Scenario {
         self.collect_replies(self.clients[0].0.core);
         assert!(self.clients[0].1.is_none(), "the last reader is answered");
         if let Err(problem) = check(&self.operations, &self.written()) {
-            panic!("{problem}\n{:#?}\n{}", self.operations, self.world.logged());
+            panic!("{problem}\n{:#?}\n{}", self.operations, self.world.log_as_text());
         }
     }
 
     /// Returns the operations that wrote, in log order.
     fn written(&self) -> Vec<usize> {
-        let log = self.world.logged();
+        let log = self.world.log_as_text();
         let names = log.split('#').skip(1).filter_map(|rest| rest.split(';').next());
         let mut written: Vec<usize> = names.map(|name| name.parse().expect("a number")).collect();
         written.dedup();
@@ -203,26 +203,26 @@ impl Scenario {
     }
 }
 
-fn play(seed: u64, deaths: Deaths) -> usize {
+fn run_history(seed: u64, deaths: Disconnects) -> usize {
     let _printed_on_failure = Seed(seed, deaths);
     Scenario::new(seed, deaths).run()
 }
 
 #[test]
 fn random_histories() {
-    for seed in seeds(number_from("BASALT_SIM_HISTORIES").unwrap_or(2000) / 5) {
-        play(seed, Deaths::Random);
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) / 5) {
+        run_history(seed, Disconnects::Random);
     }
 }
 
 /// Replays a history once per step, disconnecting a different client at that step each time.
 #[test]
-fn a_client_may_die_at_every_step() {
-    let mut left = number_from("BASALT_SIM_HISTORIES").unwrap_or(2000) as usize / 5;
+fn a_client_may_disconnect_at_every_step() {
+    let mut left = number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) as usize / 5;
     for seed in seeds(u64::MAX) {
-        let steps = play(seed, Deaths::None);
+        let steps = run_history(seed, Disconnects::None);
         for step in 1..=steps {
-            play(seed, Deaths::One { step, client: seed as usize + step });
+            run_history(seed, Disconnects::One { step, client: seed as usize + step });
         }
         left = left.saturating_sub(steps);
         if left == 0 {

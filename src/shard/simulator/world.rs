@@ -25,7 +25,7 @@ use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::ControlRequest;
 use crate::shard::data::eviction;
-use crate::shard::rebalance::coordinator::slot_moves::{Need, move_slots};
+use crate::shard::rebalance::coordinator::slot_moves::{MoveUrgency, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
 
@@ -285,7 +285,7 @@ impl World {
         let pins = chosen.into_iter().map(|slot| (slot, rng.below(self.cores.len())));
         let target = SlotMap::with_counts(&counts).expect("all slots").with_pins(pins);
         let core = self.cores[self.any_shard(rng)].clone();
-        core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, Need::Required).await) });
+        core.clone().tasks.spawn(async move { drop(move_slots(&core, &target, MoveUrgency::Required).await) });
     }
 
     pub(super) fn expire(&self, core: usize) {
@@ -336,7 +336,7 @@ impl World {
     }
 
     /// Returns the whole log as text, for failure messages.
-    pub(super) fn logged(&self) -> String {
+    pub(super) fn log_as_text(&self) -> String {
         let text = |batch: &LogBatch| String::from_utf8_lossy(&batch.bytes).replace("\r\n", " ");
         self.log.values().map(|batch| format!("{}: {}\n", batch.number, text(batch))).collect()
     }

@@ -19,7 +19,7 @@ use crate::transaction::checkout::Plan;
 use crate::transaction::waiters::{KeyId, Turn, Waiter};
 
 /// A timer is set only for a deadline within this time. Housekeeping rechecks later deadlines before they are due.
-const TIMER_AHEAD_MS: u64 = 250;
+const TIMER_HORIZON_MS: u64 = 250;
 
 /// The blocked clients of one shard.
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl BlockedClients {
     }
 
     /// Returns the number of clients blocked with a timeout.
-    pub(crate) fn with_timeout(&self) -> usize {
+    pub(crate) fn count_with_timeout(&self) -> usize {
         self.deadlines.len()
     }
 
@@ -82,7 +82,7 @@ impl BlockedClients {
         let end_of_pause = pauses.by_client().map(|pause| pause.until_ms);
         let Some(next) = deadline.into_iter().chain(end_of_pause).min() else { return };
         let now_ms = clock::unix_ms();
-        if next > now_ms + TIMER_AHEAD_MS || self.alarm_ms.is_some_and(|alarm| alarm <= next) {
+        if next > now_ms + TIMER_HORIZON_MS || self.alarm_ms.is_some_and(|alarm| alarm <= next) {
             return;
         }
         if let Some((core, tasks)) = env.executor() {
@@ -109,13 +109,13 @@ impl BlockedClients {
 }
 
 /// Returns the blocked command that `turn` refers to, if the command is still blocked.
-pub(super) fn blocked_by(clients: &ClientTable, turn: Turn) -> Option<&Blocked> {
+pub(super) fn blocked_command_of(clients: &ClientTable, turn: Turn) -> Option<&Blocked> {
     clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
 }
 
 /// Returns the second key that a blocked command needs, if it is still blocked and needs one.
 pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
-    let blocked = blocked_by(clients, turn)?;
+    let blocked = blocked_command_of(clients, turn)?;
     let (args, database) = (blocked.args.args(), blocked.database);
     let key = args.get(blocked.extra_key?);
     let of_turn = args.get(turn.argument);
@@ -124,7 +124,7 @@ pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) 
 
 /// Returns a transaction plan for all keys of a command, if it is still blocked.
 pub(super) fn plan_of_waiter(env: &Env, keyspace: &Keyspace, clients: &ClientTable, turn: Turn) -> Option<Plan> {
-    let blocked = blocked_by(clients, turn)?;
+    let blocked = blocked_command_of(clients, turn)?;
     let mut plan = Plan::new(&env.slots, turn.waiter.socket);
     plan.command(keyspace, env.commands.get(blocked.command), &blocked.args.args(), blocked.database);
     Some(plan)
@@ -146,7 +146,7 @@ mod tests {
         blocked.insert(0, socket(3), Some(20));
         let served = blocked.insert(0, socket(4), Some(10));
         blocked.remove(served, Some(10));
-        assert_eq!((blocked.len(), blocked.with_timeout()), (3, 2));
+        assert_eq!((blocked.len(), blocked.count_with_timeout()), (3, 2));
         assert_eq!(blocked.pop_timed_out(19), None);
         assert_eq!([(); 3].map(|()| blocked.pop_timed_out(30)), [Some(socket(3)), Some(socket(1)), None]);
     }

@@ -32,7 +32,7 @@ use crate::transaction::coordinator::ShardSet;
 use crate::transaction::waiters::{KeyId, Turn, WaitCondition, Waiter};
 
 const UNBLOCKED: Error = Error::text("UNBLOCKED client unblocked via CLIENT UNBLOCK");
-pub(crate) const NO_FILE: Error =
+pub(crate) const AOF_DISABLED_ERROR: Error =
     Error::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
 const ROLE_CHANGED: Error =
     Error::text("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
@@ -67,7 +67,7 @@ fn wait_requests(
 }
 
 /// Records the number by which the control executor knows a client's WAIT, for cancelling it.
-pub(crate) fn note_wait(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, number: u64) {
+pub(crate) fn record_wait_number(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, number: u64) {
     let blocked = clients.get_mut(waiter.socket).and_then(|connection| connection.client.blocked.as_mut());
     match blocked.filter(|blocked| blocked.waiter == waiter) {
         Some(blocked) => blocked.ack_wait_id = Some(number),
@@ -172,7 +172,7 @@ impl Shard {
             };
             let error = match acknowledged {
                 None => Some(ROLE_CHANGED),
-                Some(_) => file_is_gone.then_some(NO_FILE),
+                Some(_) => file_is_gone.then_some(AOF_DISABLED_ERROR),
             };
             shard.abort_wait(io, client, error);
         });
@@ -262,7 +262,7 @@ impl Shard {
         drop_reply_if_muted(&mut self.clients, &mut self.pubsub, client, start);
         let result = if failed { CallResult::Failed } else { CallResult::Ok };
         self.metrics.stats.record_call(blocked.command.index(), blocked.nanoseconds, result);
-        if self.metrics.observes(blocked.nanoseconds) {
+        if self.metrics.charge_and_should_observe(blocked.nanoseconds) {
             self.metrics.observe(&self.env, client, blocked.command, &blocked.args.args(), blocked.nanoseconds, 0);
         }
         self.clients.resume(&self.env.commands, client, PauseReason::BLOCKED);
@@ -312,9 +312,9 @@ impl Shard {
     }
 
     /// Checks the next group of blocked clients, and ends those that have disconnected without an event.
-    pub(in crate::shard) fn find_hung_up(&mut self, io: &mut ShardIo) {
+    pub(in crate::shard) fn end_disconnected_blocked_clients(&mut self, io: &mut ShardIo) {
         let sockets = self.transactions.blocked.next_to_check();
-        self.end_hung_up(io, &sockets);
+        self.end_disconnected_clients(io, &sockets);
     }
 
     // Timers

@@ -6,7 +6,7 @@
 use super::Transactions;
 use super::in_progress::Work;
 use super::locks::Waiter;
-use super::multi::aborted_by;
+use super::multi::execabort_error_for;
 use crate::commands::Error;
 use crate::observe::stats::{CallResult, ShardStats};
 use crate::resp::Writer;
@@ -62,7 +62,12 @@ impl Shard {
     }
 
     /// Marks a transaction's locks on all shards as busy, because it waits for a busy script.
-    pub(in crate::shard) fn on_stuck(&mut self, io: &mut ShardIo, transaction: usize, kind: ScriptKind) {
+    pub(in crate::shard) fn on_transaction_blocked_by_script(
+        &mut self,
+        io: &mut ShardIo,
+        transaction: usize,
+        kind: ScriptKind,
+    ) {
         for (shard, ticket) in self.transactions.in_progress.tickets_of(transaction).collect::<Vec<_>>() {
             self.notify(io, shard, Notice::LockIsBusy(ticket, kind));
         }
@@ -74,7 +79,7 @@ impl Shard {
                 match &mut batch.block {
                     Some(block) => {
                         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
-                        block.verdict = Verdict::Refused(aborted_by(&error));
+                        block.verdict = Verdict::Refused(execabort_error_for(&error));
                     }
                     None => refuse_commands(&mut self.metrics.stats, &mut batch, &error),
                 }
@@ -104,7 +109,7 @@ impl Shard {
                 });
             }
             Work::Block { socket } => {
-                let verdict = Verdict::Refused(aborted_by(&error));
+                let verdict = Verdict::Refused(execabort_error_for(&error));
                 self.with_connection(socket, |shard, connection| shard.run_block(io, &mut connection.client, &verdict));
             }
             Work::Task { sender, .. } => sender.send(Err(error)),

@@ -185,7 +185,8 @@ impl Shard {
         checkout.ticket = ticket;
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.env.id {
-            checkout.needs_fsync = self.gates.unsaved && self.data.unsaved_mut().affects(&self.env, &checkout.claims);
+            checkout.needs_fsync =
+                self.gates.unsaved && self.data.unsaved_mut().may_have_unsynced_writes(&self.env, &checkout.claims);
             self.lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout);

@@ -93,7 +93,7 @@ impl InProgress {
         let mut actions = Vec::with_capacity(parts.len());
         let (coordinator, refusal) = match &work {
             Work::Script(job) if job.is_fetching() => {
-                (Coordinator::start_trying(participants, &mut actions), Some(KEY_IS_LOCKED))
+                (Coordinator::start_without_waiting(participants, &mut actions), Some(KEY_IS_LOCKED))
             }
             _ => (Coordinator::start(participants, &mut actions), None),
         };
@@ -124,7 +124,7 @@ impl InProgress {
     /// Returns the actions that check in all of a transaction's parts, which releases its locks.
     pub(super) fn check_in_all(&mut self, number: usize) -> Vec<Action> {
         let mut actions = Vec::new();
-        self.slab[number].coordinator.ran(&mut actions);
+        self.slab[number].coordinator.on_commands_finished(&mut actions);
         actions
     }
 

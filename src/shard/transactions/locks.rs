@@ -15,7 +15,7 @@ use crate::shard::limits::BUSY_LOCKS;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, for_each_lock};
-use crate::transaction::locks::{Acquired, Claims, LockTable, Ticket};
+use crate::transaction::locks::{AcquireResult, Claims, LockTable, Ticket};
 use crate::transaction::waiters::KeyId;
 
 /// A closure that runs on a shard when its lock is granted or refused.
@@ -87,11 +87,11 @@ impl Locks {
         waiter: Waiter,
     ) -> Option<Ticket> {
         let waits = match self.table.acquire(claims, waiter) {
-            Acquired::Now(ticket, waiter) => {
+            AcquireResult::Now(ticket, waiter) => {
                 self.granted.push((ticket, waiter));
                 None
             }
-            Acquired::Later(ticket) => {
+            AcquireResult::Later(ticket) => {
                 counters.lock_waits += 1;
                 Some(ticket)
             }
@@ -211,14 +211,18 @@ impl Locks {
 
     /// Returns the requests that are waiting for a busy script's lock and may be refused with BUSY.
     pub(super) fn refusable_waiters(&self, busy: Ticket) -> Vec<Ticket> {
-        self.table.waiting_for(busy).filter(|(_, waiter)| waiter.can_be_refused()).map(|(ticket, _)| ticket).collect()
+        self.table
+            .requests_blocked_by(busy)
+            .filter(|(_, waiter)| waiter.can_be_refused())
+            .map(|(ticket, _)| ticket)
+            .collect()
     }
 
     /// Finds the requests that wait for a busy script's lock but cannot be refused, and marks them as busy too. Returns
     /// the transactions among them, as pairs of coordinating shard and transaction number.
     pub(super) fn propagate_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) -> Vec<(usize, usize)> {
         let mut stuck = Vec::new();
-        for (ticket, waiter) in self.table.waiting_for(busy).filter(|(_, waiter)| !waiter.can_be_refused()) {
+        for (ticket, waiter) in self.table.requests_blocked_by(busy).filter(|(_, waiter)| !waiter.can_be_refused()) {
             if self.busy.len() < BUSY_LOCKS && self.busy.insert(ticket, kind).is_none() {
                 io.tick_again();
                 if let Waiter::CheckOut { from, checkout } = waiter {

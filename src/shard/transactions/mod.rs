@@ -116,20 +116,20 @@ impl Transactions {
         for hash in self.watches.in_database(db) {
             let there = |db: usize| keyspace.has_hash(db, hash);
             if there(db) || other.is_some_and(there) {
-                self.watches.modified(db, hash);
+                self.watches.mark_modified(db, hash);
             }
         }
     }
 
     /// Marks a key as modified, so that EXEC fails for the clients that watch it.
     pub(super) fn note_modified(&mut self, database: usize, hash: KeyHash) {
-        self.watches.modified(database, hash);
+        self.watches.mark_modified(database, hash);
     }
 
     /// Marks every watched key of a database as modified.
     pub(super) fn note_all_modified(&mut self, database: usize) {
         for hash in self.watches.in_database(database) {
-            self.watches.modified(database, hash);
+            self.watches.mark_modified(database, hash);
         }
     }
 

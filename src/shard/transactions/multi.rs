@@ -10,7 +10,7 @@
 //! keys only for the commands between two of those, which thus find every key on its owner.
 
 use super::in_progress::Work;
-use super::placement::{is_block_free, only_shard, plan_block, plan_fetch};
+use super::placement::{is_block_free, plan_block, plan_fetch, single_shard_for_block};
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
@@ -23,7 +23,7 @@ use crate::observe::stats::{CallResult, Counters, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
-use crate::session::multi::{Multi, Needs, Running, Tentative};
+use crate::session::multi::{Multi, Needs, Running, TentativeReply};
 use crate::shard::cluster::ClusterPart;
 use crate::shard::data::Data;
 use crate::shard::limits::TENTATIVE_REPLY_BYTES;
@@ -38,10 +38,10 @@ use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
 use crate::transaction::watch::Watched;
 
-const EXEC_WITHOUT: Error = Error::text("ERR EXEC without MULTI");
-const DISCARD_WITHOUT: Error = Error::text("ERR DISCARD without MULTI");
-const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of previous errors.");
-pub(crate) const NOT_IN_BLOCK: Error = Error::text("ERR Command not allowed inside a transaction");
+const EXEC_WITHOUT_MULTI_ERROR: Error = Error::text("ERR EXEC without MULTI");
+const DISCARD_WITHOUT_MULTI_ERROR: Error = Error::text("ERR DISCARD without MULTI");
+const EXECABORT_ERROR: Error = Error::text("EXECABORT Transaction discarded because of previous errors.");
+pub(crate) const NOT_ALLOWED_IN_MULTI_ERROR: Error = Error::text("ERR Command not allowed inside a transaction");
 
 /// Runs MULTI.
 fn begin_block(batches: &mut Batches, client: &mut Client) {
@@ -82,7 +82,7 @@ impl Shard {
                 match server {
                     Server::Multi => begin_block(&mut shard.batches, client),
                     Server::Discard => {
-                        forget_block(&mut shard.batches, client).ok_or(DISCARD_WITHOUT)?;
+                        forget_block(&mut shard.batches, client).ok_or(DISCARD_WITHOUT_MULTI_ERROR)?;
                         shard.unwatch(io, client);
                     }
                     _ => shard.unwatch(io, client),
@@ -107,7 +107,7 @@ impl Shard {
             self.evictor().make_room_for(traits.flags())?;
         }
         let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };
-        let Some(multi) = &mut client.block.queued else { return Err(EXEC_WITHOUT) };
+        let Some(multi) = &mut client.block.queued else { return Err(EXEC_WITHOUT_MULTI_ERROR) };
         multi.batch.push(Origin { database: multi.database as u16, ..origin }, id, args, None);
         multi.traits = multi.traits.and(traits);
         multi.needs = multi.needs.max(Needs::of(command, args));
@@ -122,13 +122,13 @@ impl Shard {
     /// Runs EXEC. The block writes the reply, and the caller writes any error.
     pub(super) fn exec(&mut self, io: &mut ShardIo, client: &mut Client) -> Outcome {
         client.session.modes.in_multi = false;
-        let multi = client.block.queued.take().ok_or(EXEC_WITHOUT)?;
+        let multi = client.block.queued.take().ok_or(EXEC_WITHOUT_MULTI_ERROR)?;
         let watched = client.block.watched.take();
         let Multi { batch, failed, traits, mut needs, .. } = *multi;
         let refused = if failed {
-            Err(ABORTED)
+            Err(EXECABORT_ERROR)
         } else if self.gates.memory_limit {
-            self.evictor().make_room_for(traits.flags()).map_err(|error| aborted_by(&error))
+            self.evictor().make_room_for(traits.flags()).map_err(|error| execabort_error_for(&error))
         } else {
             Ok(())
         };
@@ -165,7 +165,7 @@ impl Shard {
 
     /// Runs a block on the shard that has its keys, or as a transaction.
     fn place_block(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
-        let Some(only) = only_shard(&self.env, client, &watched, needs) else {
+        let Some(only) = single_shard_for_block(&self.env, client, &watched, needs) else {
             return self.start_block_transaction(io, client, watched, needs);
         };
         if only != self.env.id {
@@ -258,7 +258,7 @@ impl Shard {
             running.tentative = self
                 .cluster
                 .writable_slot(&self.env, &running.batch)
-                .map(|slot| Tentative { slot, start: Some(start) });
+                .map(|slot| TentativeReply { slot, start: Some(start) });
         }
     }
 
@@ -366,7 +366,7 @@ impl Shard {
         let Running { batch, transaction, started, deferred_pushes, log, tentative, .. } = running;
         client.session.modes.in_block = false;
         if let Some(tentative) = tentative {
-            revoke_if_lost(&self.env, &self.cluster, &mut self.metrics.stats, client, tentative);
+            revoke_reply_if_slot_lost(&self.env, &self.cluster, &mut self.metrics.stats, client, tentative);
         }
         self.data.log_mut().enter_block(log);
         self.batches.recycle(batch);
@@ -386,7 +386,7 @@ impl Shard {
             client.traffic.last_command = Some(self.dispatch.exec_id);
         }
         if client.paused_by.has(PauseReason::TRANSACTION) {
-            self.show_exec(io, client);
+            self.feed_exec_to_monitors(io, client);
             client.output.muted = false;
             self.clients.resume(&self.env.commands, client, PauseReason::TRANSACTION);
         }
@@ -430,7 +430,7 @@ impl Shard {
             for (request, response) in batch.requests.iter().zip(&batch.responses) {
                 let args = batch.args(request);
                 client.traffic.usage.add(response.nanoseconds);
-                if shard.metrics.observes(response.nanoseconds) {
+                if shard.metrics.charge_and_should_observe(response.nanoseconds) {
                     shard.metrics.observe(
                         &shard.env,
                         client,
@@ -444,14 +444,14 @@ impl Shard {
                     shard.feed_monitors(io, client, request.command, &args);
                 }
             }
-            shard.show_exec(io, client);
+            shard.feed_exec_to_monitors(io, client);
             shard.clients.mark_for_flush(client);
             shard.clients.resume(&shard.env.commands, client, PauseReason::TRANSACTION);
         });
     }
 
     /// Shows EXEC to monitors, after the commands of its block.
-    fn show_exec(&mut self, io: &mut ShardIo, client: &mut Client) {
+    fn feed_exec_to_monitors(&mut self, io: &mut ShardIo, client: &mut Client) {
         if self.gates.monitors {
             let exec: OwnedArgs = ["EXEC"].into_iter().collect();
             self.feed_monitors(io, client, self.dispatch.exec_id, &exec.args());
@@ -460,7 +460,7 @@ impl Shard {
 }
 
 /// Returns the EXECABORT reply for an EXEC that was itself refused.
-pub(crate) fn aborted_by(error: &Error) -> Error {
+pub(crate) fn execabort_error_for(error: &Error) -> Error {
     let text = error.message();
     Error::concat(&[b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(text)])
 }
@@ -504,7 +504,7 @@ fn decide_verdict(
     }
     let refused = if gates.guarded { env.check_node_state(traits, data.in_script()) } else { Ok(()) };
     match refused {
-        Err(error) => Verdict::Refused(aborted_by(&error)),
+        Err(error) => Verdict::Refused(execabort_error_for(&error)),
         Ok(()) if broken => Verdict::WatchFailed,
         Ok(()) => Verdict::Runs,
     }
@@ -512,12 +512,12 @@ fn decide_verdict(
 
 /// Withdraws the reply of a block whose slot was lost. Its writes are removed with the slot's keys, so they must
 /// not be acknowledged.
-fn revoke_if_lost(
+fn revoke_reply_if_slot_lost(
     env: &Env,
     cluster: &ClusterPart,
     stats: &mut ShardStats,
     client: &mut Client,
-    Tentative { slot, start }: Tentative,
+    TentativeReply { slot, start }: TentativeReply,
 ) {
     let Err(error) = cluster.check_slot_kept(env, slot, client.routing) else { return };
     let Some(start) = start else {
@@ -553,7 +553,7 @@ fn mute(client: &mut Client, start: ReplyStart) {
 /// Returns whether the client's output must be held, because the reply of its running block may be replaced.
 #[cold]
 pub(crate) fn holds_tentative_reply(client: &mut Client) -> bool {
-    let fits = client.written_bytes() <= TENTATIVE_REPLY_BYTES;
+    let fits = client.buffered_output_bytes() <= TENTATIVE_REPLY_BYTES;
     let Some(tentative) = client.block.running.as_mut().and_then(|running| running.tentative.as_mut()) else {
         return false;
     };

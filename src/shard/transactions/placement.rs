@@ -15,11 +15,11 @@ use crate::transaction::locks::Mode;
 use crate::transaction::watch::Watched;
 
 /// Returns the single shard on which a block can run without a transaction, if there is one.
-pub(super) fn only_shard(env: &Env, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
+pub(super) fn single_shard_for_block(env: &Env, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
     let slots = &env.slots;
     if needs > Needs::HomeShard {
         // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
-        let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !names_keys(env, client);
+        let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !block_has_keys(env, client);
         return locks_nothing.then_some(env.id);
     }
     if slots.shard_count() == 1 {
@@ -43,7 +43,7 @@ pub(super) fn only_shard(env: &Env, client: &Client, watched: &[Watched], needs:
 }
 
 /// Returns whether any command of the client's block names keys.
-fn names_keys(env: &Env, client: &Client) -> bool {
+fn block_has_keys(env: &Env, client: &Client) -> bool {
     let Some(running) = &client.block.running else { return false };
     running.batch.requests.iter().any(|request| {
         let mut any = false;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use hashbrown::HashSet;
 
 use super::Transactions;
-use super::blocked_clients::blocked_by;
+use super::blocked_clients::blocked_command_of;
 use super::in_progress::Work;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
@@ -98,7 +98,7 @@ impl Shard {
             match waiting {
                 // Run the batch directly. All held-back batches arrived later, including those of clients that are not
                 // reading, so queueing after them would reorder commands.
-                Postponed::Commands { from, batch } => self.run_whole(io, from, batch),
+                Postponed::Commands { from, batch } => self.run_as_unit(io, from, batch),
                 Postponed::Transaction { parts, work }
                     if parts.iter().any(|(_, part)| part.claims.whole().is_some()) =>
                 {
@@ -118,7 +118,7 @@ fn traits_of_work(env: &Env, clients: &ClientTable, work: &Work) -> CombinedFlag
             let running = clients.get(*socket).and_then(|client| client.block.running.as_ref());
             running.map_or(CombinedFlags::default(), |running| running.traits)
         }
-        Work::Serve { turn, .. } => match blocked_by(clients, *turn) {
+        Work::Serve { turn, .. } => match blocked_command_of(clients, *turn) {
             Some(blocked) => CombinedFlags::of(env.commands.get(blocked.command)),
             None => CombinedFlags::default(),
         },

@@ -52,7 +52,7 @@ impl Serving {
     }
 
     /// Returns the key to the shard that owns it, which then offers it to the next blocked client.
-    fn give_back(self, env: &Env, io: &mut ShardIo, ready_keys: &mut ReadyKeys) {
+    fn return_key_to_owner(self, env: &Env, io: &mut ShardIo, ready_keys: &mut ReadyKeys) {
         match self.offer {
             Some(offer) => io.post(env.slots.shard_of(self.name.slot), Message::ReadyKeyBack(offer)),
             None => ready_keys.continue_first(self.name),
@@ -133,7 +133,7 @@ impl Shard {
         match plan_of_waiter(&self.env, self.data.keyspace(), &self.clients, serving.turn) {
             Some(plan) => self.postpone(io, serving, plan),
             // The client is not blocked any more.
-            None => serving.give_back(&self.env, io, &mut self.transactions.ready_keys),
+            None => serving.return_key_to_owner(&self.env, io, &mut self.transactions.ready_keys),
         }
     }
 
@@ -165,7 +165,7 @@ impl Shard {
             Some((owner, checkout)) => io.post(owner, Message::CheckIn(checkout)),
             None => {}
         }
-        serving.give_back(&self.env, io, &mut self.transactions.ready_keys);
+        serving.return_key_to_owner(&self.env, io, &mut self.transactions.ready_keys);
     }
 
     /// Serves a blocked client through a transaction over all keys of its command. Until that is done, the ready key is

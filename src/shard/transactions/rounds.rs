@@ -29,19 +29,19 @@ pub(super) struct ReadyKeys {
     /// several keys filled by one block are drained one after the other, as in Redis.
     ready: VecDeque<KeyId>,
     /// Ready keys that are still locked by the transaction that made them ready.
-    unclaimed: Names,
+    unclaimed: OrderedKeySet,
     /// Keys that became ready during a client pause.
-    parked: Names,
+    parked: OrderedKeySet,
 }
 
 /// A set of keys, in the order in which they became ready.
 #[derive(Default)]
-struct Names {
+struct OrderedKeySet {
     list: Vec<KeyId>,
     known: HashSet<KeyId>,
 }
 
-impl Names {
+impl OrderedKeySet {
     fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -163,7 +163,7 @@ impl<'a> Rounds<'a> {
 
     fn is_ready(&self, name: KeyId) -> bool {
         let kind = self.kind_of(name);
-        self.waiters.is_wanted(name, kind)
+        self.waiters.needs_serving_round(name, kind)
     }
 
     fn begin_round(&mut self, name: KeyId, ticket: Ticket) {
@@ -178,7 +178,7 @@ impl<'a> Rounds<'a> {
     /// which case the lock must be kept.
     fn claim_ready(&mut self, ticket: Ticket) -> bool {
         for name in self.ready_keys.unclaimed.take() {
-            if !self.locks.table().covers(ticket, lock_key(name.key_hash())) {
+            if !self.locks.table().holds_key_exclusively(ticket, lock_key(name.key_hash())) {
                 self.ready_keys.unclaimed.add(name);
             } else {
                 self.offer_round(name, ticket);

@@ -67,7 +67,7 @@ impl WholeNodeQueue {
     }
 
     /// Returns whether a new request may begin without queueing.
-    fn admits(&mut self, env: &Env, replication: &Replication, work: &Work) -> bool {
+    fn may_begin_without_queueing(&mut self, env: &Env, replication: &Replication, work: &Work) -> bool {
         if self.current.is_some() || self.has_waiting() {
             return false;
         }
@@ -109,7 +109,7 @@ impl Shard {
     /// Begins a whole-node transaction, or queues it after this shard's earlier ones. Returns its number if it has
     /// begun.
     pub(in crate::shard) fn begin_whole_node(&mut self, io: &mut ShardIo, plan: Plan, work: Work) -> Option<usize> {
-        if !self.transactions.whole_node.admits(&self.env, &self.replication, &work) {
+        if !self.transactions.whole_node.may_begin_without_queueing(&self.env, &self.replication, &work) {
             self.transactions.whole_node.push(plan.into_parts(), work);
             return None;
         }

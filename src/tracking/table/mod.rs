@@ -20,7 +20,7 @@ use crate::slots::{SLOTS, slot_of};
 /// Up to this many readers are kept in a vector and searched linearly.
 const MAX_LINEAR_READERS: usize = 8;
 /// The number of slots whose keys are counted together.
-const GROUP_SLOTS: u16 = 128;
+const SLOTS_PER_GROUP: u16 = 128;
 
 /// A client's latest read of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,12 +136,12 @@ struct Counts {
     items: usize,
     /// The number of keys in each group of [`SLOTS_PER_GROUP`] slots, so that a random key is found without visiting
     /// all slots.
-    keys_by_group: [usize; (SLOTS / GROUP_SLOTS) as usize],
+    keys_by_group: [usize; (SLOTS / SLOTS_PER_GROUP) as usize],
 }
 
 impl Default for Counts {
     fn default() -> Counts {
-        Counts { keys: 0, items: 0, keys_by_group: [0; (SLOTS / GROUP_SLOTS) as usize] }
+        Counts { keys: 0, items: 0, keys_by_group: [0; (SLOTS / SLOTS_PER_GROUP) as usize] }
     }
 }
 
@@ -149,13 +149,13 @@ impl Counts {
     fn add(&mut self, slot: u16, keys: usize, items: usize) {
         self.keys += keys;
         self.items += items;
-        self.keys_by_group[usize::from(slot / GROUP_SLOTS)] += keys;
+        self.keys_by_group[usize::from(slot / SLOTS_PER_GROUP)] += keys;
     }
 
     fn subtract(&mut self, slot: u16, keys: usize, items: usize) {
         self.keys -= keys;
         self.items -= items;
-        self.keys_by_group[usize::from(slot / GROUP_SLOTS)] -= keys;
+        self.keys_by_group[usize::from(slot / SLOTS_PER_GROUP)] -= keys;
     }
 }
 
@@ -211,7 +211,7 @@ impl Table {
         let mut rank = (random as usize).checked_rem(self.keys())?;
         let mut is_within = |keys: usize| rank.checked_sub(keys).map(|rest| rank = rest).is_none();
         let group = self.counts.keys_by_group.iter().position(|keys| is_within(*keys))? as u16;
-        let (&slot, _) = self.parts.range(group * GROUP_SLOTS..).find(|(_, part)| is_within(part.entries.len()))?;
+        let (&slot, _) = self.parts.range(group * SLOTS_PER_GROUP..).find(|(_, part)| is_within(part.entries.len()))?;
         let random = random as usize / self.keys();
         let draw = |Part { entries, .. }: &Part| {
             let start = random % entries.num_buckets();

@@ -20,7 +20,7 @@ fn listed(readers: &Readers) -> BTreeMap<(ExecutorId, u32), u32> {
 }
 
 #[test]
-fn a_client_that_left_makes_room_for_the_next_one_on_its_socket() {
+fn a_new_client_replaces_the_disconnected_reader_with_the_same_socket_index() {
     let mut table = Table::default();
     for generation in 0..1000 {
         for index in 0..20 {
@@ -35,7 +35,7 @@ fn a_client_that_left_makes_room_for_the_next_one_on_its_socket() {
 }
 
 #[test]
-fn every_key_can_be_drawn() {
+fn every_key_can_be_picked_at_random() {
     let mut drawn = BTreeSet::new();
     for rng in 0..10 {
         let mut table = Table::default();
@@ -48,7 +48,7 @@ fn every_key_can_be_drawn() {
 }
 
 #[test]
-fn a_full_slot_is_not_spared_at_the_cost_of_the_others() {
+fn random_removal_weights_slots_by_their_key_count() {
     let mut table = Table::default();
     for n in 0..2000 {
         table.remember(format!("{{tag}}{n}").as_bytes(), tracker(0, 1, 1));

@@ -201,7 +201,7 @@ impl Shards {
 }
 
 #[test]
-fn commands_touch_the_keys_they_claim() {
+fn commands_access_only_the_keys_they_lock() {
     // The generator cannot produce a RESTORE payload or the special key contents that these commands need.
     const NEVER_SUCCEED: &[&str] = &["restore", "restore-asking", "pfdebug"];
     let mut shards = Shards::new();

@@ -89,7 +89,7 @@ impl Coordinator {
 
     /// Starts a transaction that never waits, for a caller that holds other locks. If a shard refuses, it finishes
     /// without running.
-    pub(crate) fn start_trying(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
+    pub(crate) fn start_without_waiting(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         debug_assert!(!participants.is_empty());
         actions.extend(participants.iter().map(Action::Try));
         let phase = Phase::Trying { unanswered: participants.len() };
@@ -131,7 +131,7 @@ impl Coordinator {
 
     /// Reports that the transaction's commands have run. Emits the actions that return the borrowed entries to their
     /// shards.
-    pub(crate) fn ran(&mut self, actions: &mut Vec<Action>) {
+    pub(crate) fn on_commands_finished(&mut self, actions: &mut Vec<Action>) {
         assert_eq!(self.phase, Phase::Running, "the handlers run only after Action::Run");
         self.finish(Action::CheckIn, actions);
     }
@@ -153,8 +153,8 @@ impl Coordinator {
 
     /// Continues after all shards have answered the initial attempt.
     fn on_all_answered(&mut self, actions: &mut Vec<Action>) {
-        self.aborted |= self.never_waits && self.first_missing().is_some();
-        if let Some(refused) = self.first_missing()
+        self.aborted |= self.never_waits && self.first_ungranted_shard().is_some();
+        if let Some(refused) = self.first_ungranted_shard()
             && !self.aborted
         {
             for shard in self.granted.iter().filter(|shard| *shard > refused) {
@@ -171,7 +171,7 @@ impl Coordinator {
         if self.aborted {
             return self.finish(Action::GiveBack, actions);
         }
-        let (phase, action) = match self.first_missing() {
+        let (phase, action) = match self.first_ungranted_shard() {
             Some(shard) => (Phase::Waiting { shard }, Action::Wait(shard)),
             None => (Phase::Running, Action::Run),
         };
@@ -188,7 +188,7 @@ impl Coordinator {
 
     /// Returns the lowest-numbered participant that has not granted its locks.
     #[inline]
-    fn first_missing(&self) -> Option<usize> {
+    fn first_ungranted_shard(&self) -> Option<usize> {
         self.participants.iter().find(|shard| !self.granted.contains(*shard))
     }
 }

@@ -5,15 +5,15 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 /// A coordinator wrapper that returns the actions of each event.
-struct Driven(Coordinator);
+struct TestCoordinator(Coordinator);
 
-fn start(participants: &[usize]) -> (Driven, Vec<Action>) {
+fn start(participants: &[usize]) -> (TestCoordinator, Vec<Action>) {
     let mut actions = Vec::new();
     let coordinator = Coordinator::start(participants.iter().copied().collect(), &mut actions);
-    (Driven(coordinator), actions)
+    (TestCoordinator(coordinator), actions)
 }
 
-impl Driven {
+impl TestCoordinator {
     fn answer(&mut self, shard: usize, answer: Answer) -> Vec<Action> {
         let mut actions = Vec::new();
         self.0.answer(shard, answer, &mut actions);
@@ -22,13 +22,13 @@ impl Driven {
 
     fn ran(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
-        self.0.ran(&mut actions);
+        self.0.on_commands_finished(&mut actions);
         actions
     }
 }
 
 #[test]
-fn granted_at_the_first_attempt() {
+fn a_transaction_runs_if_all_shards_grant_at_once() {
     let (mut driven, actions) = start(&[0, 2, 3]);
     assert_eq!(actions, [Try(0), Try(2), Try(3)]);
     assert_eq!(driven.answer(3, Granted), []);
@@ -60,7 +60,7 @@ fn a_single_shard_is_awaited_without_trying() {
 }
 
 #[test]
-fn without_keys_it_runs_at_once() {
+fn a_transaction_without_keys_runs_immediately() {
     let (mut driven, actions) = start(&[]);
     assert_eq!(actions, [Run]);
     assert_eq!(driven.ran(), [Done]);
@@ -86,7 +86,7 @@ fn abort_while_waiting_for_a_shard() {
 }
 
 #[test]
-fn handlers_that_run_are_not_interrupted() {
+fn an_abort_does_not_interrupt_running_commands() {
     let (mut driven, _) = start(&[0, 1]);
     driven.answer(0, Granted);
     assert_eq!(driven.answer(1, Granted), [Run]);
@@ -105,7 +105,7 @@ fn a_duplicate_answer_panics() {
 
 proptest! {
     #[test]
-    fn sets_of_shards(shards in proptest::collection::btree_set(0usize..300, 0..40), cut in 0usize..300) {
+    fn a_shard_set_behaves_like_an_ordered_set(shards in proptest::collection::btree_set(0usize..300, 0..40), cut in 0usize..300) {
         let mut set: ShardSet = shards.iter().copied().collect();
         prop_assert_eq!(set.iter().collect::<BTreeSet<_>>(), shards.clone());
         prop_assert!(set.iter().is_sorted());
@@ -142,7 +142,7 @@ proptest! {
                     Run => {
                         prop_assert_eq!(&held, &shards);
                         runs += 1;
-                        coordinator.ran(&mut actions);
+                        coordinator.on_commands_finished(&mut actions);
                     }
                     Done => done = true,
                 }

@@ -165,7 +165,7 @@ impl Ticket {
 
 /// The immediate result of a lock request.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Acquired<W> {
+pub(crate) enum AcquireResult<W> {
     /// The request holds all its locks.
     Now(Ticket, W),
     /// The request is queued. A later release or cancellation grants it.
@@ -305,7 +305,7 @@ impl<W> LockTable<W> {
 
     /// Returns whether the request `ticket` is granted and holds `key` exclusively, either by a key lock or by a
     /// whole-shard lock.
-    pub(crate) fn covers(&self, ticket: Ticket, key: LockKey) -> bool {
+    pub(crate) fn holds_key_exclusively(&self, ticket: Ticket, key: LockKey) -> bool {
         let Some(request) = self.request(ticket).filter(|request| request.missing == 0) else { return false };
         let named = || request.keys.binary_search_by(|(own, _)| key.cmp(own)).map(|at| request.keys[at].1);
         request.scope.whole == Some(Mode::Exclusive) || named() == Ok(Mode::Exclusive)
@@ -329,7 +329,7 @@ impl<W> LockTable<W> {
 
     /// Iterates over the waiting requests that are blocked by the request `ticket`. That request may be granted or
     /// still waiting.
-    pub(crate) fn waiting_for(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
+    pub(crate) fn requests_blocked_by(&self, ticket: Ticket) -> impl Iterator<Item = (Ticket, &W)> {
         self.requests.iter().enumerate().filter_map(move |(index, request)| {
             let (first, waiter) = (self.request(ticket)?, request.waiter.as_ref()?);
             let arrival = request.arrival.filter(|arrival| *arrival > ticket.arrival)?;
@@ -359,15 +359,15 @@ impl<W> LockTable<W> {
     }
 
     /// Acquires all locks immediately, or queues for them. `waiter` is returned with the grant.
-    pub(crate) fn acquire(&mut self, claims: &Claims, waiter: W) -> Acquired<W> {
+    pub(crate) fn acquire(&mut self, claims: &Claims, waiter: W) -> AcquireResult<W> {
         let ticket = self.enter(claims);
         let request = &mut self.requests[ticket.index as usize];
         if request.missing == 0 {
-            return Acquired::Now(ticket, waiter);
+            return AcquireResult::Now(ticket, waiter);
         }
         request.waiter = Some(waiter);
         self.waiting += 1;
-        Acquired::Later(ticket)
+        AcquireResult::Later(ticket)
     }
 
     /// Releases a granted request's locks. Requests that are granted as a result are appended to `granted` in arrival
@@ -443,9 +443,9 @@ impl<W> LockTable<W> {
         let waiter = request.waiter.take();
         let mut keys = std::mem::take(&mut request.keys);
         for (key, mode) in &keys {
-            self.leave_key(*key, ticket.index, *mode, waited, granted);
+            self.remove_request_from_key(*key, ticket.index, *mode, waited, granted);
         }
-        self.leave_shard(ticket, reach, granted);
+        self.resolve_whole_shard_conflicts(ticket, reach, granted);
         granted[first..].sort_unstable_by_key(|(ticket, _)| ticket.arrival);
 
         keys.clear();
@@ -461,7 +461,14 @@ impl<W> LockTable<W> {
 
     /// Releases a request's lock on one key, or removes the request from that key's wait queue. `waited` is true if the
     /// request was not granted yet, so that it may be in the queue.
-    fn leave_key(&mut self, key: LockKey, index: u32, mode: Mode, waited: bool, granted: &mut Vec<(Ticket, W)>) {
+    fn remove_request_from_key(
+        &mut self,
+        key: LockKey,
+        index: u32,
+        mode: Mode,
+        waited: bool,
+        granted: &mut Vec<(Ticket, W)>,
+    ) {
         let Entry::Occupied(mut entry) = self.keys.entry(key) else {
             unreachable!("a key is in the table while a request holds it or waits for it");
         };
@@ -485,7 +492,7 @@ impl<W> LockTable<W> {
 
     /// Updates the later requests that were blocked by the removed request `gone` because of a whole-shard lock. Each
     /// has one conflict fewer, and is granted if none remains.
-    fn leave_shard(&mut self, gone: Ticket, reach: Scope, granted: &mut Vec<(Ticket, W)>) {
+    fn resolve_whole_shard_conflicts(&mut self, gone: Ticket, reach: Scope, granted: &mut Vec<(Ticket, W)>) {
         if self.whole.is_empty() {
             return;
         }

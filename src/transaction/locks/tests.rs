@@ -21,18 +21,18 @@ fn claims(keys: &[u64], mode: Mode) -> Claims {
 }
 
 #[track_caller]
-fn now<W>(acquired: Acquired<W>) -> Ticket {
+fn expect_granted<W>(acquired: AcquireResult<W>) -> Ticket {
     match acquired {
-        Acquired::Now(ticket, _) => ticket,
-        Acquired::Later(_) => panic!("it waits"),
+        AcquireResult::Now(ticket, _) => ticket,
+        AcquireResult::Later(_) => panic!("it waits"),
     }
 }
 
 #[track_caller]
-fn later<W>(acquired: Acquired<W>) -> Ticket {
+fn expect_queued<W>(acquired: AcquireResult<W>) -> Ticket {
     match acquired {
-        Acquired::Now(..) => panic!("it does not wait"),
-        Acquired::Later(ticket) => ticket,
+        AcquireResult::Now(..) => panic!("it does not wait"),
+        AcquireResult::Later(ticket) => ticket,
     }
 }
 
@@ -45,11 +45,11 @@ fn release(table: &mut LockTable<u32>, ticket: Ticket) -> Vec<u32> {
 #[test]
 fn readers_share_and_a_waiting_writer_holds_up_later_readers() {
     let mut table = LockTable::new();
-    let first = now(table.acquire(&reads(&[1]), 0));
-    let second = now(table.acquire(&reads(&[1]), 1));
-    let writer = later(table.acquire(&writes(&[1]), 2));
-    later(table.acquire(&reads(&[1]), 3));
-    later(table.acquire(&reads(&[1]), 4));
+    let first = expect_granted(table.acquire(&reads(&[1]), 0));
+    let second = expect_granted(table.acquire(&reads(&[1]), 1));
+    let writer = expect_queued(table.acquire(&writes(&[1]), 2));
+    expect_queued(table.acquire(&reads(&[1]), 3));
+    expect_queued(table.acquire(&reads(&[1]), 4));
     assert!(!table.is_free(key(1), Mode::Shared), "a reader would overtake the writer");
     assert!(table.is_free(key(2), Mode::Exclusive));
     assert_eq!((table.len(), table.waiting(), table.keys()), (5, 3, 1));
@@ -63,11 +63,11 @@ fn readers_share_and_a_waiting_writer_holds_up_later_readers() {
 #[test]
 fn a_request_is_granted_as_a_whole() {
     let mut table = LockTable::new();
-    let one = now(table.acquire(&writes(&[1]), 0));
-    let two = now(table.acquire(&writes(&[2]), 1));
-    let both = later(table.acquire(&writes(&[1, 2, 3]), 2));
+    let one = expect_granted(table.acquire(&writes(&[1]), 0));
+    let two = expect_granted(table.acquire(&writes(&[2]), 1));
+    let both = expect_queued(table.acquire(&writes(&[1, 2, 3]), 2));
     assert!(!table.is_free(key(3), Mode::Shared), "what waits for the other keys has its turn on this one");
-    later(table.acquire(&writes(&[3]), 3));
+    expect_queued(table.acquire(&writes(&[3]), 3));
     assert!(release(&mut table, one).is_empty());
     assert_eq!(release(&mut table, two), [2]);
     assert_eq!(release(&mut table, both), [3]);
@@ -79,18 +79,18 @@ fn a_key_named_twice_is_locked_once_in_the_stronger_mode() {
     let mut twice = reads(&[1]);
     twice.add(key(1), Mode::Exclusive);
     twice.add(key(1), Mode::Shared);
-    let ticket = now(table.acquire(&twice, 0));
+    let ticket = expect_granted(table.acquire(&twice, 0));
     assert!(!table.is_free(key(1), Mode::Shared));
-    later(table.acquire(&reads(&[1]), 1));
+    expect_queued(table.acquire(&reads(&[1]), 1));
     assert_eq!(release(&mut table, ticket), [1]);
     assert!(!table.is_free(key(1), Mode::Exclusive));
     assert!(table.is_free(key(1), Mode::Shared));
 }
 
 #[test]
-fn databases_have_keys_of_their_own() {
+fn equal_keys_in_different_databases_do_not_conflict() {
     let mut table = LockTable::new();
-    now(table.acquire(&writes(&[1]), 0));
+    expect_granted(table.acquire(&writes(&[1]), 0));
     assert!(table.is_free(LockKey { db: 1, ..key(1) }, Mode::Exclusive));
 }
 
@@ -100,7 +100,7 @@ fn try_acquire_takes_all_or_nothing_and_never_overtakes() {
     let held = table.try_acquire(&reads(&[1])).unwrap();
     assert_eq!(table.try_acquire(&writes(&[2, 1])), None);
     assert!(table.is_free(key(2), Mode::Exclusive), "nothing is left of an attempt that failed");
-    let waits = later(table.acquire(&writes(&[1, 2]), 7));
+    let waits = expect_queued(table.acquire(&writes(&[1, 2]), 7));
     assert_eq!(table.try_acquire(&reads(&[1])), None);
     assert_eq!(table.try_acquire(&reads(&[2])), None);
     assert_eq!(release(&mut table, held), [7]);
@@ -112,15 +112,15 @@ fn try_acquire_takes_all_or_nothing_and_never_overtakes() {
 #[test]
 fn whole_shard_and_key_locks_are_granted_in_order() {
     let mut table = LockTable::new();
-    let writer = now(table.acquire(&writes(&[1]), 0));
-    let reader = now(table.acquire(&reads(&[2]), 1));
-    let scan = later(table.acquire(&Claims::all(Mode::Shared), 2));
+    let writer = expect_granted(table.acquire(&writes(&[1]), 0));
+    let reader = expect_granted(table.acquire(&reads(&[2]), 1));
+    let scan = expect_queued(table.acquire(&Claims::all(Mode::Shared), 2));
     assert!(table.is_free(key(2), Mode::Shared), "a scan does not mind readers");
     assert!(!table.is_free(key(3), Mode::Exclusive), "a writer waits behind it");
-    let flush = later(table.acquire(&Claims::all(Mode::Exclusive), 3));
+    let flush = expect_queued(table.acquire(&Claims::all(Mode::Exclusive), 3));
     assert!(!table.is_free(key(3), Mode::Shared), "behind that, everybody waits");
-    later(table.acquire(&reads(&[3]), 4));
-    later(table.acquire(&writes(&[3]), 5));
+    expect_queued(table.acquire(&reads(&[3]), 4));
+    expect_queued(table.acquire(&writes(&[3]), 5));
     assert_eq!(release(&mut table, writer), [2]);
     assert!(release(&mut table, reader).is_empty());
     assert_eq!(release(&mut table, scan), [3]);
@@ -128,11 +128,11 @@ fn whole_shard_and_key_locks_are_granted_in_order() {
 }
 
 #[test]
-fn the_whole_shard_read_with_one_key_written() {
+fn a_shared_shard_lock_combines_with_an_exclusive_key_lock() {
     let mut table = LockTable::new();
     let mut mixed = writes(&[1]);
     mixed.add_all(Mode::Shared);
-    let ticket = now(table.acquire(&mixed, 0));
+    let ticket = expect_granted(table.acquire(&mixed, 0));
     assert!(table.is_free(key(2), Mode::Shared));
     assert!(!table.is_free(key(1), Mode::Shared));
     assert!(!table.is_free(key(2), Mode::Exclusive));
@@ -143,10 +143,10 @@ fn the_whole_shard_read_with_one_key_written() {
 #[test]
 fn cancelling_grants_later_waiters() {
     let mut table = LockTable::new();
-    let reader = now(table.acquire(&reads(&[1]), 0));
-    let writer = later(table.acquire(&writes(&[1, 2]), 1));
-    later(table.acquire(&reads(&[1]), 2));
-    later(table.acquire(&writes(&[2]), 3));
+    let reader = expect_granted(table.acquire(&reads(&[1]), 0));
+    let writer = expect_queued(table.acquire(&writes(&[1, 2]), 1));
+    expect_queued(table.acquire(&reads(&[1]), 2));
+    expect_queued(table.acquire(&writes(&[2]), 3));
     let mut granted = Vec::new();
     assert_eq!(table.cancel(reader, &mut granted), None, "it waits for nothing");
     assert_eq!(table.cancel(writer, &mut granted), Some(1));
@@ -158,7 +158,7 @@ fn cancelling_grants_later_waiters() {
 #[should_panic(expected = "released once")]
 fn a_lock_is_not_released_twice() {
     let mut table = LockTable::new();
-    let ticket = now(table.acquire(&reads(&[1]), 0));
+    let ticket = expect_granted(table.acquire(&reads(&[1]), 0));
     release(&mut table, ticket);
     table.acquire(&reads(&[1]), 1);
     release(&mut table, ticket);
@@ -168,12 +168,12 @@ fn a_lock_is_not_released_twice() {
 fn the_memory_of_large_requests_is_freed() {
     let mut table = LockTable::new();
     let many: Vec<u64> = (0..100_000).collect();
-    let ticket = now(table.acquire(&writes(&many), 0));
-    let waiters: Vec<Ticket> = (0..5000).map(|n| later(table.acquire(&reads(&[n]), n as u32))).collect();
+    let ticket = expect_granted(table.acquire(&writes(&many), 0));
+    let waiters: Vec<Ticket> = (0..5000).map(|n| expect_queued(table.acquire(&reads(&[n]), n as u32))).collect();
     assert_eq!(release(&mut table, ticket).len(), waiters.len());
     waiters.into_iter().for_each(|ticket| drop(release(&mut table, ticket)));
     assert!(table.keys.capacity() < 10 * RETAINED_CAPACITY && table.requests.capacity() < 10 * RETAINED_CAPACITY);
-    now(table.acquire(&reads(&[1]), 0));
+    expect_granted(table.acquire(&reads(&[1]), 0));
 }
 
 /// One step of a randomized run. The numbers select among the existing requests.
@@ -219,12 +219,12 @@ impl Run {
     fn acquire(&mut self, claims: &Claims) {
         self.next += 1;
         match self.table.acquire(claims, self.next) {
-            Acquired::Now(ticket, waiter) => {
+            AcquireResult::Now(ticket, waiter) => {
                 assert_eq!(waiter, self.next);
                 assert!(self.model.enter(ticket, claims));
                 self.holding.push(ticket);
             }
-            Acquired::Later(ticket) => {
+            AcquireResult::Later(ticket) => {
                 assert!(!self.model.enter(ticket, claims));
                 self.waiting.push((ticket, self.next));
             }

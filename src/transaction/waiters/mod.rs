@@ -85,7 +85,7 @@ impl WaitCondition {
     }
 }
 
-struct Waiting {
+struct QueuedWaiter {
     turn: Turn,
     want: WaitCondition,
 }
@@ -93,7 +93,7 @@ struct Waiting {
 struct Queue {
     key: Box<[u8]>,
     /// The waiters, keyed by arrival number. Any of them may leave at any time.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, QueuedWaiter>,
     /// While the key's waiters are being served, the arrival number of the last waiter that was offered the key. `None`
     /// at other times.
     round: Option<u64>,
@@ -101,7 +101,7 @@ struct Queue {
 
 impl Queue {
     /// Iterates over the waiters that arrived after `arrival`.
-    fn after(&self, arrival: u64) -> impl Iterator<Item = (&u64, &Waiting)> {
+    fn after(&self, arrival: u64) -> impl Iterator<Item = (&u64, &QueuedWaiter)> {
         self.waiting.range((Bound::Excluded(arrival), Bound::Unbounded))
     }
 }
@@ -153,7 +153,7 @@ impl WaiterTable {
             return;
         }
         self.arrivals += 1;
-        queue.waiting.insert(self.arrivals, Waiting { turn, want });
+        queue.waiting.insert(self.arrivals, QueuedWaiter { turn, want });
         self.positions.entry(turn.waiter).or_default().push((name, self.arrivals));
     }
 
@@ -174,7 +174,7 @@ impl WaiterTable {
 
     /// Returns whether the key's waiters should be served. This is the case if they are not already being served and at
     /// least one of them accepts a value of type `kind`. `None` stands for a missing key.
-    pub(crate) fn is_wanted(&self, name: KeyId, kind: Option<Kind>) -> bool {
+    pub(crate) fn needs_serving_round(&self, name: KeyId, kind: Option<Kind>) -> bool {
         let wants =
             |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
         self.queues.get(&name).is_some_and(wants)
@@ -245,7 +245,7 @@ impl WaiterTable {
     /// Adds queues from another shard, preserving the order of their waiters.
     pub(crate) fn insert_moved(&mut self, queues: Vec<MovedQueue>) {
         for MovedQueue { name, queue } in queues {
-            for Waiting { turn, want } in queue.waiting.into_values() {
+            for QueuedWaiter { turn, want } in queue.waiting.into_values() {
                 self.wait(name, &queue.key, turn, want);
             }
         }

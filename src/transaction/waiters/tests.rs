@@ -1,7 +1,8 @@
 use super::*;
 use proptest::prelude::*;
 
-const WANT: WaitCondition = WaitCondition { kind: Kind::String, wakes_when_gone: false, news: WakeCondition::Anything };
+const ANY_STRING_CONDITION: WaitCondition =
+    WaitCondition { kind: Kind::String, wakes_when_gone: false, news: WakeCondition::Anything };
 
 fn name(n: u64) -> KeyId {
     KeyId { db: 0, slot: 1, hash: n }
@@ -13,7 +14,7 @@ fn waiter(n: u64) -> Waiter {
 
 fn wait(table: &mut WaiterTable, waiter_id: u64, keys: &[u64]) {
     for (argument, key) in keys.iter().enumerate() {
-        table.wait(name(*key), &key.to_be_bytes(), Turn { waiter: waiter(waiter_id), argument }, WANT);
+        table.wait(name(*key), &key.to_be_bytes(), Turn { waiter: waiter(waiter_id), argument }, ANY_STRING_CONDITION);
     }
 }
 
@@ -25,9 +26,12 @@ fn next(table: &mut WaiterTable, key: u64) -> Option<u64> {
 fn turns_follow_arrival_order_once_per_round() {
     let mut table = WaiterTable::default();
     (1..4).for_each(|waiter_id| wait(&mut table, waiter_id, &[7]));
-    assert!(table.is_wanted(name(7), Some(Kind::String)) && !table.is_wanted(name(8), Some(Kind::String)));
+    assert!(
+        table.needs_serving_round(name(7), Some(Kind::String))
+            && !table.needs_serving_round(name(8), Some(Kind::String))
+    );
     assert!(table.begin_round(name(7)));
-    assert!(!table.begin_round(name(7)) && !table.is_wanted(name(7), Some(Kind::String)), "a round is on");
+    assert!(!table.begin_round(name(7)) && !table.needs_serving_round(name(7), Some(Kind::String)), "a round is on");
     assert_eq!(next(&mut table, 7), Some(1));
     table.leave(waiter(1));
     assert_eq!(next(&mut table, 7), Some(2), "the second did not want it");
@@ -47,7 +51,7 @@ fn a_round_ends_when_the_value_is_gone() {
     assert_eq!(next(&mut table, 7), Some(1));
     table.leave(waiter(1));
     assert_eq!(table.next_turn(name(7), None, &ValueView::Other), None);
-    assert!(table.is_wanted(name(7), Some(Kind::String)), "the second still waits");
+    assert!(table.needs_serving_round(name(7), Some(Kind::String)), "the second still waits");
 }
 
 #[test]
@@ -88,15 +92,15 @@ fn some_waiters_are_served_when_the_key_is_deleted() {
             WaitCondition { kind: Kind::Stream, wakes_when_gone: key == 8, news: WakeCondition::Anything },
         );
     }
-    assert!(table.is_wanted(name(7), None) && table.is_wanted(name(7), Some(Kind::Hash)));
+    assert!(table.needs_serving_round(name(7), None) && table.needs_serving_round(name(7), Some(Kind::Hash)));
     for gone in [None, Some(Kind::Hash)] {
         assert!(table.begin_round(name(7)));
         assert_eq!(table.next_turn(name(7), gone, &ValueView::Other).map(|turn| turn.waiter.serial), Some(8));
         assert_eq!(table.next_turn(name(7), gone, &ValueView::Other), None, "it has had its turn");
     }
     table.leave(waiter(8));
-    assert!(!table.is_wanted(name(7), None) && !table.is_wanted(name(7), Some(Kind::Hash)));
-    assert!(table.is_wanted(name(7), Some(Kind::Stream)));
+    assert!(!table.needs_serving_round(name(7), None) && !table.needs_serving_round(name(7), Some(Kind::Hash)));
+    assert!(table.needs_serving_round(name(7), Some(Kind::Stream)));
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the slot that stores the child covering `position`.
     #[inline]
-    fn owner(&self, position: u64) -> usize {
+    fn owning_slot(&self, position: u64) -> usize {
         let mut index = self.index(position);
         while index > 0 && self.slots[index].is_none() {
             index &= index - 1;
@@ -94,7 +94,7 @@ impl<T: LocalDepth> Directory<T> {
     /// Returns the child that covers `position`.
     #[inline]
     pub(super) fn get(&self, position: u64) -> &T {
-        match &self.slots[self.owner(position)] {
+        match &self.slots[self.owning_slot(position)] {
             Some(child) => child,
             None => unreachable!("the first slot holds a child"),
         }
@@ -106,7 +106,7 @@ impl<T: LocalDepth> Directory<T> {
     where
         T: Clone,
     {
-        let owner = self.owner(position);
+        let owner = self.owning_slot(position);
         match &mut self.slots[owner] {
             Some(child) => Arc::make_mut(child),
             None => unreachable!("the first slot holds a child"),
@@ -115,18 +115,18 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Returns the child that covers `position` for writing, or `None` if a clone shares it.
     #[inline]
-    pub(super) fn unshared(&mut self, position: u64) -> Option<&mut T> {
-        let owner = self.owner(position);
+    pub(super) fn get_mut_if_unshared(&mut self, position: u64) -> Option<&mut T> {
+        let owner = self.owning_slot(position);
         self.slots[owner].as_mut().and_then(Arc::get_mut)
     }
 
     /// Defragments the child that covers `position`: reallocates it if no clone shares it and it is on a mostly empty
     /// allocator page. Returns the bytes moved.
     pub(super) fn relocate(&mut self, position: u64) -> usize {
-        if self.unshared(position).is_none_or(|child| !is_sparse(child)) {
+        if self.get_mut_if_unshared(position).is_none_or(|child| !is_sparse(child)) {
             return 0;
         }
-        let owner = self.owner(position);
+        let owner = self.owning_slot(position);
         let child = self.slots[owner].take().and_then(Arc::into_inner);
         self.slots[owner] = child.map(Arc::new);
         size_of::<T>()
@@ -151,7 +151,7 @@ impl<T: LocalDepth> Directory<T> {
 
     /// Takes the range of hashes that share their first `depth` bits with `position`, and returns the first directory
     /// slot of that range's upper half.
-    fn upper_half(&self, position: u64, depth: u8) -> usize {
+    fn upper_half_slot(&self, position: u64, depth: u8) -> usize {
         let width = 1usize << (self.resolved_bits() - depth);
         (self.index(position) & !(width - 1)) + width / 2
     }
@@ -162,7 +162,7 @@ impl<T: LocalDepth> Directory<T> {
         if self.resolved_bits() == depth {
             self.double();
         }
-        let slot = self.upper_half(position, depth);
+        let slot = self.upper_half_slot(position, depth);
         debug_assert!(self.slots[slot].is_none());
         self.slots[slot] = Some(Arc::new(upper));
         self.children += 1;
@@ -184,7 +184,7 @@ impl<T: LocalDepth> Directory<T> {
     where
         T: Clone,
     {
-        let slot = self.upper_half(position, depth - 1);
+        let slot = self.upper_half_slot(position, depth - 1);
         if let Some(upper) = self.slots[slot].take() {
             self.children -= 1;
             join(self.get_mut(position & !(1 << (64 - depth))), Arc::unwrap_or_clone(upper));

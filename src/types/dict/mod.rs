@@ -36,17 +36,17 @@ use crate::base::prefetch;
 use crate::types::extendible::MAX_MERGED_LEN;
 
 /// The maximum number of hash bits that index a node's directory. At this size, the slots take 2 KiB.
-const NODE_BITS: u8 = 8;
+const MAX_NODE_BITS: u8 = 8;
 /// The maximum number of hash bits that index the root directory. Only tables with more than 10^10 elements reach it.
-const ROOT_BITS: u8 = 20;
+const MAX_ROOT_BITS: u8 = 20;
 /// Maximum number of hash bits that the directories resolve.
-pub(crate) const MAX_DEPTH: u8 = ROOT_BITS + NODE_BITS;
+pub(crate) const MAX_DEPTH: u8 = MAX_ROOT_BITS + MAX_NODE_BITS;
 /// Two sibling nodes merge if they have at most this many segments in total.
-const MAX_MERGED_SEGMENTS: usize = 1 << (NODE_BITS - 1);
+const MAX_MERGED_SEGMENTS: usize = 1 << (MAX_NODE_BITS - 1);
 /// Average spare capacity of a segment in elements: half a growth step.
 const MEAN_SPARE_ELEMENTS: usize = 8;
 /// Average number of node slots per segment.
-const MEAN_SLOTS: usize = 2;
+const MEAN_SLOTS_PER_SEGMENT: usize = 2;
 /// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
@@ -239,7 +239,7 @@ impl<E: Element> Dict<E> {
     fn split(&mut self, position: u64) {
         let node = self.nodes.get_mut(position);
         let depth = node.segments.get(position).depth();
-        if depth == node.segments.resolved_bits() && node.segments.bits() == NODE_BITS {
+        if depth == node.segments.resolved_bits() && node.segments.bits() == MAX_NODE_BITS {
             let node_depth = node.depth();
             let upper = node.segments.split_off_upper();
             self.nodes.split(position, node_depth, Node { segments: upper });
@@ -272,7 +272,7 @@ impl<E: Element> Dict<E> {
         let depth = node.depth();
         let fits = |sibling: &Node<E>| {
             node.segments.len() + sibling.segments.len() <= MAX_MERGED_SEGMENTS
-                && node.segments.bits().max(sibling.segments.bits()) < NODE_BITS
+                && node.segments.bits().max(sibling.segments.bits()) < MAX_NODE_BITS
         };
         if !self.nodes.sibling(position, depth).is_some_and(fits) {
             return false;
@@ -284,7 +284,7 @@ impl<E: Element> Dict<E> {
     /// Returns the total heap size, with an estimate for the table structure. Memory shared between clones is counted
     /// in full by each clone.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let spare = MEAN_SPARE_ELEMENTS * size_of::<E>() + MEAN_SLOTS * size_of::<usize>();
+        let spare = MEAN_SPARE_ELEMENTS * size_of::<E>() + MEAN_SLOTS_PER_SEGMENT * size_of::<usize>();
         let segment = ARC_BYTES + size_of::<Segment<E>>() + spare;
         let nodes = self.nodes.len() * (ARC_BYTES + size_of::<Node<E>>()) + self.nodes.heap_bytes();
         self.element_bytes + self.len * size_of::<E>() + self.segments * segment + nodes

@@ -56,13 +56,13 @@ fn fingerprint(hash: u64) -> u8 {
 
 /// Returns the number of leading hash bits that are skipped when computing a tag in a segment of this depth.
 #[inline]
-fn before_tag(depth: u8) -> u8 {
+fn bits_before_tag(depth: u8) -> u8 {
     depth & !(TAG_STEP - 1)
 }
 
 #[inline]
 fn tag(hash: u64, depth: u8) -> u16 {
-    (hash << before_tag(depth) >> (u64::BITS - u32::from(TAG_BITS))) as u16
+    (hash << bits_before_tag(depth) >> (u64::BITS - u32::from(TAG_BITS))) as u16
 }
 
 impl<E: Element> Segment<E> {
@@ -178,7 +178,7 @@ impl<E: Element> Segment<E> {
 
     /// Sets the depth, recomputing the tags if necessary.
     fn set_depth(&mut self, depth: u8) {
-        let stale = before_tag(depth) != before_tag(self.depth);
+        let stale = bits_before_tag(depth) != bits_before_tag(self.depth);
         self.depth = depth;
         if stale {
             self.elements.iter().for_each(Element::prefetch);
@@ -192,7 +192,7 @@ impl<E: Element> Segment<E> {
     /// of both segments increases by one.
     pub(super) fn split(&mut self) -> Self {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN);
-        let bit = 1 << (TAG_BITS - 1 - (self.depth - before_tag(self.depth)));
+        let bit = 1 << (TAG_BITS - 1 - (self.depth - bits_before_tag(self.depth)));
         let moving = self.elements.iter().filter(|element| element.tag() & bit != 0).count();
         let half = |len| Self {
             elements: Vec::with_capacity(capacity_for(len)),
@@ -224,8 +224,8 @@ impl<E: Element> Segment<E> {
 
     /// Iterates over the elements whose hashes share the first `depth` bits with `position`. The position must lie in
     /// this segment, and `depth` may exceed the segment's by at most [`FINER_BITS`].
-    pub(super) fn within(&self, position: u64, depth: u8) -> impl Iterator<Item = &E> {
-        let unread = TAG_BITS - (depth - before_tag(self.depth));
+    pub(super) fn elements_with_prefix(&self, position: u64, depth: u8) -> impl Iterator<Item = &E> {
+        let unread = TAG_BITS - (depth - bits_before_tag(self.depth));
         let wanted = u32::from(tag(position, self.depth)) >> unread;
         self.elements.iter().filter(move |element| u32::from(element.tag()) >> unread == wanted)
     }

@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// An element whose hash is its name read as a number, so that tests control its position.
 #[derive(Clone, Debug)]
-struct Placed(Member);
+struct FixedHashElement(Member);
 
-impl Placed {
+impl FixedHashElement {
     fn new(hash: u64) -> Self {
         Self(Member::new(&hash.to_be_bytes()))
     }
 }
 
-impl Element for Placed {
+impl Element for FixedHashElement {
     fn name(&self) -> &[u8] {
         self.0.name()
     }
@@ -47,7 +47,7 @@ fn name(n: usize) -> Vec<u8> {
     format!("member:{n}").into_bytes()
 }
 
-fn filled(count: usize) -> Dict<Member> {
+fn dict_with_members(count: usize) -> Dict<Member> {
     let mut dict = Dict::new();
     for n in 0..count {
         dict.insert(hash(&name(n)), Member::new(&name(n)));
@@ -86,7 +86,7 @@ fn names<E: Element>(dict: &Dict<E>) -> Vec<Vec<u8>> {
 #[test]
 fn grows_and_shrinks() {
     const COUNT: usize = 60_000;
-    let mut dict = filled(COUNT);
+    let mut dict = dict_with_members(COUNT);
     check(&dict);
     assert!(dict.nodes.len() > 2, "several nodes");
     for n in 0..COUNT {
@@ -106,12 +106,12 @@ fn grows_and_shrinks() {
 
 /// Uses hashes that agree in all or most of the bits that the directory resolves.
 #[test]
-fn bad_hashes_only_cost_time() {
+fn colliding_hashes_still_give_correct_results() {
     let mut dict = Dict::new();
     let mut hashes: Vec<u64> = (0..300).map(|n| 0xabcd_ef01_2345_0000 + n * 7).collect();
     hashes.extend((0..300).map(|n| 0x1111_1111_0000_0000 + (n << 37)));
     for (done, hash) in hashes.iter().enumerate() {
-        dict.insert(*hash, Placed::new(*hash));
+        dict.insert(*hash, FixedHashElement::new(*hash));
         if done % 100 == 0 {
             check(&dict);
         }
@@ -135,7 +135,7 @@ fn bad_hashes_only_cost_time() {
 
 #[test]
 fn clones_are_independent() {
-    let mut dict = filled(30_000);
+    let mut dict = dict_with_members(30_000);
     let frozen = dict.clone();
     let mut other = dict.clone();
     let before = names(&dict);
@@ -159,7 +159,7 @@ fn clones_are_independent() {
 
 #[test]
 fn clones_can_exceed_the_reference_count_limit() {
-    let dict = filled(5);
+    let dict = dict_with_members(5);
     let mut clones: Vec<_> = (0..400).map(|_| dict.clone()).collect();
     for (n, clone) in clones.iter_mut().enumerate() {
         let added = name(1000 + n);
@@ -175,7 +175,7 @@ fn clones_can_exceed_the_reference_count_limit() {
 
 #[test]
 fn frees_in_steps() {
-    let mut dict = filled(30_000);
+    let mut dict = dict_with_members(30_000);
     let kept = dict.clone();
     for n in 0..1000 {
         dict.remove(hash(&name(n)), &name(n));
@@ -188,7 +188,7 @@ fn frees_in_steps() {
     assert!(steps > 3);
     check(&dict);
     check(&kept);
-    let mut alone = filled(30_000);
+    let mut alone = dict_with_members(30_000);
     dict.insert(hash(b"x"), Member::new(b"x"));
     assert!(alone.drop_some(10));
     alone.insert(hash(b"x"), Member::new(b"x"));
@@ -203,10 +203,10 @@ fn frees_in_steps() {
 }
 
 #[test]
-fn random_is_fair() {
+fn random_picks_are_nearly_uniform() {
     const COUNT: usize = 3000;
     const PICKS: usize = COUNT * 400;
-    let dict = filled(COUNT);
+    let dict = dict_with_members(COUNT);
     let mut roll = rng(1);
     let mut picked = HashMap::<Vec<u8>, usize>::new();
     for _ in 0..PICKS {
@@ -220,8 +220,8 @@ fn random_is_fair() {
 }
 
 #[test]
-fn random_takes_everything() {
-    let mut dict = filled(5000);
+fn take_random_eventually_removes_every_element() {
+    let mut dict = dict_with_members(5000);
     let mut roll = rng(2);
     let mut taken = HashSet::new();
     while let Some(member) = dict.take_random(&mut roll) {
@@ -236,7 +236,7 @@ fn random_takes_everything() {
 /// A scan returns about `count` elements per call, and each element once.
 #[test]
 fn scans_in_small_steps() {
-    let dict = filled(20_000);
+    let dict = dict_with_members(20_000);
     for count in [1, 10, 100, 1000] {
         let (mut cursor, mut calls, mut seen) = (0, 0, HashSet::new());
         loop {
@@ -261,26 +261,26 @@ fn scans_in_small_steps() {
 
 /// Counts live elements to check that each is dropped exactly once.
 #[test]
-fn frees_everything() {
+fn every_element_is_dropped_exactly_once() {
     static ALIVE: AtomicUsize = AtomicUsize::new(0);
-    struct Counted(Member);
-    impl Counted {
+    struct DropCountingElement(Member);
+    impl DropCountingElement {
         fn of(member: Member) -> Self {
             ALIVE.fetch_add(1, Ordering::Relaxed);
             Self(member)
         }
     }
-    impl Clone for Counted {
+    impl Clone for DropCountingElement {
         fn clone(&self) -> Self {
             Self::of(self.0.clone())
         }
     }
-    impl Drop for Counted {
+    impl Drop for DropCountingElement {
         fn drop(&mut self) {
             ALIVE.fetch_sub(1, Ordering::Relaxed);
         }
     }
-    impl Element for Counted {
+    impl Element for DropCountingElement {
         fn name(&self) -> &[u8] {
             self.0.name()
         }
@@ -296,7 +296,7 @@ fn frees_everything() {
     }
     let mut dict = Dict::new();
     for n in 0..10_000 {
-        dict.insert(hash(&name(n)), Counted::of(Member::new(&name(n))));
+        dict.insert(hash(&name(n)), DropCountingElement::of(Member::new(&name(n))));
     }
     let mut clone = dict.clone();
     for n in 0..3000 {
@@ -358,12 +358,12 @@ proptest! {
     fn behaves_as_a_set(steps in steps()) {
         let mut dict = Dict::new();
         let mut model = HashSet::new();
-        let mut frozen: Vec<(Dict<Placed>, HashSet<u64>)> = Vec::new();
+        let mut frozen: Vec<(Dict<FixedHashElement>, HashSet<u64>)> = Vec::new();
         let mut walk = Walk::default();
         for (number, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Insert(hash) => {
-                    let added = dict.insert_with(hash, &hash.to_be_bytes(), || Placed::new(hash));
+                    let added = dict.insert_with(hash, &hash.to_be_bytes(), || FixedHashElement::new(hash));
                     prop_assert_eq!(added, model.insert(hash));
                 }
                 Step::Remove(hash) => {
@@ -382,7 +382,7 @@ proptest! {
                     }
                 }
                 Step::Replace(hash) => {
-                    let replaced = dict.replace(hash, Placed::new(hash)).is_some();
+                    let replaced = dict.replace(hash, FixedHashElement::new(hash)).is_some();
                     prop_assert_eq!(replaced, !model.insert(hash));
                     prop_assert!(dict.update(hash, &hash.to_be_bytes(), |_| ()).is_some());
                 }

@@ -10,10 +10,10 @@ use crate::base::memory::DefragStats;
 const CURSOR_BITS: u32 = (MAX_DEPTH + FINER_BITS) as u32;
 /// The maximum number of hash ranges that one scan call examines per requested element. It bounds the work spent on
 /// empty ranges.
-const PARTS_PER_ELEMENT: usize = 10;
+const MAX_RANGES_PER_ELEMENT: usize = 10;
 /// The maximum number of rejection-sampling attempts when picking a random element. Each attempt fails with probability
 /// 1/3. After the last attempt, any non-empty segment is accepted.
-const MAX_TRIES: usize = 64;
+const MAX_SAMPLING_ATTEMPTS: usize = 64;
 
 impl<E: Element> Dict<E> {
     /// Iterates over all elements. Segments are in hash order, but elements within a segment are not.
@@ -30,7 +30,7 @@ impl<E: Element> Dict<E> {
         }
         let mut position = cursor << (u64::BITS - CURSOR_BITS);
         let mut left = count.max(1);
-        let mut parts_left = left.saturating_mul(PARTS_PER_ELEMENT);
+        let mut parts_left = left.saturating_mul(MAX_RANGES_PER_ELEMENT);
         loop {
             let segment = self.segment(position);
             let finest = segment.depth() + FINER_BITS;
@@ -39,11 +39,11 @@ impl<E: Element> Dict<E> {
             let aligned = (u64::BITS - position.trailing_zeros()) as u8;
             let depth = aligned.clamp(segment.depth() + subdivision_bits(segment.len(), left), finest);
             let mut visited = 0;
-            segment.within(position, depth).for_each(|element| {
+            segment.elements_with_prefix(position, depth).for_each(|element| {
                 visit(element);
                 visited += 1;
             });
-            match end_of(position, depth) {
+            match hash_range_end(position, depth) {
                 None => return 0,
                 Some(next) => position = next,
             }
@@ -65,27 +65,27 @@ impl<E: Element> Dict<E> {
         each: impl FnMut(&mut E) -> usize,
     ) -> u64 {
         let mut depth = self.nodes.get(position).depth();
-        if let Some(Node { segments }) = self.nodes.unshared(position) {
+        if let Some(Node { segments }) = self.nodes.get_mut_if_unshared(position) {
             depth = segments.get(position).depth();
             moves.bytes += segments.relocate(position);
-            if let Some(segment) = segments.unshared(position) {
+            if let Some(segment) = segments.get_mut_if_unshared(position) {
                 moves.seen += segment.len();
                 moves.bytes += segment.relocate(each);
             }
         }
         moves.seen += 1;
-        end_of(position, depth).unwrap_or(0)
+        hash_range_end(position, depth).unwrap_or(0)
     }
 
     /// Returns a nearly uniform random element. `random` returns 64 random bits per call.
     pub(crate) fn random(&self, random: impl FnMut() -> u64) -> Option<&E> {
-        let (position, index) = self.pick(random)?;
+        let (position, index) = self.pick_random_location(random)?;
         Some(&self.segment(position).elements()[index])
     }
 
     /// Removes and returns a random element.
     pub(crate) fn take_random(&mut self, random: impl FnMut() -> u64) -> Option<E> {
-        let (position, index) = self.pick(random)?;
+        let (position, index) = self.pick_random_location(random)?;
         Some(self.remove_at(position, index))
     }
 
@@ -94,16 +94,16 @@ impl<E: Element> Dict<E> {
     /// A random position hits a segment with probability 1 / 2^depth. The segment is then accepted with a probability
     /// proportional to its density relative to an even spread. All elements are thus equally likely, except that
     /// acceptance is capped for segments more than 1.5 times as dense as the mean.
-    fn pick(&self, mut random: impl FnMut() -> u64) -> Option<(u64, usize)> {
+    fn pick_random_location(&self, mut random: impl FnMut() -> u64) -> Option<(u64, usize)> {
         if self.is_empty() {
             return None;
         }
-        for _ in 0..MAX_TRIES {
+        for _ in 0..MAX_SAMPLING_ATTEMPTS {
             let position = random();
             let segment = self.segment(position);
             let density = (segment.len() as u64) << segment.depth();
-            if self.segments == 1 || below(random(), self.len + self.len / 2 + 1) < density {
-                return Some((position, below(random(), segment.len()) as usize));
+            if self.segments == 1 || scale_to_bound(random(), self.len + self.len / 2 + 1) < density {
+                return Some((position, scale_to_bound(random(), segment.len()) as usize));
             }
         }
         let start = random();
@@ -111,15 +111,15 @@ impl<E: Element> Dict<E> {
         loop {
             let segment = self.segment(position);
             if segment.len() > 0 {
-                return Some((position, below(random(), segment.len()) as usize));
+                return Some((position, scale_to_bound(random(), segment.len()) as usize));
             }
-            position = end_of(position, segment.depth()).unwrap_or(0);
+            position = hash_range_end(position, segment.depth()).unwrap_or(0);
         }
     }
 }
 
 /// Maps a random number to `0..bound`.
-fn below(random: u64, bound: usize) -> u64 {
+fn scale_to_bound(random: u64, bound: usize) -> u64 {
     ((u128::from(random) * bound as u128) >> 64) as u64
 }
 
@@ -130,7 +130,7 @@ fn subdivision_bits(len: usize, wanted: usize) -> u8 {
 }
 
 /// Returns the first position after the range that shares `depth` leading bits with `position`, or `None` at the end.
-fn end_of(position: u64, depth: u8) -> Option<u64> {
+fn hash_range_end(position: u64, depth: u8) -> Option<u64> {
     let span = 1u64.checked_shl(u64::BITS - u32::from(depth))?;
     (position & !(span - 1)).checked_add(span)
 }

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_LATITUDE, MAX_STEPS, MIN_LATITUDE, Point, Radians};
+use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_BITS_PER_COORDINATE, MAX_LATITUDE, MIN_LATITUDE, Point, Radians};
 
 /// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
@@ -95,9 +95,9 @@ impl GeoShape {
             }
         };
         let bounds = bounds(centre, half_width, half_height);
-        let mut steps = steps_for(reach, centre.latitude);
+        let mut steps = precision_for_radius(reach, centre.latitude);
         let mut cell = Cell::of(centre, steps, (MIN_LATITUDE, MAX_LATITUDE));
-        if steps > 1 && !neighbours_reach(cell, &bounds) {
+        if steps > 1 && !neighbours_cover_bounds(cell, &bounds) {
             steps -= 1;
             cell = Cell::of(centre, steps, (MIN_LATITUDE, MAX_LATITUDE));
         }
@@ -116,9 +116,9 @@ fn bounds(centre: Point, half_width_m: f64, half_height_m: f64) -> Bounds {
 }
 
 /// Returns the bits per coordinate at which cells are about as large as the shape.
-fn steps_for(reach_m: f64, latitude: f64) -> u32 {
+fn precision_for_radius(reach_m: f64, latitude: f64) -> u32 {
     if reach_m == 0.0 {
-        return MAX_STEPS;
+        return MAX_BITS_PER_COORDINATE;
     }
     let (mut reach, mut steps) = (reach_m, 1i32);
     while reach < MERCATOR_MAX_M {
@@ -133,12 +133,12 @@ fn steps_for(reach_m: f64, latitude: f64) -> u32 {
     if latitude.abs() > NARROWER_LATITUDE {
         steps -= 1;
     }
-    steps.clamp(1, MAX_STEPS as i32) as u32
+    steps.clamp(1, MAX_BITS_PER_COORDINATE as i32) as u32
 }
 
 /// Returns whether the neighbours of `cell` extend beyond `bounds` in every direction. As in Redis, it uses the upper
 /// edges of the eastern and northern neighbours and the lower edges of the others.
-fn neighbours_reach(cell: Cell, bounds: &Bounds) -> bool {
+fn neighbours_cover_bounds(cell: Cell, bounds: &Bounds) -> bool {
     let borders = |east, north| cell.neighbour(east, north).borders();
     borders(0, 1).latitude.1 >= bounds.latitude.1
         && borders(0, -1).latitude.0 <= bounds.latitude.0

@@ -23,10 +23,10 @@ pub(crate) const MAX_LONGITUDE: f64 = 180.0;
 pub(crate) const MIN_LATITUDE: f64 = -85.05112878;
 pub(crate) const MAX_LATITUDE: f64 = 85.05112878;
 /// Bits per coordinate in a score.
-const MAX_STEPS: u32 = 26;
+const MAX_BITS_PER_COORDINATE: u32 = 26;
 const EARTH_RADIUS_M: f64 = 6_372_797.560856;
 /// Length of a geohash string as GEOHASH prints it.
-pub(crate) const TEXT_LEN: usize = 11;
+pub(crate) const GEOHASH_TEXT_LEN: usize = 11;
 const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 const BITS_PER_DIGIT: usize = 5;
 
@@ -62,12 +62,12 @@ impl Point {
 
     /// Returns the point's score in a sorted set.
     pub(crate) fn score(self) -> f64 {
-        Cell::of(self, MAX_STEPS, (MIN_LATITUDE, MAX_LATITUDE)).bits as f64
+        Cell::of(self, MAX_BITS_PER_COORDINATE, (MIN_LATITUDE, MAX_LATITUDE)).bits as f64
     }
 
     /// Returns the centre of the cell that `score` identifies, as GEOPOS prints it.
     pub(crate) fn of_score(score: f64) -> Self {
-        let borders = Cell { bits: bits_of(score), steps: MAX_STEPS }.borders();
+        let borders = Cell { bits: score_to_geohash(score), steps: MAX_BITS_PER_COORDINATE }.borders();
         let middle = |(low, high): (f64, f64)| (low + high) / 2.0;
         Self {
             longitude: middle(borders.longitude).clamp(MIN_LONGITUDE, MAX_LONGITUDE),
@@ -95,11 +95,11 @@ impl Point {
     /// Returns the standard geohash string, as GEOHASH prints it. A standard geohash covers latitudes from pole to
     /// pole, so its bits differ from those of the score. The last character is always `0`, because 11 characters need
     /// 55 bits and only 52 are available.
-    pub(crate) fn text(self) -> [u8; TEXT_LEN] {
-        let hash = Cell::of(self, MAX_STEPS, (-90.0, 90.0)).bits;
-        let mut text = [DIGITS[0]; TEXT_LEN];
-        for (at, digit) in text[..TEXT_LEN - 1].iter_mut().enumerate() {
-            let below = 2 * MAX_STEPS as usize - (at + 1) * BITS_PER_DIGIT;
+    pub(crate) fn text(self) -> [u8; GEOHASH_TEXT_LEN] {
+        let hash = Cell::of(self, MAX_BITS_PER_COORDINATE, (-90.0, 90.0)).bits;
+        let mut text = [DIGITS[0]; GEOHASH_TEXT_LEN];
+        for (at, digit) in text[..GEOHASH_TEXT_LEN - 1].iter_mut().enumerate() {
+            let below = 2 * MAX_BITS_PER_COORDINATE as usize - (at + 1) * BITS_PER_DIGIT;
             *digit = DIGITS[(hash >> below & 0x1f) as usize];
         }
         text
@@ -107,7 +107,7 @@ impl Point {
 }
 
 /// Converts a score to a hash. An invalid score, which ZADD can set, is converted as C compilers do on x86.
-fn bits_of(score: f64) -> u64 {
+fn score_to_geohash(score: f64) -> u64 {
     const TOP_BIT: u64 = 1 << 63;
     let signed = |value: f64| if value >= i64::MAX as f64 { i64::MIN } else { value as i64 } as u64;
     if score < TOP_BIT as f64 { signed(score) } else { signed(score - TOP_BIT as f64) ^ TOP_BIT }
@@ -140,7 +140,7 @@ impl Cell {
         let fraction = |value: f64, low: f64, high: f64| ((value - low) / (high - low) * cells) as u32;
         let latitude = fraction(point.latitude, latitudes.0, latitudes.1);
         let longitude = fraction(point.longitude, MIN_LONGITUDE, MAX_LONGITUDE);
-        Self { bits: spread(latitude) | spread(longitude) << 1, steps }
+        Self { bits: spread_to_even_bits(latitude) | spread_to_even_bits(longitude) << 1, steps }
     }
 
     fn borders(self) -> Bounds {
@@ -150,8 +150,8 @@ impl Cell {
             (border(f64::from(index)), border(f64::from(index.wrapping_add(1))))
         };
         Bounds {
-            longitude: between(gather(self.bits >> 1), MIN_LONGITUDE, MAX_LONGITUDE),
-            latitude: between(gather(self.bits), MIN_LATITUDE, MAX_LATITUDE),
+            longitude: between(gather_even_bits(self.bits >> 1), MIN_LONGITUDE, MAX_LONGITUDE),
+            latitude: between(gather_even_bits(self.bits), MIN_LATITUDE, MAX_LATITUDE),
         }
     }
 
@@ -161,21 +161,21 @@ impl Cell {
         let within = u32::MAX >> (u32::BITS - self.steps);
         let moved = |bits: u64, by: i32| match by {
             // Keep the overflow bit of coordinates at the upper limit.
-            0 => spread(gather(bits)),
-            by => spread(gather(bits).wrapping_add_signed(by) & within),
+            0 => spread_to_even_bits(gather_even_bits(bits)),
+            by => spread_to_even_bits(gather_even_bits(bits).wrapping_add_signed(by) & within),
         };
         Self { bits: moved(self.bits >> 1, east) << 1 | moved(self.bits, north), ..self }
     }
 
     /// Returns the range of scores in this cell.
     fn scores(self) -> Range<f64> {
-        let below = 2 * (MAX_STEPS - self.steps);
+        let below = 2 * (MAX_BITS_PER_COORDINATE - self.steps);
         (self.bits << below) as f64..((self.bits + 1) << below) as f64
     }
 }
 
 /// Moves bit `i` of the input to bit `2 * i` of the result.
-fn spread(bits: u32) -> u64 {
+fn spread_to_even_bits(bits: u32) -> u64 {
     let mut wide = u64::from(bits);
     for (shift, mask) in [
         (16, 0x0000_ffff_0000_ffff),
@@ -190,7 +190,7 @@ fn spread(bits: u32) -> u64 {
 }
 
 /// Moves bit `2 * i` of the input to bit `i` of the result, which reverses `spread_to_even_bits`.
-fn gather(wide: u64) -> u32 {
+fn gather_even_bits(wide: u64) -> u32 {
     let mut bits = wide & 0x5555_5555_5555_5555;
     for (shift, mask) in [
         (1, 0x3333_3333_3333_3333),

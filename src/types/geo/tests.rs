@@ -8,7 +8,7 @@ const PALERMO: Point = Point { longitude: 13.361389, latitude: 38.115556 };
 const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
 
 #[test]
-fn answers_of_the_redis_documentation() {
+fn results_match_the_redis_documentation() {
     assert_eq!((PALERMO.score(), CATANIA.score()), (3_479_099_956_230_698.0, 3_479_447_370_796_909.0));
     let stored = |point: Point| Point::of_score(point.score());
     assert_eq!(format!("{:.4}", stored(PALERMO).distance_m(stored(CATANIA))), "166274.1516");
@@ -32,7 +32,7 @@ fn out_of_range_points_are_rejected() {
 }
 
 #[test]
-fn units() {
+fn distance_units_are_parsed() {
     assert_eq!(Unit::parse(b"KM").map(Unit::metres), Some(1000.0));
     assert_eq!(Unit::parse(b"yd"), None);
 }
@@ -45,12 +45,12 @@ fn point() -> impl Strategy<Value = Point> {
 proptest! {
     #[test]
     fn bits_are_spread_and_gathered(bits: u32) {
-        prop_assert_eq!(gather(spread(bits)), bits);
-        prop_assert_eq!(spread(bits) & 0xaaaa_aaaa_aaaa_aaaa, 0);
+        prop_assert_eq!(gather_even_bits(spread_to_even_bits(bits)), bits);
+        prop_assert_eq!(spread_to_even_bits(bits) & 0xaaaa_aaaa_aaaa_aaaa, 0);
     }
 
     #[test]
-    fn a_place_is_within_its_cell(point in point(), steps in 1..=MAX_STEPS) {
+    fn a_point_is_within_its_cell(point in point(), steps in 1..=MAX_BITS_PER_COORDINATE) {
         let cell = Cell::of(point, steps, (MIN_LATITUDE, MAX_LATITUDE));
         let borders = cell.borders();
         // Cell edges are rounded, so a point on an edge may lie slightly outside.

@@ -21,13 +21,13 @@ use crate::types::packed::{self, Item};
 /// A hash without fields.
 pub(crate) const EMPTY: &[u8] = &[0];
 
-const EXPIRING: u8 = 1;
+const HAS_EXPIRIES_FLAG: u8 = 1;
 const COUNT_SHIFT: u32 = 1;
 /// The largest field count that the header can store. If the header holds this value, the real count is found by
 /// scanning the fields.
 const MAX_HEADER_COUNT: usize = 127;
 const HEAD_BYTES: usize = 1;
-const EARLIEST_BYTES: usize = 8;
+const EARLIEST_EXPIRY_BYTES: usize = 8;
 const NEVER: u64 = u64::MAX;
 const NO_EXPIRY: Item<'static> = Item::Int(0);
 
@@ -48,12 +48,12 @@ impl Field<'_> {
 /// Returns whether the hash stores expiries, in which case OBJECT ENCODING reports `listpackex` instead of `listpack`.
 #[inline]
 pub(crate) fn keeps_expiries(bytes: &[u8]) -> bool {
-    bytes[0] & EXPIRING != 0
+    bytes[0] & HAS_EXPIRIES_FLAG != 0
 }
 
 #[inline]
-fn run_at(bytes: &[u8]) -> usize {
-    if keeps_expiries(bytes) { HEAD_BYTES + EARLIEST_BYTES } else { HEAD_BYTES }
+fn first_field_offset(bytes: &[u8]) -> usize {
+    if keeps_expiries(bytes) { HEAD_BYTES + EARLIEST_EXPIRY_BYTES } else { HEAD_BYTES }
 }
 
 /// Returns the number of fields, including expired ones that have not been removed.
@@ -65,7 +65,7 @@ pub(crate) fn len(bytes: &[u8]) -> usize {
 }
 
 fn set_len(bytes: &mut [u8], len: usize) {
-    bytes[0] = bytes[0] & EXPIRING | (len.min(MAX_HEADER_COUNT) as u8) << COUNT_SHIFT;
+    bytes[0] = bytes[0] & HAS_EXPIRIES_FLAG | (len.min(MAX_HEADER_COUNT) as u8) << COUNT_SHIFT;
 }
 
 /// Returns the earliest field expiry, which is in the past if an expired field has not been removed.
@@ -77,9 +77,9 @@ pub(crate) fn earliest_expiry(bytes: &[u8]) -> Option<u64> {
     (earliest != NEVER).then_some(earliest)
 }
 
-fn set_earliest(bytes: &mut [u8], earliest: Option<u64>) {
+fn set_earliest_expiry(bytes: &mut [u8], earliest: Option<u64>) {
     let earliest = earliest.unwrap_or(NEVER).to_le_bytes();
-    bytes[HEAD_BYTES..HEAD_BYTES + EARLIEST_BYTES].copy_from_slice(&earliest);
+    bytes[HEAD_BYTES..HEAD_BYTES + EARLIEST_EXPIRY_BYTES].copy_from_slice(&earliest);
 }
 
 /// Returns the element at offset `at` and its end offset.
@@ -110,7 +110,7 @@ pub(crate) struct Fields<'a> {
 }
 
 pub(crate) fn fields(bytes: &[u8]) -> Fields<'_> {
-    Fields { bytes, at: run_at(bytes) }
+    Fields { bytes, at: first_field_offset(bytes) }
 }
 
 impl<'a> Iterator for Fields<'a> {
@@ -162,7 +162,7 @@ fn is_same(a: Item<'_>, b: Item<'_>) -> bool {
 
 fn find(bytes: &[u8], field: &[u8]) -> Option<FieldOffsets> {
     let (wanted, expiring) = (Item::of(field), keeps_expiries(bytes));
-    let mut start = run_at(bytes);
+    let mut start = first_field_offset(bytes);
     while start < bytes.len() {
         let (name, value) = element(bytes, start);
         let value_end = element(bytes, value).1;
@@ -211,10 +211,10 @@ pub(crate) fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> 
     };
     let prior = spot.field_state(bytes);
     if prior.expire_at_ms.is_some() && ttl == Ttl::Drop {
-        put(bytes, spot.value_end, spot.end, NO_EXPIRY);
+        replace_element(bytes, spot.value_end, spot.end, NO_EXPIRY);
         on_expiry_removed(bytes, prior);
     }
-    put(bytes, spot.value, spot.value_end, Item::of(value));
+    replace_element(bytes, spot.value, spot.value_end, Item::of(value));
     Some(prior)
 }
 
@@ -222,8 +222,8 @@ pub(crate) fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> 
 pub(crate) fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms: Option<u64>) {
     let expire_at_ms = clamp_expiry(expire_at_ms);
     if expire_at_ms.is_some() {
-        keep_expiries(bytes);
-        note_expiry(bytes, expire_at_ms);
+        convert_to_expiry_layout(bytes);
+        lower_earliest_expiry(bytes, expire_at_ms);
     }
     // A header count at `MAX_HEADER_COUNT` stays at that value, so the exact number of fields is not needed.
     let known = usize::from(bytes[0] >> COUNT_SHIFT);
@@ -252,11 +252,11 @@ pub(crate) fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option
     if before.expire_at_ms == expire_at_ms {
         return Some(before);
     }
-    keep_expiries(bytes);
+    convert_to_expiry_layout(bytes);
     let spot = find(bytes, field)?;
-    put(bytes, spot.value_end, spot.end, expiry_item(expire_at_ms));
+    replace_element(bytes, spot.value_end, spot.end, expiry_item(expire_at_ms));
     on_expiry_removed(bytes, before);
-    note_expiry(bytes, expire_at_ms);
+    lower_earliest_expiry(bytes, expire_at_ms);
     Some(before)
 }
 
@@ -266,7 +266,7 @@ pub(crate) fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(I
     if is_live(earliest_expiry(bytes), now_ms) {
         return 0;
     }
-    let (len, mut gone, mut kept_to) = (len(bytes), 0, run_at(bytes));
+    let (len, mut gone, mut kept_to) = (len(bytes), 0, first_field_offset(bytes));
     let mut at = kept_to;
     while at < bytes.len() {
         let mut rest = Fields { bytes, at };
@@ -283,12 +283,12 @@ pub(crate) fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(I
     }
     bytes.truncate(kept_to);
     set_len(bytes, len - gone);
-    find_earliest(bytes);
+    recompute_earliest_expiry(bytes);
     gone
 }
 
 /// Replaces the element at `start..end` with `item`.
-fn put(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
+fn replace_element(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
     let (old, new, before) = (end - start, item.encoded_len(), bytes.len());
     // Encode the new item at the end of the buffer, as temporary storage. If the hash grows, move the encoded item
     // further back so that shifting the other elements does not overwrite it.
@@ -305,13 +305,13 @@ fn put(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
 }
 
 /// Converts the hash to the layout that stores expiries.
-fn keep_expiries(bytes: &mut Vec<u8>) {
+fn convert_to_expiry_layout(bytes: &mut Vec<u8>) {
     if keeps_expiries(bytes) {
         return;
     }
-    let head_bytes = HEAD_BYTES + EARLIEST_BYTES;
+    let head_bytes = HEAD_BYTES + EARLIEST_EXPIRY_BYTES;
     let mut expiring = Vec::with_capacity(bytes.len() + head_bytes + len(bytes) * NO_EXPIRY.encoded_len());
-    expiring.push(bytes[0] | EXPIRING);
+    expiring.push(bytes[0] | HAS_EXPIRIES_FLAG);
     expiring.extend_from_slice(&NEVER.to_le_bytes());
     let mut rest = fields(bytes);
     let mut at = rest.at;
@@ -323,21 +323,21 @@ fn keep_expiries(bytes: &mut Vec<u8>) {
     *bytes = expiring;
 }
 
-fn note_expiry(bytes: &mut [u8], expire_at_ms: Option<u64>) {
+fn lower_earliest_expiry(bytes: &mut [u8], expire_at_ms: Option<u64>) {
     let earliest = earliest_expiry(bytes).unwrap_or(NEVER);
     if expire_at_ms.is_some_and(|at_ms| at_ms < earliest) {
-        set_earliest(bytes, expire_at_ms);
+        set_earliest_expiry(bytes, expire_at_ms);
     }
 }
 
 /// Updates the earliest expiry after a field's previous expiry was removed or replaced.
 fn on_expiry_removed(bytes: &mut [u8], prior: FieldState) {
     if prior.expire_at_ms.is_some() && prior.expire_at_ms == earliest_expiry(bytes) {
-        find_earliest(bytes);
+        recompute_earliest_expiry(bytes);
     }
 }
 
-fn find_earliest(bytes: &mut [u8]) {
+fn recompute_earliest_expiry(bytes: &mut [u8]) {
     let earliest = fields(bytes).filter_map(|field| field.expire_at_ms).min();
-    set_earliest(bytes, earliest);
+    set_earliest_expiry(bytes, earliest);
 }

@@ -135,7 +135,7 @@ impl Node {
 }
 
 /// Returns the index of the child whose subtree a deadline belongs in.
-fn child_of(children: &[Child], deadline: Deadline) -> usize {
+fn child_index_for(children: &[Child], deadline: Deadline) -> usize {
     children.partition_point(|child| child.least <= deadline).saturating_sub(1)
 }
 
@@ -151,7 +151,7 @@ fn count_before(node: &Node, at_ms: u64) -> usize {
 fn contains(node: &Node, deadline: Deadline) -> bool {
     match node {
         Node::Leaf(expiries) => expiries.binary_search(&deadline).is_ok(),
-        Node::Inner(children) => contains(&children[child_of(children, deadline)].node, deadline),
+        Node::Inner(children) => contains(&children[child_index_for(children, deadline)].node, deadline),
     }
 }
 
@@ -164,7 +164,7 @@ fn insert(node: &mut Arc<Node>, deadline: Deadline) -> Option<Child> {
             Some(Child { least: right[0], node: Arc::new(Node::Leaf(right)) })
         }
         Node::Inner(children) => {
-            let at = child_of(children, deadline);
+            let at = child_index_for(children, deadline);
             children[at].least = children[at].least.min(deadline);
             let child = insert(&mut children[at].node, deadline)?;
             let right = insert_at(children, at + 1, child, INNER_CHILDREN)?;
@@ -209,19 +209,19 @@ fn remove(node: &mut Arc<Node>, deadline: Deadline) {
             }
         }
         Node::Inner(children) => {
-            let at = child_of(children, deadline);
+            let at = child_index_for(children, deadline);
             remove(&mut children[at].node, deadline);
             if children[at].node.len() == 0 {
                 children.remove(at);
             } else {
-                merge_around(children, at);
+                merge_underfull_child(children, at);
             }
         }
     }
 }
 
 /// Merges an underfull child with a neighbour, if their contents fit in one node.
-fn merge_around(children: &mut Vec<Child>, at: usize) {
+fn merge_underfull_child(children: &mut Vec<Child>, at: usize) {
     let (len, max_items) = (children[at].node.len(), children[at].node.max_len());
     if len > max_items / 4 {
         return;

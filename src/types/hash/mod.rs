@@ -23,9 +23,9 @@ pub(crate) use crate::types::member::Pair;
 use expiry_index::{Deadline, ExpiryIndex};
 
 /// Maximum random picks when looking for an unexpired field.
-const RANDOM_TRIES: usize = 32;
+const MAX_RANDOM_PICKS: usize = 32;
 /// The maximum number of fields that are searched in order when all random picks hit expired fields.
-const RANDOM_WALK: usize = 4096;
+const MAX_FIELDS_SEARCHED_AFTER_PICKS: usize = 4096;
 
 /// The latest possible field expiry, as in Redis 7.4: about 2200 years after the epoch.
 pub(crate) const MAX_EXPIRE_AT_MS: u64 = (1 << 46) - 1;
@@ -168,19 +168,19 @@ impl Hash {
 
     /// Returns the field if it exists and has not expired.
     #[inline]
-    fn live(&self, field: &[u8], now_ms: u64) -> Option<&Pair> {
+    fn unexpired_pair(&self, field: &[u8], now_ms: u64) -> Option<&Pair> {
         self.fields.get(dict::hash(field), field).filter(|pair| is_live(pair.expire_at_ms(), now_ms))
     }
 
     /// Returns the field's value if it exists and has not expired.
     #[inline]
     pub fn get(&self, field: &[u8], now_ms: u64) -> Option<&[u8]> {
-        self.live(field, now_ms).map(Pair::value)
+        self.unexpired_pair(field, now_ms).map(Pair::value)
     }
 
     #[inline]
     pub fn contains(&self, field: &[u8], now_ms: u64) -> bool {
-        self.live(field, now_ms).is_some()
+        self.unexpired_pair(field, now_ms).is_some()
     }
 
     /// Returns the field's state even if it has expired, or `None` if it is absent.
@@ -297,12 +297,12 @@ impl Hash {
         if self.earliest_expiry().is_none_or(|at_ms| at_ms >= now_ms) {
             return self.fields.random(random);
         }
-        for _ in 0..RANDOM_TRIES {
+        for _ in 0..MAX_RANDOM_PICKS {
             if let Some(pair) = self.fields.random(&mut random).filter(is_live) {
                 return Some(pair);
             }
         }
-        self.iter().take(RANDOM_WALK).find(is_live)
+        self.iter().take(MAX_FIELDS_SEARCHED_AFTER_PICKS).find(is_live)
     }
 
     /// Empties the hash and frees about `budget` of its fields. Returns whether more remain to be freed.

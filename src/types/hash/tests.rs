@@ -45,25 +45,25 @@ fn step(many: u32) -> impl Strategy<Value = Step> {
     ]
 }
 
-fn prior(model: &Model, field: &[u8]) -> Option<FieldState> {
+fn model_field_state(model: &Model, field: &[u8]) -> Option<FieldState> {
     model.get(field).map(|(_, expire_at_ms)| FieldState { expire_at_ms: *expire_at_ms })
 }
 
-fn live<'a>(model: &'a Model, field: &[u8], now_ms: u64) -> Option<&'a [u8]> {
+fn model_unexpired_value<'a>(model: &'a Model, field: &[u8], now_ms: u64) -> Option<&'a [u8]> {
     model.get(field).filter(|(_, at_ms)| is_live(*at_ms, now_ms)).map(|(value, _)| &value[..])
 }
 
 fn change(model: &mut Model, step: &Step) -> Option<FieldState> {
     match step {
         Step::Set(field, value, keep) => {
-            let before = prior(model, field);
+            let before = model_field_state(model, field);
             let expiry = before.filter(|_| *keep).and_then(|prior| prior.expire_at_ms);
             model.insert(field.clone(), (value.clone(), expiry));
             before
         }
         Step::Delete(field) => model.remove(field).map(|(_, expire_at_ms)| FieldState { expire_at_ms }),
         Step::SetExpiry(field, expiry) => {
-            let before = prior(model, field)?;
+            let before = model_field_state(model, field)?;
             model.entry(field.clone()).and_modify(|(_, at_ms)| *at_ms = *expiry);
             Some(before)
         }
@@ -71,7 +71,7 @@ fn change(model: &mut Model, step: &Step) -> Option<FieldState> {
     }
 }
 
-fn earliest(model: &Model) -> Option<u64> {
+fn model_earliest_expiry(model: &Model) -> Option<u64> {
     model.values().filter_map(|(_, at_ms)| *at_ms).min()
 }
 
@@ -90,14 +90,14 @@ fn full_model(hash: &Hash) -> Model {
 
 fn check_full(hash: &Hash, model: &Model) {
     assert_eq!(&full_model(hash), model);
-    assert_eq!(hash.earliest_expiry(), earliest(model));
+    assert_eq!(hash.earliest_expiry(), model_earliest_expiry(model));
     assert_eq!((hash.len(), hash.expiring_len()), (model.len(), model.values().filter(|(_, at)| at.is_some()).count()));
 }
 
 fn check_compact(bytes: &[u8], model: &Model) {
     assert_eq!(&compact_model(bytes), model);
     assert_eq!((compact::len(bytes), compact::fields(bytes).count()), (model.len(), model.len()));
-    assert_eq!(compact::earliest_expiry(bytes), earliest(model));
+    assert_eq!(compact::earliest_expiry(bytes), model_earliest_expiry(model));
 }
 
 fn run_compact(steps: &[Step]) -> (Vec<u8>, Model) {
@@ -118,7 +118,7 @@ fn run_compact(steps: &[Step]) -> (Vec<u8>, Model) {
             }
             Step::Read(field, now_ms) => {
                 let got = compact::get(&bytes, field, *now_ms).map(Item::to_vec);
-                assert_eq!(got.as_deref(), live(&model, field, *now_ms));
+                assert_eq!(got.as_deref(), model_unexpired_value(&model, field, *now_ms));
                 assert_eq!(compact::contains(&bytes, field, *now_ms), got.is_some());
                 let any = model.values().any(|(_, at)| is_live(*at, *now_ms));
                 for random in [0, u64::MAX / 2, u64::MAX] {
@@ -158,7 +158,7 @@ fn run_full(mut hash: Hash, mut model: Model, steps: &[Step]) -> Vec<(Hash, Mode
             Step::SetExpiry(field, expiry) => assert_eq!(hash.set_expiry(field, *expiry), expected),
             Step::Expire(now_ms, budget) => expire_full(&mut hash, &mut model, *now_ms, *budget),
             Step::Read(field, now_ms) => {
-                assert_eq!(hash.get(field, *now_ms), live(&model, field, *now_ms));
+                assert_eq!(hash.get(field, *now_ms), model_unexpired_value(&model, field, *now_ms));
                 let mut state = at as u64 + 1;
                 let picked = hash.random(*now_ms, || {
                     state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
@@ -176,7 +176,7 @@ fn run_full(mut hash: Hash, mut model: Model, steps: &[Step]) -> Vec<(Hash, Mode
                 forks.push(other);
             }
         }
-        assert_eq!((hash.len(), hash.earliest_expiry()), (model.len(), earliest(&model)));
+        assert_eq!((hash.len(), hash.earliest_expiry()), (model.len(), model_earliest_expiry(&model)));
     }
     forks.push((hash, model));
     forks
@@ -202,7 +202,7 @@ fn many_fields_in_a_compact_hash() {
 }
 
 #[test]
-fn a_large_hash() {
+fn a_large_hash_keeps_its_fields() {
     let mut hash = Hash::new();
     for number in 0..20_000u64 {
         let at_ms = (number % 4 == 0).then_some(1 + number % 1000);
@@ -235,7 +235,7 @@ fn a_large_hash() {
 }
 
 #[test]
-fn expiries_out_of_bounds() {
+fn out_of_range_expiries_are_clamped() {
     for (wanted, kept) in [(0, 1), (u64::MAX, MAX_EXPIRE_AT_MS)] {
         let mut bytes = compact::EMPTY.to_vec();
         compact::push(&mut bytes, b"field", b"value", Some(wanted));

@@ -18,7 +18,7 @@ fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
 }
 
 #[inline]
-fn quad_mut(registers: &mut [u8], index: usize) -> &mut [u8; 3] {
+fn packed_group_mut(registers: &mut [u8], index: usize) -> &mut [u8; 3] {
     &mut registers.as_chunks_mut::<3>().0[index / 4]
 }
 
@@ -32,7 +32,7 @@ pub(super) fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
     if get(registers, hit.index) >= hit.pattern {
         return false;
     }
-    let quad = quad_mut(registers, hit.index);
+    let quad = packed_group_mut(registers, hit.index);
     let shift = hit.index % 4 * BITS;
     let word = u32::from_le_bytes([quad[0], quad[1], quad[2], 0]) & !(MASK << shift) | u32::from(hit.pattern) << shift;
     quad.copy_from_slice(&word.to_le_bytes()[..3]);

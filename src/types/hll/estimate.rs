@@ -12,7 +12,7 @@ const ALPHA: f64 = 0.721_347_520_444_481_7;
 
 /// The estimate reported when the result is infinite or too large, which equals `llroundl` of infinity on x86. Only
 /// register values that no real element can produce lead to it.
-const NO_ESTIMATE: u64 = 1 << 63;
+const OVERFLOW_ESTIMATE: u64 = 1 << 63;
 
 /// Returns the estimate. Ignores register values above the maximum that an element can produce.
 pub(super) fn cardinality(histogram: &Histogram) -> u64 {
@@ -24,7 +24,7 @@ pub(super) fn cardinality(histogram: &Histogram) -> u64 {
     }
     z += registers * sigma(f64::from(histogram[0]) / registers);
     let estimate = (ALPHA * registers * registers / z).round();
-    if estimate < NO_ESTIMATE as f64 { estimate as u64 } else { NO_ESTIMATE }
+    if estimate < OVERFLOW_ESTIMATE as f64 { estimate as u64 } else { OVERFLOW_ESTIMATE }
 }
 
 fn sigma(mut x: f64) -> f64 {

@@ -38,13 +38,13 @@ const PATTERN_BITS: u32 = 64 - INDEX_BITS;
 const REGISTER_VALUES: usize = 64;
 
 const MAGIC: &[u8; 4] = b"HYLL";
-const ENCODING_AT: usize = 4;
+const ENCODING_OFFSET: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-const CACHE_AT: usize = 8;
+const CACHED_COUNT_OFFSET: usize = 8;
 const HEADER_BYTES: usize = 16;
 /// The flag in the last header byte that marks the cached estimate as stale.
-const STALE: u8 = 0x80;
+const STALE_CACHE_FLAG: u8 = 0x80;
 
 /// Redis's seed for hashing elements.
 const SEED: u64 = 0xadc8_3b19;
@@ -90,7 +90,7 @@ impl Error {
 pub(crate) fn create() -> Vec<u8> {
     let mut value = vec![0; HEADER_BYTES];
     value[..MAGIC.len()].copy_from_slice(MAGIC);
-    value[ENCODING_AT] = SPARSE;
+    value[ENCODING_OFFSET] = SPARSE;
     sparse::push_empty(&mut value);
     value
 }
@@ -100,7 +100,7 @@ pub(crate) fn validate(value: &[u8]) -> Result<Encoding, Error> {
     if value.len() < HEADER_BYTES || !value.starts_with(MAGIC) {
         return Err(Error::NotHyperLogLog);
     }
-    match value[ENCODING_AT] {
+    match value[ENCODING_OFFSET] {
         DENSE if value.len() == DENSE_BYTES => Ok(Encoding::Dense),
         SPARSE => Ok(Encoding::Sparse),
         _ => Err(Error::NotHyperLogLog),
@@ -139,20 +139,20 @@ pub(crate) fn would_change(value: &[u8], element: &[u8]) -> Result<bool, Error> 
 
 /// Returns the cached estimate, or `None` if it is stale. The value must pass [`validate`].
 pub(crate) fn cached_count(value: &[u8]) -> Option<u64> {
-    let (cache, _) = value.get(CACHE_AT..)?.split_first_chunk::<8>()?;
-    (cache[7] & STALE == 0).then_some(u64::from_le_bytes(*cache))
+    let (cache, _) = value.get(CACHED_COUNT_OFFSET..)?.split_first_chunk::<8>()?;
+    (cache[7] & STALE_CACHE_FLAG == 0).then_some(u64::from_le_bytes(*cache))
 }
 
 /// Caches an estimate in the value. As in Redis, an estimate of 2^63 or more sets the stale bit.
 pub(crate) fn set_cached_count(value: &mut [u8], count: u64) {
     debug_assert!(validate(value).is_ok());
-    value[CACHE_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+    value[CACHED_COUNT_OFFSET..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
 /// Marks the cached estimate as stale.
 pub(crate) fn invalidate_cache(value: &mut [u8]) {
     debug_assert!(validate(value).is_ok());
-    value[HEADER_BYTES - 1] |= STALE;
+    value[HEADER_BYTES - 1] |= STALE_CACHE_FLAG;
 }
 
 /// Computes the estimate from the registers, ignoring the cache. Redis replies with it as an `i64`.
@@ -165,7 +165,7 @@ pub(crate) fn count(value: &[u8]) -> Result<u64, Error> {
 }
 
 /// Converts the value to the dense encoding, keeping the cached estimate. Returns whether it was sparse.
-pub(crate) fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
+pub(crate) fn convert_to_dense(value: &mut Vec<u8>) -> Result<bool, Error> {
     match validate(value)? {
         Encoding::Dense => Ok(false),
         Encoding::Sparse => {
@@ -180,7 +180,7 @@ pub(crate) fn promote(value: &mut Vec<u8>) -> Result<bool, Error> {
 /// Overwrites the value's registers, in the dense encoding.
 fn make_dense(value: &mut Vec<u8>, registers: &Registers) {
     value.resize(DENSE_BYTES, 0);
-    value[ENCODING_AT] = DENSE;
+    value[ENCODING_OFFSET] = DENSE;
     dense::pack(registers, &mut value[HEADER_BYTES..]);
 }
 
@@ -251,14 +251,14 @@ const TEST_ELEMENTS: u64 = 10_000;
 /// insertion takes linear time, so without a limit the test would take almost a second.
 const TEST_SPARSE_BYTES: usize = 3000;
 /// Maximum deviation of an estimate in the self-test, in standard errors.
-const TEST_ERRORS: f64 = 6.0;
+const SELF_TEST_MAX_STANDARD_ERRORS: f64 = 6.0;
 
 /// Runs PFSELFTEST: checks that both encodings agree and that their estimates are accurate. Returns a description of
 /// any failure.
 pub(crate) fn self_test(seed: u64) -> Result<(), String> {
     let (mut sparse, mut dense) = (create(), create());
     let failed = |error: Error| error.message().to_owned();
-    promote(&mut dense).map_err(failed)?;
+    convert_to_dense(&mut dense).map_err(failed)?;
     let standard_error = 1.04 / (REGISTERS as f64).sqrt();
     let mut checkpoint = 1;
     for number in 1..=TEST_ELEMENTS {
@@ -275,7 +275,7 @@ pub(crate) fn self_test(seed: u64) -> Result<(), String> {
             return Err("dense/sparse disagree".to_owned());
         }
         // Allow an error of at least 1, because a collision among ten elements is unlikely but legitimate.
-        let max_error = (standard_error * TEST_ERRORS * number as f64).ceil().max(1.0);
+        let max_error = (standard_error * SELF_TEST_MAX_STANDARD_ERRORS * number as f64).ceil().max(1.0);
         if (estimate.abs_diff(number)) as f64 > max_error {
             return Err(format!("Too big error. card:{number} abserr:{}", estimate.abs_diff(number)));
         }

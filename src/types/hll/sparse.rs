@@ -22,7 +22,7 @@ const MAX_VALUE: u8 = 32;
 const MAX_VALUE_RUN: usize = 4;
 /// The maximum size in bytes of the opcodes that replace one opcode when a register is increased: two long zero runs
 /// with a value between them.
-const MAX_SPLIT: usize = 5;
+const MAX_SPLIT_BYTES: usize = 5;
 /// The number of opcodes that are checked for merging with their successor after a register is increased.
 const JOIN_WINDOW: usize = 5;
 /// The distance in bytes between the two positions that a [`SearchHint`] remembers. A search re-reads at most twice
@@ -88,7 +88,7 @@ impl Opcode {
 /// A few encoded opcodes.
 #[derive(Default)]
 struct Opcodes {
-    bytes: [u8; MAX_SPLIT],
+    bytes: [u8; MAX_SPLIT_BYTES],
     len: usize,
 }
 
@@ -112,7 +112,7 @@ pub(super) fn push_empty(value: &mut Vec<u8>) {
 
 /// Calls `visit` with each opcode and the index of its first register. Fails unless the runs cover all registers
 /// exactly.
-fn each(value: &[u8], mut visit: impl FnMut(Opcode, usize)) -> Result<(), Error> {
+fn for_each_opcode(value: &[u8], mut visit: impl FnMut(Opcode, usize)) -> Result<(), Error> {
     let (mut at, mut first) = (HEADER_BYTES, 0);
     while at < value.len() {
         let (opcode, length) = Opcode::at(value, at)?;
@@ -129,13 +129,13 @@ fn each(value: &[u8], mut visit: impl FnMut(Opcode, usize)) -> Result<(), Error>
 /// Counts the registers that hold each value.
 pub(super) fn histogram(value: &[u8]) -> Result<Histogram, Error> {
     let mut counts = [0; REGISTER_VALUES];
-    each(value, |opcode, _| counts[usize::from(opcode.value())] += opcode.run() as u32)?;
+    for_each_opcode(value, |opcode, _| counts[usize::from(opcode.value())] += opcode.run() as u32)?;
     Ok(counts)
 }
 
 /// Merges the registers into `into`, keeping the maximum of each.
 pub(super) fn merge(value: &[u8], into: &mut Registers) -> Result<(), Error> {
-    each(value, |opcode, first| {
+    for_each_opcode(value, |opcode, first| {
         if let Opcode::Value { value, run } = opcode {
             into[first..first + run].iter_mut().for_each(|register| *register = value.max(*register));
         }
@@ -180,12 +180,12 @@ struct FoundOpcode {
 
 /// An opcode's offset and the index of its first register.
 #[derive(Clone, Copy)]
-struct Mark {
+struct OpcodePosition {
     at: usize,
     first: usize,
 }
 
-const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
+const START: OpcodePosition = OpcodePosition { at: HEADER_BYTES, first: 0 };
 
 /// Two remembered positions in a sparse value, so that searches for registers in ascending order need not restart from
 /// the beginning.
@@ -193,8 +193,8 @@ const START: Mark = Mark { at: HEADER_BYTES, first: 0 };
 /// Both positions are at or before the opcode that precedes the last register found. Increasing that register changes
 /// no earlier byte, so the positions stay valid.
 pub(super) struct SearchHint {
-    older: Mark,
-    newer: Mark,
+    older: OpcodePosition,
+    newer: OpcodePosition,
 }
 
 impl Default for SearchHint {
@@ -206,7 +206,7 @@ impl Default for SearchHint {
 impl SearchHint {
     /// Finds the opcode of register `index`, which must not be lower than in the previous search.
     fn find(&mut self, value: &[u8], index: usize) -> Result<FoundOpcode, Error> {
-        let Mark { mut at, mut first } = self.start(value, index)?;
+        let OpcodePosition { mut at, mut first } = self.start(value, index)?;
         let mut before = None;
         loop {
             let (opcode, length) = Opcode::at(value, at)?;
@@ -214,7 +214,7 @@ impl SearchHint {
                 return Ok(FoundOpcode { opcode, length, at, first, before });
             }
             if at >= self.newer.at + MARK_DISTANCE {
-                (self.older, self.newer) = (self.newer, Mark { at, first });
+                (self.older, self.newer) = (self.newer, OpcodePosition { at, first });
             }
             before = Some(at);
             at += length;
@@ -223,7 +223,7 @@ impl SearchHint {
     }
 
     /// Returns a mark strictly before the opcode of `index`, so that the search also finds the preceding opcode.
-    fn start(&self, value: &[u8], index: usize) -> Result<Mark, Error> {
+    fn start(&self, value: &[u8], index: usize) -> Result<OpcodePosition, Error> {
         for mark in [self.newer, self.older] {
             if mark.first + Opcode::at(value, mark.at)?.0.run() <= index {
                 return Ok(mark);
@@ -260,7 +260,7 @@ pub(super) fn raise(
 }
 
 fn raise_dense(value: &mut Vec<u8>, hit: RegisterUpdate) -> Result<bool, Error> {
-    super::promote(value)?;
+    super::convert_to_dense(value)?;
     Ok(super::dense::raise(&mut value[HEADER_BYTES..], hit))
 }
 
@@ -294,7 +294,7 @@ fn join(value: &mut Vec<u8>, mut at: usize) {
     for _ in 0..JOIN_WINDOW {
         // Ignore a decoding error here. The next function that reads this opcode reports it.
         let Ok((opcode, length)) = Opcode::at(value, at) else { return };
-        match joined(value, opcode, at) {
+        match merge_with_next_opcode(value, opcode, at) {
             Some(both) => {
                 let mut opcodes = Opcodes::default();
                 both.push(&mut opcodes);
@@ -306,7 +306,7 @@ fn join(value: &mut Vec<u8>, mut at: usize) {
 }
 
 /// Returns a single opcode that combines `here` with the following opcode, or `None` if they cannot be combined.
-fn joined(value: &[u8], here: Opcode, at: usize) -> Option<Opcode> {
+fn merge_with_next_opcode(value: &[u8], here: Opcode, at: usize) -> Option<Opcode> {
     let Opcode::Value { value: level, run } = here else { return None };
     match Opcode::at(value, at + 1) {
         Ok((Opcode::Value { value: next, run: more }, _)) if next == level && run + more <= MAX_VALUE_RUN => {

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 
 const SPARSE_MAX_BYTES: usize = 3000;
 
-fn filled(elements: impl IntoIterator<Item = u64>, sparse_max_bytes: usize) -> Vec<u8> {
+fn sketch_with_elements(elements: impl IntoIterator<Item = u64>, sparse_max_bytes: usize) -> Vec<u8> {
     let mut value = create();
     for element in elements {
         add(&mut value, element.to_string().as_bytes(), sparse_max_bytes).expect("valid");
@@ -22,7 +22,7 @@ fn registers(value: &[u8]) -> Registers {
 #[test]
 fn bytes_match_redis() {
     for (limit, length, hash, estimate) in GOLDEN {
-        let value = filled(0..limit, SPARSE_MAX_BYTES);
+        let value = sketch_with_elements(0..limit, SPARSE_MAX_BYTES);
         assert_eq!((value.len(), murmur_hash_64a(&value, 0), count(&value)), (length, hash, Ok(estimate)), "{limit}");
     }
 }
@@ -38,7 +38,7 @@ const GOLDEN: [(u64, usize, u64, u64); 7] = [
 ];
 
 #[test]
-fn an_empty_value() {
+fn an_empty_sketch_counts_zero() {
     let value = create();
     assert_eq!(value, b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff");
     assert_eq!((validate(&value), cached_count(&value), count(&value)), (Ok(Encoding::Sparse), Some(0), Ok(0)));
@@ -65,21 +65,24 @@ fn invalid_values_are_rejected() {
 
 #[test]
 fn impossible_dense_register_values_are_handled() {
-    let mut value = filled([], 0);
-    promote(&mut value).expect("valid");
+    let mut value = sketch_with_elements([], 0);
+    convert_to_dense(&mut value).expect("valid");
     value[HEADER_BYTES..].fill(0xff);
     assert_eq!(count(&value), Ok(1 << 63));
 }
 
 #[test]
-fn the_cache() {
-    let mut value = filled(0..100, SPARSE_MAX_BYTES);
+fn the_cached_count_is_stored_and_invalidated() {
+    let mut value = sketch_with_elements(0..100, SPARSE_MAX_BYTES);
     assert_eq!(cached_count(&value), None);
     let estimate = count(&value).expect("valid");
     set_cached_count(&mut value, estimate);
     assert_eq!(cached_count(&value), Some(estimate));
-    assert_eq!(promote(&mut value), Ok(true));
-    assert_eq!((promote(&mut value), cached_count(&value), count(&value)), (Ok(false), Some(estimate), Ok(estimate)));
+    assert_eq!(convert_to_dense(&mut value), Ok(true));
+    assert_eq!(
+        (convert_to_dense(&mut value), cached_count(&value), count(&value)),
+        (Ok(false), Some(estimate), Ok(estimate))
+    );
     invalidate_cache(&mut value);
     assert_eq!(cached_count(&value), None);
 }
@@ -87,7 +90,7 @@ fn the_cache() {
 #[test]
 fn the_estimate_is_accurate() {
     for limit in [10, 1000, 100_000] {
-        let estimate = count(&filled(0..limit, SPARSE_MAX_BYTES)).expect("valid");
+        let estimate = count(&sketch_with_elements(0..limit, SPARSE_MAX_BYTES)).expect("valid");
         assert!(estimate.abs_diff(limit) * 50 <= limit, "{estimate} of {limit}");
     }
 }
@@ -99,7 +102,7 @@ proptest! {
     fn sparse_and_dense_agree(elements in prop::collection::vec(0u64..5000, 0..600), limit in 20usize..1200) {
         let mut model = [0u8; REGISTERS];
         let (mut mixed, mut dense) = (create(), create());
-        promote(&mut dense).expect("valid");
+        convert_to_dense(&mut dense).expect("valid");
         for element in elements {
             let text = element.to_string();
             let hit = RegisterUpdate::of(text.as_bytes());
@@ -113,18 +116,18 @@ proptest! {
         prop_assert_eq!(registers(&mixed), model);
         prop_assert_eq!(registers(&dense), model);
         prop_assert_eq!(count(&mixed), count(&dense));
-        promote(&mut mixed).expect("valid");
+        convert_to_dense(&mut mixed).expect("valid");
         prop_assert_eq!(&mixed[HEADER_BYTES..], &dense[HEADER_BYTES..]);
     }
 
     /// A merge produces the same bytes as raising each register in turn with a fresh search.
     #[test]
-    fn a_merge_is_many_raises(
+    fn a_merge_equals_updating_each_register(
         a in prop::collection::vec(any::<u64>(), 0..700),
         b in prop::collection::vec(any::<u64>(), 0..700),
         limit in prop_oneof![Just(3000usize), 20usize..1500],
     ) {
-        let (mut a, b) = (filled(a, 3000), filled(b, 3000));
+        let (mut a, b) = (sketch_with_elements(a, 3000), sketch_with_elements(b, 3000));
         let mut union = Union::default();
         union.add(&a).expect("valid");
         union.add(&b).expect("valid");
@@ -148,6 +151,6 @@ proptest! {
             let text = element.to_string();
             let _ = (would_change(&value, text.as_bytes()), add(&mut value, text.as_bytes(), limit));
         }
-        let _ = promote(&mut value);
+        let _ = convert_to_dense(&mut value);
     }
 }

@@ -58,7 +58,7 @@ impl List {
         let exists = index < self.len();
         if exists {
             let item = Item::of(text);
-            self.change_at(index, |run, tally, at, out| tally + Tally::of(item) - run::set(run, at, item, out));
+            self.edit_run_at(index, |run, tally, at, out| tally + Tally::of(item) - run::set(run, at, item, out));
         }
         exists
     }
@@ -72,7 +72,7 @@ impl List {
             _ if index > len => return false,
             _ => {
                 let item = Item::of(text);
-                self.change_at(index, |run, tally, at, out| {
+                self.edit_run_at(index, |run, tally, at, out| {
                     run::insert(run, at, item, out);
                     tally + Tally::of(item)
                 });
@@ -93,7 +93,8 @@ impl List {
                     ControlFlow::Break(())
                 });
                 let Some(index) = found else { break };
-                let (now_removed, now_passed) = self.remove_around(index, Item::of(text), side, max - removed, scratch);
+                let (now_removed, now_passed) =
+                    self.remove_matches_in_run(index, Item::of(text), side, max - removed, scratch);
                 removed += now_removed;
                 passed = now_passed;
             }
@@ -103,11 +104,18 @@ impl List {
 
     /// Removes elements equal to `scratch.needle` from the node or end buffer that contains `index`. Returns the number
     /// of elements removed, and how many elements from `side` the next search can skip.
-    fn remove_around(&mut self, index: u64, item: Item<'_>, side: Side, max: u64, scratch: &mut Scratch) -> (u64, u64) {
+    fn remove_matches_in_run(
+        &mut self,
+        index: u64,
+        item: Item<'_>,
+        side: Side,
+        max: u64,
+        scratch: &mut Scratch,
+    ) -> (u64, u64) {
         let Scratch { raw, built, needle, starts, lz4 } = scratch;
         let max_here = usize::try_from(max).unwrap_or(usize::MAX);
         let (mut removed, mut run_first, mut run_count) = (0, 0, 0);
-        self.change_with(index, raw, built, lz4, |run, tally, at, out| {
+        self.edit_run_with_buffers(index, raw, built, lz4, |run, tally, at, out| {
             removed = run::remove(run, needle, side, max_here, starts, out) as u64;
             (run_first, run_count) = (index - at as u64, u64::from(tally.count));
             tally - Tally::of_copies(item, removed as u32)
@@ -182,11 +190,11 @@ impl List {
     /// Edits the packed run that contains element `index`. `change` receives the run, its [`Tally`] (element count and
     /// listpack overhead) and the element's index in the run. It appends the new run to the vector and returns the new
     /// tally.
-    fn change_at(&mut self, index: u64, change: impl FnOnce(&[u8], Tally, usize, &mut Vec<u8>) -> Tally) {
-        with_scratch(|Scratch { raw, built, lz4, .. }| self.change_with(index, raw, built, lz4, change));
+    fn edit_run_at(&mut self, index: u64, change: impl FnOnce(&[u8], Tally, usize, &mut Vec<u8>) -> Tally) {
+        with_scratch(|Scratch { raw, built, lz4, .. }| self.edit_run_with_buffers(index, raw, built, lz4, change));
     }
 
-    fn change_with(
+    fn edit_run_with_buffers(
         &mut self,
         index: u64,
         raw: &mut Vec<u8>,
@@ -210,7 +218,7 @@ impl List {
         }
         end.clear();
         let mut cut = Vec::new();
-        run::pieces(built, NODE_BYTES, |piece, tally| cut.push((piece, tally)));
+        run::split_into_pieces(built, NODE_BYTES, |piece, tally| cut.push((piece, tally)));
         if side == Side::Front {
             cut.reverse();
         }
@@ -246,11 +254,11 @@ fn replace_node(
     } else if run.len() > NODE_BYTES && tally.count > 1 {
         nodes.remove(at);
         let mut to = at;
-        run::pieces(run, NODE_BYTES, |piece, tally| {
+        run::split_into_pieces(run, NODE_BYTES, |piece, tally| {
             nodes.insert(to, Node::new(piece, tally, packing, lz4));
             to += 1;
         });
-    } else if run.len() <= SMALL_NODE_BYTES && join(nodes, at, run, tally, packing, raw, lz4) {
+    } else if run.len() <= SMALL_NODE_BYTES && merge_with_neighbour(nodes, at, run, tally, packing, raw, lz4) {
     } else {
         nodes[at] = Node::new(run, tally, packing, lz4);
     }
@@ -258,7 +266,7 @@ fn replace_node(
 
 /// Merges `run`, the edited elements of the node at `at`, into a neighbouring node. Returns `false` if neither
 /// neighbour is small enough.
-fn join(
+fn merge_with_neighbour(
     nodes: &mut Vec<Node>,
     at: usize,
     run: &mut Vec<u8>,

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_those_of_the_directive() {
+    fn limits_follow_list_max_listpack_size() {
         let two = Limit::from_directive(-2);
         assert!(!two.is_exceeded(8192, 1_000_000) && two.is_exceeded(8193, 1));
         assert!(two.is_within_half(4096, 4000) && !two.is_within_half(4097, 1));

@@ -15,7 +15,7 @@ use crate::types::packed::{self, Item};
 const MIN_CAPACITY: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct End {
+pub(super) struct EndBuffer {
     buffer: Vec<u8>,
     /// The offset in `buffer` of the first element.
     start: usize,
@@ -24,7 +24,7 @@ pub(super) struct End {
     tracked: bool,
 }
 
-impl End {
+impl EndBuffer {
     #[inline]
     pub(super) fn run(&self) -> &[u8] {
         &self.buffer[self.start..]
@@ -170,7 +170,7 @@ impl End {
             return None;
         }
         if !self.tracked {
-            self.track();
+            self.record_element_offsets();
         }
         let start = usize::from(self.starts.pop()?);
         let (item, _) = packed::first(&self.buffer[start..])?;
@@ -181,8 +181,8 @@ impl End {
         Some(result)
     }
 
-    fn track(&mut self) {
-        run::starts_into(&self.buffer[self.start..], &mut self.starts);
+    fn record_element_offsets(&mut self) {
+        run::collect_element_offsets(&self.buffer[self.start..], &mut self.starts);
         self.starts.iter_mut().for_each(|start| *start += self.start as u16);
         self.tracked = true;
     }

@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 
 pub(crate) use edit::TrimmedNodes;
 use encoding::{Encoding, LISTPACK_FRAME_BYTES, Limit};
-use end_buffer::End;
+use end_buffer::EndBuffer;
 use node::Node;
 pub(crate) use run::Side;
 use run::Tally;
@@ -67,9 +67,9 @@ const MAX_RELOCATED_BYTES: usize = 128 << 10;
 /// A large list.
 #[derive(Clone, Debug)]
 pub struct List {
-    front: End,
+    front: EndBuffer,
     middle: Tree,
-    back: End,
+    back: EndBuffer,
     compress_depth: CompressDepth,
     compression_backoff: CompressionBackoff,
     encoding: Encoding,
@@ -78,9 +78,9 @@ pub struct List {
 impl List {
     pub fn new(uncompressed_depth: CompressDepth) -> List {
         List {
-            front: End::default(),
+            front: EndBuffer::default(),
             middle: Tree::default(),
-            back: End::default(),
+            back: EndBuffer::default(),
             compress_depth: uncompressed_depth,
             compression_backoff: CompressionBackoff::default(),
             encoding: Encoding::default(),
@@ -192,8 +192,8 @@ impl List {
     /// Frees about `budget` elements, and returns whether more remain. After the first call, the list must not be used
     /// for anything else.
     pub fn drop_some(&mut self, budget: usize) -> bool {
-        self.front = End::default();
-        self.back = End::default();
+        self.front = EndBuffer::default();
+        self.back = EndBuffer::default();
         self.middle.drop_some(budget)
     }
 
@@ -215,7 +215,7 @@ impl List {
     }
 
     #[inline]
-    fn end(&mut self, side: Side) -> &mut End {
+    fn end(&mut self, side: Side) -> &mut EndBuffer {
         match side {
             Side::Front => &mut self.front,
             Side::Back => &mut self.back,
@@ -283,13 +283,13 @@ impl List {
         match side {
             Side::Front if !self.front.is_empty() => self.front.pop_front(take),
             Side::Back if !self.back.is_empty() => self.back.pop_back(take),
-            Side::Front | Side::Back => self.pop_beyond_end(side, take),
+            Side::Front | Side::Back => self.pop_with_empty_end_buffer(side, take),
         }
     }
 
     /// Pops when the end buffer on that side is empty.
     #[cold]
-    fn pop_beyond_end<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
+    fn pop_with_empty_end_buffer<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let Some(node) = self.middle.pop(side) else { return self.pop_from_other_end(side, take) };
         with_scratch(|scratch| {
             let run = node.run(&mut scratch.raw);
@@ -340,11 +340,13 @@ impl List {
     where
         F: FnMut(&[u8], u64) -> ControlFlow<()>,
     {
-        with_scratch(|scratch| self.runs_with(side, skip, &mut scratch.raw, |run, _, first| visit(run, first)))
+        with_scratch(|scratch| {
+            self.visit_runs_with_buffer(side, skip, &mut scratch.raw, |run, _, first| visit(run, first))
+        })
     }
 
     /// Like [`List::runs`], but also passes each run's element count, and decompresses into `room`.
-    fn runs_with<F>(&self, side: Side, skip: u64, room: &mut Vec<u8>, mut visit: F) -> ControlFlow<()>
+    fn visit_runs_with_buffer<F>(&self, side: Side, skip: u64, room: &mut Vec<u8>, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&[u8], u64, u64) -> ControlFlow<()>,
     {
@@ -379,7 +381,7 @@ impl List {
     {
         let len = self.len();
         with_scratch(|Scratch { raw, starts, .. }| {
-            self.runs_with(side, skip, raw, |run, count, first| {
+            self.visit_runs_with_buffer(side, skip, raw, |run, count, first| {
                 let skip = skip_in_run(side, skip, len, first, count);
                 run::visit(run, side, skip, starts, |index, item| each(first + index as u64, item))
             })
@@ -425,7 +427,7 @@ impl List {
         let len = self.len();
         let end = skip.saturating_add(max_compared);
         let Scratch { raw, needle, starts, .. } = scratch;
-        self.runs_with(side, skip, raw, |run, count, first| {
+        self.visit_runs_with_buffer(side, skip, raw, |run, count, first| {
             let passed = match side {
                 Side::Front => first,
                 Side::Back => len - first - count,

@@ -15,10 +15,10 @@ use crate::types::lz4::{self, Lz4, Packing};
 
 /// Maximum size of a node with several elements. With the `Arc`'s counters, the allocation is 2 KiB. Smaller nodes have
 /// more overhead, and larger ones are slower to decompress and copy.
-pub(super) const NODE_BYTES: usize = if cfg!(test) { 64 } else { 2048 - COUNTER_BYTES };
+pub(super) const NODE_BYTES: usize = if cfg!(test) { 64 } else { 2048 - ARC_HEADER_BYTES };
 
 /// Size of an `Arc`'s reference counts.
-const COUNTER_BYTES: usize = 16;
+const ARC_HEADER_BYTES: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct Node {
@@ -85,7 +85,7 @@ impl Node {
         Totals {
             elements: self.tally.count.into(),
             nodes: 1,
-            heap_bytes: allocated_bytes(self.data.len() + COUNTER_BYTES) as u64,
+            heap_bytes: allocated_bytes(self.data.len() + ARC_HEADER_BYTES) as u64,
             run_bytes: self.run_bytes.into(),
             listpack_extra_bytes: self.tally.listpack_extra_bytes.into(),
         }

@@ -150,7 +150,7 @@ pub(super) fn get(run: &[u8], index: usize) -> Option<Item<'_>> {
 }
 
 /// Fills `starts` with the offset of each element.
-pub(super) fn starts_into(run: &[u8], starts: &mut Vec<u16>) {
+pub(super) fn collect_element_offsets(run: &[u8], starts: &mut Vec<u16>) {
     starts.clear();
     let mut at = 0;
     while let Some(width) = width_at(run, at) {
@@ -172,7 +172,7 @@ where
             packed::items(rest).zip(skip..).try_for_each(|(item, index)| each(index, item))
         }
         Side::Back => {
-            starts_into(run, starts);
+            collect_element_offsets(run, starts);
             for (index, &start) in starts.iter().enumerate().rev().skip(skip) {
                 if let Some((item, _)) = packed::first(&run[usize::from(start)..]) {
                     each(index, item)?;
@@ -211,7 +211,7 @@ where
             ControlFlow::Continue(())
         }
         Side::Back => {
-            starts_into(run, starts);
+            collect_element_offsets(run, starts);
             for (index, &start) in starts.iter().enumerate().rev().skip(skip) {
                 if needle.is_at(run, start.into()) {
                     each(index)?;
@@ -290,7 +290,7 @@ fn count_matches(run: &[u8], needle: &[u8], starts: &mut Vec<u16>) -> usize {
 
 /// Splits a run into pieces of at most `max_bytes`, and calls `each` for every piece. An element larger than
 /// `max_bytes` forms its own piece. If two pieces suffice, they are about equal in size.
-pub(super) fn pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
+pub(super) fn split_into_pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
     let half = if run.len() <= max_bytes { usize::MAX } else { run.len() / 2 };
     let (mut from, mut at, mut tally) = (0, 0, Tally::default());
     while let Some((item, width)) = packed::first(&run[at..]) {
@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn widths_are_those_of_decoding() {
+    fn width_at_matches_the_decoded_length() {
         let lengths = [0, 1, 191, 192, 255, 256, 65_535, 65_536];
         let numbers = (0..63).flat_map(|shift| [1i64 << shift, !(1 << shift), (1 << shift) - 1, -(1 << shift)]);
         let texts = numbers.map(|number| number.to_string().into_bytes()).chain(lengths.map(|len| vec![b'x'; len]));

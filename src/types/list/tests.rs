@@ -329,7 +329,7 @@ fn shared_nodes_are_freed_by_the_last_owner() {
 }
 
 #[test]
-fn compression_leaves_the_ends_alone_and_gives_up_where_it_saves_nothing() {
+fn compression_skips_the_ends_and_incompressible_nodes() {
     let packings = |list: &List| {
         let mut packings = Vec::new();
         let _ = list.middle.walk(Side::Front, 0, |node, _| {

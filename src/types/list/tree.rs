@@ -29,7 +29,7 @@ const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 30 };
 const CHILDREN_CAPACITY: usize = MAX_CHILDREN + 2;
 /// A branch with at most this many children is merged with a neighbour, if the result has at most
 /// `MAX_JOINED_CHILDREN`.
-const SMALL_CHILDREN: usize = MAX_CHILDREN / 4;
+const SMALL_BRANCH_MAX_CHILDREN: usize = MAX_CHILDREN / 4;
 const MAX_JOINED_CHILDREN: usize = MAX_CHILDREN * 3 / 4;
 
 #[derive(Debug)]
@@ -199,7 +199,7 @@ impl Tree {
     /// Splits the tree at `element`, which must start a node, and returns the part from that element onwards.
     pub(super) fn split_off(&mut self, element: u64) -> Tree {
         let Some(root) = self.root.take() else { return Tree::default() };
-        let (before, after) = cut(root, element);
+        let (before, after) = split_branch_at(root, element);
         let mut rest = Tree { root: after };
         self.root = before;
         self.rebalance_root();
@@ -375,20 +375,20 @@ fn edit(branch: &mut Branch, by: CountBy, position: u64, place: ChangeSite, chan
             branch.sum -= branches[at].sum;
             edit(&mut branches[at], by, rest, place, change);
             branch.sum += branches[at].sum;
-            repair(branches, at, place);
+            rebalance_branch(branches, at, place);
         }
     }
 }
 
 /// Splits, joins or removes an edited branch as needed.
-fn repair(branches: &mut Vec<Branch>, at: usize, place: ChangeSite) {
+fn rebalance_branch(branches: &mut Vec<Branch>, at: usize, place: ChangeSite) {
     match branches[at].len() {
         0 => drop(branches.remove(at)),
         len if len > MAX_CHILDREN => {
             let upper = branches[at].split(place);
             branches.insert(at + 1, upper);
         }
-        len if len <= SMALL_CHILDREN => {
+        len if len <= SMALL_BRANCH_MAX_CHILDREN => {
             let joins = |lower: usize| {
                 branches.get(lower + 1).is_some_and(|upper| branches[lower].len() + upper.len() <= MAX_JOINED_CHILDREN)
             };
@@ -408,7 +408,7 @@ fn repair(branches: &mut Vec<Branch>, at: usize, place: ChangeSite) {
 
 /// Splits a branch in two, so that the second part starts at index `element`. That element must be the first in its
 /// node.
-fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
+fn split_branch_at(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
     if element == 0 {
         return (None, Some(branch));
     }
@@ -427,7 +427,7 @@ fn cut(branch: Branch, element: u64) -> (Option<Branch>, Option<Branch>) {
             let at = seek(branches, CountBy::Element, &mut rest).unwrap_or(branches.len());
             let mut upper = collect_children(branches.drain(at..));
             if rest > 0 {
-                let (before, after) = cut(upper.remove(0), rest);
+                let (before, after) = split_branch_at(upper.remove(0), rest);
                 branches.extend(before);
                 if let Some(after) = after {
                     upper.insert(0, after);

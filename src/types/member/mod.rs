@@ -32,7 +32,7 @@ use crate::base::prefetch;
 use crate::types::dict::Element;
 
 const ADDRESS_BITS: u32 = 48;
-const ADDRESS: usize = (1 << ADDRESS_BITS) - 1;
+const ADDRESS_MASK: usize = (1 << ADDRESS_BITS) - 1;
 
 /// Maximum reference count of a block.
 pub(super) const MAX_OWNERS: u8 = 0x7f;
@@ -41,7 +41,7 @@ const EXPIRY_FLAG: u8 = 0x80;
 const HEAD_BYTES: usize = 1;
 const EXPIRY_BYTES: usize = 8;
 /// Maximum size of an encoded length.
-const LENGTH_BYTES: usize = usize::BITS.div_ceil(7) as usize;
+const MAX_LENGTH_BYTES: usize = usize::BITS.div_ceil(7) as usize;
 
 /// The layout of one kind of block. Every layout starts with the head byte.
 trait Shape {
@@ -79,7 +79,7 @@ impl<S: Shape> Block<S> {
         let layout = layout(size);
         // SAFETY: the size is not zero, because every block has a head.
         let Some(block) = NonNull::new(unsafe { alloc::alloc(layout) }) else { alloc::handle_alloc_error(layout) };
-        assert!(block.addr().get() & !ADDRESS == 0, "an address beyond 48 bits");
+        assert!(block.addr().get() & !ADDRESS_MASK == 0, "an address beyond 48 bits");
         // SAFETY: the head is within the allocation, and no other reference to the block exists.
         unsafe { block.write(flags | 1) };
         fill(Writer { at: block.as_ptr() });
@@ -88,7 +88,7 @@ impl<S: Shape> Block<S> {
 
     #[inline]
     fn block(&self) -> *mut u8 {
-        self.tagged.as_ptr().map_addr(|tagged| tagged & ADDRESS)
+        self.tagged.as_ptr().map_addr(|tagged| tagged & ADDRESS_MASK)
     }
 
     #[inline]
@@ -98,7 +98,7 @@ impl<S: Shape> Block<S> {
     }
 
     #[inline]
-    fn is_flagged(&self) -> bool {
+    fn has_expiry_flag(&self) -> bool {
         self.head().load(Ordering::Relaxed) & EXPIRY_FLAG != 0
     }
 
@@ -232,7 +232,7 @@ impl Writer {
     /// # Safety
     /// The block has room for the length and `bytes`, and does not overlap them.
     unsafe fn put_with_length(&mut self, bytes: &[u8]) {
-        let mut room = [0; LENGTH_BYTES];
+        let mut room = [0; MAX_LENGTH_BYTES];
         let mut used = 0;
         let mut left = bytes.len();
         while left >= 0x80 {
@@ -386,13 +386,13 @@ impl Pair {
     pub fn expire_at_ms(&self) -> Option<u64> {
         // SAFETY: a flagged head is followed by a possibly unaligned expiry.
         let read = || unsafe { self.0.block().add(HEAD_BYTES).cast::<u64>().read_unaligned() };
-        self.0.is_flagged().then(read)
+        self.0.has_expiry_flag().then(read)
     }
 
     /// Replaces the value and expiry. Reuses the block if it is unshared and its size class is unchanged.
     pub fn set(&mut self, value: &[u8], expire_at_ms: Option<u64>) {
         let needed = pair_size(self.field().len(), value.len(), expire_at_ms);
-        let same_place = expire_at_ms.is_some() == self.0.is_flagged();
+        let same_place = expire_at_ms.is_some() == self.0.has_expiry_flag();
         if same_place && layout(needed) == layout(self.0.size()) && self.0.is_unique() {
             let mut writer = Writer { at: self.0.block() };
             // SAFETY: there is no other owner and the borrow is exclusive, so `value` cannot point into this block. The
@@ -418,7 +418,7 @@ impl Pair {
             return;
         }
         if let Some(at_ms) = expire_at_ms
-            && self.0.is_flagged()
+            && self.0.has_expiry_flag()
             && self.0.is_unique()
         {
             // SAFETY: there is no other owner, the borrow is exclusive, and a flagged head is followed by an expiry.

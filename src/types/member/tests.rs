@@ -10,7 +10,7 @@ fn text(length: usize, salt: u8) -> Vec<u8> {
 }
 
 #[test]
-fn every_length() {
+fn elements_of_every_length_round_trip() {
     for length in LENGTHS {
         let name = text(length, 7);
         let mut member = Member::new(&name);
@@ -38,7 +38,7 @@ fn handles_are_small() {
 }
 
 #[test]
-fn values_stay_in_place_within_a_class() {
+fn a_value_of_the_same_size_class_is_updated_in_place() {
     let mut pair = Pair::new(b"field", b"12345678", None);
     let block = pair.0.block();
     pair.set(b"1", None);
@@ -50,7 +50,7 @@ fn values_stay_in_place_within_a_class() {
 }
 
 #[test]
-fn owners_on_several_threads() {
+fn elements_can_be_shared_between_threads() {
     let pair = Pair::new(b"field", &text(100, 3), Some(5));
     std::thread::scope(|scope| {
         for salt in 0..4 {
@@ -74,7 +74,7 @@ fn owners_on_several_threads() {
 
 proptest! {
     #[test]
-    fn pairs_change(
+    fn pair_values_and_expiries_can_be_updated(
         field in proptest::collection::vec(any::<u8>(), 0..200),
         changes in proptest::collection::vec((0..300usize, any::<Option<u64>>(), any::<u8>()), 1..40),
     ) {

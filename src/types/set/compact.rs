@@ -16,10 +16,10 @@
 
 use crate::types::packed::{self, Item, Items};
 
-const LIST: u8 = 1;
+const LISTPACK_TAG: u8 = 1;
 /// Size of a listpack's header: the encoding byte and the count.
-const LIST_HEAD: usize = 3;
-const INTSET_HEAD: usize = 1;
+const LISTPACK_HEADER_BYTES: usize = 3;
+const INTSET_HEADER_BYTES: usize = 1;
 const MIN_INT_WIDTH: u8 = 2;
 /// The largest count that a listpack's header can hold.
 const MAX_LISTPACK_LEN: usize = u16::MAX as usize;
@@ -51,10 +51,10 @@ pub(crate) enum AddResult {
 }
 
 /// An empty intset.
-pub(crate) const EMPTY_INTSET: [u8; INTSET_HEAD] = [MIN_INT_WIDTH];
+pub(crate) const EMPTY_INTSET: [u8; INTSET_HEADER_BYTES] = [MIN_INT_WIDTH];
 
 /// An empty listpack.
-pub(crate) const EMPTY_LISTPACK: [u8; LIST_HEAD] = [LIST, 0, 0];
+pub(crate) const EMPTY_LISTPACK: [u8; LISTPACK_HEADER_BYTES] = [LISTPACK_TAG, 0, 0];
 
 /// Creates an empty intset.
 pub(crate) fn intset() -> Vec<u8> {
@@ -68,44 +68,44 @@ pub(crate) fn list() -> Vec<u8> {
 
 /// Returns the encoding name that OBJECT ENCODING reports.
 pub(crate) fn encoding(set: &[u8]) -> &'static str {
-    if is_list(set) { "listpack" } else { "intset" }
+    if is_listpack(set) { "listpack" } else { "intset" }
 }
 
 /// Returns whether the set is an intset rather than a listpack.
 #[inline]
 pub(crate) fn is_intset(set: &[u8]) -> bool {
-    !is_list(set)
+    !is_listpack(set)
 }
 
 #[inline]
-fn is_list(set: &[u8]) -> bool {
-    set[0] == LIST
+fn is_listpack(set: &[u8]) -> bool {
+    set[0] == LISTPACK_TAG
 }
 
 /// Returns the number of members.
 #[inline]
 pub(crate) fn len(set: &[u8]) -> usize {
     match set[0] {
-        LIST => usize::from(u16::from_le_bytes([set[1], set[2]])),
-        width => (set.len() - INTSET_HEAD) / usize::from(width),
+        LISTPACK_TAG => usize::from(u16::from_le_bytes([set[1], set[2]])),
+        width => (set.len() - INTSET_HEADER_BYTES) / usize::from(width),
     }
 }
 
 fn set_list_len(set: &mut [u8], len: usize) {
-    set[1..LIST_HEAD].copy_from_slice(&(len as u16).to_le_bytes());
+    set[1..LISTPACK_HEADER_BYTES].copy_from_slice(&(len as u16).to_le_bytes());
 }
 
 /// Returns an intset's integer width in bytes, and its integers in ascending order, little endian.
 pub(crate) fn integer_bytes(set: &[u8]) -> (u8, &[u8]) {
     debug_assert!(is_intset(set));
-    (set[0], &set[INTSET_HEAD..])
+    (set[0], &set[INTSET_HEADER_BYTES..])
 }
 
 /// Returns the integer at `index` of an intset.
 #[inline]
 fn integer(set: &[u8], index: usize) -> i64 {
     let width = usize::from(set[0]);
-    let bytes = &set[INTSET_HEAD + index * width..];
+    let bytes = &set[INTSET_HEADER_BYTES + index * width..];
     let known = "an intset holds whole integers";
     match width {
         2 => i64::from(i16::from_le_bytes(*bytes.first_chunk().expect(known))),
@@ -136,9 +136,9 @@ fn search(set: &[u8], wanted: i64) -> Result<usize, usize> {
 
 /// Returns the byte range of a member in a listpack.
 #[inline]
-fn find_listed(set: &[u8], wanted: Item<'_>) -> Option<std::ops::Range<usize>> {
+fn find_in_listpack(set: &[u8], wanted: Item<'_>) -> Option<std::ops::Range<usize>> {
     let wanted_len = wanted.encoded_len();
-    let mut at = LIST_HEAD;
+    let mut at = LISTPACK_HEADER_BYTES;
     while let Some((item, length)) = packed::first(&set[at..]) {
         if length == wanted_len && item == wanted {
             return Some(at..at + length);
@@ -151,8 +151,8 @@ fn find_listed(set: &[u8], wanted: Item<'_>) -> Option<std::ops::Range<usize>> {
 /// Returns the byte range of a member.
 #[inline]
 fn find(set: &[u8], member: Item<'_>) -> Option<std::ops::Range<usize>> {
-    if is_list(set) {
-        return find_listed(set, member);
+    if is_listpack(set) {
+        return find_in_listpack(set, member);
     }
     let Item::Int(number) = member else { return None };
     Some(integer_range(set, search(set, number).ok()?))
@@ -160,7 +160,7 @@ fn find(set: &[u8], member: Item<'_>) -> Option<std::ops::Range<usize>> {
 
 fn integer_range(set: &[u8], index: usize) -> std::ops::Range<usize> {
     let width = usize::from(set[0]);
-    let at = INTSET_HEAD + index * width;
+    let at = INTSET_HEADER_BYTES + index * width;
     at..at + width
 }
 
@@ -172,14 +172,14 @@ pub(crate) fn contains(set: &[u8], member: Item<'_>) -> bool {
 /// Adds a member if the set can stay compact. The first non-integer converts an intset to a listpack.
 pub(crate) fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
     match member {
-        _ if is_list(set) => add_listed(set, member, limits),
+        _ if is_listpack(set) => add_to_listpack(set, member, limits),
         Item::Int(number) => add_integer(set, number, limits),
         Item::Str(_) => {
-            let most_text = longest_text(set);
-            if !fits_list(len(set), member.text_len().max(most_text), limits) {
+            let most_text = longest_integer_text_len(set);
+            if !fits_in_listpack(len(set), member.text_len().max(most_text), limits) {
                 return AddResult::NeedsFull;
             }
-            *set = to_list(set);
+            *set = intset_to_listpack(set);
             append(set, member);
             AddResult::Added
         }
@@ -187,15 +187,15 @@ pub(crate) fn add(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddRe
 }
 
 /// Returns whether a listpack with `len` members can take another one of length `text_len`.
-fn fits_list(len: usize, text_len: usize, limits: &Limits) -> bool {
+fn fits_in_listpack(len: usize, text_len: usize, limits: &Limits) -> bool {
     len < limits.listpack_entries.min(MAX_LISTPACK_LEN) && text_len <= limits.listpack_value
 }
 
-fn add_listed(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
-    if find_listed(set, member).is_some() {
+fn add_to_listpack(set: &mut Vec<u8>, member: Item<'_>, limits: &Limits) -> AddResult {
+    if find_in_listpack(set, member).is_some() {
         return AddResult::Present;
     }
-    if !fits_list(len(set), member.text_len(), limits) {
+    if !fits_in_listpack(len(set), member.text_len(), limits) {
         return AddResult::NeedsFull;
     }
     append(set, member);
@@ -216,7 +216,7 @@ fn add_integer(set: &mut Vec<u8>, number: i64, limits: &Limits) -> AddResult {
     }
     let width = width_of(number);
     if width > set[0] {
-        *set = widened(set, width);
+        *set = copy_with_wider_integers(set, width);
     }
     let range = integer_range(set, index);
     let bytes = number.to_le_bytes();
@@ -238,9 +238,9 @@ fn width_of(number: i64) -> u8 {
 }
 
 /// Returns a copy of an intset with a larger integer width.
-fn widened(set: &[u8], width: u8) -> Vec<u8> {
+fn copy_with_wider_integers(set: &[u8], width: u8) -> Vec<u8> {
     let count = len(set);
-    let mut wide = Vec::with_capacity(INTSET_HEAD + (count + 1) * usize::from(width));
+    let mut wide = Vec::with_capacity(INTSET_HEADER_BYTES + (count + 1) * usize::from(width));
     wide.push(width);
     for index in 0..count {
         wide.extend_from_slice(&integer(set, index).to_le_bytes()[..usize::from(width)]);
@@ -249,13 +249,13 @@ fn widened(set: &[u8], width: u8) -> Vec<u8> {
 }
 
 /// Returns the longest decimal length of any integer in an intset. Only the minimum and the maximum need to be checked.
-fn longest_text(set: &[u8]) -> usize {
+fn longest_integer_text_len(set: &[u8]) -> usize {
     let Some(last) = len(set).checked_sub(1) else { return 0 };
     [0, last].map(|index| Item::Int(integer(set, index)).text_len()).into_iter().max().unwrap_or(0)
 }
 
 /// Converts an intset to a listpack. The caller has checked the limits.
-fn to_list(set: &[u8]) -> Vec<u8> {
+fn intset_to_listpack(set: &[u8]) -> Vec<u8> {
     let mut list = list();
     members(set).for_each(|member| packed::push_item(&mut list, member));
     set_list_len(&mut list, len(set));
@@ -264,8 +264,8 @@ fn to_list(set: &[u8]) -> Vec<u8> {
 
 /// Converts a listpack that holds only integers to an intset, as Redis does for the result of SINTERSTORE. Leaves other
 /// sets unchanged.
-pub(crate) fn to_integers(set: &mut Vec<u8>, limits: &Limits) {
-    if !is_list(set) || len(set) > limits.intset_entries {
+pub(crate) fn convert_to_intset_if_possible(set: &mut Vec<u8>, limits: &Limits) {
+    if !is_listpack(set) || len(set) > limits.intset_entries {
         return;
     }
     let mut integers = Vec::with_capacity(len(set));
@@ -288,7 +288,7 @@ pub(crate) fn remove(set: &mut Vec<u8>, member: Item<'_>) -> bool {
 }
 
 fn remove_range(set: &mut Vec<u8>, range: std::ops::Range<usize>) {
-    if is_list(set) {
+    if is_listpack(set) {
         let left = len(set) - 1;
         set_list_len(set, left);
     }
@@ -297,8 +297,8 @@ fn remove_range(set: &mut Vec<u8>, range: std::ops::Range<usize>) {
 
 /// Returns the member at `index`, in the order of [`members`]. Takes linear time for a listpack.
 pub(crate) fn nth(set: &[u8], index: usize) -> Option<Item<'_>> {
-    if is_list(set) {
-        packed::items(&set[LIST_HEAD..]).nth(index)
+    if is_listpack(set) {
+        packed::items(&set[LISTPACK_HEADER_BYTES..]).nth(index)
     } else {
         (index < len(set)).then(|| Item::Int(integer(set, index)))
     }
@@ -309,10 +309,10 @@ pub(crate) fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
     if index >= len(set) {
         return false;
     }
-    let range = if is_list(set) {
-        let mut items = packed::items(&set[LIST_HEAD..]);
+    let range = if is_listpack(set) {
+        let mut items = packed::items(&set[LISTPACK_HEADER_BYTES..]);
         // Sum the sizes of the preceding members, leaving the iterator at the target.
-        let start = items.by_ref().take(index).map(|item| item.encoded_len()).sum::<usize>() + LIST_HEAD;
+        let start = items.by_ref().take(index).map(|item| item.encoded_len()).sum::<usize>() + LISTPACK_HEADER_BYTES;
         start..start + items.next().map_or(0, Item::encoded_len)
     } else {
         integer_range(set, index)
@@ -323,7 +323,7 @@ pub(crate) fn remove_nth(set: &mut Vec<u8>, index: usize) -> bool {
 
 /// Keeps only the members that satisfy `keep`, in one pass.
 pub(crate) fn retain(set: &mut Vec<u8>, mut keep: impl FnMut(Item<'_>) -> bool) {
-    let start = if is_list(set) { LIST_HEAD } else { INTSET_HEAD };
+    let start = if is_listpack(set) { LISTPACK_HEADER_BYTES } else { INTSET_HEADER_BYTES };
     let (mut read, mut write, mut kept) = (start, start, 0);
     while let Some((item, length)) = member_at(set, read) {
         if keep(item) {
@@ -334,18 +334,18 @@ pub(crate) fn retain(set: &mut Vec<u8>, mut keep: impl FnMut(Item<'_>) -> bool) 
         read += length;
     }
     set.truncate(write);
-    if is_list(set) {
+    if is_listpack(set) {
         set_list_len(set, kept);
     }
 }
 
 /// Returns the member at byte `offset` and its encoded size.
 fn member_at(set: &[u8], offset: usize) -> Option<(Item<'_>, usize)> {
-    if is_list(set) {
+    if is_listpack(set) {
         return packed::first(&set[offset..]);
     }
     let width = usize::from(set[0]);
-    let index = (offset - INTSET_HEAD) / width;
+    let index = (offset - INTSET_HEADER_BYTES) / width;
     (index < len(set)).then(|| (Item::Int(integer(set, index)), width))
 }
 
@@ -357,7 +357,11 @@ pub(crate) enum Members<'a> {
 }
 
 pub(crate) fn members(set: &[u8]) -> Members<'_> {
-    if is_list(set) { Members::List(packed::items(&set[LIST_HEAD..])) } else { Members::Integers { set, next: 0 } }
+    if is_listpack(set) {
+        Members::List(packed::items(&set[LISTPACK_HEADER_BYTES..]))
+    } else {
+        Members::Integers { set, next: 0 }
+    }
 }
 
 impl<'a> Iterator for Members<'a> {

@@ -9,7 +9,7 @@ use crate::types::dict::hash;
 use crate::types::hash::{Expired, is_live};
 
 /// The maximum number of random picks when looking for an unexpired member. After that, the set is scanned in order.
-const RANDOM_TRIES: usize = 256;
+const MAX_RANDOM_PICKS: usize = 256;
 
 impl Set {
     /// Returns the earliest member expiry, which is in the past if an expired member has not been removed.
@@ -79,7 +79,7 @@ impl Set {
 
     /// Returns a random unexpired member. Scans the set if nearly all members have expired.
     pub fn random_live(&self, now_ms: u64, mut random: impl FnMut() -> u64) -> Option<&[u8]> {
-        for _ in 0..RANDOM_TRIES {
+        for _ in 0..MAX_RANDOM_PICKS {
             let member = self.random(&mut random)?;
             if !self.has_expired(member, now_ms) {
                 return Some(member);

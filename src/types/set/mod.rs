@@ -20,7 +20,7 @@ use compact::{AddResult, Limits};
 
 /// Redis's encoding name for a full set.
 #[cfg(test)]
-pub(crate) const FULL: &str = "hashtable";
+pub(crate) const HASHTABLE_ENCODING: &str = "hashtable";
 
 /// A set in the full (hash table) encoding.
 #[derive(Clone, Debug, Default)]
@@ -155,7 +155,7 @@ impl<'a> SetRef<'a> {
     pub(crate) fn encoding(self) -> &'static str {
         match self {
             Self::Compact(set) => compact::encoding(set),
-            Self::Full(_) | Self::Live(..) => FULL,
+            Self::Full(_) | Self::Live(..) => HASHTABLE_ENCODING,
         }
     }
 
@@ -229,7 +229,7 @@ impl Draft {
 
     /// Creates an empty set in the encoding that suits `count` members, of which `first` is the first (Redis's
     /// `setTypeCreate`). A compact set reuses the buffer `room`, which must be empty.
-    pub(crate) fn for_members_in(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
+    pub(crate) fn new_for_members(mut room: Vec<u8>, first: &[u8], count: usize, limits: &Limits) -> Self {
         let is_integer = matches!(Item::of(first), Item::Int(_));
         if is_integer && count <= limits.intset_entries {
             room.extend_from_slice(&compact::EMPTY_INTSET);
@@ -253,7 +253,7 @@ impl Draft {
     /// entry limit (Redis's `setTypeMaybeConvert`).
     pub(crate) fn prepare_for(&mut self, count: usize, limits: &Limits) {
         if let Self::Compact(set) = self
-            && needs_full(set, count, limits)
+            && exceeds_compact_limit(set, count, limits)
         {
             *self = Self::Full(Set::from_compact(set));
         }
@@ -286,7 +286,7 @@ impl Draft {
 }
 
 /// Returns whether `count` new members would by themselves exceed the entry limit of the set's compact encoding.
-pub(crate) fn needs_full(set: &[u8], count: usize, limits: &Limits) -> bool {
+pub(crate) fn exceeds_compact_limit(set: &[u8], count: usize, limits: &Limits) -> bool {
     let max_entries = if compact::is_intset(set) { limits.intset_entries } else { limits.listpack_entries };
     count > max_entries
 }

@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-const SMALL: Limits = Limits { intset_entries: 12, listpack_entries: 8, listpack_value: 6 };
+const SMALL_LIMITS: Limits = Limits { intset_entries: 12, listpack_entries: 8, listpack_value: 6 };
 
 fn texts(set: SetRef<'_>) -> Vec<Vec<u8>> {
     set.iter().map(Item::to_vec).collect()
@@ -12,7 +12,7 @@ fn texts(set: SetRef<'_>) -> Vec<Vec<u8>> {
 
 fn draft(members: &[&str], limits: &Limits) -> Draft {
     let first = members.first().map_or(&b""[..], |first| first.as_bytes());
-    let mut draft = Draft::for_members_in(Vec::new(), first, members.len(), limits);
+    let mut draft = Draft::new_for_members(Vec::new(), first, members.len(), limits);
     for member in members {
         draft.add(member.as_bytes(), limits);
     }
@@ -37,13 +37,13 @@ fn encodings_are_those_of_redis() {
 
 fn numbers(count: usize) -> Draft {
     let limits = Limits::default();
-    let mut draft = Draft::for_members_in(Vec::new(), b"0", 1, &limits);
+    let mut draft = Draft::new_for_members(Vec::new(), b"0", 1, &limits);
     (0..count).for_each(|n| assert!(draft.add(n.to_string().as_bytes(), &limits)));
     draft
 }
 
 #[test]
-fn limits_are_met_exactly() {
+fn encodings_change_exactly_at_their_limits() {
     let limits = Limits::default();
     assert_eq!(numbers(512).as_ref().encoding(), "intset");
     assert_eq!(numbers(513).as_ref().encoding(), "hashtable");
@@ -53,7 +53,7 @@ fn limits_are_met_exactly() {
         assert_eq!(draft.as_ref().encoding(), then);
         assert_eq!(draft.as_ref().len(), count + 1);
     }
-    let mut draft = Draft::for_members_in(Vec::new(), b"a", 1, &limits);
+    let mut draft = Draft::new_for_members(Vec::new(), b"a", 1, &limits);
     for n in 0..128 {
         draft.add(format!("a{n}").as_bytes(), &limits);
     }
@@ -67,7 +67,7 @@ fn limits_are_met_exactly() {
 }
 
 #[test]
-fn announced_counts_convert_at_once() {
+fn a_large_member_count_converts_the_set_before_adding() {
     let limits = Limits::default();
     for (first, count, form) in [
         ("1", 512, "intset"),
@@ -76,7 +76,7 @@ fn announced_counts_convert_at_once() {
         ("a", 129, "hashtable"),
         ("1", 129, "intset"),
     ] {
-        assert_eq!(Draft::for_members_in(Vec::new(), first.as_bytes(), count, &limits).as_ref().encoding(), form);
+        assert_eq!(Draft::new_for_members(Vec::new(), first.as_bytes(), count, &limits).as_ref().encoding(), form);
         let mut known = draft(&[first], &limits);
         known.prepare_for(count, &limits);
         assert_eq!(known.as_ref().encoding(), form);
@@ -85,7 +85,7 @@ fn announced_counts_convert_at_once() {
 }
 
 #[test]
-fn integers_of_every_width() {
+fn intsets_hold_integers_of_every_width() {
     let limits = Limits::default();
     let mut numbers = vec![0, 1, -1, 32_767, -32_768];
     let mut set = compact::intset();
@@ -111,7 +111,7 @@ fn integers_of_every_width() {
 }
 
 #[test]
-fn lists_of_integers_become_sorted() {
+fn a_listpack_of_integers_converts_to_a_sorted_intset() {
     let mut set = compact::list();
     for number in [5, -70_000, 3] {
         compact::add(&mut set, Item::Int(number), &Limits::default());
@@ -119,8 +119,8 @@ fn lists_of_integers_become_sorted() {
     let mut mixed = set.clone();
     compact::add(&mut mixed, Item::Str(b"x"), &Limits::default());
     let before = mixed.clone();
-    compact::to_integers(&mut set, &Limits::default());
-    compact::to_integers(&mut mixed, &Limits::default());
+    compact::convert_to_intset_if_possible(&mut set, &Limits::default());
+    compact::convert_to_intset_if_possible(&mut mixed, &Limits::default());
     assert_eq!(mixed, before);
     assert_eq!(compact::encoding(&set), "intset");
     assert_eq!(compact::members(&set).collect::<Vec<_>>(), [Item::Int(-70_000), Item::Int(3), Item::Int(5)]);
@@ -150,7 +150,7 @@ proptest! {
                 continue;
             }
             match step {
-                0..=2 => prop_assert_eq!(draft.add(&member, &SMALL), model.insert(member.clone())),
+                0..=2 => prop_assert_eq!(draft.add(&member, &SMALL_LIMITS), model.insert(member.clone())),
                 3 => prop_assert_eq!(draft.remove(&member), model.remove(&member)),
                 4 => prop_assert_eq!(draft.as_ref().contains(&member), model.contains(&member)),
                 _ => {

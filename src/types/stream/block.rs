@@ -44,11 +44,11 @@ pub(super) const MAX_BLOCK_BYTES: usize = 1 << 30;
 const DELETED: u8 = 1;
 const SAME_FIELDS: u8 = 2;
 const FLAG_BITS: u32 = 2;
-const FLAGS: u8 = (1 << FLAG_BITS) - 1;
+const FLAGS_MASK: u8 = (1 << FLAG_BITS) - 1;
 
 /// Maximum size of an entry's head, including its varints.
-const MAX_HEAD: usize = 1 + 4 * MAX_VARINT;
-const MAX_VARINT: usize = 10;
+const MAX_ENTRY_HEAD_BYTES: usize = 1 + 4 * MAX_VARINT_BYTES;
+const MAX_VARINT_BYTES: usize = 10;
 
 /// The codes in an entry's head that describe its ID relative to the previous ID.
 struct IdDelta;
@@ -57,7 +57,7 @@ impl IdDelta {
     /// The code for an ID in the same millisecond as the previous ID, with the next sequence number.
     const NEXT: u8 = 0;
     /// A code from 1 to this value is the number of milliseconds since the previous ID. The sequence number is then 0.
-    const MAX_LATER: u8 = 60;
+    const MAX_INLINE_MS_DELTA: u8 = 60;
     /// The code for an ID in the same millisecond as the previous ID. A varint follows with the difference in sequence
     /// numbers, which is 0 for a block's first entry.
     const SEQ: u8 = 61;
@@ -266,18 +266,18 @@ impl Block {
             head.varint(count as u64);
         }
         let per_element = if text_bytes < 192 { 1 } else { 5 };
-        self.reserve(head.len + MAX_VARINT / 2 + text_bytes + per_element * elements);
+        self.reserve(head.len + MAX_VARINT_BYTES / 2 + text_bytes + per_element * elements);
         self.meta.last_at = self.run.len() as u32;
         self.run.extend_from_slice(head.bytes());
         let mut bytes = 0;
         if fields == Fields::Same && count == 1 {
-            items.for_each(|item| bytes += push_counted(&mut self.run, item));
+            items.for_each(|item| bytes += push_and_get_listpack_size(&mut self.run, item));
         } else {
             // Reserve one byte for the body length, which usually suffices. If the length needs more bytes, the body is
             // shifted afterwards.
             let at = self.run.len();
             self.run.push(0);
-            items.for_each(|item| bytes += push_counted(&mut self.run, item));
+            items.for_each(|item| bytes += push_and_get_listpack_size(&mut self.run, item));
             let length = self.run.len() - at - 1;
             if length < 0x80 {
                 self.run[at] = length as u8;
@@ -349,7 +349,7 @@ impl Block {
             (Fields::Own, self.varint(&mut cursor) as usize)
         };
         let (body, end) = if fields == Fields::Same && count == 1 {
-            (cursor, cursor + packed_bytes(&self.run[cursor..]))
+            (cursor, cursor + first_element_bytes(&self.run[cursor..]))
         } else {
             let length = self.varint(&mut cursor) as usize;
             (cursor, cursor + length)
@@ -414,11 +414,11 @@ impl Block {
 
     /// Removes the deleted entries with IDs above `id`. At least one entry must remain in the block.
     pub(super) fn drop_deleted_above(&mut self, id: Id) {
-        *self = self.rebuilt(|head| head.state == State::Live || head.id <= id);
+        *self = self.copy_filtered(|head| head.state == State::Live || head.id <= id);
     }
 
     /// Returns a copy of the block with only the entries that satisfy `keep`.
-    fn rebuilt(&self, keep: impl Fn(&Head) -> bool) -> Self {
+    fn copy_filtered(&self, keep: impl Fn(&Head) -> bool) -> Self {
         let mut kept = self.heads().filter(keep).peekable();
         let first = kept.peek().map_or(self.first, |head| head.id);
         let mut block = Self::new(first, self.names(), self.run.len());
@@ -463,7 +463,7 @@ impl Block {
 
 /// Returns the encoded size of a run's first element. Faster than [`packed::first`] if only the size is needed.
 #[inline(always)]
-fn packed_bytes(run: &[u8]) -> usize {
+fn first_element_bytes(run: &[u8]) -> usize {
     match run[0] {
         short @ 0..=191 => 1 + usize::from(short),
         _ => packed::first(run).map_or(0, |(_, length)| length),
@@ -471,7 +471,7 @@ fn packed_bytes(run: &[u8]) -> usize {
 }
 
 #[inline]
-fn push_counted(run: &mut Vec<u8>, item: Item<'_>) -> usize {
+fn push_and_get_listpack_size(run: &mut Vec<u8>, item: Item<'_>) -> usize {
     packed::push_item(run, item);
     item_bytes(item)
 }
@@ -486,7 +486,7 @@ pub(crate) fn flags(state: State, fields: Fields) -> u8 {
 
 /// Decodes the flags of a listpack entry. Returns `None` if an unknown bit is set.
 pub(crate) fn read_flags(flags: i64) -> Option<(State, Fields)> {
-    let flags = u8::try_from(flags).ok().filter(|flags| flags & !FLAGS == 0)?;
+    let flags = u8::try_from(flags).ok().filter(|flags| flags & !FLAGS_MASK == 0)?;
     let state = if flags & DELETED == 0 { State::Live } else { State::Deleted };
     let fields = if flags & SAME_FIELDS == 0 { Fields::Own } else { Fields::Same };
     Some((state, fields))
@@ -512,14 +512,14 @@ impl Delta {
 
 /// A buffer for encoding an entry's head.
 struct HeadBuffer {
-    room: [u8; MAX_HEAD],
+    room: [u8; MAX_ENTRY_HEAD_BYTES],
     len: usize,
 }
 
 impl HeadBuffer {
     #[inline]
     fn new() -> Self {
-        Self { room: [0; MAX_HEAD], len: 0 }
+        Self { room: [0; MAX_ENTRY_HEAD_BYTES], len: 0 }
     }
 
     #[inline]
@@ -533,7 +533,7 @@ impl HeadBuffer {
         let step = match (later, id.seq) {
             (0, seq) if seq.wrapping_sub(before.seq) == 1 => IdDelta::NEXT,
             (0, _) => IdDelta::SEQ,
-            (_, 0) if later <= u64::from(IdDelta::MAX_LATER) => later as u8,
+            (_, 0) if later <= u64::from(IdDelta::MAX_INLINE_MS_DELTA) => later as u8,
             (_, 0) => IdDelta::MS,
             (_, _) => IdDelta::MS_SEQ,
         };

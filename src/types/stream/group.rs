@@ -107,7 +107,7 @@ impl Group {
         }
         let unread = |read: i64| (log.entries_added() as i64).checked_sub(read).filter(|lag| *lag >= 0);
         let counted = self.entries_read.filter(|_| !has_tombstones_from(log, self.last_id));
-        counted.and_then(unread).or_else(|| entries_up_to(log, self.last_id).and_then(unread))
+        counted.and_then(unread).or_else(|| entries_added_up_to(log, self.last_id).and_then(unread))
     }
 
     /// Records the delivery of an entry: advances `last_id` and `entries_read` if the entry is new to the group.
@@ -119,7 +119,7 @@ impl Group {
         let skips_none = self.last_id >= log.first_id() && !has_tombstones_from(log, self.last_id);
         match &mut self.entries_read {
             Some(read) if skips_none => *read = read.wrapping_add(1),
-            _ if log.entries_added() > 0 => self.entries_read = entries_up_to(log, id),
+            _ if log.entries_added() > 0 => self.entries_read = entries_added_up_to(log, id),
             _ => {}
         }
         self.last_id = id;
@@ -127,17 +127,17 @@ impl Group {
 
     /// Finds a consumer by name.
     pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerId> {
-        let place = self.name_place(name).ok()?;
+        let place = self.find_name_position(name).ok()?;
         self.by_name.get(place).copied().map(ConsumerId)
     }
 
-    fn name_place(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
+    fn find_name_position(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
         self.by_name.find(|&number| self.consumer(ConsumerId(number)).map_or(&[][..], Consumer::name).cmp(name))
     }
 
     /// Adds a consumer. Returns `None` if the name is taken.
     pub fn create_consumer(&mut self, name: &[u8], now_ms: i64) -> Option<ConsumerId> {
-        let place = self.name_place(name).err()?;
+        let place = self.find_name_position(name).err()?;
         let consumer = Consumer { name: name.into(), seen_ms: now_ms, active_ms: -1, pending: IdMap::default() };
         let consumer = Some(Arc::new(consumer));
         let number = match self.vacant.pop() {
@@ -162,7 +162,7 @@ impl Group {
     pub fn delete_consumer(&mut self, name: &[u8]) -> Option<usize> {
         /// Removing one pending entry by ID costs about as much as scanning this many entries.
         const REMOVAL_COST: usize = 8;
-        let number = self.by_name.remove(self.name_place(name).ok()?)?;
+        let number = self.by_name.remove(self.find_name_position(name).ok()?)?;
         self.vacant.push(number);
         let consumer = self.consumers.get_mut(number as usize)?.take()?;
         let pending = consumer.pending.len();
@@ -232,7 +232,7 @@ impl Group {
         let old = self.pending.insert(id, entry);
         match old {
             Some(old) if old.owner == entry.owner => return,
-            Some(old) => self.disown(old.owner, id),
+            Some(old) => self.remove_from_consumer_pending(old.owner, id),
             None => {}
         }
         if let Some(consumer) = self.consumer_mut(entry.owner) {
@@ -259,11 +259,11 @@ impl Group {
     #[inline]
     pub fn acknowledge(&mut self, id: Id) -> bool {
         let Some(entry) = self.pending.remove(id) else { return false };
-        self.disown(entry.owner, id);
+        self.remove_from_consumer_pending(entry.owner, id);
         true
     }
 
-    fn disown(&mut self, owner: ConsumerId, id: Id) {
+    fn remove_from_consumer_pending(&mut self, owner: ConsumerId, id: Id) {
         if let Some(consumer) = self.consumer_mut(owner) {
             consumer.pending.remove(id);
         }
@@ -338,7 +338,7 @@ impl Group {
 /// Returns how many entries were ever added up to and including `id`, or `None` if that is unknown. The number is known
 /// for the stream's last ID. It is also known for IDs up to the first entry, if no later entry was deleted. Equivalent
 /// to Redis's `streamEstimateDistanceFromFirstEverEntry`.
-pub(crate) fn entries_up_to(log: &Log, id: Id) -> Option<i64> {
+pub(crate) fn entries_added_up_to(log: &Log, id: Id) -> Option<i64> {
     let added = log.entries_added() as i64;
     if log.entries_added() == 0 {
         return Some(0);

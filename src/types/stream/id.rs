@@ -9,7 +9,7 @@ use std::fmt;
 pub(crate) const MAX_ID_TEXT: usize = 41;
 
 /// Maximum length of a text that can parse as an ID. Redis's buffer has 128 bytes, including the terminator.
-const MAX_PARSED_TEXT: usize = 127;
+const MAX_PARSED_ID_LEN: usize = 127;
 
 /// An entry's ID. Ordered by time, then by sequence number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -207,7 +207,7 @@ enum Sequence {
 
 #[inline]
 fn parse_parts(text: &[u8]) -> Option<(u64, Sequence)> {
-    if text.len() > MAX_PARSED_TEXT {
+    if text.len() > MAX_PARSED_ID_LEN {
         return None;
     }
     // Redis reads the text as a C string.
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_in_every_form() {
+    fn every_id_syntax_is_parsed() {
         assert_eq!(Id::parse(b"5-7", 0), Some(Id::new(5, 7)));
         assert_eq!(Id::parse(b"5", 9), Some(Id::new(5, 9)));
         assert_eq!(Id::parse(b"007-01", 9), Some(Id::new(7, 1)));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_of_intervals() {
+    fn range_bounds_are_parsed() {
         assert_eq!(Id::parse_start(b"(5"), Ok(Id::new(5, 1)));
         assert_eq!(Id::parse_start(b"(5-18446744073709551615"), Ok(Id::new(6, 0)));
         assert_eq!(Id::parse_end(b"(5"), Ok(Id::new(5, u64::MAX - 1)));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn new_ids() {
+    fn xadd_ids_are_parsed_and_resolved() {
         let last = Id::new(100, 5);
         assert_eq!(NewId::parse(b"*"), Some(NewId::Auto));
         assert_eq!(NewId::parse(b"7-*"), Some(NewId::AutoSeq { ms: 7 }));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn texts() {
+    fn ids_are_formatted_as_text() {
         assert_eq!(Id::new(15, 3).text(&mut [0; MAX_ID_TEXT]), b"15-3");
         assert_eq!(Id::MAX.text(&mut [0; MAX_ID_TEXT]).len(), MAX_ID_TEXT);
         assert_eq!(Id::from_bytes(Id::new(15, 3).to_bytes()), Id::new(15, 3));

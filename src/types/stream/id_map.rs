@@ -184,7 +184,7 @@ impl<V: Clone> IdMap<V> {
     #[inline]
     pub(super) fn insert(&mut self, id: Id, value: V) -> Option<V> {
         match self.last() {
-            Some((last, _)) if last >= id => self.insert_within(id, value),
+            Some((last, _)) if last >= id => self.insert_or_replace_in_leaf(id, value),
             Some(_) | None => {
                 self.push(id, value);
                 None
@@ -211,7 +211,7 @@ impl<V: Clone> IdMap<V> {
         self.leaves.push_back(LeafRef { first: id, leaf: Arc::new(leaf) });
     }
 
-    fn insert_within(&mut self, id: Id, value: V) -> Option<V> {
+    fn insert_or_replace_in_leaf(&mut self, id: Id, value: V) -> Option<V> {
         let mut at = self.leaf_of(id);
         let mut slot = match self.leaves[at].leaf.ids.binary_search(&id) {
             Ok(slot) => {
@@ -461,7 +461,7 @@ mod tests {
         Id::new(key / 3, key % 3)
     }
 
-    fn same(map: &IdMap<u32>, model: &BTreeMap<Id, u32>) {
+    fn assert_matches_model(map: &IdMap<u32>, model: &BTreeMap<Id, u32>) {
         map.check();
         assert_eq!(map.len(), model.len());
         let all: Vec<_> = map.range(Id::MIN, Id::MAX).map(|(id, &value)| (id, value)).collect();
@@ -505,9 +505,9 @@ mod tests {
                     }
                     Op::Clone => (other, other_model) = (map.clone(), model.clone()),
                 }
-                same(&map, &model);
+                assert_matches_model(&map, &model);
             }
-            same(&other, &other_model);
+            assert_matches_model(&other, &other_model);
             let probe = id(probe);
             prop_assert_eq!(map.get(probe), model.get(&probe));
             let floor = map.floor(probe).and_then(|position| map.at(position)).map(|(id, _)| id);
@@ -525,7 +525,7 @@ mod tests {
                 map.check();
             }
             prop_assert!(map.is_empty());
-            same(&other, &other_model);
+            assert_matches_model(&other, &other_model);
         }
     }
 }

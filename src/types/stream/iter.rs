@@ -39,11 +39,11 @@ impl Log {
     pub fn range(&self, start: Id, end: Id) -> Range<'_> {
         let mut range = Range { log: self, current: None, at: 0, before: Id::MIN, start, end, at_first: false };
         if start <= self.first_id() {
-            range.enter(self.front());
+            range.enter_block(self.front());
             (range.at, range.before) = (self.first_at(), self.first_id());
             range.at_first = range.current.is_some();
         } else if start <= self.last_id() && start <= end {
-            range.enter(self.seek(start));
+            range.enter_block(self.seek(start));
         }
         range
     }
@@ -56,7 +56,7 @@ impl Log {
 }
 
 impl Range<'_> {
-    fn enter(&mut self, place: Option<BlockPosition>) {
+    fn enter_block(&mut self, place: Option<BlockPosition>) {
         self.current = place.and_then(|place| Some((place, self.log.block(place)?)));
         if let Some((_, block)) = &self.current {
             (self.at, self.before) = block.start();
@@ -71,7 +71,7 @@ impl Range<'_> {
             let (place, block) = self.current.as_ref()?;
             let Some(mut head) = block.head(self.at, self.before) else {
                 let next = self.log.next_position(*place);
-                self.enter(next);
+                self.enter_block(next);
                 continue;
             };
             if self.at_first {
@@ -135,7 +135,7 @@ impl RangeReversed<'_> {
             }
             let place = self.place?;
             let block = self.log.block(place)?;
-            self.place = if block.first() > self.start { self.log.prev_place(place) } else { None };
+            self.place = if block.first() > self.start { self.log.previous_position(place) } else { None };
             let last = block.last_head().filter(|head| head.state == State::Live);
             (self.block, self.has_unscanned_entries) = (Some(block), true);
             if let Some(head) = last.filter(|head| head.id >= self.start && head.id <= self.end) {

@@ -21,7 +21,7 @@ use super::block::{Block, BlockLimits, BlockMeta, Fields, Head, MAX_BLOCK_BYTES,
 use super::id::{Id, NewId};
 use super::id_map::{IdMap, Position};
 use super::iter::Entries;
-use super::sealed::{OpenedBlock, Sealed, plain_bytes};
+use super::sealed::{OpenedBlock, SealedBlock, uncompressed_heap_bytes};
 use crate::types::lz4::{CompressionBackoff, Packing};
 use crate::types::packed::Item;
 use crate::types::scratch::with_scratch;
@@ -83,7 +83,7 @@ pub struct Log {
     last_id: Id,
     max_deleted_id: Id,
     first_at: usize,
-    pub(super) sealed: IdMap<Sealed>,
+    pub(super) sealed: IdMap<SealedBlock>,
     tail: Option<Arc<Block>>,
     /// Heap size of the sealed blocks.
     sealed_bytes: usize,
@@ -143,12 +143,12 @@ impl Log {
 
     /// Iterates over the blocks whose first ID is at least `id`.
     pub fn blocks_from(&self, id: Id) -> impl Iterator<Item = OpenedBlock<'_>> {
-        self.places_from(id).filter_map(|place| self.block(place))
+        self.block_positions_from(id).filter_map(|place| self.block(place))
     }
 
     /// Iterates over the metadata of the blocks whose first ID is at least `id`, without decompressing them.
     pub fn block_metas_from(&self, id: Id) -> impl Iterator<Item = &BlockMeta> {
-        self.places_from(id).filter_map(|place| self.block_meta(place))
+        self.block_positions_from(id).filter_map(|place| self.block_meta(place))
     }
 
     /// Iterates over the first IDs of the blocks, reading only the index and the tail.
@@ -157,7 +157,7 @@ impl Log {
         sealed.chain(self.tail.as_ref().map(|tail| tail.first()))
     }
 
-    fn places_from(&self, id: Id) -> impl Iterator<Item = BlockPosition> {
+    fn block_positions_from(&self, id: Id) -> impl Iterator<Item = BlockPosition> {
         let sealed = self.sealed.ceiling(id);
         let first = if self.sealed.at(sealed).is_some() { Some(BlockPosition::Sealed(sealed)) } else { self.back() };
         let places = std::iter::successors(first, |place| self.next_position(*place));
@@ -196,7 +196,7 @@ impl Log {
         if text_bytes > MAX_BLOCK_BYTES || count > MAX_ELEMENTS / 2 {
             return Err(AppendError::TooLarge);
         }
-        let tail = self.tail_for(id, text_bytes, limits, fields.clone().map(|(field, _)| field));
+        let tail = self.tail_block_for_entry(id, text_bytes, limits, fields.clone().map(|(field, _)| field));
         if tail.has_fields(fields.clone().map(|(field, _)| field)) {
             tail.push(id, State::Live, Fields::Same, count, fields.map(|(_, value)| Item::of(value)), value_bytes);
         } else {
@@ -207,14 +207,14 @@ impl Log {
         self.entries_added = self.entries_added.wrapping_add(1);
         self.last_id = id;
         if self.length == 1 {
-            self.find_first(None);
+            self.update_first_entry(None);
         }
         Ok(id)
     }
 
     /// Returns the block for a new entry, starting a new tail if the current one is full.
     #[inline]
-    fn tail_for<'f>(
+    fn tail_block_for_entry<'f>(
         &mut self,
         id: Id,
         text_bytes: usize,
@@ -241,8 +241,8 @@ impl Log {
             if let Some(full) = Arc::get_mut(&mut full) {
                 full.seal();
             }
-            self.sealed_bytes += plain_bytes(&full);
-            self.sealed.insert(full.first(), Sealed::Plain(full));
+            self.sealed_bytes += uncompressed_heap_bytes(&full);
+            self.sealed.insert(full.first(), SealedBlock::Plain(full));
             self.compress_cold_block();
         }
     }
@@ -276,7 +276,7 @@ impl Log {
             && let Some(block) = self.sealed.value_mut(position)
         {
             self.sealed_bytes -= block.heap_bytes();
-            self.sealed_bytes += plain_bytes(block.plain_mut());
+            self.sealed_bytes += uncompressed_heap_bytes(block.plain_mut());
         }
     }
 
@@ -310,7 +310,7 @@ impl Log {
         let is_first = self.tail.is_none();
         self.push_block(block);
         if is_first {
-            self.find_first(None);
+            self.update_first_entry(None);
         }
         true
     }
@@ -379,7 +379,7 @@ impl Log {
         }
         self.max_deleted_id = self.max_deleted_id.max(id);
         if id == self.first_id {
-            self.find_first(from);
+            self.update_first_entry(from);
         }
         true
     }
@@ -409,7 +409,7 @@ impl Log {
             trimmed += entries;
         }
         if trimmed > 0 {
-            self.find_first(None);
+            self.update_first_entry(None);
         }
         trimmed
     }
@@ -419,7 +419,7 @@ impl Log {
     fn trim_front(&mut self, place: BlockPosition, keep: Keep, before: u64) -> u64 {
         let mut trimmed = 0;
         if before > 0 {
-            self.find_first(None);
+            self.update_first_entry(None);
         }
         while let Some(head) = self.first_head() {
             let done = match keep {
@@ -436,20 +436,20 @@ impl Log {
                 // This was the block's last undeleted entry, so remove the block. Any entries in it that MINID would
                 // have kept were already deleted.
                 self.remove_block(place);
-                self.find_first(None);
+                self.update_first_entry(None);
                 break;
             }
             if let Some(block) = self.block_mut(place) {
                 block.mark_deleted(head.at);
             }
-            self.find_first(Some(head));
+            self.update_first_entry(Some(head));
         }
         trimmed
     }
 
     /// Updates `first_id` and `first_at` to the first block's first live entry, searching after `from` or from the
     /// start.
-    fn find_first(&mut self, from: Option<Head>) {
+    fn update_first_entry(&mut self, from: Option<Head>) {
         self.decompress_permanently(Position::FIRST);
         let first = self.front().and_then(|place| self.block(place)).and_then(|block| {
             let (mut at, mut before) = from.map_or_else(|| block.start(), |head| (head.end, head.id));
@@ -498,7 +498,7 @@ impl Log {
     }
 
     #[inline]
-    pub(super) fn prev_place(&self, place: BlockPosition) -> Option<BlockPosition> {
+    pub(super) fn previous_position(&self, place: BlockPosition) -> Option<BlockPosition> {
         let position = match place {
             BlockPosition::Sealed(position) => self.sealed.prev(position),
             BlockPosition::Tail => self.sealed.last_position(),
@@ -538,7 +538,7 @@ impl Log {
                 // Decompressing or copying the block changes its capacity.
                 self.sealed_bytes -= block.heap_bytes();
                 let block = Arc::make_mut(block.plain_mut());
-                self.sealed_bytes += plain_bytes(block);
+                self.sealed_bytes += uncompressed_heap_bytes(block);
                 Some(block)
             }
             BlockPosition::Tail => self.tail.as_mut().map(Arc::make_mut),
@@ -552,13 +552,13 @@ impl Log {
                     self.sealed_bytes -= block.heap_bytes();
                 }
             }
-            BlockPosition::Tail => self.tail = self.take_last_sealed().map(Sealed::into_plain),
+            BlockPosition::Tail => self.tail = self.take_last_sealed().map(SealedBlock::into_plain),
         }
     }
 
     /// Removes and returns the last sealed block. The caller may make it the tail again, where it receives new entries
     /// if it has room.
-    fn take_last_sealed(&mut self) -> Option<Sealed> {
+    fn take_last_sealed(&mut self) -> Option<SealedBlock> {
         let (_, block) = self.sealed.pop_last()?;
         self.sealed_bytes -= block.heap_bytes();
         Some(block)
@@ -577,7 +577,7 @@ impl Log {
 
     /// Estimates the heap size of the entries.
     pub fn heap_bytes(&self) -> usize {
-        let tail = self.tail.as_deref().map_or(0, plain_bytes);
+        let tail = self.tail.as_deref().map_or(0, uncompressed_heap_bytes);
         self.sealed.heap_bytes() + self.sealed_bytes + tail
     }
 

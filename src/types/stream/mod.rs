@@ -30,7 +30,7 @@ mod sorted_list;
 pub(crate) mod tests;
 
 pub(crate) use block::{BlockLimits, Entry};
-pub(crate) use group::{Consumer, ConsumerId, Group, Pending, entries_up_to};
+pub(crate) use group::{Consumer, ConsumerId, Group, Pending, entries_added_up_to};
 pub(crate) use id::{BoundError, Id, MAX_ID_TEXT, NewId};
 pub(crate) use iter::Entries;
 pub(crate) use log::{AppendError, Keep, Log, Precision, SetIdError};
@@ -81,12 +81,12 @@ impl Stream {
         self.log.is_empty()
     }
 
-    fn place(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
+    fn find_group_position(&self, name: &[u8]) -> Result<ItemPosition, ItemPosition> {
         self.groups.find(|group| group.name().cmp(name))
     }
 
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
-        let place = self.place(name).ok()?;
+        let place = self.find_group_position(name).ok()?;
         self.groups.get(place).map(|group| &**group)
     }
 
@@ -97,7 +97,7 @@ impl Stream {
 
     /// Returns the log for reading together with a group for writing.
     pub fn parts_mut(&mut self, name: &[u8]) -> Option<(&Log, &mut Group)> {
-        let place = self.place(name).ok()?;
+        let place = self.find_group_position(name).ok()?;
         Some((&self.log, Arc::make_mut(self.groups.get_mut(place)?)))
     }
 
@@ -118,7 +118,7 @@ impl Stream {
     /// Adds a loaded group. Returns `false` if the name is taken.
     #[must_use]
     pub fn load_group(&mut self, group: Arc<Group>) -> bool {
-        let Err(place) = self.place(group.name()) else { return false };
+        let Err(place) = self.find_group_position(group.name()) else { return false };
         self.groups.insert(place, group);
         true
     }
@@ -136,7 +136,7 @@ impl Stream {
 
     /// Removes a group, and returns it wrapped in an otherwise empty stream so that it can be freed lazily.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Stream> {
-        let group = self.groups.remove(self.place(name).ok()?)?;
+        let group = self.groups.remove(self.find_group_position(name).ok()?)?;
         Some(Stream { log: Log::default(), groups: SortedList::of(group) })
     }
 

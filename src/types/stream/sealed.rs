@@ -8,11 +8,11 @@ use super::block::{Block, BlockMeta};
 use crate::types::lz4::{Lz4, decompress};
 
 /// Size of an `Arc`'s reference counts.
-const COUNTER_BYTES: usize = 16;
+const ARC_HEADER_BYTES: usize = 16;
 
 /// A sealed block, shared between clones and copied on write.
 #[derive(Clone)]
-pub(super) enum Sealed {
+pub(super) enum SealedBlock {
     Plain(Arc<Block>),
     Compressed(Arc<Compressed>),
 }
@@ -43,60 +43,60 @@ impl Deref for OpenedBlock<'_> {
     }
 }
 
-impl Sealed {
+impl SealedBlock {
     #[inline]
     pub(super) fn meta(&self) -> &BlockMeta {
         match self {
-            Sealed::Plain(block) => block.meta(),
-            Sealed::Compressed(block) => &block.meta,
+            SealedBlock::Plain(block) => block.meta(),
+            SealedBlock::Compressed(block) => &block.meta,
         }
     }
 
     #[inline]
     pub(super) fn open(&self) -> OpenedBlock<'_> {
         match self {
-            Sealed::Plain(block) => OpenedBlock::Stored(block),
-            Sealed::Compressed(block) => OpenedBlock::Unpacked(block.unpack()),
+            SealedBlock::Plain(block) => OpenedBlock::Stored(block),
+            SealedBlock::Compressed(block) => OpenedBlock::Unpacked(block.unpack()),
         }
     }
 
     /// Decompresses the block in place if necessary, and returns it.
     pub(super) fn plain_mut(&mut self) -> &mut Arc<Block> {
-        if let Sealed::Compressed(block) = self {
-            *self = Sealed::Plain(Arc::new(block.unpack()));
+        if let SealedBlock::Compressed(block) = self {
+            *self = SealedBlock::Plain(Arc::new(block.unpack()));
         }
         match self {
-            Sealed::Plain(block) => block,
-            Sealed::Compressed(_) => unreachable!("the block was just decompressed"),
+            SealedBlock::Plain(block) => block,
+            SealedBlock::Compressed(_) => unreachable!("the block was just decompressed"),
         }
     }
 
     pub(super) fn into_plain(self) -> Arc<Block> {
         match self {
-            Sealed::Plain(block) => block,
-            Sealed::Compressed(block) => Arc::new(block.unpack()),
+            SealedBlock::Plain(block) => block,
+            SealedBlock::Compressed(block) => Arc::new(block.unpack()),
         }
     }
 
     /// Compresses the block if that saves memory. Returns whether it is compressed afterwards.
     pub(super) fn compress(&mut self, lz4: &mut Lz4) -> bool {
-        let Sealed::Plain(block) = self else { return true };
+        let SealedBlock::Plain(block) = self else { return true };
         let Some(data) = lz4.compress(block.run()) else { return false };
         let compressed = Compressed { meta: *block.meta(), run_bytes: block.run().len(), data: data.into() };
-        *self = Sealed::Compressed(Arc::new(compressed));
+        *self = SealedBlock::Compressed(Arc::new(compressed));
         true
     }
 
     pub(super) fn is_compressed(&self) -> bool {
-        matches!(self, Sealed::Compressed(_))
+        matches!(self, SealedBlock::Compressed(_))
     }
 
     /// Returns the block's heap size.
     #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
-            Sealed::Plain(block) => plain_bytes(block),
-            Sealed::Compressed(block) => COUNTER_BYTES + size_of::<Compressed>() + block.data.len(),
+            SealedBlock::Plain(block) => uncompressed_heap_bytes(block),
+            SealedBlock::Compressed(block) => ARC_HEADER_BYTES + size_of::<Compressed>() + block.data.len(),
         }
     }
 }
@@ -111,6 +111,6 @@ impl Compressed {
 
 /// Returns the heap size of an uncompressed block in an `Arc`.
 #[inline]
-pub(super) fn plain_bytes(block: &Block) -> usize {
-    COUNTER_BYTES + size_of::<Block>() + block.run_capacity()
+pub(super) fn uncompressed_heap_bytes(block: &Block) -> usize {
+    ARC_HEADER_BYTES + size_of::<Block>() + block.run_capacity()
 }

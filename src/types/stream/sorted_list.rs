@@ -14,9 +14,9 @@ use std::cmp::Ordering;
 /// Maximum items per leaf.
 const MAX_LEAF_LEN: usize = 512;
 /// Maximum leaves that [`SortedList::sample`] reads.
-const SAMPLED_LEAVES: usize = 8;
+const MAX_SAMPLED_LEAVES: usize = 8;
 /// Maximum items that [`SortedList::sample`] returns.
-const SAMPLES: usize = 64;
+const MAX_SAMPLED_ITEMS: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) struct SortedList<T> {
@@ -127,8 +127,8 @@ impl<T> SortedList<T> {
 
     /// Iterates over a few evenly spaced items, or over all items of a short list.
     fn sample(&self) -> impl Iterator<Item = &T> {
-        let step = self.leaves.len().div_ceil(SAMPLED_LEAVES).max(1);
-        let of_each = SAMPLES / self.leaves.len().clamp(1, SAMPLED_LEAVES);
+        let step = self.leaves.len().div_ceil(MAX_SAMPLED_LEAVES).max(1);
+        let of_each = MAX_SAMPLED_ITEMS / self.leaves.len().clamp(1, MAX_SAMPLED_LEAVES);
         let items = move |leaf: &Vec<T>| leaf.len().div_ceil(of_each).max(1);
         self.leaves.iter().step_by(step).flat_map(move |leaf| leaf.iter().step_by(items(leaf)))
     }
@@ -204,7 +204,7 @@ mod tests {
                 asked.set(asked.get() + 1);
                 100
             });
-            assert_eq!(asked.get(), if len <= SAMPLES { len } else { asked.get().min(SAMPLES) });
+            assert_eq!(asked.get(), if len <= MAX_SAMPLED_ITEMS { len } else { asked.get().min(MAX_SAMPLED_ITEMS) });
             assert!((100 * len..120 * len + 100).contains(&bytes), "{bytes} of {len}");
         }
     }

@@ -295,7 +295,7 @@ pub(crate) fn model_of(stream: &Stream) -> Model {
     }
 }
 
-pub(crate) fn same(stream: &Stream, model: &Model) {
+pub(crate) fn assert_matches_model(stream: &Stream, model: &Model) {
     stream.check();
     assert_eq!(model_of(stream), *model);
     assert_eq!(stream.len(), model.entries.len() as u64);
@@ -310,7 +310,7 @@ pub(crate) fn same(stream: &Stream, model: &Model) {
     }
 }
 
-fn ranges(stream: &Stream, model: &Model, start: Id, end: Id) {
+fn assert_ranges_match_model(stream: &Stream, model: &Model, start: Id, end: Id) {
     let expected: Vec<Id> =
         if start <= end { model.entries.range(start..=end).map(|(&id, _)| id).collect() } else { Vec::new() };
     let found: Vec<Id> = stream.log().range(start, end).map(|entry| entry.id).collect();
@@ -321,7 +321,7 @@ fn ranges(stream: &Stream, model: &Model, start: Id, end: Id) {
     assert_eq!(stream.log().contains(start), model.entries.contains_key(&start));
 }
 
-pub(crate) fn built(ops: &[Op]) -> (Stream, Model) {
+pub(crate) fn build_stream_and_model(ops: &[Op]) -> (Stream, Model) {
     let (mut stream, mut model) = (Stream::new(), Model::default());
     ops.iter().for_each(|op| apply(&mut stream, &mut model, op));
     (stream, model)
@@ -345,23 +345,23 @@ proptest! {
             }
             stream.check();
         }
-        same(&stream, &model);
-        same(&other, &other_model);
+        assert_matches_model(&stream, &model);
+        assert_matches_model(&other, &other_model);
         let probe = |(nth, near): (usize, u64)| {
             let id = nth_id(&model, nth).unwrap_or_default();
             Id::new(id.ms, (id.seq + near).saturating_sub(1))
         };
         for pair in probes.windows(2) {
-            ranges(&stream, &model, probe(pair[0]), probe(pair[1]));
-            ranges(&stream, &model, Id::MIN, probe(pair[0]));
-            ranges(&stream, &model, probe(pair[0]), Id::MAX);
+            assert_ranges_match_model(&stream, &model, probe(pair[0]), probe(pair[1]));
+            assert_ranges_match_model(&stream, &model, Id::MIN, probe(pair[0]));
+            assert_ranges_match_model(&stream, &model, probe(pair[0]), Id::MAX);
         }
         let mut rounds = 0;
         while stream.drop_some(7) {
             rounds += 1;
             prop_assert!(rounds < 2_000);
         }
-        same(&other, &other_model);
+        assert_matches_model(&other, &other_model);
     }
 }
 
@@ -395,13 +395,13 @@ fn lag_matches_redis() {
     advance(&mut stream, 10);
     assert_eq!((lag(&stream), stream.group(b"g").unwrap().entries_read), (Some(0), Some(10)));
     stream.log_mut().trim(Keep::Last(3), Precision::Exact);
-    assert_eq!(entries_up_to(stream.log(), Id::new(8, 0)), Some(8));
-    assert_eq!(entries_up_to(stream.log(), Id::new(1, 0)), None);
-    assert_eq!(entries_up_to(stream.log(), Id::new(6, 0)), Some(7));
-    assert_eq!(entries_up_to(stream.log(), Id::new(9, 0)), None);
-    assert_eq!(entries_up_to(stream.log(), Id::new(11, 0)), None);
+    assert_eq!(entries_added_up_to(stream.log(), Id::new(8, 0)), Some(8));
+    assert_eq!(entries_added_up_to(stream.log(), Id::new(1, 0)), None);
+    assert_eq!(entries_added_up_to(stream.log(), Id::new(6, 0)), Some(7));
+    assert_eq!(entries_added_up_to(stream.log(), Id::new(9, 0)), None);
+    assert_eq!(entries_added_up_to(stream.log(), Id::new(11, 0)), None);
     stream.log_mut().trim(Keep::Last(0), Precision::Exact);
-    assert_eq!(entries_up_to(stream.log(), Id::new(1, 0)), Some(10));
+    assert_eq!(entries_added_up_to(stream.log(), Id::new(1, 0)), Some(10));
     assert_eq!(Group::new(b"g", Id::MAX, None).lag(&Log::default()), Some(0));
 }
 
@@ -418,7 +418,7 @@ fn approximate_trims_drop_whole_blocks() {
 }
 
 #[test]
-fn a_lower_last_id_leaves_no_deleted_entries_above() {
+fn lowering_the_last_id_removes_deleted_entries_above_it() {
     let mut stream = with_entries(4);
     stream.log_mut().delete(Id::new(4, 0));
     stream.log_mut().delete(Id::new(3, 0));
@@ -468,7 +468,7 @@ fn streams_are_send_and_sync() {
 }
 
 /// Returns whether each sealed block is compressed.
-fn compressed(stream: &Stream) -> Vec<bool> {
+fn block_compression_flags(stream: &Stream) -> Vec<bool> {
     stream.log().sealed.range(Id::MIN, Id::MAX).map(|(_, block)| block.is_compressed()).collect()
 }
 
@@ -476,21 +476,21 @@ fn compressed(stream: &Stream) -> Vec<bool> {
 fn blocks_between_the_first_and_the_last_are_compressed() {
     let mut stream = with_entries(60);
     let shape = |open: &[usize], blocks: usize| (0..blocks).map(|at| !open.contains(&at)).collect::<Vec<_>>();
-    let blocks = compressed(&stream).len();
-    assert_eq!(compressed(&stream), shape(&[0, blocks - 2, blocks - 1], blocks));
+    let blocks = block_compression_flags(&stream).len();
+    assert_eq!(block_compression_flags(&stream), shape(&[0, blocks - 2, blocks - 1], blocks));
     let ids: Vec<Id> = stream.log().blocks_from(Id::MIN).map(|block| block.first()).collect();
     // Only the most recently modified block stays decompressed.
     for at in [3, 4, 2] {
         assert!(stream.log_mut().delete(ids[at]));
         stream.check();
-        assert_eq!(compressed(&stream), shape(&[0, at, blocks - 2, blocks - 1], blocks));
+        assert_eq!(block_compression_flags(&stream), shape(&[0, at, blocks - 2, blocks - 1], blocks));
     }
     // The new first block is decompressed permanently.
     assert!(stream.log_mut().trim(Keep::From(ids[5]), Precision::Exact) > 0);
     stream.check();
-    assert_eq!(compressed(&stream), shape(&[0, blocks - 7, blocks - 6], blocks - 5));
+    assert_eq!(block_compression_flags(&stream), shape(&[0, blocks - 7, blocks - 6], blocks - 5));
     assert!(stream.log_mut().delete(ids[8]) && stream.log_mut().delete(ids[9]));
-    assert_eq!(compressed(&stream), shape(&[0, 4, blocks - 7, blocks - 6], blocks - 5));
+    assert_eq!(block_compression_flags(&stream), shape(&[0, 4, blocks - 7, blocks - 6], blocks - 5));
     stream.check();
 }
 
@@ -508,5 +508,5 @@ fn a_clone_is_unaffected_by_compression_and_decompression() {
     }
     stream.log_mut().trim(Keep::Last(40), Precision::Exact);
     stream.check();
-    same(&copy, &model);
+    assert_matches_model(&copy, &model);
 }

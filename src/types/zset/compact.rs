@@ -36,11 +36,11 @@ impl Limits {
 
 /// The largest absolute score that is stored as an integer. Above it, doubles cannot represent every integer, and
 /// storing the double's bytes is usually shorter.
-const MAX_WHOLE: f64 = (1u64 << 53) as f64;
+const MAX_INTEGER_SCORE: f64 = (1u64 << 53) as f64;
 /// The marker byte before a score stored with all eight bytes.
-const FULL: u8 = u8::MAX;
+const FULL_SCORE_MARKER: u8 = u8::MAX;
 /// The number of entry offsets that reverse iteration collects at a time, in an array on the stack.
-const BLOCK: usize = 128;
+const REVERSE_BATCH_LEN: usize = 128;
 
 /// A name and its score.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -73,7 +73,7 @@ pub(crate) fn push(out: &mut Vec<u8>, score: f64, name: &[u8]) {
 fn push_score(out: &mut Vec<u8>, score: f64) {
     let whole = score as i64;
     // As in Redis, negative zero becomes the integer 0. Only the full encoding keeps its sign.
-    if score.abs() <= MAX_WHOLE && whole as f64 == score {
+    if score.abs() <= MAX_INTEGER_SCORE && whole as f64 == score {
         return packed::push_item(out, Item::Int(whole));
     }
     let bytes = score.to_bits().to_be_bytes();
@@ -81,7 +81,7 @@ fn push_score(out: &mut Vec<u8>, score: f64) {
     if packed::parse_canonical(&bytes[..used]).is_none() {
         return packed::push_item(out, Item::Str(&bytes[..used]));
     }
-    let mut full = [FULL; 9];
+    let mut full = [FULL_SCORE_MARKER; 9];
     full[1..].copy_from_slice(&bytes);
     packed::push_item(out, Item::Str(&full));
 }
@@ -305,7 +305,7 @@ pub(crate) fn ascending(run: &[u8], ranks: Range<usize>) -> impl Iterator<Item =
 /// Iterates over the entries in `ranks` in descending order. Ranks beyond the end are ignored.
 pub(crate) fn descending(run: &[u8], ranks: Range<usize>) -> Descending<'_> {
     let end = ranks.end.min(len(run));
-    Descending { run, start: ranks.start.min(end), block: end, left: 0, offsets: [0; BLOCK] }
+    Descending { run, start: ranks.start.min(end), block: end, left: 0, offsets: [0; REVERSE_BATCH_LEN] }
 }
 
 /// The iterator returned by [`descending`].
@@ -317,7 +317,7 @@ pub(crate) struct Descending<'a> {
     block: usize,
     /// Number of `offsets` not yet consumed.
     left: usize,
-    offsets: [u32; BLOCK],
+    offsets: [u32; REVERSE_BATCH_LEN],
 }
 
 impl<'a> Iterator for Descending<'a> {
@@ -325,7 +325,7 @@ impl<'a> Iterator for Descending<'a> {
 
     fn next(&mut self) -> Option<Entry<'a>> {
         if self.left == 0 {
-            let from = self.block.saturating_sub(BLOCK).max(self.start);
+            let from = self.block.saturating_sub(REVERSE_BATCH_LEN).max(self.start);
             let mut walk = entries(self.run);
             walk.by_ref().take(from).for_each(drop);
             for offset in &mut self.offsets[..self.block - from] {
@@ -345,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_of_every_kind() {
+    fn scores_of_every_kind_round_trip() {
         let ascii_like = f64::from_bits(u64::from_be_bytes(*b"12345678"));
         let short_ascii_like = f64::from_bits(u64::from_be_bytes(*b"1\0\0\0\0\0\0\0"));
         for (score, bytes) in [
@@ -356,7 +356,7 @@ mod tests {
             (1.5, 3),
             (0.1, 9),
             (3_471_579_339_700_058.0, 8),
-            (MAX_WHOLE * 2.0, 3),
+            (MAX_INTEGER_SCORE * 2.0, 3),
             (f64::INFINITY, 3),
             (f64::NEG_INFINITY, 3),
             (f64::MAX, 9),
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn backwards_over_more_than_a_block() {
+    fn descending_iteration_spans_several_batches() {
         let mut run = Vec::new();
         (0..300).for_each(|at| push(&mut run, f64::from(at), format!("m{at}").as_bytes()));
         let scores: Vec<f64> = descending(&run, 5..290).map(|entry| entry.score).collect();

@@ -22,15 +22,15 @@ use crate::types::dict::Element;
 
 const ADDRESS_BITS: u32 = 48;
 const ADDRESS_MASK: usize = (1 << ADDRESS_BITS) - 1;
-const SCORE_AT: usize = 4;
-const LENGTH_AT: usize = 12;
+const SCORE_OFFSET: usize = 4;
+const LENGTH_OFFSET: usize = 12;
 /// The length byte that indicates a following four-byte length.
-const LONG: u8 = u8::MAX;
-const NAME_AT: usize = LENGTH_AT + 1;
-const LONG_NAME_AT: usize = NAME_AT + 4;
+const LONG_NAME_MARKER: u8 = u8::MAX;
+const NAME_OFFSET: usize = LENGTH_OFFSET + 1;
+const LONG_NAME_OFFSET: usize = NAME_OFFSET + 4;
 /// Cloning aborts the process if the reference count exceeds this value. The gap to `u32::MAX` ensures that concurrent
 /// clones cannot overflow the count before the abort.
-const MAX_COUNT: u32 = i32::MAX as u32;
+const MAX_REFERENCE_COUNT: u32 = i32::MAX as u32;
 
 /// An owning, reference-counted handle to an element. The pointer's high bits hold the dictionary's tag.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub struct ElementRef<'a> {
 }
 
 fn layout(name_len: usize) -> Layout {
-    let head = if name_len < usize::from(LONG) { NAME_AT } else { LONG_NAME_AT };
+    let head = if name_len < usize::from(LONG_NAME_MARKER) { NAME_OFFSET } else { LONG_NAME_OFFSET };
     match Layout::from_size_align(head + name_len, align_of::<AtomicU32>()) {
         Ok(layout) => layout,
         Err(_) => panic!("name too long: {name_len} bytes"),
@@ -68,15 +68,15 @@ impl Scored {
         // count, and the other fields are written unaligned.
         unsafe {
             at.cast::<AtomicU32>().write(AtomicU32::new(1));
-            at.add(SCORE_AT).cast::<f64>().write_unaligned(score);
-            let to = if name.len() < usize::from(LONG) {
-                at.add(LENGTH_AT).write(name.len() as u8);
-                at.add(NAME_AT)
+            at.add(SCORE_OFFSET).cast::<f64>().write_unaligned(score);
+            let to = if name.len() < usize::from(LONG_NAME_MARKER) {
+                at.add(LENGTH_OFFSET).write(name.len() as u8);
+                at.add(NAME_OFFSET)
             } else {
                 let Ok(length) = u32::try_from(name.len()) else { panic!("name too long: {} bytes", name.len()) };
-                at.add(LENGTH_AT).write(LONG);
-                at.add(NAME_AT).cast::<u32>().write_unaligned(length);
-                at.add(LONG_NAME_AT)
+                at.add(LENGTH_OFFSET).write(LONG_NAME_MARKER);
+                at.add(NAME_OFFSET).cast::<u32>().write_unaligned(length);
+                at.add(LONG_NAME_OFFSET)
             };
             to.copy_from_nonoverlapping(NonNull::from(name).cast(), name.len());
         }
@@ -125,7 +125,7 @@ impl Scored {
         if alone {
             // SAFETY: this is the only `Scored` of the allocation, it is borrowed mutably, and references borrow from a
             // `Scored`.
-            unsafe { self.address().add(SCORE_AT).cast::<f64>().write_unaligned(score) };
+            unsafe { self.address().add(SCORE_OFFSET).cast::<f64>().write_unaligned(score) };
         }
         alone
     }
@@ -140,7 +140,7 @@ impl Scored {
 impl Clone for Scored {
     #[inline]
     fn clone(&self) -> Self {
-        if self.count().fetch_add(1, Ordering::Relaxed) > MAX_COUNT {
+        if self.count().fetch_add(1, Ordering::Relaxed) > MAX_REFERENCE_COUNT {
             std::process::abort();
         }
         Self(self.0)
@@ -208,7 +208,7 @@ impl<'a> ElementRef<'a> {
     pub fn score(self) -> f64 {
         // SAFETY: an owner keeps the allocation alive and unchanged for `'a`, and every element has its score at this
         // offset.
-        unsafe { self.at.add(SCORE_AT).cast::<f64>().read_unaligned() }
+        unsafe { self.at.add(SCORE_OFFSET).cast::<f64>().read_unaligned() }
     }
 
     #[inline]
@@ -216,12 +216,12 @@ impl<'a> ElementRef<'a> {
         // SAFETY: an owner keeps the allocation alive for `'a`. `Scored::new` wrote the length and name, which never
         // change.
         unsafe {
-            let length = self.at.add(LENGTH_AT).read();
-            if length != LONG {
-                return NonNull::slice_from_raw_parts(self.at.add(NAME_AT), usize::from(length)).as_ref();
+            let length = self.at.add(LENGTH_OFFSET).read();
+            if length != LONG_NAME_MARKER {
+                return NonNull::slice_from_raw_parts(self.at.add(NAME_OFFSET), usize::from(length)).as_ref();
             }
-            let length = self.at.add(NAME_AT).cast::<u32>().read_unaligned();
-            NonNull::slice_from_raw_parts(self.at.add(LONG_NAME_AT), length as usize).as_ref()
+            let length = self.at.add(NAME_OFFSET).cast::<u32>().read_unaligned();
+            NonNull::slice_from_raw_parts(self.at.add(LONG_NAME_OFFSET), length as usize).as_ref()
         }
     }
 
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_every_length_class() {
+    fn names_of_every_length_class_round_trip() {
         for length in [0, 1, 14, 254, 255, 256, 70_000] {
             let name = vec![b'n'; length];
             let element = Scored::new(1.5, &name);

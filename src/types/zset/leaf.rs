@@ -31,7 +31,7 @@ pub(super) const MAX_LEN: usize = 123;
 /// Size of a leaf's allocation before the slots, including the `Arc`'s two counts.
 const HEAD_BYTES: usize = 40;
 /// Number of spare slots that a leaf keeps when it shrinks.
-const SPARE: usize = 8;
+const SPARE_SLOTS: usize = 8;
 
 const SLOTS_PER_LINE: usize = 64 / size_of::<Slot>();
 const DIGEST_BITS: u32 = 16;
@@ -195,12 +195,12 @@ impl Leaf {
     /// Creates a leaf from two slices of slots, using the smallest capacity that leaves room for a few more elements.
     fn of(parts: [&[Slot]; 2]) -> Arc<Self> {
         let len = parts[0].len() + parts[1].len();
-        let mut leaf = allocate((len + SPARE).min(MAX_LEN));
+        let mut leaf = allocate((len + SPARE_SLOTS).min(MAX_LEN));
         let new = make_mut(&mut leaf);
         new.slots[..parts[0].len()].copy_from_slice(parts[0]);
         new.slots[parts[0].len()..len].copy_from_slice(parts[1]);
         new.len = len as u8;
-        new.reframe();
+        new.recompute_digests();
         leaf
     }
 
@@ -215,13 +215,13 @@ impl Leaf {
     }
 
     #[inline]
-    fn live(&self) -> &[Slot] {
+    fn occupied_slots(&self) -> &[Slot] {
         &self.slots[..usize::from(self.len)]
     }
 
     #[inline]
     pub fn get(&self, at: usize) -> ElementRef<'_> {
-        self.element(self.live()[at])
+        self.element(self.occupied_slots()[at])
     }
 
     /// Dereferences `slot`, which must be a live slot of this leaf.
@@ -235,7 +235,7 @@ impl Leaf {
     /// Prefetches the element at `at`.
     #[inline]
     pub fn prefetch(&self, at: usize) {
-        if let Some(slot) = self.live().get(at) {
+        if let Some(slot) = self.occupied_slots().get(at) {
             prefetch::line(slot.address());
         }
     }
@@ -243,13 +243,13 @@ impl Leaf {
     /// Prefetches all slots at once. A binary search would otherwise take about four consecutive cache misses.
     #[inline]
     fn prefetch_digests(&self) {
-        self.live().chunks(SLOTS_PER_LINE).for_each(|line| prefetch::line(line.as_ptr()));
+        self.occupied_slots().chunks(SLOTS_PER_LINE).for_each(|line| prefetch::line(line.as_ptr()));
     }
 
     /// Returns the number of elements that sort before `probe`.
     #[inline]
     pub fn position(&self, probe: &Probe<'_>) -> usize {
-        let live = self.live();
+        let live = self.occupied_slots();
         let Some(&first) = live.first() else { return 0 };
         self.prefetch_digests();
         let digest = match self.frame.place(probe, || self.element(first)) {
@@ -264,7 +264,7 @@ impl Leaf {
 
     /// Returns the number of leading elements whose names satisfy `before`. The names must be in order.
     pub fn position_by_name(&self, before: impl Fn(&[u8]) -> bool) -> usize {
-        self.live().partition_point(|slot| before(self.element(*slot).name()))
+        self.occupied_slots().partition_point(|slot| before(self.element(*slot).name()))
     }
 
     /// Inserts an element at index `at`. The leaf must have fewer than [`MAX_LEN`] elements, and is replaced if it is
@@ -293,7 +293,7 @@ impl Leaf {
         leaf.slots[at] = Slot::new(element, digest);
         leaf.len += 1;
         if !fits {
-            leaf.reframe();
+            leaf.recompute_digests();
         }
     }
 
@@ -321,21 +321,21 @@ impl Leaf {
         let new = make_mut(leaf);
         new.slots.copy_within(range.end..usize::from(new.len), range.start);
         new.len = left as u8;
-        if left * 2 < new.slots.len() && left + SPARE < new.slots.len() {
-            *leaf = leaf.copy(left + SPARE);
+        if left * 2 < new.slots.len() && left + SPARE_SLOTS < new.slots.len() {
+            *leaf = leaf.copy(left + SPARE_SLOTS);
         }
     }
 
     /// Returns two new leaves, with the elements before `at` and the rest.
     pub fn split(&self, at: usize) -> (Arc<Self>, Arc<Self>) {
-        let (left, right) = self.live().split_at(at);
+        let (left, right) = self.occupied_slots().split_at(at);
         (Self::of([left, &[]]), Self::of([right, &[]]))
     }
 
     /// Returns a new leaf with this leaf's elements followed by those of `right`. The total must be at most
     /// [`MAX_LEN`].
     pub fn append(&self, right: &Self) -> Arc<Self> {
-        Self::of([self.live(), right.live()])
+        Self::of([self.occupied_slots(), right.occupied_slots()])
     }
 
     /// Returns a copy with room for `capacity` elements.
@@ -344,12 +344,12 @@ impl Leaf {
         let new = make_mut(&mut copy);
         new.frame = self.frame;
         new.len = self.len;
-        new.slots[..self.len()].copy_from_slice(self.live());
+        new.slots[..self.len()].copy_from_slice(self.occupied_slots());
         copy
     }
 
     /// Recomputes the key-to-digest mapping ([`Frame`]) and all digests for the current elements.
-    fn reframe(&mut self) {
+    fn recompute_digests(&mut self) {
         let len = usize::from(self.len);
         if len == 0 {
             return;

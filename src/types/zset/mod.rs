@@ -153,7 +153,7 @@ impl Zset {
             (Some(element), Some(to)) if element.score() != to => {
                 let from = element.score();
                 self.tree.remove(element.borrow());
-                self.move_to(hash, name, to);
+                self.set_score_and_reinsert(hash, name, to);
                 Change::Moved { from, to }
             }
             (None | Some(_), None) | (Some(_), Some(_)) => Change::None(old),
@@ -170,7 +170,7 @@ impl Zset {
     }
 
     /// Sets the score of a name that is in the dictionary but not in the tree, and inserts it into the tree.
-    fn move_to(&mut self, hash: u64, name: &[u8], score: f64) {
+    fn set_score_and_reinsert(&mut self, hash: u64, name: &[u8], score: f64) {
         let moved = self.names.update(hash, name, |element| {
             if !element.try_set_score(score) {
                 let mut new = Scored::new(score, name);
@@ -198,7 +198,7 @@ impl Zset {
     pub fn take(&mut self, rank: usize) -> Option<Scored> {
         let mut taken = None;
         if rank < self.len() {
-            self.remove_leaf(rank..rank + 1, &mut |element| taken = Some(element));
+            self.remove_from_one_leaf(rank..rank + 1, &mut |element| taken = Some(element));
         }
         taken
     }
@@ -209,7 +209,7 @@ impl Zset {
         let mut left = range.start..range.end.min(self.len());
         let mut removed = 0;
         while !left.is_empty() {
-            let some = self.remove_leaf(left.clone(), &mut |element| each(element.name(), element.score()));
+            let some = self.remove_from_one_leaf(left.clone(), &mut |element| each(element.name(), element.score()));
             left.end -= some;
             removed += some;
         }
@@ -223,10 +223,10 @@ impl Zset {
         if range.is_empty() {
             return 0;
         }
-        self.remove_leaf(range, &mut |element| each(element.name(), element.score()))
+        self.remove_from_one_leaf(range, &mut |element| each(element.name(), element.score()))
     }
 
-    fn remove_leaf(&mut self, range: Range<usize>, each: &mut dyn FnMut(Scored)) -> usize {
+    fn remove_from_one_leaf(&mut self, range: Range<usize>, each: &mut dyn FnMut(Scored)) -> usize {
         let mut owners = Vec::with_capacity(range.len().min(leaf::MAX_LEN));
         let removed = self.tree.remove_some(range, &mut |element| owners.push(element.to_owner()));
         for owner in owners {

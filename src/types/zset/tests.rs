@@ -209,7 +209,7 @@ proptest! {
 
     /// Uses two sets and occasionally replaces one with a clone of the other, so that they share nodes.
     #[test]
-    fn full_sets_and_their_clones(ops in proptest::collection::vec(op(), 1..120)) {
+    fn full_sets_and_their_clones_match_the_model(ops in proptest::collection::vec(op(), 1..120)) {
         let mut sets = [(Zset::new(), Model::new()), (Zset::new(), Model::new())];
         for op in &ops {
             match op {
@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    fn compact_sets(
+    fn compact_sets_match_the_model(
         // Avoid negative zero, which the compact encoding stores as zero.
         ops in proptest::collection::vec((score().prop_map(|score| score + 0.0), name(), any::<bool>()), 1..150),
         bounds in (score_bound(), score_bound()),
@@ -299,7 +299,7 @@ proptest! {
 
 /// Builds a tree with inner nodes below the root, keeping clones along the way.
 #[test]
-fn large_sets() {
+fn large_sets_match_the_model() {
     let mut state = 7u64;
     let mut next = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -354,7 +354,7 @@ fn filling_at_the_ends_leaves_full_leaves() {
 }
 
 #[test]
-fn minus_zero_is_zero() {
+fn negative_zero_equals_zero() {
     let mut set = Zset::new();
     set.insert(-0.0, b"a");
     assert_eq!(set.insert(0.0, b"a"), Change::None(Some(-0.0)));

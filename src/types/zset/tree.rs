@@ -51,12 +51,12 @@ struct Split {
 }
 
 /// How a removal locates its target: by sort position or by index.
-enum Seek<'a> {
+enum RemovalTarget<'a> {
     Probe(Probe<'a>),
     Index(usize),
 }
 
-impl Seek<'_> {
+impl RemovalTarget<'_> {
     #[inline]
     fn child(&mut self, inner: &Inner) -> usize {
         match self {
@@ -126,7 +126,7 @@ impl Node {
     /// it. Returns the number removed.
     fn remove(
         &mut self,
-        mut seek: Seek<'_>,
+        mut seek: RemovalTarget<'_>,
         max: usize,
         each: &mut dyn FnMut(ElementRef<'_>),
         bytes: &mut ByteCounter,
@@ -327,7 +327,7 @@ impl Tree {
         let mut same = |removed: ElementRef<'_>| {
             assert!(removed.raw() == element.raw(), "the tree holds a different element at this position")
         };
-        let removed = self.root.remove(Seek::Probe(probe), 1, &mut same, &mut ByteCounter(&mut self.bytes));
+        let removed = self.root.remove(RemovalTarget::Probe(probe), 1, &mut same, &mut ByteCounter(&mut self.bytes));
         assert!(removed == 1, "the element is missing from the tree");
         self.len -= removed;
         self.collapse_root();
@@ -338,7 +338,7 @@ impl Tree {
     pub fn remove_some(&mut self, range: Range<usize>, each: &mut dyn FnMut(ElementRef<'_>)) -> usize {
         debug_assert!(!range.is_empty() && range.end <= self.len);
         let mut bytes = ByteCounter(&mut self.bytes);
-        let removed = self.root.remove(Seek::Index(range.start), range.len(), each, &mut bytes);
+        let removed = self.root.remove(RemovalTarget::Index(range.start), range.len(), each, &mut bytes);
         self.len -= removed;
         self.collapse_root();
         removed

@@ -25,7 +25,7 @@ struct Path<'a> {
 
 /// The first or last child of a node.
 #[derive(Clone, Copy)]
-enum End {
+enum ChildEnd {
     First,
     Last,
 }
@@ -69,11 +69,11 @@ impl<'a> Path<'a> {
     }
 
     /// Moves to the next leaf if `to` is `First`, or to the previous leaf if it is `Last`. That leaf must exist.
-    fn move_to_adjacent_leaf(&mut self, to: End) {
+    fn move_to_adjacent_leaf(&mut self, to: ChildEnd) {
         while let Some((inner, child)) = self.steps[self.depth - 1] {
             let next = match to {
-                End::First => Some(child + 1).filter(|next| *next < inner.len()),
-                End::Last => child.checked_sub(1),
+                ChildEnd::First => Some(child + 1).filter(|next| *next < inner.len()),
+                ChildEnd::Last => child.checked_sub(1),
             };
             if let Some(next) = next {
                 self.steps[self.depth - 1] = Some((inner, next));
@@ -83,7 +83,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    fn descend(&mut self, mut node: &'a Node, to: End) {
+    fn descend(&mut self, mut node: &'a Node, to: ChildEnd) {
         loop {
             match node {
                 Node::Leaf(leaf) => {
@@ -92,8 +92,8 @@ impl<'a> Path<'a> {
                 }
                 Node::Inner(inner) => {
                     let child = match to {
-                        End::First => 0,
-                        End::Last => inner.len() - 1,
+                        ChildEnd::First => 0,
+                        ChildEnd::Last => inner.len() - 1,
                     };
                     self.steps[self.depth] = Some((inner, child));
                     self.depth += 1;
@@ -162,7 +162,7 @@ impl<'a> Iterator for Ascending<'a> {
             return None;
         }
         if self.at == self.path.leaf.len() {
-            self.path.move_to_adjacent_leaf(End::First);
+            self.path.move_to_adjacent_leaf(ChildEnd::First);
             self.at = 0;
             (0..PREFETCH_DISTANCE).for_each(|at| self.path.leaf.prefetch(at));
         }
@@ -188,7 +188,7 @@ impl<'a> Iterator for Descending<'a> {
             return None;
         }
         if self.at == 0 {
-            self.path.move_to_adjacent_leaf(End::Last);
+            self.path.move_to_adjacent_leaf(ChildEnd::Last);
             self.at = self.path.leaf.len();
             (self.at.saturating_sub(PREFETCH_DISTANCE)..self.at).for_each(|at| self.path.leaf.prefetch(at));
         }

@@ -19,7 +19,7 @@ use crate::slots::{SlotSet, Topology};
 
 /// The period after CLUSTER MIGRATION CANCEL during which the source node of the cancelled import is rejected if it
 /// connects.
-const WITHDRAWN_MS: u64 = 5000;
+const REJECT_AFTER_CANCEL_MS: u64 = 5000;
 
 impl Migrations {
     fn slots(&self, direction: Direction) -> SlotSet {
@@ -47,7 +47,7 @@ impl Migrations {
         for task in self.tasks.iter_mut().filter(|task| is_selected(&task.job) && task.job.can_be_cancelled()) {
             if matches!(task.side, Side::Invitation) {
                 self.withdrawn.retain(|(_, until_ms)| *until_ms > now_ms);
-                self.withdrawn.push((task.job.slots.clone(), now_ms + WITHDRAWN_MS));
+                self.withdrawn.push((task.job.slots.clone(), now_ms + REJECT_AFTER_CANCEL_MS));
             }
             task.job.handle(Input::Cancel, now_ms);
             count += 1;
@@ -149,7 +149,7 @@ impl Migrations {
     /// the jobs are up to date.
     pub(crate) fn accept_import(&mut self, io: &mut ShardIo, env: &Env, handover: Handover) {
         let socket = io.attach(handover.connection);
-        let mut job = match self.job_to_establish(io, &env.config, &handover.request.args()) {
+        let mut job = match self.find_or_create_import_job(io, &env.config, &handover.request.args()) {
             Ok(job) => job,
             Err(error) => {
                 let mut out = Out::default();
@@ -168,7 +168,7 @@ impl Migrations {
     }
 
     /// Returns the import job that asked this source node to connect. Creates a new job if there is none.
-    fn job_to_establish(&mut self, io: &mut ShardIo, config: &Config, args: &Args<'_>) -> Result<Job, Error> {
+    fn find_or_create_import_job(&mut self, io: &mut ShardIo, config: &Config, args: &Args<'_>) -> Result<Job, Error> {
         let now_ms = self.now_ms();
         let Migrations { tasks, links, topology, hidden, withdrawn, .. } = self;
         let (name, wanted) = requests::establish(args, topology, |slot| hidden.contains(slot))?;

@@ -5,7 +5,7 @@ use std::mem;
 
 use tracing::warn;
 
-use super::{INHERITED, Migrations};
+use super::{INHERITED_PURGE_TASK_ID, Migrations};
 use crate::control::cluster::ClusterSide;
 use crate::control::order_all;
 use crate::control::replication::replica::io::ReplicaSide;
@@ -67,13 +67,17 @@ impl Migrations {
         if inherited.is_empty() || purging.is_some() || topology.primary.is_some() {
             return;
         }
-        if !self.follow_topology(cluster) {
+        if !self.update_topology(cluster) {
             return;
         }
         let inherited = mem::take(&mut self.inherited);
         // Keep slots that are being imported key by key. Keys that MIGRATE has moved exist nowhere else.
         let manual_imports = &self.topology.importing;
-        let slots = self.purge(io, INHERITED, inherited.slots().filter(|slot| !manual_imports.contains_key(slot)));
+        let slots = self.purge(
+            io,
+            INHERITED_PURGE_TASK_ID,
+            inherited.slots().filter(|slot| !manual_imports.contains_key(slot)),
+        );
         if !slots.is_empty() {
             warn!("The import of {} slots was interrupted: their keys are removed.", slots.len());
         }

@@ -33,16 +33,16 @@ use crate::shard::barrier::BarrierWork;
 use crate::shard::mesh::tasks::build_reply;
 use crate::shard::migration::{MigrationOrder, Report};
 use crate::shard::orders::Order;
-use crate::shard::{Hold, Message, ShardIo};
+use crate::shard::{Message, ShardIo, WritePauseReason};
 use crate::slots::{SlotSet, Topology};
 use task::{Side, Task};
 
 /// Token of the resolver's descriptor.
-const RESOLVED: u32 = 24;
+const DNS_RESOLVED_TOKEN: u32 = 24;
 /// The reserved task ID for removing the keys of imports that a former primary left unfinished.
-const INHERITED: u64 = 0;
+const INHERITED_PURGE_TASK_ID: u64 = 0;
 /// The reserved task ID that a planned failover uses to wait until all key removals have finished.
-const DRAIN: u64 = u64::MAX;
+const FAILOVER_DRAIN_TASK_ID: u64 = u64::MAX;
 
 /// Whether the shards have finished the key removals that a planned failover waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,9 +99,9 @@ impl Migrations {
         Migrations {
             is_in_cluster,
             tasks: Vec::new(),
-            last_task: INHERITED,
+            last_task: INHERITED_PURGE_TASK_ID,
             ended: VecDeque::new(),
-            links: Links::new(RESOLVED),
+            links: Links::new(DNS_RESOLVED_TOKEN),
             refused: Vec::new(),
             withdrawn: Vec::new(),
             topology: Arc::default(),
@@ -133,7 +133,7 @@ impl Migrations {
 
     /// Whether the append-only file must be synced immediately, regardless of `appendfsync`.
     pub(crate) fn awaits_disk(&self) -> bool {
-        self.tasks.iter().any(Task::awaits_copies)
+        self.tasks.iter().any(Task::awaits_replicas_or_aof)
     }
 
     /// Returns the number of bytes that migrations have buffered for sending. These bytes must not cause eviction,
@@ -185,7 +185,7 @@ impl Migrations {
         if self.tasks.is_empty() {
             return false;
         }
-        let cluster_is_down = !cluster.is_some_and(|cluster| self.follow_topology(cluster)) || self.topology.is_down;
+        let cluster_is_down = !cluster.is_some_and(|cluster| self.update_topology(cluster)) || self.topology.is_down;
         let now_ms = self.now_ms();
         self.links.check_timeouts(io, Instant::now());
         for task in &mut self.tasks {
@@ -197,7 +197,7 @@ impl Migrations {
 
     /// Stores `tasks` again after they have been advanced, and moves the finished ones to the log of ended jobs. Then
     /// updates the hidden slots, the write pause and the journal for the tasks that remain.
-    fn settle(&mut self, io: &mut ShardIo, barriers: &mut Barriers, mut tasks: Vec<Task>) {
+    fn finish_task_round(&mut self, io: &mut ShardIo, barriers: &mut Barriers, mut tasks: Vec<Task>) {
         for task in tasks.extract_if(.., |task| task.job.has_ended()) {
             self.ended.push_front(task.job);
             self.hidden_is_outdated = true;
@@ -205,14 +205,14 @@ impl Migrations {
         let logs = tasks.iter().any(|task| matches!(task.side, Side::Export(_)));
         let hold = tasks.iter().any(Task::pauses_writes);
         self.tasks = tasks;
-        self.hide_importing(io);
-        let pause = BarrierWork::HoldWrites { why: Hold::Migration, hold };
+        self.hide_importing_slots(io);
+        let pause = BarrierWork::HoldWrites { why: WritePauseReason::Migration, hold };
         self.set_switch(io, barriers, |all| &mut all.pause, hold, pause);
         self.set_switch(io, barriers, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
     }
 
     /// Aborts the jobs that a failover or a shutdown makes unsafe.
-    fn follow_failovers(&mut self, cluster: &mut ClusterSide, is_shutting_down: bool) {
+    fn abort_jobs_on_failover(&mut self, cluster: &mut ClusterSide, is_shutting_down: bool) {
         let interruptions = cluster.machine.take_interruptions();
         if self.tasks.is_empty() {
             return;
@@ -229,15 +229,15 @@ impl Migrations {
     /// Lets a planned failover continue once the migrations and removals that it waits for have ended.
     fn drain_for_failover(&mut self, io: &mut ShardIo, cluster: &mut ClusterSide) {
         let drain = cluster.machine.wanted_drain();
-        let is_delayed = |drain: &Drain| self.tasks.iter().any(|task| task.job.delays(*drain));
-        let drain = drain.filter(|drain| !is_delayed(drain) && self.jobs_are_current(cluster));
+        let is_delayed = |drain: &Drain| self.tasks.iter().any(|task| task.job.delays_failover(*drain));
+        let drain = drain.filter(|drain| !is_delayed(drain) && self.jobs_have_current_topology(cluster));
         match (drain, self.removals) {
             (None, Removals::Finished) => self.removals = Removals::Unknown,
             (None, _) | (Some(Drain::Removals), Removals::Requested) => {}
             (Some(Drain::Removals), Removals::Unknown) => {
                 self.removals = Removals::Requested;
                 // An empty purge completes after all earlier removals.
-                self.purge(io, DRAIN, std::iter::empty());
+                self.purge(io, FAILOVER_DRAIN_TASK_ID, std::iter::empty());
             }
             (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
                 cluster.send_event(cluster::Event::Drained);
@@ -248,7 +248,7 @@ impl Migrations {
 
     /// Passes the topology to the jobs if it has changed. Returns whether the jobs have the current topology of the
     /// cluster state machine.
-    fn follow_topology(&mut self, cluster: &mut ClusterSide) -> bool {
+    fn update_topology(&mut self, cluster: &mut ClusterSide) -> bool {
         cluster.note_changes();
         let Some(topology) = cluster.settled_topology() else { return false };
         if !Arc::ptr_eq(topology, &self.topology) {
@@ -278,7 +278,7 @@ impl Migrations {
         }
     }
 
-    fn hide_importing(&mut self, io: &mut ShardIo) {
+    fn hide_importing_slots(&mut self, io: &mut ShardIo) {
         let Migrations { tasks, topology, inherited, purging, hidden, hidden_is_outdated, .. } = self;
         if !mem::take(hidden_is_outdated) {
             return;
@@ -288,7 +288,7 @@ impl Migrations {
         let owner = topology.primary.unwrap_or(Topology::MYSELF);
         let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(owner)).collect();
         if slots != *hidden {
-            (0..io.shards()).for_each(|shard| order(io, shard, MigrationOrder::Hide(slots.clone())));
+            (0..io.shards()).for_each(|shard| send_migration_order(io, shard, MigrationOrder::Hide(slots.clone())));
             *hidden = slots;
         }
     }
@@ -298,7 +298,7 @@ impl Migrations {
     fn purge(&self, io: &mut ShardIo, task: u64, slots: impl Iterator<Item = u16>) -> SlotSet {
         let topology = &self.topology;
         let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(Topology::MYSELF)).collect();
-        order(io, 0, MigrationOrder::Purge { task, slots: slots.clone() });
+        send_migration_order(io, 0, MigrationOrder::Purge { task, slots: slots.clone() });
         slots
     }
 }
@@ -314,8 +314,10 @@ impl ControlExecutor {
                     build_reply(proto, |out| self.migrations.command(io, &self.env, cluster, name, &args.args(), out));
                 answer.send(io, reply);
             }
-            Report::Purged { task: INHERITED } => (migrations.purging, migrations.hidden_is_outdated) = (None, true),
-            Report::Purged { task: DRAIN } => migrations.removals = Removals::Finished,
+            Report::Purged { task: INHERITED_PURGE_TASK_ID } => {
+                (migrations.purging, migrations.hidden_is_outdated) = (None, true)
+            }
+            Report::Purged { task: FAILOVER_DRAIN_TASK_ID } => migrations.removals = Removals::Finished,
             Report::Purged { task } => migrations.on_done(io, task),
             Report::Read { task, part } => {
                 if let Some(Side::Export(export)) = migrations.side(task) {
@@ -343,22 +345,22 @@ impl ControlExecutor {
     pub(in crate::control) fn drive_migrations(&mut self, io: &mut ShardIo) {
         self.migrations.read_slot_notes(&mut self.replica);
         let Some(cluster) = &mut self.cluster else { return };
-        self.migrations.follow_topology(cluster);
-        self.migrations.follow_failovers(cluster, self.shutdown.is_pending());
+        self.migrations.update_topology(cluster);
+        self.migrations.abort_jobs_on_failover(cluster, self.shutdown.is_pending());
         if !self.files.is_restoring() && !self.roles.is_replica(&self.replica) && !self.roles.is_changing() {
             self.migrations.purge_inherited(io, cluster);
         }
         // Hide the slots before any imported key arrives.
-        self.migrations.hide_importing(io);
+        self.migrations.hide_importing_slots(io);
         let mut tasks = mem::take(&mut self.migrations.tasks);
         tasks.iter_mut().for_each(|task| self.drive_task(io, task));
-        self.migrations.settle(io, &mut self.barriers, tasks);
+        self.migrations.finish_task_round(io, &mut self.barriers, tasks);
         if let Some(cluster) = &mut self.cluster {
             self.migrations.drain_for_failover(io, cluster);
         }
     }
 }
 
-fn order(io: &mut ShardIo, shard: usize, order: MigrationOrder) {
+fn send_migration_order(io: &mut ShardIo, shard: usize, order: MigrationOrder) {
     io.post(shard, Message::order(Order::Migration(order)));
 }

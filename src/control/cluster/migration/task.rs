@@ -1,13 +1,13 @@
 //! A running migration job with its link and buffers, and the work it does in each tick.
 
 use super::link::Link;
-use super::{Switch, order};
+use super::{Switch, send_migration_order};
 use crate::cluster;
 use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Step, Subcommand};
 use crate::config::Config;
 use crate::control::ControlExecutor;
 use crate::control::cluster::{ClusterSide, Migrations};
-use crate::control::replication::primary::io::{PrimarySide, Waiting};
+use crate::control::replication::primary::io::{PrimarySide, WaitRequester};
 use crate::control::replication::replica::apply::origin;
 use crate::control::replication::replica::io::ReplicaSide;
 use crate::control::replication::replica::stream::{Stream, Unit};
@@ -17,7 +17,7 @@ use crate::shard::migration::MigrationOrder;
 use crate::slots::SlotMap;
 
 /// An import stops reading from its link when this many received bytes are waiting for the shards.
-const RECEIVED_BYTES: usize = 256 << 10;
+const MAX_PENDING_INPUT_BYTES: usize = 256 << 10;
 
 pub(super) struct Task {
     pub id: u64,
@@ -55,7 +55,7 @@ impl Task {
         Task { id, job, link, side, awaited: None, waits: Vec::new() }
     }
 
-    pub(super) fn awaits_copies(&self) -> bool {
+    pub(super) fn awaits_replicas_or_aof(&self) -> bool {
         !self.waits.is_empty()
     }
 
@@ -85,16 +85,16 @@ impl Task {
 
 impl Migrations {
     /// Whether the jobs have seen the effect of every event sent to the cluster state machine.
-    pub(super) fn jobs_are_current(&self, cluster: &ClusterSide) -> bool {
+    pub(super) fn jobs_have_current_topology(&self, cluster: &ClusterSide) -> bool {
         cluster.settled_topology().is_some_and(|topology| std::sync::Arc::ptr_eq(topology, &self.topology))
     }
 
     /// Advances the job once all the work that it awaits is complete.
-    fn finish_awaited(&self, cluster: &ClusterSide, task: &mut Task, now_ms: u64) {
+    fn advance_job_if_ready(&self, cluster: &ClusterSide, task: &mut Task, now_ms: u64) {
         let Some((phase, pieces)) = &task.awaited else { return };
         let file = &cluster.file;
-        let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.is_behind();
-        if *pieces == 0 && !awaits_disk && self.jobs_are_current(cluster) {
+        let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.has_unsaved_changes();
+        if *pieces == 0 && !awaits_disk && self.jobs_have_current_topology(cluster) {
             // The target's claim to the slots must be on disk. If it restarted without the claim, it would remove keys
             // that the source has already deleted.
             if let (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(error)) = (*phase, file.error()) {
@@ -125,7 +125,11 @@ impl Migrations {
         }
         let backlog = link.unsent.len();
         if let Some(wanted) = export.feed.produce(&mut link.unsent)? {
-            order(io, replica.applier.slots().shard_of(wanted.slot()), MigrationOrder::Read { task: *id, wanted });
+            send_migration_order(
+                io,
+                replica.applier.slots().shard_of(wanted.slot()),
+                MigrationOrder::Read { task: *id, wanted },
+            );
         }
         export.repairs_since_ms = export.feed.needs_pause().then(|| export.repairs_since_ms.unwrap_or(now_ms));
         if export.repairs_since_ms.is_some_and(|since_ms| now_ms - since_ms > job.timeouts.pause_ms) {
@@ -148,7 +152,7 @@ impl Migrations {
         Ok(())
     }
 
-    /// Passes received commands to the shards. `is_current` is the result of [`Self::jobs_are_current`].
+    /// Passes received commands to the shards. `is_current` is the result of [`Self::jobs_have_current_topology`].
     fn run_import(
         &self,
         io: &mut ShardIo,
@@ -183,7 +187,9 @@ impl Migrations {
             return Err("The source sent a command larger than 'client-query-buffer-limit'".to_owned());
         }
         match link.socket.filter(|_| !link.is_lost) {
-            Some(socket) if is_starved || import.stream.pending_bytes() < RECEIVED_BYTES => io.start_receiving(socket),
+            Some(socket) if is_starved || import.stream.pending_bytes() < MAX_PENDING_INPUT_BYTES => {
+                io.start_receiving(socket)
+            }
             Some(socket) => io.stop_receiving(socket),
             None => {}
         }
@@ -225,11 +231,12 @@ impl ControlExecutor {
             self.cancel_wait(io, wait);
         }
         if let Some(cluster) = &self.cluster {
-            self.migrations.finish_awaited(cluster, task, now_ms);
+            self.migrations.advance_job_if_ready(cluster, task, now_ms);
         }
-        self.take_steps(io, task);
+        self.run_job_steps(io, task);
         task.link.flush(&mut self.migrations.links, io);
-        let is_current = self.cluster.as_ref().is_some_and(|cluster| self.migrations.jobs_are_current(cluster));
+        let is_current =
+            self.cluster.as_ref().is_some_and(|cluster| self.migrations.jobs_have_current_topology(cluster));
         let (migrations, config) = (&self.migrations, &self.env.config);
         if task.job.needs_link()
             && let Err(message) = migrations
@@ -241,7 +248,7 @@ impl ControlExecutor {
         if task.link.is_lost {
             task.job.handle(Input::LinkLost, now_ms);
         }
-        self.take_steps(io, task);
+        self.run_job_steps(io, task);
         if task.link.is_lost || !task.job.needs_link() {
             task.link.close(&mut self.migrations.links, io);
         }
@@ -251,13 +258,13 @@ impl ControlExecutor {
         }
     }
 
-    fn take_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
+    fn run_job_steps(&mut self, io: &mut ShardIo, task: &mut Task) {
         let is_busy =
             task.awaited.is_some() || matches!(&task.side, Side::Import(import) if import.intake.is_running());
         // Take the job's steps in order. A purge step waits until no work is in flight.
         while let Some(cluster) = &mut self.cluster
             && let Some(&step) = task.job.steps.front()
-            && (step != Step::Purge || !is_busy && self.migrations.jobs_are_current(cluster))
+            && (step != Step::Purge || !is_busy && self.migrations.jobs_have_current_topology(cluster))
         {
             task.job.steps.pop_front();
             let phase = task.job.phase();
@@ -274,7 +281,7 @@ impl ControlExecutor {
                         cluster.file.mark_stale();
                         io.tick_again();
                     }
-                    task.waits = self.await_copies(io, task.id, timeout_ms);
+                    task.waits = self.wait_for_replicas_and_aof(io, task.id, timeout_ms);
                     task.awaited = Some((phase, task.waits.len()));
                 }
                 Step::Claim => {
@@ -287,18 +294,21 @@ impl ControlExecutor {
     }
 
     /// Starts waiting for the replicas and the append-only file. Returns the IDs of the waits.
-    fn await_copies(&mut self, io: &mut ShardIo, task: u64, timeout_ms: Option<u64>) -> Vec<u64> {
+    fn wait_for_replicas_and_aof(&mut self, io: &mut ShardIo, task: u64, timeout_ms: Option<u64>) -> Vec<u64> {
         let target = WaitFor::Number(self.env.shared.sequencer.next());
         let timeout_ms = timeout_ms.unwrap_or(0);
-        let mut waits = vec![self.wait_for(io, None, Durability::Memory, target, timeout_ms, Waiting::Migration(task))];
+        let mut waits =
+            vec![self.wait_for(io, None, Durability::Memory, target, timeout_ms, WaitRequester::Migration(task))];
         if self.env.config.appendonly {
             let on_disk = Durability::Disk { local: true };
-            waits.push(self.wait_for(io, Some(0), on_disk, target, 0, Waiting::Migration(task)));
+            waits.push(self.wait_for(io, Some(0), on_disk, target, 0, WaitRequester::Migration(task)));
         }
         waits
     }
 }
 
 fn post_batches(io: &mut ShardIo, task: u64, intake: &mut Intake) {
-    intake.take_batches().for_each(|(shard, batch)| order(io, shard, MigrationOrder::Run { task, batch }));
+    intake
+        .take_batches()
+        .for_each(|(shard, batch)| send_migration_order(io, shard, MigrationOrder::Run { task, batch }));
 }

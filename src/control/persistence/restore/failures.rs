@@ -20,30 +20,31 @@ use crate::control::replication::replica::load::LoadError;
 use crate::control::replication::replica::stream::StreamError;
 use crate::observe::stats::CallResult;
 use crate::persistence::check::commands::{End, scan};
-use crate::persistence::check::conversion::{ADVICE, conversion};
+use crate::persistence::check::conversion::{CONVERSION_ADVICE, detect_conversion};
 use crate::persistence::check::source::Source;
 use crate::rdb::{self, Reason};
 use crate::session::batch::Batch;
 use crate::shard::replay::may_depend_on_data;
 
-const RAISE_DATABASES: &str = "Raise 'databases' (in a cluster, 'cluster-databases') and start again.";
-const USE_ITS_WRITER: &str = "Load it with the server that wrote it, and remove or convert those data there.";
+const ADVICE_RAISE_DATABASES: &str = "Raise 'databases' (in a cluster, 'cluster-databases') and start again.";
+const ADVICE_USE_ORIGINAL_SERVER: &str =
+    "Load it with the server that wrote it, and remove or convert those data there.";
 
 impl Restore {
     /// Ends the process because RDB data cannot be loaded.
     pub(super) fn refuse_rdb(&self, error: &LoadError) -> ! {
         let place = self.display_path();
-        let converted = self.inspect(conversion);
+        let converted = self.inspect(detect_conversion);
         let what = match (error, converted) {
-            (_, Some(conversion)) => format!("cannot be loaded: {conversion}. {ADVICE}"),
+            (_, Some(conversion)) => format!("cannot be loaded: {conversion}. {CONVERSION_ADVICE}"),
             (LoadError::NoSuchDatabase { database, .. }, _) => {
-                format!("has keys in database {database}, which is beyond 'databases'. {RAISE_DATABASES}")
+                format!("has keys in database {database}, which is beyond 'databases'. {ADVICE_RAISE_DATABASES}")
             }
             (LoadError::Damaged(rdb::Error { reason, .. }), _) if reason.is_unsupported() => {
-                format!("has data that Basalt does not support, {error}. {USE_ITS_WRITER}")
+                format!("has data that Basalt does not support, {error}. {ADVICE_USE_ORIGINAL_SERVER}")
             }
             (LoadError::Damaged(rdb::Error { reason: Reason::Type(_), .. }), _) => {
-                format!("was written by a newer server or has a wrong byte, {error}. {USE_ITS_WRITER}")
+                format!("was written by a newer server or has a wrong byte, {error}. {ADVICE_USE_ORIGINAL_SERVER}")
             }
             (LoadError::Damaged(_) | LoadError::Trailing { .. }, _) => format!(
                 "is damaged {error}. 'basalt check-rdb {place}' shows details; restore it from a backup, or move it away \
@@ -60,7 +61,7 @@ impl Restore {
             let found = scan(&mut Source::of_bytes(bytes, bytes.len()), from as usize, None);
             let End::Damaged(flaw) = found.end else { return };
             match found.conversion {
-                Some(conversion) => self.refuse_format(flaw.at, conversion, ADVICE),
+                Some(conversion) => self.refuse_format(flaw.at, conversion, CONVERSION_ADVICE),
                 None if found.is_torn => {}
                 None => self.refuse_damaged(from, &flaw.what),
             }
@@ -88,7 +89,7 @@ impl Restore {
     /// Calls `look` with the bytes of the file that is being read.
     fn inspect<R>(&self, look: impl FnOnce(&[u8]) -> R) -> R {
         let mapped = File::open(&self.part.path).and_then(|file| MappedFile::new(&file));
-        look(mapped.unwrap_or_else(|error| self.unreadable(&error)).bytes())
+        look(mapped.unwrap_or_else(|error| self.exit_on_read_error(&error)).bytes())
     }
 }
 
@@ -120,13 +121,13 @@ impl Files {
     /// Ends the process because the next command cannot be parsed or is unknown. `pending_bytes` is the number of bytes
     /// read since the start of that command.
     #[cold]
-    pub(crate) fn cannot_restore(&self, pending_bytes: u64, error: &FollowError) {
+    pub(crate) fn exit_on_unreadable_command(&self, pending_bytes: u64, error: &FollowError) {
         let Some(restore) = &self.restore else { return };
         let at = restore.read - pending_bytes;
         match error {
             FollowError::Stream(StreamError::NoSuchDatabase) => {
                 let what = format!("at byte {at}, it selects a database beyond 'databases'");
-                restore.refuse_commands(&what, RAISE_DATABASES)
+                restore.refuse_commands(&what, ADVICE_RAISE_DATABASES)
             }
             FollowError::Stream(StreamError::TooLargeBlock(limit)) => {
                 let what = format!("at byte {at}, it has a MULTI block of more than {limit} bytes");
@@ -172,7 +173,7 @@ impl Files {
             return;
         }
         let remedy = if error.starts_with(b"ERR DB index") {
-            RAISE_DATABASES
+            ADVICE_RAISE_DATABASES
         } else {
             "Use the limits of the server that wrote the file, or rewrite the file with that server (BGREWRITEAOF)."
         };

@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use super::startup::{StartupFiles, head};
-use super::{Files, Saved, names};
+use super::startup::{StartupFiles, position_annotation};
+use super::{Files, Saved, aof_names};
 use crate::base::random::random_hex;
 use crate::config::Config;
 use crate::control::barriers::Barriers;
@@ -103,7 +103,7 @@ impl Restore {
         }
     }
 
-    fn unreadable(&self, error: &io::Error) -> ! {
+    fn exit_on_read_error(&self, error: &io::Error) -> ! {
         exit_with_error(&format!("Fatal error: {} cannot be read: {error}", self.display_path()))
     }
 
@@ -152,7 +152,7 @@ impl Files {
             }
             let read = match file.read(&mut buffer) {
                 Ok(read) => read,
-                Err(error) => restore.unreadable(&error),
+                Err(error) => restore.exit_on_read_error(&error),
             };
             let fed = match loader.feed(&buffer[..read]) {
                 // Commands follow the RDB data.
@@ -213,14 +213,14 @@ impl Files {
         let placed = loader.position();
         restore.keys -= loader.expired;
         self.stats.keys_expired = loader.expired;
-        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, _| executor.data_installed(io, placed);
+        let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, _| executor.on_data_installed(io, placed);
         barriers.request(io, BarrierWork::FinishLoading { id }, Box::new(then));
     }
 
     /// Resumes appending to `files`.
     fn resume_aof(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, files: AppendOnly<Disk>) {
         let offset = primary.machine.stream().offset();
-        let begin = |signal| AofWriter::start(None, signal, Some(files), names(&env.config), offset);
+        let begin = |signal| AofWriter::start(None, signal, Some(files), aof_names(&env.config), offset);
         let started = self.signal(io).and_then(begin);
         match started {
             Ok(log) => self.log = Some(log),
@@ -300,19 +300,19 @@ impl ControlExecutor {
             };
             return self.barriers.request(io, begin, Box::new(then));
         }
-        let placed = first_position(&file).unwrap_or_else(|error| restore.unreadable(&error));
+        let placed = first_position(&file).unwrap_or_else(|error| restore.exit_on_read_error(&error));
         restore.file = Some(file);
         let placed = placed.or_else(|| (restore.has_position && restore.part.len > 0).then(unknown_history));
-        self.read_from(io, placed);
+        self.start_command_replay(io, placed);
     }
 
     /// Starts replaying the commands of the current file. `placed` is the replication position of the first command, if
     /// known.
-    fn read_from(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
+    fn start_command_replay(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
         let Some(restore) = &mut self.files.restore else { return };
         let Some(file) = &restore.file else { return };
         let end = end_without_zeros(file, restore.read, restore.part.len);
-        restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.unreadable(&error)) };
+        restore.stage = Stage::Commands { end: end.unwrap_or_else(|error| restore.exit_on_read_error(&error)) };
         let stream = self.primary.machine.stream();
         let database = placed.as_ref().map_or(0, |placed| placed.db);
         if let Some(SnapshotPosition { id, offset, .. }) = placed {
@@ -347,15 +347,15 @@ impl ControlExecutor {
         }
     }
 
-    fn data_installed(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
+    fn on_data_installed(&mut self, io: &mut ShardIo, placed: Option<SnapshotPosition>) {
         let Some(restore) = &mut self.files.restore else { return };
         if restore.reloads.is_some() {
             return self.finish_restore(io);
         }
         if restore.read < restore.part.len {
-            self.read_from(io, placed.map(|_| unknown_history()));
+            self.start_command_replay(io, placed.map(|_| unknown_history()));
         } else if placed.is_some() {
-            self.read_from(io, placed);
+            self.start_command_replay(io, placed);
         } else {
             self.next_part(io);
         }
@@ -379,7 +379,7 @@ impl ControlExecutor {
                     self.replica.stream.feed(&buffer[..read]);
                     self.apply_stream(io);
                 }
-                Err(error) => restore.unreadable(&error),
+                Err(error) => restore.exit_on_read_error(&error),
             }
         }
         self.replica.scratch = buffer;
@@ -457,12 +457,12 @@ impl ControlExecutor {
         self.replica.mark_position_known();
         if let Some(mut files) = files {
             if let Some(end) = torn_at {
-                cut_torn_end(&mut files, &part.path, end);
+                truncate_incomplete_tail(&mut files, &part.path, end);
             }
             let history = self.primary.machine.stream().history();
             // A primary selects a database before its first write; a replica continues its primary's stream.
             let database = if target.is_some() { self.replica.stream.database() } else { 0 };
-            let head = head(history.id(), history.offset(), database);
+            let head = position_annotation(history.id(), history.offset(), database);
             reopen(&mut files, &head, is_placed);
             self.files.resume_aof(io, &self.env, &mut self.primary, files);
         }
@@ -501,9 +501,9 @@ fn reopen(files: &mut AppendOnly<Disk>, head: &[u8], is_placed: bool) {
 }
 
 /// Moves the bytes after `end` from the last part, at `path`, to a side file.
-fn cut_torn_end(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
+fn truncate_incomplete_tail(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     let place = path.display();
-    let side = side_files::keep_tail(path, end).unwrap_or_else(|error| {
+    let side = side_files::preserve_tail(path, end).unwrap_or_else(|error| {
         exit_with_error(&format!(
             "The torn end of {place} cannot be kept in a side file: {error}. Make room in its folder."
         ))

@@ -46,7 +46,7 @@ pub(super) enum Failover {
 pub(super) type Successor = (LinkId, ReplicaHandshake);
 
 /// Whether the replica listens at this address.
-fn is_at(link: &Link, (host, port): &(String, i64)) -> bool {
+fn listens_at(link: &Link, (host, port): &(String, i64)) -> bool {
     i64::from(link.handshake.capabilities.listening_port) == *port
         && link.ip().is_some_and(|ip| ip.eq_ignore_ascii_case(host))
 }
@@ -101,7 +101,7 @@ impl Primary {
     }
 
     fn find(&self, target: &(String, i64)) -> Option<&Link> {
-        self.links.values().find(|link| is_at(link, target))
+        self.links.values().find(|link| listens_at(link, target))
     }
 
     /// Aborts the failover, if any.
@@ -119,15 +119,15 @@ impl Primary {
     }
 
     /// Records that writes are paused and that all of them are in batches below `below`.
-    pub(super) fn writes_paused(&mut self, below: u64, now_ms: u64) {
+    pub(super) fn on_writes_paused(&mut self, below: u64, now_ms: u64) {
         if let Failover::WaitForSync { number, .. } = &mut self.failover {
             *number = Some(below);
         }
-        self.tend_failover(now_ms);
+        self.advance_failover(now_ms);
     }
 
     /// Handles the target's answer.
-    pub(super) fn failover_answered(&mut self, accepted: bool) {
+    pub(super) fn on_failover_answered(&mut self, accepted: bool) {
         if !matches!(self.failover, Failover::InProgress { .. }) {
             return;
         }
@@ -140,7 +140,7 @@ impl Primary {
     }
 
     /// Advances the failover when its deadline passes or a replica has caught up.
-    pub(super) fn tend_failover(&mut self, now_ms: u64) {
+    pub(super) fn advance_failover(&mut self, now_ms: u64) {
         let (to, deadline_ms, force, number) = match &self.failover {
             Failover::WaitForSync { to, deadline_ms, force, number } => (to, *deadline_ms, *force, *number),
             Failover::InProgress { deadline_ms, .. } if *deadline_ms <= now_ms => {
@@ -158,7 +158,7 @@ impl Primary {
             }
             return;
         }
-        let wanted = |link: &&Link| to.as_ref().is_none_or(|to| is_at(link, to));
+        let wanted = |link: &&Link| to.as_ref().is_none_or(|to| listens_at(link, to));
         if !force && !self.links.values().any(|link| wanted(&link)) {
             // A replica cannot reconnect during the failover.
             return self.end_failover("Replica disconnected");

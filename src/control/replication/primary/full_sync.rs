@@ -58,7 +58,7 @@ impl Primary {
     }
 
     /// Called when all shards have started snapshot `id`.
-    pub(super) fn cut(&mut self, id: u64, at: CutAt, header: SnapshotHeader, now_ms: u64) {
+    pub(super) fn on_snapshot_cut(&mut self, id: u64, at: CutAt, header: SnapshotHeader, now_ms: u64) {
         if self.snapshot.as_ref().is_none_or(|snapshot| snapshot.id != id) {
             warn!("Ignoring the cut of a snapshot that was not requested.");
             return;
@@ -101,8 +101,8 @@ impl Primary {
                 link.progress_ms = now_ms;
             }
         }
-        for chunk in snapshot.take_early() {
-            self.chunk(chunk, now_ms);
+        for chunk in snapshot.take_deferred_chunks() {
+            self.on_snapshot_chunk(chunk, now_ms);
         }
         self.write_spool();
         if !self.links.values().any(Link::wants_snapshot) {
@@ -111,7 +111,7 @@ impl Primary {
         }
     }
 
-    pub(super) fn chunk(&mut self, chunk: Chunk, now_ms: u64) {
+    pub(super) fn on_snapshot_chunk(&mut self, chunk: Chunk, now_ms: u64) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == chunk.id) else { return };
         match snapshot.stage {
             Stage::Aborting => return,
@@ -132,11 +132,11 @@ impl Primary {
             }
         }
         self.write_spool();
-        self.snapshot_sent(now_ms);
+        self.on_snapshot_bytes_sent(now_ms);
     }
 
     /// Handles sending progress: grants credit to the shards and finishes complete transfers.
-    pub(super) fn snapshot_sent(&mut self, now_ms: u64) {
+    pub(super) fn on_snapshot_bytes_sent(&mut self, now_ms: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };
         if let Delivery::Direct { .. } = snapshot.delivery {
             let slowest = self.links.values().filter_map(Link::snapshot_bytes_sent).min();
@@ -149,13 +149,13 @@ impl Primary {
         let whole = |link: &&Link| link.snapshot_bytes_sent().is_some_and(|to| snapshot.ends_at(to));
         let done: Vec<LinkId> = self.links.values().filter(whole).map(|link| link.id).collect();
         for id in done {
-            self.snapshot_delivered(id, now_ms);
+            self.on_snapshot_delivered(id, now_ms);
         }
         self.end_snapshot(now_ms);
     }
 
     /// Handles a replica that has been sent the whole snapshot, including the EOF mark.
-    fn snapshot_delivered(&mut self, id: LinkId, now_ms: u64) {
+    fn on_snapshot_delivered(&mut self, id: LinkId, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let name = link.display();
         link.ack_ms = now_ms;
@@ -192,7 +192,7 @@ impl Primary {
     pub(super) fn on_snapshot_reader_closed(&mut self, now_ms: u64) {
         let Some(snapshot) = &self.snapshot else { return };
         if self.links.values().any(Link::wants_snapshot) {
-            return self.snapshot_sent(now_ms);
+            return self.on_snapshot_bytes_sent(now_ms);
         }
         if matches!(snapshot.stage, Stage::Starting | Stage::Running) {
             warn!("Diskless rdb transfer, last replica dropped, killing fork child.");
@@ -218,7 +218,7 @@ impl Primary {
     }
 
     /// Handles the end of a snapshot that was aborted, either on request or by the shards themselves.
-    pub(super) fn snapshot_over(&mut self, id: u64, error: Option<String>, now_ms: u64) {
+    pub(super) fn on_snapshot_aborted(&mut self, id: u64, error: Option<String>, now_ms: u64) {
         let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.id == id) else { return };
         self.stream.cancel_cut();
         if snapshot.stage != Stage::Aborting {
@@ -255,7 +255,7 @@ impl Primary {
         }
     }
 
-    pub(super) fn spool_written(&mut self, spool: u64, result: Result<usize, String>, now_ms: u64) {
+    pub(super) fn on_spool_written(&mut self, spool: u64, result: Result<usize, String>, now_ms: u64) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == spool) else { return };
         let Some(sink) = self.spool_sink.filter(|_| snapshot.stage != Stage::Aborting) else { return };
         match result {
@@ -268,11 +268,11 @@ impl Primary {
                     self.send_spool(spool, to, now_ms);
                 }
             }
-            Err(error) => self.spool_failed(&error, now_ms),
+            Err(error) => self.on_spool_write_failed(&error, now_ms),
         }
     }
 
-    fn spool_failed(&mut self, error: &str, now_ms: u64) {
+    fn on_spool_write_failed(&mut self, error: &str, now_ms: u64) {
         warn!(
             "Writing the snapshot for replicas to a temporary file failed: {error}. Check that 'dir' is writable and has free space."
         );
@@ -299,26 +299,26 @@ impl Primary {
         self.start_snapshot(now_ms);
     }
 
-    pub(super) fn spool_read(&mut self, spool: u64, id: LinkId, result: Result<Bytes, String>, now_ms: u64) {
+    pub(super) fn on_spool_read(&mut self, spool: u64, id: LinkId, result: Result<Bytes, String>, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
         if !matches!(link.phase, Phase::File { spool: of, .. } if of == spool) {
             return;
         }
         match result {
             Ok(part) if !part.is_empty() => link.file_part(part),
-            Ok(_) => self.file_failed(id, "premature EOF", now_ms),
-            Err(error) => self.file_failed(id, &error, now_ms),
+            Ok(_) => self.on_spool_read_failed(id, "premature EOF", now_ms),
+            Err(error) => self.on_spool_read_failed(id, &error, now_ms),
         }
     }
 
-    fn file_failed(&mut self, id: LinkId, error: &str, now_ms: u64) {
+    fn on_spool_read_failed(&mut self, id: LinkId, error: &str, now_ms: u64) {
         warn!("Read error sending DB to replica: {error}");
         self.close(id, Reason::SnapshotFailed, now_ms);
     }
 
     /// Called when the whole snapshot file has been sent to a replica. The replica knows the file's length, so the
     /// stream can follow immediately.
-    pub(super) fn file_sent(&mut self, id: LinkId, now_ms: u64) {
+    pub(super) fn on_spool_file_sent(&mut self, id: LinkId, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let Phase::File { spool, .. } = link.phase else { return };
         if link.handshake.capabilities.rdb_only {
@@ -328,12 +328,12 @@ impl Primary {
         link.phase = Phase::Online;
         link.ack_ms = now_ms;
         info!("Synchronization with replica {} succeeded", link.display());
-        self.spool_left(spool);
+        self.close_spool_if_unused(spool);
         self.report_good_replicas(now_ms);
     }
 
     /// Closes the spool file if its last reader has left.
-    pub(super) fn spool_left(&mut self, spool: u64) {
+    pub(super) fn close_spool_if_unused(&mut self, spool: u64) {
         let reads = |link: &Link| matches!(link.phase, Phase::File { spool: of, .. } if of == spool);
         if !self.links.values().any(reads) {
             self.actions.push(Action::SpoolClose { spool });

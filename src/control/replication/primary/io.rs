@@ -27,15 +27,15 @@ use crate::shard::barrier::BarrierWork;
 use crate::shard::control::{Acknowledged, Durability};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
-use crate::shard::{Handover, Hold, Message, ShardIo};
+use crate::shard::{Handover, Message, ShardIo, WritePauseReason};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::waiters::Waiter;
 
 /// The token of the descriptor that signals completions from the spool thread.
-pub(crate) const SPOOLS: u32 = 16;
+pub(crate) const SPOOL_THREADS_TOKEN: u32 = 16;
 
 /// The party that waits for replica acknowledgements and receives the result.
-pub(crate) enum Waiting {
+pub(crate) enum WaitRequester {
     /// A slot import, identified by its task.
     Migration(u64),
     /// A client blocked in WAIT.
@@ -53,7 +53,7 @@ pub(crate) struct PrimarySide {
     sockets: HashMap<SocketId, LinkId>,
     links: HashMap<LinkId, SocketId>,
     /// Pending waits, by the number that the state machine uses for them.
-    waiting: HashMap<u64, Waiting>,
+    waiting: HashMap<u64, WaitRequester>,
     next_wait: u64,
     /// The ID of the snapshot that has been requested but that the shards have not started yet.
     pending_cut: Option<u64>,
@@ -99,7 +99,7 @@ impl PrimarySide {
     }
 
     /// Whether this is the socket of a replica.
-    pub(crate) fn has(&self, socket: SocketId) -> bool {
+    pub(crate) fn owns_socket(&self, socket: SocketId) -> bool {
         self.sockets.contains_key(&socket)
     }
 
@@ -108,7 +108,7 @@ impl PrimarySide {
         let Handover { connection, ends, client_id, name, user, connected_ms, capabilities, request, rest, .. } =
             handover;
         if env.config.repl_disable_tcp_nodelay
-            && let Err(error) = net::allow_delay(&connection)
+            && let Err(error) = net::disable_tcp_nodelay(&connection)
         {
             warn!("Disabling TCP_NODELAY for a replica failed: {error}");
         }
@@ -132,7 +132,8 @@ impl PrimarySide {
         (Event::Joined { link: client_id, handshake: Box::new(handshake) }, rest)
     }
 
-    /// Translates an event on a replica's socket for the state machine. [`Self::has`] must be true for the socket.
+    /// Translates an event on a replica's socket for the state machine. [`Self::owns_socket`] must be true for the
+    /// socket.
     pub(crate) fn on_socket_event<'a>(&mut self, io: &mut ShardIo, event: SocketEvent<'a>) -> Option<Event<'a>> {
         match event {
             SocketEvent::Received { socket, data } => {
@@ -145,8 +146,8 @@ impl PrimarySide {
                 self.machine.recycle(buffer);
                 Some(Event::Sent { link: *self.sockets.get(&socket)?, bytes })
             }
-            SocketEvent::Ended { socket, error } => self.lose_replica(io, socket, error),
-            SocketEvent::SendFailed { socket, error } => self.lose_replica(io, socket, Some(error)),
+            SocketEvent::Ended { socket, error } => self.on_replica_disconnected(io, socket, error),
+            SocketEvent::SendFailed { socket, error } => self.on_replica_disconnected(io, socket, Some(error)),
             SocketEvent::Stopped { .. }
             | SocketEvent::ReceivedInto { .. }
             | SocketEvent::Accepted { .. }
@@ -156,7 +157,7 @@ impl PrimarySide {
         }
     }
 
-    fn lose_replica(
+    fn on_replica_disconnected(
         &mut self,
         io: &mut ShardIo,
         socket: SocketId,
@@ -203,12 +204,12 @@ impl PrimarySide {
     }
 
     /// Resumes client writes after a failover, unless another failover has begun.
-    pub(crate) fn end_hold(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+    pub(crate) fn resume_writes_after_failover(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
         if self.machine.failover_status() != Failover::None {
             return;
         }
         self.fails_over = false;
-        barriers.resume_writes(io, Hold::Failover);
+        barriers.resume_writes(io, WritePauseReason::Failover);
     }
 
     /// Adds the stream, the backlog and the replicas to `status`.
@@ -275,7 +276,7 @@ impl PrimarySide {
             Some(spools) => spools,
             none => match Spools::new() {
                 Ok(spools) => {
-                    io.watch(SPOOLS, spools.fd());
+                    io.watch(SPOOL_THREADS_TOKEN, spools.fd());
                     none.insert(spools)
                 }
                 Err(error) => {
@@ -323,7 +324,7 @@ fn settings(config: &Config) -> Settings {
 }
 
 /// Starts a role change. If `reports` is true, the clients that a failover has paused resume when the change completes.
-fn begin_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool) {
+fn begin_role_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: bool) {
     io.post(0, Message::order(Order::ChangeRole { target, reports }));
 }
 
@@ -347,7 +348,7 @@ impl ControlExecutor {
         place: Durability,
         target: WaitFor,
         timeout_ms: u64,
-        waiting: Waiting,
+        waiting: WaitRequester,
     ) -> u64 {
         let who = self.primary.next_wait;
         self.primary.next_wait += 1;
@@ -407,12 +408,12 @@ impl ControlExecutor {
             }
             Action::GoodReplicas(count) => self.env.shared.good_replicas.store(count, Ordering::Relaxed),
             Action::Answer { who, acknowledged } => match self.primary.waiting.remove(&who) {
-                Some(Waiting::Client(who)) => {
+                Some(WaitRequester::Client(who)) => {
                     io.post(who.shard, Message::order(Order::WaitEnded { who, acknowledged }));
                 }
-                Some(Waiting::Migration(task)) => self.migrations.on_done(io, task),
-                Some(Waiting::Count(answer)) => answer.send(io, acknowledged),
-                Some(Waiting::Shutdown) => {
+                Some(WaitRequester::Migration(task)) => self.migrations.on_done(io, task),
+                Some(WaitRequester::Count(answer)) => answer.send(io, acknowledged),
+                Some(WaitRequester::Shutdown) => {
                     log_replica_lag(&self.status(), acknowledged.map(|acknowledged| acknowledged.replicas));
                     self.write_final_files(io);
                 }
@@ -438,22 +439,22 @@ impl ControlExecutor {
                     self.drive_primary(io, failed);
                 }
             }
-            Action::Demoted => self.follow_next(io),
+            Action::Demoted => self.follow_pending_primary(io),
             Action::PauseWrites => self.barriers.request(
                 io,
-                BarrierWork::HoldWrites { why: Hold::Failover, hold: true },
+                BarrierWork::HoldWrites { why: WritePauseReason::Failover, hold: true },
                 Box::new(|executor, io, number| executor.drive_primary(io, Event::WritesPaused { number })),
             ),
-            Action::ResumeWrites => self.primary.end_hold(io, &mut self.barriers),
+            Action::ResumeWrites => self.primary.resume_writes_after_failover(io, &mut self.barriers),
             Action::FollowTarget { host, port } => {
                 self.primary.fails_over = true;
-                begin_change(io, Some(PrimaryAddress { host, port }), false);
+                begin_role_change(io, Some(PrimaryAddress { host, port }), false);
             }
             Action::RevertToPrimary => {
                 self.primary.fails_over = false;
-                begin_change(io, None, true);
+                begin_role_change(io, None, true);
             }
-            Action::PromoteSelf => begin_change(io, None, false),
+            Action::PromoteSelf => begin_role_change(io, None, false),
             Action::SavedAt { offset } => self.on_save_cut_offset(io, offset),
             Action::MaySave => self.start_scheduled_save(io),
         }

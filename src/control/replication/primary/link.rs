@@ -16,7 +16,7 @@ use crate::snapshot::assembly::Snapshot;
 use crate::types::numbers::parse_i64;
 
 /// The maximum size of one send: enough to keep a socket busy, yet small enough to observe a slow replica's progress.
-const SEND_BYTES: usize = 512 << 10;
+const MAX_SEND_BYTES: usize = 512 << 10;
 
 /// Parser limits for a replica's commands, which are always short.
 const LIMITS: Limits =
@@ -158,7 +158,7 @@ impl Link {
     }
 
     /// Returns the number of stream bytes not yet sent to the replica.
-    pub(super) fn pending(&self, end: u64) -> u64 {
+    pub(super) fn unsent_stream_bytes(&self, end: u64) -> u64 {
         let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Stream).map_or(0, |flight| flight.left);
         self.position.map_or(0, |position| end - position) + in_flight as u64
     }
@@ -182,7 +182,7 @@ impl Link {
             fd: self.handshake.fd,
             connected_ms: self.handshake.connected_ms,
             active_ms: now_unix_ms.saturating_sub(now_ms.saturating_sub(self.active_ms)),
-            output_bytes: self.pending(end),
+            output_bytes: self.unsent_stream_bytes(end),
             sent_bytes: self.sent_bytes,
         }
     }
@@ -230,7 +230,7 @@ impl Link {
             return None;
         }
         *asked = true;
-        Some((*taken, (*len - *taken).min(SEND_BYTES as u64) as usize))
+        Some((*taken, (*len - *taken).min(MAX_SEND_BYTES as u64) as usize))
     }
 
     /// Fills `out` with the next output, taking the stream only up to `sendable`. Leaves it empty if there is nothing
@@ -253,7 +253,7 @@ impl Link {
         match &mut self.phase {
             Phase::Snapshot { taken } => {
                 if let Some(snapshot) = snapshot {
-                    *taken += snapshot.read(*taken, SEND_BYTES, out) as u64;
+                    *taken += snapshot.read(*taken, MAX_SEND_BYTES, out) as u64;
                 }
                 Kind::Snapshot
             }
@@ -268,7 +268,7 @@ impl Link {
                 if let (Some(position), Some(backlog)) = (&mut self.position, stream.bytes())
                     && *position < backlog.end().min(sendable)
                 {
-                    let max_bytes = (sendable - *position).min(SEND_BYTES as u64) as usize;
+                    let max_bytes = (sendable - *position).min(MAX_SEND_BYTES as u64) as usize;
                     *position += backlog.read(*position, max_bytes, out) as u64;
                 }
                 Kind::Stream
@@ -278,7 +278,7 @@ impl Link {
     }
 
     /// Records that `bytes` bytes have been sent.
-    pub(super) fn sent(&mut self, bytes: usize, now_ms: u64) {
+    pub(super) fn on_sent(&mut self, bytes: usize, now_ms: u64) {
         self.active_ms = now_ms;
         self.sent_bytes += bytes as u64;
         let Some(flight) = &mut self.in_flight else { return };
@@ -312,7 +312,7 @@ impl Link {
     // Input
 
     /// Parses received bytes and passes each message to `on_command` until it returns false.
-    pub(super) fn received(
+    pub(super) fn on_received(
         &mut self,
         bytes: &[u8],
         now_ms: u64,

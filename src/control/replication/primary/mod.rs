@@ -161,9 +161,9 @@ impl Primary {
 
     /// Keeps the buffer of a completed send for reuse.
     pub(crate) fn recycle(&mut self, mut out: Out) {
-        const KEPT: usize = 16;
-        const KEPT_BYTES: usize = 1 << 20;
-        if self.spare.len() < KEPT && out.buf.capacity() <= KEPT_BYTES {
+        const MAX_SPARE_BUFFERS: usize = 16;
+        const MAX_SPARE_BUFFER_BYTES: usize = 1 << 20;
+        if self.spare.len() < MAX_SPARE_BUFFERS && out.buf.capacity() <= MAX_SPARE_BUFFER_BYTES {
             out.clear();
             self.spare.push(out);
         }
@@ -210,16 +210,16 @@ impl Primary {
     pub(crate) fn handle(&mut self, event: Event<'_>, now_ms: u64) {
         match event {
             Event::Joined { link, handshake } => self.join(link, *handshake, now_ms),
-            Event::Received { link, bytes } => self.received(link, bytes, now_ms),
-            Event::Sent { link, bytes } => self.sent(link, bytes, now_ms),
+            Event::Received { link, bytes } => self.on_received(link, bytes, now_ms),
+            Event::Sent { link, bytes } => self.on_sent(link, bytes, now_ms),
             Event::Closed { link } => self.on_link_closed(link, now_ms),
             Event::Log(batch) => self.log(batch, now_ms),
             Event::Stream(bytes) => self.stream.append(bytes),
-            Event::Cut { snapshot, at, header } => self.cut(snapshot, at, header, now_ms),
-            Event::Chunk(chunk) => self.chunk(*chunk, now_ms),
-            Event::SnapshotOver { snapshot, error } => self.snapshot_over(snapshot, error, now_ms),
-            Event::SpoolWritten { spool, result } => self.spool_written(spool, result, now_ms),
-            Event::SpoolRead { spool, link, result } => self.spool_read(spool, link, result, now_ms),
+            Event::Cut { snapshot, at, header } => self.on_snapshot_cut(snapshot, at, header, now_ms),
+            Event::Chunk(chunk) => self.on_snapshot_chunk(*chunk, now_ms),
+            Event::SnapshotOver { snapshot, error } => self.on_snapshot_aborted(snapshot, error, now_ms),
+            Event::SpoolWritten { spool, result } => self.on_spool_written(spool, result, now_ms),
+            Event::SpoolRead { spool, link, result } => self.on_spool_read(spool, link, result, now_ms),
             Event::LogIsOff => {
                 self.is_log_turning_off = false;
                 self.start_snapshot(now_ms);
@@ -229,8 +229,8 @@ impl Primary {
             }
             Event::WaitOver { who } => self.waits.remove(who),
             Event::Demoted { number } => self.demote(number, now_ms),
-            Event::Promoted => self.promoted(now_ms),
-            Event::Upstream { up } => self.upstream(up),
+            Event::Promoted => self.on_promoted(now_ms),
+            Event::Upstream { up } => self.set_upstream_state(up),
             Event::NewHistory { id, offset } => {
                 self.drop_all(Reason::Resync, now_ms);
                 self.stream.adopt(id, offset);
@@ -241,8 +241,8 @@ impl Primary {
                     self.drop_all(Reason::Resync, now_ms);
                 }
             }
-            Event::WritesPaused { number } => self.writes_paused(number, now_ms),
-            Event::FailoverAnswered { accepted } => self.failover_answered(accepted),
+            Event::WritesPaused { number } => self.on_writes_paused(number, now_ms),
+            Event::FailoverAnswered { accepted } => self.on_failover_answered(accepted),
             Event::Tick => self.tick(now_ms),
         }
     }
@@ -297,7 +297,7 @@ impl Primary {
     fn demote(&mut self, number: u64, now_ms: u64) {
         self.role = Role::Leaving { number };
         // Replicas that are still syncing must retry once this node's data is settled.
-        self.drop_joining(now_ms);
+        self.close_syncing_links(now_ms);
         for who in self.waits.clear() {
             self.actions.push(Action::Answer { who, acknowledged: None });
         }
@@ -313,7 +313,7 @@ impl Primary {
         }
     }
 
-    fn promoted(&mut self, now_ms: u64) {
+    fn on_promoted(&mut self, now_ms: u64) {
         self.role = Role::Primary;
         self.stream.promote();
         let history = self.stream.history();
@@ -332,7 +332,7 @@ impl Primary {
         }
     }
 
-    fn upstream(&mut self, up: bool) {
+    fn set_upstream_state(&mut self, up: bool) {
         if let Role::Replica { up: was } = &mut self.role {
             *was = up;
         }
@@ -340,10 +340,10 @@ impl Primary {
 
     // Links
 
-    fn received(&mut self, id: LinkId, bytes: &[u8], now_ms: u64) {
+    fn on_received(&mut self, id: LinkId, bytes: &[u8], now_ms: u64) {
         let Some(mut link) = self.links.remove(&id) else { return };
         let mut bad = None;
-        link.received(bytes, now_ms, |link, said| match said {
+        link.on_received(bytes, now_ms, |link, said| match said {
             ReplicaCommand::Alive => {
                 link.ack_ms = now_ms;
                 true
@@ -375,13 +375,13 @@ impl Primary {
         self.answer_waits();
     }
 
-    fn sent(&mut self, id: LinkId, bytes: usize, now_ms: u64) {
+    fn on_sent(&mut self, id: LinkId, bytes: usize, now_ms: u64) {
         let Some(link) = self.links.get_mut(&id) else { return };
-        link.sent(bytes, now_ms);
+        link.on_sent(bytes, now_ms);
         self.counters.output_bytes += bytes as u64;
         match link.phase {
-            Phase::Snapshot { .. } => self.snapshot_sent(now_ms),
-            Phase::File { .. } if link.has_sent_file() => self.file_sent(id, now_ms),
+            Phase::Snapshot { .. } => self.on_snapshot_bytes_sent(now_ms),
+            Phase::File { .. } if link.has_sent_file() => self.on_spool_file_sent(id, now_ms),
             Phase::Leaving if link.is_drained() => self.close(id, Reason::Done, now_ms),
             _ => {}
         }
@@ -409,7 +409,7 @@ impl Primary {
             self.no_replicas_since_ms = now_ms;
         }
         if let Phase::File { spool, .. } = link.phase {
-            self.spool_left(spool);
+            self.close_spool_if_unused(spool);
         }
         self.on_snapshot_reader_closed(now_ms);
         self.report_good_replicas(now_ms);
@@ -424,7 +424,7 @@ impl Primary {
     }
 
     /// Closes the links that are not online yet.
-    fn drop_joining(&mut self, now_ms: u64) {
+    fn close_syncing_links(&mut self, now_ms: u64) {
         let apart = self.links.values().filter(|link| !link.is_online()).map(|link| link.id);
         for id in apart.collect::<Vec<_>>() {
             self.close(id, Reason::Resync, now_ms);
@@ -443,7 +443,7 @@ impl Primary {
             self.kept_alive_ms = now_ms;
             self.keep_alive();
         }
-        self.tend_failover(now_ms);
+        self.advance_failover(now_ms);
         self.free_backlog(now_ms);
         self.start_snapshot(now_ms);
         self.expire_waits(now_ms);

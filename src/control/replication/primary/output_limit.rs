@@ -13,7 +13,7 @@ impl Primary {
         let hard = limit.hard_bytes.max(self.settings.backlog_bytes);
         let mut over = Vec::new();
         for link in self.links.values_mut() {
-            let pending = link.pending(end);
+            let pending = link.unsent_stream_bytes(end);
             let soft = limit.soft_bytes > 0 && pending >= limit.soft_bytes;
             let since = *link.soft_since_ms.get_or_insert(now_ms);
             if !soft {

@@ -49,7 +49,7 @@ impl Primary {
 
     /// Records the point at which the shards started the snapshot for a file. Returns its stream offset if that is
     /// already known. Otherwise [`Action::SavedAt`] reports the offset later.
-    pub(crate) fn cut_saving(&mut self, at: CutAt) -> Option<u64> {
+    pub(crate) fn record_save_cut(&mut self, at: CutAt) -> Option<u64> {
         let offset = self.stream.cut(at);
         if offset.is_some() {
             self.saving = Saving::Runs;
@@ -77,7 +77,7 @@ impl Primary {
     /// Ends the stream for shutdown, and closes the links that are not online yet.
     pub(crate) fn begin_shutdown(&mut self, now_ms: u64) {
         self.is_shutting_down = true;
-        self.drop_joining(now_ms);
+        self.close_syncing_links(now_ms);
     }
 
     /// Reverts [`Primary::begin_shutdown`].
@@ -87,14 +87,14 @@ impl Primary {
 
     /// Records that the append-only file is synced up to `position`. `None` means that there is no file.
     /// `is_recoverable` is whether a restart would load the file.
-    pub(crate) fn saved_to(&mut self, position: Option<u64>, is_recoverable: bool) {
+    pub(crate) fn set_aof_synced_offset(&mut self, position: Option<u64>, is_recoverable: bool) {
         self.stream.update_follower(&mut self.file_follower, position);
         self.is_file_recoverable = is_recoverable;
         self.answer_waits();
     }
 
     /// Returns the offset up to which the data would survive a restart.
-    pub(crate) fn on_disk(&self) -> Option<u64> {
+    pub(crate) fn durable_offset(&self) -> Option<u64> {
         self.file_follower.as_ref().filter(|_| self.is_file_recoverable).map(|follower| self.stream.position(follower))
     }
 

@@ -119,18 +119,18 @@ fn create(spool: u64) -> io::Result<File> {
 fn run(spool: u64, file: &io::Result<File>, job: Job) -> Completion {
     match job {
         Job::Write(bytes) => {
-            let result = with(file, |mut file| file.write_all(&bytes)).map(|()| bytes.len());
+            let result = with_open_file(file, |mut file| file.write_all(&bytes)).map(|()| bytes.len());
             Completion::Written { spool, result }
         }
         Job::Read { link, offset, len } => {
             let mut part = vec![0; len];
-            let result = with(file, |file| file.read_exact_at(&mut part, offset)).map(|()| part.into());
+            let result = with_open_file(file, |file| file.read_exact_at(&mut part, offset)).map(|()| part.into());
             Completion::Read { spool, link, result }
         }
     }
 }
 
-fn with<R>(file: &io::Result<File>, work: impl FnOnce(&File) -> io::Result<R>) -> Result<R, String> {
+fn with_open_file<R>(file: &io::Result<File>, work: impl FnOnce(&File) -> io::Result<R>) -> Result<R, String> {
     match file {
         Ok(file) => work(file).map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),

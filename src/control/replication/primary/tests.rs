@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Brings a replica online with a full sync.
-    fn online(&mut self, link: LinkId) {
+    fn bring_replica_online(&mut self, link: LinkId) {
         self.join(link);
         self.whole_snapshot();
         let offset = self.offset();
@@ -295,7 +295,7 @@ fn check_rdb(rdb: &[u8]) -> usize {
 
 /// The pieces of a record stay adjacent, even if other shards send chunks meanwhile.
 #[test]
-fn a_record_in_pieces_stays_together() {
+fn a_record_split_across_chunks_is_sent_contiguously() {
     let mut world = World::new(settings());
     world.join(1);
     world.cut();
@@ -350,7 +350,7 @@ fn a_replica_gets_a_snapshot_and_then_the_stream_from_its_cut_on() {
 #[test]
 fn the_cut_is_found_whichever_batches_arrive_first() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     let first = world.offset();
     world.join(2);
     // Batches 0 and 1 precede the cut, 2 and 3 follow it, and all arrive out of order.
@@ -376,7 +376,7 @@ fn the_cut_is_found_whichever_batches_arrive_first() {
 #[test]
 fn the_cut_is_found_among_batches_that_are_already_in_the_stream() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     let first = world.offset();
     world.join(2);
     for key in ["a", "b", "c"] {
@@ -395,7 +395,7 @@ fn the_cut_is_found_among_batches_that_are_already_in_the_stream() {
 #[test]
 fn a_reconnecting_replica_resumes_at_its_offset() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     world.write(2, &["SET", "x", "1"]);
     let (id, position) = (world.id(), world.offset());
     world.deliver(Event::Closed { link: 1 });
@@ -418,7 +418,7 @@ fn a_reconnecting_replica_resumes_at_its_offset() {
 #[test]
 fn a_replica_that_cannot_resume_gets_a_snapshot() {
     let mut world = World::new(Settings { backlog_bytes: 16 << 10, ..settings() });
-    world.online(1);
+    world.bring_replica_online(1);
     let id = world.id();
     let value = "v".repeat(1000);
     for _ in 0..200 {
@@ -439,7 +439,7 @@ fn a_replica_that_cannot_resume_gets_a_snapshot() {
 #[test]
 fn a_slow_replica_loses_no_stream_bytes() {
     let mut world = World::new(Settings { backlog_bytes: 16 << 10, ..settings() });
-    world.online(1);
+    world.bring_replica_online(1);
     world.stall(1);
     let value = "v".repeat(1000);
     let before = world.offset();
@@ -456,7 +456,7 @@ fn a_slow_replica_loses_no_stream_bytes() {
 }
 
 #[test]
-fn replicas_that_come_in_time_share_a_snapshot_and_others_wait_for_the_next() {
+fn replicas_that_join_before_a_snapshot_starts_share_it() {
     let mut world = World::new(Settings { diskless_delay_s: 5, ..settings() });
     world.join(1);
     world.advance_time(3000);
@@ -585,7 +585,7 @@ fn a_failed_snapshot_notifies_waiting_replicas_and_closes_receiving_ones() {
     world.chunk(0, &record(b'a'), false);
     world.deliver(Event::SnapshotOver { snapshot: 2, error: Some("no memory".into()) });
     assert_eq!(world.closed[&2], Reason::SnapshotFailed);
-    world.online(3);
+    world.bring_replica_online(3);
     assert_eq!(world.state(3), ReplicaState::Online);
 }
 
@@ -665,8 +665,8 @@ fn a_stream_only_replica_starts_the_stream_if_needed() {
 #[test]
 fn replicas_that_do_not_acknowledge_are_closed_after_the_timeout() {
     let mut world = World::new(Settings { timeout_s: 10, ..settings() });
-    world.online(1);
-    world.online(2);
+    world.bring_replica_online(1);
+    world.bring_replica_online(2);
     world.join(3);
     world.cut();
     world.stall(3);
@@ -700,11 +700,11 @@ fn a_replica_waiting_for_more_snapshot_data_does_not_time_out() {
 }
 
 #[test]
-fn a_replica_above_the_hard_limit_is_closed_at_once_and_above_the_soft_one_later() {
+fn the_hard_output_limit_disconnects_at_once_and_the_soft_limit_after_a_delay() {
     let output_limit = OutputLimit { hard_bytes: 100_000, soft_bytes: 50_000, soft_seconds: 3 };
     let mut world = World::new(Settings { backlog_bytes: 16 << 10, output_limit, ..settings() });
     for link in [1, 2] {
-        world.online(link);
+        world.bring_replica_online(link);
         world.stall(link);
     }
     let value = "v".repeat(1000);
@@ -732,10 +732,10 @@ fn a_replica_above_the_hard_limit_is_closed_at_once_and_above_the_soft_one_later
 }
 
 #[test]
-fn a_hard_limit_below_the_backlog_counts_as_the_backlog() {
+fn the_hard_output_limit_is_at_least_the_backlog_size() {
     let output_limit = OutputLimit { hard_bytes: 1, soft_bytes: 0, soft_seconds: 0 };
     let mut world = World::new(Settings { backlog_bytes: 64 << 10, output_limit, ..settings() });
-    world.online(1);
+    world.bring_replica_online(1);
     world.stall(1);
     let value = "v".repeat(1000);
     while world.offset() < 60_000 {
@@ -752,7 +752,7 @@ fn a_hard_limit_below_the_backlog_counts_as_the_backlog() {
 fn pings_are_part_of_the_stream() {
     let mut world = World::new(Settings { ping_period_s: 2, ..settings() });
     world.advance_time(10_000);
-    world.online(1);
+    world.bring_replica_online(1);
     world.advance_time(5_000);
     assert_eq!(world.take_text(1), "*1\r\n$4\r\nPING\r\n".repeat(3));
 }
@@ -760,8 +760,8 @@ fn pings_are_part_of_the_stream() {
 #[test]
 fn a_wait_for_all_replicas_ignores_a_disconnected_one() {
     let mut world = World::new(settings());
-    world.online(1);
-    world.online(2);
+    world.bring_replica_online(1);
+    world.bring_replica_online(2);
     world.write(0, &["SET", "x", "1"]);
     let end = world.offset();
     let target = WaitFor::Number(world.next_number);
@@ -778,8 +778,8 @@ fn wait_is_answered_when_enough_replicas_have_acknowledged() {
     let wait = |world: &mut World, who, replicas, target, deadline_ms| {
         world.deliver(Event::Wait { who, replicas: Some(replicas), place: Durability::Memory, target, deadline_ms });
     };
-    world.online(1);
-    world.online(2);
+    world.bring_replica_online(1);
+    world.bring_replica_online(2);
     world.write(0, &["SET", "x", "1"]);
     let end = world.offset();
     world.take(1);
@@ -819,7 +819,7 @@ fn wait_is_answered_when_enough_replicas_have_acknowledged() {
 #[test]
 fn a_replica_counts_as_good_while_its_lag_is_small() {
     let mut world = World::new(Settings { min_replicas_max_lag_s: 2, ..settings() });
-    world.online(1);
+    world.bring_replica_online(1);
     assert_eq!(world.good, 1);
     world.advance_time(2_900);
     assert_eq!(world.good, 1);
@@ -835,7 +835,7 @@ fn a_replica_counts_as_good_while_its_lag_is_small() {
 #[test]
 fn without_replicas_the_backlog_and_history_expire() {
     let mut world = World::new(Settings { backlog_ttl_s: 30, ..settings() });
-    world.online(1);
+    world.bring_replica_online(1);
     let id = world.id();
     world.deliver(Event::Closed { link: 1 });
     world.advance_time(30_000);
@@ -859,12 +859,12 @@ fn without_replicas_the_backlog_and_history_expire() {
 fn an_unexpected_command_closes_the_link() {
     for text in ["PING\r\n", "*1\r\n$4\r\nQUIT\r\n", "*x\r\n", "REPLCONF listening-port 1\r\n", "REPLCONF ack\r\n"] {
         let mut world = World::new(settings());
-        world.online(1);
+        world.bring_replica_online(1);
         world.receive(1, text.as_bytes());
         assert_eq!(world.closed.get(&1), Some(&Reason::Protocol), "{text}");
     }
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     for text in ["\n", "PSYNC ? -1\r\n", "SYNC\r\n", "REPLCONF GETACK *\r\n", "REPLCONF ACK x\r\n", "\r\n"] {
         world.receive(1, text.as_bytes());
     }
@@ -884,7 +884,7 @@ fn an_unexpected_command_closes_the_link() {
 #[test]
 fn acknowledged_offsets_never_go_back() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     world.write(0, &["DEL", "x"]);
     world.ack(1, 20);
     world.ack(1, 10);
@@ -955,7 +955,7 @@ fn a_promoted_replica_serves_its_former_siblings() {
 #[test]
 fn a_node_that_becomes_a_replica_ends_its_stream_with_its_last_write() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     let (a, b) = (world.batch(0, &["DEL", "a"]), world.batch(0, &["DEL", "b"]));
     world.deliver(Event::Log(b));
     let number = world.next_number;
@@ -973,7 +973,7 @@ fn a_node_that_becomes_a_replica_ends_its_stream_with_its_last_write() {
 #[test]
 fn a_killed_replica_is_gone() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     assert!(world.machine.kill(1, 0));
     assert!(!world.machine.kill(1, 0));
     world.settle();
@@ -986,14 +986,14 @@ fn failover(world: &mut World, request: FailoverRequest) -> Result<(), &'static 
     result
 }
 
-fn to(port: i64) -> Option<(String, i64)> {
+fn failover_target(port: i64) -> Option<(String, i64)> {
     Some(("127.0.0.1".into(), port))
 }
 
 #[test]
 fn a_failover_waits_for_a_replica_that_has_everything_and_makes_it_the_primary() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     world.join_as(2, ReplicaCapabilities { listening_port: 7001, ..capabilities() }, &["PSYNC", "?", "-1"]);
     world.whole_snapshot();
     world.ack(2, 0);
@@ -1027,16 +1027,19 @@ fn an_impossible_failover_is_refused_with_the_reason() {
     let mut world = World::new(settings());
     let refused = |world: &mut World, request, text: &str| assert_eq!(failover(world, request), Err(text));
     refused(&mut world, FailoverRequest::default(), "ERR FAILOVER requires connected replicas.");
-    world.online(1);
-    let force = FailoverRequest { force: true, to: to(7000), timeout_ms: None };
+    world.bring_replica_online(1);
+    let force = FailoverRequest { force: true, to: failover_target(7000), timeout_ms: None };
     refused(&mut world, force, "ERR FAILOVER with force option requires both a timeout and target HOST and IP.");
-    let elsewhere = FailoverRequest { to: to(7009), ..FailoverRequest::default() };
+    let elsewhere = FailoverRequest { to: failover_target(7009), ..FailoverRequest::default() };
     refused(&mut world, elsewhere, "ERR FAILOVER target HOST and PORT is not a replica.");
     world.join_as(2, ReplicaCapabilities { listening_port: 7001, ..capabilities() }, &["PSYNC", "?", "-1"]);
-    let joining = FailoverRequest { to: to(7001), ..FailoverRequest::default() };
+    let joining = FailoverRequest { to: failover_target(7001), ..FailoverRequest::default() };
     refused(&mut world, joining, "ERR FAILOVER target replica is not online.");
     assert_eq!(world.machine.abort_failover(), Err("ERR No failover in progress."));
-    assert_eq!(failover(&mut world, FailoverRequest { to: to(7000), ..FailoverRequest::default() }), Ok(()));
+    assert_eq!(
+        failover(&mut world, FailoverRequest { to: failover_target(7000), ..FailoverRequest::default() }),
+        Ok(())
+    );
     refused(&mut world, FailoverRequest::default(), "ERR FAILOVER already in progress.");
     assert_eq!(world.machine.abort_failover(), Ok(()));
     world.settle();
@@ -1049,10 +1052,10 @@ fn an_impossible_failover_is_refused_with_the_reason() {
 #[test]
 fn a_failover_is_aborted_or_forced_at_its_timeout() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     world.write(0, &["DEL", "a"]);
     let number = world.next_number;
-    let timed = FailoverRequest { to: to(7000), timeout_ms: Some(1000), force: false };
+    let timed = FailoverRequest { to: failover_target(7000), timeout_ms: Some(1000), force: false };
     assert_eq!(failover(&mut world, timed.clone()), Ok(()));
     world.deliver(Event::WritesPaused { number });
     world.advance_time(1000);
@@ -1070,9 +1073,12 @@ fn a_failover_is_aborted_or_forced_at_its_timeout() {
 fn a_failover_whose_target_does_not_answer_ends() {
     for (timeout_ms, lasts_ms) in [(Some(8000), 8000), (Some(100), 5000), (None, settings().timeout_s * 1000)] {
         let mut world = World::new(settings());
-        world.online(1);
+        world.bring_replica_online(1);
         let number = world.next_number;
-        assert_eq!(failover(&mut world, FailoverRequest { to: to(7000), timeout_ms, force: false }), Ok(()));
+        assert_eq!(
+            failover(&mut world, FailoverRequest { to: failover_target(7000), timeout_ms, force: false }),
+            Ok(())
+        );
         world.deliver(Event::WritesPaused { number });
         world.deliver(Event::Demoted { number });
         world.advance_time(lasts_ms - 100);
@@ -1085,7 +1091,7 @@ fn a_failover_whose_target_does_not_answer_ends() {
 #[test]
 fn a_failover_without_a_timeout_ends_when_its_replica_is_gone() {
     let mut world = World::new(settings());
-    world.online(1);
+    world.bring_replica_online(1);
     world.write(0, &["DEL", "a"]);
     let number = world.next_number;
     assert_eq!(failover(&mut world, FailoverRequest::default()), Ok(()));
@@ -1097,7 +1103,7 @@ fn a_failover_without_a_timeout_ends_when_its_replica_is_gone() {
 #[test]
 fn a_replica_that_is_asked_to_take_over_promotes_itself_and_then_lets_the_old_primary_in() {
     let mut world = World::new(settings());
-    world.online(9);
+    world.bring_replica_online(9);
     let own = world.id();
     world.join_as(1, capabilities(), &["PSYNC", &own, "1", "FAILOVER"]);
     assert_eq!(world.take_text(1), "-ERR PSYNC FAILOVER can't be sent to a master.\r\n");

@@ -77,12 +77,12 @@ impl Primary {
     }
 
     /// Counts the replicas that have the stream up to `offset` with the given durability, and checks the local file.
-    fn acknowledged(&self, offset: u64, place: Durability) -> Acknowledged {
+    fn count_acknowledgements(&self, offset: u64, place: Durability) -> Acknowledged {
         let has = |link: &&Link| match place {
             Durability::Memory => link.is_online() && link.ack >= offset,
             Durability::Disk { .. } => link.is_online() && link.fsynced >= offset,
         };
-        let local = self.on_disk().is_some_and(|synced| synced >= offset);
+        let local = self.durable_offset().is_some_and(|synced| synced >= offset);
         Acknowledged { replicas: self.links.values().filter(has).count(), local, file_is_gone: false }
     }
 
@@ -94,7 +94,7 @@ impl Primary {
         let mut waits = std::mem::take(&mut self.waits.0);
         waits.retain(|wait| {
             let Target::Offset(offset) = wait.target else { return true };
-            let acknowledged = self.acknowledged(offset, wait.place);
+            let acknowledged = self.count_acknowledgements(offset, wait.place);
             let following = || self.links.values().filter(|link| link.is_online()).count();
             let lacks_own = wait.place == (Durability::Disk { local: true }) && !acknowledged.local;
             if lacks_own || acknowledged.replicas < wait.replicas.unwrap_or_else(following) {
@@ -128,7 +128,7 @@ impl Primary {
                 return true;
             }
             let acknowledged = match wait.target {
-                Target::Offset(offset) => self.acknowledged(offset, wait.place),
+                Target::Offset(offset) => self.count_acknowledgements(offset, wait.place),
                 Target::Number(_) => Acknowledged::default(),
             };
             self.actions.push(Action::Answer { who: wait.who, acknowledged: Some(acknowledged) });

@@ -5,8 +5,8 @@
 //! - Every stream byte handed to the shards is appended to this node's backlog in the same tick.
 //! - A link has ended only when everything that it delivered is applied, and any snapshot is installed or dropped.
 
-use super::apply::Stop;
-use super::io::WhenDrained;
+use super::apply::StopReason;
+use super::io::StreamDrainedCallback;
 use super::link::{Action, Event};
 use super::position_state::PositionState;
 use super::stream::Stream;
@@ -51,7 +51,7 @@ impl ControlExecutor {
                     self.end_sync_if_failed(io, step);
                 }
                 Action::End => match self.replica.on_payload_end() {
-                    Ok(()) => self.sync_received(io),
+                    Ok(()) => self.advance_sync_if_received(io),
                     Err(end) => self.drive_link(io, end),
                 },
                 Action::Failover { accepted } => self.drive_primary(io, PrimaryEvent::FailoverAnswered { accepted }),
@@ -78,7 +78,7 @@ impl ControlExecutor {
             SocketEvent::Connected { error: Some(error), .. } => {
                 self.drive_link(io, Event::ConnectFailed(&error.to_string()));
             }
-            SocketEvent::ReceivedInto { buffer, .. } => self.received(io, buffer),
+            SocketEvent::ReceivedInto { buffer, .. } => self.on_bytes_received(io, buffer),
             SocketEvent::Ended { error, .. } => {
                 let error = error.map(|error| error.to_string());
                 self.drive_link(io, Event::Ended(error.as_deref()));
@@ -94,7 +94,7 @@ impl ControlExecutor {
         }
     }
 
-    fn received(&mut self, io: &mut ShardIo, buffer: Vec<u8>) {
+    fn on_bytes_received(&mut self, io: &mut ShardIo, buffer: Vec<u8>) {
         self.replica.note_received(buffer.len());
         let now_ms = self.replica.now_ms();
         if self.replica.is_streaming() {
@@ -154,7 +154,7 @@ impl ControlExecutor {
     }
 
     /// Stops applying the primary's stream. `then` runs once the shards have applied all commands already sent to them.
-    pub(crate) fn hold_stream(&mut self, io: &mut ShardIo, then: WhenDrained) {
+    pub(crate) fn hold_stream(&mut self, io: &mut ShardIo, then: StreamDrainedCallback) {
         self.replica.holds += 1;
         self.replica.when_drained.push(then);
         self.run_if_drained(io);
@@ -169,13 +169,13 @@ impl ControlExecutor {
     /// Undoes one [`ControlExecutor::hold_stream`].
     pub(crate) fn release_stream(&mut self, io: &mut ShardIo) {
         self.replica.holds -= 1;
-        if !self.replica.is_held() {
-            self.catch_up(io);
+        if !self.replica.is_stream_paused() {
+            self.resume_applying_stream(io);
         }
     }
 
     /// Resumes applying the buffered commands from the primary.
-    pub(in crate::control) fn catch_up(&mut self, io: &mut ShardIo) {
+    pub(in crate::control) fn resume_applying_stream(&mut self, io: &mut ShardIo) {
         if self.replica.has_pending_units && self.replica.is_streaming() {
             self.apply_stream(io);
             self.replica.receive(io);
@@ -184,21 +184,21 @@ impl ControlExecutor {
 
     /// Sends the complete commands in the primary's stream to the shards.
     pub(in crate::control) fn apply_stream(&mut self, io: &mut ShardIo) {
-        if self.replica.is_held() || self.files.is_disk_lagging() {
+        if self.replica.is_stream_paused() || self.files.is_disk_lagging() {
             self.replica.has_pending_units = true;
             return;
         }
         let replica = &mut self.replica;
         let result = replica.applier.take(&mut replica.stream);
-        replica.has_pending_units = matches!(result, Ok(Stop::Busy));
+        replica.has_pending_units = matches!(result, Ok(StopReason::Busy));
         let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
         stream.drain(|piece| self.drive_primary(io, PrimaryEvent::Stream(piece)));
         self.replica.stream = stream;
-        self.replica.post_ready(io);
+        self.replica.post_ready_batches(io);
         self.acknowledge_if_due(io);
         match result {
             Err(error) if self.files.is_restoring() => {
-                self.files.cannot_restore(self.replica.stream.pending_file_bytes(), &error)
+                self.files.exit_on_unreadable_command(self.replica.stream.pending_file_bytes(), &error)
             }
             Err(error) => self.drive_link(io, Event::Refused(&error.to_string())),
             Ok(_) => {}
@@ -208,10 +208,10 @@ impl ControlExecutor {
     /// Resumes everything that waited for more of the stream to be applied.
     pub(in crate::control) fn on_applied(&mut self, io: &mut ShardIo) {
         self.acknowledge_if_due(io);
-        self.catch_up(io);
+        self.resume_applying_stream(io);
         if self.replica.applier.is_idle() {
             self.run_if_drained(io);
-            self.sync_decide(io);
+            self.choose_sync_destination(io);
             self.try_finish_closing_link(io);
         }
         if self.files.is_restoring() {
@@ -225,7 +225,7 @@ impl ControlExecutor {
     /// Sends a requested acknowledgement once its offset is applied, and handles failed commands.
     fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
         if self.replica.applier.take_acknowledgement() {
-            let applied = self.replica.applier.applied();
+            let applied = self.replica.applier.applied_offset();
             self.drive_link(io, Event::Acknowledge { applied });
         }
         self.replica.check_propagation_errors(&self.env.config);

@@ -3,7 +3,7 @@
 
 use tracing::{info, warn};
 
-use super::guard::{Offer, Verdict};
+use super::guard::{OfferedSnapshot, Verdict};
 use super::io::ReplicaSide;
 use super::link::{Event, Position};
 use super::load::LoadError;
@@ -15,7 +15,7 @@ use crate::shard::{Message, ShardIo};
 impl ReplicaSide {
     /// Checks whether Sentinels or a cluster monitor this node. It is enough to ask shard 0, because every shard knows
     /// all pub/sub subscribers.
-    pub(super) fn look_for_watchers(&mut self, io: &mut ShardIo) {
+    pub(super) fn check_for_sentinels_or_cluster(&mut self, io: &mut ShardIo) {
         if self.is_in_cluster {
             self.on_watchers_found(true);
         } else if !std::mem::replace(&mut self.looks_for_sentinels, true) {
@@ -27,16 +27,16 @@ impl ReplicaSide {
         self.looks_for_sentinels = false;
         if is_watched {
             let now_ms = self.now_ms();
-            self.guard.watched(now_ms);
+            self.guard.mark_watched(now_ms);
         }
     }
 
     /// Lets the node copy a primary that a command has explicitly named, even if that primary is empty. If the node is
     /// already in sync with it, the permission does not carry over to a later restart of the primary.
-    pub(crate) fn obey_choice_of_primary(&mut self) {
+    pub(crate) fn allow_sync_from_empty_primary(&mut self) {
         let now_ms = self.now_ms();
         if !self.is_streaming()
-            && self.guard.order()
+            && self.guard.allow_empty_primary()
             && let Some(link) = &mut self.link
         {
             info!("Copying the master that was refused, as requested. This replica's data will be discarded.");
@@ -51,25 +51,25 @@ impl ReplicaSide {
         let own = Position { id: history.id().to_owned(), offset: history.offset() };
         let snapshot = snapshot.filter(|_| self.position_state.is_known());
         let now_ms = self.now_ms();
-        self.guard.begin(snapshot.map(|snapshot| Offer { own: &own, own_keys, snapshot }), now_ms);
+        self.guard.begin(snapshot.map(|snapshot| OfferedSnapshot { own: &own, own_keys, snapshot }), now_ms);
     }
 
     /// Passes the next snapshot bytes to the guard that detects a primary that restarted empty.
     pub(super) fn guard_bytes(&mut self, bytes: &[u8]) -> SyncStep {
         let now_ms = self.now_ms();
         let verdict = self.guard.feed(bytes, now_ms);
-        step_after(verdict)
+        verdict_to_sync_step(verdict)
     }
 
     /// Gets the guard's verdict on the complete snapshot. `Ok` means that it may replace the data.
     pub(super) fn guard_end(&mut self) -> SyncStep {
         let now_ms = self.now_ms();
         let verdict = self.guard.finish(now_ms);
-        step_after(verdict)
+        verdict_to_sync_step(verdict)
     }
 }
 
-fn step_after(verdict: Result<Verdict, LoadError>) -> SyncStep {
+fn verdict_to_sync_step(verdict: Result<Verdict, LoadError>) -> SyncStep {
     match verdict {
         Ok(Verdict::Proceed) => Ok(()),
         Ok(Verdict::Decline { pause_ms }) => Err(Event::Declined { pause_ms }),

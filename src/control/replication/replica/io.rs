@@ -34,13 +34,13 @@ use crate::shard::{Message, ShardIo, Shared};
 /// The buffer size for one receive of snapshot data.
 pub(crate) const RECEIVE_BYTES: usize = 256 * 1024;
 /// The limit on unsent bytes to the primary. Further output is dropped, because the primary is not reading it anyway.
-const UNSENT_BYTES: usize = 64 * 1024;
+const MAX_UNSENT_BYTES: usize = 64 * 1024;
 const REPORT_INTERVAL_MS: u64 = 1000;
 /// The token of the descriptor that signals resolved host names.
-const RESOLVED: u32 = 17;
+const DNS_RESOLVED_TOKEN: u32 = 17;
 
 /// A callback that runs once the shards have applied all dispatched commands from the primary.
-pub(crate) type WhenDrained = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
+pub(crate) type StreamDrainedCallback = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo)>;
 
 /// The connection to the primary.
 struct Connection {
@@ -79,7 +79,7 @@ pub(crate) struct ReplicaSide {
     /// non-zero.
     pub(super) holds: usize,
     /// Callbacks that run once the shards have applied all dispatched commands from the primary.
-    pub(super) when_drained: Vec<WhenDrained>,
+    pub(super) when_drained: Vec<StreamDrainedCallback>,
     /// The pending reply to a role change that waits for the link to close. The reply says whether the node has a
     /// backlog.
     when_closed: Option<Answer<Option<bool>>>,
@@ -100,7 +100,7 @@ impl ReplicaSide {
             target: None,
             link: None,
             connection: None,
-            links: Links::new(RESOLVED),
+            links: Links::new(DNS_RESOLVED_TOKEN),
             input: Vec::new(),
             stream: Stream::new(0, 0),
             applier,
@@ -130,7 +130,7 @@ impl ReplicaSide {
     }
 
     /// Whether this is the socket to the primary.
-    pub(crate) fn has(&self, socket: SocketId) -> bool {
+    pub(crate) fn owns_socket(&self, socket: SocketId) -> bool {
         self.connection.as_ref().is_some_and(|connection| connection.socket == socket)
     }
 
@@ -156,7 +156,7 @@ impl ReplicaSide {
 
     /// Records that the node starts from files last written `age` ago.
     pub(crate) fn note_age_of_files(&mut self, age: Duration) {
-        self.guard.restored(age.as_millis() as u64, self.now_ms());
+        self.guard.on_restored_from_files(age.as_millis() as u64, self.now_ms());
     }
 
     /// Why the replica does not copy its primary.
@@ -174,7 +174,7 @@ impl ReplicaSide {
     pub(crate) fn progress(&self) -> Option<(u64, u64)> {
         let link = self.link.as_ref().filter(|_| self.position_state.is_known())?;
         let heard_ms = if link.is_streaming() { link.last_io_ms() } else { link.down_since_ms? };
-        Some((self.applier.applied(), self.now_ms().saturating_sub(heard_ms)))
+        Some((self.applier.applied_offset(), self.now_ms().saturating_sub(heard_ms)))
     }
 
     /// Whether the node has dropped its old data for a snapshot that has been fully received. That snapshot may be the
@@ -184,7 +184,7 @@ impl ReplicaSide {
     }
 
     pub(super) fn note_in_sync(&mut self) {
-        self.guard.in_sync(self.now_ms());
+        self.guard.mark_in_sync(self.now_ms());
     }
 
     pub(super) fn now_ms(&self) -> u64 {
@@ -212,7 +212,7 @@ impl ReplicaSide {
     }
 
     /// Whether the connection to the primary has one of these client IDs.
-    pub(crate) fn is_among(&self, clients: &[u64]) -> bool {
+    pub(crate) fn has_client_id_in(&self, clients: &[u64]) -> bool {
         self.connection.as_ref().is_some_and(|connection| clients.contains(&connection.client_id))
     }
 
@@ -225,7 +225,7 @@ impl ReplicaSide {
         link.is_synced = primary.machine.is_successor_synced();
         self.target = Some(target);
         self.link = Some(link);
-        self.guard.follow(now_ms);
+        self.guard.on_link_created(now_ms);
         // Start at the end of the node's own stream: if the node was a primary, its offset has advanced since it last
         // applied a stream.
         self.reset_stream_to(config, primary.machine.stream().offset(), self.stream.database());
@@ -288,7 +288,7 @@ impl ReplicaSide {
 
     /// Updates the position from which the link requests a partial resync.
     pub(super) fn update_resume_position(&mut self, primary: &PrimarySide) {
-        let position = self.position_state.resume(primary.machine.stream());
+        let position = self.position_state.resume_position(primary.machine.stream());
         if let Some(link) = &mut self.link {
             link.resume = position;
         }
@@ -301,7 +301,7 @@ impl ReplicaSide {
             self.reported_ms = now_ms;
             self.applier.report_errors();
             if self.link.is_some() {
-                self.look_for_watchers(io);
+                self.check_for_sentinels_or_cluster(io);
             }
         }
         if self.is_streaming() {
@@ -315,8 +315,8 @@ impl ReplicaSide {
             // This node is not receiving, so the silence must not count as a timeout.
             link.record_activity(now_ms);
         }
-        let applied = self.applier.applied();
-        link.saved_to = primary.machine.on_disk();
+        let applied = self.applier.applied_offset();
+        link.saved_to = primary.machine.durable_offset();
         Some(Event::Tick { applied })
     }
 
@@ -340,7 +340,7 @@ impl ReplicaSide {
             port: *port,
             from: env.config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(env.config.repl_timeout.into()),
-            max_unsent_bytes: UNSENT_BYTES,
+            max_unsent_bytes: MAX_UNSENT_BYTES,
             tls: env.config.replication_tls(),
         };
         self.connection = Some(Connection {
@@ -377,7 +377,7 @@ impl ReplicaSide {
         let (offset, database) = (self.stream.offset(), self.stream.database());
         self.stream = Stream::new(offset, database);
         self.configure_stream(config);
-        self.sync_abort(io, barriers);
+        self.abort_sync(io, barriers);
         self.update_resume_position(primary);
     }
 
@@ -426,12 +426,12 @@ impl ReplicaSide {
         self.stream.feed(&input);
     }
 
-    pub(crate) fn is_held(&self) -> bool {
+    pub(crate) fn is_stream_paused(&self) -> bool {
         self.holds > 0
     }
 
     /// Posts the units that the applier has prepared for the shards.
-    pub(super) fn post_ready(&mut self, io: &mut ShardIo) {
+    pub(super) fn post_ready_batches(&mut self, io: &mut ShardIo) {
         while let Some(ready) = self.applier.ready.pop_front() {
             match ready {
                 Ready::Batch(shard, batch) => io.post(shard, Message::Requests(batch)),
@@ -470,8 +470,8 @@ impl ReplicaSide {
             last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
             sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
             down_since_s: link.down_since_ms.map_or(-1, seconds_since),
-            read_offset: self.position_state.reported(self.stream.received_offset()),
-            applied_offset: self.position_state.reported(self.applier.applied()),
+            read_offset: self.position_state.offset_to_report(self.stream.received_offset()),
+            applied_offset: self.position_state.offset_to_report(self.applier.applied_offset()),
             client_id: connection.map_or(0, |connection| connection.client_id),
             peer: ends.and_then(|ends| ends.peer),
             local: ends.and_then(|ends| ends.local),

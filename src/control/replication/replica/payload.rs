@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_found_however_it_is_cut() {
+    fn an_eof_mark_is_found_when_split_at_any_byte() {
         let body = b"REDIS0010 with a piece 0123456789abcdef0123456789abcdef0123456 of the mark";
         let input = [&body[..], MARK, b"*1\r\n"].concat();
         for piece in 1..input.len() {
@@ -135,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_up_to_the_mark(
+        fn arbitrary_bytes_before_the_eof_mark_are_payload(
             body in proptest::collection::vec(prop_oneof![Just(b'0'), Just(b'1'), Just(b'7'), any::<u8>()], 0..300),
             pieces in proptest::collection::vec(1usize..60, 1..20),
         ) {

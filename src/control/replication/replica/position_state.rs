@@ -29,12 +29,12 @@ impl PositionState {
     }
 
     /// Returns the stream offset to report: `offset`, or 0 if the position is unknown.
-    pub(crate) fn reported(&self, offset: u64) -> u64 {
+    pub(crate) fn offset_to_report(&self, offset: u64) -> u64 {
         if self.is_known() { offset } else { 0 }
     }
 
     /// Records that the snapshot is installed. Returns its position and the database in which the stream continues.
-    pub(crate) fn replaced(&mut self) -> Option<(Position, u16)> {
+    pub(crate) fn finish_replacement(&mut self) -> Option<(Position, u16)> {
         let PositionState::Replacing { position, database } = self else { return None };
         // If the primary reported no position, start a fresh history, from which no partial resync is possible.
         let replaced = (position.take().unwrap_or_else(|| Position { id: random_hex(), offset: 0 }), *database);
@@ -49,7 +49,7 @@ impl PositionState {
     }
 
     /// Returns the position from which a link can resume. `stream` is the node's own stream.
-    pub(crate) fn resume(&self, stream: &Stream) -> Option<Position> {
+    pub(crate) fn resume_position(&self, stream: &Stream) -> Option<Position> {
         let history = stream.history();
         let has_position = self.is_known() && stream.backlog().is_some();
         has_position.then(|| Position { id: history.id().to_owned(), offset: history.offset() })

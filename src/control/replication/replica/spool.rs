@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 /// The number of file names to try.
-const TRIES: u64 = 5;
+const MAX_FILE_NAME_ATTEMPTS: u64 = 5;
 
 pub(super) struct Spool {
     file: File,
@@ -21,7 +21,7 @@ impl Spool {
     /// Creates a new file, never reusing an existing one.
     pub(super) fn create(directory: &Path, unix_s: u64) -> io::Result<Spool> {
         let mut last = io::Error::from(ErrorKind::AlreadyExists);
-        for later in 0..TRIES {
+        for later in 0..MAX_FILE_NAME_ATTEMPTS {
             let path = directory.join(format!("temp-{}.{}.rdb", unix_s + later, std::process::id()));
             match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
                 Ok(file) => return fs::remove_file(path).map(|()| Spool { file }),
@@ -61,9 +61,9 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("basalt-spool-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a directory");
         let taken = |later| directory.join(format!("temp-{}.{}.rdb", 7 + later, std::process::id()));
-        (0..TRIES).for_each(|later| fs::write(taken(later), "").expect("a disk"));
+        (0..MAX_FILE_NAME_ATTEMPTS).for_each(|later| fs::write(taken(later), "").expect("a disk"));
         assert_eq!(Spool::create(&directory, 7).err().map(|error| error.kind()), Some(ErrorKind::AlreadyExists));
-        (0..TRIES).for_each(|later| fs::remove_file(taken(later)).expect("a file"));
+        (0..MAX_FILE_NAME_ATTEMPTS).for_each(|later| fs::remove_file(taken(later)).expect("a file"));
         let mut spool = Spool::create(&directory, 7).expect("a free name");
         spool.write(b"hello ").and_then(|()| spool.write(b"world")).and_then(|()| spool.rewind()).expect("a disk");
         let mut buffer = [0; 8];

@@ -23,7 +23,7 @@ use crate::shard::limits::MAX_STRING_BYTES;
 /// The buffer space for one receive.
 pub(crate) const RECEIVE_BYTES: usize = 128 * 1024;
 /// The capacity to which the receive buffer is shrunk when it is empty.
-const KEEP_BYTES: usize = 1024 * 1024;
+const MAX_IDLE_BUFFER_BYTES: usize = 1024 * 1024;
 /// The maximum size of one command or MULTI block. It keeps buffer positions within 32 bits, with room for one more
 /// receive. As in Redis, `client-query-buffer-limit` does not apply to commands from the primary.
 const MAX_UNIT_BYTES: usize = 1 << 31;
@@ -81,14 +81,14 @@ pub(crate) enum Unit<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Block<'a> {
     buf: &'a [u8],
-    commands: &'a [Queued],
+    commands: &'a [QueuedCommand],
     spans: &'a [Span],
     bigs: &'a [Bytes],
 }
 
 /// A command of a block.
 #[derive(Clone, Copy)]
-struct Queued {
+struct QueuedCommand {
     first_span: u32,
     spans: u32,
     first_big: u32,
@@ -107,7 +107,7 @@ impl<'a> Block<'a> {
 
 /// The commands that the stream parser handles itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Word {
+enum ControlCommand {
     Ping,
     Select,
     Multi,
@@ -119,24 +119,24 @@ enum Word {
 }
 
 #[inline]
-fn word(name: &[u8]) -> Word {
+fn word(name: &[u8]) -> ControlCommand {
     // Dispatch on the length first, which rules out most commands.
-    let (name_of_length, meaning): (&[u8], Word) = match name.len() {
-        4 if name[0] | 0x20 == b'p' => (b"ping", Word::Ping),
-        4 => (b"exec", Word::Exec),
-        5 => (b"multi", Word::Multi),
-        6 => (b"select", Word::Select),
-        7 if name[0] | 0x20 == b'c' => (b"cluster", Word::Cluster),
-        7 => (b"discard", Word::Discard),
-        8 => (b"replconf", Word::Replconf),
-        _ => return Word::Other,
+    let (name_of_length, meaning): (&[u8], ControlCommand) = match name.len() {
+        4 if name[0] | 0x20 == b'p' => (b"ping", ControlCommand::Ping),
+        4 => (b"exec", ControlCommand::Exec),
+        5 => (b"multi", ControlCommand::Multi),
+        6 => (b"select", ControlCommand::Select),
+        7 if name[0] | 0x20 == b'c' => (b"cluster", ControlCommand::Cluster),
+        7 => (b"discard", ControlCommand::Discard),
+        8 => (b"replconf", ControlCommand::Replconf),
+        _ => return ControlCommand::Other,
     };
-    if name.eq_ignore_ascii_case(name_of_length) { meaning } else { Word::Other }
+    if name.eq_ignore_ascii_case(name_of_length) { meaning } else { ControlCommand::Other }
 }
 
 /// The kind of the unit that has been parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum UnitKind {
     Nothing,
     GetAck,
     Command,
@@ -147,7 +147,7 @@ enum Found {
 #[derive(Default)]
 struct Queue {
     open: bool,
-    commands: Vec<Queued>,
+    commands: Vec<QueuedCommand>,
     spans: Vec<Span>,
     bigs: Vec<Bytes>,
 }
@@ -173,7 +173,7 @@ impl Queue {
                 }
             }
         }
-        self.commands.push(Queued {
+        self.commands.push(QueuedCommand {
             first_span: first_span as u32,
             spans: args.len() as u32,
             first_big: first_big as u32,
@@ -190,7 +190,7 @@ struct Splice {
 }
 
 #[derive(Clone, Copy)]
-enum Lent {
+enum LentBufferKind {
     Buffer,
     LargeValue,
 }
@@ -210,7 +210,7 @@ pub(crate) struct Stream {
     large_at: Vec<usize>,
     parser: Parser,
     queue: Queue,
-    found: Option<Found>,
+    found: Option<UnitKind>,
     failed: Option<StreamError>,
     /// The replication offset after the last consumed command.
     offset: u64,
@@ -222,7 +222,7 @@ pub(crate) struct Stream {
     max_block_bytes: usize,
     databases: u16,
     /// The buffer that is lent out, and its length at that time.
-    lent: Option<(Lent, usize)>,
+    lent: Option<(LentBufferKind, usize)>,
     /// The input is a file, whose `#` annotation lines are not part of the stream.
     has_annotations: bool,
     /// The last two replication IDs named by annotations, with their start offsets.
@@ -329,13 +329,13 @@ impl Stream {
         if let Some(large) = self.parser.large()
             && !large.is_full()
         {
-            self.lent = Some((Lent::LargeValue, large.received()));
+            self.lent = Some((LentBufferKind::LargeValue, large.received()));
             let missing = large.missing();
             return (large.lend(), missing);
         }
         self.compact();
         self.buf.reserve(RECEIVE_BYTES);
-        self.lent = Some((Lent::Buffer, self.buf.len()));
+        self.lent = Some((LentBufferKind::Buffer, self.buf.len()));
         (std::mem::take(&mut self.buf), RECEIVE_BYTES)
     }
 
@@ -344,7 +344,7 @@ impl Stream {
         let Some((lent, held)) = self.lent.take() else { return };
         self.received += (buffer.len() - held) as u64;
         match (lent, self.parser.large()) {
-            (Lent::LargeValue, Some(large)) => large.put_back(buffer),
+            (LentBufferKind::LargeValue, Some(large)) => large.put_back(buffer),
             _ => self.buf = buffer,
         }
     }
@@ -365,7 +365,7 @@ impl Stream {
         debug_assert!(self.drained == self.start, "consumed bytes were not drained");
         if self.start == self.buf.len() {
             self.buf.clear();
-            self.buf.shrink_to(KEEP_BYTES);
+            self.buf.shrink_to(MAX_IDLE_BUFFER_BYTES);
         } else if self.start > 0 {
             self.buf.drain(..self.start);
         }
@@ -392,12 +392,12 @@ impl Stream {
             },
         };
         Ok(Some(match found {
-            Found::Nothing => Unit::Nothing,
-            Found::GetAck => Unit::GetAck,
-            Found::Command => {
+            UnitKind::Nothing => Unit::Nothing,
+            UnitKind::GetAck => Unit::GetAck,
+            UnitKind::Command => {
                 Unit::Command { args: self.parser.args(&self.buf[self.start..]), database: self.database }
             }
-            Found::Block => Unit::Block(Block {
+            UnitKind::Block => Unit::Block(Block {
                 buf: &self.buf[self.start..],
                 commands: &self.queue.commands,
                 spans: &self.queue.spans,
@@ -431,7 +431,7 @@ impl Stream {
     /// Passes the bytes of all units consumed since the last call to `f`, in order.
     pub(crate) fn drain(&mut self, f: impl FnMut(&[u8])) {
         if self.drained < self.start {
-            pieces(&self.buf, self.drained..self.start, &self.splices[..self.consumed_splices], f);
+            for_each_stream_piece(&self.buf, self.drained..self.start, &self.splices[..self.consumed_splices], f);
             self.drained = self.start;
         }
         self.splices.drain(..self.consumed_splices);
@@ -440,7 +440,7 @@ impl Stream {
 
     /// Finds the next unit. After an error, every call returns that error.
     #[inline]
-    fn find_or_fail(&mut self) -> Result<Option<Found>, StreamError> {
+    fn find_or_fail(&mut self) -> Result<Option<UnitKind>, StreamError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
@@ -448,7 +448,7 @@ impl Stream {
     }
 
     /// Parses until a unit is complete.
-    fn find(&mut self) -> Result<Option<Found>, StreamError> {
+    fn find(&mut self) -> Result<Option<UnitKind>, StreamError> {
         loop {
             while self.has_annotations && self.parser.is_idle() {
                 match self.buf.get(self.parsed).copied() {
@@ -472,7 +472,7 @@ impl Stream {
                     }
                 }
                 Some(_) if self.queue.open => {}
-                Some(_) => return Ok(Some(Found::Nothing)),
+                Some(_) => return Ok(Some(UnitKind::Nothing)),
             }
         }
     }
@@ -568,46 +568,50 @@ impl Stream {
 
     /// Classifies the parsed command at position `command` as a unit or as part of a block.
     #[inline]
-    fn take_command(&mut self, command: usize) -> Result<Option<Found>, StreamError> {
+    fn take_command(&mut self, command: usize) -> Result<Option<UnitKind>, StreamError> {
         let args = self.parser.args(&self.buf[command..]);
         let word = word(args.get(0));
-        if word == Word::Select && args.len() == 2 {
+        if word == ControlCommand::Select && args.len() == 2 {
             self.parsed_database = crate::types::numbers::parse_u64(args.get(1))
                 .filter(|database| *database < u64::from(self.databases))
                 .ok_or(StreamError::NoSuchDatabase)? as u16;
         }
         let in_block = self.queue.open;
         Ok(match word {
-            Word::Multi if !in_block => {
+            ControlCommand::Multi if !in_block => {
                 self.queue.begin();
                 None
             }
-            Word::Exec | Word::Discard if in_block => {
+            ControlCommand::Exec | ControlCommand::Discard if in_block => {
                 self.queue.open = false;
-                Some(if word == Word::Exec { Found::Block } else { Found::Nothing })
+                Some(if word == ControlCommand::Exec { UnitKind::Block } else { UnitKind::Nothing })
             }
-            Word::Ping | Word::Cluster if crate::cluster::migration::is_note(&args) => {
+            ControlCommand::Ping | ControlCommand::Cluster if crate::cluster::migration::is_note(&args) => {
                 self.migration_notes.push(args.to_owned());
-                (!in_block).then_some(Found::Nothing)
+                (!in_block).then_some(UnitKind::Nothing)
             }
-            Word::Select | Word::Ping if in_block => None,
+            ControlCommand::Select | ControlCommand::Ping if in_block => None,
             _ if in_block => {
                 let in_place = self.buf[command] == b'*';
                 self.queue.push(&args, command - self.start, in_place, self.parsed_database);
                 None
             }
-            Word::Select | Word::Ping => Some(Found::Nothing),
-            Word::Replconf => {
+            ControlCommand::Select | ControlCommand::Ping => Some(UnitKind::Nothing),
+            ControlCommand::Replconf => {
                 let asks = args.len() > 1 && args.is(1, "getack");
-                Some(if asks { Found::GetAck } else { Found::Nothing })
+                Some(if asks { UnitKind::GetAck } else { UnitKind::Nothing })
             }
-            Word::Multi | Word::Exec | Word::Discard | Word::Cluster | Word::Other => Some(Found::Command),
+            ControlCommand::Multi
+            | ControlCommand::Exec
+            | ControlCommand::Discard
+            | ControlCommand::Cluster
+            | ControlCommand::Other => Some(UnitKind::Command),
         })
     }
 }
 
 /// Calls `f` with the bytes of `range`, with large values spliced back in.
-fn pieces(buf: &[u8], range: std::ops::Range<usize>, splices: &[Splice], mut f: impl FnMut(&[u8])) {
+fn for_each_stream_piece(buf: &[u8], range: std::ops::Range<usize>, splices: &[Splice], mut f: impl FnMut(&[u8])) {
     let mut from = range.start;
     for splice in splices {
         f(&buf[from..splice.at]);
@@ -709,7 +713,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_the_same_however_the_bytes_are_cut() {
+    fn parsing_does_not_depend_on_how_the_input_is_split() {
         let (bytes, expected) = sample();
         for piece in [1, 2, 3, 7, 61, 1000, 17_000, 39_999, 50_000, bytes.len()] {
             let (mut stream, mut raw, mut units) = (Stream::new(100, 0), Vec::new(), Vec::new());
@@ -743,7 +747,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_an_unfinished_unit_counts() {
+    fn an_incomplete_unit_does_not_advance_the_offset() {
         let (bytes, expected) = sample();
         let mut ends: Vec<u64> = expected.iter().map(|(_, end)| end - 100).collect();
         ends.insert(0, 0);

@@ -174,7 +174,7 @@ impl ReplicaSide {
         sync.stage = Stage::Deciding { waiting: shards, keys: 0, expired: 0 };
         let id = sync.id;
         // Ask for Sentinels first, so that the answer arrives before the first shard's key count.
-        self.look_for_watchers(io);
+        self.check_for_sentinels_or_cluster(io);
         for shard in 0..shards {
             io.post(shard, Message::order(Order::CountKeys { id }));
         }
@@ -239,10 +239,10 @@ impl ReplicaSide {
     /// Handles received snapshot bytes.
     pub(super) fn on_payload(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
         self.guard_bytes(bytes)?;
-        self.sync_store(io, bytes)
+        self.store_snapshot_bytes(io, bytes)
     }
 
-    fn sync_store(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
+    fn store_snapshot_bytes(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
         let Some(sync) = &mut self.sync else { return Ok(()) };
         match (sync.stage, &mut sync.spool) {
             (Stage::Receiving, Some(spool)) => spool.write(bytes).map_err(|error| {
@@ -251,7 +251,7 @@ impl ReplicaSide {
                 );
                 Event::Failed
             }),
-            (Stage::Loading, None) => self.sync_feed(io, bytes),
+            (Stage::Loading, None) => self.feed_snapshot_loader(io, bytes),
             _ => {
                 sync.early.extend_from_slice(bytes);
                 Ok(())
@@ -269,7 +269,7 @@ impl ReplicaSide {
     }
 
     /// Loads from the file until the shards apply backpressure.
-    fn sync_read(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
+    fn load_from_spool_file(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
         let mut buffer = std::mem::take(&mut self.scratch);
         buffer.resize(RECEIVE_BYTES, 0);
         let mut step = Ok(());
@@ -281,8 +281,8 @@ impl ReplicaSide {
             && let Some(spool) = &mut sync.spool
         {
             step = match spool.read(&mut buffer) {
-                Ok(0) => self.sync_finish(io, barriers),
-                Ok(read) => self.sync_feed(io, &buffer[..read]),
+                Ok(0) => self.finish_snapshot_input(io, barriers),
+                Ok(read) => self.feed_snapshot_loader(io, &buffer[..read]),
                 Err(error) => {
                     warn!("The temporary snapshot file cannot be read: {error}");
                     Err(Event::Failed)
@@ -293,7 +293,7 @@ impl ReplicaSide {
         step
     }
 
-    fn sync_feed(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
+    fn feed_snapshot_loader(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
         let Some(sync) = &mut self.sync else { return Ok(()) };
         sync.loader.feed(bytes).map_err(|error| sync.failure(&error.to_string()))?;
         sync.post_parcels(io);
@@ -313,25 +313,25 @@ impl ReplicaSide {
         sync.loader.on_parcel_loaded(bytes);
         result.map_err(|error| sync.failure(&error))?;
         if sync.spool.is_some() && sync.summary.is_none() {
-            self.sync_read(io, barriers)
+            self.load_from_spool_file(io, barriers)
         } else {
-            self.sync_install(io, barriers);
+            self.install_snapshot_if_loaded(io, barriers);
             self.receive(io);
             Ok(())
         }
     }
 
     /// Ends the loader's input, which verifies that the snapshot is complete.
-    fn sync_finish(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
+    fn finish_snapshot_input(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
         let Some(sync) = &mut self.sync else { return Ok(()) };
         sync.summary = Some(sync.loader.finish().map_err(|error| sync.failure(&error.to_string()))?);
         sync.post_parcels(io);
-        self.sync_install(io, barriers);
+        self.install_snapshot_if_loaded(io, barriers);
         Ok(())
     }
 
     /// Installs the snapshot if the shards have loaded all of it.
-    fn sync_install(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+    fn install_snapshot_if_loaded(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
         let Some(sync) = &mut self.sync else { return };
         if sync.stage != Stage::Loading || sync.summary.is_none() || !sync.loader.is_drained() {
             return;
@@ -349,13 +349,13 @@ impl ReplicaSide {
         barriers.request(
             io,
             BarrierWork::FinishLoading { id },
-            Box::new(move |executor, io, _| executor.sync_installed(io)),
+            Box::new(move |executor, io, _| executor.on_sync_installed(io)),
         );
     }
 
     /// Aborts the sync in progress, if any. The shards drop the partly loaded data before they start any later
     /// snapshot.
-    pub(super) fn sync_abort(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
+    pub(super) fn abort_sync(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
         let Some(sync) = self.sync.take() else { return };
         self.guard.cancel();
         if sync.is_on_shards() {
@@ -382,14 +382,14 @@ impl ControlExecutor {
     }
 
     /// Starts receiving to a file or loading, once all keys are counted and no command is in flight.
-    pub(in crate::control) fn sync_decide(&mut self, io: &mut ShardIo) {
+    pub(in crate::control) fn choose_sync_destination(&mut self, io: &mut ShardIo) {
         match self.replica.choose_destination(&self.env.config, &self.primary) {
             Ok(Destination::Undecided) => {}
-            Ok(Destination::Shards) => self.sync_load(io),
+            Ok(Destination::Shards) => self.start_snapshot_load(io),
             Ok(Destination::File { early }) => {
-                let step = self.replica.sync_store(io, &early);
+                let step = self.replica.store_snapshot_bytes(io, &early);
                 self.end_sync_if_failed(io, step);
-                self.sync_received(io);
+                self.advance_sync_if_received(io);
                 // Receiving was paused until the destination was known.
                 self.replica.receive(io);
             }
@@ -398,21 +398,21 @@ impl ControlExecutor {
     }
 
     /// Advances to the next stage if all bytes have reached the file or the shards.
-    pub(super) fn sync_received(&mut self, io: &mut ShardIo) {
+    pub(super) fn advance_sync_if_received(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
         if !sync.ended {
             return;
         }
         match (sync.stage, &mut sync.spool) {
             (Stage::Receiving, Some(spool)) => match spool.rewind() {
-                Ok(()) => self.sync_load(io),
+                Ok(()) => self.start_snapshot_load(io),
                 Err(error) => {
                     warn!("The temporary snapshot file cannot be read: {error}");
                     self.drive_link(io, Event::Failed);
                 }
             },
             (Stage::Loading, None) => {
-                let step = self.replica.sync_finish(io, &mut self.barriers);
+                let step = self.replica.finish_snapshot_input(io, &mut self.barriers);
                 self.end_sync_if_failed(io, step);
             }
             _ => {}
@@ -420,7 +420,7 @@ impl ControlExecutor {
     }
 
     /// Starts the load on all shards.
-    pub(in crate::control) fn sync_load(&mut self, io: &mut ShardIo) {
+    pub(in crate::control) fn start_snapshot_load(&mut self, io: &mut ShardIo) {
         let own_id = self.primary.machine.stream().history().id().to_owned();
         let Some(sync) = &mut self.replica.sync else { return };
         if self.shutdown.is_pending() {
@@ -447,7 +447,7 @@ impl ControlExecutor {
 
     /// Records that the data no longer belongs to any history.
     pub(super) fn forget_position(&mut self, io: &mut ShardIo, state: PositionState) {
-        self.data_replaced(io);
+        self.on_data_replaced(io);
         self.replica.position_state = state;
         self.replica.update_resume_position(&self.primary);
         self.drive_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset: 0 });
@@ -460,20 +460,22 @@ impl ControlExecutor {
         sync.stage = Stage::Loading;
         let early = std::mem::take(&mut sync.early);
         if sync.spool.is_some() {
-            let step = self.replica.sync_read(io, &mut self.barriers);
+            let step = self.replica.load_from_spool_file(io, &mut self.barriers);
             self.end_sync_if_failed(io, step);
         } else {
-            let step = self.replica.sync_feed(io, &early);
+            let step = self.replica.feed_snapshot_loader(io, &early);
             self.end_sync_if_failed(io, step);
-            self.sync_received(io);
+            self.advance_sync_if_received(io);
             self.replica.receive(io);
         }
     }
 
     /// Resumes replication once the loaded data has replaced the old.
-    fn sync_installed(&mut self, io: &mut ShardIo) {
-        let Some((Position { id, offset }, database)) = self.replica.position_state.replaced() else { return };
-        self.data_replaced(io);
+    fn on_sync_installed(&mut self, io: &mut ShardIo) {
+        let Some((Position { id, offset }, database)) = self.replica.position_state.finish_replacement() else {
+            return;
+        };
+        self.on_data_replaced(io);
         self.files.on_data_synchronised(&self.env.config);
         self.migrations.forget_inherited(&mut self.replica);
         self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });

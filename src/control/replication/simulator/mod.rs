@@ -38,7 +38,7 @@ use crate::config::OutputLimit;
 use crate::control::replication::primary::{Event as PrimaryEvent, Settings};
 use crate::control::replication::replica::link::Event as LinkEvent;
 use crate::keyspace::Rng;
-use crate::shard::simulator::{number_from, seeds};
+use crate::shard::simulator::{number_from_env, seeds};
 use oracle::Truth;
 
 const TICK_MS: u64 = 100;
@@ -220,14 +220,14 @@ impl Simulation {
             Faults::InHandOver { after, fault, victim } => {
                 self.prepare_operation();
                 self.nodes[0].hand_over(1, &mut self.world);
-                self.strike(after, fault, victim);
+                self.inject_fault_after_steps(after, fault, victim);
             }
             Faults::InLoad { after, fault, victim } => {
                 self.prepare_operation();
                 self.nodes[1].drive_link(LinkEvent::Refused("the history demands it"), &mut self.world);
                 self.nodes[1].retry_link(&self.world);
                 self.step_until("the snapshot does not begin", |it| it.nodes[1].is_loading());
-                self.strike(after, fault, victim);
+                self.inject_fault_after_steps(after, fault, victim);
             }
             Faults::Random | Faults::None | Faults::One { .. } => {
                 let steps = self.setting.steps;
@@ -256,9 +256,9 @@ impl Simulation {
         self.write(self.setting.value_bytes);
     }
 
-    fn strike(&mut self, after: u64, fault: Fault, victim: usize) {
+    fn inject_fault_after_steps(&mut self, after: u64, fault: Fault, victim: usize) {
         (0..after).for_each(|_| self.step());
-        self.inflict(fault, victim);
+        self.inject_fault(fault, victim);
         (0..STEPS_AFTER_FAULT).for_each(|_| self.step());
     }
 
@@ -292,7 +292,7 @@ impl Simulation {
         self.world.now_ms += TICK_MS;
         for node in self.nodes.iter_mut().filter(|node| node.is_up) {
             node.drive_primary(PrimaryEvent::Tick, &mut self.world);
-            let applied = node.applier.applied();
+            let applied = node.applier.applied_offset();
             node.drive_link(LinkEvent::Tick { applied }, &mut self.world);
             if node.upstream.as_ref().is_some_and(|upstream| upstream.is_up()) {
                 node.note_in_sync(&self.world);
@@ -306,7 +306,7 @@ impl Simulation {
             // In the recovery phase, an operator forces the replica to sync. Before that phase, Sentinels eventually
             // fail over.
             if self.heals {
-                self.nodes[id].obey(&self.world);
+                self.nodes[id].allow_empty_primary(&self.world);
             } else if self.world.rng.below(5) == 0 {
                 self.fail_over(id);
             }
@@ -363,10 +363,10 @@ impl Simulation {
             }
             let upstream = &self.nodes[wire.replica].upstream;
             let is_full = upstream.as_ref().is_some_and(|upstream| upstream.is_full());
-            if wire.replica_is_open && wire.to_replica.has_something() && !is_full {
+            if wire.replica_is_open && wire.to_replica.has_data_or_eof() && !is_full {
                 events.push(Event::ToReplica { wire: wire_id });
             }
-            if wire.primary_is_open && wire.to_primary.has_something() {
+            if wire.primary_is_open && wire.to_primary.has_data_or_eof() {
                 events.push(Event::ToPrimary { wire: wire_id });
             }
         }
@@ -393,7 +393,7 @@ impl Simulation {
                 node
             }
             Event::WorkAlone { node } => {
-                self.nodes[node].work_alone();
+                self.nodes[node].run_virtual_client();
                 node
             }
             Event::Replace { node } => {
@@ -405,12 +405,12 @@ impl Simulation {
                 node
             }
             Event::Wake { node } => {
-                self.nodes[node].applied_more(world);
+                self.nodes[node].on_applied(world);
                 node
             }
             Event::Connect { wire } => {
                 let node = world.wires.all[&wire].replica;
-                self.nodes[node].connected(wire, world);
+                self.nodes[node].on_connect_finished(wire, world);
                 node
             }
             Event::Transmit { wire } => self.transmit(wire),
@@ -474,19 +474,19 @@ impl Simulation {
             _ if self.heals => {}
             Faults::Random if self.setting.fault_every > 0 && self.world.rng.below(self.setting.fault_every) == 0 => {
                 let fault = FAULTS[self.world.rng.below(FAULTS.len())];
-                self.inflict_anywhere(fault);
+                self.inject_fault_on_random_node(fault);
             }
-            Faults::One { step, fault } if step == self.steps => self.inflict_anywhere(fault),
+            Faults::One { step, fault } if step == self.steps => self.inject_fault_on_random_node(fault),
             Faults::Random | Faults::One { .. } | Faults::None | Faults::InHandOver { .. } | Faults::InLoad { .. } => {}
         }
     }
 
-    fn inflict_anywhere(&mut self, fault: Fault) {
+    fn inject_fault_on_random_node(&mut self, fault: Fault) {
         let node = self.world.rng.below(self.nodes.len());
-        self.inflict(fault, node);
+        self.inject_fault(fault, node);
     }
 
-    fn inflict(&mut self, fault: Fault, node: usize) {
+    fn inject_fault(&mut self, fault: Fault, node: usize) {
         match fault {
             Fault::Cut | Fault::Stall => {
                 let ids: Vec<u64> = self.world.wires.all.keys().copied().collect();
@@ -519,7 +519,7 @@ impl Simulation {
     /// Kills a node and restarts it with its configuration, and optionally its files.
     fn die(&mut self, id: usize, keeps_files: bool) {
         let dump = self.nodes[id].dump.take().filter(|_| keeps_files);
-        self.world.wires.died(id);
+        self.world.wires.on_node_died(id);
         let (role, shards) = (self.nodes[id].role, self.nodes[id].shards());
         let target = self.nodes[id].target();
         self.nodes[id] = Node::new(id, shards, &self.world);
@@ -543,7 +543,7 @@ impl Simulation {
         for other in 0..self.nodes.len() {
             // Some nodes are not reconfigured, or not yet.
             if other != id && (self.heals || self.world.rng.below(4) > 0) {
-                self.point(other, id);
+                self.run_replicaof(other, id);
             }
         }
     }
@@ -558,7 +558,7 @@ impl Simulation {
             }
         }
         if self.nodes[id].role == Role::Replica {
-            self.point(id, to);
+            self.run_replicaof(id, to);
         }
     }
 
@@ -571,7 +571,7 @@ impl Simulation {
     }
 
     /// Runs REPLICAOF on node `id`, so that it follows node `to`.
-    fn point(&mut self, id: usize, to: usize) {
+    fn run_replicaof(&mut self, id: usize, to: usize) {
         let node = &mut self.nodes[id];
         if node.is_handing_over() {
             return;
@@ -587,7 +587,7 @@ impl Simulation {
                 node.follow(to, &mut self.world);
             }
         }
-        node.obey(&self.world);
+        node.allow_empty_primary(&self.world);
     }
 
     // Healing
@@ -613,7 +613,7 @@ impl Simulation {
         });
         for id in 0..self.nodes.len() {
             if id != primary && (self.target(id).is_none() || self.root(id) != Some(primary)) {
-                self.point(id, primary);
+                self.run_replicaof(id, primary);
             }
         }
     }
@@ -678,14 +678,14 @@ fn simulate(seed: u64, faults: Faults) -> Summary {
 }
 
 #[test]
-fn random_histories() {
+fn random_histories_keep_the_replication_invariants() {
     let mut counts = [0; 4];
-    for seed in seeds(number_from("BASALT_SIM_HISTORIES").unwrap_or(300)) {
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(300)) {
         let summary = simulate(seed, Faults::Random);
         let more = [summary.partial, summary.full, summary.hand_overs, summary.refusals];
         counts.iter_mut().zip(more).for_each(|(count, more)| *count += more);
     }
-    if number_from("BASALT_TEST_SEED").is_none() {
+    if number_from_env("BASALT_TEST_SEED").is_none() {
         assert!(!counts.contains(&0), "both synchronisations, hand-overs and refusals are tried: {counts:?}");
     }
 }
@@ -693,7 +693,7 @@ fn random_histories() {
 /// Injects a fault at each step of a history in turn.
 #[test]
 fn a_fault_may_strike_at_every_step() {
-    let histories = number_from("BASALT_SIM_HISTORIES").unwrap_or(300);
+    let histories = number_from_env("BASALT_SIM_HISTORIES").unwrap_or(300);
     let mut run = 0;
     for seed in seeds(u64::MAX) {
         let steps = simulate(seed, Faults::None).steps;
@@ -711,7 +711,7 @@ fn a_fault_may_strike_at_every_step() {
 /// Runs the operation once for each fault at each of its first `steps` steps, on the primary and on the replica.
 fn interrupt_at_every_step(steps: u64, faults: impl Fn(u64, Fault, usize) -> Faults) -> Vec<Summary> {
     let mut summaries = Vec::new();
-    for seed in seeds(number_from("BASALT_SIM_HISTORIES").map_or(1, |histories| histories.div_ceil(1000))) {
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").map_or(1, |histories| histories.div_ceil(1000))) {
         for after in 0..steps {
             let on_replica = [Fault::Cut, Fault::Die, Fault::Restart, Fault::Damage, Fault::FailOver, Fault::Repoint];
             let cases = on_replica.map(|fault| (fault, 1)).into_iter().chain([(Fault::Die, 0)]);

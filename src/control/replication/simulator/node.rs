@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Summary;
 use super::hand_over::HOST;
-use super::oracle::{Effect, Key, Recorder, State, Truth, UNKNOWN, Writes, commands};
+use super::oracle::{Effect, Key, Recorder, State, Truth, UNKNOWN_COMMAND, Writes, commands};
 use super::restarts::Dump;
 use super::upstream::Upstream;
 use super::wire::{Phase, Wires};
@@ -24,7 +24,7 @@ use crate::control::replication::replica::stream::Stream;
 use crate::journal::log::{Log, LogBatch, Sequencer};
 use crate::journal::stream::CutAt;
 use crate::keyspace::{Rng, StrRef};
-use crate::rdb::frame::{Contents, FrameEncoder};
+use crate::rdb::frame::{BatchMetadata, FrameEncoder};
 use crate::rdb::{Access, Compression, write_record};
 use crate::session::batch::{Batch, Response};
 use crate::shard::loading::Parcel;
@@ -253,7 +253,7 @@ impl Node {
         let shard = self.shard_of(&keys[0]);
         if world.has_unknown && rng.below(20) == 0 {
             let set: (u16, &[&[u8]]) = (dbs[0], &[b"SET", &keys[0], &values[0]]);
-            let unknown: (u16, &[&[u8]]) = (dbs[0], &[UNKNOWN, &keys[0]]);
+            let unknown: (u16, &[&[u8]]) = (dbs[0], &[UNKNOWN_COMMAND, &keys[0]]);
             return if rng.below(2) == 0 { self.log(shard, &[unknown]) } else { self.log(shard, &[set, unknown]) };
         }
         match rng.below(20) {
@@ -297,7 +297,7 @@ impl Node {
     /// Ends a shard's tick.
     pub(super) fn close_log(&mut self, shard: usize) {
         if let Some(batch) = self.logs[shard].close(&self.sequencer) {
-            self.writes.closed(&batch);
+            self.writes.record_batch(&batch);
             self.mail[shard].push_back(Mail::Log(batch));
         }
     }
@@ -315,7 +315,7 @@ impl Node {
         if on && !was_on {
             self.writes.restart(number, self.all());
             if let Some(recorder) = &mut self.recorder {
-                recorder.restarted(number, &self.writes, truth);
+                recorder.on_log_restarted(number, &self.writes, truth);
             }
         } else if on {
             assert_eq!(*self.writes.state(), self.all(), "the batches account for all the data");
@@ -360,7 +360,7 @@ impl Node {
             && let Some((snapshot, format)) = self.wants_cut.take()
         {
             self.freeze(snapshot, format);
-            let at = CutAt::Offset { offset: self.applier.applied(), db: self.stream.database().into() };
+            let at = CutAt::Offset { offset: self.applier.applied_offset(), db: self.stream.database().into() };
             self.cut(snapshot, at, world);
         }
     }
@@ -404,7 +404,7 @@ impl Node {
         let data = match source.format {
             SnapshotFormat::Frames if records > 0 => {
                 let of = SlotMap::even(self.data.len()).range_of(shard);
-                FrameEncoder::new().encode(&Contents { db, slots: of.start..=of.end - 1, records }, &run)
+                FrameEncoder::new().encode(&BatchMetadata { db, slots: of.start..=of.end - 1, records }, &run)
             }
             SnapshotFormat::Frames | SnapshotFormat::Rdb => run,
         };
@@ -435,13 +435,13 @@ impl Node {
             }
             Mail::Replies(batch) => {
                 self.applier.on_answers(batch);
-                self.applied_more(world);
+                self.on_applied(world);
             }
             Mail::AppliedAlone => {
-                self.applier.applied_alone();
-                self.applied_more(world);
+                self.applier.on_virtual_client_done();
+                self.on_applied(world);
             }
-            Mail::Replaced { attempt } => self.replaced(attempt, world),
+            Mail::Replaced { attempt } => self.on_data_replaced(attempt, world),
             Mail::ParcelLoaded { attempt, bytes } => self.on_parcel_loaded(attempt, bytes, world),
         }
     }
@@ -514,7 +514,7 @@ impl Node {
             Action::ResumeWrites => (self.is_paused, self.asks_for_takeover) = (false, false),
             Action::FollowTarget { port, .. } => self.follow_successor(port, world),
             Action::RevertToPrimary => self.revert_to_primary(world),
-            Action::Demoted => self.demoted(world),
+            Action::Demoted => self.on_demoted(world),
             Action::SpoolOpen { spool } => drop(self.spools.insert(spool, Vec::new())),
             Action::SpoolWrite { spool, bytes } => {
                 if let Some(file) = self.spools.get_mut(&spool) {
@@ -542,7 +542,7 @@ impl Node {
         self.mail[0].push_back(Mail::Demoted { number });
     }
 
-    fn demoted(&mut self, world: &mut World) {
+    fn on_demoted(&mut self, world: &mut World) {
         let Role::Demoting { to } = self.role else { panic!("the action was not requested") };
         self.role = Role::Replica;
         self.recorder = None;
@@ -579,7 +579,7 @@ impl Node {
         self.try_cut(world);
         self.role = Role::Primary;
         self.standing = PositionState::Known;
-        self.obey(world);
+        self.allow_empty_primary(world);
         self.check_hand_over(world);
         self.turn_logs(true, &mut world.truth);
         self.drive_primary(Event::Promoted, world);
@@ -617,7 +617,7 @@ impl Node {
     fn execute(&mut self, shard: usize, mut batch: Box<Batch>) {
         let data = &mut self.data[shard];
         batch.execute(0..batch.requests.len(), |request, args, out| {
-            assert_ne!(args.get(0), UNKNOWN, "a replica ran an unknown command");
+            assert_ne!(args.get(0), UNKNOWN_COMMAND, "a replica ran an unknown command");
             let db = request.origin.database;
             Effect::all(db, args).into_iter().for_each(|effect| effect.apply(data));
             out.buf.extend_from_slice(b"+OK\r\n");
@@ -636,7 +636,7 @@ impl Node {
     }
 
     /// Runs the virtual client's pending units.
-    pub(super) fn work_alone(&mut self) {
+    pub(super) fn run_virtual_client(&mut self) {
         let Some(bytes) = self.alone.take() else { return };
         let mut db = 0;
         let mut at = 0;
@@ -660,7 +660,7 @@ impl Node {
         if matches!(self.role, Role::Demoting { .. }) {
             return;
         }
-        let (applied, taken) = (self.applier.applied(), self.stream.offset());
+        let (applied, taken) = (self.applier.applied_offset(), self.stream.offset());
         if self.applier.is_idle() {
             assert_eq!(applied, taken, "nothing is in flight");
             let expected = truth.at(id, applied).unwrap_or_else(|| panic!("no data is recorded for {id} at {applied}"));
@@ -682,10 +682,11 @@ impl Node {
             return;
         }
         let stream = self.machine.stream();
-        let (id, offset) = (stream.history().id(), self.standing.reported(self.applier.applied()).max(stream.offset()));
+        let (id, offset) =
+            (stream.history().id(), self.standing.offset_to_report(self.applier.applied_offset()).max(stream.offset()));
         match &self.history {
             // The caller compares the data with that position.
-            Some(held) => assert_eq!((id, offset), (held.as_str(), self.applier.applied()), "node {}", self.id),
+            Some(held) => assert_eq!((id, offset), (held.as_str(), self.applier.applied_offset()), "node {}", self.id),
             // A former primary without a backlog has made writes that its offset does not count.
             None if stream.backlog().is_none() => {}
             None => assert!(offset == 0 && truth.author(id).is_none(), "node {} reports {offset} of {id}", self.id),

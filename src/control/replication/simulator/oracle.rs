@@ -14,7 +14,7 @@ use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs};
 
 /// A command that clients may use and replicas do not know. It deletes its keys.
-pub(crate) const UNKNOWN: &[u8] = b"NEWCOMMAND";
+pub(crate) const UNKNOWN_COMMAND: &[u8] = b"NEWCOMMAND";
 
 /// A database number and a key.
 pub(crate) type Key = (u16, Vec<u8>);
@@ -34,7 +34,7 @@ impl Effect {
         match args.get(0) {
             b"SET" => vec![set(1)],
             b"MSET" => (1..args.len()).step_by(2).map(set).collect(),
-            b"DEL" | UNKNOWN => (1..args.len()).map(|i| Effect::Delete(key(i))).collect(),
+            b"DEL" | UNKNOWN_COMMAND => (1..args.len()).map(|i| Effect::Delete(key(i))).collect(),
             b"FLUSHDB" => vec![Effect::Flush(db)],
             other => panic!("the simulation never writes {:?}", other.escape_ascii().to_string()),
         }
@@ -51,18 +51,18 @@ impl Effect {
 
 /// A command as it was written.
 #[derive(Clone)]
-pub(crate) struct Written {
+pub(crate) struct WrittenCommand {
     pub db: u16,
     pub words: OwnedArgs,
 }
 
-impl PartialEq for Written {
-    fn eq(&self, other: &Written) -> bool {
+impl PartialEq for WrittenCommand {
+    fn eq(&self, other: &WrittenCommand) -> bool {
         self.db == other.db && self.words.args().iter_from(0).eq(other.words.args().iter_from(0))
     }
 }
 
-impl std::fmt::Debug for Written {
+impl std::fmt::Debug for WrittenCommand {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let words = self.words.args();
         let shown = words.iter_from(0).map(|word| word[..word.len().min(12)].escape_ascii().to_string());
@@ -90,7 +90,7 @@ pub(crate) fn commands(bytes: &[u8]) -> Vec<(usize, OwnedArgs)> {
 /// The writes of a node's shards, by batch number.
 #[derive(Default)]
 pub(crate) struct Writes {
-    batches: BTreeMap<u64, Vec<Written>>,
+    batches: BTreeMap<u64, Vec<WrittenCommand>>,
     /// For each batch number `n`, the data set after applying all batches below `n`.
     states: BTreeMap<u64, Rc<State>>,
     /// The batch numbers that were preceded by unlogged writes.
@@ -100,12 +100,12 @@ pub(crate) struct Writes {
 
 impl Writes {
     /// Records a batch that has just been numbered.
-    pub(crate) fn closed(&mut self, batch: &LogBatch) {
+    pub(crate) fn record_batch(&mut self, batch: &LogBatch) {
         let mut written = Vec::new();
         for (db, bytes) in batch.iter() {
-            written.extend(commands(bytes).into_iter().map(|(_, words)| Written { db, words }));
+            written.extend(commands(bytes).into_iter().map(|(_, words)| WrittenCommand { db, words }));
         }
-        for Written { db, words } in &written {
+        for WrittenCommand { db, words } in &written {
             if !matches!(words.args().get(0), b"MULTI" | b"EXEC") {
                 Effect::all(*db, &words.args()).into_iter().for_each(|effect| effect.apply(&mut self.state));
             }
@@ -209,7 +209,7 @@ pub(crate) struct Recorder {
     /// The number of the next batch that is expected in the stream.
     number: u64,
     number_since: u64,
-    expected: VecDeque<Written>,
+    expected: VecDeque<WrittenCommand>,
     selected: Option<u16>,
     in_block: bool,
     state: State,
@@ -244,7 +244,7 @@ impl Recorder {
     }
 
     /// Corrects the recorded states when the batches from `number` on start from different data.
-    pub(crate) fn restarted(&mut self, number: u64, writes: &Writes, truth: &mut Truth) {
+    pub(crate) fn on_log_restarted(&mut self, number: u64, writes: &Writes, truth: &mut Truth) {
         if self.number == number {
             let state = &writes.states[&number];
             self.state = (**state).clone();
@@ -294,7 +294,7 @@ impl Recorder {
             let batch = writes.batches.get(&self.number);
             self.expected.extend(batch.into_iter().flatten().cloned());
         }
-        let written = Written { db, words: args.to_owned() };
+        let written = WrittenCommand { db, words: args.to_owned() };
         assert_eq!(Some(&written), self.expected.front(), "batch {} of {}", self.number, self.id);
         self.expected.pop_front();
         match args.get(0) {

@@ -35,7 +35,7 @@ impl Node {
         self.stream = Stream::new(offset, database);
         self.applier.begin_at(offset);
         self.drive_primary(PrimaryEvent::NewHistory { id, offset }, world);
-        self.guard.restored(0, world.now_ms);
+        self.guard.on_restored_from_files(0, world.now_ms);
         self.follow(to, world);
     }
 }

@@ -5,7 +5,7 @@ use super::oracle::{State, commands};
 use super::wire::Phase;
 use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::control::replication::replica::apply::{FollowError, Ready};
-use crate::control::replication::replica::guard::{Offer, Verdict};
+use crate::control::replication::replica::guard::{OfferedSnapshot, Verdict};
 use crate::control::replication::replica::link::{Action, Event, Link, Position, Settings};
 use crate::control::replication::replica::load::Loader;
 use crate::control::replication::replica::position_state::PositionState;
@@ -108,15 +108,15 @@ impl Node {
         let mut link = Link::new("node".into(), target as u16, settings, self.resume(), world.now_ms);
         link.failover = self.asks_for_takeover;
         link.is_synced = self.machine.is_successor_synced();
-        self.guard.follow(world.now_ms);
+        self.guard.on_link_created(world.now_ms);
         let attempts = self.upstream.as_ref().map_or(0, |upstream| upstream.attempts);
         self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
     }
 
     /// Records that a command has explicitly selected the primary, so that even an empty primary is copied.
-    pub(super) fn obey(&mut self, world: &World) {
+    pub(super) fn allow_empty_primary(&mut self, world: &World) {
         self.is_ordered = true;
-        if self.guard.order() {
+        if self.guard.allow_empty_primary() {
             self.retry_link(world);
         }
     }
@@ -133,7 +133,7 @@ impl Node {
 
     pub(super) fn note_in_sync(&mut self, world: &World) {
         self.is_ordered = false;
-        self.guard.in_sync(world.now_ms);
+        self.guard.mark_in_sync(world.now_ms);
     }
 
     /// Fails the current load, as if the snapshot were damaged.
@@ -148,7 +148,7 @@ impl Node {
     fn change_role_after_load(&mut self, world: &mut World) {
         if let Some(target) = self.next_target.take() {
             self.follow(target, world);
-            self.obey(world);
+            self.allow_empty_primary(world);
         }
         self.try_promote(world);
     }
@@ -164,7 +164,7 @@ impl Node {
     }
 
     pub(super) fn resume(&self) -> Option<Position> {
-        self.standing.resume(self.machine.stream())
+        self.standing.resume_position(self.machine.stream())
     }
 
     /// Closes the connection to the primary and discards unconsumed input.
@@ -283,7 +283,7 @@ impl Node {
                 }
                 self.hand_out_parcels();
                 let verdict = self.guard.feed(bytes, world.now_ms).expect("a sound snapshot");
-                self.carry_out(verdict, world);
+                self.apply_guard_verdict(verdict, world);
             }
             Action::End => {
                 let Some(loading) = &mut upstream.loading else { return };
@@ -302,7 +302,7 @@ impl Node {
             if args.is(0, "replconf") && args.is(1, "ack") {
                 let offset: u64 = String::from_utf8_lossy(args.get(2)).parse().expect("an offset");
                 let id = self.history.clone().expect("an acknowledging replica has a history");
-                assert_eq!(offset, self.applier.applied(), "what is acknowledged is applied, and all of it");
+                assert_eq!(offset, self.applier.applied_offset(), "what is acknowledged is applied, and all of it");
                 if let Some((_, before)) = self.last_ack.as_ref().filter(|(last, _)| *last == id) {
                     assert!(*before <= offset, "{before} of {id} was acknowledged before {offset}");
                 }
@@ -341,9 +341,13 @@ impl Node {
             loading.replaces_keys = own_keys > 0;
             let history = self.machine.stream().history();
             let own = Position { id: history.id().to_owned(), offset: history.offset() };
-            let offer = self.standing.is_known().then_some(Offer { own: &own, own_keys, snapshot: &loading.position });
+            let offer = self.standing.is_known().then_some(OfferedSnapshot {
+                own: &own,
+                own_keys,
+                snapshot: &loading.position,
+            });
             if world.is_watched {
-                self.guard.watched(world.now_ms);
+                self.guard.mark_watched(world.now_ms);
             }
             self.guard.begin(offer, world.now_ms);
             verdict = self.guard.feed(&bytes, world.now_ms).expect("a sound snapshot");
@@ -351,10 +355,10 @@ impl Node {
         if verdict == Verdict::Proceed && loading.has_ended {
             verdict = self.guard.finish(world.now_ms).expect("a whole snapshot");
         }
-        self.carry_out(verdict, world);
+        self.apply_guard_verdict(verdict, world);
     }
 
-    fn carry_out(&mut self, verdict: Verdict, world: &mut World) {
+    fn apply_guard_verdict(&mut self, verdict: Verdict, world: &mut World) {
         if let Verdict::Decline { pause_ms } = verdict {
             assert!(!self.is_ordered, "node {} disobeys REPLICAOF", self.id);
             world.summary.refusals += u64::from(world.is_watched);
@@ -408,8 +412,8 @@ impl Node {
     }
 
     /// Resumes replication after the new data has been installed.
-    pub(super) fn replaced(&mut self, attempt: u64, world: &mut World) {
-        let (Position { id, offset }, database) = self.standing.replaced().expect("it was asked for");
+    pub(super) fn on_data_replaced(&mut self, attempt: u64, world: &mut World) {
+        let (Position { id, offset }, database) = self.standing.finish_replacement().expect("it was asked for");
         if self.last_ack.as_ref().is_some_and(|(last, before)| *last == id && offset < *before) {
             // Only a snapshot from another, lagging replica can have a lower offset.
             let target = self.upstream.as_ref().map(|upstream| upstream.target);
@@ -429,7 +433,7 @@ impl Node {
         self.drive_link(Event::Installed, world);
         self.take_input(world);
         self.change_role_after_load(world);
-        self.applied_more(world);
+        self.on_applied(world);
     }
 
     // The stream
@@ -451,11 +455,11 @@ impl Node {
     }
 
     /// Resumes everything that waited for more of the stream to be applied.
-    pub(super) fn applied_more(&mut self, world: &mut World) {
+    pub(super) fn on_applied(&mut self, world: &mut World) {
         self.try_cut(world);
         self.take_units(world);
         if self.applier.take_acknowledgement() {
-            let applied = self.applier.applied();
+            let applied = self.applier.applied_offset();
             self.drive_link(Event::Acknowledge { applied }, world);
         }
         self.try_install(world);
@@ -486,7 +490,7 @@ impl Node {
             assert_eq!((ours.history().id(), ours.offset()), (id_of(&self.history), self.stream.offset()));
         }
         if self.applier.take_acknowledgement() {
-            let applied = self.applier.applied();
+            let applied = self.applier.applied_offset();
             self.drive_link(Event::Acknowledge { applied }, world);
         }
         if let Err(error) = taken {
@@ -503,7 +507,7 @@ impl Node {
     }
 
     /// Completes or refuses a connection attempt.
-    pub(super) fn connected(&mut self, id: u64, world: &mut World) {
+    pub(super) fn on_connect_finished(&mut self, id: u64, world: &mut World) {
         let Some(wire) = world.wires.all.get_mut(&id) else { return };
         if matches!(wire.phase, Phase::Refused) {
             return self.drive_link(Event::ConnectFailed("refused"), world);

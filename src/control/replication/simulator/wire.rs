@@ -19,7 +19,7 @@ impl Pipe {
         }
     }
 
-    pub(super) fn has_something(&self) -> bool {
+    pub(super) fn has_data_or_eof(&self) -> bool {
         !self.bytes.is_empty() || self.over
     }
 
@@ -110,7 +110,7 @@ impl Wires {
     }
 
     /// Cuts all connections of a dead node and closes its ends.
-    pub(super) fn died(&mut self, node: usize) {
+    pub(super) fn on_node_died(&mut self, node: usize) {
         let ends = |wire: &Wire| (wire.replica == node, wire.primary == node);
         let ids: Vec<_> = self.all.iter().filter(|(_, wire)| ends(wire) != (false, false)).map(|(id, _)| *id).collect();
         for id in ids {

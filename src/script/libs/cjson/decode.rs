@@ -14,12 +14,12 @@ use super::{
 /// The nesting limit regardless of settings. In Redis, the Lua stack overflows at this depth.
 const MAX_DEPTH: usize = 7998;
 /// The maximum number of elements kept on the Lua stack before their array is created.
-const MAX_WAITING_ELEMENTS: i32 = 64;
+const MAX_DEFERRED_ELEMENTS: i32 = 64;
 /// The maximum number of members kept on the Lua stack before their object is created.
-const MAX_WAITING_MEMBERS: i32 = layout::MAX_KEYS as i32;
+const MAX_DEFERRED_MEMBERS: i32 = layout::MAX_KEYS as i32;
 /// When the Lua stack is higher than this, tables are created immediately instead of collecting their entries on the
 /// stack first. The rest of the stack stays free for nested containers.
-const MAX_WAITING_HEIGHT: c_int = 512;
+const MAX_STACK_HEIGHT_FOR_DEFERRED_TABLES: c_int = 512;
 
 /// A JSON token. The value of a scalar token is on the Lua stack.
 #[derive(Clone, Copy, PartialEq)]
@@ -148,12 +148,12 @@ impl Container {
 
     fn add(&mut self, stack: &mut Stack) {
         self.entries = self.entries.saturating_add(1);
-        let max_waiting = if self.is_object { MAX_WAITING_MEMBERS } else { MAX_WAITING_ELEMENTS };
+        let max_waiting = if self.is_object { MAX_DEFERRED_MEMBERS } else { MAX_DEFERRED_ELEMENTS };
         if self.has_table && self.is_object {
             stack.set_entry(-3);
         } else if self.has_table {
             stack.set_element(-2, self.entries);
-        } else if self.entries == max_waiting || stack.top() > MAX_WAITING_HEIGHT {
+        } else if self.entries == max_waiting || stack.top() > MAX_STACK_HEIGHT_FOR_DEFERRED_TABLES {
             self.make_table(stack);
         }
     }
@@ -177,7 +177,7 @@ impl Container {
             let Value::String(string) = stack.get(2 * member) else { unreachable!("keys are strings") };
             *key = string;
         }
-        let (slots, order) = layout::plan(&keys[..count]);
+        let (slots, order) = layout::plan_insertion_order(&keys[..count]);
         stack.collect_map(&order[..count], slots);
     }
 }

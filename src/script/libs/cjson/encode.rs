@@ -51,7 +51,7 @@ pub(super) fn encode(stack: &mut Stack) -> c_int {
             Value::Boolean(false) => output.extend(stack, b"false"),
             Value::Number(number) => write_number(stack, output, settings, number),
             Value::String(string) => write_string(stack, output, string),
-            Value::Other => refuse(stack, stack.type_name(-1), "type not supported"),
+            Value::Other => raise_encode_error(stack, stack.type_name(-1), "type not supported"),
             Value::Table => {
                 let container = open_table(stack, output, settings, nesting.len() + 1);
                 nesting.push(stack, container);
@@ -105,7 +105,7 @@ fn array_length(stack: &mut Stack, settings: &Settings) -> Option<i32> {
     let ratio = settings[SPARSE_RATIO.index];
     let sparse = ratio > 0 && highest > count.saturating_mul(ratio) && highest > settings[SPARSE_SAFE.index];
     if sparse && settings[SPARSE_CONVERT.index] == OFF {
-        refuse(stack, "table", "excessively sparse array");
+        raise_encode_error(stack, "table", "excessively sparse array");
     }
     (count > 0 && !sparse).then_some(highest)
 }
@@ -135,7 +135,7 @@ fn push_next_value<'call>(
             write_number(stack, output, settings, key);
             output.push(stack, b'"');
         }
-        _ => refuse(stack, stack.type_name(-2), "table key must be a number or string"),
+        _ => raise_encode_error(stack, stack.type_name(-2), "table key must be a number or string"),
     }
     output.push(stack, b':');
     true
@@ -144,7 +144,7 @@ fn push_next_value<'call>(
 fn write_number<'call>(stack: &Stack<'call>, output: &mut Bytes<'call>, settings: &Settings, value: f64) {
     if !value.is_finite() {
         match settings[ENCODE_INVALID_NUMBERS.index] {
-            OFF => refuse(stack, "number", "must not be NaN or Inf"),
+            OFF => raise_encode_error(stack, "number", "must not be NaN or Inf"),
             ON if value.is_nan() => return output.extend(stack, b"nan"),
             ON => {}
             _ => return output.extend(stack, b"null"),
@@ -169,6 +169,6 @@ fn write_string<'call>(stack: &Stack<'call>, output: &mut Bytes<'call>, mut rest
     output.push(stack, b'"');
 }
 
-fn refuse(stack: &Stack, type_name: &str, reason: &str) -> ! {
+fn raise_encode_error(stack: &Stack, type_name: &str, reason: &str) -> ! {
     stack.fail(format_args!("Cannot serialise {type_name}: {reason}"))
 }

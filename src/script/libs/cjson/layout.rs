@@ -10,7 +10,7 @@ use crate::script::string_table;
 pub(super) const MAX_KEYS: usize = 16;
 
 /// Returns the table size, and the indexes of `keys` in insertion order. The keys must be interned strings.
-pub(super) fn plan(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
+pub(super) fn plan_insertion_order(keys: &[&[u8]]) -> (u8, [u8; MAX_KEYS]) {
     let mut order = std::array::from_fn(|index| index as u8);
     if keys.iter().enumerate().any(|(index, key)| keys[..index].iter().any(|other| other.as_ptr() == key.as_ptr())) {
         return (0, order);

@@ -26,22 +26,22 @@ enum Values {
     Names(&'static [&'static str]),
 }
 
-const SWITCH: Values = Values::Names(&["off", "on"]);
+const ON_OFF_VALUES: Values = Values::Names(&["off", "on"]);
 const OFF: i32 = 0;
 const ON: i32 = 1;
 
-const SPARSE_CONVERT: Setting = Setting { index: 0, values: SWITCH };
+const SPARSE_CONVERT: Setting = Setting { index: 0, values: ON_OFF_VALUES };
 const SPARSE_RATIO: Setting = Setting { index: 1, values: Values::Range(0, i32::MAX) };
 const SPARSE_SAFE: Setting = Setting { index: 2, values: Values::Range(0, i32::MAX) };
 const ENCODE_MAX_DEPTH: Setting = Setting { index: 3, values: Values::Range(1, i32::MAX) };
 const DECODE_MAX_DEPTH: Setting = Setting { index: 4, values: Values::Range(1, i32::MAX) };
 const PRECISION: Setting = Setting { index: 5, values: Values::Range(1, 14) };
 /// The `encode_keep_buffer` setting. It has no effect, because calls share no buffer.
-const KEEP_BUFFER: Setting = Setting { index: 6, values: SWITCH };
+const KEEP_BUFFER: Setting = Setting { index: 6, values: ON_OFF_VALUES };
 const ENCODE_INVALID_NUMBERS: Setting = Setting { index: 7, values: Values::Names(&["off", "on", "null"]) };
-const DECODE_INVALID_NUMBERS: Setting = Setting { index: 8, values: SWITCH };
+const DECODE_INVALID_NUMBERS: Setting = Setting { index: 8, values: ON_OFF_VALUES };
 /// Decoded arrays get a metatable with [`ARRAY_FLAG`], as in Redis 8.
-const MARK_DECODED_ARRAYS: Setting = Setting { index: 9, values: SWITCH };
+const MARK_DECODED_ARRAYS: Setting = Setting { index: 9, values: ON_OFF_VALUES };
 const DEFAULTS: Settings = [OFF, 2, 10, 1000, 1000, 14, ON, OFF, ON, OFF];
 
 /// A table whose metatable has this field is encoded as an array, even if it is empty.

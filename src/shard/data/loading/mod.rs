@@ -26,7 +26,7 @@ use crate::types::{Encodings, Object};
 const PREFETCH_RECORDS: usize = 16;
 
 /// Largest frame scratch buffer that is kept for reuse.
-const KEEP_BYTES: usize = 1 << 20;
+const MAX_KEPT_SCRATCH_BYTES: usize = 1 << 20;
 
 /// The shard that compiles and installs a snapshot's functions.
 pub(crate) const LIBRARIES_SHARD: usize = 0;
@@ -144,7 +144,7 @@ impl Data {
     fn load_parcel(&mut self, env: &Env, scripts: &mut Scripts, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
         let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
         let max_string_bytes = MAX_STRING_BYTES;
-        let run = |database: u16, offset: u64| Run {
+        let run = |database: u16, offset: u64| RecordContext {
             database,
             offset,
             policy: &self.policy,
@@ -165,7 +165,7 @@ impl Data {
             Parcel::Frame(frame) => {
                 let records = decode_frame(frame, &mut load.scratch, max_string_bytes)?;
                 let loaded = insert_all(&mut load.incoming, &run(frame.db(), frame.offset), records);
-                if load.scratch.capacity() > KEEP_BYTES {
+                if load.scratch.capacity() > MAX_KEPT_SCRATCH_BYTES {
                     load.scratch = Vec::new();
                 }
                 loaded
@@ -174,7 +174,7 @@ impl Data {
     }
 
     /// Replaces the live keys and functions with those of a load. Returns false if that load is not in progress.
-    fn adopt_load(&mut self, env: &Env, id: u64) -> bool {
+    fn switch_to_loaded_data(&mut self, env: &Env, id: u64) -> bool {
         let Some(load) = self.load.take_if(|load| load.id == id) else { return false };
         self.upkeep.discard(env, self.keyspace.adopt(load.incoming));
         self.own_expiries.clear();
@@ -211,7 +211,7 @@ impl Shard {
 
     /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
     pub(crate) fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
-        if !self.data.adopt_load(&self.env, id) {
+        if !self.data.switch_to_loaded_data(&self.env, id) {
             return;
         }
         self.note_all_keys_changed(io, 2 * id + 1);
@@ -242,7 +242,7 @@ impl Shard {
 }
 
 /// Parameters shared by consecutive snapshot records that are loaded together.
-struct Run<'a> {
+struct RecordContext<'a> {
     database: u16,
     offset: u64,
     policy: &'a Policy,
@@ -251,8 +251,8 @@ struct Run<'a> {
     encodings: &'a Encodings,
 }
 
-impl Run<'_> {
-    fn damaged(&self, reason: Reason) -> LoadError {
+impl RecordContext<'_> {
+    fn corruption_error(&self, reason: Reason) -> LoadError {
         LoadError::Damaged(rdb::Error { offset: self.offset, reason })
     }
 }
@@ -260,7 +260,7 @@ impl Run<'_> {
 /// Inserts records in small groups, so that their cache misses overlap.
 fn insert_all<'a>(
     incoming: &mut Incoming,
-    run: &Run<'_>,
+    run: &RecordContext<'_>,
     mut records: impl Iterator<Item = Result<Record<'a>, rdb::Error>>,
 ) -> Result<u64, LoadError> {
     let database = usize::from(run.database);
@@ -294,20 +294,26 @@ fn insert_all<'a>(
 }
 
 #[inline]
-fn insert(incoming: &mut Incoming, run: &Run<'_>, record: &Record<'_>, hash: KeyHash) -> Result<(), LoadError> {
+fn insert(
+    incoming: &mut Incoming,
+    run: &RecordContext<'_>,
+    record: &Record<'_>,
+    hash: KeyHash,
+) -> Result<(), LoadError> {
     let clock = run.policy.loaded_clock(record.access, run.now_ms);
     let database = usize::from(run.database);
     let (key, expire_at_ms) = (&record.key, record.expire_at_ms);
     if record.part {
-        let part = record.decode(run.max_string_bytes, run.encodings).map_err(|reason| run.damaged(reason))?;
+        let part = record.decode(run.max_string_bytes, run.encodings).map_err(|reason| run.corruption_error(reason))?;
         let unpack = |kind: Kind, bytes: &[u8]| rdb::unpacked(kind, bytes, run.encodings);
         let append = |whole: &mut Object| rdb::append(whole, &part, run.encodings);
         let appended = incoming.extend(database, hash, key, unpack, append).unwrap_or(Err(Reason::OrphanPart));
-        return appended.map_err(|reason| run.damaged(reason));
+        return appended.map_err(|reason| run.corruption_error(reason));
     }
     let inserted = if record.kind == rdb::value::STRING {
         let mut bytes = record.value;
-        let text = rdb::string::read_text(&mut bytes, run.max_string_bytes).map_err(|reason| run.damaged(reason))?;
+        let text =
+            rdb::string::read_text(&mut bytes, run.max_string_bytes).map_err(|reason| run.corruption_error(reason))?;
         let value = match text {
             Text::Owned(text) => NewStr::Take(text.into()),
             Text::Borrowed(_) | Text::Number(_) => NewStr::Copy(&text),
@@ -318,7 +324,7 @@ fn insert(incoming: &mut Incoming, run: &Run<'_>, record: &Record<'_>, hash: Key
             Ok(value) => value,
             // As in Redis, an empty collection is skipped.
             Err(Reason::Empty) => return Ok(()),
-            Err(reason) => return Err(run.damaged(reason)),
+            Err(reason) => return Err(run.corruption_error(reason)),
         };
         match value {
             Value::Packed(kind, bytes) => {

@@ -4,23 +4,23 @@ use std::time::Instant;
 use super::*;
 use crate::keyspace::{Expiry, Keyspace, Next, StrRef, ValueRef, Walk};
 use crate::rdb::Compression;
-use crate::rdb::frame::{Contents, FrameEncoder, FrameItem, FrameReader, Preamble};
+use crate::rdb::frame::{BatchMetadata, FrameEncoder, FrameItem, FrameReader, Preamble};
 use crate::slots::{SLOTS, SlotMap, slot_of};
 
-const MAX: u64 = 1 << 29;
+const MAX_VALUE_BYTES: u64 = 1 << 29;
 
-fn run(database: u16, policy: &Policy) -> Run<'_> {
+fn run(database: u16, policy: &Policy) -> RecordContext<'_> {
     static ENCODINGS: LazyLock<Encodings> = LazyLock::new(Encodings::default);
     let encodings = &ENCODINGS;
-    Run { database, offset: 100, policy, now_ms: 0, max_string_bytes: MAX, encodings }
+    RecordContext { database, offset: 100, policy, now_ms: 0, max_string_bytes: MAX_VALUE_BYTES, encodings }
 }
 
-fn load_bytes(incoming: &mut Incoming, run: &Run<'_>, bytes: &[u8]) -> Result<u64, LoadError> {
+fn load_bytes(incoming: &mut Incoming, run: &RecordContext<'_>, bytes: &[u8]) -> Result<u64, LoadError> {
     let offset = run.offset;
     insert_all(
         incoming,
         run,
-        Records::new(bytes, MAX).map(|record| record.map_err(|reason| rdb::Error { offset, reason })),
+        Records::new(bytes, MAX_VALUE_BYTES).map(|record| record.map_err(|reason| rdb::Error { offset, reason })),
     )
 }
 
@@ -30,7 +30,7 @@ fn record(key: &[u8], value: StrRef<'_>, expire_at_ms: Option<u64>, compression:
     out
 }
 
-fn filled(keys: usize, value_bytes: usize) -> Keyspace {
+fn filled_keyspace(keys: usize, value_bytes: usize) -> Keyspace {
     let mut space = Keyspace::new(0..SLOTS, 2, 7);
     let policy = Policy::default();
     for n in 0..keys {
@@ -119,7 +119,7 @@ fn misplaced_and_duplicate_keys_are_refused() {
 fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
     let policy = Policy::default();
     let mut encoder = FrameEncoder::new();
-    let mut reader = FrameReader::new(MAX);
+    let mut reader = FrameReader::new(MAX_VALUE_BYTES);
     let mut copy = Keyspace::new(0..SLOTS, 2, 99);
     let mut incoming = copy.incoming();
     let mut scratch = Vec::new();
@@ -129,10 +129,10 @@ fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
     loop {
         let walk = space.snapshot_some(16 << 10);
         while let Some(chunk) = space.take_chunk() {
-            let contents = Contents { db: chunk.db as u16, slots: chunk.slots, records: chunk.records };
+            let contents = BatchMetadata { db: chunk.db as u16, slots: chunk.slots, records: chunk.records };
             let frame = encoder.encode(&contents, &chunk.bytes);
             let Ok(Some(FrameItem::Frame(frame))) = reader.next(&mut &frame[..]) else { panic!("no frame") };
-            let records = decode_frame(&frame, &mut scratch, MAX).expect("sound");
+            let records = decode_frame(&frame, &mut scratch, MAX_VALUE_BYTES).expect("sound");
             assert_eq!(insert_all(&mut incoming, &run(frame.db(), &policy), records), Ok(chunk.records));
         }
         if walk == Walk::Done {
@@ -146,22 +146,22 @@ fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
 
 #[test]
 fn a_framed_snapshot_round_trips() {
-    let mut space = filled(30_000, 30);
+    let mut space = filled_keyspace(30_000, 30);
     let copy = copy_by_frames(&mut space);
     assert!(digest(&copy) == digest(&space));
 }
 
-fn per_key(what: &str, keys: usize, started: Instant) {
+fn print_time_per_key(what: &str, keys: usize, started: Instant) {
     println!("{what}: {:.0} ns a key", started.elapsed().as_nanos() as f64 / keys as f64);
 }
 
-/// `cargo test --release --lib one_million -- --ignored --nocapture`
+/// `cargo test --release --lib measure_snapshot_and_load_of_one_million_keys -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement: snapshot and loading of a million keys"]
-fn one_million() {
+fn measure_snapshot_and_load_of_one_million_keys() {
     const KEYS: usize = 1_000_000;
     let policy = Policy::default();
-    let mut space = filled(KEYS, 64);
+    let mut space = filled_keyspace(KEYS, 64);
     let overwrite = |space: &mut Keyspace, what: &str| {
         let started = Instant::now();
         for n in 0..KEYS {
@@ -169,7 +169,7 @@ fn one_million() {
             let key = format!("memtier-{n:012}");
             space.view(n % 2, 0, &policy).set_string(key.as_bytes(), NewStr::Copy(&[b'y'; 64]), Expiry::None);
         }
-        per_key(what, KEYS, started);
+        print_time_per_key(what, KEYS, started);
     };
     overwrite(&mut space, "SET while no snapshot runs");
     for compression in [Compression::None, Compression::Lzf] {
@@ -187,7 +187,7 @@ fn one_million() {
             }
         }
         println!("cut {begun:?}, longest turn {worst:?}");
-        per_key(&format!("writing down, {compression:?}"), KEYS, started);
+        print_time_per_key(&format!("writing down, {compression:?}"), KEYS, started);
         drop(space.end_snapshot());
     }
     space.begin_snapshot(Compression::None, rdb::SplitMode::Whole, &policy, 0);
@@ -204,22 +204,22 @@ fn one_million() {
     let mut bytes = (0, 0);
     for chunk in &chunks {
         let one = Instant::now();
-        let contents = Contents { db: chunk.db as u16, slots: chunk.slots.clone(), records: chunk.records };
+        let contents = BatchMetadata { db: chunk.db as u16, slots: chunk.slots.clone(), records: chunk.records };
         let frame = encoder.encode(&contents, &chunk.bytes);
         bytes = (bytes.0 + chunk.bytes.len(), bytes.1 + frame.len());
         worst = worst.max(one.elapsed());
     }
     println!("longest frame {worst:?}, {} bytes to {}", bytes.0, bytes.1);
-    per_key("frames of it", KEYS, started);
+    print_time_per_key("frames of it", KEYS, started);
     let mut incoming = space.incoming();
     let started = Instant::now();
     for chunk in &chunks {
         assert_eq!(load_bytes(&mut incoming, &run(chunk.db as u16, &policy), &chunk.bytes), Ok(chunk.records));
     }
-    per_key("loading", KEYS, started);
+    print_time_per_key("loading", KEYS, started);
     drop(space.adopt(incoming));
     let started = Instant::now();
     let copy = copy_by_frames(&mut space);
-    per_key("all of it, with frames both ways", KEYS, started);
+    print_time_per_key("all of it, with frames both ways", KEYS, started);
     assert_eq!(copy.len(0) + copy.len(1), KEYS);
 }

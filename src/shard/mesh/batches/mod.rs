@@ -7,7 +7,7 @@ mod sending;
 mod serving;
 
 use super::backpressure;
-use super::held_back::{HeldBack, Queue, Unread};
+use super::held_back::{HeldBack, Queue, StalledClients};
 use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::batch::{Batch, Origin};
@@ -29,12 +29,12 @@ pub(in crate::shard) struct Batches {
     #[allow(clippy::vec_box)] // batches are sent between shards in boxes
     spare: Vec<Box<Batch>>,
     held_back: HeldBack,
-    unread: Unread,
+    unread: StalledClients,
 }
 
 /// The state of an outgoing batch after a command has been added.
 #[derive(PartialEq, Eq)]
-pub(in crate::shard) enum Gathered {
+pub(in crate::shard) enum BatchFill {
     HasRoom,
     /// The batch should be posted without waiting for the end of the tick.
     Full,
@@ -81,14 +81,14 @@ impl Batches {
         call: &Call,
         args: &Args<'_>,
         slot: Option<u16>,
-    ) -> Gathered {
+    ) -> BatchFill {
         let sequence = client.output.replies.wait(shard, client.output.muted);
         let origin = origin_of(client, call, sequence);
         let outgoing = &mut self.outgoing[shard][usize::from(origin.heavy)];
         let batch = outgoing.get_or_insert_with(|| self.spare.pop().unwrap_or_default());
         client.output.replies.add_request_bytes(batch.push(origin, call.id, args, slot));
         let is_full = batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES;
-        if is_full { Gathered::Full } else { Gathered::HasRoom }
+        if is_full { BatchFill::Full } else { BatchFill::HasRoom }
     }
 
     /// Sends the commands that have been gathered for one shard.
@@ -108,7 +108,7 @@ impl Batches {
     }
 
     /// Frees half of the spare batches.
-    pub(crate) fn shed(&mut self) {
+    pub(crate) fn trim_spare_batches(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
     }
 
@@ -144,7 +144,7 @@ impl Batches {
     }
 
     /// Returns the batches that are held back because their clients are not reading replies.
-    pub(crate) fn kept(&self) -> impl Iterator<Item = &Batch> {
+    pub(crate) fn batches_of_stalled_clients(&self) -> impl Iterator<Item = &Batch> {
         self.unread.batches()
     }
 

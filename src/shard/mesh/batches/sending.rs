@@ -55,7 +55,7 @@ impl Shard {
         let batch = self.batches.batch_of(client, call, sequence, args);
         client.output.replies.add_request_bytes(batch.held_bytes());
         self.defer(self.env.id, batch);
-        client.limit_replies();
+        client.pause_if_too_much_in_flight();
     }
 
     /// Makes a batch wait for the locks on all its keys.
@@ -99,7 +99,7 @@ impl Shard {
             self.with_connection(request.origin.socket, |shard, connection| {
                 let client = &mut connection.client;
                 client.traffic.usage.add(response.nanoseconds);
-                if shard.metrics.observes(response.nanoseconds) {
+                if shard.metrics.charge_and_should_observe(response.nanoseconds) {
                     let args = batch.args(request);
                     shard.metrics.observe(
                         &shard.env,

@@ -74,7 +74,7 @@ impl Shard {
             self.metrics.stats.counters.remote_commands_executed += batch.requests.len() as u64;
         }
         if batch.block.is_some() {
-            self.run_whole(io, from, batch);
+            self.run_as_unit(io, from, batch);
             return true;
         }
         if is_script(&self.env, &batch) {
@@ -92,7 +92,7 @@ impl Shard {
 
     /// Runs a MULTI block or a postponed command as one unit. This preserves order, because any other waiting commands
     /// of the same client arrived later.
-    pub(in crate::shard) fn run_whole(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
+    pub(in crate::shard) fn run_as_unit(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
         if self.transactions.postponed.must_wait(&self.env, &self.gates, from, &batch.requests) {
             return self.transactions.postpone_batch(from, batch);
         }
@@ -129,7 +129,7 @@ impl Shard {
         let mut rest: Option<Box<Batch>> = None;
         self.run_each(batch, |shard, request, args, out| {
             let is_enough = out.len() > OUTPUT_PER_TURN_BYTES
-                || shard.gates.full && shard.evictor().has_filled_memory(request.command);
+                || shard.gates.full && shard.evictor().must_delay_remote_command(request.command);
             if rest.is_some() || is_enough {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
                 rest.push(request.origin, request.command, args, request.slot);
@@ -228,9 +228,9 @@ impl Shard {
 /// Prefetches the keys of the next requests, so that the cache misses overlap. Returns the end of the prefetched
 /// range.
 fn prefetch_keys(dispatch: &Dispatch, keyspace: &Keyspace, batch: &mut Batch, from: usize) -> usize {
-    let next = batch.requests.len().min(from + lookahead::COMMANDS);
+    let next = batch.requests.len().min(from + lookahead::MAX_LOOKAHEAD_COMMANDS);
     let database = batch.requests[from].origin.database;
-    let mut hashes = [KeyHash::default(); lookahead::COMMANDS];
+    let mut hashes = [KeyHash::default(); lookahead::MAX_LOOKAHEAD_COMMANDS];
     let mut count = 0;
     for at in from..next {
         let request = batch.requests[at];

@@ -353,7 +353,7 @@ impl Shard {
         let nanoseconds = call.record(&mut self.slot_moves, &mut self.metrics, id, &outcome, started);
         self.with_connection(call.socket, |shard, connection| {
             let client = &mut connection.client;
-            if shard.metrics.observes(nanoseconds) {
+            if shard.metrics.charge_and_should_observe(nanoseconds) {
                 let reply_bytes = outcome.as_ref().map_or_else(|error| error.message().len() + "-\r\n".len(), Out::len);
                 shard.metrics.observe(&shard.env, client, id, &call.args(), nanoseconds, reply_bytes);
             }

@@ -22,13 +22,13 @@ use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::pipeline::Request;
 use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::server::{describe, is_for_subscribers};
+use crate::shard::server::{describe, is_allowed_in_subscriber_mode};
 use crate::shard::{Env, Shard, ShardIo};
 
 const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
-const ONLY_FOR_SUBSCRIBERS: &[u8] =
+const SUBSCRIBER_MODE_ERROR_TEXT: &[u8] =
     b"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
-const NOT_SELECTED: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
+const SELECT_DENIED_ERROR: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
 
 pub(crate) struct Access {
     pub users: Users,
@@ -126,9 +126,9 @@ impl Authorizer<'_> {
             return Err(NOAUTH);
         }
         self.authorize(io, client, id, args)?;
-        if client.subscribed && client.session.proto == Proto::Resp2 && !is_for_subscribers(command) {
+        if client.subscribed && client.session.proto == Proto::Resp2 && !is_allowed_in_subscriber_mode(command) {
             let name = self.env.commands.full_name(id).as_bytes();
-            return Err(Error::concat(&[b"ERR Can't execute '", name, ONLY_FOR_SUBSCRIBERS]));
+            return Err(Error::concat(&[b"ERR Can't execute '", name, SUBSCRIBER_MODE_ERROR_TEXT]));
         }
         Ok(())
     }
@@ -175,7 +175,7 @@ impl Authorizer<'_> {
             && !client.session.modes.from_primary
             && !matches!(self.env.commands.get(id).handler, Handler::Server(Server::Select))
         {
-            return Err(NOT_SELECTED);
+            return Err(SELECT_DENIED_ERROR);
         }
         let Some(user) = client.session.restricted_user() else { return Ok(()) };
         let request = self.env.acl_request(id, args, database);

@@ -59,13 +59,13 @@ impl Shard {
             memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,
             locks: !self.transactions.lock_table().is_idle(),
-            guarded: self.env.is_guarded(),
+            guarded: self.env.may_refuse_commands(),
             log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
             cluster: self.env.config.cluster_enabled,
-            unsaved: self.env.config.syncs_always() || self.data.unsaved().is_waited_for(),
+            unsaved: self.env.config.syncs_always() || self.data.unsaved().has_waiting_clients(),
         };
-        let watches = self.watches_keys();
+        let watches = self.has_key_change_hooks();
         self.data.keyspace_mut().changes.set_recording(watches);
     }
 }

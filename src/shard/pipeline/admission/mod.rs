@@ -51,7 +51,7 @@ use redirect::redirect_error;
 use tracing::warn;
 
 use super::call::Call;
-use super::lookahead::Known;
+use super::lookahead::LookaheadHints;
 use super::{Dispatch, Request, Step};
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Error, Flags, Group, Handler, Outcome, Server};
@@ -61,7 +61,7 @@ use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
 use crate::shard::role::Role;
 use crate::shard::server::may_debug;
-use crate::shard::{Hold, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo, WritePauseReason};
 
 const DEBUG_NOT_ALLOWED: Error = Error::text(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.",
@@ -74,7 +74,7 @@ impl Shard {
         io: &mut ShardIo,
         client: &mut Client,
         args: &Args<'_>,
-        known: Known,
+        known: LookaheadHints,
     ) -> Step {
         let resolved = match known.command {
             Some(id) => self.env.commands.check(id, args),
@@ -92,7 +92,7 @@ impl Shard {
                 if let Some(id) = known {
                     self.metrics.stats.record_rejected(id.index());
                 }
-                client.end_caching(&self.env.commands, known);
+                client.clear_caching_flag(&self.env.commands, known);
                 // As in Redis, an unknown command is reported before a missing password.
                 self.refuse_command(io, client, known, &error);
                 return Step::Done;
@@ -149,7 +149,7 @@ impl Shard {
             && matches!(self.env.role, Role::Replica { .. })
             && let Some(error) = redirect_error(&self.env, self.replication.primary.as_ref(), client, traits.flags())
         {
-            if self.pauses.is_held_for(Hold::Failover) {
+            if self.pauses.is_held_for(WritePauseReason::Failover) {
                 // During a failover, wait instead of redirecting: the other node may not be the primary yet, and would
                 // send the client back.
                 self.pauses.hold(client);
@@ -163,7 +163,7 @@ impl Shard {
             return self.reject(io, client, id, &error);
         }
         let reads = command.flags.has(Flags::READONLY) || command.group == Group::Scripting;
-        if self.gates.guarded && reads && self.replication.late_reads.waits_for_stream(&self.env, io, client) {
+        if self.gates.guarded && reads && self.replication.late_reads.park_if_stream_has_input(&self.env, io, client) {
             return Step::Wait;
         }
         if self.gates.paused && self.pauses.applies_to(&self.env, &self.transactions, client, id, traits) {

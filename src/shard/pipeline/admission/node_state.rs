@@ -24,10 +24,10 @@ const PRIMARY_DOWN: Error =
     Error::text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
 const LOADING: Error = Error::text("LOADING Redis is loading the dataset in memory");
 
-const NO_SNAPSHOT: Error = Error::text(
+const SNAPSHOT_FAILED_ERROR: Error = Error::text(
     "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands that may modify the data set are disabled, because this instance is configured to report errors during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for details about the RDB error.",
 );
-const NO_APPEND: Error =
+const AOF_WRITE_FAILED_ERROR: Error =
     Error::text("MISCONF Errors writing to the AOF file: the disk does not take it; the log says why");
 
 /// A disk failure that prevents clients from writing.
@@ -57,7 +57,7 @@ fn requires_replicas(config: &Config) -> bool {
 
 impl Env {
     /// Returns whether the node's state could cause any command to be refused.
-    pub(crate) fn is_guarded(&self) -> bool {
+    pub(crate) fn may_refuse_commands(&self) -> bool {
         self.role.is_replica()
             || self.loading != Loading::No
             || requires_replicas(&self.config)
@@ -69,10 +69,10 @@ impl Env {
     /// script calls them.
     #[inline(never)]
     pub(crate) fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
-        let (has, lacks) = (traits.flags(), traits.lacking());
+        let (has, lacks) = (traits.flags(), traits.missing_flags());
         let writes = has.has(Flags::WRITE);
         if writes && self.role == Role::Primary {
-            self.disk_trouble()?;
+            self.check_can_persist()?;
             // The calls of a script are checked in `Rules::check_call`, which exempts the busy script itself.
             if !in_script {
                 self.shared.long_scripts.check_writes(self.role)?;
@@ -99,11 +99,11 @@ impl Env {
     }
 
     /// Fails with MISCONF if the node cannot persist writes.
-    pub(crate) fn disk_trouble(&self) -> Outcome {
+    pub(crate) fn check_can_persist(&self) -> Outcome {
         match DiskTrouble::of(&self.shared) {
             None => Ok(()),
-            Some(DiskTrouble::Snapshot) => Err(NO_SNAPSHOT),
-            Some(DiskTrouble::AppendOnly) => Err(NO_APPEND),
+            Some(DiskTrouble::Snapshot) => Err(SNAPSHOT_FAILED_ERROR),
+            Some(DiskTrouble::AppendOnly) => Err(AOF_WRITE_FAILED_ERROR),
         }
     }
 

@@ -9,9 +9,9 @@ use crate::shard::Env;
 
 /// The messages held back for each client, encoded in both RESP2 and RESP3. Empty while no command is running.
 #[derive(Default)]
-pub(super) struct Deferred(Vec<(SocketId, [Out; 2])>);
+pub(super) struct DeferredMessages(Vec<(SocketId, [Out; 2])>);
 
-impl Deferred {
+impl DeferredMessages {
     /// Returns a client's held messages, indexed by protocol.
     pub(super) fn of(&mut self, client: SocketId) -> &mut [Out; 2] {
         let at = self.0.iter().position(|(socket, _)| *socket == client).unwrap_or_else(|| {

@@ -21,7 +21,7 @@ pub(crate) use batch::Publications;
 pub(crate) use publish::Publisher;
 pub(crate) use subscriptions::{announce_to_others, confirm_from_task};
 
-use self::deferred::Deferred;
+use self::deferred::DeferredMessages;
 use crate::pubsub::{Kind, Registry};
 use crate::resp::{Mark, Out, Proto, Writer};
 use crate::runtime::SocketId;
@@ -57,7 +57,7 @@ pub(crate) struct PubSub {
     reach: Vec<u32>,
     /// Reusable buffers for the current message, one per protocol.
     encoded: [Out; 2],
-    deferred: Deferred,
+    deferred: DeferredMessages,
 }
 
 fn index(proto: Proto) -> usize {
@@ -79,7 +79,7 @@ impl PubSub {
             gathered: 0,
             reach: Vec::new(),
             encoded: Default::default(),
-            deferred: Deferred::default(),
+            deferred: DeferredMessages::default(),
         }
     }
 
@@ -105,7 +105,7 @@ impl PubSub {
 
     /// Schedules subscribers with pushed messages for sending. Sending to many subscribers costs far more than polling
     /// for more messages, so it waits for a tick without new messages, up to `GATHER_TICKS`.
-    pub(crate) fn send_pushed(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
+    pub(crate) fn flush_subscribers(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
         let more = std::mem::take(&mut self.pushed_this_tick);
         if more && self.pushed.len() >= GATHER_SUBSCRIBERS && self.gathered < GATHER_TICKS {
             self.gathered += 1;

@@ -42,7 +42,7 @@ impl Publisher<'_> {
         let shared = large.then(|| args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2))));
         let payload = shared.as_ref().map_or(Payload::small(args.get(2)), Payload::shared);
         let receivers = i64::from(self.publish_here(kind, channel, payload));
-        if !self.reaches_others() {
+        if !self.has_remote_subscribers() {
             return Some(receivers);
         }
         let sequence = client.output.replies.wait_for_publish(self.env.id, client.output.muted);
@@ -101,7 +101,7 @@ impl Publisher<'_> {
             encoded.iter_mut().for_each(Out::clear);
             for socket in topic.subscribers() {
                 receivers += 1;
-                match clients.with_output(socket) {
+                match clients.get_for_writing(socket) {
                     Some(client) => {
                         let message = &mut encoded[index(client.session.proto)];
                         if message.is_empty() {
@@ -162,7 +162,7 @@ impl Publisher<'_> {
         shards
     }
 
-    fn reaches_others(&self) -> bool {
+    fn has_remote_subscribers(&self) -> bool {
         self.pubsub.reach.iter().enumerate().any(|(shard, count)| shard != self.env.id && *count > 0)
     }
 }

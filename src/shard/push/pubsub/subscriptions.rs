@@ -60,7 +60,7 @@ impl PubSub {
 
     /// Removes a client's subscriptions from this shard's registry and returns them.
     pub(crate) fn remove_subscriptions(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
-        let left = self.registry.leave(client);
+        let left = self.registry.unsubscribe_all(client);
         let of = |wanted: Kind| left.iter().filter(|(kind, _)| *kind == wanted).map(|(_, name)| name.clone()).collect();
         [Kind::Channel, Kind::Pattern, Kind::ShardChannel]
             .into_iter()
@@ -123,7 +123,7 @@ impl PubSub {
     }
 
     /// Sends (un)subscribe confirmations to the client whose command is running. CLIENT REPLY does not silence them.
-    pub(crate) fn confirm(&mut self, clients: &mut ClientTable, client: &mut Client, out: &Out) {
+    pub(crate) fn send_confirmations(&mut self, clients: &mut ClientTable, client: &mut Client, out: &Out) {
         if client.output.muted {
             return self.defer_for(client, out);
         }
@@ -164,5 +164,5 @@ fn write_confirmation(out: &mut Writer<'_>, kind: Kind, change: Change, name: Op
         Some(name) => out.bulk(name),
         None => out.null(),
     }
-    out.int(counts.for_confirmation(kind) as i64);
+    out.int(counts.count_for_reply(kind) as i64);
 }

@@ -1,6 +1,6 @@
 //! Carries invalidations to their clients: through the inboxes of other shards, and on to redirection targets.
 
-use super::output::{lose_redirect, null, push_invalidation};
+use super::output::{null, push_invalidation, report_broken_redirect};
 use super::{FlushId, Invalidator};
 use crate::commands::lookup::CommandId;
 use crate::resp::Proto;
@@ -68,7 +68,7 @@ impl Invalidator<'_> {
             return; // the command is still running
         }
         client.output.replies.skip_sequence();
-        client.end_caching(&self.env.commands, Some(id));
+        client.clear_caching_flag(&self.env.commands, Some(id));
         if client.output.muted {
             return; // the output is about to be truncated, which would drop the message
         }
@@ -139,7 +139,7 @@ impl Invalidator<'_> {
 
     /// Reports to a client of this shard that its redirection target has disconnected.
     pub(crate) fn on_redirect_lost(&mut self, socket: SocketId) {
-        self.clients.with_client(socket, |clients, client| lose_redirect(self.env, clients, client));
+        self.clients.with_client(socket, |clients, client| report_broken_redirect(self.env, clients, client));
     }
 
     /// Delivers an invalidation to a client of this shard. Returns false if the client has quit, has disconnected, or
@@ -184,7 +184,7 @@ impl Invalidator<'_> {
             (Some(target), _) if target == origin => push_invalidation(self.env, self.clients, client, place, value),
             (Some(target), _) if target.shard == self.env.id => {
                 if !self.deliver_to(target.socket, reason, Place::First, value) {
-                    lose_redirect(self.env, self.clients, client);
+                    report_broken_redirect(self.env, self.clients, client);
                 }
             }
             (Some(target), Value::Text(text) | Value::Evicted(text)) => {
@@ -192,7 +192,7 @@ impl Invalidator<'_> {
                 text.evicted = matches!(value, Value::Evicted(_));
                 self.tracking.queue(target, reason, Place::First, &text);
             }
-            (Some(_), Value::Anything) | (None, _) => lose_redirect(self.env, self.clients, client),
+            (Some(_), Value::Anything) | (None, _) => report_broken_redirect(self.env, self.clients, client),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::shard::limits::OUTPUT_PAUSE_BYTES;
 use crate::tracking::{Place, Tracker, Value};
 
 /// The channel on which RESP2 clients receive invalidations.
-const CHANNEL: &str = "__redis__:invalidate";
+const INVALIDATION_CHANNEL: &str = "__redis__:invalidate";
 
 /// Invalidates all keys for a client that missed invalidations while its output was full. Its commands were paused
 /// during that time too.
@@ -53,7 +53,7 @@ pub(super) fn push_invalidation(
         push(env, clients, client, place, |out| {
             out.array(3);
             out.bulk_str("message");
-            out.bulk_str(CHANNEL);
+            out.bulk_str(INVALIDATION_CHANNEL);
             out.raw(value);
         });
     }
@@ -65,7 +65,7 @@ pub(super) fn push_invalidation(
 }
 
 /// Reports a broken redirection: a message was lost because its target has disconnected.
-pub(super) fn lose_redirect(env: &Env, clients: &mut ClientTable, client: &mut Client) {
+pub(super) fn report_broken_redirect(env: &Env, clients: &mut ClientTable, client: &mut Client) {
     let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
     redirect.target = None;
     let id = redirect.id as i64;

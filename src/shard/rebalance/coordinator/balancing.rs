@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::cpu_gauge::CpuGauge;
-use super::slot_moves::{Need, add_shards, find_large_slots, move_slots};
-use crate::balance::{Balancer, Decision, LoadMetrics, Sample, WARM};
+use super::slot_moves::{MoveUrgency, add_shards, find_large_slots, move_slots};
+use crate::balance::{Balancer, Decision, LoadMetrics, MIN_CPUS_FOR_BALANCING, Sample};
 use crate::base::random::random_u64;
 use crate::commands::{Error, Outcome};
 use crate::config::Balance;
@@ -28,23 +28,24 @@ use crate::shard::server::reconfigure;
 use crate::shard::{Env, Shard, Shared};
 use crate::slots::{SLOTS, SlotMap};
 
-const ROUND: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before retrying a move that the configuration requires. Each attempt may stall clients.
-const RETRY: Duration = Duration::from_secs(1);
+const REQUIRED_MOVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of steps in which connections are spread after the shard count changes. `SPREAD_PAUSE` follows each step.
 const SPREAD_STEPS: usize = 4;
 const SPREAD_PAUSE: Duration = Duration::from_millis(20);
 /// Interval between counts of idle CPUs under steady load. `/proc/stat` is slow to read on large machines.
-const GAUGE_MS: u128 = 1_000;
+const IDLE_CPU_CHECK_INTERVAL_MS: u128 = 1_000;
 /// For load balancing, a replication stream counts as this many clients, because the stream never waits for replies.
-const STREAM_CLIENTS: f64 = 256.0;
+const STREAM_WEIGHT_IN_CLIENTS: f64 = 256.0;
 /// Interval at which the slots classified as large are measured again. A slot that has shrunk but is still pinned to
 /// its shard could otherwise block a rebalancing.
-const LARGE_SLOTS_MS: u64 = 2_000;
+const LARGE_SLOT_CHECK_INTERVAL_MS: u64 = 2_000;
 /// Number of slots that each round of `shards-balance shuffle` pins to a shard.
-const SHUFFLED_PINS: usize = 2;
+const SLOTS_PINNED_PER_SHUFFLE: usize = 2;
 
-const LARGE_SLOT: Error = Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
+const SLOT_TOO_LARGE_ERROR: Error =
+    Error::text("BUSY slots cannot move: one has so many keys that clients would wait too long");
 
 struct Driver {
     core: Rc<Core<Shard>>,
@@ -68,12 +69,12 @@ struct Driver {
 /// Starts the balancing task unless it is running. A node that has only ever had one shard does not run it.
 pub(crate) fn start(core: &Rc<Core<Shard>>) {
     if !core.with(|shard, _| std::mem::replace(&mut shard.coordinator.is_balancing, true)) {
-        core.tasks.spawn(follow_load(core.clone()));
+        core.tasks.spawn(run_balancing_loop(core.clone()));
     }
 }
 
 /// Runs balancing rounds for the lifetime of the node.
-async fn follow_load(core: Rc<Core<Shard>>) {
+async fn run_balancing_loop(core: Rc<Core<Shard>>) {
     let (shared, mode, listening) =
         core.with(|shard, _| (shard.env.shared.clone(), shard.env.config.balance(), shard.env.shards()));
     let mut driver = Driver {
@@ -89,7 +90,7 @@ async fn follow_load(core: Rc<Core<Shard>>) {
         listen_at_ms: 0,
     };
     loop {
-        driver.core.tasks.sleep(if driver.is_unfinished { RETRY } else { ROUND }).await;
+        driver.core.tasks.sleep(if driver.is_unfinished { REQUIRED_MOVE_RETRY_DELAY } else { ROUND_INTERVAL }).await;
         driver.round().await;
     }
 }
@@ -104,7 +105,7 @@ impl Driver {
             return self.add_shards().await;
         }
         if self.listening < self.shards() && self.now_ms() >= self.listen_at_ms {
-            return self.complete_listeners().await;
+            return self.open_missing_listeners().await;
         }
         let config = self.core.with(|shard, _| shard.env.config.clone());
         let (allowed, active) = (config.active_shards(self.listening), self.shared.active_shards());
@@ -113,20 +114,22 @@ impl Driver {
         if self.is_unfinished || is_turned_off || !allowed.contains(&active) {
             let active = active.clamp(*allowed.start(), *allowed.end());
             self.balancer = Balancer::default();
-            self.avoid_disturbed_shard();
+            self.steer_clients_from_isolating_shard();
             if self.mode == Balance::Yes {
                 self.update_large_slots().await;
             }
             let slots = self.balancer.plan(active, self.shards());
             let decision = Decision { active, slots, reason: "the configuration has changed".into() };
-            self.is_unfinished = !self.apply_decision(decision, Need::Required).await;
+            self.is_unfinished = !self.apply_decision(decision, MoveUrgency::Required).await;
             return;
         }
         match config.balance() {
             Balance::No => self.move_connections(active, vec![0.0; active]).await,
             Balance::Shuffle => self.shuffle().await,
             Balance::Yes => {
-                if !self.balancer.large_slots().is_empty() && self.now_ms() >= self.large_slots_ms + LARGE_SLOTS_MS {
+                if !self.balancer.large_slots().is_empty()
+                    && self.now_ms() >= self.large_slots_ms + LARGE_SLOT_CHECK_INTERVAL_MS
+                {
                     self.update_large_slots().await;
                 }
                 let Some((sample, busy)) = self.sample(measured).await else { return };
@@ -160,17 +163,17 @@ impl Driver {
                     format!("{before} to more shards put off: {}", String::from_utf8_lossy(error.message())),
                     false,
                 );
-                self.core.tasks.sleep(RETRY).await;
+                self.core.tasks.sleep(REQUIRED_MOVE_RETRY_DELAY).await;
             }
         }
     }
 
-    async fn complete_listeners(&mut self) {
-        match reconfigure::complete_listeners(&self.core).await {
+    async fn open_missing_listeners(&mut self) {
+        match reconfigure::open_listeners_for_new_shards(&self.core).await {
             Ok(()) => self.listening = self.shards(),
             Err(error) => {
                 self.report(format!("{} to more shards put off: {error}", self.listening), false);
-                self.listen_at_ms = self.now_ms() + RETRY.as_millis() as u64;
+                self.listen_at_ms = self.now_ms() + REQUIRED_MOVE_RETRY_DELAY.as_millis() as u64;
             }
         }
     }
@@ -189,7 +192,7 @@ impl Driver {
         let measure = |id| {
             ask(&self.core, id, |shard, io| {
                 let load = shard.load_meter.measure(&shard.env, &shard.clients, &shard.metrics.stats.counters, io);
-                (load, shard.metrics.take_heat(), shard.data.transfers())
+                (load, shard.metrics.take_slot_load_samples(), shard.data.transfers())
             })
         };
         let answers: Vec<_> = (0..self.shared.active_shards()).map(measure).collect();
@@ -203,7 +206,7 @@ impl Driver {
             sample.transfers += transfers;
         }
         if self.core.with(|shard, _| shard.env.role) == (Role::Replica { link_up: true }) {
-            sample.total.clients += STREAM_CLIENTS;
+            sample.total.clients += STREAM_WEIGHT_IN_CLIENTS;
         }
         let elapsed = since.map(|since| now - since);
         let processors = self.count_processors(&sample.total, elapsed);
@@ -212,12 +215,15 @@ impl Driver {
 
     /// Estimates the available CPUs, but only while the node is busy enough for the answer to matter.
     fn count_processors(&mut self, total: &LoadMetrics, elapsed: Option<Duration>) -> Option<f64> {
-        let is_warm = total.busy + total.waited >= WARM;
+        let is_warm = total.busy + total.waited >= MIN_CPUS_FOR_BALANCING;
         match elapsed {
             Some(elapsed) if is_warm => self.gauge.used += total.busy * elapsed.as_secs_f64(),
             _ => self.gauge = CpuGauge::default(),
         }
-        if is_warm && (!self.balancer.is_settled() || self.gauge.age_ms().is_none_or(|age_ms| age_ms >= GAUGE_MS)) {
+        if is_warm
+            && (!self.balancer.is_settled()
+                || self.gauge.age_ms().is_none_or(|age_ms| age_ms >= IDLE_CPU_CHECK_INTERVAL_MS))
+        {
             self.gauge.read(&self.shared.processors);
         }
         self.gauge.available
@@ -228,7 +234,7 @@ impl Driver {
         let is_outdated = self.update_large_slots().await;
         let needed = self.balancer.large_slots().iter().map(|(_, shard)| shard + 1).max().unwrap_or(0);
         if decision.active < needed && needed >= self.shared.active_shards() {
-            self.record(decision, &Err(LARGE_SLOT));
+            self.record(decision, &Err(SLOT_TOO_LARGE_ERROR));
             return self.balancer.refused();
         }
         if is_outdated || decision.active < needed {
@@ -240,7 +246,7 @@ impl Driver {
         {
             return self.balancer.refused();
         }
-        let has_moved = self.apply_decision(decision, Need::Optional).await;
+        let has_moved = self.apply_decision(decision, MoveUrgency::Optional).await;
         self.balancer.moved(self.now_ms(), has_moved);
     }
 
@@ -254,7 +260,7 @@ impl Driver {
     }
 
     /// Moves slots as decided. Returns whether all of them moved.
-    async fn apply_decision(&self, decision: Decision, need: Need) -> bool {
+    async fn apply_decision(&self, decision: Decision, need: MoveUrgency) -> bool {
         let outcome = move_slots(&self.core, &decision.slots, need).await;
         self.record(decision, &outcome);
         outcome.is_ok()
@@ -288,7 +294,7 @@ impl Driver {
 
     /// Steers new connections away from the shard that the balancer uses to isolate a slot whose commands delay other
     /// clients. Returns that shard.
-    fn avoid_disturbed_shard(&self) -> Option<usize> {
+    fn steer_clients_from_isolating_shard(&self) -> Option<usize> {
         let slots = self.core.with(|shard, _| shard.env.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
         let avoided = isolated.map(|slot| slots.shard_of(slot));
@@ -299,7 +305,7 @@ impl Driver {
     /// Lets each shard with index `first` or higher move connections to other shards. The shard that new connections
     /// avoid is treated as fully loaded.
     async fn move_connections(&self, first: usize, mut busy: Vec<f64>) {
-        if let Some(busy) = self.avoid_disturbed_shard().and_then(|shard| busy.get_mut(shard)) {
+        if let Some(busy) = self.steer_clients_from_isolating_shard().and_then(|shard| busy.get_mut(shard)) {
             *busy = 1.0;
         }
         let busy: Arc<[f64]> = busy.into();
@@ -316,12 +322,12 @@ impl Driver {
     }
 
     async fn shuffle(&self) {
-        self.avoid_disturbed_shard();
+        self.steer_clients_from_isolating_shard();
         let active = self.shared.active_shards();
         let any_shard = || random_u64() as usize % active;
-        let pins = (0..SHUFFLED_PINS).map(|_| (random_u64() as u16 % SLOTS, any_shard()));
+        let pins = (0..SLOTS_PINNED_PER_SHUFFLE).map(|_| (random_u64() as u16 % SLOTS, any_shard()));
         let slots = SlotMap::even_over(1 + any_shard(), self.shards()).with_pins(pins);
-        self.apply_decision(Decision { active, slots, reason: "shuffling".into() }, Need::Optional).await;
+        self.apply_decision(Decision { active, slots, reason: "shuffling".into() }, MoveUrgency::Optional).await;
         on_all(&self.core, |shard, io| shard.moves.shuffle(&shard.env, &mut shard.clients, &mut shard.fairness, io))
             .await;
     }

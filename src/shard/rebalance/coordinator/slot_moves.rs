@@ -9,8 +9,8 @@
 //! - No command sees half of a move. None is lost, runs twice or overtakes another command of its client.
 //! - Clients keep watching, tracking or blocking on a moved key, and its TTL is unchanged.
 //! - Large moves run in several steps ([`TRANSFERS_PER_STEP`]). After each, clients get as much time as the step took.
-//! - A move is abandoned if work in flight does not finish in time ([`Need`]), or during a snapshot or a load. Commands
-//!   then resume, and the slots not yet moved stay where they are.
+//! - A move is abandoned if work in flight does not finish in time ([`MoveUrgency`]), or during a snapshot or a load.
+//!   Commands then resume, and the slots not yet moved stay where they are.
 //! - While a long script runs, a move is refused without holding back any command.
 //!
 //! Only one move runs at a time, and a second request is refused. Adding shards quiesces the node in the same way
@@ -40,24 +40,24 @@ const LARGE_SLOT_TRANSFERS: usize = 2 * TRANSFERS_PER_STEP;
 /// up the whole timeout.
 const MIN_DRAIN_CHECKS: usize = 3;
 /// The delay between two checks for work in flight.
-const DRAIN_POLL: Duration = Duration::from_micros(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
-const MOVING: Error = Error::text("ERR slots are changing their core already");
-const LONG_SCRIPT: Error = Error::text("BUSY slots cannot move: a long script is running");
+const MOVE_IN_PROGRESS_ERROR: Error = Error::text("ERR slots are changing their core already");
+const LONG_SCRIPT_ERROR: Error = Error::text("BUSY slots cannot move: a long script is running");
 const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
 /// How much a move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum MoveUrgency {
     /// An operator has requested the move.
     Required,
     Optional,
 }
 
-impl Need {
+impl MoveUrgency {
     /// Returns how long new commands are held back while work in flight finishes.
     fn drain_timeout(self) -> Duration {
-        Duration::from_millis(if self == Need::Required { 100 } else { 8 })
+        Duration::from_millis(if self == MoveUrgency::Required { 100 } else { 8 })
     }
 }
 
@@ -75,7 +75,7 @@ impl Obstacle {
 }
 
 /// Moves slots between shards. On success, the slot map equals `target`.
-pub(crate) async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: Need) -> Result<(), Error> {
+pub(crate) async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: MoveUrgency) -> Result<(), Error> {
     let (started, mut steps) = (Instant::now(), 0);
     let outcome = run_exclusively(core, async {
         while let Some(next) = next_step(core, target).await {
@@ -100,14 +100,14 @@ pub(crate) async fn move_slots(core: &Rc<Core<Shard>>, target: &SlotMap, need: N
 
 /// Lets the pending shards join the node.
 pub(crate) async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
-    run_exclusively(core, take_step(core, Step::AddShards, Need::Required)).await
+    run_exclusively(core, take_step(core, Step::AddShards, MoveUrgency::Required)).await
 }
 
 /// Runs `steps`, unless another move is in progress.
 async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
     let flag = |to: bool| core.with(|shard, _| shard.env.shared.moves_slots.swap(to, Ordering::AcqRel));
     if flag(true) {
-        return Err(MOVING);
+        return Err(MOVE_IN_PROGRESS_ERROR);
     }
     // A step of a slot move makes small allocations of many sizes, possibly sizes that the executor has never
     // allocated. Each such allocation could fault in a huge page while all clients wait.
@@ -143,11 +143,11 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
 }
 
 /// Quiesces the node, then performs one step of a slot move or adds the pending shards.
-async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(), Error> {
+async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Result<(), Error> {
     // A script that is already older than the drain timeout is unlikely to end within it, and each attempt would stall
     // all clients.
-    if on_all(core, move |shard, _| shard.scripts.has_older_than(need.drain_timeout())).await.contains(&true) {
-        return Err(LONG_SCRIPT);
+    if on_all(core, move |shard, _| shard.scripts.has_script_older_than(need.drain_timeout())).await.contains(&true) {
+        return Err(LONG_SCRIPT_ERROR);
     }
     // Check for long-lasting obstacles first, without stalling any client.
     let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
@@ -173,7 +173,7 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: Need) -> Result<(),
 
 /// Holds back new commands, waits until nothing is in flight, and locks all keys. Returns the transaction that the
 /// caller must end.
-async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usize, Error> {
+async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Result<usize, Error> {
     on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
     let (until, mut checks) = (Instant::now() + need.drain_timeout(), 0);
     loop {
@@ -198,7 +198,7 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: Need) -> Result<usiz
             {
                 return Err(obstacle.error());
             }
-            Some(_) | None => core.tasks.sleep(DRAIN_POLL).await,
+            Some(_) | None => core.tasks.sleep(DRAIN_POLL_INTERVAL).await,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Claims keys for a running script: decides whether a key is available, must be fetched, or needs the whole-node lock,
 //! and saves its before-image.
 
-use super::{Fetch, Fetched, Footprint};
+use super::{Fetch, FetchedKeys, Footprint};
 use crate::commands::{Command, Flags};
 use crate::keyspace::{KeyHash, UndoCost};
 use crate::resp::Args;
@@ -47,13 +47,13 @@ impl KeyClaims<'_> {
     }
 
     /// Returns whether the whole node can be claimed without messages or waiting.
-    fn is_alone(&self) -> bool {
+    fn can_claim_node_immediately(&self) -> bool {
         self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
     }
 
     pub(crate) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
         if !footprint.holds_whole_node {
-            if !self.is_alone() {
+            if !self.can_claim_node_immediately() {
                 return Err(Need::WholeNode);
             }
             footprint.holds_whole_node = true;
@@ -119,7 +119,7 @@ impl KeyClaims<'_> {
                 let new = || {
                     let plan =
                         Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
-                    Need::Keys(Box::new(Fetch { plan, keys: Fetched::default(), are_locked }))
+                    Need::Keys(Box::new(Fetch { plan, keys: FetchedKeys::default(), are_locked }))
                 };
                 // Keys that need a lock and keys that do not are fetched separately.
                 if let Need::Keys(fetch) = need.get_or_insert_with(new)
@@ -138,7 +138,7 @@ impl KeyClaims<'_> {
             }
         }
         if !footprint.holds_whole_node
-            && let Err(more) = self.take_image(footprint, db, hash, key, changes)
+            && let Err(more) = self.save_before_image(footprint, db, hash, key, changes)
         {
             *need = Some(more);
         }
@@ -147,7 +147,7 @@ impl KeyClaims<'_> {
 
     /// Saves a key's current value for rollback, if the next command may change the key. If saving it would cost more
     /// than locking the whole node, claims the whole node instead.
-    fn take_image(
+    fn save_before_image(
         &mut self,
         footprint: &mut Footprint,
         db: usize,
@@ -155,7 +155,7 @@ impl KeyClaims<'_> {
         key: &[u8],
         changes: bool,
     ) -> Result<(), Need> {
-        let most = if self.is_alone() { UndoCost::Small } else { UndoCost::Collection };
+        let most = if self.can_claim_node_immediately() { UndoCost::Small } else { UndoCost::Collection };
         let space = self.data.keyspace_with(hash.slot);
         let known = footprint.keys.entry((db, hash.hash)).or_default();
         known.was_read = true;

@@ -28,12 +28,12 @@ use crate::transaction::locks::{Claims, Ticket};
 use claims::KeyClaims;
 
 /// A footprint with capacity for more keys than this is not reused for the next script.
-const KEPT_KEYS: usize = 4096;
+const MAX_REUSED_KEY_CAPACITY: usize = 4096;
 /// The longest key whose hash is cached in `last_key`.
-const KEPT_KEY_BYTES: usize = 256;
+const MAX_CACHED_KEY_BYTES: usize = 256;
 
 /// A key's database and hash.
-type Name = (usize, u64);
+type DatabaseAndKeyHash = (usize, u64);
 
 #[derive(Default)]
 pub(super) struct Footprint {
@@ -61,7 +61,7 @@ pub(super) struct Footprint {
     pub is_busy: bool,
     /// The keys that the script has claimed. While the script holds the whole-node lock, only keys of other shards are
     /// listed.
-    keys: HashMap<Name, Key>,
+    keys: HashMap<DatabaseAndKeyHash, Key>,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
     /// The databases of `keys`. A lock covers a key in all databases.
@@ -105,13 +105,13 @@ pub(super) enum Effect {
 /// Keys of other shards that a call needs.
 pub(super) struct Fetch {
     pub plan: Plan,
-    pub keys: Fetched,
+    pub keys: FetchedKeys,
     /// Whether the script already holds their locks.
     are_locked: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Fetched(Vec<Name>);
+pub(super) struct FetchedKeys(Vec<DatabaseAndKeyHash>);
 
 impl Footprint {
     /// Restores the before-images, and drops the log and the deferred effects.
@@ -171,7 +171,7 @@ impl Footprint {
         self.holds_whole_node || !self.keys.is_empty()
     }
 
-    pub(super) fn add_fetched(&mut self, keys: Fetched, transaction: usize) {
+    pub(super) fn add_fetched(&mut self, keys: FetchedKeys, transaction: usize) {
         self.fetches.push(transaction);
         keys.0.into_iter().for_each(|name| self.add(name, Some(transaction)));
     }
@@ -181,7 +181,7 @@ impl Footprint {
         (&self.tickets, self.transaction.iter().chain(&self.fetches).copied())
     }
 
-    fn add(&mut self, name: Name, transaction: Option<usize>) {
+    fn add(&mut self, name: DatabaseAndKeyHash, transaction: Option<usize>) {
         if !self.databases.contains(&name.0) {
             self.databases.push(name.0);
         }
@@ -194,7 +194,7 @@ impl Footprint {
 
     #[inline]
     fn hash(&mut self, hasher: &Hasher, key: &[u8]) -> KeyHash {
-        if key.len() > KEPT_KEY_BYTES {
+        if key.len() > MAX_CACHED_KEY_BYTES {
             return hasher.hash(key);
         }
         let (last, hash) = self.last_key.get_or_insert_with(|| (Vec::new(), hasher.hash(b"")));
@@ -228,7 +228,7 @@ impl Scripts {
 
     /// Keeps a footprint for the next script, unless it has grown large.
     pub(super) fn recycle(&mut self, mut footprint: Box<Footprint>) {
-        if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= KEPT_KEYS {
+        if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= MAX_REUSED_KEY_CAPACITY {
             footprint.keys.clear();
             footprint.databases.clear();
             footprint.unlocked.clear();
@@ -282,7 +282,7 @@ impl Shard {
         // A suspended script's keys were recorded under log batches that have since been closed without its writes.
         // Treat every key as unsynced instead.
         if footprint.was_suspended && footprint.wrote {
-            self.data.unsaved_mut().note_any_key(self.gates);
+            self.data.unsaved_mut().note_write_to_any_key(self.gates);
         }
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);

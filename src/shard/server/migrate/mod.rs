@@ -30,7 +30,7 @@ use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, build_reply};
 use crate::types::numbers::parse_u64;
 
 /// Interval at which CLIENT PAUSE checks whether keys are still in flight.
-const PAUSE_POLL: Duration = Duration::from_millis(1);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 type Key = Vec<u8>;
 
@@ -67,7 +67,7 @@ pub(super) async fn await_transfers(call: &TaskCall, until_ms: u64) {
         .await
         .contains(&true)
     {
-        call.core.tasks.sleep(PAUSE_POLL).await;
+        call.core.tasks.sleep(PAUSE_POLL_INTERVAL).await;
     }
 }
 

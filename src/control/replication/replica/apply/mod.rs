@@ -38,9 +38,9 @@ pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 /// The limit on stream bytes that shards have not answered yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The size limit of one message to the virtual client, which runs the primary's cross-shard and keyless commands.
-const APPLY_BYTES: usize = 1024 * 1024;
+const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
 /// The number of stream errors logged individually per second. Further errors are only counted.
-const ERRORS_LOGGED: u64 = 20;
+const MAX_ERRORS_LOGGED_PER_SECOND: u64 = 20;
 
 /// The pseudo socket that stream commands originate from. No real client has this ID.
 const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
@@ -104,7 +104,7 @@ pub(crate) enum Ready {
 }
 
 /// A batch that is open or in flight.
-struct Outstanding {
+struct OutstandingBatch {
     /// The stream offset of the batch's first command.
     start: u64,
     /// The number of unanswered commands.
@@ -114,7 +114,7 @@ struct Outstanding {
 
 /// Why [`Applier::take`] has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub(crate) enum StopReason {
     /// All complete commands in the stream have been dispatched.
     Empty,
     /// Dispatching can resume once the shards have answered earlier commands.
@@ -158,7 +158,7 @@ pub(crate) struct Applier {
     /// Each shard's open batch, with its number.
     open: Vec<Option<(u32, Box<Batch>)>>,
     /// The batches that are being filled or await answers, ordered by the stream offset of their first commands.
-    outstanding: VecDeque<Outstanding>,
+    outstanding: VecDeque<OutstandingBatch>,
     /// The number of the first outstanding batch.
     first_number: u32,
     in_flight_units: usize,
@@ -238,7 +238,7 @@ impl Applier {
     }
 
     /// Returns the offset up to which everything is applied.
-    pub(crate) fn applied(&self) -> u64 {
+    pub(crate) fn applied_offset(&self) -> u64 {
         match (self.alone, self.outstanding.front()) {
             (Alone::Runs { start }, _) => start,
             (Alone::No, Some(first)) => first.start,
@@ -253,7 +253,7 @@ impl Applier {
 
     /// Returns true if the stream is applied up to the primary's pending GETACK, and clears that request.
     pub(crate) fn take_acknowledgement(&mut self) -> bool {
-        let due = self.ack_at.is_some_and(|at| at <= self.applied());
+        let due = self.ack_at.is_some_and(|at| at <= self.applied_offset());
         if due {
             self.ack_at = None;
         }
@@ -264,9 +264,9 @@ impl Applier {
 
     /// Dispatches as many commands from the stream as the limits allow, and queues the resulting batches for the
     /// shards.
-    pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+    pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
         if self.is_paused {
-            return Ok(Stop::Busy);
+            return Ok(StopReason::Busy);
         }
         let stop = self.take_units(stream);
         self.migration_notes.append(&mut stream.migration_notes);
@@ -274,21 +274,21 @@ impl Applier {
         stop
     }
 
-    fn take_units(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+    fn take_units(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
         while !self.full && self.alone == Alone::No {
             let start = stream.offset();
             match stream.unit()? {
-                None => return Ok(Stop::Empty),
+                None => return Ok(StopReason::Empty),
                 Some(Unit::Nothing) => {}
                 Some(Unit::GetAck) => self.ack_at = Some(start),
-                Some(Unit::Command { args, database }) => match self.place(&args)? {
+                Some(Unit::Command { args, database }) => match self.destination_of_command(&args)? {
                     Destination::Shard((home, command)) => self.push(start, home, command, &args, database),
-                    Destination::Alone => return self.take_alone(stream),
+                    Destination::Alone => return self.dispatch_to_virtual_client(stream),
                     Destination::Nowhere => {}
                 },
-                Some(Unit::Block(block)) => match self.place_block(block)? {
+                Some(Unit::Block(block)) => match self.destination_of_block(block)? {
                     Destination::Shard(shard) => self.push_block(start, shard, block),
-                    Destination::Alone => return self.take_alone(stream),
+                    Destination::Alone => return self.dispatch_to_virtual_client(stream),
                     Destination::Nowhere => {}
                 },
             }
@@ -303,14 +303,14 @@ impl Applier {
             }
             self.full = self.in_flight_units >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
         }
-        Ok(Stop::Busy)
+        Ok(StopReason::Busy)
     }
 
     /// Dispatches consecutive cross-shard or keyless commands to the virtual client. Does nothing until all earlier
     /// commands have been applied.
-    fn take_alone(&mut self, stream: &mut Stream) -> Result<Stop, FollowError> {
+    fn dispatch_to_virtual_client(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
         if !self.outstanding.is_empty() {
-            return Ok(Stop::Busy);
+            return Ok(StopReason::Busy);
         }
         let start = stream.offset();
         let mut bytes = Vec::new();
@@ -318,23 +318,23 @@ impl Applier {
         let mut selected = stream.database();
         // An error only ends this loop. A later call hits the same error and reports it, after the preceding commands
         // have been applied.
-        while bytes.len() < APPLY_BYTES
+        while bytes.len() < MAX_APPLY_MESSAGE_BYTES
             && let Ok(Some(unit)) = stream.unit()
         {
             match unit {
                 Unit::Nothing => {}
                 Unit::GetAck => self.ack_at = Some(stream.offset()),
-                Unit::Command { args, database } => match self.place(&args) {
-                    Ok(Destination::Alone) => write_alone(&mut bytes, &mut selected, &args, database),
+                Unit::Command { args, database } => match self.destination_of_command(&args) {
+                    Ok(Destination::Alone) => write_virtual_client_command(&mut bytes, &mut selected, &args, database),
                     Ok(Destination::Nowhere) => {}
                     Ok(Destination::Shard(_)) | Err(_) => break,
                 },
-                Unit::Block(block) => match self.place_block(block) {
+                Unit::Block(block) => match self.destination_of_block(block) {
                     Ok(Destination::Alone) => {
                         let before = selected;
                         write_command(&mut bytes, 1, [&b"MULTI"[..]].into_iter());
                         for (args, database) in block.commands() {
-                            write_alone(&mut bytes, &mut selected, &args, database);
+                            write_virtual_client_command(&mut bytes, &mut selected, &args, database);
                         }
                         write_command(&mut bytes, 1, [&b"EXEC"[..]].into_iter());
                         if selected != before {
@@ -351,11 +351,11 @@ impl Applier {
         self.taken = stream.offset();
         self.alone = Alone::Runs { start };
         self.ready.push_back(Ready::Apply(bytes));
-        Ok(Stop::Busy)
+        Ok(StopReason::Busy)
     }
 
     #[inline]
-    fn place(&self, args: &Args<'_>) -> Result<Destination<(KeyOwner, CommandId)>, FollowError> {
+    fn destination_of_command(&self, args: &Args<'_>) -> Result<Destination<(KeyOwner, CommandId)>, FollowError> {
         let id = self.find(args)?;
         Ok(match self.key_owner(id, args) {
             Some(home) => Destination::Shard((home, id)),
@@ -407,7 +407,7 @@ impl Applier {
     }
 
     /// Chooses the destination of a block from the keys of all its commands.
-    fn place_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
+    fn destination_of_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
         let (mut shard, mut several) = (None, false);
         for (args, _) in block.commands() {
             match self.key_owner(self.find(&args)?, &args) {
@@ -465,7 +465,7 @@ impl Applier {
 
     fn open_batch(&mut self, start: u64, shard: usize) {
         let number = self.first_number.wrapping_add(self.outstanding.len() as u32);
-        self.outstanding.push_back(Outstanding { start, left: 0, bytes: 0 });
+        self.outstanding.push_back(OutstandingBatch { start, left: 0, bytes: 0 });
         self.open[shard] = Some((number, self.spare.pop().unwrap_or_default()));
     }
 
@@ -489,7 +489,7 @@ impl Applier {
         for (i, response) in batch.responses.iter().enumerate() {
             answers += u32::from(!response.deferred);
             if response.result != CallResult::Ok {
-                self.command_failed(&batch, i);
+                self.on_command_failed(&batch, i);
             }
         }
         // Every command in a batch carries the batch's number as its sequence number.
@@ -521,21 +521,21 @@ impl Applier {
     }
 
     /// Records that the virtual client has executed all the cross-shard and keyless commands that were sent to it.
-    pub(crate) fn applied_alone(&mut self) {
+    pub(crate) fn on_virtual_client_done(&mut self) {
         self.alone = Alone::No;
     }
 
     #[cold]
-    fn command_failed(&mut self, batch: &Batch, index: usize) {
+    fn on_command_failed(&mut self, batch: &Batch, index: usize) {
         let start = if index == 0 { 0 } else { batch.responses[index - 1].end.bytes };
         let reply = batch.replies.buf.get(start..batch.responses[index].end.bytes).unwrap_or_default();
         let command = batch.requests[index].command;
         let name = self.commands.full_name(command).to_owned();
-        self.failed(reply.trim_ascii().strip_prefix(b"-").unwrap_or(reply), &name);
+        self.record_failure(reply.trim_ascii().strip_prefix(b"-").unwrap_or(reply), &name);
     }
 
     /// Notes that a command of the primary has failed.
-    pub(crate) fn failed(&mut self, message: &[u8], command: &str) {
+    pub(crate) fn record_failure(&mut self, message: &[u8], command: &str) {
         self.errors += 1;
         // A replica with its own memory limit (`replica-ignore-maxmemory no`) keeps only what fits.
         if !message.starts_with(b"OOM ") {
@@ -547,7 +547,7 @@ impl Applier {
                 self.failure = Some(failure);
             }
         }
-        if self.logged_errors >= ERRORS_LOGGED {
+        if self.logged_errors >= MAX_ERRORS_LOGGED_PER_SECOND {
             self.unlogged_errors += 1;
             return;
         }
@@ -630,7 +630,7 @@ pub(crate) fn origin(number: u32, database: u16) -> Origin {
 }
 
 /// Appends a command for the virtual client, preceded by a SELECT if `selected` is another database.
-fn write_alone(out: &mut Vec<u8>, selected: &mut u16, args: &Args<'_>, database: u16) {
+fn write_virtual_client_command(out: &mut Vec<u8>, selected: &mut u16, args: &Args<'_>, database: u16) {
     if database != std::mem::replace(selected, database) {
         select(out, database);
     }

@@ -133,7 +133,7 @@ impl Node {
     fn run_alone(&mut self) {
         if let Some(bytes) = self.alone.take() {
             run_stream(&mut self.data, &bytes);
-            self.applier.applied_alone();
+            self.applier.on_virtual_client_done();
         }
     }
 
@@ -199,7 +199,7 @@ proptest! {
         let (mut node, mut stream) = (Node::new(), Stream::new(0, 0));
         let (mut fed, mut applied) = (0, 0);
         let mut steps = steps.iter();
-        while fed < bytes.len() || node.applier.applied() < bytes.len() as u64 {
+        while fed < bytes.len() || node.applier.applied_offset() < bytes.len() as u64 {
             match steps.next() {
                 Some((0 | 1, _)) => {
                     let end = (fed + chunk).min(bytes.len());
@@ -227,8 +227,8 @@ proptest! {
                 }
             }
             node.collect();
-            prop_assert!(node.applier.applied() >= applied, "the applied offset fell");
-            applied = node.applier.applied();
+            prop_assert!(node.applier.applied_offset() >= applied, "the applied offset fell");
+            applied = node.applier.applied_offset();
             prop_assert!(ends.contains(&applied), "{applied} is within a unit");
             // Everything reported as applied is visible, with nothing still in flight.
             if applied == bytes.len() as u64 {
@@ -244,22 +244,22 @@ proptest! {
 }
 
 #[test]
-fn an_acknowledgement_waits_for_what_came_before() {
+fn getack_is_answered_after_all_earlier_commands_are_applied() {
     let (mut node, mut stream, mut bytes) = (Node::new(), Stream::new(0, 0), Vec::new());
     write(&mut bytes, "SET a 1");
     let first = bytes.len() as u64;
     write(&mut bytes, "REPLCONF GETACK *");
     stream.feed(&bytes);
-    assert_eq!(node.applier.take(&mut stream), Ok(Stop::Empty));
+    assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Empty));
     node.collect();
-    assert_eq!((node.applier.applied(), node.applier.take_acknowledgement()), (0, false));
+    assert_eq!((node.applier.applied_offset(), node.applier.take_acknowledgement()), (0, false));
     node.finish();
-    assert!(node.applier.applied() >= first && node.applier.take_acknowledgement());
+    assert!(node.applier.applied_offset() >= first && node.applier.take_acknowledgement());
     assert!(!node.applier.take_acknowledgement());
 }
 
 /// Applies commands separated by `;`. Returns the offset reached and why the stream stopped.
-fn follow(text: &str) -> (u64, Result<Stop, FollowError>) {
+fn follow(text: &str) -> (u64, Result<StopReason, FollowError>) {
     let (mut node, mut stream, mut bytes) = (Node::new(), Stream::new(0, 0), Vec::new());
     text.split("; ").for_each(|line| write(&mut bytes, line));
     stream.feed(&bytes);
@@ -267,8 +267,12 @@ fn follow(text: &str) -> (u64, Result<Stop, FollowError>) {
         let stop = node.applier.take(&mut stream);
         node.collect();
         node.finish();
-        if stop != Ok(Stop::Busy) {
-            assert_eq!((node.applier.applied(), node.applier.errors), (stream.offset(), 0), "all before is applied");
+        if stop != Ok(StopReason::Busy) {
+            assert_eq!(
+                (node.applier.applied_offset(), node.applier.errors),
+                (stream.offset(), 0),
+                "all before is applied"
+            );
             return (stream.offset(), stop);
         }
     }
@@ -313,15 +317,15 @@ fn a_stream_ends_before_a_command_that_is_never_replicated() {
 fn propagated_commands_are_accepted() {
     let lines = "PUBLISH a b; SPUBLISH a b; FLUSHALL; SWAPDB 0 1; PFCOUNT a; XGROUP CREATE CREATE g $ MKSTREAM; SCRIPT FLUSH; \
                  FUNCTION FLUSH; PING; SELECT 1; REPLCONF GETACK *; MULTI; PUBLISH a b; SET a 1; EXEC; SORT a STORE b";
-    assert_eq!(follow(lines).1, Ok(Stop::Empty));
+    assert_eq!(follow(lines).1, Ok(StopReason::Empty));
 }
 
 #[test]
-fn functions_in_a_block_go_to_the_virtual_client_with_it() {
+fn a_block_with_a_function_command_runs_on_the_virtual_client() {
     let (mut node, mut stream, mut bytes) = (Node::new(), Stream::new(0, 0), Vec::new());
     ["MULTI", "FUNCTION LOAD x", "SET a 1", "SCRIPT FLUSH", "EXEC"].iter().for_each(|line| write(&mut bytes, line));
     stream.feed(&bytes);
-    assert_eq!(node.applier.take(&mut stream), Ok(Stop::Busy));
+    assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Busy));
     node.collect();
     assert!(node.alone.is_some_and(|alone| alone.ends_with(&bytes)));
 }
@@ -348,10 +352,10 @@ fn commands_after_a_block_reselect_their_database() {
 #[test]
 fn a_failure_is_reported_once_and_oom_is_not_a_failure() {
     let mut node = Node::new();
-    node.applier.failed(b"OOM command not allowed when used memory > 'maxmemory'.", "set");
+    node.applier.record_failure(b"OOM command not allowed when used memory > 'maxmemory'.", "set");
     assert_eq!(node.applier.take_failure(), None);
-    node.applier.failed(b"ERR value is not an integer or out of range", "incr");
-    node.applier.failed(b"ERR no such key", "lset");
+    node.applier.record_failure(b"ERR value is not an integer or out of range", "incr");
+    node.applier.record_failure(b"ERR no such key", "lset");
     let error = "ERR value is not an integer or out of range".to_owned();
     assert_eq!(node.applier.take_failure(), Some(FollowError::Failed { command: "incr".to_owned(), error }));
     assert_eq!((node.applier.take_failure(), node.applier.errors), (None, 3));
@@ -364,16 +368,16 @@ fn unanswered_commands_pause_the_stream() {
         write(&mut bytes, &format!("SET k{} v{n}", n % 100));
     }
     stream.feed(&bytes);
-    assert_eq!(node.applier.take(&mut stream), Ok(Stop::Busy));
+    assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Busy));
     let held = stream.pending_bytes();
     assert!(held > 0);
-    assert_eq!(node.applier.take(&mut stream), Ok(Stop::Busy));
+    assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Busy));
     assert_eq!(stream.pending_bytes(), held);
     node.collect();
     assert!(node.inbox.iter().flatten().all(|batch| batch.requests.len() <= BATCH_COMMANDS));
     node.finish();
-    assert_eq!(node.applier.take(&mut stream), Ok(Stop::Empty));
+    assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Empty));
     node.collect();
     node.finish();
-    assert_eq!(node.applier.applied(), bytes.len() as u64);
+    assert_eq!(node.applier.applied_offset(), bytes.len() as u64);
 }

@@ -5,13 +5,14 @@
 //! - Sentinels or a cluster watch the node, so a failover can replace the primary
 //! - no command has named this primary since the replica was last in sync
 //! - the replica has keys that have not expired, and the snapshot has another replication ID
-//! - the offset has started over, or this process was in sync within [`RECENT_MS`]
+//! - the offset has started over, or this process was in sync within [`RECENT_SYNC_WINDOW_MS`]
 //! - the snapshot has no keys; or, as clients may have written since the restart, the replica was in sync within
-//!   [`RECENT_MS`], the offset has started over, and the snapshot has less than half of the replica's keys
+//!   [`RECENT_SYNC_WINDOW_MS`], the offset has started over, and the snapshot has less than half of the replica's keys
 //!
 //! Invariants
 //! - a history that was refused stays refused, however many keys it gains, until a command orders the copy
-//! - a refusal asks for a failover only while that would discard at most [`RECENT_MS`] of the primary's writes
+//! - a refusal asks for a failover only while that would discard at most [`RECENT_SYNC_WINDOW_MS`] of the primary's
+//!   writes
 //!
 //! The guard reads only the reply to PSYNC and the snapshot, so it works with any primary and needs no further
 //! permission there. It knows nothing about sockets, shards or the clock.
@@ -24,7 +25,7 @@ use crate::observe::replication::SyncRefusal;
 
 /// The period after the last sync during which a primary with few keys is assumed to have restarted empty. After this
 /// period, the primary's keys may be the valid data and the replica's may be obsolete.
-pub(crate) const RECENT_MS: u64 = 300_000;
+pub(crate) const RECENT_SYNC_WINDOW_MS: u64 = 300_000;
 /// How long a replica must be in sync without seeing a Sentinel before it no longer counts as monitored.
 pub(crate) const UNWATCHED_AFTER_MS: u64 = 60_000;
 /// How long a replica that starts from its files waits for Sentinels before it copies an empty primary. Sentinels
@@ -35,7 +36,7 @@ pub(crate) const SENTINEL_WAIT_MS: u64 = 5000;
 pub(crate) const MAX_PAUSE_MS: u64 = 60_000;
 
 /// A full synchronisation that is about to begin.
-pub(crate) struct Offer<'a> {
+pub(crate) struct OfferedSnapshot<'a> {
     pub own: &'a Position,
     pub own_keys: u64,
     pub snapshot: &'a Position,
@@ -81,35 +82,35 @@ struct Refusal {
 
 impl Guard {
     /// Records that the node starts from files last written `age_ms` ago.
-    pub(crate) fn restored(&mut self, age_ms: u64, now_ms: u64) {
-        self.recent_until_ms = (now_ms + RECENT_MS).saturating_sub(age_ms);
+    pub(crate) fn on_restored_from_files(&mut self, age_ms: u64, now_ms: u64) {
+        self.recent_until_ms = (now_ms + RECENT_SYNC_WINDOW_MS).saturating_sub(age_ms);
         self.is_restored = true;
     }
 
     /// Records the start of a new link.
-    pub(crate) fn follow(&mut self, now_ms: u64) {
+    pub(crate) fn on_link_created(&mut self, now_ms: u64) {
         self.awaits_sentinels_until_ms = now_ms + SENTINEL_WAIT_MS;
     }
 
     /// Records that a command such as REPLICAOF has explicitly selected the primary, so the replica copies it even if
     /// it is empty. Returns whether the replica was refusing to sync until this call.
-    pub(crate) fn order(&mut self) -> bool {
+    pub(crate) fn allow_empty_primary(&mut self) -> bool {
         self.is_ordered = true;
         self.inspection = None;
         self.refusal.take().is_some()
     }
 
     /// Records that Sentinels or a cluster currently watch the node.
-    pub(crate) fn watched(&mut self, now_ms: u64) {
+    pub(crate) fn mark_watched(&mut self, now_ms: u64) {
         self.watched_ms = Some(now_ms);
     }
 
     /// Records that the replica is currently in sync with its primary.
-    pub(crate) fn in_sync(&mut self, now_ms: u64) {
+    pub(crate) fn mark_in_sync(&mut self, now_ms: u64) {
         // Sentinels that disappear together with the primary may come back. They are therefore forgotten only while the
         // replica is in sync.
         let watched_ms = self.watched_ms.filter(|watched_ms| now_ms <= watched_ms + UNWATCHED_AFTER_MS);
-        *self = Guard { watched_ms, recent_until_ms: now_ms + RECENT_MS, ..Guard::default() };
+        *self = Guard { watched_ms, recent_until_ms: now_ms + RECENT_SYNC_WINDOW_MS, ..Guard::default() };
     }
 
     pub(crate) fn refusal(&self, now_ms: u64) -> Option<SyncRefusal> {
@@ -118,14 +119,18 @@ impl Guard {
     }
 
     /// Starts checking a snapshot. `offer` is `None` if either side has no history to compare.
-    pub(crate) fn begin(&mut self, offer: Option<Offer<'_>>, now_ms: u64) {
+    pub(crate) fn begin(&mut self, offer: Option<OfferedSnapshot<'_>>, now_ms: u64) {
         self.inspection = offer.and_then(|offer| self.inspect(&offer, now_ms));
         if self.inspection.is_none() {
             self.refusal = None;
         }
     }
 
-    fn inspect(&self, &Offer { own, own_keys, snapshot }: &Offer<'_>, now_ms: u64) -> Option<Inspection> {
+    fn inspect(
+        &self,
+        &OfferedSnapshot { own, own_keys, snapshot }: &OfferedSnapshot<'_>,
+        now_ms: u64,
+    ) -> Option<Inspection> {
         let may_be_watched = self.watched_ms.is_some() || now_ms < self.awaits_sentinels_until_ms;
         if self.is_ordered || !may_be_watched || own_keys == 0 || snapshot.id == own.id {
             return None;
@@ -153,14 +158,14 @@ impl Guard {
     pub(crate) fn feed(&mut self, bytes: &[u8], now_ms: u64) -> Result<Verdict, LoadError> {
         let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
         let keys = inspection.counter.count(bytes)?;
-        Ok(if keys < inspection.enough_keys { Verdict::Proceed } else { self.judge(keys, now_ms) })
+        Ok(if keys < inspection.enough_keys { Verdict::Proceed } else { self.decide_verdict(keys, now_ms) })
     }
 
     /// Returns the final verdict once the whole snapshot has arrived.
     pub(crate) fn finish(&mut self, now_ms: u64) -> Result<Verdict, LoadError> {
         let Some(inspection) = &mut self.inspection else { return Ok(Verdict::Proceed) };
         let keys = inspection.counter.finish()?.keys;
-        Ok(self.judge(keys, now_ms))
+        Ok(self.decide_verdict(keys, now_ms))
     }
 
     /// Stops checking an abandoned snapshot.
@@ -168,7 +173,7 @@ impl Guard {
         self.inspection = None;
     }
 
-    fn judge(&mut self, keys: u64, now_ms: u64) -> Verdict {
+    fn decide_verdict(&mut self, keys: u64, now_ms: u64) -> Verdict {
         let Some(Inspection { id, own_keys, enough_keys, .. }) = self.inspection.take() else {
             return Verdict::Proceed;
         };
@@ -181,8 +186,8 @@ impl Guard {
             return Verdict::Decline { pause_ms: RETRY_MS };
         }
         let (pause_ms, fails_over_until_ms) = match &self.refusal {
-            None => (RETRY_MS, now_ms + RECENT_MS),
-            Some(before) if keys == 0 => (before.pause_ms * 2, now_ms + RECENT_MS),
+            None => (RETRY_MS, now_ms + RECENT_SYNC_WINDOW_MS),
+            Some(before) if keys == 0 => (before.pause_ms * 2, now_ms + RECENT_SYNC_WINDOW_MS),
             Some(before) => (before.pause_ms * 2, before.fails_over_until_ms),
         };
         let pause_ms = pause_ms.min(MAX_PAUSE_MS);

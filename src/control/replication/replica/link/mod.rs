@@ -263,9 +263,9 @@ impl Link {
                 self.fail_attempt(now_ms, actions);
             }
             Event::Input(input) => return self.input(input, now_ms, actions),
-            Event::Ended(reason) => self.ended(reason, now_ms, actions),
+            Event::Ended(reason) => self.on_connection_ended(reason, now_ms, actions),
             Event::Tick { applied } => self.tick(applied, now_ms, actions),
-            Event::Installed => self.installed(now_ms, actions),
+            Event::Installed => self.on_snapshot_installed(now_ms, actions),
             Event::Failed => self.fail_attempt(now_ms, actions),
             Event::Declined { pause_ms } => {
                 self.fail_attempt(now_ms, actions);
@@ -286,7 +286,7 @@ impl Link {
         }
     }
 
-    fn installed(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_snapshot_installed(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         let State::Installing { is_connected, .. } = self.state else { return };
         info!("MASTER <-> REPLICA sync: Finished with success");
         self.refused = None;
@@ -375,7 +375,7 @@ impl Link {
 
     // Disconnection
 
-    fn ended(&mut self, reason: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_connection_ended(&mut self, reason: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
         let reason = reason.unwrap_or("connection lost");
         match &mut self.state {
             State::Waiting { .. } => {}
@@ -483,23 +483,23 @@ impl Link {
             consumed += end + 1;
             // An empty line is only a keepalive.
             if !line.is_empty() {
-                self.line(line, now_ms, actions);
+                self.on_reply_line(line, now_ms, actions);
             }
         }
     }
 
-    fn line(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_reply_line(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
         match &mut self.state {
-            State::Announcement => self.announcement(line, now_ms, actions),
+            State::Announcement => self.on_payload_header(line, now_ms, actions),
             State::Handshake(steps) => {
                 let Some(step) = steps.pop() else { return };
-                self.answer(step, line, now_ms, actions);
+                self.on_handshake_reply(step, line, now_ms, actions);
             }
             _ => {}
         }
     }
 
-    fn answer(&mut self, step: Step, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_handshake_reply(&mut self, step: Step, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
         let text = String::from_utf8_lossy(line);
         match step {
             Step::Ping => {
@@ -525,7 +525,7 @@ impl Link {
                     self.send_psync(now_ms, actions);
                 }
             }
-            Step::Psync => self.answer_to_psync(&text, now_ms, actions),
+            Step::Psync => self.on_psync_reply(&text, now_ms, actions),
         }
     }
 
@@ -579,7 +579,7 @@ impl Link {
         self.enter(State::Handshake(vec![Step::Psync]), now_ms);
     }
 
-    fn answer_to_psync(&mut self, text: &str, now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_psync_reply(&mut self, text: &str, now_ms: u64, actions: &mut Vec<Action>) {
         let mut words = text.split_ascii_whitespace();
         let accepted = match words.next() {
             Some("+FULLRESYNC") => {
@@ -587,7 +587,7 @@ impl Link {
                 true
             }
             Some("+CONTINUE") if self.position().is_some() => {
-                self.continue_at(words.next(), now_ms, actions);
+                self.on_partial_resync_accepted(words.next(), now_ms, actions);
                 true
             }
             _ => false,
@@ -630,7 +630,7 @@ impl Link {
         self.enter(State::Announcement, now_ms);
     }
 
-    fn continue_at(&mut self, id: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_partial_resync_accepted(&mut self, id: Option<&str>, now_ms: u64, actions: &mut Vec<Action>) {
         info!("Successful partial resynchronization with master.");
         let old = self.resume.as_ref().map(|position| position.id.as_str());
         let new_id = id.filter(|id| id.len() == ID_BYTES && Some(*id) != old).map(str::to_owned);
@@ -648,7 +648,7 @@ impl Link {
     }
 
     /// Parses the line that precedes the payload.
-    fn announcement(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_payload_header(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
         let text = String::from_utf8_lossy(line);
         let payload = match line {
             [b'-', ..] => {

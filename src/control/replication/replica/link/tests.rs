@@ -83,7 +83,7 @@ impl Peer {
     }
 
     /// Goes through the handshake up to PSYNC.
-    fn greet(&mut self) -> String {
+    fn run_handshake(&mut self) -> String {
         self.receive("+PONG\r\n");
         let questions = self.take_sent().len();
         for _ in 0..questions {
@@ -154,12 +154,12 @@ fn the_handshake_identifies_the_replica_and_awaits_each_reply() {
 }
 
 #[test]
-fn a_full_resync_up_to_the_mark_cut_at_any_byte() {
+fn a_full_resync_with_an_eof_mark_may_be_split_at_any_byte() {
     let mark = "m".repeat(40);
     let answer = format!("\n\n+FULLRESYNC {ID} 4711\r\n\n$EOF:{mark}\r\nREDIS body{mark}*1\r\n$4\r\nPING\r\n");
     for piece in 1..answer.len() {
         let mut peer = Peer::new(settings(), None);
-        assert_eq!(peer.greet(), "PSYNC ? -1");
+        assert_eq!(peer.run_handshake(), "PSYNC ? -1");
         peer.piece = piece;
         peer.receive(&answer);
         assert_eq!(
@@ -179,7 +179,7 @@ fn a_full_resync_up_to_the_mark_cut_at_any_byte() {
 #[test]
 fn a_full_resync_with_a_length_prefix() {
     let mut peer = Peer::new(settings(), Some(position(10)));
-    assert_eq!(peer.greet(), format!("PSYNC {ID} 11"));
+    assert_eq!(peer.run_handshake(), format!("PSYNC {ID} 11"));
     peer.receive(format!("+FULLRESYNC {OTHER_ID} 0\r\n$5\r\nhel"));
     assert_eq!(peer.link.sync_progress(), Some((5, 3)));
     peer.receive("lo*");
@@ -193,7 +193,7 @@ fn a_full_resync_with_a_length_prefix() {
 fn an_offset_too_close_to_overflow_is_rejected() {
     for (offset, taken) in [(MAX_FIRST_OFFSET, true), (MAX_FIRST_OFFSET + 1, false), (u64::MAX, false)] {
         let mut peer = Peer::new(settings(), None);
-        peer.greet();
+        peer.run_handshake();
         peer.take_done();
         peer.receive(format!("+FULLRESYNC {ID} {offset}\r\n"));
         assert_eq!(peer.take_done(), [Action::FullResync(taken.then(|| position(offset)))], "{offset}");
@@ -208,7 +208,7 @@ fn a_partial_resync_may_change_the_id() {
         (format!("+CONTINUE {OTHER_ID}\r\n"), Some(OTHER_ID.to_owned())),
     ] {
         let mut peer = Peer::new(settings(), Some(position(99)));
-        assert_eq!(peer.greet(), format!("PSYNC {ID} 100"));
+        assert_eq!(peer.run_handshake(), format!("PSYNC {ID} 100"));
         peer.piece = 1;
         peer.receive(answer + "*1\r\n");
         assert_eq!(peer.take_done(), [Action::Continue { new_id }]);
@@ -227,7 +227,7 @@ fn a_partial_resync_may_change_the_id() {
 fn a_primary_that_is_not_ready_is_asked_again() {
     for answer in ["-NOMASTERLINK Can't SYNC while not connected with my master\r\n", "-LOADING later\r\n"] {
         let mut peer = Peer::new(settings(), None);
-        peer.greet();
+        peer.run_handshake();
         peer.receive(answer);
         assert_eq!(peer.take_done(), [Action::Close]);
         peer.tick(RETRY_MS - 1);
@@ -240,7 +240,7 @@ fn a_primary_that_is_not_ready_is_asked_again() {
 #[test]
 fn a_primary_without_psync_still_sends_its_snapshot() {
     let mut peer = Peer::new(settings(), None);
-    peer.greet();
+    peer.run_handshake();
     peer.receive("-ERR unknown command 'PSYNC'\r\n");
     assert_eq!(peer.take_sent(), ["SYNC"]);
     assert_eq!(peer.take_done(), [Action::FullResync(None)]);
@@ -270,7 +270,7 @@ fn a_bad_reply_ends_the_attempt() {
 }
 
 #[test]
-fn silence_ends_every_state() {
+fn a_silent_primary_times_out_in_every_state() {
     let limit = settings().timeout_ms;
     let quiet = |stage: &[&str]| {
         let mut peer = Peer::new(settings(), Some(position(5)));
@@ -305,7 +305,7 @@ fn silence_ends_every_state() {
 #[test]
 fn a_lost_stream_is_resumed_at_once_and_a_lost_snapshot_after_a_pause() {
     let mut peer = Peer::new(settings(), Some(position(5)));
-    peer.greet();
+    peer.run_handshake();
     peer.receive("+CONTINUE\r\n");
     peer.take_done();
     peer.handle(Event::Ended(None));
@@ -313,7 +313,7 @@ fn a_lost_stream_is_resumed_at_once_and_a_lost_snapshot_after_a_pause() {
     peer.link.resume = Some(position(50));
     peer.handle(Event::Connected);
     peer.take_sent();
-    assert_eq!(peer.greet(), format!("PSYNC {ID} 51"));
+    assert_eq!(peer.run_handshake(), format!("PSYNC {ID} 51"));
     peer.receive(format!("+FULLRESYNC {ID} 1\r\n$10\r\nabc"));
     peer.take_done();
     peer.handle(Event::Ended(Some("reset")));
@@ -325,9 +325,9 @@ fn a_lost_stream_is_resumed_at_once_and_a_lost_snapshot_after_a_pause() {
 }
 
 #[test]
-fn a_whole_snapshot_outlives_its_connection() {
+fn a_fully_received_snapshot_is_loaded_after_a_disconnect() {
     let mut peer = Peer::new(settings(), None);
-    peer.greet();
+    peer.run_handshake();
     peer.receive(format!("+FULLRESYNC {ID} 9\r\n$3\r\nabc"));
     peer.take_done();
     peer.handle(Event::Ended(Some("reset")));
@@ -337,7 +337,7 @@ fn a_whole_snapshot_outlives_its_connection() {
     assert_eq!((peer.take_done(), peer.take_sent()), (vec![Action::Close, Action::Connect], Vec::new()));
     peer.handle(Event::Connected);
     peer.take_sent();
-    assert_eq!(peer.greet(), format!("PSYNC {ID} 10"));
+    assert_eq!(peer.run_handshake(), format!("PSYNC {ID} 10"));
 }
 
 #[test]
@@ -345,7 +345,7 @@ fn a_failover_is_asked_for_once() {
     for (answer, accepted) in [("+CONTINUE\r\n", true), ("-ERR no\r\n", false), ("-LOADING\r\n", false)] {
         let mut peer = Peer::new(settings(), Some(position(5)));
         peer.link.failover = true;
-        assert_eq!(peer.greet(), format!("PSYNC {ID} 6 FAILOVER"));
+        assert_eq!(peer.run_handshake(), format!("PSYNC {ID} 6 FAILOVER"));
         peer.receive(answer);
         assert!(peer.take_done().contains(&Action::Failover { accepted }));
         assert!(!peer.link.failover);
@@ -353,7 +353,7 @@ fn a_failover_is_asked_for_once() {
 }
 
 /// Reports the stream as impossible to apply, and returns the delay until the link requests a full sync.
-fn refused(peer: &mut Peer) -> u64 {
+fn refuse_stream_and_measure_retry_delay(peer: &mut Peer) -> u64 {
     peer.handle(Event::Refused("it has sent the command 'JSON.DEL'"));
     assert_eq!(peer.take_done(), [Action::Close]);
     assert!(peer.link.refused.as_ref().is_some_and(|reason| reason.contains("JSON.DEL")));
@@ -363,7 +363,7 @@ fn refused(peer: &mut Peer) -> u64 {
     }
     peer.handle(Event::Connected);
     peer.take_sent();
-    assert_eq!(peer.greet(), "PSYNC ? -1");
+    assert_eq!(peer.run_handshake(), "PSYNC ? -1");
     peer.now_ms - from_ms
 }
 
@@ -378,22 +378,22 @@ fn install(peer: &mut Peer) {
 #[test]
 fn a_stream_that_cannot_be_followed_is_not_asked_for_again() {
     let mut peer = Peer::new(settings(), Some(position(5)));
-    peer.greet();
+    peer.run_handshake();
     peer.receive("+CONTINUE\r\n");
     peer.take_done();
-    assert_eq!(refused(&mut peer), REFUSED_PAUSE_MS);
+    assert_eq!(refuse_stream_and_measure_retry_delay(&mut peer), REFUSED_PAUSE_MS);
     // The stream is not requested again even if the snapshot fails to arrive.
     peer.handle(Event::Ended(None));
     peer.tick(RETRY_MS);
     assert_eq!(peer.take_done(), [Action::Close, Action::Connect]);
     peer.handle(Event::Connected);
     peer.take_sent();
-    assert_eq!(peer.greet(), "PSYNC ? -1");
+    assert_eq!(peer.run_handshake(), "PSYNC ? -1");
     install(&mut peer);
-    assert_eq!(refused(&mut peer), 2 * REFUSED_PAUSE_MS, "it comes again and again");
+    assert_eq!(refuse_stream_and_measure_retry_delay(&mut peer), 2 * REFUSED_PAUSE_MS, "it comes again and again");
     install(&mut peer);
-    assert_eq!(refused(&mut peer), 4 * REFUSED_PAUSE_MS);
+    assert_eq!(refuse_stream_and_measure_retry_delay(&mut peer), 4 * REFUSED_PAUSE_MS);
     install(&mut peer);
     peer.now_ms += 4 * REFUSED_PAUSE_MS + 1;
-    assert_eq!(refused(&mut peer), REFUSED_PAUSE_MS, "it was fine for a while");
+    assert_eq!(refuse_stream_and_measure_retry_delay(&mut peer), REFUSED_PAUSE_MS, "it was fine for a while");
 }

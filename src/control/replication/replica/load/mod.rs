@@ -74,7 +74,7 @@ impl From<Error> for LoadError {
 
 /// Records for one shard that have not been sent yet.
 #[derive(Default)]
-struct Run {
+struct BufferedRecords {
     database: u16,
     bytes: Vec<u8>,
     /// The snapshot offset of the first record.
@@ -102,7 +102,7 @@ pub(crate) struct Loader {
     databases: u16,
     database: u16,
     slots: SlotMap,
-    runs: Vec<Run>,
+    runs: Vec<BufferedRecords>,
     /// Function libraries, which are sent together at the end.
     libraries: Vec<Vec<u8>>,
     /// The groups of records that are ready to be sent, each with its destination shard.
@@ -134,7 +134,7 @@ impl Loader {
             verify,
             databases,
             database: 0,
-            runs: (0..slots.shard_count()).map(|_| Run::default()).collect(),
+            runs: (0..slots.shard_count()).map(|_| BufferedRecords::default()).collect(),
             slots,
             libraries: Vec::new(),
             ready: VecDeque::new(),
@@ -171,7 +171,7 @@ impl Loader {
     /// Replaces the slot map. Call it only before anything is fed.
     pub(crate) fn set_slots(&mut self, slots: SlotMap) {
         debug_assert_eq!(self.taken, 0);
-        self.runs.resize_with(slots.shard_count(), Run::default);
+        self.runs.resize_with(slots.shard_count(), BufferedRecords::default);
         self.slots = slots;
     }
 
@@ -222,7 +222,7 @@ impl Loader {
         match &mut form {
             SnapshotReader::Rdb(reader) => {
                 while let Some(item) = reader.drain()? {
-                    self.item(&item, self.taken)?;
+                    self.on_rdb_item(&item, self.taken)?;
                 }
                 reader.finish()?;
             }
@@ -250,14 +250,14 @@ impl Loader {
 
     fn feed_rdb(&mut self, reader: &mut Reader, rest: &mut &[u8]) -> Result<(), LoadError> {
         while let Some(item) = reader.next(rest)? {
-            self.item(&item, self.taken - rest.len() as u64)?;
+            self.on_rdb_item(&item, self.taken - rest.len() as u64)?;
         }
         Ok(())
     }
 
     /// Handles an RDB item that ends at offset `end`.
     #[inline]
-    fn item(&mut self, item: &Item<'_>, end: u64) -> Result<(), LoadError> {
+    fn on_rdb_item(&mut self, item: &Item<'_>, end: u64) -> Result<(), LoadError> {
         match item {
             Item::Record { offset, record } => self.record(*offset, record),
             Item::SelectDb(database) => self.select(*database, end)?,
@@ -278,7 +278,7 @@ impl Loader {
                     self.summary.stream_database = database.unwrap_or(0);
                     info!("Loading about {} keys in frames from {} shards", preamble.keys, preamble.shards);
                 }
-                FrameItem::Frame(frame) => self.frame(frame)?,
+                FrameItem::Frame(frame) => self.on_frame(frame)?,
                 FrameItem::End(_) => {}
             }
         }
@@ -336,7 +336,7 @@ impl Loader {
     }
 
     /// Forwards a frame unchanged if one shard owns all its slots, and otherwise decodes it here.
-    fn frame(&mut self, frame: Frame) -> Result<(), LoadError> {
+    fn on_frame(&mut self, frame: Frame) -> Result<(), LoadError> {
         if let Some(code) = frame.library()? {
             self.libraries.push(code.to_vec());
             return Ok(());

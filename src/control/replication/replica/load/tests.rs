@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::keyspace::StrRef;
-use crate::rdb::frame::{Contents, FrameEncoder, Preamble, Totals};
+use crate::rdb::frame::{BatchMetadata, FrameEncoder, Preamble, Totals};
 use crate::rdb::{Access, Compression, Header, Records, StreamPosition, StreamWriter, write_record};
 use crate::slots::SlotMap;
 
@@ -108,7 +108,7 @@ fn frames_are_forwarded_or_decoded() {
     let last_of_first = SlotMap::even(SHARDS).range_of(0).end - 1;
     for (keys, slots) in [(&of_first, 0..=last_of_first), (&rest, 0..=slots::SLOTS - 1)] {
         let run = records(keys.iter().copied());
-        let contents = Contents { db: 3, slots, records: keys.len() as u64 };
+        let contents = BatchMetadata { db: 3, slots, records: keys.len() as u64 };
         let frame = encoder.encode(&contents, &run);
         totals.add(&frame);
         bytes.extend(frame);
