@@ -86,7 +86,7 @@ impl Curves {
         Curves { shortfalls: std::array::from_fn(curve), counts: candidates }
     }
 
-    /// Returns the count that is most likely to be within `tolerance` of the best.
+    /// Returns the shard count that is most likely to be within `tolerance` of the best.
     pub(super) fn best(&self, tolerance: f64) -> usize {
         let chances = self.counts.iter().map(|&shards| (shards, self.probability(shards, tolerance)));
         chances.max_by(|a, b| a.1.total_cmp(&b.1)).map_or(1, |(shards, _)| shards)

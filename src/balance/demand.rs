@@ -15,7 +15,7 @@ pub(super) const DRAWS: usize = 9;
 const CEILING_CANDIDATES: usize = 40;
 const LOWEST_CEILING: f64 = 0.88;
 const FIRST_STEP: f64 = 0.04;
-/// Think time is the time from a client receiving its replies to its next round arriving. These are the minimum, and
+/// Think time is the time from a client receiving its replies to its next requests arriving. These are the minimum, and
 /// the usual value for a client on the same machine or switch, in seconds.
 const MIN_THINK_TIME: f64 = 7e-6;
 const USUAL_THINK_TIME: f64 = 15e-6;
@@ -40,7 +40,7 @@ const DEGREES_OF_FREEDOM: f64 = 3.0;
 #[derive(Clone, Copy)]
 pub(super) struct Demand {
     pub kind: Kind,
-    /// The number of rounds (request pipelines) per second that the clients would send if the node replied instantly.
+    /// The number of request pipelines per second that the clients would send if the node replied instantly.
     pub ceiling: f64,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Demand {
 pub(super) enum Kind {
     /// Closed loop: each client has a fixed think time after its replies.
     Closed,
-    /// Open loop: rounds arrive at random with a fixed mean rate, as long as a connection is free.
+    /// Open loop: request pipelines arrive at random with a fixed mean rate, as long as a connection is free.
     Open,
     /// One client thread handles all replies in turn, as in a benchmark.
     Generator,
@@ -63,7 +63,7 @@ pub(super) struct Measurement {
 }
 
 impl Demand {
-    /// Returns equally likely demands, given the measurements.
+    /// Returns [`DRAWS`] equally likely estimates of the client demand, given the measurements.
     pub(super) fn infer(measured: &[Measurement], clients: f64) -> [Demand; DRAWS] {
         let served = measured.iter().map(|each| each.load.total.rounds()).fold(0.0, f64::max);
         let growth =
@@ -85,8 +85,8 @@ impl Demand {
         })
     }
 
-    /// Returns the operating point at which the node completes rounds as fast as these clients send them. It is
-    /// interpolated between two points of `supply`.
+    /// Returns the operating point at which the node completes request pipelines as fast as these clients send them. It
+    /// is interpolated between two points of `supply`.
     pub(super) fn equilibrium(self, supply: &Supply) -> Point {
         let clients = supply[supply.len() - 1].present;
         let think_time = match self.kind {
@@ -118,7 +118,7 @@ impl Demand {
         }
     }
 
-    /// Returns the prior density over the logarithm of the ceiling.
+    /// Returns the prior probability density of this demand, over the logarithm of [`Demand::ceiling`].
     fn prior(self, clients: f64) -> f64 {
         let below = |metric: f64, limit: f64, sharpness: i32| 1.0 / (1.0 + (metric / limit).powi(sharpness));
         let think_time = clients / self.ceiling;

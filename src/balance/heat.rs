@@ -56,7 +56,7 @@ pub(super) struct Heat {
     hottest: Option<u16>,
     /// The last hot slot that delayed commands on other slots, and the time until which it counts as doing so.
     disturbing: Option<(u16, u64)>,
-    /// Slots that are too large to move, with their shards.
+    /// Hash slots that are too large to move cheaply, each with the shard that owns it.
     pub large: Vec<(u16, usize)>,
 }
 
@@ -106,14 +106,14 @@ impl Heat {
         hottest.map_or(0.0, |&slot| (self.newer.share(&(slot..slot + 1)) / (1.0 - EVEN_SHARE)).min(1.0))
     }
 
-    /// Returns the slot map for a new number of active shards. Slots are divided evenly unless the heat justifies other
-    /// borders.
+    /// Returns the slot map for a new number of active shards. Slots are divided evenly unless the sampled command time
+    /// justifies other range borders.
     pub(super) fn map(&self, active: usize, shards: usize) -> SlotMap {
         let even = Profile::default().plan(active, shards, &self.large);
         self.find_better_map(&even, active).unwrap_or(even)
     }
 
-    /// Returns a decision to move the borders between the active shards, if that is an improvement.
+    /// Returns a decision to move the slot range borders between the active shards, if that is an improvement.
     pub(super) fn rebalance(&mut self, sample: &Sample, current: &SlotMap) -> Option<Decision> {
         let (active, rested_ms) = (sample.active, sample.now_ms.saturating_sub(self.moved_ms));
         if !std::mem::take(&mut self.is_fresh) || rested_ms < self.cooldown_ms {
@@ -163,7 +163,7 @@ fn slot_delays_others(slot: u16, sample: &Sample) -> bool {
     share >= DISTURBING_TIME_SHARE && has_others
 }
 
-/// A pinned slot with its shard and its share of the heat.
+/// A slot that is assigned to a shard individually, with that shard and the slot's share of the sampled command time.
 struct Pin {
     slot: u16,
     shard: usize,
@@ -189,7 +189,7 @@ impl Profile {
         Profile(sums.collect())
     }
 
-    /// Returns the share of the heat in the slots before `end`.
+    /// Returns the share of the sampled command time that is spent in the slots before `end`.
     fn below(&self, end: u16) -> f64 {
         let even = f64::from(end) / f64::from(SLOTS);
         let Some((_, total)) = self.0.last() else { return even };
@@ -201,19 +201,20 @@ impl Profile {
         self.below(slots.end) - self.below(slots.start)
     }
 
-    /// Returns the hottest shard's share of the heat.
+    /// Returns the busiest shard's share of the sampled command time.
     fn hottest_shard_share(&self, map: &SlotMap) -> f64 {
         let mut shares = vec![0.0; map.shard_count()];
         map.runs().for_each(|(slots, shard)| shares[shard] += self.share(&slots));
         shares.into_iter().fold(0.0, f64::max)
     }
 
-    /// Returns the share of the heat in isolated slots, whose shards own no range.
+    /// Returns the share of the sampled command time that is spent in isolated slots, whose shards own no slot range.
     fn isolated_share(&self, map: &SlotMap) -> f64 {
         map.runs().filter(|(slots, _)| map.isolates(slots.start)).map(|(slots, _)| self.share(&slots)).sum()
     }
 
-    /// Returns up to `active - 1` slots that each have more than `1 / active` of the heat, hottest first.
+    /// Returns up to `active - 1` slots that each take more than `1 / active` of the sampled command time, hottest
+    /// first.
     fn hot_slots(&self, active: usize) -> Vec<u16> {
         let fair = self.0.last().map_or(0.0, |(_, total)| total / active as f64);
         let mut before = 0.0;
@@ -232,7 +233,7 @@ impl Profile {
         let mut pins: Vec<Pin> = large.iter().map(pin).collect();
         pins.sort_by(|a, b| b.share.total_cmp(&a.share));
         let mut shares = vec![0.0f64; active];
-        // Skip slots without samples: their share is at most `1 / SLOTS`.
+        // Skip slots without samples. Their share of the command time is at most `1 / SLOTS`.
         for Pin { shard, share, .. } in pins.iter_mut().filter(|pin| pin.share * f64::from(SLOTS) > 1.5) {
             if shares[*shard] > 0.0 && shares[*shard] + *share > MIN_RELIEF_FACTOR / active as f64 {
                 *shard = (0..active).min_by(|a, b| shares[*a].total_cmp(&shares[*b])).unwrap_or(*shard);
@@ -242,7 +243,8 @@ impl Profile {
         pins
     }
 
-    /// Plans a map that pins the large slots and gives each hot slot its own shard. The other shards get equal heat.
+    /// Plans a slot map that pins the large slots to shards and gives each hot slot its own shard. The other shards get
+    /// equal shares of the sampled command time.
     fn plan(&self, active: usize, shards: usize, large: &[(u16, usize)]) -> SlotMap {
         let (hot, mut pins) = (self.hot_slots(active), self.place_large(active, large));
         let mut sharing: Vec<usize> = (0..active).collect();

@@ -29,7 +29,7 @@ use load::{Load, SETTLED_MS, Window};
 pub(crate) use load::{LoadMetrics, Sample};
 use shard_count::CountChooser;
 
-/// The CPU usage, in CPUs, below which one shard is enough and borders are not worth moving.
+/// The CPU usage, in CPUs, below which one shard is enough and slots are not worth moving between shards.
 pub(crate) const MIN_CPUS_FOR_BALANCING: f64 = 0.5;
 /// If deactivated shards are needed again within `REGRET_MS`, they were deactivated too early. Each time this happens,
 /// the load must stay low at least twice as long before the next deactivation, up to `LONGEST_HOLD_MS`.
@@ -60,16 +60,16 @@ pub(crate) struct Balancer {
     window: Window,
     heat: Heat,
     count: CountChooser,
-    /// The time of the next evaluation of a settled load.
+    /// The earliest time at which the shard count is evaluated again while the load is stable.
     next_check_ms: u64,
     /// The last time at which all active shards were needed. `released_ms` is the last time at which shards were
     /// deactivated because the load was low. `hold_ms` is how long the load must stay low before the next deactivation.
     needed_ms: u64,
     released_ms: Option<u64>,
     hold_ms: u64,
-    /// The shard count and the map from before a move that is in progress or has failed.
+    /// The shard count and the slot map from before a slot move that is in progress or has failed.
     fallback: Option<(usize, SlotMap)>,
-    /// Whether the last decision only repairs a failed move. If so, its success does not end the back-off.
+    /// Whether the last decision only repairs a failed slot move. If so, its success does not reset the retry back-off.
     is_repairing: bool,
     retry_ms: u64,
     paused_until_ms: u64,

@@ -36,12 +36,12 @@ const MAX_GATHERING_SECONDS: f64 = 25e-6;
 /// The number of operating points computed per shard count.
 const OPERATING_POINTS: usize = 16;
 
-/// The model of one load on this machine. Times are seconds per round.
+/// The queueing model of one load on this machine. Times are seconds per round (one client's request pipeline).
 #[derive(Clone, Copy)]
 pub(super) struct Model {
     pub clients: f64,
     pipeline: f64,
-    /// Commands per round that need coordination if their keys are on other shards.
+    /// The number of commands per request pipeline that need coordination if their keys are on other shards.
     coordinated: f64,
     executing: f64,
     /// The hottest slot's share of the command execution time.
@@ -59,15 +59,15 @@ pub(super) struct Point {
     /// The number of clients that are waiting for replies. `queued` counts those whose commands are at another shard.
     pub present: f64,
     pub queued: f64,
-    /// Rounds per second.
+    /// Request pipelines per second.
     pub rate: f64,
-    /// CPU seconds per round. `batches` is also per round.
+    /// CPU seconds per request pipeline. `batches` is the number of cross-shard batches per pipeline.
     pub cost: f64,
     pub batches: f64,
-    /// Wake-ups per round.
+    /// Shard wake-ups per request pipeline.
     pub parks: f64,
-    /// The extra wake-ups and CPU seconds per round if rounds arrive at regular intervals instead of at random. Regular
-    /// arrivals find a shard asleep more often.
+    /// The extra wake-ups and CPU seconds per request pipeline if pipelines arrive at regular intervals instead of at
+    /// random. Regular arrivals find a shard asleep more often.
     pub regular_arrival_extra: (f64, f64),
 }
 
@@ -88,7 +88,8 @@ impl Model {
         }
     }
 
-    /// Returns the operating points for a shard count. They are densest where queueing begins.
+    /// Returns the predicted performance of `shards` shards at increasing numbers of waiting clients. The points are
+    /// densest where queueing begins.
     pub(super) fn supply(&self, shards: usize) -> Supply {
         let layout = Layout::new(*self, shards as f64);
         let unit = layout.shards_with_clients / 4.0;
@@ -97,7 +98,7 @@ impl Model {
     }
 }
 
-/// How a round spreads over a given number of shards, independent of queue lengths.
+/// How a round (one client's request pipeline) spreads over a given number of shards, independent of queue lengths.
 struct Layout {
     model: Model,
     shards: f64,
@@ -111,16 +112,16 @@ struct Layout {
     /// shard.
     shares: [f64; 2],
     misses: [f64; 2],
-    /// The probability that a round has a command for a shard other than its client's. `width` measures how many other
-    /// shards a round visits, from 0 (at most one) to 1 (very many).
+    /// The probability that a request pipeline has a command for a shard other than its client's. `width` measures how
+    /// many other shards a pipeline visits, from 0 (at most one) to 1 (very many).
     crosses: f64,
     width: f64,
-    /// CPU time per round, excluding the fixed cost of batches and wake-ups. `in_commands` is the fraction of a round's
-    /// CPU time that a single shard would spend executing commands rather than on socket I/O.
+    /// CPU time per request pipeline, excluding the fixed cost of batches and wake-ups. `in_commands` is the fraction
+    /// of a pipeline's CPU time that a single shard would spend executing commands rather than on socket I/O.
     work: f64,
     in_commands: f64,
     speed: Speed,
-    /// The latency of a round without queueing.
+    /// The latency of a request pipeline without queueing.
     unloaded_latency: f64,
     /// Parameters of the latency curve in [`Layout::time_at_node`]. `early` is the fraction of the queue's service time
     /// that adds to the latency even under light load. It allows for the fact that a busier shard needs fewer wake-ups.
@@ -136,8 +137,8 @@ struct Layout {
 struct Speed {
     mean: f64,
     slowest: f64,
-    /// The speed that limits total throughput. It is at most `mean`, because a round that visits a slow shard delays
-    /// its client's work on all shards.
+    /// The speed that limits total throughput. It is at most `mean`, because a request pipeline that visits a slow
+    /// shard delays its client's work on all shards.
     common: f64,
 }
 
@@ -181,8 +182,8 @@ impl Layout {
     fn point(&self, present: f64) -> Point {
         let Layout { shards, shards_with_clients: homes, shares: [hottest, share], crosses, .. } = *self;
         let Model { clients, pipeline, executing, costs: [read_write, wake_up, batch, hop, _], .. } = self.model;
-        // A round stays at the node for several event-loop ticks. Rounds that a shard reads in the same tick share
-        // their batches to other shards.
+        // A request pipeline stays at the node for several event-loop ticks. Pipelines that a shard reads in the same
+        // tick share their batches to other shards.
         let ticks = 1.53 + 1.51 * crosses * crosses + 1.69 * self.width;
         let arriving = present * (1.0 / homes - 1.0 / clients) / ticks;
         let read =
@@ -210,7 +211,8 @@ impl Layout {
         }
     }
 
-    /// Returns the latency of a round. `queue` is the bottleneck's service time for all clients at the node.
+    /// Returns the latency of a request pipeline. `queue` is the time that the bottleneck needs to serve all waiting
+    /// clients.
     fn time_at_node(&self, queue: f64) -> f64 {
         if self.shards == 1.0 {
             return queue.max(self.unloaded_latency + 0.6 * MAX_GATHERING_SECONDS * self.coalescing);
@@ -221,8 +223,8 @@ impl Layout {
         wait + alone * (1.0 + others * ((queue - wait) / alone).powf(self.knee)).powf(1.0 / self.knee)
     }
 
-    /// Returns wake-ups per round, for random and for regular arrivals. An event costs a wake-up if its shard is
-    /// asleep. `rate` is the rounds per second of one shard, scaled to a shard that has its own CPU.
+    /// Returns wake-ups per request pipeline, for random and for regular arrivals. An event costs a wake-up if its
+    /// shard is asleep. `rate` is the pipelines per second of one shard, scaled to a shard that has its own CPU.
     fn parks(&self, rate: f64, work: f64, batches: f64, together: f64) -> [f64; 2] {
         let (idle, waking) = ((1.0 - rate * work).max(1e-9), rate * self.model.costs[1]);
         let events = 1.0 + batches + batches.min(self.crosses);

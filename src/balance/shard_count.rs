@@ -61,28 +61,28 @@ const MIN_THROUGHPUT_AFTER_GROWTH: f64 = 0.8;
 const TRIAL_MS: u64 = 3_000;
 /// How long the shard count may not grow after an increase was reverted. Each repetition multiplies the time by eight.
 const GROWTH_BAN_MS: RangeInclusive<u64> = 15_000..=3_600_000;
-/// The maximum number of steps in a search.
+/// The maximum number of shard count changes in one search for the best count.
 const STEPS: usize = 6;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum SearchCause {
     #[default]
     NewLoad,
-    /// A settled load has drifted, or a load that needed more shards earlier has returned while several shards are
-    /// still active.
+    /// A stable load has drifted, or a load that needed more shards earlier has returned while several shards are still
+    /// active.
     Revision,
-    /// The model still predicts a gain from growth that the previous search rejected. The load may have dipped during
-    /// that search, so it is measured again.
+    /// The model still predicts a gain from more shards, although the previous search tried and rejected them. The load
+    /// may have dipped during that search, so the larger count is measured again.
     Recheck,
 }
 
 #[derive(Default)]
 pub(super) struct CountChooser {
-    /// The current load as measured before each step of the last search.
+    /// The current load as measured before each shard count change of the last search for the best count.
     history: Vec<Load>,
-    /// The load at the end of the search, or `None` during a search.
+    /// The load at the end of the search for the best shard count, or `None` during a search.
     settled: Option<Load>,
-    /// Why the last search began.
+    /// Why the last search for the best shard count began.
     cause: SearchCause,
     /// The last measurement whose shard count proved too small. `is_outgrown_again` is set if this was found after the
     /// load had settled, rather than in the first search.
@@ -92,7 +92,8 @@ pub(super) struct CountChooser {
     /// other threads.
     probed: Load,
     yielded: Load,
-    /// The last time at which the machine was not slower than at the end of the search. See [`SLOWDOWN_MS`].
+    /// The last time at which the machine was at least as fast as when the search for a shard count ended. See
+    /// [`SLOWDOWN_MS`].
     last_full_speed_ms: u64,
     /// The measurement with the highest throughput before a recent increase in the shard count. It is kept for
     /// [`TRIAL_MS`], to detect that the increase did harm.
@@ -196,7 +197,7 @@ impl CountChooser {
         if self.history.len() == STEPS {
             self.history.remove(0);
         }
-        // A measurement under contention does not show the capacity of these shards.
+        // Skip a measurement taken while the shards competed for CPUs: it does not show their capacity.
         if reason != Reason::Contention {
             self.history.push(*load);
         }
@@ -233,7 +234,7 @@ impl CountChooser {
         (total.queued > total.clients / 4.0 && (has_lost || target <= baseline.active)).then_some(baseline.active)
     }
 
-    /// Returns the next count of a search, and the reason to report if the count is larger.
+    /// Returns the next shard count to try, and the reason to report if that count is larger than the current one.
     fn search(&self, load: &Load, hot: f64, max_shards: usize) -> (usize, Reason) {
         if self.history.len() == STEPS {
             return (load.active, Reason::Queueing);
@@ -256,14 +257,14 @@ impl CountChooser {
         (if is_worthwhile { best } else { load.active }, Reason::Queueing)
     }
 
-    /// Returns whether the search has backed off from a larger count, and no more clients are queueing than when it
-    /// ended.
+    /// Returns whether the search tried more shards and backed off, and the node is not clearly more crowded than when
+    /// that search ended.
     fn has_rejected_growth(&self, load: &Load) -> bool {
         self.history.iter().any(|earlier| earlier.active > load.active)
             && self.settled.is_some_and(|settled| !load.is_more_crowded_than(&settled))
     }
 
-    /// Returns the count for a load whose search has ended.
+    /// Returns the shard count for a stable load, after the search for the best count has ended.
     fn revise(&self, load: &Load, hot: f64, now_ms: u64, max_shards: usize) -> usize {
         let (active, is_rejected) = (load.active, self.has_rejected_growth(load));
         let has_receded = self.settled.is_some_and(|settled| !load.has_shape_and_throughput_of(&settled));
@@ -285,7 +286,7 @@ impl CountChooser {
             };
             has_receded && can_spare(curves(SETTLED_HEADROOM))
         };
-        // A settled load changes gradually, so grow by at most a quarter, rounded up.
+        // A stable load changes gradually, so raise the shard count by at most a quarter, rounded up.
         if is_worthwhile { aim.min(active + active.div_ceil(4)) } else { active }
     }
 }

@@ -32,7 +32,8 @@ pub(super) struct Workload {
     pub connections: usize,
     pub pipeline: usize,
     pub command: f64,
-    /// Requests per second of an open load; infinite for a closed loop.
+    /// The requests per second that the clients send in an open loop. Infinite for a closed loop, in which clients wait
+    /// for replies.
     pub offered: f64,
     pub network: f64,
     /// Whether all connections come from one client thread on the same machine. That thread runs on the last CPU that
@@ -132,7 +133,7 @@ enum Event {
     /// `Request` and `Reply` carry a connection index.
     Request(u32),
     Reply(u32),
-    /// The remaining events carry a shard index.
+    /// `Post`, `Tick` and `Gathered` carry a shard index.
     Post(u32),
     Tick(u32),
     Gathered(u32),

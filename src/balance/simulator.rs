@@ -34,7 +34,7 @@ struct Node {
     active: usize,
     map: SlotMap,
     keys: usize,
-    /// The number of commands sampled for heat, per sampling interval and shard.
+    /// The number of commands that are sampled to find hot slots, per sampling interval and shard.
     heat_samples: usize,
     moves_fail: bool,
     now_ms: u64,
@@ -159,7 +159,7 @@ fn cost(total: &LoadMetrics) -> f64 {
     total.busy / total.commands
 }
 
-/// Simulates the load on a fixed number of shards with the best borders.
+/// Simulates the load on a fixed number of shards, with the slots divided in the best possible way.
 fn simulate_fixed_shard_count(machine: Machine, load: Workload, active: usize) -> LoadMetrics {
     let hottest = load.hot.max(1.0 / active as f64);
     let share = |shard| if shard == 0 { hottest } else { (1.0 - hottest) / (active - 1) as f64 };

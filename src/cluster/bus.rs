@@ -208,7 +208,8 @@ impl Cluster {
         let link = Link {
             node: Some(key),
             is_dialled_by_name: host != node.address.ip,
-            // The peer may have been restarted as a different server or version.
+            // Assume no dialect newer than Redis 7.2, because the peer may have been restarted as a different server or
+            // version.
             dialect: node.dialect.min(Dialect::Redis72),
             created_ms: now_ms,
             ..Link::default()
@@ -316,7 +317,7 @@ impl Cluster {
         }
     }
 
-    /// Sends a message to each of `nodes` that has an established link. It is encoded once per dialect.
+    /// Sends a message to each of `nodes` that has an established link. It is encoded once per bus protocol dialect.
     pub(super) fn send(&mut self, nodes: &[Key], body: &Body<'_>) {
         let mut frames: [Option<Bytes>; Dialect::Basalt as usize + 1] = Default::default();
         for &key in nodes {

@@ -143,7 +143,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Turns this replica into a primary without slots, in a new shard.
+    /// Turns this replica into a primary without slots, under a new cluster shard ID.
     fn leave_shard(&mut self) {
         if self.myself().is_replica() {
             info!("Stopping replication and turning myself into an empty primary");

@@ -30,8 +30,8 @@ const OFFSET_COLLECTION_TIMEOUT_MS: u64 = 200;
 /// Redis replicas start their elections late.
 const RANK_MS: u64 = 1000;
 const REDIS_DELAY_MS: u64 = 500;
-/// The election delay for each other failed shard whose election comes first. Simultaneous elections in the same epoch
-/// would split the votes.
+/// The election delay for each other failed primary whose replicas hold their election first. Simultaneous elections in
+/// the same epoch would split the votes.
 const SHARD_RANK_MS: u64 = 50;
 /// The base delay before an election is retried because another node used the same epoch. The delay doubles with each
 /// attempt, and jitter adds up to 100%.
@@ -40,7 +40,7 @@ const MAX_DOUBLINGS: u32 = 6;
 const MIN_ATTEMPT_MS: u64 = 2000;
 
 pub(super) enum Election {
-    /// The primary is suspected.
+    /// The primary is suspected (PFAIL), and this replica polls the voting primaries for failure reports.
     Polling {
         next_ms: u64,
     },
@@ -82,11 +82,12 @@ impl Cluster {
         let Some(primary) = self.myself().primary() else { return };
         let node = &self.table[primary];
         let has_slots = node.is_voter() || !self.open_slots.is_empty();
-        // Without slots there is nothing to take over, and this replica's keys are obsolete.
+        // If a primary that restarted empty has no slots, there is nothing to take over and this replica's keys are
+        // obsolete. The replica then syncs from it anyway.
         self.has_chosen_primary |= self.is_primary_empty() && !has_slots;
         let is_empty = self.is_primary_empty();
         self.election = match election {
-            // A full sync has flushed the data that this replica had when it requested votes.
+            // Abandon the election: a full sync has flushed the data that this replica had when it requested votes.
             Some(Election::Asking(_)) if self.replication.is_loading && !self.handover.is_ready() => None,
             Some(Election::Asking(attempt)) if self.handover.is_ready() || node.has_failed() || is_empty => {
                 self.count_votes(attempt)
@@ -197,7 +198,8 @@ impl Cluster {
         let ahead =
             failed.filter(|node| node.is_voter() && !node.replicas.is_empty() && node.id < self.table[primary].id);
         let rank = self.rank(primary);
-        // A replica without data adds the margin too, in case a better replica exists that it does not know of.
+        // A replica without data also waits the extra `REDIS_DELAY_MS`, in case a better replica exists that it does
+        // not know of.
         let margin = if rank > 0 || self.myself().offset == 0 { REDIS_DELAY_MS } else { 0 };
         ahead.count() as u64 * SHARD_RANK_MS + rank * RANK_MS + margin
     }
@@ -263,7 +265,7 @@ impl Cluster {
             attempt.is_contested |= header.current_epoch > attempt.epoch
                 || header.config_epoch == attempt.epoch
                 || (matches!(body, Body::VoteRequest) && header.current_epoch == attempt.epoch)
-                // This replica's request carried an outdated slot claim.
+                // An UPDATE means that this replica's vote request carried an outdated slot claim.
                 || matches!(body, Body::Update { .. });
         }
     }

@@ -191,7 +191,7 @@ impl Cluster {
     fn end_rejoin_grace_period(&mut self) {
         self.state.grace_until_ms = None;
         self.table.suspected().clone().into_iter().for_each(|key| self.suspect(key));
-        // A new FAIL state may start an election.
+        // Wake up at once, because a new FAIL state may start an election.
         self.clock.wake_ms = self.now();
     }
 }

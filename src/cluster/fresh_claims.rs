@@ -37,7 +37,8 @@ impl Cluster {
         }
     }
 
-    /// Takes the pending interruptions. The driver passes them to all migration jobs before any job takes a step.
+    /// Takes the pending events that make slot migrations unsafe (elections and restarts of other nodes). The driver
+    /// passes them to all migration jobs before any job takes a step.
     pub(crate) fn take_interruptions(&mut self) -> impl Iterator<Item = Interruption> + use<> {
         std::mem::take(&mut self.interruptions).into_iter()
     }
@@ -85,7 +86,8 @@ impl Cluster {
         if self.table[source].config_epoch < self.myself().config_epoch {
             return;
         }
-        // Two nodes that import from each other must not keep choosing the same epoch.
+        // The node with the greater ID skips an epoch, so that two nodes that import from each other do not keep
+        // choosing the same one.
         if self.myself().id > self.table[source].id {
             self.next_epoch();
         }

@@ -16,8 +16,8 @@ use super::{Cluster, LinkId};
 
 /// How many unreachable nodes a PING to a Basalt node asks about.
 const MAX_UNREACHABLE_NODES_PER_PING: usize = 8;
-/// The number of voters that act as collectors: other voters report a suspected node to them immediately. One reachable
-/// collector is enough to detect the failure.
+/// The number of voting primaries that collect failure reports: the other voters report a suspected node to them
+/// immediately. One reachable collector is enough to detect the failure.
 const COLLECTORS: usize = 5;
 /// The minimum number of gossip entries in a heartbeat to Redis.
 const MIN_GOSSIP_ENTRIES: usize = 3;
@@ -76,7 +76,7 @@ impl Cluster {
         self.bus.links.get(&link).is_some_and(|link| link.revision == Some(self.revision))
     }
 
-    /// Sends a full PING, if the node has an established link.
+    /// Sends a PING with a full heartbeat, if the node has an established link. `about` lists nodes to gossip about.
     pub(super) fn ping(&mut self, key: Key, mut about: Vec<Key>) {
         let Some(link) = self.begin_ping(key) else { return };
         let start = self.rng.below(self.table.len()) as Key;
@@ -214,7 +214,8 @@ fn gossip_about(node: &Node, hidden_flags: u16) -> Gossip {
     Gossip {
         id: node.id,
         ping_sent_s: (node.ping_sent_ms.unwrap_or(0) / 1000) as u32,
-        // Basalt nodes read 0 as an unconfirmed address.
+        // Send 0 unless the node has answered on its current link. Basalt nodes read 0 as "this address is
+        // unconfirmed".
         pong_received_s: if node.is_linked() { (node.pong_received_ms / 1000) as u32 } else { 0 },
         address: node.address.clone(),
         flags: node.flags() & !hidden_flags,

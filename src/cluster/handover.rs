@@ -21,7 +21,7 @@ use super::{Action, Cluster, Drain};
 /// How much longer the primary stays paused than the replica keeps trying to fail over. The margin ensures that the
 /// primary is still paused when it learns of a late promotion.
 const PAUSE_MARGIN_MS: u64 = 1000;
-/// How often a Redis or Valkey successor is asked for its offset.
+/// How often a primary that shuts down asks the Redis or Valkey replica that will take over for its replication offset.
 const OFFSET_POLL_MS: u64 = 20;
 
 #[derive(Default)]
@@ -97,8 +97,8 @@ impl Cluster {
         matches!(self.handover.manual, Some((ManualStep::CatchingUp { .. }, _)))
     }
 
-    /// Returns the condition that a planned failover waits for. The driver replies with
-    /// [`Event::Drained`](super::Event::Drained).
+    /// Returns the slot migration work that must finish before a planned failover pauses writes. The driver replies
+    /// with [`Event::Drained`](super::Event::Drained).
     pub(crate) fn wanted_drain(&self) -> Option<Drain> {
         let Some((ManualStep::Draining(drain), _)) = self.handover.manual else { return None };
         (!self.has_contestable_import()).then_some(drain)

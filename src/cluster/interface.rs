@@ -56,7 +56,7 @@ pub(crate) enum Event<'a> {
     ClaimSlots(&'a SlotSet),
     /// An atomic migration of these slots to another node begins.
     Exporting(&'a SlotSet),
-    /// The condition returned by `wanted_drain` is met.
+    /// The slot migration work that `Cluster::wanted_drain` asked to wait for has finished.
     Drained,
     /// The process is shutting down, so a primary hands its slots to a replica. Always answered by
     /// [`Action::MayLeave`].
@@ -68,8 +68,8 @@ pub(crate) enum Event<'a> {
 /// What a primary waits for before it pauses writes for a planned failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Drain {
-    /// Wait until no slot migration is in its final hand-over. Pending key removals need not finish, because a Basalt
-    /// successor completes them.
+    /// Wait until no slot migration is transferring slot ownership. Pending key removals need not finish, because a
+    /// Basalt replica completes them after it takes over.
     HandOvers,
     /// Wait until all migrations have ended and all keys of other nodes' slots are removed. A Redis or Valkey successor
     /// would keep those keys.

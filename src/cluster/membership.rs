@@ -38,8 +38,8 @@ impl Cluster {
         }
     }
 
-    /// Completes a handshake and returns the node's key. If the node was already known, removes the handshake and its
-    /// link and returns `None`.
+    /// Completes a handshake and returns the node's index in the node table. If the node was already known, removes the
+    /// handshake and its link and returns `None`.
     pub(super) fn finish_handshake(&mut self, key: Key, link: LinkId, header: &Header) -> Option<Key> {
         let address = self.address_of_sender(link, header)?;
         if let Some(known) = self.table.find_any(&header.sender) {

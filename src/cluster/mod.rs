@@ -85,7 +85,8 @@ pub(crate) struct Cluster {
     voter: election::Voter,
     election: Option<election::Election>,
     handover: handover::Handover,
-    /// The orphaned primary that this replica may migrate to, and when it was first seen without replicas.
+    /// The orphaned primary (one without working replicas) that this replica may migrate to, and when it was first seen
+    /// in that state.
     orphan: Option<(NodeId, u64)>,
     replication: ReplicationState,
     has_busy_script: bool,
@@ -223,7 +224,8 @@ impl Cluster {
             Event::Saved(true) => self.send_saved_vote(),
             Event::Saved(false) => {}
             Event::Replication(state) => {
-                // CLUSTER SLOTS lists a replica only when it has data.
+                // Notify all nodes when this replica gains or loses its data, because CLUSTER SLOTS lists a replica
+                // only when it has data.
                 self.pending_pushes.for_all |=
                     self.myself().is_replica() && (state.offset == 0) != (self.myself().offset == 0);
                 self.table[MYSELF].offset = state.offset;
@@ -240,7 +242,7 @@ impl Cluster {
                 }
             }
             Event::Loaded(slots) => {
-                // The bus starts only after the load, so the start delay counts from here.
+                // The bus starts only after the data set is loaded, so restart the delay before this primary serves.
                 if self.state.serves_from_ms != 0 {
                     self.stop_serving_for(START_DELAY_MS);
                 }

@@ -13,7 +13,7 @@ use super::wire::{Address, Dialect, Mark, flag};
 use crate::slots::CoreEndpoint;
 use crate::types::rng::Rng;
 
-/// The ID of a node or of a shard: 40 digits and lower-case letters.
+/// The ID of a node or of a cluster shard (a primary with its replicas): 40 digits and lower-case letters.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct NodeId([u8; NodeId::LENGTH]);
 
@@ -147,7 +147,7 @@ pub(super) struct Node {
     /// The time of the last PONG, or 0 before the first.
     pub pong_received_ms: u64,
     pub refused_since_ms: Option<u64>,
-    /// Failure reports: the voters that cannot reach the node, and when each reported it.
+    /// Failure reports: the voting primaries that cannot reach the node, and when each reported it.
     pub reports: BTreeMap<Key, u64>,
     /// The deadline of this node's current entry in the timer heap. Heap entries for this node with any other deadline
     /// are stale.

@@ -15,8 +15,8 @@ use super::wire::{Body, Dialect, Header, Heartbeat};
 use super::{Action, Cluster, LinkId};
 use crate::slots::SlotSet;
 
-/// How long a primary must be without replicas before one migrates to it. After a failover, the shard's other replicas
-/// need a moment to follow the new primary.
+/// How long a primary must be without replicas before another primary's replica migrates to it. The delay is needed
+/// because, after a failover, the remaining replicas take a moment to follow the new primary.
 const ORPHAN_MIGRATION_DELAY_MS: u64 = 5000;
 
 impl Cluster {
@@ -74,8 +74,8 @@ impl Cluster {
             if let Some(primary) = primary {
                 info!("Node {} is now a replica of node {}", self.table[sender], self.table[primary]);
             }
-            // The sender's header repeats the slot claim of its new primary, so apply that claim here. Waiting for the
-            // new primary's own message would leave the slots without an owner for a moment.
+            // The sender's header repeats the slot claim of its new primary, so apply that claim right away. Waiting
+            // for the new primary's own message would leave the slots without an owner for a moment.
             if let Some(heir) = primary.filter(|key| *key != MYSELF && self.table[sender].is_voter()) {
                 if is_my_primary {
                     self.follow_as_sub_replica(heir);
@@ -214,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// Continues key-by-key slot migrations with the new primary after the peer shard has failed over.
+    /// Redirects key-by-key slot migrations to `primary` if it has replaced the node at their other end in a failover.
     fn redirect_open_slots(&mut self, primary: Key) {
         let new = &self.table[primary];
         for (slot, (_, other)) in &mut self.open_slots {
@@ -330,7 +330,8 @@ impl Cluster {
 
     /// Makes this node a replica.
     pub(super) fn follow(&mut self, primary: Key) {
-        // Redis does not notify its replicas when a slot stops migrating or importing.
+        // Keep the migrating and importing slots only when following a Valkey or Basalt primary of the same cluster
+        // shard. Redis does not notify its replicas when a slot stops migrating or importing.
         if !self.is_in_my_shard(primary) || self.table[primary].dialect < Dialect::Valkey {
             self.open_slots.clear();
         }

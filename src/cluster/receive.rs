@@ -39,7 +39,8 @@ impl Cluster {
             return self.reject(id, "Overlong message of an unknown node");
         }
         link.input = if rest.len() == buffer.len() { buffer } else { rest.to_vec() };
-        // A long message may take more than the node timeout to arrive.
+        // Count a partial message as a sign of life, because a long message may take more than the node timeout to
+        // arrive.
         if let Some(key) = self.identified_sender(id) {
             self.mark_seen(key);
         }

@@ -72,8 +72,8 @@ impl Cluster {
                     )));
                 }
                 if owner == MYSELF && !is_mine && self.handover.paused_offset().is_some() {
-                    // Taking the slot needs a new epoch, which could outrank the epoch that the replica is about to
-                    // win.
+                    // Refuse during a manual failover: taking the slot needs a new epoch, which could outrank the epoch
+                    // that the replica is about to win.
                     return Err(Error::text("TRYAGAIN A manual failover of this node is in progress"));
                 }
                 self.give_slot(slot, owner, request);

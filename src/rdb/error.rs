@@ -28,7 +28,7 @@ pub enum Reason {
     Empty,
     /// An inconsistent stream.
     Stream(Flaw),
-    /// A corrupt packed collection.
+    /// A corrupt collection in a packed encoding: a listpack, ziplist, zipmap or intset.
     Packed,
     NotAScore,
     /// A later part of a value that was split into several records, where the first part is missing or has a different
@@ -73,7 +73,8 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Returns whether the data is unsupported here but could be valid output of another server, rather than corrupt.
+    /// Returns whether the data is unsupported by Basalt but could be valid output of another server, rather than
+    /// corrupt.
     pub fn is_unsupported(self) -> bool {
         match self {
             Reason::Type(kind) => super::value::type_name(kind).is_some(),

@@ -70,7 +70,7 @@ pub(super) fn value_of(mut list: List, limit: Limit) -> Value {
     Value::Object(Box::new(Object::List(list)))
 }
 
-/// Appends a compact list.
+/// Appends a list that is stored in the compact encoding.
 pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut node = Vec::new();
     super::packed_write::list::write_run(compact::run(bytes), &mut node);
@@ -79,10 +79,10 @@ pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
     string::write_bytes(out, &node, compression);
 }
 
-/// Redis's node kind for a listpack.
+/// The RDB code for a list node that holds a listpack.
 const PACKED_NODE: u64 = 2;
 
-/// Appends a full list.
+/// Appends a list that is stored in the full (non-compact) encoding.
 pub(super) fn write(out: &mut Vec<u8>, list: &List, compression: Compression) {
     length::write(out, super::packed_write::list::node_count(list));
     let mut at = 0;

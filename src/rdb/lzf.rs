@@ -28,7 +28,7 @@ pub(crate) struct Compressor {
     /// less counts as empty: it comes from an earlier input or from position 0.
     slots: Box<[u32; SLOTS]>,
     base: u32,
-    /// The last output.
+    /// The output of the last call to `compress`.
     out: Vec<u8>,
 }
 
@@ -99,7 +99,7 @@ impl Output<'_> {
         self.literals = 0;
     }
 
-    /// Writes the run's control byte, or removes it if the run is empty.
+    /// Writes the control byte of the current run of literal bytes, or removes it if the run is empty.
     fn end_run(&mut self) {
         if self.literals == 0 {
             self.bytes.pop();
@@ -185,7 +185,7 @@ impl Encoder<'_> {
         let len = self.copy_len(earlier);
         self.out.push_copy(self.at - earlier, len);
         self.at += len;
-        // Record only the last two of the skipped positions.
+        // As in liblzf, add only the last two positions of the matched bytes to the hash table.
         if self.at < self.input.len() - 2 {
             for position in [self.at - 2, self.at - 1] {
                 self.slots[self.slot_of(position)] = self.base + position as u32;

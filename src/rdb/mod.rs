@@ -46,10 +46,10 @@ pub use writer::{Header, StreamPosition, StreamWriter};
 use crate::types::Encodings;
 use crate::types::value::Value;
 
-/// The version that is written: Redis 7.0's, which every later one reads.
+/// The RDB version that Basalt writes. It is that of Redis 7.0, which every later Redis version reads.
 pub const WRITE_VERSION: u16 = 10;
 
-/// The newest version that is read.
+/// The newest RDB version that Basalt reads.
 pub const MAX_READ_VERSION: u16 = 14;
 
 /// Decodes all of `bytes` as one value, allowing strings of at most `max_string_bytes`.

@@ -44,7 +44,7 @@ pub fn write_record<'a>(
     value::write(out, value, compression);
 }
 
-/// Appends the expiry and access fields, which precede the type.
+/// Appends the key's expiry time and LRU or LFU data, which precede the RDB type byte.
 #[inline]
 pub(super) fn write_head(out: &mut Vec<u8>, expire_at_ms: Option<u64>, access: Access) {
     if let Some(at_ms) = expire_at_ms {
@@ -71,7 +71,7 @@ pub struct Record<'a> {
     /// The RDB type of the value, which [`Record::decode`] supports.
     pub kind: u8,
     pub value: &'a [u8],
-    /// Whether the value continues an earlier record of the same key.
+    /// Whether this record continues a large value from an earlier record of the same key.
     pub part: bool,
     /// The encoded record, which can be forwarded and read again with [`Records`].
     pub raw: &'a [u8],

@@ -20,23 +20,23 @@ use crate::types::set::{Draft, Set, SetRef};
 use crate::types::value::{Kind, Value};
 use crate::types::{Encodings, Object};
 
-/// A sequence of members.
+/// The RDB type byte of a set stored as a sequence of members.
 const PLAIN: u8 = 2;
 const INTSET: u8 = 11;
 const LISTPACK: u8 = 20;
 pub(crate) const EXPIRING: u8 = 35;
 
-/// Returns the RDB type byte of a full set.
+/// Returns the RDB type byte of a set in the full (non-compact) encoding.
 pub(crate) fn type_of(set: &Set) -> u8 {
     if set.earliest_expiry().is_some() { EXPIRING } else { PLAIN }
 }
 
-/// Returns the RDB type byte of a compact set.
+/// Returns the RDB type byte of a set in the compact encoding.
 pub(crate) fn type_of_packed(bytes: &[u8]) -> u8 {
     if compact::is_intset(bytes) { INTSET } else { PLAIN }
 }
 
-/// Appends a compact set.
+/// Appends a set that is stored in the compact encoding.
 pub(crate) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     if !compact::is_intset(bytes) {
         return write_members(out, SetRef::Compact(bytes), compression);
@@ -49,21 +49,21 @@ pub(crate) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
     string::write_bytes(out, &intset, compression);
 }
 
-/// Appends a full set.
+/// Appends a set that is stored in the full (non-compact) encoding.
 pub(crate) fn write(out: &mut Vec<u8>, set: &Set, compression: Compression) {
     write_earliest_expiry(out, set);
     length::write(out, set.len() as u64);
     set.iter().for_each(|member| write_member(out, set, member, compression));
 }
 
-/// Appends the earliest expiry of a full set, if any. It precedes the member count.
+/// Appends the earliest member expiry of a non-compact set, if any. It precedes the member count.
 pub(crate) fn write_earliest_expiry(out: &mut Vec<u8>, set: &Set) {
     if let Some(earliest_ms) = set.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
 }
 
-/// Appends a member of a full set.
+/// Appends one member of a non-compact set.
 #[inline]
 pub(crate) fn write_member(out: &mut Vec<u8>, set: &Set, member: &[u8], compression: Compression) {
     if let Some(earliest_ms) = set.earliest_expiry() {

@@ -36,7 +36,7 @@ pub struct StreamPosition<'a> {
 /// Produces the header, the bytes between batches of records, and the trailer.
 pub struct StreamWriter {
     checksum: Option<Crc64>,
-    /// The database of the last chunk.
+    /// The database of the last batch of records.
     db: Option<u16>,
     /// For each database, the key count and expiry count, until they have been written to the stream.
     sizes: Vec<Option<(u64, u64)>>,

@@ -22,7 +22,8 @@ const LISTPACK: u8 = 17;
 
 /// The RDB type byte of a compact sorted set.
 pub(super) const PACKED: u8 = LISTPACK;
-/// The RDB type byte of a full sorted set. As in Redis, members are written from the highest score to the lowest.
+/// The RDB type byte of a non-compact sorted set. As in Redis, members are written from the highest score to the
+/// lowest.
 pub(super) const ZSET_2: u8 = BINARY_SCORES;
 
 const SCORE_BYTES: usize = size_of::<f64>();
@@ -178,7 +179,7 @@ fn compact_if_sorted<'a>(items: impl Iterator<Item = Item<'a>>) -> Result<Option
     Ok((ascends && differ).then_some(bytes))
 }
 
-/// Appends a compact sorted set.
+/// Appends a sorted set that is stored in the compact encoding.
 pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut listpack = Vec::with_capacity(2 * bytes.len());
     let mut writer = ListpackWriter::new(&mut listpack);
@@ -194,7 +195,7 @@ pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
     string::write_bytes(out, &listpack, compression);
 }
 
-/// Appends a full sorted set.
+/// Appends a sorted set that is stored in the full (non-compact) encoding.
 pub(super) fn write(out: &mut Vec<u8>, zset: &Zset, compression: Compression) {
     length::write(out, zset.len() as u64);
     for element in zset.descending(0..zset.len()) {

@@ -12,7 +12,8 @@ pub(crate) struct Address {
 
 /// The longest name that can be resolved.
 const MAX_HOST_NAME_BYTES: usize = 255;
-/// Maximum number of cached names that no link uses. Nodes and other Sentinels can report any number of names.
+/// The maximum number of cached host names that no monitored instance uses. The limit is needed because nodes and other
+/// Sentinels can report any number of names.
 const MAX_SPARE_NAMES: usize = 1024;
 
 /// Returns whether `text` is syntactically an IP address or host name. Hosts reported by nodes and other Sentinels are
@@ -32,7 +33,7 @@ impl Address {
 #[derive(Debug, Default)]
 pub(crate) struct HostNameCache {
     known: BTreeMap<String, IpAddr>,
-    /// Whether an address has changed since [`HostNameCache::take_changed`] was last called.
+    /// Whether a host name has resolved to a new address since [`HostNameCache::take_changed`] was last called.
     changed: bool,
     /// `resolve-hostnames`: host names are accepted as well as IP addresses.
     pub resolve: bool,

@@ -24,9 +24,10 @@ const NOT_AN_INTEGER: Error = Error::NotInteger;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReplyState {
     Written,
-    /// Reply OK if the save succeeded.
+    /// Reply OK if the Sentinel's state was saved to disk.
     WhenSaved,
-    /// Reply with whether the primary is down. If a vote was requested, `vote` names the group whose vote is included.
+    /// Reply with whether the primary is down. If a vote was requested, `vote` names the monitored group, and the reply
+    /// includes this Sentinel's vote for that group.
     Opinion {
         is_down: bool,
         vote: Option<String>,
@@ -43,8 +44,8 @@ impl Sentinel {
         self.set_time(now_ms);
         let before = self.actions.len();
         let result = self.execute(args, out);
-        // Skip this unless the command had an effect. Most commands are periodic messages from other Sentinels and
-        // change nothing.
+        // Run the pending work only if the command had an effect. Most commands are periodic messages from other
+        // Sentinels and change nothing.
         if self.unsaved || self.actions.len() > before {
             self.run_due_work();
         }

@@ -20,7 +20,7 @@ pub(super) const MAX_ARGUMENT_BYTES: usize = 1024;
 const NO_SUCH_GROUP: &str = "No such master with specified name.";
 const INVALID_TIME_ERROR: &str = "negative or zero time parameter.";
 
-/// Whether the directive names a group as its first argument.
+/// Whether the directive's first argument names a monitored group (a primary with its replicas).
 pub(super) fn is_group_directive(name: &str) -> bool {
     load_pass(name) > 0
 }
@@ -106,7 +106,7 @@ impl Sentinel {
                 Ok(())
             }
             ("myid", [_]) => Err("Malformed Sentinel id in myid option.".to_owned()),
-            // The store has already handled this directive.
+            // `Store::open` has already handled `state-file`.
             ("state-file", [_]) => Ok(()),
             ("deny-scripts-reconfig", [value]) => {
                 let wrong = "Please specify yes or no for the deny-scripts-reconfig options.";
@@ -179,7 +179,8 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Starts monitoring a group. The error texts are those that the `monitor` directive reports.
+    /// Starts monitoring a primary and its replicas under `name`. The error texts are those that the `monitor`
+    /// directive reports.
     pub(super) fn monitor(&mut self, name: &str, address: Address, quorum: u32) -> Result<(), &'static str> {
         if self.groups.contains_key(name) {
             return Err("Duplicate master name.");
@@ -262,7 +263,8 @@ impl Sentinel {
         let (name, settings) = (quote_if_needed(&byte_text::decode(&group.name)), &group.settings);
         let current = &group.current_primary().address;
         let host = |address: &Address| self.names.announced_host(address);
-        // A primary that was given by its name is saved by its name, so that it is looked up again after a restart.
+        // A primary that was configured by host name is saved by that name, so that it is resolved again after a
+        // restart.
         lines.push(format!("monitor {name} {} {} {}", current.host, current.port, settings.quorum));
         let mut emit = |directive: &str, value: Option<String>| {
             lines.extend(value.map(|value| format!("{directive} {name} {value}")));
@@ -311,7 +313,7 @@ pub(super) fn change_setting(settings: &mut Settings, name: &str, value: &str) -
         }
         "failover-timeout" => settings.failover_timeout_ms = parse_ms(value)?,
         "parallel-syncs" => {
-            // With 0, no failover could finish.
+            // Reject 0, because no replica would be reconfigured and the failover could not finish.
             let syncs = value.parse().ok().filter(|syncs| *syncs > 0);
             settings.parallel_syncs = syncs.ok_or("parallel-syncs takes a number from 1 on.")?;
         }

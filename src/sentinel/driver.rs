@@ -224,7 +224,8 @@ impl Watcher {
                 }
                 Action::Send { link, line, bytes } => {
                     if let Some(connection) = self.connections.get(&(link, line)) {
-                        // An instance that stops reading is detected by its missing replies.
+                        // The outcome of the send is not checked, because an instance that stops reading is detected by
+                        // its missing replies.
                         self.links.send(io, connection.socket, &bytes);
                     }
                 }
@@ -295,7 +296,7 @@ impl Watcher {
         connection.input.extend_from_slice(data);
         let input = std::mem::take(&mut connection.input);
         let mut rest = &input[..];
-        // Handling a reply may close the connection.
+        // Check the socket before each reply, because handling the previous reply may have closed the connection.
         while self.sockets.contains_key(&socket) {
             match reply::parse(rest) {
                 Ok(Some((reply, len))) => {

@@ -83,7 +83,7 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    /// Returns whether the primary may be pausing writes for a hand-over.
+    /// Returns whether the primary may be pausing writes in order to hand its role to a replica (a planned failover).
     pub(super) fn is_handing_over(&self) -> bool {
         self.stage == Some(Stage::WaitPromotion) && self.hand_over.is_some()
     }
@@ -253,7 +253,7 @@ impl Sentinel {
             return self.begin_selection(group);
         }
         if group.failover.epoch != epoch {
-            return; // The election was restarted.
+            return; // A new election has begun.
         }
         // Redis Sentinels vote only in the latest epoch, even if another group's election started that epoch.
         let is_overtaken = has_own_vote && self.epoch > group.failover.epoch;
@@ -334,7 +334,7 @@ impl Sentinel {
         };
         if group.promoted().is_none_or(is_lost) {
             self.give_up_promotion(group);
-            // Another replica can take over at once.
+            // Clear the retry delay, so that another replica can take over at once.
             group.failover.attempted_ms = None;
         } else if self.clock.is_due(group.failover.stage_since + timeout_ms) {
             self.give_up_promotion(group);
@@ -360,7 +360,7 @@ impl Sentinel {
         }
         self.instance_event(Level::Warning, "+failover-state-reconf-slaves", group, &group.primary, "");
         if matches!(group.failover.hand_over, Some(HandOver::Delegated | HandOver::Aborting)) {
-            // The promoted node's configuration file still describes a replica.
+            // Rewrite the promoted node's configuration file, which still describes a replica.
             self.request(promoted.link, &[group.settings.command_name("CONFIG"), "REWRITE"], Pending::Ignored);
         }
         let (from, to) = (group.primary.address.clone(), promoted.address.clone());
@@ -408,7 +408,7 @@ impl Sentinel {
         let is_late = self.clock.is_due(group.failover.stage_since + group.settings.failover_timeout_ms);
         let names = &self.names;
         let is_done = |replica: &Instance| {
-            // One node may be known by two names.
+            // The new primary may also be listed as a replica under a second name. That entry counts as done.
             replica.reconf == Reconf::Done
                 || replica.down_since.is_some()
                 || names.same_address(&replica.address, &target)
@@ -526,7 +526,7 @@ impl Sentinel {
         );
         self.event(Level::Warning, "+switch-master", Some(&group.settings), message);
         self.replace_primary(group, address);
-        // The promotion has started a new replication history.
+        // Request INFO from the new primary, because its promotion has started a new replication history.
         self.request_info(&group.settings, &mut group.primary);
         group.failover = Failover { timeline: std::mem::take(&mut group.failover.timeline), ..Failover::default() };
         group.agreed_down_since = None;

@@ -35,10 +35,10 @@ impl Settings {
 pub(super) struct Group {
     pub name: String,
     pub settings: Settings,
-    /// The epoch in which the current primary was configured.
+    /// The epoch of the failover that chose the current primary.
     pub config_epoch: u64,
     pub primary: Instance,
-    /// Keyed by `ip:port`.
+    /// The known replicas, keyed by `ip:port`.
     pub replicas: BTreeMap<String, Instance>,
     /// The other Sentinels, keyed by run ID.
     pub sentinels: BTreeMap<String, Instance>,
@@ -47,7 +47,8 @@ pub(super) struct Group {
     /// The ID of the Sentinel that received this Sentinel's vote in `vote_epoch`.
     pub vote: Option<String>,
     pub vote_epoch: u64,
-    /// The epoch of the last vote saved to disk. A later vote is not revealed until it is saved.
+    /// The epoch of this Sentinel's last vote that was saved to disk. A later vote is not sent to other Sentinels until
+    /// it is saved.
     pub saved_vote_epoch: u64,
     pub failover: Failover,
 }
@@ -63,7 +64,7 @@ impl Group {
         (voters / 2 + 1).max(self.settings.quorum as usize)
     }
 
-    /// Whether the last vote is on disk.
+    /// Whether this Sentinel's last vote for a failover leader is on disk.
     pub(super) fn has_saved_vote(&self) -> bool {
         self.vote_epoch == self.saved_vote_epoch
     }

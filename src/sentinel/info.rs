@@ -49,7 +49,8 @@ pub(super) struct Report {
     pub is_failing_over: bool,
     /// Whether the node has any keys. `None` if the INFO reply has no keyspace section.
     pub has_keys: Option<bool>,
-    /// The process has loaded no keys from its files. Clients may have written some since.
+    /// Whether the node has no keys, or loaded none from its files at start-up. In the second case, clients may have
+    /// written some since.
     pub started_empty: bool,
 }
 

@@ -67,7 +67,7 @@ pub(super) struct Instance {
     pub info_ms: Option<u64>,
     pub info: String,
     pub report: Report,
-    /// The sequence number of the INFO command that `report` answers.
+    /// The sequence number of the INFO request whose parsed reply is in `report`.
     pub report_number: u64,
     /// The last known `replica-priority`. INFO shows it only while the node is a replica.
     pub priority: Option<u64>,

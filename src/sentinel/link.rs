@@ -32,7 +32,7 @@ pub(crate) enum State {
 /// A request that is awaiting its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Pending {
-    /// The reply is ignored. Later reports show whether the command worked.
+    /// The reply is ignored. Later INFO replies show whether the command worked.
     Ignored,
     Ping,
     Info {
@@ -78,7 +78,7 @@ const MAX_PENDING: usize = 100;
 pub(crate) struct Link {
     pub owner: Owner,
     pub address: Address,
-    /// Number of groups that use the link.
+    /// The number of monitored groups (a primary with its replicas) that share the link.
     pub users: usize,
     pub commands: State,
     pub hellos: State,
@@ -96,19 +96,19 @@ pub(crate) struct Link {
     pub good_ms: u64,
     /// Round-trip time of the last ping.
     pub round_trip_ms: u64,
-    /// Time of the last hello message from any Sentinel.
+    /// The time at which a hello message from any Sentinel last arrived on this link.
     pub last_hello_ms: u64,
     /// Handshake replies still expected before hello messages can arrive. The last is the reply to SUBSCRIBE.
     pub handshake_replies: usize,
     /// Time of the next connection attempt. `failures` counts consecutive attempts that failed or got no reply.
     pub retry_ms: u64,
     pub failures: u32,
-    /// The command connection uses the host name's last known address, without a lookup.
+    /// Whether the command connection was opened to the host name's last known address, without a DNS lookup.
     pub uses_last_address: bool,
     /// The number of consecutive INFO replies in which the primary listed another replica whose host name resolves to
     /// this link's address.
     pub collisions: u32,
-    /// At least one instance on this link is marked down.
+    /// Whether an instance that uses this link is marked subjectively down (SDOWN).
     pub seems_down: bool,
     /// SCRIPT KILL or FUNCTION KILL was sent to the busy node.
     pub killed_script: bool,

@@ -166,7 +166,7 @@ impl Clock {
         if self.now_ms + period_ms / 8 < last_ms + period_ms {
             return self.is_due(last_ms + period_ms);
         }
-        // Schedule the next run here, because a reply that changes nothing does not schedule it.
+        // Schedule the next run right away, because a reply that changes nothing does not schedule it.
         self.is_due(self.now_ms + period_ms);
         true
     }
@@ -208,8 +208,8 @@ pub(crate) struct Sentinel {
     /// a given step of a failover.
     infos_requested: u64,
     clock: Clock,
-    /// The time at which tilt mode was entered, or `None` outside it. In tilt mode the clock has jumped, so timeouts
-    /// cannot be trusted.
+    /// The time at which tilt mode was entered, or `None` outside it. The mode follows a stall of this process, after
+    /// which timeouts cannot be trusted.
     tilt_since: Option<u64>,
     /// Number of times tilt mode was entered.
     tilts: u64,
@@ -223,7 +223,7 @@ pub(crate) struct Sentinel {
     unsaved: bool,
     /// When to retry after a failed save.
     save_again_ms: Option<u64>,
-    /// Duration of the last save.
+    /// How long the last save of the Sentinel's state to disk took.
     pub save_ms: u64,
     actions: Vec<Action>,
 }
@@ -325,7 +325,8 @@ impl Sentinel {
         }
     }
 
-    /// Advances the clock. After a jump, enters tilt mode, in which no instance is marked down.
+    /// Advances the clock. If the scheduled wake-up is long overdue, enters tilt mode, in which no instance is marked
+    /// down.
     fn set_time(&mut self, now_ms: u64) {
         let late = now_ms.saturating_sub(self.clock.wake_ms);
         self.clock.now_ms = now_ms;
@@ -370,7 +371,7 @@ impl Sentinel {
         id
     }
 
-    /// Drops one group's reference to a link, and closes the link if that was the last one.
+    /// Drops one monitored group's reference to a link, and closes the link if that was the last reference.
     fn release_link(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(&id) else { return };
         link.users -= 1;

@@ -69,7 +69,7 @@ impl Sentinel {
                 continue;
             }
             if instance.hello_sent_ms.is_none_or(|told_ms| self.clock.is_period_due(told_ms, self.periods.publish_ms)) {
-                // A failed send is not retried, because the next hello follows soon.
+                // A failed send is not retried, because the next hello message follows soon.
                 instance.hello_sent_ms = Some(self.clock.now_ms);
                 listeners.push(instance.link);
             }
@@ -106,7 +106,7 @@ impl Sentinel {
             if *link.state(*line) == State::Down && self.clock.is_due(link.retry_ms) {
                 *link.state(*line) = State::Connecting { since_ms: self.clock.now_ms };
                 let mut address = link.address.clone();
-                // In case the name has stopped resolving, alternate between it and its last address.
+                // In case the host name has stopped resolving, alternate between the name and its last known address.
                 if link.failures % 2 == 1
                     && let Some(ip) = self.names.ip(&address.host)
                 {
@@ -174,7 +174,7 @@ impl Sentinel {
             }
         };
         if is_silent {
-            // A slow name lookup also counts as a failure.
+            // A connection attempt that times out counts as a failure too, because the cause may be a slow DNS lookup.
             link.failures += u32::from(matches!(*link.state(line), State::Connecting { .. }));
             self.close(id, line);
         }
@@ -311,7 +311,7 @@ impl Sentinel {
         if instance.kind != Kind::Sentinel {
             let last_ms = instance.info_asked_ms.map(|asked_ms| asked_ms.max(instance.info_ms.unwrap_or(0)));
             let is_old = |last_ms: u64| {
-                // A node that was disconnected may have restarted or changed its role.
+                // Ask again after a reconnect, because the node may have restarted or changed its role.
                 last_ms < connected_ms
                     || self.clock.is_period_due(last_ms, info_ms)
                     || instance.recheck_ms.is_some_and(|at_ms| last_ms < at_ms && self.clock.is_due(at_ms))
@@ -368,7 +368,8 @@ impl Sentinel {
         }
     }
 
-    /// Sends the hello message immediately. The old primary gets it later, because it may be blocking PUBLISH.
+    /// Sends the hello message to the other Sentinels and the replicas immediately. The old primary gets it later,
+    /// because it may be blocking PUBLISH.
     pub(super) fn announce(&mut self, group: &mut Group) {
         let mut listeners = Vec::new();
         for instance in group.sentinels.values_mut().chain(group.replicas.values_mut()) {

@@ -35,10 +35,11 @@ const EPOCH_RANGE: u64 = 1000;
 const REPORT_WAIT_MS: u64 = 500;
 /// Maximum time that writes are paused for a lagging replica.
 pub(super) const MAX_HAND_OVER_MS: u64 = 10_000;
-/// How long the old primary may be read-only while the chosen replica has not yet become the primary.
+/// How long the old primary may stay read-only in a planned failover while the chosen replica has not yet become the
+/// primary.
 const TAKEOVER_TIMEOUT_MS: u64 = 3000;
-/// If a primary has been a replica within its own group for this long, the Sentinel that led its hand-over is assumed
-/// to have died.
+/// If a primary has been replicating itself or one of its own replicas for this long, the Sentinel that led its planned
+/// failover is assumed to have died.
 pub(super) const ABANDONED_MS: u64 = TAKEOVER_TIMEOUT_MS + 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(super) enum Request {
     Forced,
 }
 
-/// The last step that the leader has taken in a hand-over from a healthy primary.
+/// The last step that the leading Sentinel has taken in a hand-over: a planned failover from a healthy primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HandOver {
     /// FAILOVER TO was sent.
@@ -62,7 +63,7 @@ pub(crate) enum HandOver {
     Paused,
     /// CLIENT KILL was sent, because the primary does not pause writes.
     ClientsKilled,
-    /// The primary was made a replica of itself.
+    /// The primary was made a replica of itself, so that it refuses writes.
     Fenced,
     /// The replica has every write, and was sent REPLICAOF NO ONE.
     Promoting,
@@ -117,7 +118,8 @@ impl Sentinel {
         node.report.primary.as_ref().is_some_and(|of| self.names.same_address(of, &node.address))
     }
 
-    /// Waits for a primary that can hand over, and a replica that is connected to it.
+    /// Chooses the replica for a planned failover and begins the hand-over. Waits until the primary can hand over and a
+    /// replica is connected to it.
     pub(super) fn select_for_hand_over(&mut self, group: &mut Group) {
         let since = group.failover.stage_since;
         if self.is_primary_lost(group) {
@@ -146,7 +148,8 @@ impl Sentinel {
 
     fn begin_hand_over(&mut self, group: &mut Group) {
         let Some(replica) = group.promoted() else { return };
-        // The primary compares strings, so use the form (name or IP address) in which it lists the replica.
+        // FAILOVER TO compares hosts as strings, so use the form (name or IP address) in which the primary lists the
+        // replica.
         let listed =
             group.primary.report.replicas.iter().find(|listed| self.names.same_address(listed, &replica.address));
         let host = listed.map_or_else(|| self.names.announced_host(&replica.address), |listed| listed.host.clone());
@@ -169,7 +172,7 @@ impl Sentinel {
         self.request_promoted_info(group);
     }
 
-    /// Handles the primary's reply to the command of `step`.
+    /// Handles the primary's reply to the command that was sent for `step` of a planned failover.
     pub(super) fn on_hand_over(&mut self, group: &mut Group, step: HandOver, reply: &Reply) {
         if !group.failover.is_handing_over() || group.failover.hand_over != Some(step) {
             return;
@@ -198,21 +201,23 @@ impl Sentinel {
                 self.cancel_hand_over(group, error);
             }
             (HandOver::Fenced, Reply::Simple(text)) if text.contains("Already connected") => {
-                // Another Sentinel has already fenced and paused the primary, so do not undo either step.
+                // Another Sentinel has already paused the primary and made it a replica of itself, so do not undo
+                // either step.
                 (group.failover.hand_over, group.failover.is_paused) = (None, false);
                 self.cancel_hand_over(group, "another Sentinel is handing over");
             }
             (HandOver::Aborting, Reply::Simple(_)) => self.give_up_promotion(group),
-            // The reports will show the outcome.
+            // Later INFO replies will show the outcome.
             _ => {}
         }
     }
 
-    /// Takes the next step if the reports allow it, or ends a hand-over that cannot succeed.
+    /// Takes the next step of a planned failover if the nodes' INFO replies allow it, or ends a failover that cannot
+    /// succeed.
     pub(super) fn advance_hand_over(&mut self, group: &mut Group, step: HandOver) {
         let (Some(replica), primary) = (group.promoted(), &group.primary) else { return self.abort(group) };
         if self.is_primary_lost(group) {
-            // Another replica may have more data by now.
+            // The primary is lost, so choose the replica again: another one may have more data by now.
             group.forget_promotion();
             return self.begin_selection(group);
         }
@@ -258,7 +263,8 @@ impl Sentinel {
                 self.request_promoted_info(group);
             }
             HandOver::Promoting if has_all && has_taken_over => self.promoted(group),
-            // A replica cannot reconnect to a fenced primary.
+            // Give up: a replica cannot reconnect to a primary that has been made a replica of itself, so it cannot
+            // catch up.
             HandOver::Fenced if are_current && !replica.report.link_up => self.give_up_promotion(group),
             HandOver::ClientsKilled | HandOver::Fenced | HandOver::Promoting if is_hopeless => {
                 self.give_up_promotion(group)
@@ -277,7 +283,8 @@ impl Sentinel {
         }
     }
 
-    /// Makes the primary a replica of itself. There is no CONFIG REWRITE, so that a restart lifts the fence.
+    /// Fences the primary: makes it a replica of itself, so that it refuses writes. There is no CONFIG REWRITE, so that
+    /// a restart undoes this.
     fn fence(&mut self, group: &mut Group) {
         let address = &group.primary.address;
         let (host, port) = (self.names.announced_host(address), address.port.to_string());
@@ -294,7 +301,7 @@ impl Sentinel {
         self.abort(group);
     }
 
-    /// Lets the primary accept writes again after a failed hand-over.
+    /// Lets the primary accept writes again after a planned failover has failed.
     pub(super) fn revert_hand_over(&mut self, group: &mut Group) {
         if matches!(group.failover.hand_over, Some(HandOver::Fenced | HandOver::Promoting)) {
             self.request(group.primary.link, &[group.settings.command_name("SLAVEOF"), "NO", "ONE"], Pending::Ignored);
@@ -312,7 +319,7 @@ impl Sentinel {
     }
 }
 
-/// Returns the reason why a primary cannot begin a hand-over, if any.
+/// Returns the reason why a primary cannot begin a planned failover, if any.
 fn hand_over_obstacle(primary: &Instance) -> Option<&'static str> {
     if primary.report.is_failing_over {
         Some("the primary is in another hand-over")

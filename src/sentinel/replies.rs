@@ -14,8 +14,8 @@ use super::{Action, Level, Sentinel};
 use crate::resp::reply::Reply;
 use crate::types::byte_text;
 
-/// Hello periods to wait before demoting a replica that reports itself as a primary. It may have been promoted by a
-/// failover that this Sentinel has not seen yet.
+/// The number of hello message intervals to wait before demoting a replica that reports itself as a primary. It may
+/// have been promoted by a failover that this Sentinel has not seen yet.
 const HELLO_PERIODS_BEFORE_DEMOTION: u64 = 4;
 
 /// Time that each Sentinel gets to reconfigure a node before the next one tries. It covers one INFO period and the
@@ -171,7 +171,8 @@ impl Sentinel {
         node.track_history(is_rebooted, now_ms);
         if is_rebooted {
             if name.is_none() {
-                // The replicas may be about to copy a primary that has lost its data.
+                // The primary has restarted, so request INFO from the replicas at once: they may be about to copy an
+                // empty primary.
                 group.replicas.values_mut().for_each(|replica| replica.info_asked_ms = None);
             }
             self.instance_event(Level::Notice, "+reboot", group, node_of(group, name), "");
@@ -190,7 +191,7 @@ impl Sentinel {
         self.instance_event(Level::Debug, channel, group, node, &more);
     }
 
-    /// Adds the replicas that the primary's report lists.
+    /// Adds the replicas that the primary's INFO reply lists.
     fn find_replicas(&mut self, group: &mut Group) {
         let named = group.primary.report.replicas.clone();
         self.recheck_shared_addresses(group, &named);
@@ -257,7 +258,7 @@ impl Sentinel {
         name
     }
 
-    /// Compares a replica's report with its expected configuration, and acts on any difference.
+    /// Compares a replica's INFO reply with its expected configuration, and acts on any difference.
     fn check_replica(&mut self, group: &mut Group, name: &str) {
         if self.tilt_since.is_some() {
             return;
@@ -311,10 +312,11 @@ impl Sentinel {
         group.sentinels.values().filter(confirms).count() + 1 > voters / 2 && !group.sentinels.is_empty()
     }
 
-    /// Points a node at the primary, if the primary is healthy and it is this Sentinel's turn. Returns whether it did.
+    /// Makes a node replicate the primary, if the primary is healthy and this Sentinel is the next to try (see
+    /// `is_turn`). Returns whether it did.
     fn point_at_primary(&mut self, group: &mut Group, name: &str) -> bool {
         let primary = &group.primary;
-        // A report from the primary that predates the other node's role change may be outdated.
+        // An INFO reply from the primary that predates the other node's role change may be outdated.
         let since = group.replicas[name].role_since;
         let is_recent = primary
             .info_ms
@@ -426,7 +428,7 @@ impl Sentinel {
             group.sentinels.get(&hello.run_id).is_some_and(same)
         });
         match is_known {
-            None => return, // the group is not monitored here
+            None => return, // this Sentinel does not monitor the group
             Some(true) => {}
             Some(false) => self.register_sentinel(hello),
         }
@@ -484,7 +486,7 @@ impl Sentinel {
         group.sentinels.insert(id.to_owned(), sentinel);
     }
 
-    /// Returns the link to a Sentinel, sharing that of another group if there is one.
+    /// Returns the link to another Sentinel. Reuses the link of another monitored group if one exists.
     pub(super) fn sentinel_link(&mut self, id: &str, address: &Address) -> LinkId {
         let known = self.groups.values().find_map(|group| group.sentinels.get(id)).map(|sentinel| sentinel.link);
         if let Some((known, link)) = known.and_then(|known| Some((known, self.links.get_mut(&known)?))) {

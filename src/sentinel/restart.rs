@@ -33,7 +33,7 @@ pub(super) enum Restart {
 }
 
 impl Instance {
-    /// Updates `history` and `restart` from a new report.
+    /// Updates `history` and `restart` from a new INFO reply.
     pub(super) fn track_history(&mut self, is_rebooted: bool, now_ms: u64) {
         if is_rebooted {
             self.restart = Restart::Loading;
@@ -51,7 +51,7 @@ impl Instance {
         }
     }
 
-    /// Accepts the node's current history as valid, even if a restart lost data.
+    /// Accepts the node's current replication history as valid, even if a restart lost data.
     pub(super) fn accept_history(&mut self) {
         self.restart = Restart::None;
         self.history = Some(self.report.history.clone());
@@ -101,7 +101,7 @@ impl Sentinel {
         }
     }
 
-    /// Accepts the new history of a restarted primary when no node has the old data.
+    /// Accepts the new replication history of a primary that restarted empty, once no node has the old data.
     pub(super) fn expire_empty_restart(&mut self, group: &mut Group) {
         if let Restart::Empty { since_ms } = group.primary.restart
             && self.clock.is_due(since_ms + LOST_DATA_SEARCH_MS)

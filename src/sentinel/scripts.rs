@@ -3,7 +3,7 @@
 
 use super::{Action, Level, Sentinel};
 
-/// Maximum queued jobs. Beyond this, the oldest job that is not running is dropped.
+/// The maximum number of queued script calls. Beyond this, the oldest call that is not running is dropped.
 const MAX_QUEUED: usize = 256;
 const MAX_RUNNING: usize = 16;
 const MAX_TRIES: u32 = 10;
@@ -44,7 +44,7 @@ impl Scripts {
 }
 
 impl Sentinel {
-    /// Starts the jobs that are due, and kills those that have run too long.
+    /// Starts the scripts that are due, and kills those that have run too long.
     pub(super) fn schedule_scripts(&mut self) {
         let mut running = self.scripts.running();
         let now_ms = self.clock.now_ms;

@@ -19,7 +19,7 @@ use super::{Level, Sentinel};
 /// The priority of a replica that reports none.
 pub(super) const DEFAULT_PRIORITY: u64 = 100;
 
-/// How long the leader waits for the report of a replica that is not known to be down.
+/// How long the failover leader waits for the INFO reply of a replica that is not known to be down.
 const REPORT_WAIT_MS: u64 = 5000;
 
 /// The quality of a node's data, best first. It takes precedence over `replica-priority`.
@@ -39,7 +39,7 @@ enum DataQuality {
 struct Candidate<'a> {
     node: &'a Instance,
     standing: DataQuality,
-    /// The offset up to which the node has the primary's history.
+    /// The offset up to which the node shares the primary's replication history.
     shared: u64,
 }
 
@@ -63,7 +63,7 @@ impl Sentinel {
         }
     }
 
-    /// Chooses the node with the most data, without the primary's help.
+    /// Chooses the best node to promote when the primary cannot help with a hand-over, or the failover is forced.
     fn select_replacement(&mut self, group: &mut Group) {
         let since = group.failover.stage_since;
         let is_primary_awaited = group.primary.role == Role::Replica && self.is_report_awaited(group, &group.primary);
@@ -108,7 +108,8 @@ impl Sentinel {
         self.abort(group);
     }
 
-    /// Returns whether the node's reply to this step's INFO is outstanding and can still be expected.
+    /// Returns whether the node's reply to the INFO of the current failover step is outstanding and can still be
+    /// expected.
     pub(super) fn is_report_awaited(&self, group: &Group, node: &Instance) -> bool {
         let may_answer = self.links.get(&node.link).is_some_and(|link| link.refused_since.is_none() && !link.is_busy);
         // A primary may be marked down only because it reports the wrong role. In that case it still answers INFO.
@@ -192,8 +193,8 @@ impl Sentinel {
         })
     }
 
-    /// Returns the primary's history. If that is unknown, or none of `nodes` shares it, returns the history of the most
-    /// advanced replica.
+    /// Returns the primary's replication history. If that is unknown, or none of `nodes` shares it, returns the history
+    /// of the most advanced replica.
     fn reference_history<'a>(&self, group: &'a Group, nodes: &[&'a Instance]) -> Option<&'a History> {
         let is_shared = |known: &&History| nodes.iter().any(|node| node.report.history.shared_offset(known).is_some());
         let furthest = || {
@@ -235,7 +236,7 @@ impl Sentinel {
             && !best.is_some_and(is_better)
     }
 
-    /// Gives the primary its role back.
+    /// Makes the old primary, which has become a replica, a primary again.
     fn restore_primary(&mut self, group: &mut Group) {
         if self.send_replica_of(&group.settings, &group.primary, None) {
             // Raise the configuration epoch. An unreachable Sentinel may know of a failover to another node, and the

@@ -27,7 +27,7 @@ const PRIMARY: &str = "known-primary";
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     state_file: Option<PathBuf>,
-    /// The directives of the configuration, if a state file is used.
+    /// The `sentinel` directives of the configuration. Empty unless a separate state file is used.
     configured: Vec<Vec<String>>,
 }
 
@@ -74,7 +74,7 @@ impl Store {
             match all.iter_mut().find(|other| is_directive(other, "monitor") && other.get(1) == words.get(1)) {
                 // The primary's address comes from the saved state, and the quorum from the configuration.
                 Some(line) if names_primary => copy_address(line, &words),
-                // The group was removed from the configuration.
+                // Drop the saved line, because its group was removed from the configuration.
                 None if is_group_directive(&words[0]) && !is_directive(&words, "monitor") && words.len() > 2 => {}
                 _ if self.is_configured(&words) => {}
                 _ => all.push(words),

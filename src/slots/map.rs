@@ -145,7 +145,7 @@ impl SlotMap {
         self.run_from(0) == (shard, SLOTS)
     }
 
-    /// Returns the maximal runs of slots with one owner, in ascending order.
+    /// Returns the longest ranges of consecutive slots with one owner, each with its shard, in ascending order.
     pub fn runs(&self) -> impl Iterator<Item = (Range<u16>, usize)> {
         let mut start = 0;
         self.layout.runs.iter().map(move |&(end, shard)| (std::mem::replace(&mut start, end)..end, shard.into()))
@@ -156,13 +156,14 @@ impl SlotMap {
         self.runs().filter(|(_, owner)| *owner == shard).flat_map(|(slots, _)| slots).collect()
     }
 
-    /// Returns the shard's range, ignoring pinned slots.
+    /// Returns the shard's slot range, ignoring pinned slots (those assigned to a shard individually).
     pub fn range_of(&self, shard: usize) -> Range<u16> {
         let ends = &self.layout.ends;
         shard.checked_sub(1).map_or(0, |before| ends[before])..ends[shard]
     }
 
-    /// Returns whether the shard that owns `slot` has only pinned slots.
+    /// Returns whether the shard that owns `slot` has no slot range, and so owns only individually assigned (pinned)
+    /// slots.
     pub fn isolates(&self, slot: u16) -> bool {
         self.range_of(self.shard_of(slot)).is_empty()
     }

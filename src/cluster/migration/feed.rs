@@ -35,18 +35,19 @@ const WINDOW_BYTES: usize = 512 << 10;
 /// Once a snapshot part reaches this size, it ends at the next slot boundary. A shard reads this much in a fraction of
 /// a millisecond.
 const PART_BYTES: usize = 64 << 10;
-/// The size at which a part ends even inside a slot.
+/// The size at which a snapshot part ends even inside a slot.
 const MAX_PART_BYTES: usize = 4 * PART_BYTES;
-/// The maximum number of stale keys per request.
+/// The maximum number of stale keys (sent, but since outdated on the target) that one request reads again.
 const MAX_KEYS_PER_REPAIR: usize = 1024;
 /// Writes are paused after this many rounds of resending stale keys have failed to reduce their number.
 const MAX_REPAIRS_WITHOUT_PROGRESS: u32 = 4;
 
 type Key = Box<[u8]>;
 
-/// The keys that a shard is asked to read for the next part.
+/// The keys that a shard is asked to read for the next part of the migration snapshot.
 pub(crate) enum PartRequest {
-    /// The keys from position `from` onwards. The part may end early, and never extends beyond `last_slot`.
+    /// The keys from keyspace position `from` onwards. The snapshot part may end early, and never extends beyond
+    /// `last_slot`.
     Range {
         from: u64,
         last_slot: u16,
@@ -67,7 +68,7 @@ impl PartRequest {
 }
 
 enum PartCoverage {
-    /// All keys up to and including this position.
+    /// The snapshot part covers all keys up to and including this keyspace position.
     Through(u64),
     Stale(Vec<Key>),
 }
@@ -97,7 +98,8 @@ impl Contents {
 }
 
 impl Part {
-    /// Reads a part. The keyspace must own the requested slot, and none of its keys may be checked out for writing.
+    /// Reads a part of the snapshot. The keyspace must own the requested slot, and none of the slot's keys may be
+    /// checked out (locked and borrowed by a transaction) for writing.
     pub(crate) fn read(keyspace: &Keyspace, wanted: PartRequest, number: u64) -> Part {
         let mut contents = Contents::default();
         let covered = match wanted {
@@ -138,23 +140,23 @@ impl Part {
 enum ReadState {
     Idle,
     Asked,
-    /// The part has arrived and waits for the journal batches that precede it.
+    /// The snapshot part has arrived and waits for the journal batches that precede it.
     Arrived(Box<Part>),
-    /// The part's large values are being sent in pieces.
+    /// The large values of the snapshot part are being sent in pieces.
     Large(Vec<CollectionSnapshot>),
 }
 
 pub(crate) struct Feed {
     slots: SlotSet,
     commands: Arc<Commands>,
-    /// The shards' key hasher. `None` before the first part.
+    /// The shards' key hasher. `None` until the first snapshot part has been emitted.
     hasher: Option<Hasher>,
-    /// The first unsent position. `None` once the snapshot is complete.
+    /// The first keyspace position that has not been sent. `None` once the snapshot is complete.
     cursor: Option<u64>,
     reading: ReadState,
     stale: BTreeSet<(u16, Key)>,
-    /// The lowest number of stale keys since resending began. `futile_repairs` counts the rounds of resending that have
-    /// not lowered this number.
+    /// The lowest number of stale (outdated on the target) keys since resending began. `futile_repairs` counts the
+    /// rounds of resending that have not lowered this number.
     fewest_stale: usize,
     futile_repairs: u32,
     /// The journal batches that have not been processed yet, starting at `next_number`.
@@ -169,7 +171,8 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// Creates a feed. The caller must pass it every journal batch from `next_number` on.
+    /// Creates the source's output stream for migrating `slots`. The caller must pass it every journal batch from
+    /// `next_number` on.
     pub(crate) fn new(slots: SlotSet, commands: Arc<Commands>, next_number: u64) -> Feed {
         let cursor = slots.iter().next().map(first_position);
         Feed {
@@ -197,7 +200,7 @@ impl Feed {
         }
     }
 
-    /// Accepts the requested part. `None` means that the shard could not read it, so it is requested again.
+    /// Accepts the requested snapshot part. `None` means that the shard could not read it, so it is requested again.
     pub(crate) fn take_part(&mut self, part: Option<Box<Part>>) {
         self.reading = part.map_or(ReadState::Idle, ReadState::Arrived);
     }
@@ -216,7 +219,7 @@ impl Feed {
         WINDOW_BYTES + self.largest_part_bytes
     }
 
-    /// Whether every key is synced.
+    /// Whether the output has a current copy of every key: the snapshot is complete and no key needs resending.
     pub(crate) fn is_synced(&self) -> bool {
         self.cursor.is_none() && self.stale.is_empty() && matches!(self.reading, ReadState::Idle)
     }
@@ -230,8 +233,8 @@ impl Feed {
         self.futile_repairs >= MAX_REPAIRS_WITHOUT_PROGRESS
     }
 
-    /// Appends everything that is ready to `out`. Returns the next part to request, or the reason why the migration
-    /// fails.
+    /// Appends everything that is ready to `out`. Returns the next snapshot part to request, or the reason why the
+    /// migration fails.
     pub(crate) fn produce(&mut self, out: &mut Vec<u8>) -> Result<Option<PartRequest>, &'static str> {
         loop {
             match &mut self.reading {
@@ -346,13 +349,13 @@ impl Feed {
         Ok(())
     }
 
-    /// Whether a command is forwarded to the target. MULTI and EXEC are omitted, because the keys are still hidden
-    /// there.
+    /// Whether a command is forwarded to the target. MULTI and EXEC are omitted, because the target still hides the
+    /// imported keys from its clients.
     fn should_forward(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
         const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
         if args.is(0, "ping") {
-            // A PING in the journal carries a note about slots (see `inherited.rs`) and is not forwarded. It is always
-            // named PING, even if `rename-command` has changed the command.
+            // A PING in the journal announces a slot import or a key removal to replicas (see `inherited.rs`) and is
+            // not forwarded. It is always named PING, even if `rename-command` has changed the command.
             return Ok(false);
         }
         let command = self.commands.get(self.commands.lookup(args).ok_or(UNKNOWN)?);

@@ -3,7 +3,7 @@
 //!
 //! A replica hides the keys of such imports. If it is promoted, it removes them and finishes the removals.
 //!
-//! Valkey and Redis announce imports with `CLUSTER_METRICS SYNCSLOTS`. Basalt writes a [`Note`] as the message of a
+//! Valkey and Redis announce imports with `CLUSTER SYNCSLOTS`. Basalt writes a [`Note`] as the message of a
 //! PING, which every Redis version accepts and ignores. A client's PING is never replicated, so clients cannot forge a
 //! note.
 //!
@@ -40,12 +40,12 @@ impl Note {
         }
     }
 
-    /// Returns the message of the PING that carries this note.
+    /// Returns the PING argument that carries this announcement for `slots` in the replication stream.
     pub(crate) fn message(self, slots: &SlotSet) -> String {
         format!("{}{}", self.prefix(), ranges_text(slots))
     }
 
-    /// Splits a PING message into its note and the text of its slot ranges.
+    /// Splits a PING argument into the kind of announcement and the text of its slot ranges.
     fn parse(message: &[u8]) -> Option<(Note, &[u8])> {
         Note::ALL.into_iter().find_map(|note| Some((note, message.strip_prefix(note.prefix().as_bytes())?)))
     }
@@ -64,12 +64,13 @@ pub(crate) fn is_note(args: &Args<'_>) -> bool {
 #[derive(Default)]
 pub(crate) struct Inherited {
     by_name: BTreeMap<Vec<u8>, SlotSet>,
-    /// The slots whose removal has begun and not ended.
+    /// The slots whose keys the primary has begun, but not finished, removing.
     removing: SlotSet,
 }
 
 impl Inherited {
-    /// Applies a PING note or a CLUSTER SYNCSLOTS command. Most SYNCSLOTS subcommands do not concern a replica.
+    /// Applies a [`Note`] carried by a PING, or a CLUSTER SYNCSLOTS command. Most SYNCSLOTS subcommands do not concern
+    /// a replica.
     pub(crate) fn take_note(&mut self, args: &Args<'_>) {
         let words_after = |word: &'static str| {
             args.iter_from(0).skip_while(move |arg| !arg.eq_ignore_ascii_case(word.as_bytes())).skip(1)
@@ -85,13 +86,14 @@ impl Inherited {
                 Note::Removed => self.removing = self.removing.difference(&slots),
             }
         } else if let Some(name) = words_after("name").next() {
-            // Of the two subcommands, ESTABLISH lists slots and starts an import. FINISH lists none, which ends it.
+            // Two SYNCSLOTS subcommands have a NAME. ESTABLISH lists slots, which starts an import. FINISH lists none,
+            // which ends it.
             self.set(name, from_bounds(words_after("slotsrange")));
         } else if let Some(task) = words_after("asm-task").next()
             && let [_, _, _, b"import", state, ranges] = task.splitn(6, |byte| *byte == b':').collect::<Vec<_>>()[..]
         {
             let is_over = matches!(state, b"completed" | b"failed" | b"canceled");
-            // Redis runs one task at a time.
+            // The import needs no name, because Redis runs one migration task at a time.
             self.set(b"", if is_over { SlotSet::default() } else { parse_ranges(ranges) });
         }
     }
@@ -109,7 +111,7 @@ impl Inherited {
         self.by_name.clear();
     }
 
-    /// Returns the slots with an unfinished removal, and forgets them.
+    /// Returns the slots whose keys the primary had not finished removing, and forgets them.
     pub(crate) fn take_removals(&mut self) -> SlotSet {
         std::mem::take(&mut self.removing)
     }

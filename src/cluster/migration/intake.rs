@@ -25,7 +25,7 @@ struct Lane {
 pub(crate) struct Intake {
     commands: Arc<Commands>,
     slots: SlotSet,
-    /// One lane per shard.
+    /// The pending batch of commands for each shard, and whether that shard has a batch in flight.
     lanes: Vec<Lane>,
 }
 
@@ -34,7 +34,8 @@ impl Intake {
         Intake { commands, slots, lanes: (0..shards).map(|_| Lane::default()).collect() }
     }
 
-    /// Validates a command and queues it for its shard. The slot map must not change until the intake is idle.
+    /// Validates a command and queues it for its shard. The slot map must not change until all queued commands have
+    /// run.
     pub(crate) fn push(&mut self, args: &Args<'_>, origin: Origin, slot_map: &SlotMap) -> Result<(), String> {
         let refuse =
             |why: &str| format!("The source sent the command '{}', {why}", clipped(args.get(0)).escape_ascii());

@@ -50,7 +50,8 @@ pub(crate) enum Phase {
     /// Writes are being paused, and the last ones sent.
     Pausing,
     Paused,
-    /// The hand-over is granted. `patience_ms` is the remaining time to wait for the target's claim.
+    /// The source has allowed the target to claim the slots. `patience_ms` is the remaining time to wait for that
+    /// claim.
     Granted {
         patience_ms: u64,
     },
@@ -60,7 +61,7 @@ pub(crate) enum Phase {
     // Import phases
     /// The source has been asked to begin.
     Inviting,
-    /// Leftover keys are being removed.
+    /// The target is removing leftover keys of the slots that it will import.
     Preparing,
     AwaitingAck,
     Receiving,
@@ -116,7 +117,7 @@ pub(crate) enum Input<'a> {
     /// A subcommand from the peer, or `None` if it is unknown. All commands before it have run.
     Received(Option<Subcommand>),
     LinkLost,
-    /// The work that the phase waits for is done.
+    /// The work that the job's current phase waits for is done.
     Done,
     Topology(&'a Topology),
     /// Sent ten times per second.
@@ -163,7 +164,7 @@ impl Timeouts {
         }
     }
 
-    /// Returns how long after requesting the hand-over the target still acts on FAILOVER-GRANTED.
+    /// Returns how long after sending REQUEST-FAILOVER the target still acts on FAILOVER-GRANTED.
     pub(in crate::cluster) fn grant_ms(self) -> u64 {
         self.pause_ms.min(self.node_ms)
     }
@@ -362,7 +363,7 @@ impl Job {
             Phase::Preparing => self.enter(Phase::AwaitingAck, Step::Accept),
             Phase::ReplicatingSnapshot => self.enter(Phase::AwaitingPause, Step::Send(Subcommand::RequestPause)),
             Phase::ReplicatingRest => self.enter(Phase::AwaitingGrant, Step::Send(Subcommand::RequestFailover)),
-            // A successful claim would already have ended the job.
+            // The claim has failed: a successful one would already have ended the job through a topology change.
             Phase::Claiming => self.end(End::Failed, "The slots could not be claimed"),
             Phase::CleaningUp(end) => self.phase = Phase::Ended(end),
             _ => {}
@@ -414,7 +415,7 @@ impl Job {
             _ if self.paused_ms.is_some_and(|at_ms| since(at_ms) > self.timeouts.pause_ms) => {
                 self.fail("Timed out before streaming completed");
             }
-            // The source expects nothing but the reply to ESTABLISH.
+            // Send no ACK yet, because the source expects nothing but the reply to ESTABLISH.
             Phase::Establishing | Phase::Inviting | Phase::Preparing | Phase::AwaitingAck => {}
             _ => {
                 if self.needs_link() && since(self.acknowledged_ms) >= ACK_INTERVAL_MS.min(self.timeouts.silence_ms / 3)

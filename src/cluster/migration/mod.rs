@@ -1,7 +1,7 @@
 //! Atomic slot migration: slots move to another node as a snapshot, the writes that follow it, and one hand-over.
 //! `control/cluster/migration/mod.rs` drives it. Key-by-key migration is `shard/server/migrate/mod.rs`.
 //!
-//! The source connects to the target's client port and speaks Valkey 9's `CLUSTER_METRICS SYNCSLOTS`, so either side
+//! The source connects to the target's client port and speaks Valkey 9's `CLUSTER SYNCSLOTS`, so either side
 //! may be a Valkey node:
 //!
 //! ```text
@@ -17,7 +17,7 @@
 //! ```
 //!
 //! [`Job`] runs this exchange, [`Feed`] produces the source's output and [`Intake`] validates it on the target. None of
-//! them has sockets or a clock: the driver is `control/cluster/migration`. Redis's `CLUSTER_METRICS MIGRATION IMPORT`
+//! them has sockets or a clock: the driver is `control/cluster/migration`. Redis's `CLUSTER MIGRATION IMPORT`
 //! asks the source to start the same exchange. Redis's own node-to-node protocol is not supported. With a Redis peer
 //! the job fails immediately, and slots must be moved with MIGRATE.
 //!

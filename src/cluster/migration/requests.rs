@@ -19,7 +19,7 @@ pub(crate) struct Move {
     pub peer: NodeIndex,
 }
 
-/// Parses `CLUSTER_METRICS MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
+/// Parses `CLUSTER MIGRATESLOTS SLOTSRANGE first last [first last ...] NODE id [SLOTSRANGE ...]`.
 pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &SlotSet) -> Result<Vec<Move>, Error> {
     check_migration_allowed(topology)?;
     let (mut moves, mut named, mut at) = (Vec::new(), SlotSet::default(), 2);
@@ -50,7 +50,7 @@ pub(crate) fn migrate_slots(args: &Args<'_>, topology: &Topology, exporting: &Sl
     Ok(moves)
 }
 
-/// Parses `CLUSTER_METRICS SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]`. Returns the
+/// Parses `CLUSTER SYNCSLOTS ESTABLISH SOURCE id NAME name SLOTSRANGE first last [first last ...]`. Returns the
 /// job's name and its slots.
 pub(crate) fn establish(
     args: &Args<'_>,
@@ -88,7 +88,7 @@ pub(crate) fn establish(
     Ok((name, ranges))
 }
 
-/// Parses `CLUSTER_METRICS MIGRATION IMPORT first last [first last ...]`.
+/// Parses `CLUSTER MIGRATION IMPORT first last [first last ...]`.
 pub(crate) fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) -> Result<Move, Error> {
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|migration"));

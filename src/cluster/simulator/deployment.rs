@@ -15,9 +15,9 @@ use crate::slots::{SlotSet, Topology};
 
 pub(super) const NODE_TIMEOUT_MS: u64 = 4000;
 pub(super) const SHARDS: usize = 3;
-/// Two slots per shard.
+/// Two hash slots per simulated primary.
 const SLOTS: u16 = 6;
-/// The slot that migrates from the first shard to the second.
+/// The hash slot that migrates from the first primary to the second.
 const MOVED_SLOT: u16 = 0;
 
 const JOB_TICK_MS: u64 = 100;

@@ -32,7 +32,7 @@ fn the_best_replica_takes_over_in_one_election() {
     }
 }
 
-/// Whenever the better replica dies during its election, the slots end up with a replica that has data.
+/// No matter at which step the better replica dies during its election, the slots end up with a replica that has data.
 #[test]
 fn another_replica_takes_over_if_the_candidate_dies_at_any_step() {
     for after_ms in (0..40).chain((40..400).step_by(20)) {

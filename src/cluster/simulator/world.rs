@@ -94,7 +94,7 @@ pub(super) struct World {
     pub holds_bus: bool,
     /// The IDs of the nodes created by [`World::populate`].
     pub ids: Vec<NodeId>,
-    /// How many slots [`World::populate`] assigns. Fewer slots make histories faster.
+    /// How many hash slots [`World::populate`] assigns. Fewer slots make simulations faster.
     pub slots: u16,
     pub now_ms: u64,
     pub rng: Rng,
@@ -440,7 +440,7 @@ impl World {
             let delay_ms = 1 + self.rng.below(self.max_save_ms) as u64;
             self.post(delay_ms, index, index, Message::Saved(text));
         }
-        // A migration takes its epoch without a vote.
+        // Skip the one-owner-per-epoch check if migrations run, because a migration takes its epoch without a vote.
         if has_changed && !self.has_migrations {
             self.check_claim(index);
         }

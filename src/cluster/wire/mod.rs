@@ -38,8 +38,8 @@ const RESERVED_BYTES: usize = 14;
 /// compact message format. Nodes with different versions use the standard format with each other.
 const MARK_SIGNATURE: &[u8; 4] = b"BSL1";
 
-/// The maximum number of slot ranges that a compact message lists. With more ranges a bitmap is shorter, and is sent
-/// instead.
+/// The maximum number of slot ranges that a message in Basalt's compact format lists. With more ranges a bitmap is
+/// shorter, and is sent instead.
 const MAX_LISTED_RANGES: usize = 512;
 
 const LIGHT_FORMAT_BIT: u16 = 0x8000;
@@ -237,12 +237,12 @@ pub(super) enum Packet<'a> {
         kind: u16,
         offset: u64,
     },
-    /// MODULE, or an unknown type or version.
+    /// A MODULE message, or a message of an unknown type or version.
     Ignored,
 }
 
 impl Header {
-    /// Returns the dialect of a heartbeat's sender.
+    /// Returns the variant of the bus protocol that a heartbeat's sender understands.
     pub(super) fn dialect(&self, heartbeat: &Heartbeat) -> Dialect {
         // Redis 7.0 sets the `EXTENSIONS` option only if it sends a host name. Later versions always set it.
         let offers_extensions = self.options & option::EXTENSIONS != 0 && heartbeat.profile.hostname.is_empty();

@@ -6,10 +6,10 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_outpu
 
 use super::{FLAG_END, FLAG_LIBRARY, FLAG_LZ4, FrameHeader, HEADER_BYTES, MARK, frame_checksum};
 
-/// The maximum size of a batch that is compressed. Longer batches contain large values, and compressing them would need
-/// equally large buffers.
+/// The maximum size of a batch of records that is compressed. Longer batches contain large values, and compressing them
+/// would need equally large buffers.
 const MAX_COMPRESSED_BYTES: usize = 16 << 20;
-/// The minimum size of a batch that is compressed. Shorter batches gain too little.
+/// The minimum size of a batch of records that is compressed. Shorter batches gain too little.
 const MIN_COMPRESSED_BYTES: usize = 64;
 /// Compression is used only if it saves at least the batch's size divided by this number. A smaller saving is not worth
 /// the CPU time on both nodes.
@@ -24,7 +24,7 @@ const MAX_RETAINED_BUFFER_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BatchMetadata {
     pub db: u16,
-    /// A slot range that contains all keys of the batch.
+    /// A range of hash slots that contains all keys of the batch.
     pub slots: RangeInclusive<u16>,
     pub records: u64,
 }
@@ -93,7 +93,7 @@ impl FrameEncoder {
     }
 }
 
-/// Frame and record counts, for the end frame.
+/// The numbers of frames and records in a snapshot, which its last frame reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub frames: u64,

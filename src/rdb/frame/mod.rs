@@ -141,7 +141,8 @@ impl FrameHeader {
         self.first_slot..=self.last_slot
     }
 
-    /// Checks that the magic number, flags and lengths are plausible. The checksum covers everything else.
+    /// Checks that the frame's magic number, flags and lengths are plausible. The frame checksum protects the other
+    /// fields.
     fn check(&self, max_string_bytes: u64) -> Result<(), Reason> {
         if !matches!(self.mark ^ MARK, 0 | FLAG_LZ4 | FLAG_END | FLAG_LIBRARY) {
             return Err(Reason::FrameMark(self.mark));

@@ -16,7 +16,7 @@ const MAX_LZ4_EXPANSION: u64 = 255;
 /// An item in a stream of frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FrameItem {
-    /// The first item.
+    /// The snapshot's header, which is always the first item.
     Preamble(Preamble),
     Frame(Frame),
     /// The last item. The received frame and record counts match the sender's.
@@ -80,7 +80,7 @@ pub(crate) struct FrameReader {
     state: State,
     /// The bytes received so far of the current preamble or frame.
     arriving: Vec<u8>,
-    /// The stream offset of `arriving`.
+    /// The offset in the stream of the first byte in `arriving`.
     offset: u64,
     totals: Totals,
 }
@@ -223,7 +223,7 @@ pub(crate) fn decode_frame<'a>(
 }
 
 fn decompress<'a>(payload: &[u8], len: u64, scratch: &'a mut Vec<u8>) -> Result<&'a [u8], Reason> {
-    // No valid LZ4 data expands this much.
+    // Reject an impossible length before allocating: no valid LZ4 data expands this much.
     if len > (payload.len() as u64).saturating_mul(MAX_LZ4_EXPANSION) {
         return Err(Reason::Lz4);
     }

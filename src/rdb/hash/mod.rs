@@ -47,17 +47,17 @@ thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Returns the RDB type byte of a compact hash.
+/// Returns the RDB type byte of a hash in the compact encoding.
 pub(super) fn type_of_packed(bytes: &[u8]) -> u8 {
     if compact::earliest_expiry(bytes).is_some() { TYPE_EXPIRING_LISTPACK } else { TYPE_LISTPACK }
 }
 
-/// Returns the RDB type byte of a full hash.
+/// Returns the RDB type byte of a hash in the full (non-compact) encoding.
 pub(super) fn type_of(hash: &Hash) -> u8 {
     if hash.earliest_expiry().is_some() { TYPE_EXPIRING } else { TYPE_PLAIN }
 }
 
-/// Appends a compact hash.
+/// Appends a hash that is stored in the compact encoding.
 pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compression) {
     let mut scratch = SCRATCH.take();
     scratch.clear();
@@ -86,7 +86,7 @@ pub(super) fn write_packed(out: &mut Vec<u8>, bytes: &[u8], compression: Compres
     }
 }
 
-/// Appends a full hash.
+/// Appends a hash that is stored in the full (non-compact) encoding.
 pub(super) fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
     write_earliest_expiry(out, hash);
     length::write(out, hash.len() as u64);
@@ -94,14 +94,14 @@ pub(super) fn write(out: &mut Vec<u8>, hash: &Hash, compression: Compression) {
     hash.iter().for_each(|pair| write_pair(out, pair, earliest_ms, compression));
 }
 
-/// Appends the earliest expiry of a full hash, if any. It precedes the field count.
+/// Appends the earliest field expiry of a non-compact hash, if any. It precedes the field count.
 pub(super) fn write_earliest_expiry(out: &mut Vec<u8>, hash: &Hash) {
     if let Some(earliest_ms) = hash.earliest_expiry() {
         out.extend_from_slice(&earliest_ms.to_le_bytes());
     }
 }
 
-/// Appends one field of a full hash. `earliest_ms` is the earliest expiry in the hash.
+/// Appends one field of a non-compact hash. `earliest_ms` is the earliest expiry in the hash.
 #[inline]
 pub(super) fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64>, compression: Compression) {
     if let Some(earliest_ms) = earliest_ms {

@@ -21,14 +21,15 @@ use crate::types::value::{Kind, Value};
 use crate::types::zset::{Zset, compact as compact_zset};
 use crate::types::{Encodings, Object};
 
-/// The first byte of a record that continues its key's value. Used only in frames.
+/// The first byte of a record that continues the value of an earlier record for the same key. Used only in the snapshot
+/// frames between Basalt nodes.
 pub(super) const PART: u8 = 0xf3;
 
 /// A collection with at least this many elements is written in pieces. Writing a smaller one takes less than a
 /// millisecond.
 pub(super) const MIN_LARGE_VALUE_ELEMENTS: usize = 2048;
 
-/// The number of elements written between checks of the piece length.
+/// The number of elements written between two checks of whether the output has reached its byte budget.
 const ELEMENTS_PER_STEP: usize = 64;
 
 const LIST: u8 = 1;
@@ -36,21 +37,21 @@ const ZSET_2: u8 = 5;
 const QUICKLIST_2: u8 = 18;
 const STREAM_LISTPACKS_2: u8 = 19;
 
-/// How a large value is written.
+/// How a large value is written: as one RDB record (`Whole`), or as several records with some elements each (`Parts`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SplitMode {
     Whole,
     Parts,
 }
 
-/// The kind of piece that [`LargeWriter::step`] wrote.
+/// The kind of output that one call of [`LargeWriter::step`] wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// A complete record. More records follow.
     Part,
-    /// An incomplete record, which the next piece continues.
+    /// An incomplete record, which the next call of [`LargeWriter::step`] continues.
     Open,
-    /// The last piece.
+    /// The end of the value.
     Last,
 }
 
@@ -59,13 +60,13 @@ enum WriteCursor {
     /// The position in a collection other than a stream: a scan cursor (set or hash), a rank (sorted set) or an index
     /// (list).
     At(u64),
-    /// The ID of the next stream block, or `None` for the metadata after the blocks.
+    /// The ID of the next block of stream entries, or `None` for the stream's metadata, which follows the blocks.
     Blocks(Option<Id>),
 }
 
 /// An incremental writer for one large value.
 pub struct LargeWriter {
-    /// The encoded expiry and access fields, which precede the type.
+    /// The key's encoded expiry time and LRU or LFU data, which precede the RDB type byte.
     head: Vec<u8>,
     key: Box<[u8]>,
     /// A copy-on-write clone of the value being written, or `None` once the clone has been passed to the lazy-free
@@ -109,7 +110,7 @@ impl LargeWriter {
         }
     }
 
-    /// Appends a piece of about `budget` bytes.
+    /// Appends about `budget` more bytes of the value.
     pub fn step(&mut self, out: &mut Vec<u8>, budget: usize) -> Piece {
         // Move the object out, so that it can be read while `self` is mutated.
         let Some(object) = self.object.take() else { return Piece::Last };
@@ -143,7 +144,7 @@ impl LargeWriter {
             Object::Stream(_) => STREAM_LISTPACKS_2,
         });
         string::write_bytes(out, &self.key, Compression::None);
-        // Every part carries the earliest expiry of the whole value.
+        // If a hash or set is split into several records, each one carries the earliest expiry of the whole value.
         match object {
             Object::Hash(hash) => hash::write_earliest_expiry(out, hash),
             Object::Set(set) => set::write_earliest_expiry(out, set),
@@ -158,7 +159,8 @@ impl LargeWriter {
         }
     }
 
-    /// Appends the element count and the elements of one part. Returns whether more elements remain.
+    /// Appends the element count and the elements for one record of a split value. Returns whether more elements
+    /// remain.
     fn write_part(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
         if let (Object::Stream(stream), WriteCursor::Blocks(Some(from))) = (object, &mut self.cursor) {
             let next = stream::write_part(out, stream, *from, budget, Compression::None);
@@ -179,7 +181,7 @@ impl LargeWriter {
         more
     }
 
-    /// Appends the next piece of a single record. Returns whether more remains.
+    /// Appends about `budget` more bytes of a value that is written as a single record. Returns whether more remains.
     fn continue_record(&mut self, out: &mut Vec<u8>, object: &Object, budget: usize) -> bool {
         let enough = out.len() + budget;
         let mut more = true;
@@ -271,7 +273,7 @@ impl std::fmt::Debug for LargeWriter {
     }
 }
 
-/// Converts a compact collection to a full object, so that more elements can be appended.
+/// Converts a collection from the compact to the full encoding, so that more elements can be appended.
 pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
     match kind {
         Kind::List => Object::List(List::from_compact(bytes, encodings.list_compress_depth)),
@@ -282,7 +284,7 @@ pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
     }
 }
 
-/// Appends the elements of `part` to the object built from the earlier parts.
+/// Appends the elements of `part`, a later record of a split value, to the object built from the earlier records.
 pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Result<(), Reason> {
     match (object, part) {
         (Object::Set(set), Value::Packed(Kind::Set, bytes)) => add_members(set, SetRef::Compact(bytes)),

@@ -6,9 +6,9 @@
 use super::{Error, Flaw, Listpack, Ziplist};
 use crate::types::packed::Item;
 
-/// The node kind for one large element.
+/// The RDB code for a list node that holds one large element.
 pub(crate) const PLAIN: u64 = 1;
-/// The node kind for a listpack.
+/// The RDB code for a list node that holds a listpack.
 pub(crate) const PACKED: u64 = 2;
 
 /// A validated list node.

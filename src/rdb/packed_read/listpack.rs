@@ -16,7 +16,7 @@ const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 /// The element count stored in a listpack's header if the real count is too large for the field.
 const UNKNOWN_COUNT: u16 = u16::MAX;
-/// The maximum size of the back-length that follows an element.
+/// The maximum size of the back-length: the element's length, stored after the element for backward traversal.
 const MAX_BACK_LENGTH_BYTES: usize = 5;
 
 /// A validated listpack.

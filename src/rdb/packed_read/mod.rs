@@ -46,7 +46,7 @@ pub(super) enum Flaw {
     Tag(u8),
     /// The stored length of an element, or of the previous element, is wrong.
     BackLength,
-    /// The header does not point to the last element.
+    /// A ziplist's tail offset does not point to its last element.
     Tail,
     /// The element count in the header is wrong.
     Count { announced: u64, counted: u64 },
@@ -60,7 +60,7 @@ pub(super) enum Flaw {
     Container(u64),
 }
 
-/// A flaw and its byte offset within the packed data.
+/// The kind of corruption in packed data, and its byte offset within that data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Error {
     pub offset: usize,

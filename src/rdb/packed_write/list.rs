@@ -10,13 +10,13 @@ use crate::rdb::packed_read::{PACKED, PLAIN};
 use crate::types::list::{List, Side};
 use crate::types::packed::{self, Item};
 
-/// Redis's default node size.
+/// The default size limit of a list node in Redis.
 const MAX_SINGLE_NODE_BYTES: u64 = 8192;
 
 /// An element of at least this size gets its own node (`packed_threshold` in Redis).
 const LARGE_ELEMENT_BYTES: usize = 1 << 30;
 
-/// A node that was written.
+/// The kind of a list node that was written, and where the next node starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WrittenNode {
     pub kind: u64,

@@ -52,9 +52,9 @@ const SHORT_ITEM_BYTES: usize = 1 << 10;
 /// An item in an RDB stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item<'a> {
-    /// The first item.
+    /// The RDB version, which is always the first item.
     Version(u32),
-    /// A metadata field from the writer.
+    /// An auxiliary metadata field, such as `redis-ver`.
     Aux { key: Text<'a>, value: Text<'a> },
     /// The records that follow are in this database.
     SelectDb(u64),
@@ -66,7 +66,7 @@ pub enum Item<'a> {
     SlotImport,
     /// A function library.
     FunctionLibrary { code: Text<'a> },
-    /// A key and its byte offset in the stream.
+    /// A key with its value, and the record's byte offset in the RDB stream.
     Record { offset: u64, record: Record<'a> },
     /// The last item. The checksum was valid or absent.
     End,
@@ -79,7 +79,7 @@ enum State {
     Ended,
 }
 
-/// Reads a stream of version 1 to [`MAX_READ_VERSION`].
+/// Reads an RDB stream of version 1 to [`MAX_READ_VERSION`].
 ///
 /// ```
 /// # use basalt::rdb::{Item, Reader};
@@ -360,7 +360,7 @@ fn parse_non_record_item<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Re
             expires: length::read_plain(input)?,
         },
         SLOT_IMPORT => {
-            // The job's name, then the first and last slot of each range.
+            // Skip the import job's name, then the first and last slot of each range.
             string::skip(input, max)?;
             for _ in 0..length::read_plain(input)?.saturating_mul(2) {
                 length::read_plain(input)?;

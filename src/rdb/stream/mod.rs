@@ -18,7 +18,7 @@ pub(super) use read::{Flaw, read, skip};
 pub(super) use write::{write, write_blocks, write_metadata, write_part};
 
 const LISTPACKS: u8 = 15;
-/// The type that Basalt writes.
+/// The RDB type byte that Basalt writes for streams.
 pub(super) const LISTPACKS_2: u8 = 19;
 const LISTPACKS_3: u8 = 21;
 const LISTPACKS_4: u8 = 26;

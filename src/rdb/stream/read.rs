@@ -18,9 +18,9 @@ use crate::types::value::Value;
 /// The reason why a stream is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// A block's ID is not 16 bytes long.
+    /// The ID of a block of stream entries is not 16 bytes long.
     BlockId,
-    /// A block is not a listpack or does not have the stream layout.
+    /// A block of stream entries is not a listpack or does not have the stream layout.
     Block,
     /// IDs are not ascending.
     Order,
@@ -171,7 +171,7 @@ fn read_counters(kind: u8, input: &mut &[u8], log: &mut Log) -> Result<(), Reaso
     let (max_deleted_id, entries_added) = if kind == LISTPACKS {
         (Id::MIN, entries)
     } else {
-        // Skip the stored ID of the first entry, which is already known from the blocks.
+        // Skip the stored ID of the first entry, which is already known from the entries that were loaded.
         read_id(input)?;
         (read_id(input)?, length::read_plain(input)?)
     };
@@ -229,7 +229,7 @@ fn read_entries(base: Id, listpack: &[u8], taken: EntryFilter) -> Result<Option<
     Ok(block.filter(|block| block.live() > 0))
 }
 
-/// A cursor over the elements of a block's listpack.
+/// A cursor over the listpack elements of one block of stream entries.
 struct Reader<I> {
     items: I,
 }

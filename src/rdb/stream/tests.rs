@@ -167,7 +167,7 @@ fn older_and_newer_rdb_stream_types_are_read() {
         assert_matches_model(&again, &model);
         let group = again.group(b"group").unwrap();
         assert_eq!(group.consumers().next().unwrap().active_ms, active_ms);
-        // Type 15 does not store this counter, so it is estimated.
+        // RDB type 15 does not store `entries_read`, so it is estimated.
         assert_eq!(group.entries_read, Some(if kind == 15 { 18 } else { 20 }));
         assert_eq!(again.group(b"other").unwrap().entries_read, Some(0));
     }

@@ -17,8 +17,8 @@ pub(crate) fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression
     write_metadata(out, stream, stream.len(), compression);
 }
 
-/// Appends about `budget` bytes of blocks, starting at ID `from`, as a self-contained stream. The last part carries the
-/// stream's counters and groups. Returns the ID at which the next part starts, if any.
+/// Appends about `budget` bytes of a stream's entry blocks, starting at ID `from`, encoded as a self-contained stream.
+/// The last such part carries the stream's counters and groups. Returns the ID at which the next part starts, if any.
 pub(crate) fn write_part(
     out: &mut Vec<u8>,
     stream: &Stream,
@@ -48,8 +48,8 @@ pub(crate) fn write_part(
     next
 }
 
-/// Appends blocks starting at ID `from`, without their count, until `out` is at least `target_len` bytes long. Returns
-/// the ID of the next block, if any.
+/// Appends blocks of stream entries starting at ID `from`, without their count, until `out` is at least `target_len`
+/// bytes long. Returns the ID of the next block, if any.
 pub(crate) fn write_blocks(
     out: &mut Vec<u8>,
     stream: &Stream,
@@ -71,7 +71,8 @@ pub(crate) fn write_blocks(
     None
 }
 
-/// Appends the counters and groups that follow the blocks. `entries` is the entry count of those blocks.
+/// Appends the counters and consumer groups that follow a stream's entry blocks. `entries` is the number of entries in
+/// those blocks.
 pub(crate) fn write_metadata(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
     let log = stream.log();
     length::write(out, entries);
@@ -83,7 +84,7 @@ pub(crate) fn write_metadata(out: &mut Vec<u8>, stream: &Stream, entries: u64, c
     stream.groups().for_each(|group| write_group(out, group, compression));
 }
 
-/// Appends a block in Redis's listpack layout.
+/// Appends a block of stream entries in Redis's listpack layout.
 pub(super) fn write_block(out: &mut Vec<u8>, block: &Block) {
     let mut listpack = ListpackWriter::new(out);
     let int = |listpack: &mut ListpackWriter<'_>, number: i64| listpack.push(Item::Int(number));

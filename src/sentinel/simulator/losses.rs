@@ -155,7 +155,7 @@ fn no_planned_operation_loses_an_acknowledged_write() {
             world.run_for(rng.below(longest_ms) as u64);
         }
         world.heal();
-        // Lets the last operation begin.
+        // Let the last operation begin.
         world.run_for(1_000);
         settle(&mut world, "no agreement");
         world.assert_has(&world.acknowledged, "at the end");

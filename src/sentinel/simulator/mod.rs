@@ -20,7 +20,8 @@ use world::{Host, World};
 
 /// Duration of the fault phase, in simulated milliseconds.
 const FAULT_PHASE_MS: u64 = 12_000;
-/// Time allowed for recovery after the faults. A failed attempt delays the next one by twice the failover timeout.
+/// Time allowed for recovery after the faults. It is long because a failed failover delays the next one by twice the
+/// failover timeout.
 const RECOVERY_MS: u64 = 60_000;
 
 fn number(name: &str, default: u64) -> u64 {

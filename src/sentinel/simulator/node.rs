@@ -45,7 +45,7 @@ pub(super) enum Upstream {
     },
 }
 
-/// The node's own FAILOVER command.
+/// A FAILOVER command in progress on the node.
 #[derive(Clone, Debug)]
 pub(super) struct HandOver {
     pub to: Address,

@@ -27,14 +27,14 @@ pub(super) enum Host {
 pub(super) struct Watcher {
     machine: Sentinel,
     is_running: bool,
-    /// The directives on its simulated disk.
+    /// The directives on this Sentinel's simulated disk.
     saved: Vec<String>,
     is_disk_full: bool,
     /// Clock drift in parts per thousand. The clock counts from `began_ms`.
     drift: i64,
     began_ms: u64,
     connections: BTreeMap<(LinkId, ConnectionKind), ConnectionId>,
-    /// Time of its next wake-up.
+    /// The time of this Sentinel's next wake-up.
     wakes_ms: Option<u64>,
 }
 

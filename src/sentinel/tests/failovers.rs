@@ -192,7 +192,7 @@ fn a_primary_that_stays_busy_is_sent_script_kill() {
 
 // Planned failovers
 
-/// Sets up a hand-over that the primary has accepted.
+/// Sets up a planned failover in which the primary has accepted FAILOVER TO.
 fn start_delegated_hand_over(replica_offset: u64) -> Fixture {
     let mut bench = Fixture::new(&[&primary("a", 100), &replica("a", replica_offset)], &[]);
     bench.fail_over("");
