@@ -59,7 +59,7 @@ impl Counts {
 
 /// A channel or pattern with at least one subscriber.
 pub(crate) struct Topic {
-    /// The local subscribers, in ascending order of subscription number.
+    /// The local subscribers, each with its subscription's sequence number, in ascending order of that number.
     subscribers: Vec<(u64, SocketId)>,
     /// The number of subscribers on each shard.
     counts: Box<[u32]>,
@@ -128,7 +128,7 @@ pub(crate) struct Registry {
     patterns: Topics,
     shard_channels: Topics,
     clients: HashMap<SocketId, Subscriptions>,
-    /// Number of the next subscription.
+    /// The sequence number for the next subscription. These numbers give the order of subscribing.
     next: u64,
 }
 

@@ -158,7 +158,7 @@ impl Shards {
                     None => expected.push((pattern, vec![socket(*client)])),
                 }
             }
-            // The channel comes first; the order of patterns is unspecified.
+            // A match by channel name comes before the pattern matches, whose order is unspecified.
             assert!(reached.iter().skip(1).all(|(pattern, _)| pattern.is_some()));
             reached.sort_by_key(|(pattern, _)| pattern.clone());
             expected.sort_by_key(|(pattern, _)| pattern.clone());

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES, SPARE_BUFFERS};
 
-/// Maximum commands per connection per turn. The rest waits for the next tick, so that one pipeline cannot delay other
-/// clients.
+/// Maximum commands that one connection runs per tick. The rest waits for the next tick, so that one pipeline cannot
+/// delay other clients.
 pub const COMMANDS_PER_TURN: usize = 4096;
 
-/// Maximum output bytes that a connection may produce per turn, not counting the last reply. This lets
+/// Maximum output bytes that a connection may produce before it yields, not counting the last reply. This lets
 /// [`OUTPUT_PAUSE_BYTES`] and `client-output-buffer-limit` apply before all replies of a pipeline are written.
 pub const OUTPUT_PER_TURN_BYTES: usize = 1024 * 1024;
 
@@ -44,9 +44,9 @@ pub const COALESCE_BYTES: usize = 16 * 1024;
 /// Maximum batches in the outbox to another shard. Beyond it, the clients that feed the outbox are not read.
 pub const OUTBOX_BATCHES: usize = 64;
 
-/// Held-back commands from another shard run only while at most this many messages to that shard are still unreceived.
-/// Each message may carry [`OUTPUT_PER_TURN_BYTES`] of replies, and they would pile up while the receiving executor is
-/// descheduled.
+/// Held-back commands from another shard run only while that shard has at most this many of our messages left to
+/// receive. Each message may carry [`OUTPUT_PER_TURN_BYTES`] of replies, and they would pile up while the receiving
+/// executor is descheduled.
 pub const MAX_ANSWERS_IN_FLIGHT: usize = 4;
 
 /// Maximum buffered input of a paused client. Beyond it, the socket is not read until the client resumes.
@@ -63,7 +63,7 @@ pub const UNAUTHENTICATED_OUTPUT_BYTES: usize = 64 * 1024;
 /// Minimum interval between warnings about HTTP requests, so that a sender cannot flood the log.
 pub const HTTP_LOG_INTERVAL_MS: u64 = 60_000;
 
-/// Number of blocked clients checked for a hang-up per housekeeping round.
+/// Number of blocked clients checked for a hang-up in each housekeeping run (ten per second).
 pub const HANG_UP_CHECKS_PER_ROUND: usize = 256;
 
 /// When a stream's key is lent to a shard to serve a blocked reader, at most this many additional blocked readers are
@@ -77,18 +77,19 @@ pub const COMMANDS_PER_FETCH: usize = 256;
 /// Maximum keys per shard that a writable replica expires itself. Further keys stay until a client writes to them.
 pub const MAX_OWN_EXPIRIES: usize = 1024 * 1024;
 
-/// Entries freed per turn of lazy freeing.
+/// Entries that lazy freeing frees before it yields.
 pub const FREE_PER_TURN: usize = 1024;
 
-/// Entries, or elements of large collections, examined per turn of memory compaction.
+/// Entries, or elements of large collections, that memory compaction examines before it yields.
 pub const COMPACT_PER_TURN: usize = 256;
 
 /// Maximum age of a shard's published count of evictable keys while memory is within the limit.
 pub const EVICTABLE_PUBLISH_MS: u64 = 10;
 
-/// Evictions per command, on a shard that holds an even share of the keys.
+/// Maximum keys evicted before one command, on a shard that holds an even share of the keys.
 pub const EVICTIONS_PER_COMMAND: usize = 128;
-/// Evictions per turn of background eviction, on a shard with an even share of the keys: about half a millisecond.
+/// Keys that background eviction evicts before it yields, on a shard with an even share of the keys. This takes about
+/// half a millisecond.
 pub const EVICTIONS_PER_TURN: usize = 512;
 /// Memory above `maxmemory` at which commands that may allocate wait for eviction.
 pub const OVERSHOOT_BYTES: usize = 1024 * 1024;
@@ -98,7 +99,8 @@ pub const TRACKING_EVICTIONS_PER_READ: usize = 100;
 /// Maximum keys evicted from the tracking table per housekeeping round (ten per second): some milliseconds of work.
 pub const TRACKING_EVICTIONS_PER_ROUND: usize = 2_500;
 
-/// Number of subscribers at which sending waits for a tick without new messages, so that each send carries several.
+/// Once this many subscribers have unsent messages, sending waits for a tick without new messages, so that each send
+/// carries several.
 pub const GATHER_SUBSCRIBERS: usize = 8;
 /// Maximum ticks for which pub/sub messages are held for batching.
 pub const GATHER_TICKS: u32 = 4;
@@ -107,11 +109,11 @@ pub const GATHER_TICKS: u32 = 4;
 /// most that any primary allows, since the primary's `proto-max-bulk-len` may differ.
 pub const MAX_STRING_BYTES: u64 = crate::resp::parser::MAX_BULK_BYTES;
 
-/// Number of slots whose keys CLUSTER SLOT-STATS counts before it yields. Counting a slot visits at most one segment
-/// per database.
+/// Number of slots whose keys CLUSTER SLOT-STATS counts before it yields. Counting a slot visits at most one hash table
+/// segment per database.
 pub const SLOTS_COUNTED_PER_TURN: u16 = 64;
 
-/// Bytes of RESTORE commands that MIGRATE serialises per turn. It continues once the target has answered them.
+/// Bytes of RESTORE commands that MIGRATE serialises per batch. It continues once the target has answered them.
 pub const MIGRATE_BATCH_BYTES: usize = 1 << 20;
 /// The longest reply accepted from a MIGRATE target. A longer one is an I/O error.
 pub const MIGRATE_REPLY_BYTES: usize = 4096;
@@ -155,7 +157,8 @@ pub const MAX_PENDING_SCRIPTS: usize = 64 * 1024;
 /// Time limit for a client's TLS handshake, during which it counts towards `maxclients`.
 pub const HANDSHAKE_TIMEOUT_MS: u64 = 10_000;
 
-/// How long a connection move waits for the peer, or for queries over all clients, before it is cancelled.
+/// How long the move of a connection to another shard waits for the remote peer, or for commands that visit all
+/// clients, before it is cancelled.
 pub const MOVE_STALL_TIMEOUT: Duration = Duration::from_millis(5);
 /// Total time limit of a connection move, including the client's earlier commands.
 pub const MOVE_TIMEOUT: Duration = Duration::from_millis(250);

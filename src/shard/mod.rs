@@ -82,7 +82,7 @@ pub(crate) struct Shard {
     dispatch: pipeline::Dispatch,
     /// The keyspace, with expiry, eviction, the write log and snapshots.
     data: data::Data,
-    /// Locks, check-outs, MULTI, WATCH and blocked clients.
+    /// Key locks, keys lent to or borrowed from other shards, MULTI, WATCH and blocked clients.
     transactions: transactions::Transactions,
     scripts: scripts::Scripts,
     clients: ClientTable,

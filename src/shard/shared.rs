@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     /// Number of replicas whose lag is within `min-replicas-max-lag`.
     pub good_replicas: AtomicUsize,
     /// The socket to the primary while it is streaming, otherwise -1. It may be closed at any moment, so use it only to
-    /// query the kernel.
+    /// ask the kernel whether it has unread bytes.
     pub upstream_fd: AtomicI32,
     /// Bytes buffered for replicas, which `maxmemory` does not count.
     pub uncounted_bytes: AtomicUsize,
@@ -62,7 +62,8 @@ pub(crate) struct Shared {
     pub last_save_s: AtomicU64,
     /// The value of [`Shared::changes`] that the last save includes.
     pub saved_changes: AtomicU64,
-    /// All log batches below this number are in the append-only file. `u64::MAX` while replies need not wait.
+    /// All write-log batches below this number are on disk in the append-only file. `u64::MAX` while replies need not
+    /// wait for an fsync.
     pub(super) on_disk: AtomicU64,
     /// The [`DiskTrouble`] that blocks writes, or 0.
     pub disk_trouble: AtomicU8,
@@ -71,7 +72,7 @@ pub(crate) struct Shared {
     /// Number of scripts that hold locks and have passed `busy-reply-threshold`.
     pub busy_scripts: AtomicUsize,
     pub long_scripts: LongScripts,
-    /// The redirections of client-side caching.
+    /// The `CLIENT TRACKING ... REDIRECT` targets of all clients.
     pub(super) routes: Routes,
     /// The endpoint for the HTTP server's connections, if there is an HTTP server.
     pub in_process: Option<Arc<InProcess>>,

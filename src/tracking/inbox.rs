@@ -1,9 +1,10 @@
 //! The inbox for invalidations that other shards send to one shard's clients.
 //!
-//! Mailboxes keep order only between two executors, but a write's effect can reach a client through a third executor,
-//! or through the writer's next request. So invalidations bypass the mailboxes. The sender puts them here before it
-//! sends any message or reply, and the receiver drains its inbox before it handles any message or request. A write's
-//! invalidations are therefore delivered before any of its other consequences.
+//! The ordinary message queues (mailboxes) keep order only between two executors. A write's effect can also reach a
+//! client through a third executor, or through the writer's next request, so invalidations bypass the mailboxes. The
+//! sender puts them in this inbox before it sends any message or reply, and the receiver drains its inbox before it
+//! handles any message or request. A write's invalidations are therefore delivered before any of its other
+//! consequences.
 //!
 //! The lock is taken only while there are invalidations, and is held for a push or a swap.
 
@@ -18,7 +19,7 @@ pub const INBOX_BYTES: usize = 4 * MESSAGE_BYTES;
 
 #[derive(Default)]
 pub struct Inbox {
-    /// Whether there are batches; changed only under the lock.
+    /// Whether the inbox holds any invalidations. Changed only under the lock.
     is_filled: AtomicBool,
     waiting: Mutex<Waiting>,
 }

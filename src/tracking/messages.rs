@@ -63,7 +63,7 @@ pub enum Place {
     Last,
 }
 
-/// One message to a client.
+/// One invalidation message to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     pub socket: SocketId,
@@ -96,12 +96,12 @@ pub enum Value<'a> {
 pub struct Messages {
     bytes: Vec<u8>,
     list: Vec<Notice>,
-    /// The serial number and range of the text added last.
+    /// The serial number and buffer range of the payload added last, so that further clients can share it.
     last: Option<(u64, Range<u32>)>,
     /// `Some` once the size limit has been exceeded. Holds the clients that already have a message that invalidates all
     /// keys.
     overflowed: Option<HashSet<(SocketId, Reason)>>,
-    /// The memory used for the names of evicted keys.
+    /// The memory used for the names of evicted keys, which does not count towards `maxmemory`.
     uncounted: Uncounted,
 }
 
@@ -114,7 +114,7 @@ impl Messages {
         self.list.len()
     }
 
-    /// Returns the memory used by the texts and the list.
+    /// Returns the memory used by the payloads and the list of messages.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.len() + self.list.len() * size_of::<Notice>()
     }
@@ -186,7 +186,7 @@ impl Messages {
         let mut mine = Messages::default();
         for mut notice in list.extract_if(from.min(list.len()).., |notice| notice.socket == socket) {
             if let Some(notified) = overflowed_clients {
-                // Later changes must be reported to this client again.
+                // The client's all-keys invalidation is being taken, so later changes must be reported to it again.
                 notified.remove(&(socket, notice.reason));
             }
             notice.text = notice.text().map(|range| mine.store_text(&bytes[range]));

@@ -30,7 +30,7 @@ struct Prefix {
     /// The changed keys, each with the client that changed it last. The client is `None` if the key expired or was
     /// evicted.
     keys: BTreeMap<Box<[u8]>, Option<Tracker>>,
-    /// The memory used for the names of evicted keys.
+    /// The memory used for the names of evicted keys, which does not count towards `maxmemory`.
     uncounted: Uncounted,
 }
 
@@ -106,8 +106,8 @@ impl Prefixes {
             let uncounted = std::mem::take(uncounted);
             let keys = std::mem::take(keys);
             let evicted = !uncounted.is_empty();
-            // Exempt the memory for the encoded messages and their temporary buffers in advance, so that reporting
-            // evictions does not cause more evictions.
+            // Exempt the memory for the encoded messages and their temporary buffers from `maxmemory` in advance, so
+            // that reporting evictions does not cause more evictions.
             let _ahead = evicted.then(|| Uncounted::reserve(6 * keys.keys().map(|key| key.len()).sum::<usize>()));
             let mut all = texts.keys(keys.keys().map(|key| &**key));
             all.evicted = evicted;

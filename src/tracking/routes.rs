@@ -3,8 +3,8 @@
 //! The shard that sees a change sends the invalidation straight to the target's shard. A detour through the shard of
 //! the tracking client would let the messages that the same write publishes overtake it.
 //!
-//! Each shard looks routes up through its own [`RouteCache`]. So an invalidation takes the lock only while some client
-//! redirects, and only if it is the shard's first for its client since the routes last changed.
+//! Each shard looks routes up through its own [`RouteCache`]. A look-up takes the shared lock only while some client
+//! redirects, and only once per shard and client until the routes change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};

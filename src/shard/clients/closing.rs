@@ -80,7 +80,7 @@ impl Shard {
                     input.bytes.free();
                 }
             }
-            // A soft limit can expire without any event on the connection.
+            // The time allowed above the soft output limit can run out without any event on the connection.
             if client.output.over_soft_limit.is_some() {
                 over_limit.push(client.socket);
             }
@@ -96,10 +96,11 @@ impl Shard {
         self.end_disconnected_clients(io, &silent);
     }
 
-    /// Ends any of these clients whose peer hung up without an event. Before Linux 6.18.20, a multishot receive can
-    /// miss an EOF that directly follows the last bytes, and nothing else would reveal it for a silent client.
+    /// Ends any of these clients whose peer hung up without an io_uring completion reporting it. Before Linux 6.18.20,
+    /// a multishot receive can miss an EOF that directly follows the last bytes, and nothing else would reveal it for a
+    /// silent client.
     pub(in crate::shard) fn end_disconnected_clients(&mut self, io: &mut ShardIo, sockets: &[SocketId]) {
-        // Unprocessed completions may still hold some clients' last bytes.
+        // Skip the check while io_uring completions are unprocessed, because they may hold a client's last bytes.
         if sockets.is_empty() || !io.has_delivered_all_events() {
             return;
         }

@@ -18,7 +18,7 @@ use crate::runtime::Signal;
 use crate::shard::listeners::LISTENER_IN_PROCESS;
 use crate::shard::{Arrival, Env, ShardIo};
 
-/// Token of the signal that the first shard watches.
+/// The event token of the signal that wakes the first shard when an in-process connection is waiting.
 pub(crate) const SIGNAL_TOKEN: u32 = 1;
 /// Maximum number of connections waiting for the first shard. Further ones are refused.
 const MAX_WAITING: usize = 32;

@@ -90,15 +90,16 @@ fn regulate_input(
         input.bytes.free();
     }
     let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
-    // A paused client's buffered input does not count, because one tick can receive more than the limit.
-    // `STALLED_INPUT_BYTES` bounds that input instead.
+    // A paused client's buffered input does not count towards `client-query-buffer-limit`, because one tick can receive
+    // more than that. `STALLED_INPUT_BYTES` bounds that input instead.
     let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
     if held > config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
         warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
         counters.query_buffer_limit_disconnections += 1;
         return Disposition::Close;
     }
-    // Checked here as well as at the end of the tick, because one tick's input can produce any amount of output.
+    // Check the output size after each input as well as at the end of the tick, because one tick's input can produce
+    // any amount of output.
     if client.output_bytes() > OUTPUT_PAUSE_BYTES && !client.session.modes.from_primary {
         client.paused_by.add(PauseReason::OUTPUT);
     }

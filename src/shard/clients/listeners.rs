@@ -31,14 +31,14 @@ pub(crate) const LISTENER_IN_PROCESS: u32 = 4;
 /// How long start-up waits for a previous process to release an address.
 const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Listeners of one shard, with their tokens.
+/// The listening sockets of one shard, each with the `LISTENER_*` token for its kind.
 pub(crate) type Listeners = Vec<(u32, OwnedFd)>;
 
 /// The TCP listeners of a configuration.
 pub(crate) struct NewListeners {
     /// The newly opened listeners, by shard.
     pub opened: Vec<Listeners>,
-    /// All configured addresses, with their tokens.
+    /// All configured addresses, each with the `LISTENER_*` token for its kind.
     pub wanted: Vec<(u32, SocketAddr)>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn check_shard_ports(config: &Config, shards: Range<usize>) -> Result
     })
 }
 
-/// Returns a shard's TCP listeners, with their tokens.
+/// Returns a shard's TCP listeners, each with the `LISTENER_*` token for its kind.
 pub(crate) fn held(io: &ShardIo) -> Vec<(u32, OwnListener)> {
     let mut held = Vec::new();
     for (token, fd) in io.listeners() {
@@ -99,7 +99,7 @@ pub(crate) fn reopen(config: &Config, held: &[Vec<(u32, OwnListener)>]) -> Resul
     open_tcp(config, held, Duration::ZERO)
 }
 
-/// Configures and registers a connection accepted by the listener with this token.
+/// Configures and registers an accepted connection. `listener` is the `LISTENER_*` token of the accepting socket.
 pub(crate) fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Config) -> SocketId {
     if !matches!(listener, LISTENER_UNIX | LISTENER_IN_PROCESS) {
         net::prepare_tcp(&fd, Duration::from_secs(config.tcp_keepalive.into()));
@@ -107,7 +107,7 @@ pub(crate) fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Conf
     io.attach(fd.into())
 }
 
-/// Whether connections to a listener with this token begin with a TLS handshake.
+/// Whether connections to this kind of listener (a `LISTENER_*` token) begin with a TLS handshake.
 pub(crate) fn uses_tls(listener: u32, config: &Config) -> bool {
     listener == LISTENER_TLS || (listener == LISTENER_SHARD && config.has_tls_core_endpoints())
 }

@@ -69,7 +69,8 @@ impl Shard {
         if client.output.missed_invalidations && pending < OUTPUT_PAUSE_BYTES / 2 {
             send_missed_invalidations(&self.env, &mut self.clients, client);
         }
-        // Must follow the limit check: truncated output must not be sent.
+        // Send only after the output limit check above. Output that overflowed the limit is truncated and must not be
+        // sent.
         let has_output = (!client.output.ready.is_empty() || client.output.awaiting_fsync.is_some())
             && !(client.session.modes.in_block && holds_tentative_reply(client));
         if has_output
@@ -85,8 +86,8 @@ impl Shard {
             debug_assert!(self.data.is_log_closed(), "a reply would be sent before its tick's log batch is numbered");
             if !client.output.uncounted.is_empty() {
                 out.uncounted = client.output.uncounted.take(memory::good_size(out.buf.capacity()));
-                // Any remaining uncounted memory belongs to output that is queued after pending replies from other
-                // shards. Cap it by the size of that output.
+                // "Uncounted" memory is exempt from `maxmemory`. What remains of it belongs to output that is queued
+                // after pending replies from other shards, so cap it by the size of that output.
                 client.output.uncounted = client.output.uncounted.take(2 * client.output_bytes());
             }
             client.output.sending_bytes = out.len();
@@ -118,9 +119,9 @@ impl Shard {
     }
 }
 
-/// Returns whether ready replies should wait for those from other shards or from the next time slice: a second send
-/// costs more than all the hops of a short pipeline. A light client that sends more before it has its replies is
-/// not delayed, since its queue may never empty.
+/// Returns whether ready replies should wait for later replies from other shards or from the next time slice. A second
+/// send costs more than waiting for the rest of a short pipeline. A light client that sends more commands before it has
+/// its replies is not delayed, since its reply queue may never empty.
 #[inline]
 fn awaits_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> bool {
     let output = &client.output;
@@ -150,7 +151,7 @@ fn exceeds_output_limit(config: &Config, client: &mut Client, pending: usize) ->
         || over_unauthenticated_limit
         || over_limit(limit, pending, &mut client.output.over_soft_limit)
     {
-        // Output beyond the hard limit was never written.
+        // `pending` understates an overflow, because output beyond the hard limit was never buffered.
         let more = if client.output.overflowed { ", and more was to come" } else { "" };
         warn!(
             "Client id={} addr={} closed for overcoming of output buffer limits: {pending} bytes wait for it{more}.",
@@ -202,7 +203,8 @@ pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: 
     let client = &mut connection.client;
     client.output.sending_bytes = 0;
     if !buffer.uncounted.is_empty() {
-        // The buffer held invalidations for evicted keys. They have enlarged the reply queue too, so shrink it.
+        // Memory exempt from `maxmemory` means that the buffer held invalidations for evicted keys. They have enlarged
+        // the reply queue too, so shrink it.
         client.output.replies.shrink();
     }
     client.traffic.sent_bytes += bytes as u64;

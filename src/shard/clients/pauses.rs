@@ -63,8 +63,8 @@ impl Pauses {
     }
 
     /// Returns whether expiry and eviction must not change data: clients are paused, or the whole shard is locked. The
-    /// lock may belong to a SWAPDB that is applied here but not yet logged, so a deletion would hit a different key on
-    /// a replica.
+    /// lock may belong to a SWAPDB that this shard has applied but that is not logged yet. A deletion logged before it
+    /// would hit the wrong database on a replica.
     pub(crate) fn is_data_frozen(&self, transactions: &Transactions) -> bool {
         self.is_paused() || transactions.lock_table().is_shard_exclusive()
     }
@@ -82,7 +82,8 @@ impl Pauses {
             None if !self.are_writes_held() => false,
             // The replication stream is never paused.
             _ if client.session.modes.from_primary => false,
-            // Nothing may overtake commands that were in flight when the pause began.
+            // Some of this client's in-flight commands were postponed by the pause. Its later commands must not
+            // overtake them.
             _ if transactions.postponed.has_commands_of(env.id, client.socket) => true,
             None | Some(Pause { writes_only: true, .. }) => traits.may_propagate(),
             // CLIENT commands are exempt, so that CLIENT UNPAUSE can get through.

@@ -51,7 +51,7 @@ impl Shard {
                 let text = String::from_utf8_lossy(PROTECTED_MODE_ERROR_REPLY[1..].trim_ascii_end());
                 shard.clients.end_with_error(&mut shard.metrics.stats, client, &Error::with(text.into_owned()));
             } else if let Some(user) = io.peer_certificate(socket).and_then(|der| user_named_by(config, users, der)) {
-                // Without such a user the client may still use AUTH.
+                // If the certificate names no usable user, the client stays connected and may still use AUTH.
                 log_in_as(&mut shard.authorizer(), client, &user);
             }
         });

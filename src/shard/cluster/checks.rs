@@ -1,11 +1,12 @@
-//! Applies the cluster redirection rules to commands, blocks and scripts. The rules and their replies, such as MOVED,
-//! are in `route.rs`.
+//! Applies the cluster redirection rules to commands, MULTI blocks and scripts. The rules and their replies, such as
+//! MOVED, are in `route.rs`.
 //!
-//! A command is checked on arrival, by its slot alone, and again under its locks where it runs. The topology may have
-//! changed in between, and only that shard knows which keys of an open slot are present.
+//! A command is checked twice: on arrival, by its slot alone, and again under its locks on the shard that runs it. The
+//! topology may have changed in between. Also, only that shard knows which keys are present in an open slot (one that
+//! is being migrated key by key).
 //!
 //! A MULTI block or a script is checked when it begins. After that only the loss of its slot stops it. A script is then
-//! rolled back and checked again. A block, or a script that has locked the whole node, cannot be rolled back: its
+//! rolled back and checked again. A MULTI block, or a script that has locked the whole node, cannot be rolled back: its
 //! further writes are refused and an error replaces its reply.
 
 use std::rc::Rc;
@@ -33,7 +34,7 @@ const SLOT_LOST: Error = Error::text("ERR This node lost a slot while the script
 
 /// The slot state against which a running script's commands are checked.
 pub(crate) struct ScriptSlots {
-    /// The topology at the script's start, so that a slot opened meanwhile does not stop it halfway.
+    /// The topology at the script's start, so that a slot migration that begins later does not stop the script halfway.
     view: Rc<View>,
     routing: Routing,
     /// The slot of the declared keys, or else of the first key accessed.
@@ -137,7 +138,7 @@ impl ClusterPart {
         sort::check_slots(command.name, &used.1)
     }
 
-    /// Checks a command inside a running block or script, which may have begun several ticks ago.
+    /// Checks a command inside a running MULTI block or script, which may have begun several ticks ago.
     fn check_in_block(&self, env: &Env, id: CommandId, args: &Args<'_>, routing: Routing) -> Outcome {
         let command = env.commands.get(id);
         if command.flags.has(Flags::WRITE) {
@@ -161,12 +162,12 @@ impl ClusterPart {
         self.redirect_if_slot_lost(slot).map_or(Ok(()), |redirect| Err(self.redirection(env, redirect, routing)))
     }
 
-    /// Returns the slot of a block's keys, if this node accepts writes to it.
+    /// Returns the slot of a MULTI block's keys, if this node accepts writes to it.
     pub(crate) fn writable_slot(&self, env: &Env, batch: &Batch) -> Option<u16> {
         demand_of_block(env, batch).ok()?.slot.filter(|slot| self.view.accepts_writes(*slot))
     }
 
-    /// Checks a block that is about to run, on the shard that holds its keys.
+    /// Checks a MULTI block that is about to run, on the shard that holds its keys.
     pub(crate) fn check_block_slot(&self, env: &Env, data: &mut Data, batch: &Batch, traits: CombinedFlags) -> Outcome {
         let Some(first) = batch.requests.first().filter(|first| !first.origin.from_primary) else { return Ok(()) };
         let demand = demand_of_block(env, batch).map(|demand| demand.with(traits));
@@ -174,8 +175,8 @@ impl ClusterPart {
         self.check(env, data, demand, first.origin.routing, uses)
     }
 
-    /// Whether a block's keys are in an open slot (one that is being migrated key by key), so that its routing depends
-    /// on which of them are present.
+    /// Whether a MULTI block's keys are in an open slot (one that is being migrated key by key), so that its routing
+    /// depends on which of them are present.
     pub(crate) fn is_in_open_slot(&self, env: &Env, batch: &Batch) -> bool {
         demand_of_block(env, batch).is_ok_and(|demand| demand.slot.is_some_and(|slot| self.is_open(slot)))
     }
@@ -202,7 +203,7 @@ impl ClusterPart {
 
     // Scripts
 
-    /// Checks a script that is about to run outside a block, on the shard that holds its declared keys.
+    /// Checks a script that is about to run outside a MULTI block, on the shard that holds its declared keys.
     pub(crate) fn check_script(
         &self,
         env: &Env,
@@ -289,7 +290,7 @@ fn demand_of_block(env: &Env, batch: &Batch) -> Result<RoutingRequirements, Redi
     commands.try_fold(RoutingRequirements::default(), |demand, (command, args)| demand.and(command, &args))
 }
 
-/// Routes by the topology and, in an open slot, by which keys are present.
+/// Routes by the topology and, if the slot is being migrated key by key, by which keys are present.
 fn check_route_and_keys<'a>(
     env: &Env,
     data: &mut Data,
@@ -330,8 +331,8 @@ fn find_present_keys<'a>(
 }
 
 impl tasks::TaskCall {
-    /// Returns a redirection if one applies, and otherwise `refusal`. A node that has just become a replica thus
-    /// answers MOVED, not READONLY.
+    /// Returns the cluster redirection error for this command if one applies, and otherwise `refusal`. A node that has
+    /// just become a replica thus answers MOVED, not READONLY.
     pub(crate) fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
         let check = |shard: &mut Shard| shard.cluster.check_in_block(&shard.env, id, &self.args(), self.routing).err();
         self.here(|shard, _| if shard.gates.cluster { check(shard) } else { None }).unwrap_or(refusal)

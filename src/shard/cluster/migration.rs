@@ -27,12 +27,13 @@ use crate::transaction::locks::{Claims, Mode};
 
 /// The delay before a shard retries work that it could not do.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
-/// How long imported commands wait for eviction to free memory. After that, only imported keys are assumed to remain.
+/// How long imported commands wait for eviction to free memory. After that the import fails, on the assumption that
+/// only imported keys remain, which cannot be evicted.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An order from the control executor. `task` is echoed in the [`Report`].
 pub(crate) enum MigrationOrder {
-    /// Replaces the set of slots whose keys are hidden.
+    /// Replaces the set of slots being imported, whose keys are hidden from clients.
     Hide(SlotSet),
     /// Removes the keys of these slots on all shards. Sent to the first shard.
     Purge {
@@ -51,7 +52,7 @@ pub(crate) enum MigrationOrder {
 
 /// A message to the control executor.
 pub(crate) enum Report {
-    /// A client's command for the driver. `name` is the subcommand.
+    /// A client's CLUSTER command for the migration driver on the control executor. `name` is the subcommand.
     Command {
         name: &'static str,
         args: Box<OwnedArgs>,
@@ -61,7 +62,7 @@ pub(crate) enum Report {
     Purged {
         task: u64,
     },
-    /// The requested part, or `None` if its slot has moved to another shard.
+    /// The requested part of a slot's data, or `None` if the slot has moved to another shard.
     Read {
         task: u64,
         part: Option<Box<Part>>,
@@ -75,7 +76,7 @@ pub(crate) enum Report {
     Flushed,
 }
 
-/// Forwards a command to the migration driver.
+/// Forwards a command to the slot migration driver on the control executor.
 pub(crate) async fn command(call: Rc<TaskCall>, name: &'static str) -> Result<Out, Error> {
     if !call.here(|shard, _| shard.env.config.cluster_enabled) {
         return Err(NOT_ENABLED);
@@ -178,7 +179,8 @@ impl Shard {
         if self.env.role != Role::Primary {
             return Ok(Err("A failover occurred during slot import".to_owned()));
         }
-        // Ignore the migration pause. Otherwise two nodes that export to each other would deadlock.
+        // Ignore the write pause of this node's own slot export. Otherwise two nodes that export to each other would
+        // deadlock.
         if self.pauses.is_paused_except_for(WritePauseReason::Migration)
             || !backpressure::may_run_remote_commands(&self.env, &self.gates, io)
         {

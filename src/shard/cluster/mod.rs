@@ -70,7 +70,8 @@ impl Shard {
         }
     }
 
-    /// Resumes the clients that waited for the role and the topology to agree. Called when either changes.
+    /// Resumes the clients that waited for this node's replication role to agree with the cluster topology. Called when
+    /// either changes.
     pub(super) fn release_awaiting_role(&mut self) {
         for socket in std::mem::take(&mut self.cluster.awaiting_role) {
             self.clients.resume_socket(&self.env.commands, socket, PauseReason::PAUSE);

@@ -39,7 +39,7 @@ use crate::transaction::locks::{Claims, Mode, Ticket};
 /// The cost of looking up the keys of one slot, expressed as the number of key removals that take as long.
 const KEYS_PER_LOOKUP: usize = 8;
 
-/// How often a removal is announced again, for replicas that have reconnected since.
+/// How often a slot removal in progress is logged again, for replicas that have reconnected since.
 const ANNOUNCE_INTERVAL_MS: u64 = 200;
 
 /// The state of one shard's background removal.
@@ -50,7 +50,7 @@ pub(crate) struct Removal {
     pending: SlotSet,
     /// The slots that were logged as [`Note::Removing`] and not yet as [`Note::Removed`].
     announced: SlotSet,
-    /// When the announcement is next repeated.
+    /// When the slots being removed are next logged again for replicas.
     announce_at_ms: u64,
     removed_keys: usize,
     /// The tasks to notify when no keys are left.
@@ -72,15 +72,16 @@ impl Removal {
         self.state != State::Idle
     }
 
-    /// Takes the lock that was granted for the next step.
+    /// Stores the ticket of the all-keys lock that was granted for the next removal step.
     pub(crate) fn on_lock(&mut self, io: &mut ShardIo, ticket: Ticket) {
         self.state = State::Locked(ticket);
         io.tick_again();
     }
 
-    /// Logs this shard's pending slots if any is new or the interval has passed.
+    /// Logs the slots that this shard is still emptying, if any is new or [`ANNOUNCE_INTERVAL_MS`] has passed.
     ///
-    /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the stream must not grow.
+    /// Unlike the removal itself, this continues during CLIENT PAUSE. It stops only while the replication stream must
+    /// not grow: during a failover, shutdown or DEBUG RELOAD.
     fn announce_pending(&mut self, env: &Env, pauses: &Pauses, data: &mut Data) {
         let is_held = |why| pauses.is_held_for(why);
         if env.role != Role::Primary
@@ -108,7 +109,7 @@ impl Removal {
         }
     }
 
-    /// Returns the pending slots that clients may write to.
+    /// Returns the slots that are still being emptied but that clients may already write to.
     fn writable_pending_slots(&self, view: &View) -> impl Iterator<Item = u16> {
         self.pending.iter().filter(|slot| view.accepts_writes(*slot))
     }
@@ -178,8 +179,8 @@ pub(crate) async fn await_removal(call: &TaskCall, slot: u16) {
     }
 }
 
-/// `CLUSTER_METRICS FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background
-/// in both modes.
+/// `CLUSTER FLUSHSLOT slot [SYNC|ASYNC]`. It is atomic like FLUSHDB. Large values are freed in the background in both
+/// modes.
 pub(crate) async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let slot = options::slot(args.get(2))?;
@@ -236,15 +237,15 @@ impl Shard {
         io.tick_again();
     }
 
-    /// Requests the lock for the next step, ahead of all later commands. Call this whenever writes to a pending slot
-    /// may have become possible.
+    /// Requests the all-keys lock for the next slot removal step, ahead of all later commands. Call this whenever
+    /// writes to a slot that is still being emptied may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
         if !self.env.shared.long_scripts.is_any_blocking() || self.cluster.has_writable_pending_slots() {
             self.queue_removal_step();
         }
     }
 
-    /// Requests the lock for the next step, even if a long script holds keys.
+    /// Requests the all-keys lock for the next slot removal step, even if a long script holds keys.
     pub(in crate::shard) fn queue_removal_step(&mut self) {
         if self.cluster.removal.state == State::Unlocked && may_remove(&self.env, &self.pauses) {
             self.cluster.removal.state = State::Locking;

@@ -33,7 +33,7 @@ pub(super) enum ServeCondition {
     Importing,
 }
 
-/// Which keys of a command or block are present, in an open slot (one that is being migrated key by key).
+/// Which keys of a command or MULTI block are present, in an open slot (one that is being migrated key by key).
 #[derive(Default)]
 pub(super) struct Presence {
     pub any_present: bool,
@@ -57,11 +57,11 @@ impl ServeCondition {
     }
 }
 
-/// The routing requirements of a command or block: its slot and its kind of access.
+/// The routing requirements of a command or MULTI block: its slot and its kind of access.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RoutingRequirements {
     pub slot: Option<u16>,
-    /// The combined traits of the commands that have keys.
+    /// The combined command flags of the commands that have keys.
     traits: CombinedFlags,
 }
 
@@ -84,8 +84,8 @@ impl RoutingRequirements {
         if crosses { Err(Redirect::CrossSlot) } else { Ok(self) }
     }
 
-    /// Marks this demand as a write if `traits` has the write flag. For a script, `traits` includes the flags that the
-    /// script declares.
+    /// Marks these requirements as a write if the command flags in `traits` include WRITE. For a script, `traits`
+    /// includes the flags that the script declares.
     pub(super) fn with(mut self, traits: CombinedFlags) -> RoutingRequirements {
         if traits.flags().has(Flags::WRITE) && !self.writes() {
             self.traits = self.traits.and(CombinedFlags::of_flags(Flags::WRITE));
@@ -102,7 +102,8 @@ impl RoutingRequirements {
     }
 }
 
-/// Whether the command is MIGRATE, which runs on either side of an open slot regardless of which keys are present.
+/// Whether the command is MIGRATE, which runs on both the source and the target of a migrating slot regardless of which
+/// keys are present.
 pub(super) fn moves_keys(command: &Command) -> bool {
     command.name == "migrate"
 }
@@ -110,7 +111,7 @@ pub(super) fn moves_keys(command: &Command) -> bool {
 /// A topology, prepared for routing.
 pub(super) struct View {
     pub topology: Arc<Topology>,
-    /// The slots of this node or its primary that are not open. Empty while the cluster is down.
+    /// The slots of this node or its primary that are neither migrating nor importing. Empty while the cluster is down.
     stable: SlotSet,
     is_replica: bool,
 }
@@ -155,7 +156,8 @@ impl View {
         self.topology.owner(slot) == Some(self.topology.primary.unwrap_or(Topology::MYSELF))
     }
 
-    /// Whether any client may write to this slot here, while the cluster is up.
+    /// Whether this node owns the slot or is a primary importing it, so that clients may write to it while the cluster
+    /// is up.
     pub(super) fn accepts_writes(&self, slot: u16) -> bool {
         self.is_mine(slot) || !self.is_replica && self.topology.importing.contains_key(&slot)
     }

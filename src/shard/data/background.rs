@@ -25,16 +25,16 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 /// Freed bytes, summed over all shards, at which memory is returned to the operating system.
 const MEMORY_RELEASE_THRESHOLD_BYTES: i64 = 16 * 1024 * 1024;
 
-/// Entries examined per expiry turn, for each step of `active-expire-effort`.
+/// Entries examined per step of active expiry. It is multiplied by `active-expire-effort`.
 const EXPIRE_PER_TURN: usize = 256;
-/// Percentage of an executor's time that active expiry may use. As in Redis: 25, plus 2 for each further step of
-/// effort.
+/// Percentage of an executor's time that active expiry may use. As in Redis: 25, plus 2 for each level of
+/// `active-expire-effort` above 1.
 const EXPIRE_PERCENT: u32 = 25;
 
 /// State of the background work.
 #[derive(Default)]
 pub(crate) struct Upkeep {
-    /// Dropped tables that are being freed incrementally.
+    /// Dropped hash tables, such as those of a flushed database, that are being freed incrementally.
     garbage: VecDeque<Garbage>,
     /// Whether the lazy-free task is running.
     is_freeing: bool,
@@ -87,7 +87,7 @@ impl Upkeep {
 
     /// Queues a dropped table for incremental freeing.
     pub(crate) fn discard(&mut self, env: &Env, garbage: Garbage) {
-        // Memory use may have grown since the last housekeeping round.
+        // Record the peak before freeing: memory use may have grown since housekeeping last sampled it.
         self.update_peak_memory();
         self.garbage.push_back(garbage);
         self.free_in_background(env);
@@ -107,7 +107,8 @@ impl Upkeep {
 
     /// Frees a bounded amount. Returns whether more is left.
     fn free_some(&mut self, counters: &mut Counters) -> bool {
-        // Large objects in the garbage move to the lazy-free queue, and still count as pending.
+        // Large objects in a dropped table move to the lazy-free queue and still count as pending. The difference in
+        // the pending count is therefore what was really freed.
         let before = self.pending_frees();
         if let Some(garbage) = self.garbage.front_mut()
             && !garbage.drop_some(FREE_PER_TURN)
@@ -141,7 +142,7 @@ pub(crate) fn start(core: &Rc<Core<Shard>>) {
 async fn run_periodic_work(core: Rc<Core<Shard>>) {
     let mut last_housekeeping = Instant::now();
     loop {
-        // Run housekeeping up to 10% early. At the default `hz` this halves the number of wake-ups.
+        // Run housekeeping up to 10% early, so that at the default `hz` it shares every wake-up with active expiry.
         if last_housekeeping.elapsed() >= HOUSEKEEPING_INTERVAL * 9 / 10 {
             last_housekeeping = Instant::now();
             core.with(|shard, io| shard.housekeep(io));
@@ -171,14 +172,14 @@ async fn run_periodic_work(core: Rc<Core<Shard>>) {
     }
 }
 
-/// Frees flushed data, a few entries per turn, until none is left.
+/// Frees flushed data until none is left, yielding after every few entries.
 async fn free(core: Rc<Core<Shard>>) {
     while core.with(|shard, _| shard.data.upkeep.free_some(&mut shard.metrics.stats.counters)) {
         core.tasks.turn().await;
     }
 }
 
-/// Moves entries out of mostly empty pages, a few per turn.
+/// Moves entries out of mostly empty allocator pages, yielding after every few entries.
 async fn compact(core: Rc<Core<Shard>>) {
     let mut walk = Compaction::default();
     while core.with(|shard, _| shard.data.keyspace.compact_some(&mut walk, COMPACT_PER_TURN)) {
@@ -186,7 +187,8 @@ async fn compact(core: Rc<Core<Shard>>) {
     }
     core.with(|shard, io| {
         shard.data.upkeep.is_compacting = false;
-        // A moved value may have been allocated by its client's shard, so all shards release memory.
+        // A relocated value may have been allocated by the shard of the client that wrote it, so ask all shards to
+        // release their free pages.
         if walk.moved_bytes() > 0 {
             shard.notify_all(io, || Notice::ReleaseMemory);
         }
@@ -213,7 +215,7 @@ impl Shard {
         self.scripts.maintain();
         self.migrate_pool.close_timed_out_links(io);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
-        // The clients that the sweep flagged are handled in the next tick.
+        // Request another tick, which flushes the clients that `sweep_clients` has marked.
         io.tick_again();
     }
 

@@ -57,7 +57,7 @@ pub(crate) fn policy(config: &Config) -> Policy {
 /// How long a shard with nothing to evict waits for other shards before it checks again.
 const OTHER_SHARDS_POLL: Duration = Duration::from_millis(1);
 
-/// The work that remains after one turn of eviction.
+/// The work that remains after one bounded step of background eviction.
 enum RemainingEviction {
     Nothing,
     /// This shard has more to evict.
@@ -66,7 +66,7 @@ enum RemainingEviction {
     Others,
 }
 
-/// Evicts a few entries per turn until memory is within the limit and no client waits for memory.
+/// Evicts in small steps, yielding between them, until memory is within the limit and no client waits for memory.
 async fn evict_in_turns(core: Rc<Core<Shard>>) {
     loop {
         match core.with(|shard, io| shard.evict_turn(io)) {
@@ -84,7 +84,8 @@ pub(crate) struct Eviction {
     is_on: bool,
     /// Whether a command in this tick found memory above the limit.
     is_wanted: bool,
-    /// When this shard last updated `PerShard::evictable`; 0 while that holds a guess.
+    /// When this shard last published its count of evictable keys (`PerShard::evictable`). 0 while the published count
+    /// is only a guess.
     published_ms: u64,
     /// This thread's memory use when it found the node's memory full.
     bytes_when_full: i64,
@@ -164,8 +165,8 @@ impl Evictor<'_> {
             return;
         }
         let kind = self.data.policy.kind;
-        // Above the limit, a volatile policy makes no guess: writes of keys without a TTL would each be admitted
-        // because of the others' guesses, although nothing can be evicted.
+        // Above the limit, a volatile policy must not publish a guessed count. Each shard would admit writes of keys
+        // without a TTL because of the other shards' guesses, although nothing can be evicted.
         if kind != PolicyKind::NoEviction && !(kind.is_volatile() && is_above_limit(self.env, *self.gates)) {
             evictable.store(1, Ordering::Relaxed);
             self.data.eviction.published_ms = 0;
@@ -173,7 +174,7 @@ impl Evictor<'_> {
     }
 
     /// Parks the client and returns true if its command must wait for eviction. The command is then retried later. Only
-    /// called while the `full` gate is on.
+    /// called while `Gates::full` is set, that is, after memory was found above the limit.
     #[cold]
     pub(crate) fn waits_for_memory(&mut self, client: &mut Client) -> bool {
         if !is_memory_full(self.env, self.gates) {
@@ -187,8 +188,8 @@ impl Evictor<'_> {
         self.data.eviction.is_on
     }
 
-    /// Returns whether the next remote command must wait, because remote commands have allocated too much since this
-    /// shard found memory full.
+    /// Returns whether the next command from another shard must wait for eviction, because such commands have allocated
+    /// too much since this shard found memory full.
     #[cold]
     pub(crate) fn must_delay_remote_command(&mut self, next: CommandId) -> bool {
         let grown = memory::thread_bytes() - self.data.eviction.bytes_when_full;
@@ -366,7 +367,7 @@ impl Shard {
         if self.data.policy.kind != PolicyKind::NoEviction {
             evicted = self.evictor().evict(EVICTIONS_PER_TURN);
             if !self.data.keyspace.changes.is_empty() {
-                // No command is running, so the changes have no author.
+                // No command is running, so the changes are attributed to no client.
                 self.process_key_changes(io, None);
             }
         }

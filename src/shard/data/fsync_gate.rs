@@ -45,16 +45,18 @@ impl Shared {
     }
 }
 
-/// This shard's record of writes that are not on disk yet. Local batches are counted from 1.
+/// This shard's record of writes that are not on disk yet. A "local batch" is a write-log batch of this shard, counted
+/// from 1. Each also gets a node-wide number when it is closed.
 #[derive(Default)]
 pub(crate) struct Unsaved {
-    /// For each bucket, the local batch with the last write to one of its keys.
+    /// For each bucket of key hashes, the index of this shard's log batch that last wrote one of the bucket's keys.
     written: Vec<u64>,
-    /// The last local batch with a write that may affect any key.
+    /// The index of this shard's last log batch with a write that may affect any key.
     anything: u64,
-    /// The global batch number that was next when another shard last wrote to this shard's keys.
+    /// The next node-wide log batch number at the time when another shard last wrote to this shard's keys.
     elsewhere: u64,
-    /// Count of local batches on disk. `closed` holds the global numbers of those that are closed but not on disk yet.
+    /// The number of this shard's log batches that are on disk. `closed` holds the node-wide numbers of its batches
+    /// that are closed but not on disk yet.
     saved: u64,
     closed: VecDeque<u64>,
     /// Clients whose replies wait for an fsync. Each is paired with a batch number: all earlier batches must be on disk
@@ -63,12 +65,12 @@ pub(crate) struct Unsaved {
 }
 
 impl Unsaved {
-    /// Returns the index of the open local batch.
+    /// Returns the local index of the log batch that this shard is currently filling.
     fn open(&self) -> u64 {
         self.saved + self.closed.len() as u64 + 1
     }
 
-    /// Returns the bucket for a key hash.
+    /// Returns the entry of `written` for a key hash: the last local log batch that wrote a key in that bucket.
     fn last(&mut self, hash: u64) -> &mut u64 {
         if self.written.is_empty() {
             self.written.resize(BUCKETS, 0);
@@ -113,14 +115,15 @@ impl Unsaved {
         }
     }
 
-    /// Records that another shard wrote keys that are here now, in a batch that is already numbered.
+    /// Records that another shard wrote keys that this shard now holds. The log batch with those writes must already
+    /// have its node-wide number.
     pub(crate) fn note_written_elsewhere(&mut self, env: &Env, gates: Gates) {
         if gates.unsaved {
             self.elsewhere = env.shared.sequencer.next();
         }
     }
 
-    /// Records that a batch of this shard was closed.
+    /// Records that this shard has closed a log batch with the node-wide number `number`.
     pub(super) fn note_closed(&mut self, gates: Gates, number: u64) {
         if gates.unsaved {
             self.closed.push_back(number);
@@ -138,7 +141,8 @@ impl Unsaved {
         if !std::mem::take(&mut output.reply_needs_fsync) {
             return Some(out);
         }
-        // Every batch that the output can reveal is already closed, on any shard.
+        // Any write that this output can reveal, on any shard, is in a log batch that is already closed. It is
+        // therefore enough to wait for all batches below the next number.
         let number = env.shared.sequencer.next();
         shared.request_fsync_notification(env.id);
         if number <= shared.on_disk_below() {
@@ -149,8 +153,8 @@ impl Unsaved {
         None
     }
 
-    /// Releases the replies whose writes have reached the disk. Returns true if no reply waits any more, so that the
-    /// gates must be recomputed.
+    /// Releases the replies whose writes have reached the disk. Returns true if no reply waits any more, in which case
+    /// the caller must recompute the shard's [`Gates`].
     pub(crate) fn release_saved(&mut self, env: &Env, clients: &mut ClientTable) -> bool {
         loop {
             let below = env.shared.on_disk_below();

@@ -176,7 +176,7 @@ impl Data {
         changes > 0
     }
 
-    /// Returns a view of a database's keys, including borrowed keys if `visiting`.
+    /// Returns a view of a database's keys. If `visiting` is true, it includes the keys borrowed from other shards.
     pub(super) fn view(&mut self, database: usize, now_ms: u64, visiting: bool) -> KeyView<'_> {
         let keys = self.keyspace.view(database, now_ms, &self.policy);
         match &mut self.borrowed {
@@ -185,7 +185,7 @@ impl Data {
         }
     }
 
-    /// Returns the keyspace that holds entries checked out from other shards.
+    /// Returns the keyspace that holds entries borrowed from other shards.
     pub(super) fn borrowed(&mut self) -> &mut Keyspace {
         self.borrowed.get_or_insert_with(|| Box::new(self.keyspace.new_for_borrowed()))
     }
@@ -355,7 +355,7 @@ pub(super) struct Settings {
 }
 
 /// Upper bounds on the element count and total bytes of a compact collection, regardless of the directives. Redis has
-/// the same byte limit, and an entry stores the size in 32 bits.
+/// the same byte limit, and a keyspace entry stores the size in 32 bits.
 const MAX_COMPACT_ELEMENTS: usize = u16::MAX as usize;
 
 const MAX_COMPACT_BYTES: usize = 1 << 30;

@@ -23,8 +23,8 @@ impl Data {
         self.keyspace.slots().iter().filter(|slot| self.keyspace.has_keys_in(*slot)).collect()
     }
 
-    /// Returns the cost of moving all of this shard's slots to another shard, as a number of transfers. A segment of
-    /// keys usually takes one transfer. Each key whose expiry a writable replica tracks itself adds one more.
+    /// Returns the cost of moving all of this shard's slots to another shard, as a number of transfers. A hash table
+    /// segment usually takes one transfer. Each key whose expiry a writable replica tracks itself adds one more.
     pub(crate) fn transfers(&self) -> usize {
         self.keyspace.transfers() + self.own_expiries.len()
     }

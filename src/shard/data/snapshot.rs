@@ -1,9 +1,11 @@
 //! Produces this shard's part of a snapshot and streams it to the control executor. Applies `rdbcompression`.
-//! `keyspace/snapshot/mod.rs` keeps the data as of the cut, and `snapshot/assembly.rs` joins the parts.
+//! `keyspace/snapshot/mod.rs` preserves the data as of the snapshot's start, and `snapshot/assembly.rs` joins the
+//! parts.
 //!
-//! A dedicated task serialises segments and sends chunks, with a bounded amount of work between two ticks. While
-//! commands arrive, it sleeps between turns, leaving most of the time to them and to the threads that send or load the
-//! snapshot. Records that writers force out ahead of the task are queued in the keyspace.
+//! A dedicated task serialises hash table segments and sends chunks. It does a bounded amount of work (a turn) between
+//! two ticks. While commands arrive, it sleeps between turns, leaving most of the time to them and to the threads that
+//! send or load the snapshot. A write to a key that the task has not reached yet first serialises the old value. Those
+//! records are queued in the keyspace.
 //!
 //! Invariants
 //! - Unacknowledged bytes stay below [`MAX_UNACKNOWLEDGED_BYTES`] plus one chunk.
@@ -36,19 +38,19 @@ use crate::snapshot::{Chunk, SnapshotFormat};
 /// Maximum chunk bytes in flight to, or held by, the consumer.
 pub(crate) const MAX_UNACKNOWLEDGED_BYTES: usize = 1 << 20;
 
-/// Record bytes serialised per turn: some tens of microseconds of work.
+/// Record bytes that the snapshot task serialises before it yields: some tens of microseconds of work.
 const TURN_BYTES: usize = 16 << 10;
 
-/// Sleep between turns while commands run, as a multiple of the turn's duration. The snapshot gets an eighth of the
-/// time.
+/// While commands run, the snapshot task sleeps this many times as long as it has just worked. It thus gets an eighth
+/// of the time.
 const SLEEP_TO_WORK_RATIO: u32 = 7;
 
 /// If no command has run for this long, the snapshot task stops sleeping between turns. The value allows for clients
 /// that go unscheduled for a few milliseconds because they share a CPU with the snapshot's reader or with other nodes.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(10);
 
-/// Upper limit on the snapshot task's sleep between turns. The sleep is proportional to the turn, which may have been
-/// slow only because the thread was preempted.
+/// Upper limit on the snapshot task's sleep between steps. The sleep is proportional to the last step's duration, which
+/// may have been long only because the thread was preempted.
 const MAX_SLEEP: Duration = Duration::from_millis(1);
 
 /// Queued bytes at which the snapshot stops sleeping, because writers are outrunning it.
@@ -66,9 +68,9 @@ struct ActiveSnapshot {
     started_ms: u64,
     /// Number of keys when the snapshot started.
     keys: u64,
-    /// When the consumer last granted credit.
+    /// When the snapshot's consumer last acknowledged bytes.
     granted_ms: u64,
-    /// Wakes the task, if it is waiting for credit.
+    /// Wakes the snapshot task, if it is waiting for the consumer to acknowledge bytes.
     waiting: Option<Sender<()>>,
     /// The statistics already added to the shard's counters.
     counted: SnapshotStats,
@@ -110,7 +112,7 @@ impl Snapshots {
         self.sending.is_some()
     }
 
-    /// Returns `bytes` of credit to a snapshot after the consumer has processed them.
+    /// Records that the consumer has processed `bytes` of snapshot `id`, which allows that many more to be sent.
     pub(crate) fn grant(&mut self, id: u64, bytes: usize, now_ms: u64) {
         let Some(sending) = self.sending.as_mut().filter(|sending| sending.id == id) else {
             return; // already complete, or aborted

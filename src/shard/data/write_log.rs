@@ -1,8 +1,8 @@
 //! This shard's write log: what is appended to it, and when it is sent to the control executor.
 //! `commands/propagation/mod.rs` decides the form in which a command reaches replicas and the append-only file.
 //!
-//! A command is logged as soon as it has run. A block is logged when all of it has run, under its locks. The open batch
-//! is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).
+//! A command is logged as soon as it has run. A MULTI block or script is logged when all of it has run, under its
+//! locks. The open batch is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).
 
 use super::Data;
 use crate::cluster::migration::Note;
@@ -36,9 +36,9 @@ impl Data {
         }
     }
 
-    /// Directs further log entries into `block`. Pending removals of expired or evicted keys are logged first, outside
-    /// the block. A block takes its place in the log only when it ends, possibly ticks later, so a removal inside it
-    /// could delete a newer value of the key on replicas.
+    /// Directs further log entries into `block`, which collects the writes of a MULTI block or script. Pending removals
+    /// of expired or evicted keys are logged first, outside it. `block` joins the log only when it ends, possibly ticks
+    /// later, so a removal inside it could delete a newer value of the key on replicas.
     pub(crate) fn begin_block(&mut self, block: LogBlock) {
         if self.log.is_on() {
             self.log_removals();
@@ -84,7 +84,7 @@ impl Data {
         self.log_for_call(clients, call, |data| data.log_command(gates, call.database, &call.args()));
     }
 
-    /// Runs `enter` to log what a task propagates, as part of the enclosing block or script if there is one.
+    /// Runs `enter` to log what a task propagates, as part of the enclosing MULTI block or script if there is one.
     pub(crate) fn log_for_call(&mut self, clients: &mut ClientTable, call: &TaskCall, enter: impl FnOnce(&mut Data)) {
         if !self.log.is_on() {
             return;
@@ -101,7 +101,8 @@ impl Data {
         running.log = self.log.leave_block();
     }
 
-    /// Logs a note about slots, for replicas and the append-only file.
+    /// Logs that these slots are being imported, being removed or removed, for replicas and the append-only file. The
+    /// note travels as the argument of a PING.
     pub(crate) fn log_slot_note(&mut self, note: Note, slots: &SlotSet) {
         if self.log.is_on() {
             self.log.enter(1, |batch| batch.words(0, &[b"PING", note.message(slots).as_bytes()]));

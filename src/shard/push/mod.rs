@@ -1,6 +1,6 @@
 //! Messages that a client receives without a request: Pub/Sub, invalidations and MONITOR lines.
 //!
-//! Each kind has its own part. This file connects the parts to the shard's gates, keys and clients.
+//! Each kind has its own submodule. This file connects them to the shard's feature flags (gates), keys and clients.
 
 pub(crate) mod monitor;
 pub(crate) mod pubsub;
@@ -54,8 +54,8 @@ impl Shard {
         self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_READ);
     }
 
-    /// Shrinks the table gradually after its limit was lowered, and stops change recording once it is empty. Runs ten
-    /// times per second.
+    /// Shrinks the tracking table gradually after its limit was lowered, and stops recording key changes once it is
+    /// empty. Runs ten times per second.
     pub(super) fn maintain_tracking_table(&mut self) {
         if !self.tracking.table().is_empty() {
             self.invalidator().enforce_table_limit(TRACKING_EVICTIONS_PER_ROUND);
@@ -64,11 +64,12 @@ impl Shard {
         }
     }
 
-    /// Attaches the tracking clients that have read the keys to a check-out, so that the borrowing shard can send them
-    /// invalidations.
+    /// Adds the tracking clients that have read the lent keys to `checkout` (a request to lock and borrow keys), so
+    /// that the borrowing shard can send them invalidations.
     #[cold]
     pub(super) fn lend_readers(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        // The readers of a key that has just expired are notified here, and must not be notified again.
+        // Process pending changes first. If a key has just expired, its readers are notified now and are not lent, so
+        // the borrowing shard does not notify them again.
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }

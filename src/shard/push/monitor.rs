@@ -105,7 +105,7 @@ fn write_monitor_line(env: &Env, clients: &mut ClientTable, pubsub: &mut PubSub,
         return;
     }
     if client.session.modes.in_block && client.block.running.is_none() {
-        // The monitor's own block is running, so the line must follow the reply to EXEC.
+        // The monitoring client's own MULTI block is running, so the line must follow the reply to EXEC.
         return pubsub.defer_for(client, line);
     }
     clients.ensure_output_buffer(client);

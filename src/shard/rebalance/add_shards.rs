@@ -50,7 +50,7 @@ pub(crate) struct PendingShards {
     pub shard_links: Vec<Links<Message>>,
     /// The channel on which each new shard waits for its initial state.
     pub admissions: Vec<mpsc::Sender<NodeState>>,
-    /// The CPUs for the control executor after the change, if executors are pinned.
+    /// The CPUs for the control executor once the new shards have joined, if executors are pinned.
     pub control_cpus: Option<Vec<usize>>,
 }
 
@@ -97,9 +97,10 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     let Some(pending) = core.with(|shard, _| shard.coordinator.take_pending_shards()) else { return };
     let slots = core.with(|shard, _| shard.env.slots.with_shard_count(pending.shards()));
     let PendingShards { executors, control_links: links, shard_links, admissions, control_cpus: cpus } = pending;
-    // The answer arrives after all orders that the control executor sent only to the old shards.
+    // Awaiting this answer also ensures that this shard has received every order that the control executor sent before
+    // it knew the new shards.
     ask_control(core, |answer| ControlRequest::AddShards { links, slots: slots.copy(), cpus, answer }).await;
-    // The new shards would miss the order to stop.
+    // Do not admit shards during a shutdown, because they would miss the order to stop.
     if core.with(|shard, _| shard.env.shared.stopping.load(Ordering::SeqCst)) {
         return;
     }
@@ -107,7 +108,8 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
         let slots = slots.copy();
         ask(core, id, move |shard, io| shard.add_shards(io, links, slots))
     };
-    // This shard adds its links immediately, and nothing runs between that and the copy of its state.
+    // `ask` runs at once for the current shard. It therefore links to the new shards here, and nothing runs between
+    // that and the copy of its state below.
     let linked: Vec<_> = shard_links.into_iter().enumerate().map(link).collect();
     core.with(|shard, _| {
         // These sends cannot fail: the new shards are waiting, and the main thread's receiver outlives this executor.
@@ -119,8 +121,8 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     }
 }
 
-/// Blocks a new shard until it is admitted, then starts its tasks. Runs before its first tick. Returns false if it will
-/// never be admitted.
+/// Blocks a new shard's thread until the shard is admitted to the node, then starts its tasks. Runs before its first
+/// tick. Returns false if it will never be admitted.
 pub(crate) fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>) -> bool {
     let Ok(state) = admission.recv() else { return false };
     crate::shard::start(core);

@@ -38,8 +38,8 @@ const REQUEST_OVERHEAD_US: f64 = 20.0;
 pub(crate) struct ClientMoves {
     /// The moves in progress, one for each client with [`PauseReason::MOVING`].
     departures: Vec<Departure>,
-    /// The slot map seen by the last placement round. Records of which shard owns a client's keys are invalid if they
-    /// predate `slots_since_ms`.
+    /// The slot map as of the last time that connections were balanced. Records of which shard owns a client's keys are
+    /// invalid if they predate `slots_since_ms`.
     slots: Option<SlotMap>,
     slots_since_ms: u64,
 }
@@ -50,7 +50,8 @@ impl ClientMoves {
         !self.departures.is_empty()
     }
 
-    /// Runs one round of connection placement. `busy` holds the load of each active shard.
+    /// Decides which of this shard's connections move to another shard, and starts those moves. `busy` holds the load
+    /// of each active shard.
     pub(crate) fn balance(
         &mut self,
         env: &Env,
@@ -144,7 +145,7 @@ struct Departure {
     socket: SocketId,
     to: ExecutorId,
     began: Instant,
-    /// When the client's last command finished. Only the time after that counts as a stall caused by the move.
+    /// When the moving client's last command finished. Only the time after that counts towards [`MOVE_STALL_TIMEOUT`].
     stalled_since: Option<Instant>,
 }
 
@@ -205,8 +206,8 @@ pub(crate) async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
 }
 
 impl Shard {
-    /// Completes or cancels pending moves. Runs last in a tick, so that a client's messages are posted before the
-    /// client itself.
+    /// Completes or cancels pending connection moves. Runs last in a tick, so that a client's messages reach the other
+    /// shard before the client itself.
     #[cold]
     pub(in crate::shard) fn advance_moves(&mut self, io: &mut ShardIo) {
         let now = Instant::now();
@@ -332,7 +333,8 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
 /// Returns whether a moving client is waiting for this node rather than for its peer: its commands are still running,
 /// or its I/O completions may be queued after those of other clients.
 fn waits_for_node(io: &mut ShardIo, Connection { input, client }: &mut Connection) -> bool {
-    // A pending receive is cancelled unless it is for a large value. Only that case has to wait for the peer.
+    // A pending receive is being cancelled, which depends only on this node. The exception is the receive of a large
+    // value, which has to wait for the peer.
     let is_cancelling = io.is_receiving(client.socket) && input.parser.large().is_none();
     is_cancelling
         || !client.output.replies.is_empty()

@@ -55,7 +55,7 @@ impl LoadMeter {
         };
         let (last, now) = (std::mem::replace(&mut self.last, now), &self.last);
         let elapsed = (now.uptime - last.uptime).max(Duration::from_micros(1));
-        // CONFIG RESETSTAT resets the counters.
+        // A counter can go backwards after CONFIG RESETSTAT. Count from zero in that case.
         let per_second = |now: u64, last: u64| now.checked_sub(last).unwrap_or(now) as f64 / elapsed.as_secs_f64();
         let rate = |counter: fn(&Counters) -> u64| per_second(counter(&now.counters), counter(&last.counters));
         let busy = now.ran.saturating_sub(last.ran).div_duration_f64(elapsed);

@@ -13,9 +13,9 @@ use crate::transaction::checkout::for_each_claim;
 use crate::transaction::waiters::{MovedQueue, Waiter};
 use crate::transaction::watch::{MovedVersions, Watched};
 
-/// Maximum number of transfers out of one shard per step of a slot move. A transfer is usually a segment of about 80
-/// keys, so a full step stalls clients for a few milliseconds. A slot always moves whole, even if it needs more
-/// transfers.
+/// Maximum number of transfers out of one shard per step of a slot move. A transfer is usually one hash table segment
+/// of about 80 keys, so a full step stalls clients for a few milliseconds. A slot always moves whole, even if it needs
+/// more transfers.
 pub(super) const TRANSFERS_PER_STEP: usize = 4 * 1024;
 
 /// The change that is made while the node is quiesced.
@@ -51,11 +51,12 @@ pub(super) enum Phase {
 #[derive(Default)]
 pub(crate) struct SlotMoves {
     phase: Phase,
-    /// Number of running command tasks. `routed_calls` counts those that depend on the current slot map.
+    /// Number of commands that are running as async tasks. `routed_calls` counts those that depend on the current slot
+    /// map.
     calls: usize,
     routed_calls: usize,
-    /// Clients that stopped blocking during the slot move. The shards that own their keys are notified after the move,
-    /// as for `unwatched`.
+    /// Clients that stopped blocking during the slot move, and (`unwatched`) keys that clients stopped watching. The
+    /// shards that own the keys are notified after the move.
     unblocked: Vec<Waiter>,
     unwatched: Vec<Watched>,
 }
@@ -81,7 +82,7 @@ impl SlotMoves {
         self.unwatched.extend(watched);
     }
 
-    /// Counts a command task. No shard joins the node while any runs.
+    /// Records the start of a command that runs as an async task. No shard joins the node while such a task runs.
     pub(crate) fn begin_call(&mut self) {
         self.calls += 1;
     }
@@ -90,7 +91,8 @@ impl SlotMoves {
         self.calls -= 1;
     }
 
-    /// Counts a command task that depends on the current slot map. No slot moves while any runs.
+    /// Records the start of a command task that depends on the current slot map. Slots cannot move while such a task
+    /// runs.
     pub(crate) fn begin_routed_call(&mut self) {
         self.routed_calls += 1;
     }
@@ -100,7 +102,7 @@ impl SlotMoves {
     }
 }
 
-/// The keys of some slots, with the state attached to them.
+/// The keys of some slots, with their blocked clients, WATCH versions and tracking readers.
 pub(super) struct SlotData {
     keys: MovedData,
     queues: Vec<MovedQueue>,
@@ -131,8 +133,8 @@ impl Shard {
         }
     }
 
-    /// Returns what prevents the step on this shard, including work with or for other shards. `holder` is the shard
-    /// whose single transaction holds all locks.
+    /// Returns what, on this shard, prevents a slot move step or the adding of shards. This includes work with or for
+    /// other shards. `holder` is the shard whose single transaction holds all locks.
     pub(super) fn obstacle(&self, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
         if self.data.is_loading() {
             return Some(Obstacle::Loading);
@@ -182,7 +184,8 @@ impl Shard {
         self.tracking.insert_slots(readers);
         let names: Vec<_> = queues.iter().map(MovedQueue::name).collect();
         self.transactions.insert_moved(queues, versions);
-        // A key that became ready during a client pause still has to be served.
+        // Recheck the moved keys that clients block on. One may have become ready during a client pause, and its
+        // clients still have to be served.
         names.into_iter().for_each(|name| self.rounds().key_changed(name.db, name.key_hash()));
         self.set_gates();
     }

@@ -16,7 +16,7 @@ use crate::shard::{Env, Shard, ShardIo, send_to_control};
 pub(crate) struct Applier {
     /// The socket id reserved for the virtual client, allocated on first use.
     socket: Option<SocketId>,
-    /// Whether the virtual client has unfinished commands.
+    /// Whether the virtual client, which applies the primary's cross-shard commands, has unfinished commands.
     pub(super) is_busy: bool,
 }
 
@@ -32,7 +32,7 @@ impl Applier {
         let Connection { input, client } = connection;
         for error in error_replies(&client.output.ready) {
             // The error belongs to the last command, because at most one cross-shard command finishes per tick. All
-            // errors of a block are reported under its last command.
+            // errors of a MULTI block are reported under its last command.
             let command =
                 client.traffic.last_command.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
             let error = error.to_vec();

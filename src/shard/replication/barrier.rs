@@ -2,8 +2,8 @@
 //! requests.
 //!
 //! It runs on the first shard, as a task that locks every key on every shard, so no command changes data meanwhile. An
-//! eviction already in progress could still write to the log. The log is therefore held, and such writes count as after
-//! the barrier.
+//! eviction already in progress could still write to the log. Each shard therefore holds back its log batch during the
+//! barrier, so that such writes are ordered after it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) const NO_CLIENT: SocketId = SocketId { index: u32::MAX, generation: u
 
 /// The work that every shard performs at a barrier, as ordered by the control executor.
 pub(crate) enum BarrierWork {
-    /// Start a snapshot. With `logs`, also turn the log on, unless this is a replica.
+    /// Start a snapshot. If `logs` is true, also turn the write log on, unless this node is a replica.
     BeginSnapshot {
         id: u64,
         format: SnapshotFormat,
@@ -33,14 +33,14 @@ pub(crate) enum BarrierWork {
         stats: Arc<CutStats>,
     },
     TurnLogOff,
-    /// Set whether a slot migration needs the log.
+    /// Set whether a slot migration needs the write log.
     LogForExport(bool),
     /// Pause or resume writing clients.
     HoldWrites {
         why: WritePauseReason,
         hold: bool,
     },
-    /// Start loading a snapshot from the primary. With `flushes`, delete the current data first.
+    /// Start loading a snapshot from the primary. If `flushes` is true, delete the current data first.
     BeginLoading {
         id: u64,
         mode: Loading,
@@ -67,8 +67,8 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
         return; // the executor is stopping
     };
     tasks.spawn(async move {
-        // An endless script must not prevent shutdown. Ignoring the script is safe, because none of its writes is in
-        // the log.
+        // An endless script must not prevent shutdown, so the shutdown barrier proceeds without the locks if a script
+        // is busy. That is safe, because none of the script's writes is in the log.
         let locked = match work {
             BarrierWork::HoldWrites { why: WritePauseReason::Shutdown, .. } => lock_all_unless_busy(&core).await,
             _ => lock_all(&core).await.map(Ok),

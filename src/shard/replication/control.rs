@@ -24,7 +24,7 @@ use crate::transaction::waiters::Waiter;
 pub(crate) enum WaitFor {
     /// The client has written nothing.
     Nothing,
-    /// All batches below this number.
+    /// All write-log batches below this number.
     Number(u64),
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum WaitFor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Durability {
     Memory,
-    /// The writes must be on the replicas' disks. With `local`, they must also be on this node's disk.
+    /// The writes must be on the replicas' disks. If `local` is true, they must also be on this node's disk.
     Disk {
         local: bool,
     },
@@ -60,7 +60,7 @@ pub(crate) enum SaveOrder {
 /// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shutdown {
-    /// Whether to save a snapshot. `None` saves if `save` has any points.
+    /// Whether to save a snapshot. If `None`, a snapshot is saved if the `save` directive has any save points.
     pub saves: Option<bool>,
     /// Do not wait for replicas.
     pub now: bool,
@@ -110,7 +110,7 @@ pub(crate) enum ControlRequest {
     ResetStats(Answer<()>),
     /// The configuration has changed.
     Configure { config: Arc<Config>, answer: Answer<()> },
-    /// Closes the links with these client IDs, and answers with their number.
+    /// Closes the replication links with these client IDs, and answers with the number closed.
     Kill { clients: Vec<u64>, answer: Answer<usize> },
     /// SHUTDOWN. Answered only if the shutdown does not happen.
     ShutDown { how: Shutdown, answer: Answer<bool> },
@@ -122,13 +122,13 @@ pub(crate) enum ControlRequest {
 
     /// BGSAVE or BGREWRITEAOF. Answered with the status reply once the save has started or is scheduled.
     Save { order: SaveOrder, answer: Answer<Result<&'static str, Error>> },
-    /// SAVE or, with `reloads`, DEBUG RELOAD. Answered on completion.
+    /// SAVE or, if `reloads` is true, DEBUG RELOAD. Answered on completion.
     SaveNow { reloads: bool, answer: Answer<Result<(), Error>> },
 
     /// Reports that FLUSHALL has run, and that the node's change counter is now `changes`. Answered once a restart
     /// could not restore the flushed keys from `dump.rdb`.
     FlushedAll { changes: u64, answer: Answer<Result<(), Error>> },
-    /// Answered when the append-only file has the batches below `number` on disk.
+    /// Answered when the append-only file has the write-log batches below `number` on disk.
     SyncLog { number: u64, answer: Answer<Result<(), Error>> },
     /// Checks that an append-only file can be created in `dir`. The error text is meant for the operator.
     MayLog { dir: PathBuf, answer: Answer<Result<(), String>> },
@@ -144,16 +144,16 @@ pub(crate) enum ControlRequest {
     /// FAILOVER, or FAILOVER ABORT if `request` is `None`. Answered with the error reply if it is refused.
     FailOver { request: Option<FailoverRequest>, answer: Answer<Result<(), &'static str>> },
     /// Begins a role change: to a replica of `target`, or to a primary if `target` is `None`. The answer comes once the
-    /// old link has ended and its stream has been applied. It says whether there is a backlog, or is `None` if the role
-    /// does not change.
+    /// link to the old primary has ended and its stream has been applied. It says whether there is a replication
+    /// backlog, or is `None` if the role does not change.
     BeginRoleChange { target: Option<PrimaryAddress>, answer: Answer<Option<bool>> },
-    /// All shards have taken the new role. `number` is the first batch after the change.
+    /// All shards have taken the new role. `number` is that of the first write-log batch after the change.
     TakeRole { target: Option<PrimaryAddress>, number: u64, answer: Answer<()> },
     /// Allows the next role change to begin.
     EndRoleChange(Answer<()>),
     /// The role change that a failover or the cluster requested is done.
     RoleChanged,
-    /// All shards have passed the barrier. `number` is the first batch after it.
+    /// All shards have passed the barrier. `number` is that of the first write-log batch after it.
     BarrierPassed { number: u64 },
 
     /// Pauses the primary's stream so that slots can move between shards. Answers with the obstacle, if there is one.
@@ -166,9 +166,10 @@ pub(crate) enum ControlRequest {
     /// Resumes the primary's stream. Answered when everything received so far has been passed to the shards.
     ResumeStream(Answer<()>),
 
-    /// A shard's clients want to read, and part of the primary's stream may still be in flight.
+    /// Clients of this shard have reads waiting, because part of the primary's stream may not have reached the shard
+    /// yet. Answered with `Order::ReleaseLateReads`.
     LateReads { shard: usize },
-    /// The virtual client has run all its commands.
+    /// The virtual client, which applies the primary's cross-shard commands, has run all that it was sent.
     Applied,
     /// A command from the primary's stream has failed.
     ApplyFailed { command: String, error: Vec<u8> },

@@ -1,10 +1,10 @@
 //! Read ordering on a replica: a client's read sees every write that reached the node before it. The control executor's
 //! side is `control/replication/replica/late_reads.rs`.
 //!
-//! With single-threaded servers, a client that writes to a primary and then reads from its replica sees the write. Here
-//! the control executor receives the stream, and may still be waking up when the read arrives. A shard woken by a read
-//! therefore checks whether the control executor has pending input. If so, reads wait until that input has been passed
-//! on.
+//! With single-threaded servers, a client that writes to a primary and then reads from its replica sees the write. In
+//! this server the control executor receives the stream, and may still be waking up when the read arrives. A shard
+//! woken by a read therefore checks whether the control executor has pending input. If so, reads wait until that input
+//! has been passed on.
 //!
 //! A shard that receives several reads per tick skips the check, since they would wait for the stream constantly.
 
@@ -17,7 +17,8 @@ use crate::shard::{Env, Shard, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub(crate) struct LateReads {
-    /// How many times the executor had gone to sleep when the primary's stream was last checked.
+    /// How many times this executor had gone to sleep as of the previous tick. A change means that it has just woken
+    /// up.
     sleeps: u64,
     /// Number of reads in this tick.
     reads_this_tick: usize,
@@ -26,9 +27,11 @@ pub(crate) struct LateReads {
     due: bool,
     /// Clients whose reads wait for the control executor to answer the outstanding request.
     waiting: Vec<SocketId>,
-    /// Whether the request to the control executor was sent in this tick, and so covers all reads of this tick.
+    /// Whether this shard asked the control executor for the pending stream input in this tick. If so, the answer
+    /// covers all reads of this tick.
     asked_now: bool,
-    /// Clients whose reads arrived after the request, possibly after newer writes. They wait for the next answer.
+    /// Clients whose reads arrived after this shard asked for the pending stream input, and so possibly after newer
+    /// writes. They wait for the next answer.
     later: Vec<SocketId>,
 }
 
@@ -44,7 +47,7 @@ impl LateReads {
         is_replica && (!is_busy || !self.waiting.is_empty())
     }
 
-    /// Sets whether the new reads of this tick must check the stream.
+    /// Sets whether the new reads of this tick must check for pending input from the primary.
     pub(crate) fn set_check(&mut self, due: bool) {
         (self.due, self.reads_this_tick) = (due, 0);
     }
@@ -85,7 +88,7 @@ impl LateReads {
 }
 
 impl Shard {
-    /// Resumes waiting reads, because the stream input that preceded the request has arrived here.
+    /// Resumes waiting reads. This shard has now received the part of the primary's stream that they waited for.
     pub(crate) fn release_late_reads(&mut self, io: &mut ShardIo) {
         for socket in self.replication.late_reads.take_released(&self.env, io) {
             self.clients.resume_socket(&self.env.commands, socket, PauseReason::STREAM);

@@ -15,7 +15,7 @@ use crate::config::PrimaryAddress;
 
 #[derive(Default)]
 pub(super) struct Replication {
-    /// The target of the last role change. The configuration is updated only afterwards.
+    /// The primary chosen by the last role change, if any. The configuration is updated only afterwards.
     pub primary: Option<PrimaryAddress>,
     pub applier: apply::Applier,
     pub late_reads: late_reads::LateReads,

@@ -22,7 +22,7 @@ use crate::transaction::waiters::Waiter;
 pub(crate) enum Order {
     /// Shut down now.
     ShutDown,
-    /// Pause writes for a shutdown that cannot wait for a barrier.
+    /// Pause writes for a shutdown that cannot wait for a barrier across all shards.
     HoldWritesForShutdown,
     /// Wakes the shard to recheck whatever it is waiting for.
     Wake,
@@ -57,7 +57,7 @@ pub(crate) enum Order {
     /// A WAIT has ended. `acknowledged` is `None` if the node has become a replica.
     WaitEnded { who: Waiter, acknowledged: Option<Acknowledged> },
 
-    /// To the first shard: change the role and, with `reports`, report completion.
+    /// To the first shard: change the role and, if `reports` is true, report completion.
     ChangeRole { target: Option<PrimaryAddress>, reports: bool },
     /// To the first shard: run this work on all shards at a barrier.
     PassBarrier(BarrierWork),
@@ -118,7 +118,7 @@ impl Shard {
         match order {
             Order::HoldWritesForShutdown => self.hold_writes(WritePauseReason::Shutdown, true),
             Order::ShutDown => self.shut_down(io),
-            // The shard rechecks after every message anyway.
+            // Nothing to do: the shard rechecks whatever it is waiting for after every message anyway.
             Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.release_late_reads(io),

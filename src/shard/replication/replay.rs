@@ -47,7 +47,8 @@ pub(crate) fn may_depend_on_data(error: &[u8]) -> bool {
 }
 
 impl Replication {
-    /// Remembers a script's call that this node cannot replay, since `redis.pcall` would hide it.
+    /// Records the error of a replayed script's call if it means that this node cannot replay the call. `redis.pcall`
+    /// would otherwise hide that error.
     #[inline]
     pub(crate) fn check_replayed_call(&mut self, env: &Env, reply: &Out) {
         if env.role == Role::Restoring

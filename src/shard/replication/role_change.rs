@@ -21,7 +21,7 @@ const REPLICAOF_HOLDS_LOCKS_ERROR: Error =
 /// Runs REPLICAOF. Returns whether anything changed.
 pub(crate) async fn replica_of(call: &TaskCall, target: Option<PrimaryAddress>) -> Result<bool, Error> {
     if call.here(|shard, _| holds_locks(&mut shard.clients, call.socket)) {
-        // The role change locks all keys, so it would deadlock on the locks of the client's own block.
+        // The role change locks all keys, so it would deadlock on the locks of the client's own MULTI block.
         return Err(REPLICAOF_HOLDS_LOCKS_ERROR);
     }
     Ok(change_role(&call.core, target).await)
@@ -60,7 +60,7 @@ pub(super) fn start(env: &Env, target: Option<PrimaryAddress>, reports: bool) {
     });
 }
 
-/// Returns whether a client's running block holds locks.
+/// Returns whether a client's running MULTI block holds locks.
 fn holds_locks(clients: &mut ClientTable, socket: SocketId) -> bool {
     let connection = clients.get_mut(socket);
     connection.and_then(|connection| connection.client.block.running.as_ref()?.transaction).is_some()

@@ -90,7 +90,7 @@ pub(super) fn describe_all(env: &Env, registry: &Registry, clients: &ClientTable
     clients.iter().map(entry).collect()
 }
 
-/// Returns the control executor's connections as CLIENT LIST entries.
+/// Returns the control executor's replication links as CLIENT LIST entries.
 pub(super) async fn links(call: &TaskCall) -> Result<Vec<ClientInfo>, Error> {
     let status = replication::status(call).await?;
     let (now_ms, executor) = call.here(|shard, _| (shard.env.now_ms, shard.env.shards()));

@@ -138,7 +138,8 @@ fn client_attribute(env: &Env, client: &mut Client, id: CommandId, args: &Args<'
 fn set_reply_mode(client: &mut Client, mode: ReplyMode) {
     match mode {
         ReplyMode::On => {
-            // As in Redis, an earlier SKIP in the same block applies to the command after the block.
+            // As in Redis, an earlier SKIP in the same MULTI block stays in force, and applies to the command after
+            // EXEC.
             if !(client.session.modes.in_block && client.session.reply_mode == ReplyMode::Skip) {
                 client.session.reply_mode = ReplyMode::On;
             }
@@ -146,7 +147,7 @@ fn set_reply_mode(client: &mut Client, mode: ReplyMode) {
         }
         ReplyMode::Off => {
             client.session.reply_mode = ReplyMode::Off;
-            // As in Redis, this also applies to the rest of a block.
+            // As in Redis, CLIENT REPLY OFF also silences the rest of a MULTI block.
             client.output.muted |= client.session.modes.in_block;
         }
         ReplyMode::Skip if client.session.reply_mode == ReplyMode::Off => {}
@@ -194,7 +195,7 @@ async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
     })
 }
 
-/// Closes connections of the control executor and returns their number.
+/// Closes replication links of the control executor and returns their number.
 pub(super) async fn kill_links(call: &TaskCall, links: impl Iterator<Item = ClientInfo>) -> u64 {
     let ids: Vec<u64> = links.map(|link| link.id).collect();
     if ids.is_empty() {

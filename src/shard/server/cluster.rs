@@ -59,7 +59,8 @@ pub(super) async fn ask_cluster_state_machine(call: &TaskCall, name: &'static st
     }
     let depends_on_keys =
         matches!(name, "flushslots" | "replicate" | "reset") || name == "setslot" && call.args().is(3, "node");
-    // No key may be written between the check for keys and the new topology, or it would be stranded here.
+    // Keep all keys locked from the check for keys until the new topology applies. A key written in between would be
+    // stranded on this node.
     let lock = if depends_on_keys { call.lock_all(Mode::Shared).await? } else { None };
     let command = Box::new(ClusterCommand {
         name,
@@ -134,7 +135,7 @@ async fn keys_in_slot(call: &TaskCall) -> Result<Out, Error> {
     })
 }
 
-/// Runs `look` on the shard that owns a slot, while none of its keys is checked out.
+/// Runs `look` on the shard that owns a slot, while none of its keys is lent to another shard.
 async fn with_slot_locked<R: Send + 'static>(
     call: &TaskCall,
     slot: u16,

@@ -28,7 +28,7 @@ use crate::types::numbers::parse_u64;
 /// The cursor that starts and ends a scan.
 const NO_CURSOR: &str = "0";
 
-/// For each slot, the first alphanumeric word of three letters that hashes to it.
+/// For each slot, the first three-character alphanumeric hash tag that hashes to it.
 static TAGS: LazyLock<Vec<[u8; 3]>> = LazyLock::new(|| {
     let letters: Vec<u8> = (0..=u8::MAX).rev().filter(u8::is_ascii_alphanumeric).collect();
     let mut tags = vec![[0; 3]; SLOTS.into()];
@@ -77,9 +77,10 @@ async fn scan_served_slots(
         |mut slots: Range<u16>| call.here(|shard, _| slots.find(|slot| !shard.cluster.serves_slot(&shard.env, *slot)));
     let first = slot_at(from);
     let served = first..first_foreign(first..end).unwrap_or(end);
-    // The first slot may be one that is being imported.
+    // Always scan at least the first slot. It is not in `served` if this node is still importing it.
     let (next, keys) = scan_range(call, from, served.end.max(first + 1), options).await?;
-    // A slot that was lost meanwhile may have been emptied: its new owner has to scan it.
+    // A slot that this node lost during the scan may have been emptied. Move the cursor back to it, so that its new
+    // owner scans it.
     let lost = first_foreign(served).map(first_position);
     Ok((next.into_iter().chain(lost).min(), keys))
 }

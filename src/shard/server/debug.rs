@@ -45,7 +45,7 @@ pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
         (b"populate", 3..=5) => populate(&call).await,
         (b"protocol", 3) => protocol(&call),
         (b"reload", 2) => reload(&call).await,
-        // These tune Redis structures that do not exist here.
+        // These tune Redis structures that this server does not have, so they do nothing.
         (b"dict-resizing" | b"quicklist-packed-threshold", 3) => call.ok(),
         (b"set-disable-deny-scripts", 3) => {
             let may = args.get(2) != b"0";
@@ -143,7 +143,7 @@ async fn sleep(call: &TaskCall) -> Result<Out, Error> {
 }
 
 async fn reload(call: &TaskCall) -> Result<Out, Error> {
-    // Inside a block, the reload would deadlock on the lock that the block holds.
+    // Inside a MULTI block, the reload would deadlock on the lock that the block holds.
     if call.locked {
         return Err(NOT_ALLOWED_IN_MULTI_ERROR);
     }
@@ -189,7 +189,7 @@ async fn core_slots(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     if args.len() > 2 {
         if call.locked {
-            // The move locks all keys, so it would deadlock on the locks of the client's own block.
+            // The move locks all keys, so it would deadlock on the locks of the client's own MULTI block.
             return Err(Error::text("ERR slots cannot move in a transaction"));
         }
         let target = parse_slot_map(&args, call.shards())?;
@@ -258,8 +258,8 @@ const POPULATE_BYTES_PER_TURN: usize = 1024 * 1024;
 /// Minimum memory per key, in addition to its prefix and its value's padding.
 const MIN_KEY_BYTES: usize = 16;
 
-/// Runs DEBUG POPULATE over many turns, with all keys locked. As in Redis, the keys are not replicated: the command is
-/// meant for a primary without replicas.
+/// Runs DEBUG POPULATE in small steps, with all keys locked throughout. As in Redis, the keys are not replicated: the
+/// command is meant for a primary without replicas.
 async fn populate(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     let count = parse_amount(args.get(2))?;

@@ -65,7 +65,7 @@ async fn start(core: Rc<Core<Shard>>, options: Result<Options, Error>) -> Outcom
     Ok(())
 }
 
-/// Stops the session. Returns whether one was active.
+/// Stops the hot-key tracking session. Returns whether one was active.
 async fn stop(core: Rc<Core<Shard>>) -> bool {
     let was_active = is_active(&core);
     on_all(&core, |shard, _| shard.metrics.stop_hot_keys()).await;
@@ -89,7 +89,7 @@ async fn collect(core: Rc<Core<Shard>>) -> Vec<HotKeys> {
     per_shard.await.into_iter().flatten().collect()
 }
 
-/// Returns whether there is a session, active or not, that was started without BACKGROUND.
+/// Returns whether there is a hot-key tracking session, active or not, that was started without BACKGROUND.
 fn has_foreground_session(core: &Core<Shard>) -> bool {
     core.with(|shard, _| shard.metrics.hot_keys().is_some_and(|run| !run.is_background()))
 }

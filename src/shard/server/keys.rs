@@ -251,8 +251,8 @@ pub(super) async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
 /// Scans one page of the slots below `end`. Also returns the position after the page, or `None` after the very last
 /// slot.
 ///
-/// If a shard finishes a run of its slots before COUNT is reached, the scan continues on the owner of the next run. A
-/// small data set thus fits in one page, as clients that read only the first page expect.
+/// If a shard finishes a contiguous range of its slots before COUNT is reached, the scan continues on the owner of the
+/// next range. A small data set thus fits in one page, as clients that read only the first page expect.
 pub(super) async fn scan_range(
     call: &TaskCall,
     mut cursor: u64,
@@ -268,7 +268,7 @@ pub(super) async fn scan_range(
         let work = move |shard: &mut Shard, _: &mut ShardIo| {
             scan_page(&mut shard.data, shard.env.now_ms, database, cursor, run_end.min(end), left, &options)
         };
-        // Take the lock, or keys that are checked out from that shard would be missed.
+        // Lock the owning shard's keys. Otherwise the scan would miss keys that it has lent to another shard.
         let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
         found.extend(page.keys);
         (cursor, left) = match page.next {

@@ -1,4 +1,5 @@
-//! Server commands, which need more than a function on keys. Each group of commands has its own file.
+//! Server commands: those that need the client, the shard or the node, and not only their keys. Each group of commands
+//! has its own file.
 //!
 //! A command that touches only the client or this shard replies at once. One that involves several shards runs as a
 //! coordinator task (`mesh::tasks`).

@@ -124,7 +124,7 @@ impl Shard {
             });
         }
         self.pubsub.flush_deferred(&mut self.clients, client);
-        // The number of receivers may not be known yet.
+        // The number of receivers may not be known yet, so record the size of the shortest reply.
         record_success(&self.env, &mut self.metrics, client, id, args, started, ":0\r\n".len());
     }
 

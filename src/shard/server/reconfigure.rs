@@ -44,7 +44,8 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             file_limit::check_limit(new.maxclients, shards)
                 .map_err(|reason| config_set_error_text("maxclients", &reason))?;
         }
-        // Reload even if the value is unchanged: the files may have been replaced.
+        // If any TLS directive is named, reload the certificates even if its value is unchanged: the files may have
+        // been replaced.
         let mut named = pairs.iter().filter_map(|(name, _)| table::find(&String::from_utf8_lossy(name)));
         if let Some(directive) = named.find(|directive| directive.feature == Feature::Tls) {
             new.tls = load_tls(&core, Arc::new(new.clone())).await.map_err(|reason| {
@@ -137,7 +138,7 @@ pub(crate) async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
 pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
     let mut config = current.clone();
     config.rewritten_users = Some(acl::file::directives_for_rewrite(users, &config));
-    // In a cluster, the node table records the primary.
+    // In a cluster, the node table records the primary, so leave `replicaof` out of the configuration file.
     config.replicaof.take_if(|_| config.cluster_enabled);
     config
 }

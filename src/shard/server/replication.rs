@@ -32,8 +32,8 @@ const WAITAOF_ON_REPLICA: Error = Error::text(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
-/// Returns the replication status. A replica has no link while it loads its files or switches to another primary, but
-/// must still be reported as a replica.
+/// Returns the replication status. A replica has no link to its primary while it loads its files or switches to another
+/// primary. It must still be reported as a replica, so a link that is down is filled in.
 pub(super) async fn status(call: &TaskCall) -> Result<Status, Error> {
     let mut status = ask_control(&call.core, ControlRequest::Status).await.ok_or(SHUTTING_DOWN)?;
     if status.link.is_none() {
@@ -184,8 +184,8 @@ impl Shard {
         send_to_control(io, ControlRequest::Wait { who, replicas, place, target, timeout_ms });
     }
 
-    /// Returns a target that covers all writes so far on any shard. It includes the client's own writes, since they
-    /// have been answered.
+    /// Returns the write-log position for WAIT that covers all writes so far on any shard. It includes the client's own
+    /// writes, since they have been answered.
     fn wait_target_for_all_writes(&mut self, io: &mut ShardIo) -> WaitFor {
         self.close_log(io);
         WaitFor::Number(self.env.shared.sequencer.next())
@@ -232,7 +232,7 @@ fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
     Ok(deadline_from_millis(arg, env.now_ms)?.map_or(0, |until_ms| until_ms - env.now_ms))
 }
 
-/// Runs WAIT inside a block, where it reports the current count without waiting.
+/// Runs WAIT inside a MULTI block or script, where it reports the current count without waiting.
 pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (wanted, target) =
         call.here(|shard, io| (parse_wait(&shard.env, &call.args()), shard.wait_target_for_all_writes(io)));
@@ -242,7 +242,7 @@ pub(super) async fn count_acknowledged(call: Rc<TaskCall>) -> Result<Out, Error>
     call.int(replicas as i64)
 }
 
-/// Runs WAITAOF inside a block, without waiting.
+/// Runs WAITAOF inside a MULTI block or script, without waiting.
 pub(super) async fn count_fsynced(call: Rc<TaskCall>) -> Result<Out, Error> {
     let target = call.here(|shard, io| shard.wait_target_for_all_writes(io));
     let count = ask_control(&call.core, |answer| ControlRequest::CountAcknowledged { target, answer });

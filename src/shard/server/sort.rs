@@ -40,7 +40,7 @@ impl Shard {
         result
     }
 
-    /// Propagates the stored result.
+    /// Logs the result of SORT ... STORE for replicas and the append-only file.
     fn log_sorted(&mut self, call: &TaskCall, key: &[u8], result: &StringList) {
         let write = |batch: &mut LogBatch| propagate_stored(key, result, |words| batch.words(call.database, words));
         self.data.log_for_call(&mut self.clients, call, |data| {
@@ -49,7 +49,7 @@ impl Shard {
     }
 }
 
-/// The context in which shards are queried.
+/// The details of a SORT command that each queried shard needs.
 #[derive(Clone, Copy)]
 struct Task {
     author: (usize, SocketId),
@@ -100,8 +100,8 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     }
     let Some(at) = query.store else {
         let mut out = Out::default();
-        // Read the limit again, because it may have changed. With an older, lower limit, a truncated reply would be
-        // sent.
+        // Read the reply size limit again, because it may have been raised meanwhile. Writing with the older, lower
+        // limit would send a truncated reply.
         let max_bytes = call.max_reply_bytes();
         query.write(&mut Writer::new(&mut out, call.proto).with_limit(max_bytes), &elements, &order, &values);
         return Ok(out);

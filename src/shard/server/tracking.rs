@@ -24,7 +24,8 @@ impl Shard {
         }
         self.answer(client, id, args, |shard, client, out| {
             let redirect = match request.redirect {
-                // The running client is absent from the connection table.
+                // A client can redirect to itself. Looking it up would fail, because a client is taken out of the
+                // connection table while its command runs.
                 Some(id) if id == client.id as i64 => Some(redirect_to(&shard.env, client)),
                 Some(id) => Some(redirect_here(&shard.env, &shard.clients, id).ok_or(NO_SUCH_REDIRECT)?),
                 None => None,
@@ -95,7 +96,7 @@ async fn tracking(call: Rc<TaskCall>) -> Result<Out, Error> {
     });
     // A disconnected client gets no reply anyway.
     set.unwrap_or(Ok(()))?;
-    // Once the other shards answer, they have processed the earlier notices.
+    // Make a round trip to every shard. Once they answer, they have processed the BCAST prefix notices sent above.
     call.on_all(|_, _| ()).await;
     call.ok()
 }

@@ -13,7 +13,7 @@ use crate::types::rng::Rng;
 
 const COMMANDS_PER_SLICE: u64 = 10;
 
-/// Connects a client to shard 0 and makes it heavy.
+/// Connects a client to shard 0, and sends enough pipelined work for it to be classified as heavy.
 fn heavy_client(world: &mut World) -> Peer {
     clock::simulated::set_step(SLICE_NS / COMMANDS_PER_SLICE);
     let client = world.connect(0);
@@ -40,7 +40,7 @@ fn a_light_client_overtakes_heavy_ones_and_does_not_starve_them() {
     for owner in 0..2 {
         let (mut world, key) = (World::new(2), key(owner, "counter"));
         let (heavy, light) = ([(); 3].map(|()| heavy_client(&mut world)), world.connect(0));
-        // Slices are short only on shards that have seen a light client.
+        // Time slices are short only on shards that have seen a light client.
         world.send(light, &format!("INCRBY {key} 0"));
         world.settle();
         let mut seen = numbers(&world.replies(light));
@@ -116,7 +116,7 @@ fn commands_stay_in_order_while_a_client_becomes_heavy_and_light() {
     assert!(world.with(1, |shard, _| shard.metrics.stats.counters.heavy_slices) > 0);
 }
 
-/// Resets a heavy client in the middle of a pipeline of 500 increments.
+/// Resets the connection of a heavy client in the middle of a pipeline of 500 increments.
 fn reset_within_pipeline(world: &mut World) {
     let client = heavy_client(world);
     world.send(client, &"INCR counter\n".repeat(500));

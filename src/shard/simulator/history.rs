@@ -32,7 +32,8 @@ impl Operation {
             || self.route.is_some() && self.route == later.route
     }
 
-    /// Returns the operation's commands and reply if it wrote nothing. A block aborted by WATCH counts as discarded.
+    /// Returns the operation's commands and reply if it wrote nothing. A MULTI block aborted by WATCH counts as
+    /// discarded.
     fn as_read(&self) -> Option<(String, String)> {
         let reply = self.reply.clone()?;
         if let Some(before) = reply.strip_suffix("*-1 ") {

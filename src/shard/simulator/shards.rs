@@ -24,8 +24,8 @@ pub(super) fn key(core: usize, name: &str) -> String {
     keys.into_iter().find(|key| SlotMap::even(2).shard_of_key(key.as_bytes()) == core).expect("there are enough")
 }
 
-/// A world of two shards with one key on each. A client of the first shard holds both keys in a block that waits for a
-/// task.
+/// A simulated node of two shards with one key on each. A client of the first shard has locked both keys in a MULTI
+/// block, which is suspended on a command that runs as a task.
 pub(super) struct BlockHoldingKeys {
     pub world: World,
     pub keys: [String; 2],
@@ -38,7 +38,8 @@ impl BlockHoldingKeys {
         let keys = [key(0, "k"), key(1, "k")];
         let holder = world.connect(0);
         world.send(holder, &format!("MULTI\n{}\nCONFIG GET maxmemory\nEXEC", commands(&keys)));
-        // The keys are requested, then lent, then the block runs up to the task.
+        // Three ticks: shard 0 requests the remote key, shard 1 lends it, and the MULTI block runs up to CONFIG GET,
+        // which runs as a task.
         world.tick(0, || usize::MAX);
         world.tick(1, || usize::MAX);
         world.tick(0, || usize::MAX);
@@ -138,7 +139,7 @@ fn a_blocks_keys_are_neither_evicted_nor_expired_before_its_end() {
     }
 }
 
-/// A block that has locked everything fetches keys for one command at a time, and so sees its own writes expire.
+/// A MULTI block that has locked all keys borrows remote keys as it goes, and so sees its own writes expire.
 #[test]
 fn a_key_written_by_a_block_can_expire_within_it() {
     let mut world = World::new(2);
@@ -158,7 +159,7 @@ fn a_key_written_by_a_block_can_expire_within_it() {
     assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
 }
 
-/// SCAN and SWAPDB remove expired keys, but not those written by a block that is not logged yet.
+/// SCAN and SWAPDB remove expired keys, but not those written by a MULTI block that is not logged yet.
 #[test]
 fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
     for task in ["SCAN 0 COUNT 1000", "SWAPDB 0 1\nSWAPDB 0 1"] {
@@ -166,7 +167,8 @@ fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
         let there = key(1, "k");
         let (client, watcher) = (world.connect(0), world.connect(1));
         world.send(watcher, &format!("WATCH {there}"));
-        // Each DBSIZE advances the simulated clock by a millisecond.
+        // Each DBSIZE takes at least one iteration of the loop below, which advances the simulated clock by a
+        // millisecond.
         let until_due = "DBSIZE\n".repeat(10);
         world.send(client, &format!("MULTI\nSET {there} 10 PX 5\n{until_due}{task}\nINCR {there}\nEXEC"));
         for _ in 0..40 {
@@ -228,7 +230,7 @@ fn a_blocked_client_is_served_after_the_second_of_two_pauses() {
     let hold = |world: &World, hold| {
         (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold)))
     };
-    // The key becomes ready during the first pause, when a block that began earlier returns it.
+    // The list key becomes ready during the first pause, when a MULTI block that began earlier unlocks it.
     world.send(reader, &format!("MULTI\nRPUSH {here} v\nRPUSH {there} v\nCONFIG GET maxmemory\nEXEC"));
     (0..2).for_each(|_| {
         world.tick(1, || usize::MAX);
@@ -312,7 +314,7 @@ fn a_pause_keeps_the_commands_of_a_client_that_does_not_read_in_order() {
     world.assert_idle(&[client]);
 }
 
-/// One reply from another shard is late, so the replies to all later commands queue up here.
+/// One reply from another shard is late, so the replies to all later commands queue up on the client's shard.
 #[test]
 fn a_client_has_a_bounded_number_of_pending_replies() {
     let mut world = World::new(2);
@@ -330,7 +332,8 @@ fn a_client_has_a_bounded_number_of_pending_replies() {
     world.assert_idle(&[client]);
 }
 
-/// A batch has filled a shard's memory. Its remainder waits for eviction, which is suspended during a pause.
+/// A batch of commands has filled a shard's memory. The rest of the batch waits for eviction, which is suspended during
+/// a pause.
 #[test]
 fn readers_do_not_wait_for_eviction_during_a_pause() {
     let mut world = World::new(2);
@@ -380,7 +383,8 @@ fn no_key_stays_locked_for_a_disconnected_client() {
     world.assert_idle(&[writer]);
 }
 
-/// While everything is locked, other clients should not have to wait for one round trip per command.
+/// While a MULTI block has locked all keys, other clients should not have to wait for one round trip between shards per
+/// command of that block.
 #[test]
 fn a_block_that_locks_everything_fetches_the_keys_of_many_commands_at_once() {
     let mut world = World::new(2);
@@ -421,7 +425,8 @@ fn whole_node_transactions_resume_one_at_a_time_after_a_pause() {
     world.assert_idle(&writers);
 }
 
-/// However many clients block on a stream, an entry costs a round trip only for those that receive it.
+/// However many clients block on a stream, a new entry costs a round trip between shards only for the clients that
+/// receive it.
 #[test]
 fn a_stream_is_offered_only_to_readers_with_new_entries() {
     let mut world = World::new(2);
@@ -435,7 +440,7 @@ fn a_stream_is_offered_only_to_readers_with_new_entries() {
     }
     world.settle();
     world.send(writer, &format!("XADD {stream} 5-0 f v"));
-    // One round trip.
+    // Run exactly one round trip between the two shards.
     for core in [0, 1, 0] {
         world.tick(core, || usize::MAX);
     }
@@ -479,7 +484,7 @@ fn an_unreported_hang_up_of_a_blocked_client_is_detected() {
     world.with(0, |shard, io| shard.end_disconnected_blocked_clients(io));
     assert!(is_there(&world), "it waits");
     drop(stream);
-    // The first round finds that all clients were checked, and starts over.
+    // Call twice: the first call only finds that all blocked clients have been checked, and starts a new pass.
     (0..2).for_each(|_| world.with(0, |shard, io| shard.end_disconnected_blocked_clients(io)));
     assert!(!is_there(&world));
     world.settle();
@@ -532,8 +537,8 @@ fn keys_that_swapdb_expires_are_logged_before_it() {
     assert_eq!(world.data_of_replica(), world.data(), "{}", world.log_as_text());
 }
 
-/// If memory is freed during a compaction, entries that the compaction has already visited can be left alone in
-/// otherwise empty pages.
+/// If memory is freed during a compaction, entries that the compaction has already visited can end up as the only live
+/// data in their pages. A second compaction must follow.
 #[test]
 fn memory_freed_during_a_compaction_triggers_another() {
     let mut world = World::new(1);
@@ -585,7 +590,7 @@ impl Scenario {
         format!("l{}", self.rng.below(3))
     }
 
-    /// Returns a random command that may be part of a block.
+    /// Returns a random command that may be part of a MULTI block.
     fn command(&mut self) -> String {
         let (string, other) = (self.string(), self.string());
         let (list, into) = (self.list(), self.list());
@@ -747,7 +752,7 @@ fn random_histories_of_shards() {
         let names = (0..CLIENTS).collect();
         let mut play = Scenario { world, rng, peers, names, pushed: CLIENTS, demoted: false, kill_every };
         for step in 0..STEPS {
-            // Clients become heavy and light again.
+            // Vary the simulated time per command, so that clients switch between being classified as heavy and light.
             if seed % 2 == 1 && step % 10 == 0 {
                 clock::simulated::set_step([0, 0, 1_000, 20_000, 1_000_000][play.rng.below(5)]);
             }

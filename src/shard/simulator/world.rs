@@ -213,7 +213,7 @@ impl World {
                         self.shared.sequencer.merged(batch.bytes.len());
                         self.log.insert(batch.number, batch);
                     }
-                    // There is no stream to pause.
+                    // Answer for the control executor at once. The simulation has no replication stream to pause.
                     Message::Control(control) => match *control {
                         ControlRequest::FlushedAll { answer, .. } => answer.send(&mut self.replication, Ok(())),
                         ControlRequest::PauseStream(answer) => answer.send(&mut self.replication, None),

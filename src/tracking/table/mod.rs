@@ -3,7 +3,7 @@
 //! Invariants
 //! - Every key in the table has a reader.
 //! - A key keeps only the newest client per socket index of a shard, so disconnected clients do not accumulate.
-//! - A slot has a part exactly while it has a key.
+//! - A slot has a [`Part`] exactly while it has a tracked key.
 //!
 //! Each slot has its own hash table, which moves between shards without copying.
 
@@ -51,7 +51,7 @@ impl Reader {
 #[derive(Clone, Debug)]
 pub enum Readers {
     Few(Vec<Reader>),
-    /// Maps shard and socket index to the socket's generation and the sequence number.
+    /// Maps a reader's shard and socket index to the socket's generation and the sequence number of the read's reply.
     Many(HashMap<(u32, u32), (u32, u32)>),
 }
 
@@ -237,7 +237,7 @@ impl Table {
         }
     }
 
-    /// Removes the entry in the bucket that `choose` returns. A part that has become sparse is shrunk.
+    /// Removes the entry in the bucket that `choose` returns. Shrinks the slot's hash table if it has become sparse.
     fn remove(&mut self, slot: u16, choose: impl FnOnce(&Part) -> Option<usize>) -> Option<Entry> {
         let part = self.parts.get_mut(&slot)?;
         let bucket = choose(part)?;

@@ -36,7 +36,7 @@ pub(crate) const LIBRARIES_SHARD: usize = 0;
 pub(crate) enum Parcel {
     /// Serialised records of keys that the receiving shard owns.
     Records { database: u16, bytes: Vec<u8>, offset: u64 },
-    /// A frame whose keys all belong to the receiving shard.
+    /// A snapshot frame (a batch of encoded records) whose keys all belong to the receiving shard.
     Frame(Box<Frame>),
     /// The source code of all function libraries.
     Libraries(Vec<Vec<u8>>),
@@ -100,7 +100,7 @@ pub(crate) struct Load {
     id: u64,
     incoming: Incoming,
     libraries: Libraries,
-    /// Buffer for decoding frames.
+    /// Reusable buffer for decoding snapshot frames.
     scratch: Vec<u8>,
     /// The time at which the simulated `key-load-delay` for all data received so far has elapsed.
     delayed_until: Instant,
@@ -119,7 +119,7 @@ impl Data {
         }));
     }
 
-    /// Loads a parcel and reports the result to the control executor.
+    /// Loads one piece of a snapshot and reports the result to the control executor.
     pub(crate) fn on_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load_parcel(env, scripts, id, parcel).map_err(|error| error.to_string());
         let delay =
@@ -235,8 +235,8 @@ impl Shard {
         for database in 0..self.data.keyspace.databases() {
             self.transactions.note_all_modified(database);
         }
-        // A flush is identified by the executor that coordinates it. A load has no such shard, so use the control
-        // executor.
+        // A flush is identified by the shard that coordinates it, plus a number. No shard coordinates a load, so use
+        // the control executor's ID instead.
         self.invalidator().announce_flush(io, (CONTROL, moment));
     }
 }

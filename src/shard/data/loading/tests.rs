@@ -115,7 +115,7 @@ fn misplaced_and_duplicate_keys_are_refused() {
     }
 }
 
-/// Copies a keyspace by way of a snapshot in frames.
+/// Copies a keyspace by writing it as a framed snapshot and loading that.
 fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
     let policy = Policy::default();
     let mut encoder = FrameEncoder::new();

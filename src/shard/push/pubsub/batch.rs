@@ -100,7 +100,8 @@ impl Publications {
         self.awaited
     }
 
-    /// Returns the ticket and the receiver count of each delivered message whose reply is waiting.
+    /// For each delivered message whose reply is waiting, returns its index in `PubSub::waiting` and its receiver
+    /// count.
     pub(super) fn counts(&self) -> impl Iterator<Item = (usize, u32)> {
         self.items.iter().zip(&self.received).filter_map(|(item, received)| Some((item.ticket?, *received)))
     }

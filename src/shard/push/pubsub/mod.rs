@@ -44,7 +44,7 @@ struct PendingPublish {
 pub(crate) struct PubSub {
     registry: Registry,
     outgoing: Vec<Option<Box<Publications>>>,
-    #[allow(clippy::vec_box)] // they travel boxed
+    #[allow(clippy::vec_box)] // batches are sent between shards in these boxes
     spare: Vec<Box<Publications>>,
     waiting: Slab<PendingPublish>,
     /// Subscribers with unsent messages.
@@ -103,8 +103,8 @@ impl PubSub {
         receivers
     }
 
-    /// Schedules subscribers with pushed messages for sending. Sending to many subscribers costs far more than polling
-    /// for more messages, so it waits for a tick without new messages, up to `GATHER_TICKS`.
+    /// Schedules the sending of subscribers' pending messages. Sending to many subscribers costs far more than polling
+    /// for more messages, so the send waits for a tick without new messages, for up to `GATHER_TICKS` ticks.
     pub(crate) fn flush_subscribers(&mut self, clients: &mut ClientTable, io: &mut ShardIo) {
         let more = std::mem::take(&mut self.pushed_this_tick);
         if more && self.pushed.len() >= GATHER_SUBSCRIBERS && self.gathered < GATHER_TICKS {

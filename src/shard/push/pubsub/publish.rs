@@ -53,8 +53,8 @@ impl Publisher<'_> {
         None
     }
 
-    /// Publishes without waiting, for transactions, scripts and keyspace events. Returns the receiver count, trusting
-    /// the counts that other shards have announced.
+    /// Publishes without waiting for other shards, for transactions, scripts and keyspace events. Returns the receiver
+    /// count, trusting the counts that other shards have announced.
     pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
         let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| Bytes::copy_from_slice(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
@@ -112,7 +112,8 @@ impl Publisher<'_> {
                         }
                         *pushed_this_tick = true;
                     }
-                    // The running client is the only subscriber that is absent from the connection table.
+                    // A subscriber that is absent from the connection table is the client whose command is running.
+                    // Defer its copy until after that command's reply.
                     None => {
                         let own = deferred.of(socket);
                         for proto in [Proto::Resp2, Proto::Resp3] {

@@ -1,7 +1,8 @@
 //! Client-side caching of keys that one shard has lent to another for writing.
 //!
-//! The owner learns of a change only when the key is returned, and by then the writer's reply and messages are in
-//! flight. A copy of the key's readers therefore travels with the key, and the borrower sends the invalidations.
+//! The owning shard learns of a change only when the key is returned, and by then the writer's reply and messages are
+//! in flight. A copy of the key's readers (the tracking clients that have read it) therefore travels with the key, and
+//! the borrowing shard sends the invalidations.
 //!
 //! Invariants
 //! - While a key is lent for writing, only the borrower's client can read it, and the borrower adds that client to the
@@ -17,7 +18,8 @@ use crate::transaction::checkout::CheckOut;
 // Methods for the shard that owns the keys
 
 impl Tracking {
-    /// Copies the readers of the keys that are lent for writing into the check-out.
+    /// For each key that is lent for writing, copies the tracking clients that have read it into `checkout` (the
+    /// request to lock and borrow the keys).
     pub(crate) fn lend_readers(&self, checkout: &mut CheckOut) {
         let copy = |(slot, key): (u16, &[u8])| Some((key.into(), self.table.readers(slot, key)?.clone()));
         checkout.readers = checkout.writable_keys().filter_map(copy).collect();
@@ -53,7 +55,7 @@ impl Tracking {
         }
     }
 
-    /// Adds a reader to each of `keys` that is borrowed for writing.
+    /// Records a tracking client as a reader of each of `keys` that is borrowed for writing.
     pub(super) fn remember_borrowed_reads(
         &mut self,
         space: &Keyspace,

@@ -25,8 +25,8 @@ impl Invalidator<'_> {
         }
     }
 
-    /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier replies have
-    /// already been posted, so the notice reaches each shard after them.
+    /// Clears the tracking table and announces that this shard has completed its part of a FLUSHALL or FLUSHDB. Earlier
+    /// replies have already been posted, so the notice reaches each shard after them.
     pub(crate) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
         self.tracking.table.clear();
         for shard in 0..self.env.shards() {
@@ -38,7 +38,8 @@ impl Invalidator<'_> {
         }
     }
 
-    /// Counts one more shard as having completed a flush. After the last one, notifies every tracking client.
+    /// Counts one more shard as having completed a FLUSHALL or FLUSHDB. After the last one, notifies every tracking
+    /// client.
     pub(crate) fn on_flush(&mut self, flush: FlushId) {
         let flushes = &mut self.tracking.flushes;
         let at = flushes.iter().position(|(known, _)| *known == flush).unwrap_or_else(|| {
@@ -70,7 +71,7 @@ impl Invalidator<'_> {
         client.output.replies.skip_sequence();
         client.clear_caching_flag(&self.env.commands, Some(id));
         if client.output.muted {
-            return; // the output is about to be truncated, which would drop the message
+            return; // CLIENT REPLY will discard this output, invalidations included
         }
         let mine = self.tracking.deferred.take_for(client.socket, self.tracking.deferred_checked);
         self.tracking.deferred_checked = self.tracking.deferred.len();
@@ -173,7 +174,8 @@ impl Invalidator<'_> {
             }
             return;
         };
-        // As in Redis, a null is encoded in the tracking client's protocol, not the target's.
+        // As in Redis, the null that means "all keys" is encoded in the tracking client's protocol, not in that of its
+        // redirection target.
         let value = match value {
             Value::Anything => Value::Text(null(client.session.proto)),
             Value::Text(_) | Value::Evicted(_) => value,

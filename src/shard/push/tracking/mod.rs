@@ -9,10 +9,10 @@
 //!   half written, can precede it.
 //! - As in Redis, the invalidation for a client's own write follows that command's reply, and `BCAST` reports the keys
 //!   of a tick at the end of that tick.
-//! - A flush is reported once, after every shard has completed its part.
+//! - A FLUSHALL or FLUSHDB is reported once, after every shard has completed its part.
 //! - Other clients' writes add at most `OUTPUT_PAUSE_BYTES` to the output of a client that does not read.
 //!
-//! Without tracking, a command pays only for the branch on the gates.
+//! Without tracking, a command pays only for one branch on the shard's feature flags (gates).
 
 mod borrowed;
 mod delivery;
@@ -43,7 +43,7 @@ pub(crate) type FlushId = (usize, u64);
 
 /// Per-shard client-side caching state.
 pub(crate) struct Tracking {
-    /// The readers of each of this shard's keys.
+    /// For each of this shard's keys, the tracking clients that have read it.
     table: Table,
     /// The `BCAST` subscribers of each prefix. Identical on every shard.
     prefixes: Prefixes,
@@ -51,7 +51,7 @@ pub(crate) struct Tracking {
     clients: usize,
     texts: Texts,
     routes: RouteCache,
-    /// The readers of the keys that this shard has borrowed for writing.
+    /// For each key that this shard has borrowed for writing, the tracking clients that have read it.
     borrowed: HashMap<Box<[u8]>, Readers>,
     /// Invalidations for the clients of other shards, by shard.
     outgoing: Vec<Messages>,
@@ -62,9 +62,9 @@ pub(crate) struct Tracking {
     /// The number of `deferred` entries that have already been checked and are not for the client whose command is
     /// running.
     deferred_checked: usize,
-    /// Number of flushes started on this shard.
+    /// Number of FLUSHALL and FLUSHDB commands that this shard has started coordinating.
     flushes_begun: u64,
-    /// Incomplete flushes, each with the number of shards that have finished it.
+    /// Incomplete FLUSHALL and FLUSHDB commands, each with the number of shards that have finished it.
     flushes: Vec<(FlushId, usize)>,
     /// Picks the keys to evict from a full tracking table.
     rng: Rng,
@@ -103,12 +103,12 @@ impl Tracking {
         &self.table
     }
 
-    /// Removes the readers of slots that move to another shard.
+    /// Removes and returns the tracking table entries of slots that move to another shard.
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<(u16, Part)> {
         self.table.take_slots(slots)
     }
 
-    /// Adds the readers of slots that arrive from another shard.
+    /// Adds the tracking table entries of slots that arrive from another shard.
     pub(crate) fn insert_slots(&mut self, readers: Vec<(u16, Part)>) {
         self.table.insert_slots(readers);
     }
@@ -203,7 +203,7 @@ impl Tracking {
         keys.iter().for_each(|key| self.table.remember(key, reader));
     }
 
-    /// Allocates the id of a flush that this shard is about to coordinate.
+    /// Allocates the id of a FLUSHALL or FLUSHDB that this shard is about to coordinate.
     pub(crate) fn begin_flush(&mut self, env: &Env) -> FlushId {
         self.flushes_begun += 1;
         (env.id, self.flushes_begun)
@@ -214,7 +214,7 @@ impl Tracking {
         self.has_outgoing = true;
     }
 
-    /// Returns whether a flush that this shard has completed still awaits notices from other shards.
+    /// Returns whether a FLUSHALL or FLUSHDB that this shard has completed still awaits notices from other shards.
     pub(crate) fn awaits_flush(&self, flush: FlushId) -> bool {
         self.flushes.iter().any(|(known, _)| *known == flush)
     }

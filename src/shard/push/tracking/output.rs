@@ -87,7 +87,8 @@ fn push(env: &Env, clients: &mut ClientTable, client: &mut Client, place: Place,
     let proto = client.session.proto;
     let write = |out: &mut Out| write(&mut Writer::new(out, proto));
     let half_answered = client.block.running.as_mut().filter(|_| client.session.modes.in_block);
-    // The reply of a task or transaction has no entry in the reply queue, and counts as the next reply.
+    // The reply of a running task or transaction has no entry in the reply queue, and takes the next sequence number. A
+    // push that must follow that reply is held back until the work ends.
     let follows_work = client.paused_by.has(PauseReason::WORKING)
         && (place == Place::Last || place == Place::After(client.output.replies.next_sequence()));
     match (half_answered, place) {

@@ -38,8 +38,8 @@ const SPREAD_PAUSE: Duration = Duration::from_millis(20);
 const IDLE_CPU_CHECK_INTERVAL_MS: u128 = 1_000;
 /// For load balancing, a replication stream counts as this many clients, because the stream never waits for replies.
 const STREAM_WEIGHT_IN_CLIENTS: f64 = 256.0;
-/// Interval at which the slots classified as large are measured again. A slot that has shrunk but is still pinned to
-/// its shard could otherwise block a rebalancing.
+/// Interval at which the slots classified as too large to move are measured again. A slot that has shrunk but is still
+/// pinned to its shard could otherwise block a rebalancing.
 const LARGE_SLOT_CHECK_INTERVAL_MS: u64 = 2_000;
 /// Number of slots that each round of `shards-balance shuffle` pins to a shard.
 const SLOTS_PINNED_PER_SHUFFLE: usize = 2;
@@ -54,11 +54,11 @@ struct Driver {
     gauge: CpuGauge,
     /// Time of the last load measurement, or `None` if a later change has made that measurement obsolete.
     measured: Option<Instant>,
-    /// Whether a move required by the configuration stopped halfway.
+    /// Whether a slot move required by the configuration stopped halfway.
     is_unfinished: bool,
-    /// `shards-balance` in the last round.
+    /// The value of `shards-balance` in the previous balancing round.
     mode: Balance,
-    /// Time of the last search for large slots.
+    /// Time of the last search for slots that are too large to move.
     large_slots_ms: u64,
     /// Number of shards whose listeners are open. The remaining shards get no slots. Opening their listeners is retried
     /// at `listen_at_ms`.
@@ -250,7 +250,7 @@ impl Driver {
         self.balancer.moved(self.now_ms(), has_moved);
     }
 
-    /// Refreshes the list of large slots. Returns whether it changed.
+    /// Refreshes the list of slots that are too large to move. Returns whether it changed.
     async fn update_large_slots(&mut self) -> bool {
         let large = find_large_slots(&self.core).await;
         let has_changed = large != self.balancer.large_slots();

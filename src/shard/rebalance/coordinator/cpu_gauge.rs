@@ -27,7 +27,8 @@ pub(crate) struct CpuGauge {
     last: Option<(Instant, f64)>,
     /// CPU seconds used by the shards since the last reading.
     pub used: f64,
-    /// Mean number of available CPUs between the last two readings, or the quota if the kernel reports no idle time.
+    /// Mean number of available CPUs between the last two readings, or the cgroup CPU quota if the kernel reports no
+    /// idle time.
     pub available: Option<f64>,
 }
 

@@ -33,11 +33,11 @@ use crate::shard::rebalance::slot_moves::{Obstacle, Phase, Step, TRANSFERS_PER_S
 use crate::shard::{Shard, ShardIo};
 use crate::slots::{SlotHandover, SlotMap};
 
-/// A slot counts as large if moving it takes more than this many transfers (usually one per segment of keys). The
+/// A slot counts as large if moving it takes more than this many transfers (usually one per hash table segment). The
 /// balancer avoids moving large slots.
 const LARGE_SLOT_TRANSFERS: usize = 2 * TRANSFERS_PER_STEP;
 /// Minimum number of checks for work in flight before a slot move gives up. With long ticks, a single check could use
-/// up the whole timeout.
+/// up the whole drain timeout.
 const MIN_DRAIN_CHECKS: usize = 3;
 /// The delay between two checks for work in flight.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_micros(100);
@@ -46,7 +46,7 @@ const MOVE_IN_PROGRESS_ERROR: Error = Error::text("ERR slots are changing their 
 const LONG_SCRIPT_ERROR: Error = Error::text("BUSY slots cannot move: a long script is running");
 const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 
-/// How much a move may delay clients.
+/// How much a slot move may delay clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MoveUrgency {
     /// An operator has requested the move.
@@ -126,7 +126,7 @@ pub(crate) async fn find_large_slots(core: &Rc<Core<Shard>>) -> Vec<(u16, usize)
     on_all(core, look).await.concat()
 }
 
-/// Returns the next intermediate map towards `target`, or `None` once it is reached.
+/// Returns the next intermediate slot map on the way to `target`, or `None` once it is reached.
 async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> {
     let now = core.with(|shard, _| shard.env.slots.clone());
     if now == *target {
@@ -149,7 +149,7 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Res
     if on_all(core, move |shard, _| shard.scripts.has_script_older_than(need.drain_timeout())).await.contains(&true) {
         return Err(LONG_SCRIPT_ERROR);
     }
-    // Check for long-lasting obstacles first, without stalling any client.
+    // Check first, without stalling any client, for obstacles that will last, such as a snapshot or a client pause.
     let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
     let lock = match early {
         Some(obstacle) => Err(obstacle.error()),
@@ -203,8 +203,8 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Resu
     }
 }
 
-/// Drains in-flight messages with an all-to-all round trip, and returns the longest-lasting obstacle to the step that
-/// any shard reports. `holder` is the shard whose task holds all locks.
+/// Drains in-flight messages with an all-to-all round trip. Of the obstacles to `step` that the shards report, returns
+/// the kind that tends to last longest. `holder` is the shard whose task holds all locks.
 async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
     let mut found = ask_control(core, ControlRequest::PauseStream).await.flatten();
     let ask_all = |shard: usize| {

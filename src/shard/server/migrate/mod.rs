@@ -29,7 +29,7 @@ use crate::shard::limits::MIGRATE_BATCH_BYTES;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, build_reply};
 use crate::types::numbers::parse_u64;
 
-/// Interval at which CLIENT PAUSE checks whether keys are still in flight.
+/// Interval at which CLIENT PAUSE checks whether a MIGRATE is still transferring keys.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 type Key = Vec<u8>;
@@ -59,8 +59,8 @@ pub(super) async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
     })
 }
 
-/// Waits until no keys are in flight, or until the pause would be over. Used by CLIENT PAUSE, during which no key may
-/// be deleted.
+/// Waits until no MIGRATE is transferring keys, or until `until_ms`. CLIENT PAUSE calls this first, because MIGRATE
+/// deletes keys and none may be deleted during a pause.
 pub(super) async fn await_transfers(call: &TaskCall, until_ms: u64) {
     while call
         .on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms)

@@ -23,8 +23,8 @@ use crate::runtime::{Event, SocketId};
 use crate::shard::ShardIo;
 use crate::shard::limits::{MIGRATE_CACHED_LINKS, MIGRATE_LINK_IDLE, MIGRATE_REPLY_BYTES};
 
-/// Token of the resolver's descriptor. Must differ from `in_process::SIGNAL_TOKEN`, the other descriptor that a shard
-/// watches.
+/// The event token of the DNS resolver's descriptor. Must differ from `in_process::SIGNAL_TOKEN`, the other descriptor
+/// that a shard watches.
 const RESOLVER_TOKEN: u32 = 0;
 
 /// The target and connection settings of a MIGRATE call. Calls may reuse a link only if these are equal.
@@ -37,7 +37,7 @@ pub(super) struct Endpoint {
     pub authenticates: bool,
 }
 
-/// Exclusive use of a link.
+/// One MIGRATE call's exclusive use of a connection to the target.
 pub(super) struct Lease {
     socket: SocketId,
     /// The database that is selected on the target, if that is known.
@@ -149,7 +149,7 @@ impl MigratePool {
             port: endpoint.port,
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.tcp_keepalive.into()),
-            // No limit is needed, as only one pipeline is in flight.
+            // No output limit is needed, as only one pipeline is in flight.
             max_unsent_bytes: usize::MAX,
             tls: config.tls.clone().filter(|_| endpoint.uses_tls),
         };
