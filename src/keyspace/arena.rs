@@ -121,8 +121,8 @@ impl<T: Default> Arena<T> {
 
     /// Removes the empty chunks at the end of the arena, because `pick_random_cell` needs most chunks to be non-empty.
     ///
-    /// The number of a removed chunk stays in the `open` list until `chunk_with_free_cell` pops it. Chunk numbers are
-    /// reused only when that list is empty, so the list never holds a number twice.
+    /// A removed chunk's number stays in `open` (the list of chunks with a free cell) until `chunk_with_free_cell` pops
+    /// it. Chunk numbers are reused only when that list is empty, so the list never holds a number twice.
     fn drop_empty_tail(&mut self) {
         while self.chunks.last().is_some_and(Chunk::is_empty) {
             self.chunks.pop();

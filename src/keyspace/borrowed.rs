@@ -41,8 +41,9 @@ impl Keyspace {
         &self.hasher
     }
 
-    /// Locates a key of this shard and hands its entry to another shard. If `changes` is set, the entry is removed so
-    /// that it can be written. Otherwise a read-only alias is returned. The caller holds the key's lock.
+    /// Checks out a key: hands its entry to another shard for one command or transaction. If `changes` is set, the
+    /// entry is removed so that it can be written. Otherwise a read-only alias is returned. The caller holds the key's
+    /// lock.
     pub fn check_out(&mut self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64, changes: bool) -> Borrowed {
         let Some(place) = self.tables[db].find(hash, key) else { return Borrowed::None };
         // If this shard does not expire keys itself, the borrowing command decides whether an expired key is visible.
@@ -58,12 +59,13 @@ impl Keyspace {
         }
     }
 
-    /// Checks in a key that was checked out for writing. `visit` is its current entry, or `Borrowed::None` if it was
-    /// deleted. `was_there` is whether the key existed at checkout.
+    /// Takes back a key that another shard borrowed for writing. `visit` is its current entry, or `Borrowed::None` if
+    /// it was deleted. `was_there` is whether the key existed when it was borrowed.
     pub fn check_in(&mut self, db: usize, hash: KeyHash, visit: Borrowed, was_there: bool) {
         self.checked_out[db] -= usize::from(was_there);
         if let Borrowed::Moved(mut entry) = visit {
-            // Clear the mark by which a snapshot recognises entries to skip. The snapshot that set it may have ended.
+            // Clear the entry's snapshot mark, which makes a snapshot skip the entry. The snapshot that set it may have
+            // ended.
             entry.set_mark(0);
             if let Some(place) = self.tables[db].find(hash, entry.key()) {
                 error!(
@@ -76,7 +78,8 @@ impl Keyspace {
         }
     }
 
-    /// Releases one alias of a key. After the last release, the entry can be modified and removed again.
+    /// Records that another shard has stopped reading a key that was lent to it. Once no such reader remains, the entry
+    /// can be modified and removed again.
     #[inline]
     pub fn end_lending(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         let Some(aliases) = self.lent.get_mut(&(db, hash.hash)) else { return };
@@ -226,7 +229,7 @@ mod tests {
         assert!(one.take_had_strays() && !one.take_had_strays());
         apply_every_modification(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed), b"foo");
         assert!(one.take_had_strays());
-        // Keys claimed for reading: one exists and one does not.
+        // The first shard borrows two keys for reading: one exists and one does not.
         borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
         let absent = two.hasher().hash(b"{foo}2");
         borrowed.insert_borrowed(0, absent, Borrowed::None, false);
@@ -237,7 +240,7 @@ mod tests {
             assert!(one.take_had_strays());
         }
         assert!(matches!(borrowed.remove_borrowed(0, absent, b"{foo}2"), Borrowed::None));
-        // The owner cannot modify a lent key either.
+        // While a key is lent to another shard, its owner cannot modify it either.
         apply_every_modification(&mut two.view(0, NOW_MS, &policy), b"foo");
         assert!(two.take_had_strays());
         assert!(matches!(borrowed.remove_borrowed(0, hash, b"foo"), Borrowed::Lent(_)));

@@ -14,7 +14,7 @@ const MAX_MOVED_BYTES_PER_STEP: usize = 256 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compaction {
     db: usize,
-    /// Position of the current segment.
+    /// The position (in the table's slot-then-hash key order) of the segment being defragmented.
     position: u64,
     bucket: usize,
     /// Cursor within the current entry's value.
@@ -90,7 +90,7 @@ mod tests {
             space.view(0, 0, &policy).set_full(&name(n), list);
         }
         let kept = |n: &usize| n.is_multiple_of(11);
-        // A copy shares memory with its original, and shared memory is not moved.
+        // A copy shares memory with its original, and defragmentation does not move shared memory.
         let copy = space.view(0, 0, &policy).copy(&name(11));
         for n in (0..LISTS).filter(|n| !kept(n)) {
             assert!(space.view(0, 0, &policy).remove(&name(n)));

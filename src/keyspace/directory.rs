@@ -30,8 +30,8 @@ use crate::types::extendible::directory_index;
 /// Limits the size of the root level to 2^`ROOT_BITS` children (64 KiB). The root doubles only while it has at most
 /// half that many.
 pub(super) const ROOT_BITS: u8 = 14;
-/// Maximum number of position bits that index the root level, even if few positions are in use. This caps the root at 1
-/// MiB if the range of positions later widens.
+/// Maximum number of position bits that index the root level. It applies even while the shard covers so few positions
+/// that the root is small, so that the root stays within 1 MiB if the shard later gains slots.
 const MAX_ROOT_BITS: u8 = 18;
 /// Maximum number of position bits that index a subdirectory, which limits its children to 16 KiB.
 const MAX_SUBDIRECTORY_BITS: u8 = 12;
@@ -41,9 +41,10 @@ const DIRECTORY_BIT: u32 = 1 << 31;
 
 #[derive(Debug, Default)]
 struct Level {
-    /// Segment numbers, or subdirectory numbers with `DIRECTORY_BIT` set.
+    /// The children. Each is a segment number or, if `DIRECTORY_BIT` is set, a subdirectory number.
     children: Vec<u32>,
-    /// Index of the first child among the 2^`bits` possible ones. Non-zero only in the root.
+    /// The index that `children[0]` would have if all 2^`bits` children were stored. Non-zero only in the root, which
+    /// omits the children outside the shard's range.
     start: usize,
     deepest: u32,
     bits: u8,
@@ -71,7 +72,8 @@ impl Level {
         self.used + self.bits
     }
 
-    /// Returns the range of children occupied by the segment of the given depth at `position`.
+    /// Returns the indexes in `children` that point to the segment that covers `position`. `depth` is that segment's
+    /// depth.
     fn children_of_segment(&self, position: u64, depth: u8) -> Range<usize> {
         let free = (self.resolved_bits() - depth).min(self.bits);
         let first = self.place(position) >> free << free;
@@ -109,14 +111,14 @@ struct Location {
     segment: u32,
 }
 
-/// The segment with which a given segment could merge (its buddy).
+/// A segment's buddy: the adjacent segment with which it could merge.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Neighbour {
     /// The segment covers all positions and has no buddy.
     None,
-    /// A segment in the buddy range, of equal or greater depth.
+    /// A segment in the buddy's range of positions. It is at least as deep as the segment whose buddy was requested.
     Segment(u32),
-    /// The positions of the buddy are covered by a subdirectory with several segments.
+    /// The buddy's range of positions is divided among the segments of a subdirectory.
     Directory,
 }
 
@@ -124,7 +126,7 @@ pub(super) enum Neighbour {
 pub(super) struct Directory {
     root: Level,
     levels: Arena<Level>,
-    /// The first and the last position in use.
+    /// The first and the last key position in the shard's range of slots.
     first: u64,
     last: u64,
 }
@@ -143,7 +145,7 @@ impl Directory {
         self.last
     }
 
-    /// Returns the segment that covers `position`, which must be in use.
+    /// Returns the segment that covers `position`, which must be in `first..=last`.
     #[inline]
     pub(super) fn find(&self, position: u64) -> u32 {
         let mut child = self.root.children[self.root.index(position)];
@@ -175,7 +177,7 @@ impl Directory {
         if number == ROOT_LEVEL { &mut self.root } else { self.levels.get_mut(number) }
     }
 
-    /// Returns the child indexes that cover the positions in use in a root with `bits` bits.
+    /// Returns the child indexes that a root indexed by `bits` bits needs to cover the positions `first..=last`.
     fn places(&self, bits: u8) -> Range<usize> {
         let place = |position: u64| directory_index(position, 0, bits);
         place(self.first)..place(self.last) + 1
@@ -196,8 +198,9 @@ impl Directory {
         self.level_mut(number).reshape(bits, places);
     }
 
-    /// Splits the segment at `position`: its positions that have `bit` set go to segment `upper`. `bit` counts from the
-    /// most significant bit, and is the first bit in which the segment's positions differ.
+    /// Records a split of the segment that covers `position`: positions that have bit number `bit` set now map to
+    /// segment `upper`. `bit` counts from the most significant bit, and is the first bit in which the segment's
+    /// positions differ.
     pub(super) fn split(&mut self, position: u64, bit: u8, upper: u32) {
         let spot = self.locate(position);
         let mut number = spot.level;
@@ -226,8 +229,8 @@ impl Directory {
         added
     }
 
-    /// Returns the depth that a segment at `position` needs. This is the greatest depth, up to `depth`, at which the
-    /// segment's buddy would cover some positions in use.
+    /// Returns the depth (prefix length in bits) that the segment covering `position` needs, at most `depth`. A level
+    /// of depth is needed only if the sibling range at that level overlaps the shard's range of positions.
     pub(super) fn required_depth(&self, position: u64, depth: u8) -> u8 {
         let is_needed = |depth: &u8| {
             let (other, free) = (position ^ 1 << (64 - depth), u64::MAX.checked_shr((*depth).into()).unwrap_or(0));
@@ -318,8 +321,8 @@ impl Directory {
         self.root.children[span].fill(segment);
     }
 
-    /// Recounts the root's deepest children and halves the root if possible. Must be called after the range of
-    /// positions in use has changed.
+    /// Recounts the root's children that differ from their sibling, and halves the root if there are none. Must be
+    /// called after the range of positions in use has changed.
     pub(super) fn finish_range_change(&mut self) {
         self.root.recount_deepest_children();
         self.halve_while_possible(ROOT_LEVEL);
@@ -327,7 +330,8 @@ impl Directory {
 
     /// Returns the bytes allocated by all levels.
     pub(super) fn heap_bytes(&self) -> usize {
-        // Levels below the root have few children relative to their segments, so only their arena cells are counted.
+        // Subdirectories are small compared with the segments that they point to, so their `children` arrays are not
+        // counted.
         self.root.children.capacity() * size_of::<u32>() + self.levels.heap_bytes()
     }
 }

@@ -99,7 +99,7 @@ impl Keyspace {
         }
         progress.complete = idle_dbs == self.tables.len() && no_fields_left;
         self.stats.expired += progress.expired as u64;
-        // A complete pass that examined nothing counts as finding no stale keys.
+        // If the cycle finished without examining any key, the average gets a sample of 0% expired keys.
         if looked_at > 0 || progress.complete {
             let share = progress.expired as u64 * 10_000 / looked_at.max(1) as u64;
             let past = self.stats.expired_stale_basis_points;
@@ -131,7 +131,7 @@ impl Keyspace {
             looked_at = segment.volatile();
             progress.steps += looked_at;
             let can_expire = |entry: &Entry| {
-                // An entry lent to another shard stays until it is returned.
+                // An entry that is lent to another shard cannot be removed until that shard returns it.
                 entry.is_due(now_ms) && !entry.is_lent() && is_unlocked(self.hasher.hash(entry.key()))
             };
             let due = |bucket: &usize| segment.get(*bucket).is_some_and(can_expire);
@@ -312,7 +312,8 @@ mod tests {
         space.log_removals(true);
         assert!(!space.view(1, 2000, &policy).exists(b"key:1"));
         space.view(0, 0, &policy).set_string(b"key:3", NewStr::Int(1), Expiry::AtMs(1000));
-        // An expired key is deleted before it is overwritten, so its expiry is not kept, here or on replicas.
+        // An expired key is deleted before it is overwritten, so neither the primary nor its replicas keep the old
+        // expiry.
         space.view(0, 2000, &policy).set_string(b"key:3", NewStr::Int(2), Expiry::Keep);
         assert_eq!(space.view(0, 2000, &policy).expire_at_ms(b"key:3"), Some(None));
         assert_eq!(removals(&mut space), [(1, "key:1".into()), (0, "key:3".into())]);
@@ -335,8 +336,8 @@ mod tests {
             let mut borrowed = space.new_for_borrowed();
             space.set_expiry_mode(mode);
             space.log_removals(true);
-            // The key expires in transit. `space` owns all slots, so the test reads the keyspace of borrowed keys
-            // directly.
+            // The key expires after it is borrowed. A view of `space`, which owns all slots, would never look among the
+            // borrowed keys, so the test reads `borrowed` directly.
             borrowed.insert_borrowed(0, hash, other.check_out(0, hash, b"key:0", 0, true), true);
             let _ = space.view(0, 2000, &policy).with_borrowed(&mut borrowed);
             assert_eq!(borrowed.view(0, 2000, &policy).exists(b"key:0"), seen);

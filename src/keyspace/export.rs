@@ -8,7 +8,8 @@ use super::entry::Entry;
 use super::{Keyspace, ValueRef, first_position, slot_at};
 
 impl Keyspace {
-    /// Calls `visit` with the position, database, key, value and expiry of each key, in position order.
+    /// Calls `visit` with the position, database, key, value and expiry of each key, in position order (by slot, then
+    /// by hash).
     ///
     /// Starts at position `from`, which must be in a slot of this keyspace. Stops after `last_slot`, or earlier at a
     /// slot that another shard owns. Returns the last position covered, or the value with which `visit` breaks.

@@ -221,8 +221,8 @@ impl Keyspace {
         gone.ends.len()
     }
 
-    /// Runs the active cycle for fields: removes expired fields from unlocked hashes for about `budget` steps. Returns
-    /// whether no due fields remain.
+    /// Runs the active expiry cycle for hash fields and set members, for about `budget` steps. Locked keys are skipped.
+    /// Returns whether the cycle finished within the budget.
     pub(super) fn expire_due_fields(
         &mut self,
         now_ms: u64,

@@ -5,10 +5,10 @@ use rapidhash::v3::{RapidSecrets, rapidhash_v3_micro_inline};
 use crate::slots::{self, SLOT_BITS};
 pub use crate::types::rng::Rng;
 
-/// Number of hash bits stored in an entry's pointer (its tag). A key's position in the table uses the other hash bits,
-/// so the two are independent.
+/// Number of low hash bits stored in an entry's pointer (its tag). A key's position in the table is computed from the
+/// other hash bits, so keys that are stored together still have different tags.
 pub(super) const TAG_BITS: u32 = 14;
-/// Number of position bits below the slot bits.
+/// Number of low bits of a key's 64-bit position that come from its hash. The remaining high bits are its slot.
 pub(super) const BELOW_SLOT_BITS: u32 = u64::BITS - SLOT_BITS;
 
 /// A key's slot and hash.

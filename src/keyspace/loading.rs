@@ -141,8 +141,8 @@ impl Keyspace {
         }
     }
 
-    /// Switches to a loaded dataset in constant time, and returns the old one for the caller to free. No entry may be
-    /// checked out.
+    /// Switches to a loaded dataset in constant time, and returns the old one for the caller to free. No other shard
+    /// may be borrowing a key.
     pub fn adopt(&mut self, incoming: Incoming) -> Garbage {
         debug_assert!(self.checked_out.iter().all(|away| *away == 0) && self.lent.is_empty());
         debug_assert_eq!(self.slots, incoming.slots);

@@ -28,14 +28,15 @@ pub(super) struct Segment {
     entries: Vec<Entry>,
     fingerprints: Vec<u8>,
     pub earliest_ms: u64,
-    /// The segment's snapshot epoch. If the running snapshot has a higher epoch, it still has to write this segment.
+    /// The epoch (sequence number) of the last snapshot that wrote this segment. A running snapshot with a higher epoch
+    /// still has to write it.
     pub version: u64,
     /// Sum of [`capped_expiry`] over the entries. With it, a table can update its average TTL in one step when a whole
     /// segment is added or removed.
     expiry_sum_ms: u64,
     /// Number of entries with an expiry.
     volatile: u32,
-    /// Number of leading position bits that all entries share.
+    /// Number of leading bits that the positions (slot, then hash) of all entries have in common.
     pub depth: u8,
 }
 
@@ -84,13 +85,13 @@ impl Segment {
         self.expiry_sum_ms
     }
 
-    /// Returns the bucket that holds `key`.
+    /// Returns the index of the entry that holds `key`.
     #[inline]
     pub(super) fn find(&self, tag: u16, key: &[u8]) -> Option<usize> {
         self.find_by(tag, |entry| entry.key() == key)
     }
 
-    /// Returns the bucket of the first entry that has this tag and satisfies `accept`.
+    /// Returns the index of the first entry that has this tag (14 bits of the key's hash) and satisfies `accept`.
     #[inline]
     pub(super) fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
         self.find_fingerprint(tag, |bucket| {
@@ -99,7 +100,8 @@ impl Segment {
         })
     }
 
-    /// Returns the first bucket that has the tag's fingerprint and satisfies `accept`.
+    /// Returns the index of the first entry whose fingerprint (the low byte of its tag) matches `tag` and that
+    /// satisfies `accept`.
     #[inline]
     fn find_fingerprint(&self, tag: u16, mut accept: impl FnMut(usize) -> bool) -> Option<usize> {
         let mut accept_of = |first: usize, mut bits: u32| {
@@ -131,15 +133,15 @@ impl Segment {
         same.map(|(bucket, _)| bucket).find(|&bucket| accept_of(bucket, 1).is_some())
     }
 
-    /// Prefetches the fingerprints.
+    /// Prefetches the array of fingerprints (one hash byte per entry), which a lookup searches first.
     #[inline]
     pub(super) fn prefetch_fingerprints(&self) {
         prefetch::line(self.fingerprints.as_ptr());
         prefetch::line(self.fingerprints.as_ptr().wrapping_add(64));
     }
 
-    /// Prefetches the pointers of all entries whose fingerprint matches `tag`. Prefetching only the first match would
-    /// pick the wrong entry for one key in seven.
+    /// Prefetches the pointers of all entries whose one-byte fingerprint matches `tag`. All are needed because
+    /// fingerprints collide: for one key in seven, the first match is a different key.
     #[inline]
     pub(super) fn prefetch_pointers(&self, tag: u16) {
         self.find_fingerprint(tag, |bucket| {
@@ -180,7 +182,7 @@ impl Segment {
         self.entries.iter_mut()
     }
 
-    /// Inserts an entry whose key is absent, and returns its bucket.
+    /// Inserts an entry whose key is absent, and returns its index.
     #[inline]
     pub(super) fn insert(&mut self, entry: Entry) -> usize {
         if self.entries.len() == self.entries.capacity() {
@@ -210,7 +212,7 @@ impl Segment {
         self.fingerprints.shrink_to(capacity);
     }
 
-    /// Removes the entry in a bucket. The last entry moves into the gap, and the others stay in place.
+    /// Removes the entry at index `bucket`. The last entry moves into the gap, and the others stay in place.
     #[inline]
     pub(super) fn take(&mut self, bucket: usize) -> Option<Entry> {
         if bucket >= self.len() {

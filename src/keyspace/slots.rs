@@ -15,7 +15,8 @@ use crate::slots::SlotSet;
 pub struct MovedKeys {
     /// The detached segments of each database.
     tables: Vec<(usize, DetachedKeys)>,
-    /// Whether entries may carry snapshot marks from their previous shard.
+    /// Whether entries may still carry marks from a snapshot on their previous shard. A snapshot on the new shard must
+    /// not mistake these for its own "skip this entry" marks.
     has_marks: bool,
 }
 
@@ -35,18 +36,20 @@ impl Keyspace {
         self.tables.iter().filter(|table| table.len() > 0)
     }
 
-    /// Returns the cost of moving all of this shard's slots to other shards. The unit, a transfer, is defined in
-    /// [`super::table::transfer`].
+    /// Returns the cost of moving all of this shard's slots to other shards, in transfers (about one per segment, see
+    /// [`super::table::transfer`]).
     pub fn transfers(&self) -> usize {
         self.non_empty_tables().map(Table::transfers).sum()
     }
 
-    /// Returns the number of transfers needed to move `slots`. Counting may stop once it exceeds `enough`.
+    /// Returns the cost of moving `slots` to another shard, in transfers (about one per segment). Counting may stop
+    /// once it exceeds `enough`.
     pub fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
         self.non_empty_tables().map(|table| table.transfers_of(slots, enough)).sum()
     }
 
-    /// Returns the slots that each need more than `max_transfers` transfers.
+    /// Returns the slots that each cost more than `max_transfers` to move to another shard. A transfer is about the
+    /// cost of moving one segment.
     pub fn large_slots(&self, max_transfers: usize) -> Vec<u16> {
         /// The factor by which a slot's estimated cost is multiplied. An estimate can be as low as half of the true
         /// cost, so 2 would suffice, and 4 leaves a margin.

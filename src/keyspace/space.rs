@@ -54,7 +54,8 @@ pub struct DbStats {
 /// The keyspace of one shard. Methods that take a database number panic if it is out of range.
 #[derive(Debug)]
 pub struct Keyspace {
-    /// The slots that this shard owns. The tables also cover the gaps between them.
+    /// The slots that this shard owns. Each table spans the lowest to the highest of them, including any slots of other
+    /// shards in between.
     pub(super) slots: SlotSet,
     pub(super) tables: Vec<Table>,
     pub(super) hasher: Hasher,
@@ -68,17 +69,19 @@ pub struct Keyspace {
     /// Expired and evicted keys, recorded while a journal needs them.
     pub removals: Removals,
     pub(super) expiry_mode: ExpiryMode,
-    /// Per database, the number of entries checked out to other shards for writing.
+    /// Per database, the number of entries that other shards have borrowed for writing, and that are therefore missing
+    /// from the table.
     pub(super) checked_out: Vec<usize>,
-    /// Number of aliases of each lent entry that other shards hold, by database and hash.
+    /// For each key that other shards have borrowed for reading, the number of such borrows. Indexed by database and
+    /// key hash.
     pub(super) lent: HashMap<(usize, u64), usize>,
     /// The access rights to keys borrowed from other shards. Used only in the keyspace that holds borrowed keys.
     pub(super) claims: Claims,
     /// The running command's accesses to keys that it did not declare. Normally `None`.
     pub(super) strays: Option<Box<StrayAccesses>>,
-    /// Epoch of the most recently started snapshot.
+    /// The sequence number of the most recently started snapshot.
     pub(super) epoch: u64,
-    /// Epoch of the oldest snapshot that may have left marks on entries.
+    /// The sequence number of the oldest snapshot that may have left its "skip this entry" marks on entries.
     pub(super) stale_marks: Option<u64>,
     /// The running snapshot.
     pub(super) snapshot: Option<Box<Snapshot>>,

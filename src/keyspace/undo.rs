@@ -43,7 +43,8 @@ impl Keyspace {
         })
     }
 
-    /// Takes a before-image of a key. Returns `None` if its cost would exceed `max_cost`.
+    /// Takes a before-image of a key: a copy with which a script's writes can be rolled back. Returns `None` if its
+    /// cost would exceed `max_cost`.
     pub fn before_image(&mut self, db: usize, hash: KeyHash, key: &[u8], max_cost: UndoCost) -> Option<BeforeImage> {
         let table = &mut self.tables[db];
         let Some(place) = table.find(hash, key) else { return Some(BeforeImage { db, hash, entry: None }) };
@@ -68,9 +69,9 @@ impl Keyspace {
         }
     }
 
-    /// Drops a before-image that is not needed for a rollback. If the image is a collection that shares most of its
-    /// memory with the current value, it is dropped immediately. In the lazy-free queue, the shared memory would
-    /// wrongly count as about to be freed.
+    /// Drops a before-image (a key's copy for rollback) that is no longer needed. A collection that shares most of its
+    /// memory with the current value is dropped immediately instead of being queued for lazy freeing. The queue would
+    /// wrongly count the shared memory as about to be freed.
     pub fn discard_image(&self, image: BeforeImage) {
         let Some(entry) = image.entry else { return };
         let ValueRef::Object(before) = entry.value() else { return };

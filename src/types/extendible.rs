@@ -7,9 +7,10 @@
 //! segments by 4-byte arena indexes. With the `Dict`'s directory it would need slots of twice the size and atomic
 //! operations on every write. With the keyspace's directory, cloning a `Dict` would copy every segment.
 
-/// Number of fingerprints compared at a time.
+/// Number of fingerprints (one hash byte per element) that a lookup compares at a time.
 pub(crate) const STEP: usize = 16;
-/// Length at which a segment splits instead of growing, so that a lookup takes at most seven comparisons.
+/// Length at which a segment splits instead of growing. A lookup checks 16 elements per comparison, so it needs at most
+/// seven comparisons.
 pub(crate) const MAX_SEGMENT_LEN: usize = 7 * STEP;
 /// Two sibling segments merge if together they hold at most this many elements. The limit is half of a full segment, so
 /// that the merged segment does not split again soon.
@@ -17,8 +18,7 @@ pub(crate) const MAX_MERGED_LEN: usize = MAX_SEGMENT_LEN / 2;
 /// The smallest capacity of a segment that is not empty.
 const MIN_CAPACITY: usize = 4;
 
-/// Returns the directory slot for the hash `position`: skips the first `used` bits, and takes the next `bits` bits as
-/// the index.
+/// Returns the directory index for the hash `position`: the `bits` bits that follow its first `used` bits.
 #[inline]
 pub(crate) fn directory_index(position: u64, used: u8, bits: u8) -> usize {
     // Two shifts, since `bits` can be 0 and a shift by 64 is not defined.
@@ -33,7 +33,7 @@ pub(crate) fn capacity_for(len: usize) -> usize {
         _ if len <= MIN_CAPACITY => MIN_CAPACITY,
         _ if len <= 2 * MIN_CAPACITY => 2 * MIN_CAPACITY,
         _ if len <= MAX_SEGMENT_LEN => len.next_multiple_of(STEP),
-        // Reached only by segments that have no bit left to split on.
+        // A segment exceeds `MAX_SEGMENT_LEN` only if it cannot split because no hash bit is left to split on.
         _ => len.next_power_of_two(),
     }
 }
@@ -47,7 +47,7 @@ pub(crate) fn should_shrink(len: usize, capacity: usize) -> bool {
         || (len <= MIN_CAPACITY && capacity > 2 * MIN_CAPACITY)
 }
 
-/// Returns a bitmask of the fingerprints that equal `wanted`.
+/// Returns a bitmask with bit `i` set if `fingerprints[i]` equals `wanted`.
 #[cfg(target_arch = "x86_64")]
 #[inline]
 pub(crate) fn matches(fingerprints: &[u8; STEP], wanted: u8) -> u32 {

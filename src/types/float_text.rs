@@ -130,9 +130,9 @@ impl Decimal<'_> {
         if digits.is_empty() {
             return Rounded::Zero;
         }
-        // The value is in [10^(magnitude-1), 10^magnitude). Because 2^3 < 10, the format's binary exponent limits
-        // divided by 3 are safe limits for the decimal exponent. Values outside these limits skip the exact arithmetic,
-        // which would take too long for an exponent such as one billion.
+        // The value is in [10^(magnitude-1), 10^magnitude). Detect certain overflow and underflow before the exact
+        // arithmetic, which would take too long for an exponent such as one billion. Because 2^3 < 10, the format's
+        // binary exponent limits divided by 3 are safe limits for the decimal exponent.
         let magnitude = digits.len() as i64 + exponent;
         if magnitude - 1 > i64::from(format.max_exponent + format.mantissa_bits as i32) / 3 {
             return Rounded::Infinite;
@@ -164,7 +164,7 @@ fn round_quotient(mut numerator: BigUint, mut denominator: BigUint, format: Form
     }
     let quotient = &numerator / &denominator;
     let sticky = &quotient * &denominator != numerator;
-    // The operands differ in length by 100 bits, so the quotient has at most 101.
+    // The numerator is 100 bits longer than the denominator, so the quotient has at most 101 bits and fits in a `u128`.
     let quotient = u128::try_from(&quotient).unwrap_or(u128::MAX);
     round(quotient, -shift, sticky, format)
 }
@@ -178,8 +178,8 @@ impl Hex {
         round(self.mantissa, self.exponent, self.sticky, format)
     }
 
-    /// Appends a hexadecimal digit. `place` is 0 before the point and -4 after it. If the mantissa is full, the digit
-    /// is dropped and the exponent grows by 4 more.
+    /// Appends a hexadecimal digit. `place` is added to the exponent: 0 for a digit before the point, -4 for one after
+    /// it. If the mantissa is full, the digit is dropped and the exponent is increased by 4 to compensate.
     fn push(&mut self, digit: u8, place: i64) {
         let value = char::from(digit).to_digit(16).unwrap_or(0);
         if self.mantissa >> 120 == 0 {

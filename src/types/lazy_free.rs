@@ -109,7 +109,8 @@ pub(crate) fn all_bytes() -> usize {
 /// Frees about `budget` elements. Returns whether more remain.
 pub(crate) fn free_some(budget: usize) -> bool {
     let Some((mut pending, bytes)) = QUEUE.with_borrow_mut(Vec::pop) else { return false };
-    // Measure the bytes freed instead of the bytes remaining, which could take longer to compute than this step.
+    // Update the item's remaining size by measuring what this step frees. Recomputing the size from the object could
+    // take longer than the step itself.
     let before = memory::thread_bytes();
     let left = if pending.drop_some(budget) {
         let freed = usize::try_from(before - memory::thread_bytes()).unwrap_or(0);
@@ -129,7 +130,8 @@ mod tests {
     use crate::types::Collection;
     use crate::types::stream::{Id, Stream};
 
-    /// A step must not traverse the parts that it does not free, or this test would take minutes.
+    /// One lazy-free step must not traverse the parts of the object that it does not free, or this test would take
+    /// minutes.
     #[test]
     fn step_time_is_proportional_to_the_memory_freed() {
         const CONSUMERS: usize = 300_000;

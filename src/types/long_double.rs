@@ -141,8 +141,8 @@ fn add_finite((negative, a, e): (bool, u64, i32), (other_negative, b, f): (bool,
     /// `u128`.
     const GUARD_BITS: u32 = 63;
     if a == 0 {
-        // The first operand is zero, which has the minimum exponent. The second operand therefore has the same
-        // exponent, and is the sum.
+        // The first operand is zero, so the sum is the second operand. Its exponent is at most the first's, which is
+        // the minimum.
         let negative = if b == 0 { negative && other_negative } else { other_negative };
         return LongDouble { negative, magnitude: Magnitude::Finite { mantissa: b, exponent: f } };
     }
@@ -159,8 +159,8 @@ fn add_finite((negative, a, e): (bool, u64, i32), (other_negative, b, f): (bool,
     LongDouble { negative, magnitude: rounded.into() }
 }
 
-/// Returns `value >> count`, with the lowest bit set if any set bit was lost. That bit is far below both operands'
-/// bits, so it only decides which way a tie is rounded.
+/// Returns `value >> count`, with the lowest bit set if any set bit was shifted out. This "sticky" bit is far below the
+/// precision of the sum, so it only breaks ties in rounding.
 fn shift_right_sticky(value: u128, count: u32) -> u128 {
     let kept = value.checked_shr(count).unwrap_or(0);
     let lost = kept.checked_shl(count).unwrap_or(0) != value;

@@ -4,23 +4,23 @@
 
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 
-/// Larger runs are not compressed, because reading a small part of one would take too long.
+/// Data larger than this is not compressed, because reading a small part would require decompressing all of it.
 const MAX_COMPRESSED_BYTES: usize = 32 << 10;
-/// Smaller runs are not compressed, because there is nothing to gain.
+/// Data smaller than this is not compressed, because there is nothing to gain.
 const MIN_COMPRESSED_BYTES: usize = if cfg!(test) { 16 } else { 128 };
 
-/// Whether a run is, or should be, compressed.
+/// Whether a list node or stream block is, or should be, compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Packing {
     Plain,
     Compressed,
 }
 
-/// Maximum number of runs skipped after a failed compression attempt.
+/// Maximum number of list nodes or stream blocks left uncompressed after an attempt that saved no memory.
 const MAX_SKIPPED_RUNS: u8 = 63;
 
-/// Exponential backoff for compression: each attempt that saves no memory roughly doubles the number of runs that are
-/// then left uncompressed.
+/// Exponential backoff for compression: each attempt that saves no memory roughly doubles the number of list nodes or
+/// stream blocks that are skipped before the next attempt.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CompressionBackoff {
     runs_to_skip: u8,
@@ -98,7 +98,7 @@ mod tests {
             tries.count()
         };
         assert_eq!(tried(Packing::Compressed), 1000);
-        // Attempts happen after skipping 1, 3, 7, 15 and 31 runs, then after every 63.
+        // The backoff skips 1, 3, 7, 15 and 31 inputs between compression attempts, and from then on 63.
         assert_eq!(tried(Packing::Plain), 20);
         assert!(tried(Packing::Compressed) > 900);
     }

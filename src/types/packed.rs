@@ -28,7 +28,7 @@ const LENGTH_32: u8 = 255;
 /// Maximum length of an `i64` in decimal.
 pub(crate) const MAX_INTEGER_TEXT: usize = 20;
 
-/// A decoded element of a run.
+/// A decoded element of a packed sequence: an integer or a byte string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Item<'a> {
     Int(i64),
@@ -48,7 +48,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Returns the item as text, formatting an integer into `room`.
+    /// Returns the item as text. An integer is formatted into the buffer `room`.
     #[inline]
     pub fn text<'r>(self, room: &'r mut IntegerText) -> &'r [u8]
     where

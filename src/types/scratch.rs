@@ -11,13 +11,13 @@ const MAX_KEPT_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct Scratch {
-    /// The buffer for decompressed runs.
+    /// The buffer for a decompressed list node.
     pub raw: Vec<u8>,
-    /// The buffer for building edited runs.
+    /// The buffer in which the packed elements of an edited list node are built.
     pub built: Vec<u8>,
     /// The encoded element to search for.
     pub needle: Vec<u8>,
-    /// Element offsets within a run.
+    /// The byte offset of each element in one packed sequence.
     pub starts: Vec<u16>,
     pub lz4: Lz4,
 }

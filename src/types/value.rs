@@ -126,6 +126,6 @@ pub struct Meta {
     pub idle_ms: u64,
     /// The LFU counter after decay.
     pub frequency: u8,
-    /// The entry's memory in bytes: its allocations and its table slot.
+    /// The entry's memory in bytes: its allocations, and its pointer and fingerprint in the hash table.
     pub bytes: usize,
 }

@@ -44,8 +44,7 @@ encodings! {
     PackedSet = 5,
     PackedZset = 6,
     PackedHash = 7,
-    /// A list stored as a `Box<Object>`. This encoding and the following ones each correspond to one variant of
-    /// `Object`.
+    /// A list stored as a `Box<Object>`. The encodings below it store the other variants of `Object` in the same way.
     List = 8,
     Set = 9,
     Zset = 10,

@@ -35,7 +35,8 @@ impl Lengths {
         Self { key, value, wide: key > MAX_NARROW_KEY_BYTES || value > MAX_NARROW_VALUE_BYTES }
     }
 
-    /// Returns these lengths with a new value length, or `None` if the header is too narrow for it.
+    /// Returns these lengths with a new value length, or `None` if that length does not fit in a short header's 24-bit
+    /// field.
     #[inline]
     pub(super) fn with_value(self, value: usize) -> Option<Self> {
         (self.wide || value <= MAX_NARROW_VALUE_BYTES).then_some(Self { value, ..self })
@@ -59,7 +60,7 @@ impl Lengths {
     #[inline]
     pub(super) unsafe fn read(block: *const u8) -> Self {
         // SAFETY: the 32-bit lengths field is aligned and always present. The two wide length fields are read only if
-        // it says that they exist.
+        // that field contains the `WIDE` marker, which means that they exist.
         unsafe {
             let lengths = block.add(LENGTHS_OFFSET).cast::<u32>().read();
             if lengths & WIDE != WIDE {
@@ -77,10 +78,10 @@ impl Lengths {
     /// `block` has room for a header of `self.header_bytes()` bytes.
     #[inline]
     pub(super) unsafe fn write(self, block: *mut u8) {
-        // A truncated length would make the block be freed with the wrong size.
+        // With a truncated length, the entry's allocation would later be freed with the wrong size.
         assert!(!self.wide || u32::try_from(self.value).is_ok(), "inline value too long: {} bytes", self.value);
         let narrow = self.key as u32 | (self.value as u32) << KEY_LENGTH_BITS;
-        // SAFETY: guaranteed by the caller. The block's alignment also aligns the fields.
+        // SAFETY: the caller guarantees room for the header. The allocation is 8-aligned, so the fields are aligned.
         unsafe {
             block.add(LENGTHS_OFFSET).cast::<u32>().write(if self.wide { WIDE } else { narrow });
             if self.wide {

@@ -50,8 +50,8 @@ impl Entry {
         self.set_pointer_tag_bits(self.tagged.addr().get() & !ADDRESS_MASK & !LENT_BIT);
     }
 
-    /// Panics if the entry is lent. Guards every mutation, so callers that may see a lent entry check
-    /// [`Entry::is_lent`] first.
+    /// Panics if the entry is lent to another shard. Every mutation calls this, so a caller that may hold a lent entry
+    /// must check [`Entry::is_lent`] first.
     #[inline]
     pub(super) fn assert_not_lent(&self) {
         assert!(!self.is_lent(), "cannot modify an entry that is lent to another shard");

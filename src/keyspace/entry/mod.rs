@@ -7,7 +7,7 @@
 //!
 //! | bytes | |
 //! |---|---|
-//! | 4 | encoding (6 bits), mark (2 bits) and access clock (24 bits) |
+//! | 4 | "modified in place" flag (1 bit), snapshot mark (2 bits), encoding (5 bits) and access clock (24 bits) |
 //! | 4 | key length (8 bits) and length of an inline value (24 bits), or `WIDE` |
 //! | 8 | only if `WIDE`: key length and value length, 4 bytes each |
 //! | 8 | only if the pointer's expiry bit is set: expiry as Unix time in milliseconds |
@@ -19,7 +19,7 @@
 //!
 //! Invariants
 //! - The pointer's expiry bit and the header determine the exact layout, so freeing needs no stored size.
-//! - The header always describes the block's contents. A function that changes the shape updates it before returning.
+//! - The header always describes the allocation. A function that changes the layout updates it before returning.
 //! - The header width is fixed at allocation. An entry whose value outgrows a narrow header is reallocated.
 //! - A string is stored as an integer only if it is exactly that integer's decimal form.
 
@@ -130,7 +130,8 @@ impl Entry {
     /// not change while it is lent.
     #[inline]
     fn atomic_header_word(&self) -> &AtomicU32 {
-        // SAFETY: the block starts with this aligned word, and all access to it after construction is atomic.
+        // SAFETY: the entry's allocation starts with this aligned word, and all access to it after construction is
+        // atomic.
         unsafe { AtomicU32::from_ptr(self.block().cast::<u32>()) }
     }
 
@@ -141,7 +142,7 @@ impl Entry {
 
     #[inline]
     fn lengths(&self) -> Lengths {
-        // SAFETY: the header always describes the block.
+        // SAFETY: an entry's allocation always starts with an initialised header.
         unsafe { Lengths::read(self.block()) }
     }
 
@@ -156,7 +157,8 @@ impl Entry {
         (self.tagged.addr().get() >> ADDRESS_BITS) as u16 & ((1 << TAG_BITS) - 1)
     }
 
-    /// Prefetches the first two cache lines of the block, which hold the header, the key and usually the value.
+    /// Prefetches the first two cache lines of the entry's allocation, which hold the header, the key and usually the
+    /// value.
     pub fn prefetch(&self) {
         let block = self.block().cast_const();
         super::prefetch::line(block);
@@ -181,7 +183,7 @@ impl Entry {
     pub fn key(&self) -> &[u8] {
         let lengths = self.lengths();
         let key_at = lengths.key_at(self.has_expiry());
-        // SAFETY: the whole key is stored at this offset, and the borrow prevents changes to the block.
+        // SAFETY: the whole key is stored at this offset, and `&self` prevents changes to the allocation.
         unsafe { std::slice::from_raw_parts(self.block().add(key_at), lengths.key) }
     }
 
@@ -215,8 +217,8 @@ impl Entry {
         ((self.header_word() & MARK_MASK) >> MARK_SHIFT) as u8
     }
 
-    /// Sets the snapshot mark. The entry must not be lent, because another shard could be updating the clock in the
-    /// same word.
+    /// Sets the snapshot mark. The entry must not be lent to another shard, which could be updating the access clock in
+    /// the same header word.
     #[inline]
     pub fn set_mark(&mut self, mark: u8) {
         debug_assert!(mark <= 3 && !self.is_lent());
@@ -237,7 +239,7 @@ impl Entry {
     pub fn value(&self) -> ValueRef<'_> {
         let shape = self.shape();
         let form = Encoding::of(self.header_word());
-        // SAFETY: each arm reads the type that the encoding specifies, and the borrow prevents changes to the block.
+        // SAFETY: each arm reads the type that the encoding specifies, and `&self` prevents changes to the allocation.
         unsafe {
             let value = self.block().add(shape.value_at);
             let inline = |value: *mut u8| std::slice::from_raw_parts(value, shape.size - shape.value_at);
@@ -256,7 +258,8 @@ impl Entry {
         }
     }
 
-    /// Returns the object of a collection that is not packed. Panics if the entry is lent.
+    /// Returns the collection if it is stored as an `Object` rather than as packed bytes. Panics if the entry is lent
+    /// to another shard.
     #[inline]
     pub fn object_mut(&mut self) -> Option<&mut Object> {
         self.assert_not_lent();
@@ -437,7 +440,7 @@ impl Entry {
         }
     }
 
-    /// Moves the value out, leaving an empty inline value and shrinking the block to fit.
+    /// Moves the value out, leaving an empty inline value and shrinking the entry's allocation to fit.
     fn take_value(&mut self) -> StoredValue<'static> {
         self.assert_not_lent();
         let shape = self.shape();
@@ -469,10 +472,10 @@ impl Entry {
     /// Replaces the value with an empty inline one, without dropping the old value.
     ///
     /// # Safety
-    /// `shape` is the current shape, and anything the value owned has been moved out or dropped.
+    /// `shape` is the entry's current layout, and anything the value owned has been moved out or dropped.
     unsafe fn forget_value(&mut self, shape: EntryLayout) {
         let empty = EntryLayout::new(Lengths { value: 0, ..shape.lengths }, self.has_expiry(), Encoding::Inline);
-        // SAFETY: the block shrinks to the header and key, and the header is rewritten to match.
+        // SAFETY: the allocation shrinks to end after the key, and the header is rewritten to match.
         unsafe {
             self.resize_block(shape.size, empty.size);
             self.write_value(empty, StoredValue::Inline(&[]));
@@ -507,7 +510,7 @@ impl Entry {
         }
     }
 
-    /// Replaces the value by reallocating the entry with a wide header.
+    /// Replaces the value by reallocating the entry with a wide header, which has 32-bit length fields.
     #[cold]
     fn reallocate_wide(&mut self, value: StoredValue<'_>, with_expiry: bool) {
         let expire_at_ms = with_expiry.then(|| self.expire_at_ms().unwrap_or_default());
@@ -556,7 +559,7 @@ impl Entry {
         if old == new {
             return;
         }
-        // SAFETY: the block was allocated with the layout of `old`; sizes are not 0.
+        // SAFETY: the caller guarantees that the allocation has `old` bytes. `new` includes the header, so it is not 0.
         let moved = unsafe { alloc::realloc(self.block(), layout(old), new) };
         let Some(moved) = NonNull::new(moved) else { alloc::handle_alloc_error(layout(new)) };
         self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS_MASK);
@@ -565,12 +568,14 @@ impl Entry {
     /// Writes the value, its encoding and the lengths.
     ///
     /// # Safety
-    /// The block matches `shape`, which was computed for this value, and holds no value that owns memory.
+    /// The entry's allocation has the layout `shape`, which was computed for this value, and holds no value that owns
+    /// memory.
     #[inline]
     unsafe fn write_value(&mut self, shape: EntryLayout, value: StoredValue<'_>) {
         let word = self.header_word() & (CLOCK_MASK | MARK_MASK) | (value.encoding() as u32) << Encoding::SHIFT;
         self.set_header_word(word);
-        // SAFETY: guaranteed by the caller. The shape aligns the offset for a `Bytes` or `BytesMut`.
+        // SAFETY: the caller guarantees that the allocation has the layout `shape`, in which `value_at` is aligned for
+        // a `Bytes` or `BytesMut`.
         unsafe {
             shape.lengths.write(self.block());
             let at = self.block().add(shape.value_at);
@@ -617,7 +622,8 @@ impl Drop for Entry {
             return;
         }
         let shape = self.shape();
-        // SAFETY: the entry owns the block, which has this shape. It is not lent, so no other shard refers to it.
+        // SAFETY: the entry owns its allocation, whose layout is `shape`. The entry is not lent, so no other shard
+        // refers to it.
         unsafe {
             self.drop_value_in_place(shape);
             alloc::dealloc(self.block(), layout(shape.size));

@@ -43,8 +43,8 @@ impl Entry {
                 }
             }
         }
-        // SAFETY: the entry owns this live block, whose layout follows from the shape. Its contents can be moved
-        // bitwise like any Rust value, and the old block is freed without dropping them.
+        // SAFETY: the entry owns the allocation, which has `shape.size` bytes. Its contents can be moved bitwise like
+        // any Rust value, and the old allocation is freed without dropping them.
         unsafe {
             let old = self.block();
             if is_sparse(&*old)

@@ -134,12 +134,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// Generates keys with lengths for both narrow and wide headers.
+/// Generates keys that fit the short header's 8-bit length field, and longer keys that need the wide header.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![0..40usize, 250..260usize].prop_flat_map(|length| proptest::collection::vec(any::<u8>(), length))
 }
 
-/// A packed value can grow beyond the limit of a narrow header and shrink again.
+/// A packed value can grow beyond the 24-bit length field of the short entry header, and shrink again.
 #[test]
 fn a_value_outgrows_its_header() {
     let of = |length: usize| vec![b'p'; length];

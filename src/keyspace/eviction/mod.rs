@@ -235,7 +235,8 @@ impl Policy {
 
 /// Number of candidates kept between evictions.
 const POOL_SIZE: usize = 16;
-/// Maximum samples per segment. Keys with the same hash tag are adjacent, so a sample must span several segments.
+/// Maximum keys sampled from one segment. Keys with the same hash tag are stored together, so a representative sample
+/// must span several segments.
 const SAMPLES_PER_SEGMENT: usize = 3;
 /// Maximum sampling rounds without a valid candidate before eviction gives up until the next call.
 const MAX_SAMPLING_ROUNDS: usize = 8;

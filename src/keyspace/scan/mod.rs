@@ -16,7 +16,7 @@ use super::entry::Entry;
 use super::{Keyspace, Kind, slot_at};
 use crate::slots::SLOTS;
 
-/// Where a walk resumes.
+/// Where a scan resumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
     /// The position in this shard at which the scan continues. It is never 0.
@@ -33,7 +33,7 @@ pub struct ScannedKey<'a> {
     pub is_due: bool,
 }
 
-/// Number of empty segments that a call may skip, per requested entry, before it returns.
+/// Number of empty segments that one scan call may skip per requested key (COUNT) before it returns.
 const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
 
 /// Number of bits in a SCAN cursor: 14 for the slot and 32 from the hash. Some clients store cursors in doubles, and
@@ -41,12 +41,12 @@ const EMPTY_SEGMENTS_PER_ENTRY: usize = 10;
 const CURSOR_BITS: u32 = 46;
 const POSITION_BITS_NOT_IN_CURSOR: u32 = u64::BITS - CURSOR_BITS;
 
-/// Returns the client's cursor for the position at which a walk stopped.
+/// Converts the key position at which a scan stopped to the SCAN cursor for the client.
 pub fn cursor_of(position: u64) -> u64 {
     position >> POSITION_BITS_NOT_IN_CURSOR
 }
 
-/// Returns the position at which a client's cursor resumes a walk. An oversized cursor maps to the end.
+/// Converts a client's SCAN cursor to the key position at which the scan resumes. An oversized cursor maps to the end.
 pub fn position_of(cursor: u64) -> u64 {
     cursor.saturating_mul(1 << POSITION_BITS_NOT_IN_CURSOR)
 }

@@ -116,7 +116,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// Half of the keys share a slot, so that splits happen within and between slots.
+/// Returns the name of key number `n`. Half of the keys share a slot, so that segments split both within a slot and
+/// between slots.
 fn name(n: usize) -> String {
     if n.is_multiple_of(2) { format!("{{tag}}{n}") } else { format!("key:{n}") }
 }

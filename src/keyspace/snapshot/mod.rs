@@ -37,13 +37,14 @@ pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Extra capacity, so that the last record of a chunk usually fits without reallocation.
 const CHUNK_SLACK_BYTES: usize = 4 << 10;
 
-/// Maximum open chunks. Each database has its own, and this limit bounds memory when there are many databases.
+/// Maximum number of partly filled chunks. Each database fills its own chunk, so this bounds memory when there are many
+/// databases.
 const MAX_OPEN_CHUNKS: usize = 8;
 
 /// Backpressure threshold: with this many bytes queued, writers wait until the consumer catches up.
 pub const BACKLOG_BYTES: usize = 4 << 20;
 
-/// Number of distinct non-zero mark values.
+/// Number of non-zero values of an entry's 2-bit snapshot mark. Successive snapshots use them in rotation.
 const MARK_VALUE_COUNT: u64 = 3;
 
 /// The number of bytes that visiting one segment counts against the byte budget of a snapshot step.
@@ -52,11 +53,11 @@ const SEGMENT_VISIT_COST_BYTES: usize = 256;
 /// A table's progress in the running snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotProgress {
-    /// Segments with a lower version have yet to be written.
+    /// The running snapshot's sequence number. Segments with a lower `version` have yet to be written.
     pub epoch: u64,
     /// The table's database number when the snapshot started.
     db: u32,
-    /// The position at which the walk resumes.
+    /// The key position at which the snapshot's background scan resumes.
     at: u64,
 }
 
@@ -75,7 +76,7 @@ pub struct SnapshotChunk {
 /// Counters of the data that a snapshot has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotStats {
-    /// Segments that the walk has written.
+    /// Segments that the snapshot's background scan has written.
     pub walked_segments: u64,
     /// Keys that were written before the background scan reached them, because they were about to change.
     pub forced_keys: u64,
@@ -83,7 +84,7 @@ pub struct SnapshotStats {
     pub bytes: u64,
 }
 
-/// Whether a walk has finished.
+/// Whether a snapshot's background scan has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Walk {
     More,
@@ -109,10 +110,10 @@ pub(super) struct Snapshot {
     closed_large: VecDeque<SnapshotChunk>,
     /// Whether the most recently taken chunk ends in the middle of a record.
     mid_record: bool,
-    /// Bytes of all chunks, open and closed.
+    /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones.
     queued_bytes: usize,
     stats: SnapshotStats,
-    /// The database being walked. The walk has finished all lower-numbered tables.
+    /// The database that the background scan is writing. It has finished all lower-numbered databases.
     walk_db: usize,
     walk: Walk,
 }
@@ -184,8 +185,8 @@ impl Snapshot {
         }
     }
 
-    /// Writes the entries of a segment that the snapshot has not written yet, and clears the segment's marks. All keys
-    /// of the segment are in the range `slots`. Returns the number of bytes written.
+    /// Writes the entries of a segment, except those marked as already written or newer than the snapshot, and clears
+    /// the marks. All keys of the segment are in the range `slots`. Returns the number of bytes written.
     fn write_segment(&mut self, db: u32, slots: RangeInclusive<u16>, segment: &mut Segment) -> usize {
         let before = self.queued_bytes;
         let mut chunk = self.take_open_chunk(db);
@@ -268,7 +269,7 @@ impl Snapshot {
         Some(chunk)
     }
 
-    /// Takes the database's open chunk, or creates one.
+    /// Takes the database's partly filled chunk, or creates an empty chunk.
     fn take_open_chunk(&mut self, db: u32) -> SnapshotChunk {
         match self.open.iter().position(|chunk| chunk.db == db) {
             Some(index) => self.open.swap_remove(index),
@@ -287,7 +288,8 @@ impl Snapshot {
         self.open.push(chunk);
     }
 
-    /// Advances the walk over a live table by one segment, writing it if it is pending. Returns the bytes written.
+    /// Advances the background scan of a table by one segment, and writes that segment unless the snapshot already has.
+    /// Returns the bytes written.
     fn walk_next_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
         let (number, last) = table.segment_at(table.clamp_position(cut.at));
         let mut written = 0;
@@ -307,7 +309,8 @@ impl Snapshot {
         self.write_segment(cut.db, slots, segment)
     }
 
-    /// Frees one segment of the last flushed table, writing it first if it is pending. Returns the bytes written.
+    /// Frees one segment of the most recently flushed table (FLUSHDB, FLUSHALL). Writes the segment first if the
+    /// snapshot still needs it. Returns the bytes written.
     fn pop_segment(&mut self, hasher: &Hasher) -> usize {
         let Some(table) = self.detached.last_mut() else { return 0 };
         let (Some(cut), Some(mut segment)) = (table.cut, table.pop_segment()) else {
@@ -323,7 +326,8 @@ impl Snapshot {
         self.write_segment(cut.db, slots, &mut segment)
     }
 
-    /// Writes the pending entry at `place` before it is modified.
+    /// Writes the entry at `place` to the snapshot before it is modified, unless it is marked as already written or
+    /// new. If the snapshot uses no marks, writes the entry's whole segment.
     fn write_before_change(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
         let before = self.stats.keys;
         match self.mark {
@@ -357,8 +361,8 @@ impl SnapshotChunk {
 
 impl Keyspace {
     /// Starts a snapshot of the keyspace as it is at this moment. The cost is independent of the number of keys. No
-    /// entry may be checked out for writing, and no other snapshot may be running. `pieces` selects how large values
-    /// are written.
+    /// other shard may be borrowing a key for writing, and no other snapshot may be running. `pieces` selects how large
+    /// values are written.
     pub fn begin_snapshot(&mut self, compression: Compression, pieces: SplitMode, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
         debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
@@ -372,7 +376,8 @@ impl Keyspace {
         self.snapshot = Some(Box::new(Snapshot::new(writer, mark)));
     }
 
-    /// Advances the walk by about `budget` bytes of records. Flushed tables go first, to free their memory early.
+    /// Writes about `budget` more bytes of the snapshot. Tables that were flushed during the snapshot are written
+    /// before live tables, to free their memory early.
     pub fn snapshot_some(&mut self, budget: usize) -> Walk {
         let Some(snapshot) = &mut self.snapshot else { return Walk::Done };
         let mut spent = 0;
@@ -429,7 +434,7 @@ impl Keyspace {
         self.tables.iter_mut().for_each(|table| table.cut = None);
         let Some(snapshot) = self.snapshot.take() else { return Garbage::new(Vec::new()) };
         self.stale_marks = match (snapshot.walk, snapshot.leaves_marks) {
-            // A complete walk has also cleared the marks of earlier snapshots.
+            // A scan that ran to the end has also cleared the marks that earlier snapshots left on entries.
             (Walk::Done, false) => None,
             (Walk::Done, true) => Some(self.stale_marks.unwrap_or(self.epoch)),
             (Walk::More, _) => Some(self.stale_marks.unwrap_or(self.epoch)),
@@ -437,8 +442,8 @@ impl Keyspace {
         Garbage::new(snapshot.detached)
     }
 
-    /// Stops snapshots from marking entries until one complete snapshot has cleared all old marks. Needed when entries
-    /// may carry stale marks of any value.
+    /// Stops snapshots from marking the entries that they must skip, until one complete snapshot has cleared all old
+    /// marks. Needed when entries may carry stale marks of any value, which a snapshot could mistake for its own.
     pub(super) fn disable_marks_until_cleared(&mut self) {
         self.stale_marks.get_or_insert(self.epoch);
         self.epoch += MARK_VALUE_COUNT;

@@ -60,7 +60,7 @@ fn finish(space: &mut Keyspace) -> Contents {
     found
 }
 
-/// The test state: a keyspace, its checked-out keys and the running snapshot.
+/// The test state: a keyspace, the keys that another shard has borrowed from it, and the running snapshot.
 struct World {
     space: Keyspace,
     borrowed: Keyspace,
@@ -73,7 +73,7 @@ struct World {
     cut: Option<(Contents, Contents)>,
     complete: usize,
     forced: u64,
-    /// Number of snapshots that ran without marks.
+    /// Number of snapshots that could not mark single entries, and so wrote a whole segment before each change.
     unmarked: usize,
 }
 
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// Picks a key that is not checked out. Half of the keys share a hash tag.
+    /// Picks a key that no other shard has borrowed. Half of the keys share a hash tag.
     fn key(&mut self, db: usize) -> Vec<u8> {
         loop {
             let number = self.rng.below(3000);
@@ -201,7 +201,7 @@ impl World {
         self.borrowed.insert_borrowed(db, hash, visit, changes);
     }
 
-    /// Checks in one key, modified or not.
+    /// Returns one borrowed key to its owner, modified or not.
     fn check_in(&mut self) {
         if let Some((db, key)) = self.lent.pop() {
             let hash = self.space.hasher().hash(&key);
@@ -244,7 +244,7 @@ impl World {
             }
             return;
         }
-        // Keys lent for reading may stay checked out.
+        // Keys that another shard only reads may stay borrowed while a snapshot starts.
         let lent = std::mem::take(&mut self.lent);
         self.check_in_all();
         self.lent = lent;
@@ -442,7 +442,7 @@ fn stale_marks_are_never_mistaken_for_current_ones() {
         assert_eq!(finish(&mut space), before);
     }
     assert_eq!(space.stale_marks, None);
-    // An entry that is lent when the walk reaches it keeps its mark.
+    // An entry that is lent to another shard when the snapshot's scan reaches it keeps its snapshot mark.
     space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
     overwrite(&mut space, 1);
     let hash = space.hasher().hash(b"key:0");

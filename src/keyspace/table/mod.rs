@@ -52,7 +52,7 @@ pub(super) struct Table {
     pub(super) next_due_ms: u64,
     /// The index of hashes with expiring fields.
     pub(super) field_expiries: FieldExpiries,
-    /// The earliest expiry seen or set since the active expiry cycle began its current walk.
+    /// The earliest expiry seen or set since the active expiry cycle began its current pass over this table.
     pub(super) walk_earliest_ms: u64,
     /// The position at which the active expiry cycle resumes.
     pub(super) walk_at: u64,
@@ -104,12 +104,12 @@ impl Table {
         self.segment_table_bytes + self.segments.heap_bytes() + self.directory.heap_bytes()
     }
 
-    /// Returns the position at which a walk from `cursor` starts, or `None` if it is past the end. Any value is valid.
+    /// Returns the position at which a scan from `cursor` starts, or `None` if it is past the end. Any value is valid.
     pub(super) fn start_position(&self, cursor: u64) -> Option<u64> {
         (cursor <= self.directory.last()).then(|| cursor.max(self.directory.first()))
     }
 
-    /// Clamps a position to the table's range, which may have changed since a walk began.
+    /// Clamps a key position to the table's range, which may have changed since the caller saved the position.
     pub(super) fn clamp_position(&self, position: u64) -> u64 {
         position.clamp(self.directory.first(), self.directory.last())
     }
@@ -255,7 +255,8 @@ impl Table {
     #[cold]
     fn split(&mut self, hasher: &Hasher, position: u64, number: u32) -> u32 {
         let free = self.segments.get(number).varying_bits_mask();
-        // Choose the split bit from only those positions of the segment that are within the shard's range.
+        // Split on the first bit in which the segment's positions differ. Ignore positions outside the shard's range,
+        // which never hold keys.
         let bit = (self.clamp_position(position & !free) ^ self.clamp_position(position | free)).leading_zeros() as u8;
         let segment = self.segments.get_mut(number);
         let before = segment.table_bytes();
@@ -286,7 +287,8 @@ impl Table {
         entry
     }
 
-    /// Shrinks or merges the segment at the position after removals.
+    /// Shrinks the segment that covers `position`, and merges it with its neighbour if both are small. Call this after
+    /// removing entries.
     pub(super) fn shrink_or_merge(&mut self, position: u64) {
         let number = self.directory.find(position);
         let segment = self.segments.get_mut(number);

@@ -103,14 +103,13 @@ fn grows_and_shrinks_back_to_empty() {
     }
 }
 
-/// An operation on the keys or slots of two shards.
+/// A test step that adds or removes keys, or moves slots between two shards.
 #[derive(Clone, Debug)]
 enum Step {
     /// Adds a range of numbered keys. `Remove` deletes such a range.
     Add(usize, usize),
     Remove(usize, usize),
-    /// Moves this slot and all higher slots to the second shard, except the listed slots, which are pinned to a given
-    /// shard.
+    /// Assigns this slot and all higher slots to the second shard. The list holds exceptions, as (slot, shard) pairs.
     Move(u16, Vec<(u16, usize)>),
 }
 
@@ -321,7 +320,7 @@ fn a_large_table_moves_by_whole_segments_in_either_direction() {
     assert!((exact / 2..=2 * exact).contains(&tables[0].estimate_transfers(tagged)));
     let ranges =
         [SLOTS - 1, tagged + 1, tagged, 1, 0, tagged, tagged + 1, 77, SLOTS].map(|border| map_of(0..SLOTS, border));
-    // The pinned slot leaves a gap, and stays in place while the slots around it move.
+    // The pinned slot stays on its shard while the slots around it move, which leaves a gap in the other shard's range.
     let pinned = [(SLOTS, 2), (SLOTS, 1), (1, 1), (1, 2), (SLOTS - 1, 2)];
     let pinned = pinned.map(|(border, shard)| map_of(0..SLOTS, border).with_pins([(tagged, shard)]));
     for next in ranges.into_iter().chain(pinned) {

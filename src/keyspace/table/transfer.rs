@@ -25,7 +25,7 @@ pub(crate) struct DetachedKeys {
 }
 
 impl Table {
-    /// Returns the number of transfers needed to move all slots.
+    /// Returns the cost of moving all slots to another table, in transfers (about one per segment).
     pub(crate) fn transfers(&self) -> usize {
         self.segments() * self.transfers_per_segment()
     }
@@ -36,7 +36,8 @@ impl Table {
         1 + self.field_expiries.len().div_ceil(self.segments())
     }
 
-    /// Returns the number of transfers needed to move `slots`. Counting stops above `enough`.
+    /// Returns the cost of moving `slots` to another table, in transfers (about one per segment). Counting stops above
+    /// `enough`.
     pub(crate) fn transfers_of(&self, slots: &Range<u16>, enough: usize) -> usize {
         let (mut count, each) = (0, self.transfers_per_segment());
         for (segment, covered) in self.segments_of(slots.clone()) {
@@ -121,8 +122,8 @@ impl Table {
         }
     }
 
-    /// Splits until one empty segment covers exactly `first..=last`, and returns it. Returns `None` if several segments
-    /// already cover the range.
+    /// Splits segments until one empty segment covers exactly the positions `first..=last`, and returns it. Returns
+    /// `None` if the range is already divided among several segments, or if its segment is not empty.
     fn make_empty_segment(&mut self, hasher: &Hasher, first: u64, last: u64) -> Option<u32> {
         let mut number = self.directory.find(first);
         loop {
@@ -141,8 +142,8 @@ impl Table {
     /// Replaces a segment and updates the table's counts. Returns the old segment.
     fn replace_segment(&mut self, number: u32, mut new: Segment) -> Segment {
         let old = std::mem::take(self.segments.get_mut(number));
-        // Each shard counts its own snapshot epochs, so the version of a segment from another shard is meaningless
-        // here.
+        // Keep the old segment's snapshot version. Each shard numbers its snapshots separately, so the version of a
+        // segment from another shard is meaningless in this table.
         (new.depth, new.version) = (old.depth, old.version);
         self.len = self.len - old.len() + new.len();
         self.segment_table_bytes = self.segment_table_bytes - old.table_bytes() + new.table_bytes();

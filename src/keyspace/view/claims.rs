@@ -1,4 +1,5 @@
-//! Selects the keyspace for a key (own, borrowed or scratch), and checks the access against the command's claims.
+//! Selects the keyspace for a key (own, borrowed or scratch), and checks that the command has declared the key and may
+//! access it in this way.
 
 use super::{EntryPlace, KeyView};
 use crate::keyspace::entry::Entry;
@@ -12,7 +13,8 @@ pub(super) enum KeyLocation {
     Here,
     /// The keyspace of keys borrowed from other shards.
     Borrowed,
-    /// The scratch keyspace, because the command may not touch the key. See [`crate::keyspace::claims`].
+    /// A scratch keyspace that is discarded after the command. It receives accesses that the command did not declare.
+    /// See [`crate::keyspace::claims`].
     Strays,
 }
 
@@ -45,7 +47,8 @@ impl KeyView<'_> {
         self.is_mixed = true;
     }
 
-    /// Returns the borrowed or scratch keyspace, whichever holds the current key.
+    /// Returns the keyspace of the most recently accessed key when that is not the shard's own: either the keyspace of
+    /// borrowed keys, or the scratch keyspace for undeclared keys.
     pub(super) fn foreign_space(&mut self) -> &mut Keyspace {
         match &mut self.borrowed {
             Some(borrowed) if self.home == KeyLocation::Borrowed => borrowed,

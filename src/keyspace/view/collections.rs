@@ -41,8 +41,8 @@ impl KeyView<'_> {
     }
 
     /// Returns the collection at `key` for a write command. Updates the access clock, but counts no hit or miss. A
-    /// caller that modifies a full collection must call [`Self::changed`], and must remove the key if the collection
-    /// becomes empty.
+    /// caller that modifies a full (not packed) collection must call [`Self::changed`], and must remove the key if the
+    /// collection becomes empty.
     #[inline]
     pub fn collection_for_write<T: Collection>(
         &mut self,
@@ -76,7 +76,8 @@ impl KeyView<'_> {
     /// removed.
     #[inline]
     pub fn expire_fields<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
-        // Check both tables that could hold the key, which avoids hashing it.
+        // The key may be the shard's own or a borrowed one. Checking both tables for expired fields avoids hashing the
+        // key to find out which.
         let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any_due(self.now_ms);
         if is_due(self.space) || self.borrowed.as_deref().is_some_and(is_due) {
             self.expire_fields_of(key, named);
@@ -109,7 +110,7 @@ impl KeyView<'_> {
         self.set_collection(key, NewCollection::Packed(T::KIND, bytes));
     }
 
-    /// Stores a full collection. An existing value is replaced and its expiry kept.
+    /// Stores a collection in its full (not packed) encoding. An existing value is replaced and its expiry kept.
     pub fn set_full<T: Collection>(&mut self, key: &[u8], full: T) {
         self.set_collection(key, NewCollection::Object(Box::new(full.into_object())));
     }

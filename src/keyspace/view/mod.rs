@@ -15,8 +15,8 @@ use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
 use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};
 
-/// Caches the hash of the most recently used key. The whole key is stored in four 64-bit words, so there are no false
-/// matches.
+/// Caches the hash of the most recently used key. The whole key is stored too, in four 64-bit words, so a different key
+/// never matches.
 #[derive(Clone, Copy)]
 struct RecentKey {
     length: usize,
@@ -30,7 +30,7 @@ const MAX_CACHED_KEY_BYTES: usize = 32;
 impl RecentKey {
     const NONE: Self = Self { length: usize::MAX, words: [0; 4], hash: KeyHash { slot: 0, hash: 0 } };
 
-    /// Packs a key of up to 32 bytes into four words, which overlap for shorter keys.
+    /// Packs a key of up to 32 bytes into four 64-bit words. For a shorter key, the words overlap or are zero-padded.
     #[inline]
     fn words(key: &[u8]) -> [u64; 4] {
         if let (Some(first), Some(last)) = (key.first_chunk::<8>(), key.last_chunk::<8>()) {
@@ -83,8 +83,8 @@ impl<'v> KeyView<'v> {
         }
     }
 
-    /// Adds the keys borrowed from other shards to the view. `borrowed` takes over this keyspace's expiry mode and its
-    /// setting for recording removals.
+    /// Adds the keys borrowed from other shards to the view. Copies this keyspace's expiry mode, and its setting for
+    /// recording removals, to `borrowed`.
     pub fn with_borrowed(self, borrowed: &'v mut Keyspace) -> Self {
         borrowed.expiry_mode = self.space.expiry_mode;
         borrowed.removals.set_enabled(self.space.removals.is_enabled());
@@ -345,7 +345,8 @@ impl KeyView<'_> {
         Rng::new(self.space.rng.next_u64())
     }
 
-    /// Inserts an entry for a key that appears absent, replacing a hidden expired entry if there is one.
+    /// Inserts an entry for a key that a lookup did not find. The table may still hold an expired entry for the key, as
+    /// on a replica. That entry is replaced.
     fn insert_absent(&mut self, hash: KeyHash, key: &[u8], entry: Entry) {
         if let Some(place) = self.table().find(hash, key) {
             self.remove_at(hash, key, place);

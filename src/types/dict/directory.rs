@@ -81,7 +81,7 @@ impl<T: LocalDepth> Directory<T> {
         directory_index(position, self.consumed_bits, self.bits)
     }
 
-    /// Returns the slot that stores the child covering `position`.
+    /// Returns the index in `slots` of the child that covers `position`.
     #[inline]
     fn owning_slot(&self, position: u64) -> usize {
         let mut index = self.index(position);
@@ -149,8 +149,8 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// Takes the range of hashes that share their first `depth` bits with `position`, and returns the first directory
-    /// slot of that range's upper half.
+    /// Considers the range of hashes that share their first `depth` bits with `position`. Returns the index in `slots`
+    /// at which the upper half of that range starts.
     fn upper_half_slot(&self, position: u64, depth: u8) -> usize {
         let width = 1usize << (self.resolved_bits() - depth);
         (self.index(position) & !(width - 1)) + width / 2
@@ -192,8 +192,8 @@ impl<T: LocalDepth> Directory<T> {
         }
     }
 
-    /// Splits off the upper half of the slots as a new directory, making both one bit deeper. Requires at least two
-    /// slots.
+    /// Splits off the upper half of the directory's slots as a new directory. The parent directory then uses one more
+    /// hash bit to choose between the two. Requires at least two slots.
     pub(super) fn split_off_upper(&mut self) -> Self {
         let slots = self.slots.split_off(self.slots.len() / 2);
         self.slots.shrink_to_fit();
@@ -232,9 +232,9 @@ impl<T: LocalDepth> Directory<T> {
     }
 }
 
-/// Frees children from the end of `slots` until `budget` is spent. For each unshared child it calls `free`, which
-/// returns the budget used and whether the child is now empty. A shared child uses 1. Returns the unused budget, which
-/// is non-zero only if no children remain.
+/// Frees directory children from the end of `slots` until `budget` is spent. Calls `free` for each child that no clone
+/// shares. `free` returns the budget used and whether the child is now empty. A shared child is only released, which
+/// costs 1. Returns the unused budget, which is non-zero only if no children remain.
 pub(super) fn drop_from_end<T>(
     slots: &mut Vec<Option<Arc<T>>>,
     mut budget: usize,

@@ -35,7 +35,7 @@ use segment::{FINER_BITS, Segment};
 use crate::base::prefetch;
 use crate::types::extendible::MAX_MERGED_LEN;
 
-/// The maximum number of hash bits that index a node's directory. At this size, the slots take 2 KiB.
+/// The maximum number of hash bits that index a node's directory. At this size, its array of pointers takes 2 KiB.
 const MAX_NODE_BITS: u8 = 8;
 /// The maximum number of hash bits that index the root directory. Only tables with more than 10^10 elements reach it.
 const MAX_ROOT_BITS: u8 = 20;
@@ -43,9 +43,9 @@ const MAX_ROOT_BITS: u8 = 20;
 pub(crate) const MAX_DEPTH: u8 = MAX_ROOT_BITS + MAX_NODE_BITS;
 /// Two sibling nodes merge if they have at most this many segments in total.
 const MAX_MERGED_SEGMENTS: usize = 1 << (MAX_NODE_BITS - 1);
-/// Average spare capacity of a segment in elements: half a growth step.
+/// Average unused capacity of a segment, in elements: half of the 16 by which its array grows.
 const MEAN_SPARE_ELEMENTS: usize = 8;
-/// Average number of node slots per segment.
+/// Average number of pointers in a node's directory per segment, including empty ones.
 const MEAN_SLOTS_PER_SEGMENT: usize = 2;
 /// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
@@ -56,7 +56,8 @@ const ARC_BYTES: usize = 16;
 pub(crate) trait Element: Clone + Send + Sync {
     fn name(&self) -> &[u8];
 
-    /// Returns the 16-bit tag that the containing table stores in this pointer. A clone has the same tag.
+    /// Returns the tag: 16 bits of the name's hash, which the containing table stores in this pointer. A clone has the
+    /// same tag.
     fn tag(&self) -> u16;
     fn set_tag(&mut self, tag: u16);
 
@@ -233,8 +234,8 @@ impl<E: Element> Dict<E> {
         element
     }
 
-    /// Splits the segment at `position`, which must be below the maximum depth. Splits its node first if the node's
-    /// directory cannot double any more.
+    /// Splits the segment that covers `position`. Its depth must be less than `MAX_DEPTH`. Splits the segment's node
+    /// first if the node's directory cannot double any more.
     #[cold]
     fn split(&mut self, position: u64) {
         let node = self.nodes.get_mut(position);
@@ -296,8 +297,8 @@ impl<E: Element> Dict<E> {
         if self.len > 0 {
             let old = std::mem::take(self);
             self.pending_free = old.pending_free;
-            // Append to the pending nodes, because the table may have been refilled before all earlier nodes were
-            // freed. That is rare, and costs only a few pointers per element.
+            // Append to the nodes that still wait to be freed, because the table may have been refilled since an
+            // earlier call. That is rare, and costs only a few pointers per element.
             self.pending_free.extend(old.nodes.into_slots());
         }
         let left = drop_from_end(&mut self.pending_free, budget, |node, budget| {

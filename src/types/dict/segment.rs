@@ -21,7 +21,8 @@ use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN, STEP, capacity_f
 
 /// The width in bits of a tag, the part of an element's hash that is stored in its pointer.
 const TAG_BITS: u8 = 16;
-/// The tags of a segment's elements are recomputed whenever the segment's depth crosses a multiple of this value.
+/// An element's tag (16 bits of its hash) starts at the segment's depth, rounded down to a multiple of this value. Tags
+/// are recomputed whenever the depth crosses such a multiple.
 const TAG_STEP: u8 = 8;
 /// The minimum number of hash bits in an element's tag that the directories have not yet used to select the segment.
 pub(super) const FINER_BITS: u8 = TAG_BITS - TAG_STEP;
@@ -103,7 +104,7 @@ impl<E: Element> Segment<E> {
             let mut bits = matches(chunk, fingerprint(hash));
             while bits != 0 {
                 let index = number * STEP + bits.trailing_zeros() as usize;
-                // Fingerprints beyond the last element are stale.
+                // The fingerprint array has stale bytes after the last element, so a match there must be ignored.
                 if self.elements.get(index).is_some_and(is_it) {
                     return Some(index);
                 }
@@ -176,7 +177,7 @@ impl<E: Element> Segment<E> {
         }
     }
 
-    /// Sets the depth, recomputing the tags if necessary.
+    /// Sets the depth. Recomputes the elements' tags if the new depth takes them from different hash bits.
     fn set_depth(&mut self, depth: u8) {
         let stale = bits_before_tag(depth) != bits_before_tag(self.depth);
         self.depth = depth;
@@ -222,8 +223,8 @@ impl<E: Element> Segment<E> {
         }
     }
 
-    /// Iterates over the elements whose hashes share the first `depth` bits with `position`. The position must lie in
-    /// this segment, and `depth` may exceed the segment's by at most [`FINER_BITS`].
+    /// Iterates over the elements whose hashes share their first `depth` bits with the hash `position`, which must
+    /// belong to this segment. `depth` may exceed the segment's depth by at most [`FINER_BITS`].
     pub(super) fn elements_with_prefix(&self, position: u64, depth: u8) -> impl Iterator<Item = &E> {
         let unread = TAG_BITS - (depth - bits_before_tag(self.depth));
         let wanted = u32::from(tag(position, self.depth)) >> unread;

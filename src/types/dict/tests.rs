@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// An element whose hash is its name read as a number, so that tests control its position.
+/// An element whose hash is its name read as a number, so that tests control which segment it goes to.
 #[derive(Clone, Debug)]
 struct FixedHashElement(Member);
 

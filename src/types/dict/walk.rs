@@ -6,7 +6,7 @@
 use super::{Dict, Element, FINER_BITS, LocalDepth, MAX_DEPTH, Node, Segment};
 use crate::base::memory::DefragStats;
 
-/// Number of position bits in a cursor.
+/// Number of leading hash bits in a scan cursor.
 const CURSOR_BITS: u32 = (MAX_DEPTH + FINER_BITS) as u32;
 /// The maximum number of hash ranges that one scan call examines per requested element. It bounds the work spent on
 /// empty ranges.
@@ -34,8 +34,9 @@ impl<E: Element> Dict<E> {
         loop {
             let segment = self.segment(position);
             let finest = segment.depth() + FINER_BITS;
-            // The next hash range must start at the cursor, because earlier hashes were already visited. The cursor's
-            // alignment therefore limits the size of the range.
+            // Choose the next range of hashes to visit. It must start exactly at the cursor, because earlier hashes
+            // were already visited. A range is an aligned power of two, so the cursor's trailing zero bits limit its
+            // size.
             let aligned = (u64::BITS - position.trailing_zeros()) as u8;
             let depth = aligned.clamp(segment.depth() + subdivision_bits(segment.len(), left), finest);
             let mut visited = 0;
@@ -89,9 +90,10 @@ impl<E: Element> Dict<E> {
         Some(self.remove_at(position, index))
     }
 
-    /// Returns a position in a random element's segment, and the element's index there.
+    /// Picks a random element. Returns a hash that selects the element's segment, and the element's index in that
+    /// segment.
     ///
-    /// A random position hits a segment with probability 1 / 2^depth. The segment is then accepted with a probability
+    /// A random hash hits a segment with probability 1 / 2^depth. The segment is then accepted with a probability
     /// proportional to its density relative to an even spread. All elements are thus equally likely, except that
     /// acceptance is capped for segments more than 1.5 times as dense as the mean.
     fn pick_random_location(&self, mut random: impl FnMut() -> u64) -> Option<(u64, usize)> {
@@ -129,7 +131,8 @@ fn subdivision_bits(len: usize, wanted: usize) -> u8 {
     (0..FINER_BITS).find(|bits| len >> bits <= wanted).unwrap_or(FINER_BITS)
 }
 
-/// Returns the first position after the range that shares `depth` leading bits with `position`, or `None` at the end.
+/// Returns the first hash after the range of hashes that share `depth` leading bits with `position`, or `None` if that
+/// is the last range.
 fn hash_range_end(position: u64, depth: u8) -> Option<u64> {
     let span = 1u64.checked_shl(u64::BITS - u32::from(depth))?;
     (position & !(span - 1)).checked_add(span)

@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use super::{Bounds, Cell, EARTH_RADIUS_M, MAX_BITS_PER_COORDINATE, MAX_LATITUDE, MIN_LATITUDE, Point, Radians};
 
-/// Half the earth's circumference in the Mercator projection: the radius at which one cell covers everything.
+/// Half the earth's circumference in the Mercator projection, in metres. A search with this radius covers the whole
+/// map.
 const MERCATOR_MAX_M: f64 = 20_037_726.37;
 /// Geohash cells get narrower towards the poles. Beyond each of these two latitudes, a search doubles the cell size by
 /// using one bit fewer per coordinate.
@@ -20,8 +21,8 @@ const MIN_STEPS_TO_EXCLUDE: u32 = 2;
 /// replies.
 const NEIGHBOURHOOD: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
-/// A safety margin that exceeds the rounding error of distances. The search radius is enlarged by this fraction, plus
-/// this many metres.
+/// A safety margin for the quick north-south distance check, larger than any rounding error. That check enlarges the
+/// radius by this fraction, plus this many metres.
 const LATITUDE_SLACK: f64 = 1e-3;
 
 /// A unit of length.
@@ -136,8 +137,8 @@ fn precision_for_radius(reach_m: f64, latitude: f64) -> u32 {
     steps.clamp(1, MAX_BITS_PER_COORDINATE as i32) as u32
 }
 
-/// Returns whether the neighbours of `cell` extend beyond `bounds` in every direction. As in Redis, it uses the upper
-/// edges of the eastern and northern neighbours and the lower edges of the others.
+/// Returns whether `cell` and its neighbours together cover `bounds`. As in Redis, this checks the outer edges of the
+/// northern, southern, eastern and western neighbours.
 fn neighbours_cover_bounds(cell: Cell, bounds: &Bounds) -> bool {
     let borders = |east, north| cell.neighbour(east, north).borders();
     borders(0, 1).latitude.1 >= bounds.latitude.1
@@ -151,8 +152,8 @@ fn neighbours_cover_bounds(cell: Cell, bounds: &Bounds) -> bool {
 pub(crate) struct Cells {
     cells: [Option<Cell>; NEIGHBOURHOOD.len()],
     at: usize,
-    /// The index of the last cell returned, used to skip a duplicate cell. If it is 0 (the centre cell), no cell is
-    /// skipped.
+    /// The index in `cells` of the last cell returned. The next cell is skipped if it is the same cell, unless this
+    /// index is 0 (the centre cell).
     last: usize,
 }
 
@@ -174,8 +175,8 @@ impl Cells {
 impl Iterator for Cells {
     type Item = Range<f64>;
 
-    /// Returns the next half-open range. A cell equal to the previous one is skipped, unless the previous one is the
-    /// centre. As in Redis, a huge shape can therefore find a point twice.
+    /// Returns the half-open score range of the next geohash cell. A cell equal to the previous one is skipped, unless
+    /// the previous one is the centre cell. As in Redis, a huge search area can therefore find a point twice.
     fn next(&mut self) -> Option<Range<f64>> {
         while let Some(cell) = self.cells.get(self.at) {
             let at = self.at;

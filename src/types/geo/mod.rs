@@ -106,7 +106,8 @@ impl Point {
     }
 }
 
-/// Converts a score to a hash. An invalid score, which ZADD can set, is converted as C compilers do on x86.
+/// Converts a sorted-set score to a geohash. ZADD can set a score that is negative or too large, and such a score is
+/// converted like a C cast on x86.
 fn score_to_geohash(score: f64) -> u64 {
     const TOP_BIT: u64 = 1 << 63;
     let signed = |value: f64| if value >= i64::MAX as f64 { i64::MIN } else { value as i64 } as u64;
@@ -136,7 +137,8 @@ impl Radians for f64 {
 impl Cell {
     fn of(point: Point, steps: u32, latitudes: (f64, f64)) -> Self {
         let cells = (1u64 << steps) as f64;
-        // As in Redis, a coordinate exactly at the upper limit gives a result that is one bit wider than `steps`.
+        // As in Redis, a coordinate exactly at its upper limit gives the cell index 2^`steps`, which needs one bit more
+        // than `steps`.
         let fraction = |value: f64, low: f64, high: f64| ((value - low) / (high - low) * cells) as u32;
         let latitude = fraction(point.latitude, latitudes.0, latitudes.1);
         let longitude = fraction(point.longitude, MIN_LONGITUDE, MAX_LONGITUDE);
@@ -160,7 +162,8 @@ impl Cell {
     fn neighbour(self, east: i32, north: i32) -> Self {
         let within = u32::MAX >> (u32::BITS - self.steps);
         let moved = |bits: u64, by: i32| match by {
-            // Keep the overflow bit of coordinates at the upper limit.
+            // This coordinate does not move, so do not mask it. A coordinate at its upper limit has one extra bit,
+            // which must be kept.
             0 => spread_to_even_bits(gather_even_bits(bits)),
             by => spread_to_even_bits(gather_even_bits(bits).wrapping_add_signed(by) & within),
         };

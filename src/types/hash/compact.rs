@@ -225,7 +225,7 @@ pub(crate) fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms
         convert_to_expiry_layout(bytes);
         lower_earliest_expiry(bytes, expire_at_ms);
     }
-    // A header count at `MAX_HEADER_COUNT` stays at that value, so the exact number of fields is not needed.
+    // The count in the header saturates at `MAX_HEADER_COUNT`, so it can be incremented without counting the fields.
     let known = usize::from(bytes[0] >> COUNT_SHIFT);
     set_len(bytes, known + 1);
     packed::push(bytes, field);
@@ -290,8 +290,8 @@ pub(crate) fn expire(bytes: &mut Vec<u8>, now_ms: u64, mut removed: impl FnMut(I
 /// Replaces the element at `start..end` with `item`.
 fn replace_element(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>) {
     let (old, new, before) = (end - start, item.encoded_len(), bytes.len());
-    // Encode the new item at the end of the buffer, as temporary storage. If the hash grows, move the encoded item
-    // further back so that shifting the other elements does not overwrite it.
+    // Encode the new item at the end of the buffer, as temporary storage. If it is longer than the old item, the
+    // elements after it shift towards the end, so first move the encoded item out of their way.
     packed::push_item(bytes, item);
     let mut from = before;
     if new > old {

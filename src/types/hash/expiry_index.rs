@@ -18,7 +18,7 @@
 
 use std::sync::Arc;
 
-/// The maximum number of deadlines in a leaf. A full leaf takes 2 KiB.
+/// The maximum number of field expiries in a tree leaf. A full leaf takes 2 KiB.
 const LEAF_EXPIRIES: usize = if cfg!(test) { 8 } else { 128 };
 /// The maximum number of children of an inner node. A full node takes 1.5 KiB.
 const INNER_CHILDREN: usize = if cfg!(test) { 6 } else { 64 };
@@ -259,8 +259,8 @@ enum Remaining {
     More,
 }
 
-/// Frees a subtree from its end until the budget is spent. An inner node that is shared with a clone is copied and also
-/// charged to the budget, because the clone may be dropped first and leave the whole cost to this tree.
+/// Frees a subtree from its end until the budget is spent. Nodes that a clone shares count against the budget too,
+/// because the clone may be dropped first, and this tree would then have to free them.
 fn drop_subtree(node: &mut Arc<Node>, budget: &mut usize) -> Remaining {
     if let Node::Leaf(expiries) = &**node {
         *budget = budget.saturating_sub(expiries.len());

@@ -94,10 +94,10 @@ pub struct Expired {
     pub more: bool,
 }
 
-/// A hash in the full encoding.
+/// A hash in the full encoding: a hash table, used once the hash outgrows the compact encoding.
 ///
-/// A clone costs one pointer per about 15,000 fields. Afterwards each side copies on write, one field and one segment
-/// of about 80 pointers at a time.
+/// A clone costs one pointer per about 15,000 fields. Afterwards each side copies on write, one field and one table
+/// segment (about 80 pointers) at a time.
 ///
 /// Invariants
 /// - `expiries` has exactly one deadline for each field that has an expiry.
@@ -139,7 +139,7 @@ impl Hash {
         self.fields.heap_bytes() + self.expiries.heap_bytes()
     }
 
-    /// Defragments one segment of fields per call. See [`Dict::relocate`].
+    /// Defragments one segment of the field table per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         self.fields.relocate(position, moves, Pair::relocate)
     }

@@ -27,7 +27,8 @@ pub(super) fn get(registers: &[u8], index: usize) -> u8 {
     unpack(registers.as_chunks::<3>().0[index / 4])[index % 4]
 }
 
-/// Sets the register `hit.index` to `hit.pattern` if that value is larger. Returns whether the register changed.
+/// Sets register number `hit.index` to the value `hit.pattern`, unless it is already at least that large. Returns
+/// whether the register changed.
 pub(super) fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
     if get(registers, hit.index) >= hit.pattern {
         return false;
@@ -59,7 +60,8 @@ pub(super) fn merge(registers: &[u8], into: &mut Registers) {
 
 /// Counts the registers that hold each value.
 pub(super) fn histogram(registers: &[u8]) -> Histogram {
-    // Adjacent registers are often equal, so four separate histograms avoid a dependency between increments.
+    // Adjacent registers are often equal, and consecutive increments of one counter cannot overlap in the CPU. Four
+    // separate histograms avoid that.
     let mut counts = [[0u32; REGISTER_VALUES]; 4];
     for quad in registers.as_chunks::<3>().0 {
         for (count, value) in counts.iter_mut().zip(unpack(*quad)) {

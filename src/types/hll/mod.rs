@@ -295,7 +295,7 @@ struct RegisterUpdate {
 impl RegisterUpdate {
     fn of(element: &[u8]) -> Self {
         let hash = murmur_hash_64a(element, SEED);
-        // A sentinel bit above the pattern bits ends the search.
+        // Set the bit above the searched bits, so that `trailing_zeros` stops there if they are all zero.
         let pattern = (hash >> INDEX_BITS | 1 << PATTERN_BITS).trailing_zeros() + 1;
         Self { index: hash as usize % REGISTERS, pattern: pattern as u8 }
     }

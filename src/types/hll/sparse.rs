@@ -222,7 +222,8 @@ impl SearchHint {
         }
     }
 
-    /// Returns a mark strictly before the opcode of `index`, so that the search also finds the preceding opcode.
+    /// Returns the position at which a search for register `index` starts. If possible, it is strictly before that
+    /// register's opcode, so that the search also finds the preceding opcode.
     fn start(&self, value: &[u8], index: usize) -> Result<OpcodePosition, Error> {
         for mark in [self.newer, self.older] {
             if mark.first + Opcode::at(value, mark.at)?.0.run() <= index {

@@ -120,7 +120,8 @@ proptest! {
         prop_assert_eq!(&mixed[HEADER_BYTES..], &dense[HEADER_BYTES..]);
     }
 
-    /// A merge produces the same bytes as raising each register in turn with a fresh search.
+    /// A merge, whose searches resume from the previous register, produces the same bytes as updating each register
+    /// with a search from the start.
     #[test]
     fn a_merge_equals_updating_each_register(
         a in prop::collection::vec(any::<u64>(), 0..700),

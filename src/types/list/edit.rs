@@ -103,7 +103,7 @@ impl List {
     }
 
     /// Removes elements equal to `scratch.needle` from the node or end buffer that contains `index`. Returns the number
-    /// of elements removed, and how many elements from `side` the next search can skip.
+    /// of elements removed, and the number of list elements, counted from `side`, that need not be searched again.
     fn remove_matches_in_run(
         &mut self,
         index: u64,
@@ -187,9 +187,9 @@ impl List {
         });
     }
 
-    /// Edits the packed run that contains element `index`. `change` receives the run, its [`Tally`] (element count and
-    /// listpack overhead) and the element's index in the run. It appends the new run to the vector and returns the new
-    /// tally.
+    /// Edits the node or end buffer that contains element `index`. `change` receives its packed elements, their
+    /// [`Tally`] (element count and listpack overhead) and the element's index among them. It appends the edited
+    /// elements to the vector and returns their tally.
     fn edit_run_at(&mut self, index: u64, change: impl FnOnce(&[u8], Tally, usize, &mut Vec<u8>) -> Tally) {
         with_scratch(|Scratch { raw, built, lz4, .. }| self.edit_run_with_buffers(index, raw, built, lz4, change));
     }

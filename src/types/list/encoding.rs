@@ -68,7 +68,8 @@ impl Limit {
     pub fn is_within_half(self, listpack_bytes: u64, count: u64) -> bool {
         match self {
             Limit::Bytes(max) => listpack_bytes <= max / 2,
-            // A Redis node exceeds the safety limit only if it holds a single large element.
+            // Redis also requires a single quicklist node. A node stays within the safety limit unless it holds one
+            // large element, so a larger list must remain a quicklist.
             Limit::Elements(max) => count <= max / 2 && listpack_bytes <= SAFETY_LIMIT_BYTES,
         }
     }

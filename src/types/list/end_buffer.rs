@@ -60,7 +60,7 @@ impl EndBuffer {
         memory::relocate(&mut self.buffer) + memory::relocate(&mut self.starts)
     }
 
-    /// Replaces the contents with `run`, which is at most [`NODE_BYTES`] long.
+    /// Replaces the contents with the packed elements in `run`, which is at most [`NODE_BYTES`] long.
     pub(super) fn load(&mut self, run: &[u8], tally: Tally) {
         debug_assert!(run.len() <= NODE_BYTES);
         self.buffer.clear();

@@ -104,7 +104,8 @@ impl List {
         self.len() == 0
     }
 
-    /// Returns the number of nodes, including non-empty end buffers. [`List::runs`] visits this many runs.
+    /// Returns the number of nodes, including non-empty end buffers. [`List::runs`] calls its visitor once for each of
+    /// them.
     pub fn nodes(&self) -> u64 {
         u64::from(!self.front.is_empty()) + self.middle.sum().nodes + u64::from(!self.back.is_empty())
     }
@@ -253,7 +254,7 @@ impl List {
     fn push_node(&mut self, side: Side, run: &[u8], tally: Tally, lz4: &mut Lz4) {
         let depth = match self.compress_depth {
             CompressDepth::All => None,
-            // The end buffer counts as the first uncompressed node.
+            // `list-compress-depth` counts the end buffer as the first uncompressed node, so the tree needs one fewer.
             CompressDepth::Nodes(nodes) => Some(u64::from(nodes.max(1)) - 1),
         };
         let nodes = self.middle.sum().nodes;
@@ -287,7 +288,7 @@ impl List {
         }
     }
 
-    /// Pops when the end buffer on that side is empty.
+    /// Pops from `side` when the buffer at that end of the list is empty. Refills the buffer from the nearest node.
     #[cold]
     fn pop_with_empty_end_buffer<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let Some(node) = self.middle.pop(side) else { return self.pop_from_other_end(side, take) };
@@ -305,7 +306,7 @@ impl List {
         })
     }
 
-    /// Pops when only the opposite end buffer has elements.
+    /// Pops from `side` when all remaining elements are in the buffer at the opposite end of the list.
     fn pop_from_other_end<R>(&mut self, side: Side, take: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         match side {
             // The back buffer can pop from its front directly.
@@ -345,7 +346,8 @@ impl List {
         })
     }
 
-    /// Like [`List::runs`], but also passes each run's element count, and decompresses into `room`.
+    /// Like [`List::runs`], but also passes the element count of each node or end buffer, and decompresses into the
+    /// buffer `room`.
     fn visit_runs_with_buffer<F>(&self, side: Side, skip: u64, room: &mut Vec<u8>, mut visit: F) -> ControlFlow<()>
     where
         F: FnMut(&[u8], u64, u64) -> ControlFlow<()>,

@@ -23,7 +23,7 @@ const ARC_HEADER_BYTES: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     data: Arc<[u8]>,
-    /// Uncompressed size of the run.
+    /// Size in bytes of the packed elements before compression.
     run_bytes: u32,
     tally: Tally,
     packing: Packing,

@@ -8,7 +8,8 @@ use std::ops::{Add, AddAssign, ControlFlow, Sub, SubAssign};
 use super::encoding::entry_len;
 use crate::types::packed::{self, Item};
 
-/// Maximum size of a run with several elements, because element offsets are stored in 16 bits.
+/// Maximum size in bytes of a sequence of packed elements (a run), because element offsets are stored in 16 bits. A run
+/// with a single element can be larger.
 pub(super) const MAX_RUN_BYTES: usize = u16::MAX as usize;
 
 /// The end of a list at which an operation starts.
@@ -18,11 +19,12 @@ pub enum Side {
     Back,
 }
 
-/// The number of elements in a packed run, and the extra bytes that they would need in a Redis listpack.
+/// The number of elements in a packed sequence, and the extra bytes that they would need in a Redis listpack.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub count: u32,
-    /// Additional bytes that the elements would need in a Redis listpack, which is never smaller than the run.
+    /// Additional bytes that the elements would need in a Redis listpack, whose encoding is never smaller than the
+    /// packed one.
     pub listpack_extra_bytes: u32,
 }
 
@@ -80,9 +82,9 @@ impl SubAssign for Tally {
     }
 }
 
-/// Returns the size of the element at offset `at` without decoding it, or `None` at the end of the run.
+/// Returns the size of the element at offset `at` without decoding it, or `None` at the end of `run`.
 ///
-/// This function limits the speed of a scan, because each offset depends on the size of the previous element.
+/// This function is the bottleneck of a scan, because each offset depends on the size of the previous element.
 #[inline]
 fn width_at(run: &[u8], at: usize) -> Option<usize> {
     const LONG_STRING: usize = 254;
@@ -130,8 +132,8 @@ impl<'a> Needle<'a> {
         Needle { encoded, tail: u64::from_le_bytes(tail), tail_mask, tail_at }
     }
 
-    /// Returns whether the element at `at` equals the needle. A prefix check suffices, since no encoding is a prefix of
-    /// another.
+    /// Returns whether the element at offset `at` is the one being searched for. A prefix check suffices, because no
+    /// encoded element is a prefix of another.
     #[inline]
     fn is_at(&self, run: &[u8], at: usize) -> bool {
         if let Some(bytes) = run[at..].get(self.tail_at..).and_then(|tail| tail.first_chunk::<8>())
@@ -288,8 +290,8 @@ fn count_matches(run: &[u8], needle: &[u8], starts: &mut Vec<u16>) -> usize {
     count
 }
 
-/// Splits a run into pieces of at most `max_bytes`, and calls `each` for every piece. An element larger than
-/// `max_bytes` forms its own piece. If two pieces suffice, they are about equal in size.
+/// Splits the packed elements in `run` into pieces of at most `max_bytes`, and calls `each` for every piece. An element
+/// larger than `max_bytes` forms its own piece. If two pieces suffice, they are about equal in size.
 pub(super) fn split_into_pieces<'a>(run: &'a [u8], max_bytes: usize, mut each: impl FnMut(&'a [u8], Tally)) {
     let half = if run.len() <= max_bytes { usize::MAX } else { run.len() / 2 };
     let (mut from, mut at, mut tally) = (0, 0, Tally::default());

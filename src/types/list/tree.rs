@@ -23,7 +23,7 @@ use super::node::{Node, Totals, allocated_bytes};
 use super::run::Side;
 use crate::base::memory;
 
-/// Maximum children per branch. With two spare slots, an array of nodes takes 1 KiB.
+/// Maximum children per branch. An array of this many list nodes, plus room for two more, takes 1 KiB.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 30 };
 /// Capacity of a child array. One edit adds at most two children.
 const CHILDREN_CAPACITY: usize = MAX_CHILDREN + 2;
@@ -85,8 +85,8 @@ impl CountBy {
     }
 }
 
-/// Where in the tree an edit happens. At the front or back, an overfull branch is split unevenly so that the inner part
-/// stays full.
+/// Where in the tree an edit happens. At the front or back, an overfull branch is split unevenly. The part that faces
+/// the middle of the list stays full, because later pushes will not reach it.
 #[derive(Clone, Copy)]
 enum ChangeSite {
     Front,
@@ -111,8 +111,8 @@ impl Tree {
     /// Returns the heap size of the nodes plus an estimate for the branches.
     pub(super) fn heap_bytes(&self) -> u64 {
         let sum = self.sum();
-        // Assume that branches are two thirds full. The assumption is only far off when there are few branches, so the
-        // error is small.
+        // Assume that branches are two thirds full. That can be far off only in a tree with few branches, where the
+        // error is a small number of bytes.
         let of_branches =
             allocated_bytes(CHILDREN_CAPACITY * size_of::<Node>()) + size_of::<Children>() + 2 * size_of::<usize>();
         sum.heap_bytes + (sum.nodes * 3 / 2).div_ceil(MAX_CHILDREN as u64) * of_branches as u64
@@ -164,9 +164,9 @@ impl Tree {
         Some(self.edit(CountBy::Node, position, |nodes, at, _| nodes.remove(at)))
     }
 
-    /// Edits the nodes around `position`. `change` receives the sibling nodes, the index of the node that contains the
-    /// position (one past the last at the end of the tree), and the offset within that node. It may modify that node
-    /// and its neighbours, remove them, or add up to two nodes.
+    /// Edits the list nodes around `position`. `change` receives the nodes of one branch, the index of the node that
+    /// contains the position, and the offset within that node. If the position is past the end of the tree, the index
+    /// is the number of nodes. `change` may modify that node and its neighbours, remove them, or add up to two nodes.
     pub(super) fn edit<R>(
         &mut self,
         by: CountBy,
@@ -499,8 +499,8 @@ fn walk_backwards(branch: &Branch, mut skip: u64, mut end: u64, visit: Visit<'_>
 /// Frees the branch's nodes until the budget is spent. Returns whether nothing remains to be freed.
 fn drop_subtree(branch: &mut Branch, budget: &mut u64) -> bool {
     if Arc::get_mut(&mut branch.children).is_none() {
-        // The branch is shared with a clone, which may release it at the same time. `into_inner` then gives it to
-        // exactly one of the owners to free.
+        // A clone of the list shares this branch, and may release it at the same time. `into_inner` then gives the
+        // branch to exactly one of the owners to free.
         let shared = std::mem::replace(&mut branch.children, Arc::new(Children::Nodes(Vec::new())));
         *budget = budget.saturating_sub(1);
         match Arc::into_inner(shared) {

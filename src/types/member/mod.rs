@@ -34,31 +34,32 @@ use crate::types::dict::Element;
 const ADDRESS_BITS: u32 = 48;
 const ADDRESS_MASK: usize = (1 << ADDRESS_BITS) - 1;
 
-/// Maximum reference count of a block.
+/// Maximum reference count of an element's allocation.
 pub(super) const MAX_OWNERS: u8 = 0x7f;
 const EXPIRY_FLAG: u8 = 0x80;
 
 const HEAD_BYTES: usize = 1;
 const EXPIRY_BYTES: usize = 8;
-/// Maximum size of an encoded length.
+/// Maximum size in bytes of a varint-encoded length.
 const MAX_LENGTH_BYTES: usize = usize::BITS.div_ceil(7) as usize;
 
-/// The layout of one kind of block. Every layout starts with the head byte.
+/// The memory layout of one kind of element: a set member or a hash field. Every layout starts with the head byte,
+/// which holds the reference count and a flag.
 trait Shape {
     /// Returns the number of bytes in use.
     ///
     /// # Safety
-    /// `block` points to a block of this shape.
+    /// `block` points to an initialised allocation with this layout.
     unsafe fn size(block: *const u8) -> usize;
 }
 
-/// An owning handle to a block.
+/// An owning, reference-counted pointer to the memory block of one element.
 struct Block<S: Shape> {
     tagged: NonNull<u8>,
     shape: PhantomData<S>,
 }
 
-// SAFETY: the head is accessed only atomically, and all other bytes are written only by a sole owner.
+// SAFETY: the reference count byte is accessed only atomically, and all other bytes are written only by a sole owner.
 unsafe impl<S: Shape> Send for Block<S> {}
 // SAFETY: a shared handle only allows reading and cloning, which any number of threads may do concurrently.
 unsafe impl<S: Shape> Sync for Block<S> {}
@@ -71,16 +72,17 @@ fn layout(size: usize) -> Layout {
 }
 
 impl<S: Shape> Block<S> {
-    /// Allocates a block of `size` bytes with one owner. `fill` must write everything except the head.
+    /// Allocates a memory block of `size` bytes with a reference count of 1. `fill` must write everything except the
+    /// first byte, which holds that count and `flags`.
     ///
     /// # Safety
     /// With `flags` and the bytes that `fill` writes, `S::size` must return `size`.
     unsafe fn new(size: usize, flags: u8, fill: impl FnOnce(Writer)) -> Self {
         let layout = layout(size);
-        // SAFETY: the size is not zero, because every block has a head.
+        // SAFETY: the size is not zero, because it always includes the reference count byte.
         let Some(block) = NonNull::new(unsafe { alloc::alloc(layout) }) else { alloc::handle_alloc_error(layout) };
         assert!(block.addr().get() & !ADDRESS_MASK == 0, "an address beyond 48 bits");
-        // SAFETY: the head is within the allocation, and no other reference to the block exists.
+        // SAFETY: the allocation has at least one byte, and no other reference to it exists.
         unsafe { block.write(flags | 1) };
         fill(Writer { at: block.as_ptr() });
         Self { tagged: block, shape: PhantomData }
@@ -93,7 +95,7 @@ impl<S: Shape> Block<S> {
 
     #[inline]
     fn head(&self) -> &AtomicU8 {
-        // SAFETY: the head lives as long as this owner, and is accessed only atomically after construction.
+        // SAFETY: `self` keeps the allocation alive, and its first byte is accessed only atomically after construction.
         unsafe { AtomicU8::from_ptr(self.block()) }
     }
 
@@ -111,7 +113,7 @@ impl<S: Shape> Block<S> {
 
     #[inline]
     fn size(&self) -> usize {
-        // SAFETY: the block is of this shape.
+        // SAFETY: the allocation of a `Block<S>` always has the layout `S`.
         unsafe { S::size(self.block()) }
     }
 
@@ -123,24 +125,25 @@ impl<S: Shape> Block<S> {
     #[inline]
     fn set_tag(&mut self, tag: u16) {
         let tagged = self.block().map_addr(|address| address | usize::from(tag) << ADDRESS_BITS);
-        // SAFETY: the address of a block is not 0.
+        // SAFETY: the allocation's address is not null, and adding tag bits cannot make it null.
         self.tagged = unsafe { NonNull::new_unchecked(tagged) };
     }
 
     /// Returns the length-prefixed bytes at `offset`.
     ///
     /// # Safety
-    /// The block has a length at `offset`, followed by that many bytes.
+    /// The allocation has a varint length at `offset`, followed by that many bytes.
     #[inline]
     unsafe fn bytes_at(&self, offset: usize) -> &[u8] {
-        // SAFETY: guaranteed by the caller. The bytes cannot change while an owner is borrowed.
+        // SAFETY: the caller guarantees a length and that many bytes at `offset`. They cannot change while `self` is
+        // borrowed.
         unsafe {
             let (length, bytes) = read_length(self.block().add(offset));
             std::slice::from_raw_parts(bytes, length)
         }
     }
 
-    /// Reallocates the block if it has a single owner and is on a mostly empty allocator page. Returns the number of
+    /// Reallocates the element if it has a single owner and is on a mostly empty allocator page. Returns the number of
     /// bytes moved.
     fn relocate(&mut self) -> usize {
         if !is_sparse(self.head()) || !self.is_unique() {
@@ -150,13 +153,13 @@ impl<S: Shape> Block<S> {
         self.size()
     }
 
-    /// Returns a new block with the same contents.
+    /// Returns a new allocation with the same contents and tag.
     #[cold]
     fn copy(&self) -> Self {
         let size = self.size();
         let flags = self.head().load(Ordering::Relaxed) & EXPIRY_FLAG;
-        // SAFETY: the blocks are distinct and both have at least `size` bytes. The head is skipped, because other
-        // owners may modify it concurrently.
+        // SAFETY: the allocations are distinct and both have at least `size` bytes. The reference count byte is not
+        // copied, because other owners may modify it concurrently.
         let mut copy = unsafe {
             let from = self.block();
             Self::new(size, flags, |to| {
@@ -174,7 +177,7 @@ impl<S: Shape> Clone for Block<S> {
         let head = self.head();
         let mut seen = head.load(Ordering::Relaxed);
         while seen & MAX_OWNERS < MAX_OWNERS {
-            // Relaxed: this owner keeps the block alive.
+            // `Relaxed` suffices, as in `Arc::clone`, because `self` keeps the allocation alive.
             match head.compare_exchange_weak(seen, seen + 1, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return Self { tagged: self.tagged, shape: PhantomData },
                 Err(now) => seen = now,
@@ -187,20 +190,21 @@ impl<S: Shape> Clone for Block<S> {
 impl<S: Shape> Drop for Block<S> {
     #[inline]
     fn drop(&mut self) {
-        // A sole owner skips the atomic decrement, because no other thread can clone the block. With several owners,
-        // the ordering is that of `Arc`: this owner's reads must happen before the last owner frees the block.
+        // A sole owner skips the atomic decrement, because no other thread can clone the element. With several owners,
+        // the memory ordering is that of `Arc`: this owner's reads must happen before the last owner frees the memory.
         if !self.is_unique() {
             if self.head().fetch_sub(1, Ordering::Release) & MAX_OWNERS != 1 {
                 return;
             }
             fence(Ordering::Acquire);
         }
-        // SAFETY: this was the last owner, and the size class follows from the contents, which are intact.
+        // SAFETY: this was the last owner. The size computed from the stored lengths has the size class that was
+        // allocated.
         unsafe { alloc::dealloc(self.block(), layout(self.size())) };
     }
 }
 
-/// A cursor that writes a block sequentially.
+/// A cursor that writes an element's allocation sequentially.
 struct Writer {
     at: *mut u8,
 }
@@ -209,18 +213,18 @@ impl Writer {
     /// Advances the cursor by `bytes` without writing.
     ///
     /// # Safety
-    /// The block has at least `bytes` more bytes.
+    /// The allocation has at least `bytes` bytes after the cursor.
     unsafe fn skip(&mut self, bytes: usize) {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the allocation has `bytes` more bytes.
         self.at = unsafe { self.at.add(bytes) };
     }
 
     /// Writes `bytes` and advances the cursor.
     ///
     /// # Safety
-    /// The block has room for `bytes` and does not overlap them.
+    /// The allocation has room for `bytes` after the cursor, and does not overlap them.
     unsafe fn put(&mut self, bytes: &[u8]) {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees room for `bytes`, and that they do not overlap the allocation.
         unsafe {
             self.at.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
             self.skip(bytes.len());
@@ -230,7 +234,7 @@ impl Writer {
     /// Writes the length of `bytes` as a varint, followed by `bytes`.
     ///
     /// # Safety
-    /// The block has room for the length and `bytes`, and does not overlap them.
+    /// The allocation has room for the length and `bytes` after the cursor, and does not overlap `bytes`.
     unsafe fn put_with_length(&mut self, bytes: &[u8]) {
         let mut room = [0; MAX_LENGTH_BYTES];
         let mut used = 0;
@@ -241,7 +245,8 @@ impl Writer {
             left >>= 7;
         }
         room[used] = left as u8;
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees room for the length and `bytes`, and that `bytes` does not overlap the
+        // allocation.
         unsafe {
             self.put(&room[..=used]);
             self.put(bytes);
@@ -255,7 +260,7 @@ impl Writer {
 /// `at` points to an encoded length.
 #[inline]
 unsafe fn read_length(at: *const u8) -> (usize, *const u8) {
-    // SAFETY: guaranteed by the caller, for this byte and the bytes that `read_long_length` reads.
+    // SAFETY: the caller guarantees that `at` points to a complete varint, and only its bytes are read.
     unsafe {
         let first = usize::from(at.read());
         if first < 0x80 { (first, at.add(1)) } else { read_long_length(at) }
@@ -265,9 +270,9 @@ unsafe fn read_length(at: *const u8) -> (usize, *const u8) {
 unsafe fn read_long_length(mut at: *const u8) -> (usize, *const u8) {
     let (mut length, mut shift) = (0, 0);
     loop {
-        // SAFETY: the length continues as long as the previous byte's top bit is set.
+        // SAFETY: `at` is within the varint, which continues as long as the previous byte's top bit is set.
         let byte = unsafe { at.read() };
-        // SAFETY: the result is at most one past the end of the block.
+        // SAFETY: the result is at most one past the end of the allocation.
         at = unsafe { at.add(1) };
         length |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
@@ -288,7 +293,7 @@ struct MemberShape;
 impl Shape for MemberShape {
     #[inline]
     unsafe fn size(block: *const u8) -> usize {
-        // SAFETY: a length follows the head.
+        // SAFETY: in a member's allocation, the name's length follows the first byte.
         HEAD_BYTES + prefixed_size(unsafe { read_length(block.add(HEAD_BYTES)) }.0)
     }
 }
@@ -299,7 +304,7 @@ pub struct Member(Block<MemberShape>);
 
 impl Member {
     pub fn new(name: &[u8]) -> Self {
-        // SAFETY: the size is the sum of the head, the length and the name.
+        // SAFETY: the size covers exactly the reference count byte and the length-prefixed name that is written here.
         Self(unsafe {
             Block::new(HEAD_BYTES + prefixed_size(name.len()), 0, |mut writer| {
                 writer.skip(HEAD_BYTES);
@@ -310,7 +315,7 @@ impl Member {
 
     #[inline]
     pub fn name(&self) -> &[u8] {
-        // SAFETY: the length-prefixed name follows the head.
+        // SAFETY: in a member's allocation, the length-prefixed name follows the first byte.
         unsafe { self.0.bytes_at(HEAD_BYTES) }
     }
 }
@@ -323,7 +328,7 @@ fn field_at(head: u8) -> usize {
     HEAD_BYTES + EXPIRY_BYTES * usize::from(head >> 7)
 }
 
-/// Returns the size of a pair in bytes.
+/// Returns the size in bytes of a hash field's allocation, given the lengths of its name and value.
 fn pair_size(field: usize, value: usize, expire_at_ms: Option<u64>) -> usize {
     HEAD_BYTES + expire_at_ms.map_or(0, |_| EXPIRY_BYTES) + prefixed_size(field) + prefixed_size(value)
 }
@@ -331,8 +336,8 @@ fn pair_size(field: usize, value: usize, expire_at_ms: Option<u64>) -> usize {
 impl Shape for PairShape {
     #[inline]
     unsafe fn size(block: *const u8) -> usize {
-        // SAFETY: the block holds the head, the expiry if flagged, and the length-prefixed field and value, in that
-        // order.
+        // SAFETY: the allocation holds the head byte, the expiry if that byte's flag is set, and the length-prefixed
+        // field and value, in that order.
         unsafe {
             let head = AtomicU8::from_ptr(block.cast_mut()).load(Ordering::Relaxed);
             let (field, at) = read_length(block.add(field_at(head)));
@@ -350,7 +355,8 @@ impl Pair {
     /// Creates a pair. `expire_at_ms` is Unix time in milliseconds.
     pub fn new(field: &[u8], value: &[u8], expire_at_ms: Option<u64>) -> Self {
         let flags = if expire_at_ms.is_some() { EXPIRY_FLAG } else { 0 };
-        // SAFETY: the size is the sum of the head, the expiry if flagged, and both length-prefixed texts.
+        // SAFETY: `pair_size` covers exactly the head byte, the optional expiry, and the length-prefixed field and
+        // value that are written here.
         Self(unsafe {
             Block::new(pair_size(field.len(), value.len(), expire_at_ms), flags, |mut writer| {
                 writer.skip(HEAD_BYTES);
@@ -378,25 +384,27 @@ impl Pair {
 
     #[inline]
     pub fn value(&self) -> &[u8] {
-        // SAFETY: the value follows the field.
+        // SAFETY: `value_at` returns the offset of the length-prefixed value.
         unsafe { self.0.bytes_at(self.value_at()) }
     }
 
     #[inline]
     pub fn expire_at_ms(&self) -> Option<u64> {
-        // SAFETY: a flagged head is followed by a possibly unaligned expiry.
+        // SAFETY: this closure runs only if the expiry flag is set. An unaligned 8-byte expiry then follows the first
+        // byte.
         let read = || unsafe { self.0.block().add(HEAD_BYTES).cast::<u64>().read_unaligned() };
         self.0.has_expiry_flag().then(read)
     }
 
-    /// Replaces the value and expiry. Reuses the block if it is unshared and its size class is unchanged.
+    /// Replaces the value and expiry. Reuses the allocation if it is unshared, its size class is unchanged, and no
+    /// expiry is added or removed.
     pub fn set(&mut self, value: &[u8], expire_at_ms: Option<u64>) {
         let needed = pair_size(self.field().len(), value.len(), expire_at_ms);
         let same_place = expire_at_ms.is_some() == self.0.has_expiry_flag();
         if same_place && layout(needed) == layout(self.0.size()) && self.0.is_unique() {
             let mut writer = Writer { at: self.0.block() };
-            // SAFETY: there is no other owner and the borrow is exclusive, so `value` cannot point into this block. The
-            // block is large enough, because it has the required size class.
+            // SAFETY: there is no other owner and the borrow is exclusive, so `value` cannot point into this
+            // allocation. The allocation is large enough, because it has the required size class.
             unsafe {
                 let value_at = self.value_at();
                 if let Some(at_ms) = expire_at_ms {
@@ -421,7 +429,8 @@ impl Pair {
             && self.0.has_expiry_flag()
             && self.0.is_unique()
         {
-            // SAFETY: there is no other owner, the borrow is exclusive, and a flagged head is followed by an expiry.
+            // SAFETY: there is no other owner and the borrow is exclusive. The expiry flag is set, so an 8-byte expiry
+            // follows the first byte.
             unsafe { Writer { at: self.0.block().add(HEAD_BYTES) }.put(&at_ms.to_ne_bytes()) };
             return;
         }

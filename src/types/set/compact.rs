@@ -46,7 +46,7 @@ impl Default for Limits {
 pub(crate) enum AddResult {
     Added,
     Present,
-    /// The member is absent and requires the full encoding. The set is unchanged.
+    /// The member is absent, and adding it would exceed the compact encoding's limits. The set is unchanged.
     NeedsFull,
 }
 

@@ -98,11 +98,11 @@ impl Set {
         })
     }
 
-    /// Defragments one segment of members per call. See [`Dict::relocate`].
+    /// Defragments one segment of the member table per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         let next = self.members.relocate(position, moves, Member::relocate);
-        // The member table and the expiry table both use hash values as positions. Resuming at the smaller of their
-        // next positions therefore skips nothing in either table.
+        // The member table and the expiry table are both traversed in hash order, with the same cursor. Resuming at the
+        // smaller of their next cursors therefore skips nothing in either table.
         let next_expiry = self.expiries.as_mut().map_or(0, |expiries| expiries.relocate(position, moves));
         [next, next_expiry].into_iter().filter(|position| *position != 0).min().unwrap_or(0)
     }
@@ -122,9 +122,9 @@ impl Set {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SetRef<'a> {
     Compact(&'a [u8]),
-    /// A full set, including any expired members.
+    /// A set in the hash table encoding, including any expired members.
     Full(&'a Set),
-    /// A full set without the members that have expired by the given time.
+    /// A set in the hash table encoding, without the members that have expired by the given time.
     Live(&'a Set, u64),
 }
 

@@ -24,7 +24,7 @@ use super::id::Id;
 use super::listpack::{EMPTY_BYTES, int_bytes, item_bytes};
 use crate::types::packed::{self, Item, Items};
 
-/// The size limits of a block: `stream-node-max-bytes` and `stream-node-max-entries`. 0 means no limit.
+/// The size limits of a stream block: `stream-node-max-bytes` and `stream-node-max-entries`. 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockLimits {
     pub max_bytes: usize,
@@ -37,7 +37,7 @@ impl Default for BlockLimits {
     }
 }
 
-/// Redis's hard limit on the size of a block, and on the total text of one entry.
+/// Redis's hard limit on the size of a stream block, and on the total text of one entry.
 pub(super) const MAX_BLOCK_BYTES: usize = 1 << 30;
 
 /// Entry flags, with the same values as in Redis.
@@ -46,11 +46,11 @@ const SAME_FIELDS: u8 = 2;
 const FLAG_BITS: u32 = 2;
 const FLAGS_MASK: u8 = (1 << FLAG_BITS) - 1;
 
-/// Maximum size of an entry's head, including its varints.
+/// Maximum size of a stream entry's head: the byte with its flags and ID code, and the varints that follow it.
 const MAX_ENTRY_HEAD_BYTES: usize = 1 + 4 * MAX_VARINT_BYTES;
 const MAX_VARINT_BYTES: usize = 10;
 
-/// The codes in an entry's head that describe its ID relative to the previous ID.
+/// The codes in a stream entry's first byte that describe its ID relative to the previous entry's ID.
 struct IdDelta;
 
 impl IdDelta {
@@ -61,9 +61,9 @@ impl IdDelta {
     /// The code for an ID in the same millisecond as the previous ID. A varint follows with the difference in sequence
     /// numbers, which is 0 for a block's first entry.
     const SEQ: u8 = 61;
-    /// The millisecond delta is in a varint, and the sequence number is 0.
+    /// The code for an ID whose sequence number is 0. A varint follows with the milliseconds since the previous ID.
     const MS: u8 = 62;
-    /// The millisecond delta and the sequence number are in two varints.
+    /// The code for any other ID. Two varints follow: the milliseconds since the previous ID, and the sequence number.
     const MS_SEQ: u8 = 63;
 }
 
@@ -82,7 +82,7 @@ pub enum State {
     Deleted,
 }
 
-/// The metadata of a block, available without reading its run.
+/// The metadata of a stream block, available without reading or decompressing its entries.
 #[derive(Clone, Copy, Debug)]
 pub struct BlockMeta {
     first: Id,
@@ -143,7 +143,7 @@ impl Deref for Block {
     }
 }
 
-/// The decoded head of an entry.
+/// The decoded head of a stream entry: everything except its field names and values.
 #[derive(Clone, Copy)]
 pub(super) struct Head {
     pub id: Id,
@@ -179,7 +179,8 @@ impl Block {
             fields += 1;
             bytes += item_bytes(name);
         }
-        // Redis's master entry holds the live, deleted and field counts, and a zero after the names.
+        // Add the fixed part of the "master entry" that starts a Redis stream listpack: the live, deleted and field
+        // counts, and a zero after the field names.
         let fixed = 3 * int_bytes(0) + int_bytes(i64::from(fields));
         let listpack_bytes = (EMPTY_BYTES + fixed + bytes) as u32;
         let end = run.len() as u32;
@@ -215,7 +216,7 @@ impl Block {
         packed::items(self.names_run())
     }
 
-    /// Reassembles a block from its metadata and its run.
+    /// Reassembles a stream block from its metadata and its encoded entries.
     pub(super) fn from_parts(block_meta: BlockMeta, run: Vec<u8>) -> Self {
         Self { meta: block_meta, run }
     }
@@ -237,7 +238,7 @@ impl Block {
 
     /// Releases spare capacity. Call it once no more entries will be appended.
     pub fn seal(&mut self) {
-        // Copy the run instead of using `shrink_to_fit`, because allocators shrink in place without releasing memory.
+        // Copy the bytes instead of using `shrink_to_fit`, because allocators shrink in place without releasing memory.
         if self.run.capacity() - self.run.len() > self.run.len() / 16 {
             self.run = self.run.as_slice().to_vec();
         }
@@ -273,8 +274,8 @@ impl Block {
         if fields == Fields::Same && count == 1 {
             items.for_each(|item| bytes += push_and_get_listpack_size(&mut self.run, item));
         } else {
-            // Reserve one byte for the body length, which usually suffices. If the length needs more bytes, the body is
-            // shifted afterwards.
+            // Reserve one byte for the length of the entry's body (its fields and values), which usually suffices. If
+            // the length needs more bytes, the body is shifted afterwards.
             let at = self.run.len();
             self.run.push(0);
             items.for_each(|item| bytes += push_and_get_listpack_size(&mut self.run, item));
@@ -317,7 +318,7 @@ impl Block {
         }
     }
 
-    /// Returns the offset of the first entry, and the base ID needed to decode that entry's ID.
+    /// Returns the offset of the first entry, and the ID to pass to [`Block::head`] as that entry's predecessor.
     #[inline]
     pub(super) fn start(&self) -> (usize, Id) {
         (self.fields_end as usize, self.first)
@@ -330,8 +331,8 @@ impl Block {
     pub(super) fn head(&self, at: usize, before: Id) -> Option<Head> {
         let &tag = self.run.get(at)?;
         let mut cursor = at + 1;
-        // Use wrapping arithmetic: `Log` decodes its first live entry without knowing the previous ID, so `before` can
-        // be arbitrary.
+        // IDs are stored as deltas from `before`. Use wrapping arithmetic, because some callers do not know the
+        // previous ID. They pass another ID as `before` and overwrite the decoded ID.
         let id = match tag >> FLAG_BITS {
             IdDelta::NEXT => Id::new(before.ms, before.seq.wrapping_add(1)),
             IdDelta::SEQ => Id::new(before.ms, before.seq.wrapping_add(self.varint(&mut cursor))),
@@ -461,7 +462,8 @@ impl Block {
     }
 }
 
-/// Returns the encoded size of a run's first element. Faster than [`packed::first`] if only the size is needed.
+/// Returns the encoded size of the first packed element in `run`. Faster than [`packed::first`] if only the size is
+/// needed.
 #[inline(always)]
 fn first_element_bytes(run: &[u8]) -> usize {
     match run[0] {

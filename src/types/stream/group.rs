@@ -78,7 +78,7 @@ pub struct Group {
     /// `None` if unknown.
     pub entries_read: Option<i64>,
     pending: IdMap<Pending>,
-    /// Consumers, indexed by number.
+    /// Consumers, indexed by [`ConsumerId`]. `None` marks the unused number of a deleted consumer.
     consumers: Vec<Option<Arc<Consumer>>>,
     by_name: SortedList<u32>,
     vacant: Vec<u32>,
@@ -115,7 +115,8 @@ impl Group {
         if id <= self.last_id {
             return;
         }
-        // Entries that were trimmed or deleted before the group reached them count as read.
+        // Entries that were trimmed or deleted before the group reached them count as read. The counter can therefore
+        // be incremented only if no entry was skipped, and must otherwise be recomputed.
         let skips_none = self.last_id >= log.first_id() && !has_tombstones_from(log, self.last_id);
         match &mut self.entries_read {
             Some(read) if skips_none => *read = read.wrapping_add(1),
@@ -312,7 +313,7 @@ impl Group {
         };
         self.name.len()
             + self.pending.heap_bytes()
-            // The ID lists of all consumers combined.
+            // Each pending ID is also stored in the list of the consumer that owns it.
             + self.pending.len() * size_of::<Id>()
             + self.consumers.capacity() * size_of::<Option<Arc<Consumer>>>()
             + self.vacant.capacity() * size_of::<u32>()

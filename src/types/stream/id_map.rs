@@ -278,7 +278,7 @@ impl<V: Clone> IdMap<V> {
         Some(value)
     }
 
-    /// Joins a sparse leaf with a neighbour if both are small enough.
+    /// Merges the nearly empty leaf at index `at` with a neighbour, if the result is at most three quarters full.
     fn join(&mut self, at: usize) {
         let len = |at: usize| self.leaves.get(at).map_or(MAX_LEAF_LEN, |top| top.leaf.ids.len());
         let left = if len(at) + len(at + 1) <= MAX_JOINED_LEN {

@@ -63,8 +63,8 @@ impl Range<'_> {
         }
     }
 
-    /// Advances to the next entry in the range and returns its head. Afterwards `current` is the block that contains
-    /// the entry.
+    /// Advances to the next entry in the range and returns its decoded head. Afterwards `current` is the stream block
+    /// that contains the entry.
     #[inline]
     fn advance(&mut self) -> Option<Head> {
         loop {

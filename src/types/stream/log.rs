@@ -34,7 +34,8 @@ const PLAIN_BLOCKS: usize = if cfg!(test) { 2 } else { 16 };
 /// the previous block.
 const MAX_INITIAL_BLOCK_BYTES: usize = 4096;
 
-/// Maximum elements per entry: more than any real entry needs, and few enough that block lengths cannot overflow.
+/// Maximum number of field names and values in one entry, counted together. It is more than any real entry needs, and
+/// small enough that the length of a stream block cannot overflow.
 const MAX_ELEMENTS: usize = MAX_BLOCK_BYTES / 16;
 
 /// Why an entry cannot be added.
@@ -85,7 +86,7 @@ pub struct Log {
     first_at: usize,
     pub(super) sealed: IdMap<SealedBlock>,
     tail: Option<Arc<Block>>,
-    /// Heap size of the sealed blocks.
+    /// Heap size of the sealed blocks: all stream blocks except the last one.
     sealed_bytes: usize,
     compression_backoff: CompressionBackoff,
     /// The first ID of the block that was most recently decompressed for modification. That block is compressed again
@@ -93,7 +94,7 @@ pub struct Log {
     last_decompressed: Option<Id>,
 }
 
-/// The location of a block, valid until the log changes.
+/// The location of a stream block, valid until the stream changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BlockPosition {
     Sealed(Position),
@@ -151,7 +152,8 @@ impl Log {
         self.block_positions_from(id).filter_map(|place| self.block_meta(place))
     }
 
-    /// Iterates over the first IDs of the blocks, reading only the index and the tail.
+    /// Iterates over the first ID of each stream block. Reads no block except the last, because the index holds the
+    /// other IDs.
     pub fn block_ids(&self) -> impl Iterator<Item = Id> {
         let sealed = self.sealed.range(Id::MIN, Id::MAX).map(|(id, _)| id);
         sealed.chain(self.tail.as_ref().map(|tail| tail.first()))
@@ -212,7 +214,7 @@ impl Log {
         Ok(id)
     }
 
-    /// Returns the block for a new entry, starting a new tail if the current one is full.
+    /// Returns the stream block to which a new entry is appended. Starts a new block if the last one is full.
     #[inline]
     fn tail_block_for_entry<'f>(
         &mut self,
@@ -234,10 +236,11 @@ impl Log {
         Arc::make_mut(tail)
     }
 
-    /// Seals the current tail and makes `block` the new one.
+    /// Makes `block` the stream's last block. The previous last block is sealed: it is moved to the index and receives
+    /// no more entries.
     fn push_block(&mut self, block: Block) {
         if let Some(mut full) = self.tail.replace(Arc::new(block)) {
-            // Do not shrink a shared block, because the copy would save nothing.
+            // Do not shrink a block that a clone of the stream shares. That would need a copy and free nothing.
             if let Some(full) = Arc::get_mut(&mut full) {
                 full.seal();
             }
@@ -247,7 +250,7 @@ impl Log {
         }
     }
 
-    /// Compresses the newest sealed block that is not among the last [`PLAIN_BLOCKS`].
+    /// Compresses the stream block that has just ceased to be one of the [`PLAIN_BLOCKS`] most recent full blocks.
     fn compress_cold_block(&mut self) {
         if self.sealed.len() <= PLAIN_BLOCKS + 1 || self.compression_backoff.next() == Packing::Plain {
             return;
@@ -270,7 +273,7 @@ impl Log {
         compressed
     }
 
-    /// Decompresses a block permanently.
+    /// Decompresses a stream block and keeps it uncompressed.
     fn decompress_permanently(&mut self, position: Position) {
         if self.sealed.at(position).is_some_and(|(_, block)| block.is_compressed())
             && let Some(block) = self.sealed.value_mut(position)
@@ -293,8 +296,8 @@ impl Log {
         }
     }
 
-    /// Appends a loaded block, which must have live entries. Returns `false` unless its IDs are above the existing
-    /// ones.
+    /// Appends a loaded stream block, which must have undeleted entries. Returns `false` unless its IDs are above the
+    /// existing ones.
     #[must_use]
     pub fn load_block(&mut self, mut block: Block) -> bool {
         debug_assert!(block.live() > 0);
@@ -332,7 +335,8 @@ impl Log {
         if entries_added.is_some_and(|added| added < self.length) {
             return Err(SetIdError::FewerThanLength);
         }
-        // Deleted entries keep their IDs in the tail, so after lowering the last ID, new entries could sort below them.
+        // Deleted entries stay in the last block with their IDs. Remove those above the new last ID, or new entries
+        // could be stored after higher IDs.
         self.drop_deleted_above(id);
         self.last_id = id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
@@ -447,8 +451,8 @@ impl Log {
         trimmed
     }
 
-    /// Updates `first_id` and `first_at` to the first block's first live entry, searching after `from` or from the
-    /// start.
+    /// Sets `first_id` and `first_at` to the first undeleted entry of the first block. The search starts after the
+    /// entry `from`, or at the block's start if that is `None`.
     fn update_first_entry(&mut self, from: Option<Head>) {
         self.decompress_permanently(Position::FIRST);
         let first = self.front().and_then(|place| self.block(place)).and_then(|block| {
@@ -474,7 +478,8 @@ impl Log {
     #[inline]
     fn first_head(&self) -> Option<Head> {
         let mut head = self.block(self.front()?)?.head(self.first_at, self.first_id)?;
-        // The decoded ID is wrong, because the previous ID is not known here.
+        // IDs are stored as deltas, and the previous entry's ID is unknown, so replace the decoded ID with the cached
+        // one.
         head.id = self.first_id;
         Some(head)
     }
@@ -489,7 +494,7 @@ impl Log {
         self.tail.as_ref().map(|_| BlockPosition::Tail)
     }
 
-    /// Returns the position of the next block, or `None` after the tail.
+    /// Returns the position of the next stream block, or `None` after the last one.
     #[inline]
     pub(super) fn next_position(&self, place: BlockPosition) -> Option<BlockPosition> {
         let BlockPosition::Sealed(position) = place else { return None };
@@ -556,8 +561,8 @@ impl Log {
         }
     }
 
-    /// Removes and returns the last sealed block. The caller may make it the tail again, where it receives new entries
-    /// if it has room.
+    /// Removes and returns the newest sealed block. The caller may make it the stream's last block again, which
+    /// receives new entries if it has room.
     fn take_last_sealed(&mut self) -> Option<SealedBlock> {
         let (_, block) = self.sealed.pop_last()?;
         self.sealed_bytes -= block.heap_bytes();

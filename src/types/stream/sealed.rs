@@ -10,14 +10,14 @@ use crate::types::lz4::{Lz4, decompress};
 /// Size of an `Arc`'s reference counts.
 const ARC_HEADER_BYTES: usize = 16;
 
-/// A sealed block, shared between clones and copied on write.
+/// A stream block that receives no more entries. It is shared between clones and copied on write.
 #[derive(Clone)]
 pub(super) enum SealedBlock {
     Plain(Arc<Block>),
     Compressed(Arc<Compressed>),
 }
 
-/// A block whose run is compressed.
+/// A stream block whose entries are compressed with LZ4.
 pub(super) struct Compressed {
     meta: BlockMeta,
     run_bytes: usize,

@@ -184,7 +184,7 @@ fn trim(stream: &mut Stream, model: &mut Model, op: &Op) {
     let trimmed = stream.log_mut().trim(keep, precision);
     match precision {
         Precision::Exact => assert_eq!(trimmed, most),
-        // Less than one block of excess entries remains.
+        // An approximate trim keeps fewer excess entries than one stream block holds.
         Precision::WholeBlocks { limit: 0 } => {
             assert!(trimmed <= most && most - trimmed < u64::from(LIMITS.max_entries))
         }

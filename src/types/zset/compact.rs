@@ -37,7 +37,8 @@ impl Limits {
 /// The largest absolute score that is stored as an integer. Above it, doubles cannot represent every integer, and
 /// storing the double's bytes is usually shorter.
 const MAX_INTEGER_SCORE: f64 = (1u64 << 53) as f64;
-/// The marker byte before a score stored with all eight bytes.
+/// The byte that precedes a score if all eight bytes of the double are stored. That form is used if the shortened bytes
+/// would be mistaken for a decimal integer.
 const FULL_SCORE_MARKER: u8 = u8::MAX;
 /// The number of entry offsets that reverse iteration collects at a time, in an array on the stack.
 const REVERSE_BATCH_LEN: usize = 128;
@@ -99,14 +100,14 @@ fn score_of(item: Item<'_>) -> f64 {
     }
 }
 
-/// An iterator over the entries of a run.
+/// An iterator over the entries of a compact sorted set.
 #[derive(Clone, Debug)]
 pub(crate) struct Entries<'a> {
     items: packed::Items<'a>,
 }
 
 impl Entries<'_> {
-    /// Returns the offset of the next entry in the run.
+    /// Returns the byte offset of the next entry in the compact sorted set.
     #[inline]
     fn offset(&self) -> usize {
         self.items.offset()
@@ -155,7 +156,7 @@ pub(crate) fn get(run: &[u8], rank: usize) -> Option<Entry<'_>> {
     entries(run).nth(rank)
 }
 
-/// Sets the score of `name`. Writes the new run to `out` only if something changes.
+/// Sets the score of `name`. Writes the updated set to `out` only if something changes.
 pub(crate) fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> Change {
     let item = Item::of(name);
     let probe = Probe::of(score, name);
@@ -204,7 +205,7 @@ pub(crate) enum Update {
 }
 
 /// Calls `decide` with the current score of `name`, and stores the score that it returns. Nothing changes if `decide`
-/// returns `None` or the same score. Writes the new run to `out` only if something changes.
+/// returns `None` or the same score. Writes the updated set to `out` only if something changes.
 pub(crate) fn update(
     run: &[u8],
     name: &[u8],
@@ -229,14 +230,14 @@ pub(crate) fn update(
     }
 }
 
-/// Removes `name` and returns its score. Writes the new run to `out` only if the name was present.
+/// Removes `name` and returns its score. Writes the updated set to `out` only if the name was present.
 pub(crate) fn remove(run: &[u8], name: &[u8], out: &mut Vec<u8>) -> Option<f64> {
     let (rank, score) = find(run, name)?;
     remove_range(run, rank..rank + 1, out);
     Some(score)
 }
 
-/// Removes entries by rank and returns how many. Always writes the new run to `out`.
+/// Removes entries by rank and returns how many. Always writes the updated set to `out`.
 pub(crate) fn remove_range(run: &[u8], ranks: Range<usize>, out: &mut Vec<u8>) -> usize {
     let mut walk = entries(run);
     let skipped = walk.by_ref().take(ranks.start).count();

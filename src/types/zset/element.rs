@@ -32,7 +32,8 @@ const LONG_NAME_OFFSET: usize = NAME_OFFSET + 4;
 /// clones cannot overflow the count before the abort.
 const MAX_REFERENCE_COUNT: u32 = i32::MAX as u32;
 
-/// An owning, reference-counted handle to an element. The pointer's high bits hold the dictionary's tag.
+/// An owning, reference-counted handle to a sorted-set element. The pointer's high 16 bits hold hash bits (a tag) for
+/// the dictionary that indexes elements by name.
 #[derive(Debug)]
 pub struct Scored(NonNull<u8>);
 
@@ -123,8 +124,8 @@ impl Scored {
     pub fn try_set_score(&mut self, score: f64) -> bool {
         let alone = self.is_unique();
         if alone {
-            // SAFETY: this is the only `Scored` of the allocation, it is borrowed mutably, and references borrow from a
-            // `Scored`.
+            // SAFETY: this is the only handle to the allocation, and it is borrowed mutably. Every `ElementRef` borrows
+            // from a handle, so none is in use.
             unsafe { self.address().add(SCORE_OFFSET).cast::<f64>().write_unaligned(score) };
         }
         alone
@@ -228,7 +229,8 @@ impl<'a> ElementRef<'a> {
     /// Returns a new owning handle to the element.
     #[inline]
     pub fn to_owner(self) -> Scored {
-        // The temporary handle has not incremented the reference count, so it must not be dropped.
+        // The temporary handle exists only to be cloned. It has not incremented the reference count, so it must not be
+        // dropped.
         Scored::clone(&std::mem::ManuallyDrop::new(Scored(self.at)))
     }
 }

@@ -25,12 +25,12 @@ use crate::base::prefetch;
 /// The possible leaf capacities in elements. With a 40-byte header, they fill allocations of 64, 128, 256, 512, 640,
 /// 768, 896 and 1024 bytes.
 const CAPACITIES: [usize; 8] = [3, 11, 27, 59, 75, 91, 107, MAX_LEN];
-/// The maximum number of elements in a leaf. Larger leaves would not speed up searches, and each write shifts about
-/// half of a leaf's slots.
+/// The maximum number of elements in a leaf. Larger leaves would not speed up searches, and would slow down writes,
+/// each of which shifts about half of a leaf's pointers.
 pub(super) const MAX_LEN: usize = 123;
-/// Size of a leaf's allocation before the slots, including the `Arc`'s two counts.
+/// Size in bytes of a leaf's allocation before its element pointers, including the `Arc`'s two counts.
 const HEAD_BYTES: usize = 40;
-/// Number of spare slots that a leaf keeps when it shrinks.
+/// Number of additional elements for which a leaf keeps room when it shrinks.
 const SPARE_SLOTS: usize = 8;
 
 const SLOTS_PER_LINE: usize = 64 / size_of::<Slot>();
@@ -43,9 +43,9 @@ const _: () = assert!(usize::BITS == 64, "slots keep digests in the high bits of
 #[derive(Clone, Copy, Debug)]
 pub struct Slot(*mut u8);
 
-// SAFETY: slots point to elements that are `Send + Sync`, and give out only shared references to them.
+// SAFETY: a `Slot` points to an element that is `Send + Sync`, and gives out only shared references to it.
 unsafe impl Send for Slot {}
-// SAFETY: slots point to elements that are `Send + Sync`, and give out only shared references to them.
+// SAFETY: a `Slot` points to an element that is `Send + Sync`, and gives out only shared references to it.
 unsafe impl Sync for Slot {}
 
 impl Slot {
@@ -79,15 +79,15 @@ pub struct Leaf<S: ?Sized = [Slot]> {
     slots: S,
 }
 
-/// The mapping from sort keys to the 16-bit approximations (digests) stored in a leaf's slots. A digest is `(key -
-/// base) >> shift`.
+/// The mapping from 128-bit sort keys to the 16-bit approximations (digests) that a leaf stores in its element
+/// pointers. A digest is `(key - base) >> shift`.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     base_score: u64,
     base_name: u64,
     /// The length of the name prefix that all elements of the leaf share. It is skipped when computing sort keys.
     skip: u32,
-    /// The number of low bits dropped from a key's offset to obtain its 16-bit digest.
+    /// The number of low bits dropped from `key - base`, so that the result (the digest) fits in 16 bits.
     shift: u8,
 }
 
@@ -115,21 +115,22 @@ impl Frame {
         let shift = bits.saturating_sub(DIGEST_BITS).min(Key::BITS - DIGEST_BITS);
         let span = Key::MAX >> (Key::BITS - DIGEST_BITS - shift);
         let slack = (span - range) / 2;
-        // If all scores are equal, the margin must not lower the score half of the base, because lookups read the
-        // common score from there.
+        // The upper 64 bits of the base are a score. If all scores are equal, lookups read that common score from the
+        // base, so subtracting the margin must not change those bits.
         let base = if one_score { low - slack.min(Key::from(low as u64)) } else { low.saturating_sub(slack) };
         Self { base_score: (base >> 64) as u64, base_name: base as u64, skip: skip as u32, shift: shift as u8 }
     }
 
-    /// Maps `probe` to a digest, or reports that it is outside the range that digests cover. `first` returns any
-    /// element of the leaf, and is called only to compare name prefixes.
+    /// Maps `probe` to a digest (its 16-bit approximate sort key), or reports that it is outside the range that digests
+    /// cover. `first` returns any element of the leaf, and is called only to compare name prefixes.
     #[inline]
     fn place<'a>(&self, probe: &Probe<'_>, first: impl FnOnce() -> ElementRef<'a>) -> FramePosition {
         let skip = self.skip as usize;
         if skip > 0 {
             let order = probe.score.cmp(&self.base_score).then_with(|| {
                 let shared = &first().name()[..skip];
-                // A name shorter than the common prefix never equals it.
+                // If the name is shorter than the leaf's common prefix, compare the whole name. The result cannot be
+                // `Equal`.
                 probe.name.get(..skip).unwrap_or(probe.name).cmp(shared)
             });
             match order {
@@ -187,12 +188,13 @@ impl Leaf {
     /// The same as for [`Leaf::insert`].
     pub unsafe fn single(element: ElementRef<'_>) -> Arc<Self> {
         let mut leaf = allocate(1);
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the element stays alive and unchanged, as `insert` requires.
         unsafe { Self::insert(&mut leaf, 0, element) };
         leaf
     }
 
-    /// Creates a leaf from two slices of slots, using the smallest capacity that leaves room for a few more elements.
+    /// Creates a leaf from two slices of element pointers, using the smallest capacity that leaves room for a few more
+    /// elements.
     fn of(parts: [&[Slot]; 2]) -> Arc<Self> {
         let len = parts[0].len() + parts[1].len();
         let mut leaf = allocate((len + SPARE_SLOTS).min(MAX_LEN));
@@ -224,7 +226,7 @@ impl Leaf {
         self.element(self.occupied_slots()[at])
     }
 
-    /// Dereferences `slot`, which must be a live slot of this leaf.
+    /// Dereferences `slot`, which must be one of this leaf's element pointers.
     #[inline]
     fn element(&self, slot: Slot) -> ElementRef<'_> {
         // SAFETY: the slot was made from an element's non-null pointer. By the contract of `insert`, that element stays
@@ -240,7 +242,8 @@ impl Leaf {
         }
     }
 
-    /// Prefetches all slots at once. A binary search would otherwise take about four consecutive cache misses.
+    /// Prefetches the whole array of element pointers at once. A binary search would otherwise take about four
+    /// consecutive cache misses.
     #[inline]
     fn prefetch_digests(&self) {
         self.occupied_slots().chunks(SLOTS_PER_LINE).for_each(|line| prefetch::line(line.as_ptr()));
@@ -297,7 +300,7 @@ impl Leaf {
         }
     }
 
-    /// Points the slot at `at` to a relocated copy of its element.
+    /// Replaces the pointer at index `at` with a pointer to `element`, a copy made by defragmentation.
     ///
     /// # Safety
     /// The same as for [`Leaf::insert`]. In addition, `element` has the score and name of the element at `at`.
@@ -348,7 +351,8 @@ impl Leaf {
         copy
     }
 
-    /// Recomputes the key-to-digest mapping ([`Frame`]) and all digests for the current elements.
+    /// Recomputes each element's digest (its 16-bit approximate sort key), and the mapping ([`Frame`]) that produces
+    /// the digests.
     fn recompute_digests(&mut self) {
         let len = usize::from(self.len);
         if len == 0 {

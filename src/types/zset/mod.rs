@@ -105,7 +105,7 @@ impl Zset {
         self.names.heap_bytes() + self.tree.heap_bytes()
     }
 
-    /// Defragments one segment of elements per call. See [`Dict::relocate`].
+    /// Defragments the elements of one dictionary segment per call. See [`Dict::relocate`].
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         let tree = &mut self.tree;
         // SAFETY: `Dict::relocate` passes only elements of unshared segments, and the dictionary belongs to this set.
@@ -281,7 +281,8 @@ impl Zset {
             LexBound::Highest => return self.len(),
         };
         let Some(score) = score else { return self.tree.position_by_name(before) };
-        // When all scores are equal, searching by sort key avoids reading most names.
+        // All scores are equal, so search by score and name. That compares the sort keys stored in the tree, and avoids
+        // reading most names.
         let place = self.tree.position(&Probe::of(score, name));
         let skips_match = self.get(place).is_some_and(|element| element.name() == name && before(name));
         place + usize::from(skips_match)

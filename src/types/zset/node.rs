@@ -8,13 +8,14 @@ use super::element::Scored;
 use super::leaf::{Leaf, MAX_LEN};
 use super::order::{self, Key, Probe, common_prefix};
 
-/// An inner node splits when it reaches this many children. Its keys take 1 KB, and a search reads about seven of them.
+/// An inner node splits when it reaches this many children. Its sort keys then take 1 KiB, and a binary search reads
+/// about seven of them.
 pub(super) const MAX_CHILDREN: usize = 64;
 /// Two adjacent leaves merge if together they hold at most this many elements. The limit is below half of a full leaf,
 /// so that freshly split leaves do not merge again.
 const MAX_MERGED_LEAF_LEN: usize = MAX_LEN / 2 - 1;
 const MAX_MERGED_CHILDREN: usize = MAX_CHILDREN / 2;
-/// Maximum length of the common name prefix that a node stores once and omits from its keys.
+/// Maximum length of the common name prefix that a node stores once and omits from its sort keys.
 const MAX_PREFIX_BYTES: usize = 64;
 /// Heap size of an inner node, excluding its children. `CHILD_BYTES` is the size per child.
 const INNER_BYTES: usize = 112 + MAX_PREFIX_BYTES / 2;
@@ -29,7 +30,8 @@ pub enum Node {
 /// An inner node, stored as parallel arrays so that a search reads only keys and a rank query only counts.
 #[derive(Debug, Default)]
 pub struct Inner {
-    /// A common prefix of all separators' names, which the keys omit.
+    /// A prefix common to the names of all separators (the elements that mark where each child starts). The sort keys
+    /// in `keys` omit it.
     shared: Vec<u8>,
     keys: Vec<Key>,
     pub counts: Vec<usize>,
@@ -43,7 +45,8 @@ pub struct Child {
 }
 
 impl Clone for Inner {
-    /// Preserves capacities, because the clone is about to be modified and must have the same accounted size.
+    /// Clones the node with the same capacities. The clone is about to be modified, and the tree's memory accounting
+    /// assumes that its size is unchanged.
     fn clone(&self) -> Self {
         fn copy<T: Clone>(list: &Vec<T>) -> Vec<T> {
             let mut copy = Vec::with_capacity(list.capacity());
@@ -125,7 +128,7 @@ impl Inner {
         }
     }
 
-    /// Recomputes the separators' common prefix and all keys.
+    /// Recomputes the name prefix that all separator elements share, and their sort keys, which omit that prefix.
     fn recompute_prefix(&mut self) {
         let mut names = self.children.iter().map(|child| child.separator.borrow().name());
         let first = names.next().unwrap_or_default();
@@ -178,7 +181,7 @@ impl Inner {
     pub fn rebalance(&mut self, child: usize, shrunk: bool, bytes: &mut ByteCounter) {
         if self.counts[child] == 0 {
             bytes.replace(self.remove(child).node.heap_bytes(), 0);
-            // The removed child's two neighbours are adjacent and may be small enough to merge.
+            // The removed child's two neighbours have become adjacent, and may be small enough to merge.
             if child > 0 && child < self.len() {
                 self.merge_if_small(child - 1, bytes);
             }

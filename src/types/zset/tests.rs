@@ -109,7 +109,8 @@ enum Op {
     RemoveRange(prop::sample::Index, usize),
     Scores(ScoreBound, ScoreBound),
     Names(Vec<u8>, Vec<u8>, bool, bool),
-    /// Inserts many elements: the first number, the step, the count, and whether the score varies too.
+    /// Inserts many numbered elements. The fields are the first number, the step between numbers, the count, and
+    /// whether the scores differ too.
     Fill(u32, i32, u32, bool),
     Swap,
     Clone,
@@ -387,8 +388,8 @@ fn a_clone_is_read_on_another_thread_while_the_set_changes() {
     set.tree.check();
 }
 
-/// If names are not in order, both encodings match Redis and find nothing when the first or last name is beyond the
-/// range.
+/// If scores differ, names are not in order. As in Redis, both encodings then find nothing if the last name is below
+/// the range or the first name is above it.
 #[test]
 fn lex_ranges_with_mixed_scores_match_redis() {
     let elements: [(f64, &[u8]); 3] = [(1.0, b"m"), (2.0, b"a"), (3.0, b"p")];

@@ -26,7 +26,7 @@ use super::node::{ByteCounter, Child, Inner, MAX_CHILDREN, Node};
 use super::order::Probe;
 use crate::types::dict::Element;
 
-/// Maximum tree height. With at least 16 children per node, it allows far more elements than fit in memory.
+/// Maximum tree height. Inner nodes average at least 16 children, so this allows far more elements than fit in memory.
 pub(super) const MAX_HEIGHT: usize = 16;
 
 /// The tree. Its leaves point to elements without owning them. See [`Tree::insert`].
@@ -91,13 +91,13 @@ impl Node {
         bytes: &mut ByteCounter,
     ) -> Option<Split> {
         let inner = match self {
-            // SAFETY: guaranteed by the caller.
+            // SAFETY: the caller guarantees that the element stays alive and unchanged while a leaf points to it.
             Self::Leaf(leaf) => return unsafe { insert_in_leaf(leaf, probe, element, edges, bytes) },
             Self::Inner(inner) => Arc::make_mut(inner),
         };
         let child = inner.child_of(probe);
         let at = Edges { first: edges.first && child == 0, last: edges.last && child + 1 == inner.len() };
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the element stays alive and unchanged while a leaf points to it.
         let split = unsafe { inner.children[child].node.insert(probe, element, at, bytes) };
         let Some(split) = split else {
             inner.counts[child] += 1;
@@ -193,21 +193,21 @@ unsafe fn insert_in_leaf(
     let at = leaf.position(probe);
     let before = leaf.heap_bytes();
     if leaf.len() < MAX_LEN {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the element stays alive and unchanged while a leaf points to it.
         unsafe { Leaf::insert(leaf, at, element) };
         bytes.replace(before, leaf.heap_bytes());
         return None;
     }
     let right = if edges.last && at == MAX_LEN {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the element stays alive and unchanged while a leaf points to it.
         unsafe { Leaf::single(element) }
     } else if edges.first && at == 0 {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the element stays alive and unchanged while a leaf points to it.
         mem::replace(leaf, unsafe { Leaf::single(element) })
     } else {
         let (mut left, mut right) = leaf.split(MAX_LEN / 2);
         let (into, at) = if at <= left.len() { (&mut left, at) } else { (&mut right, at - left.len()) };
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the element stays alive and unchanged while a leaf points to it.
         unsafe { Leaf::insert(into, at, element) };
         *leaf = left;
         right
@@ -307,7 +307,8 @@ impl Tree {
     pub unsafe fn insert(&mut self, element: ElementRef<'_>) {
         let probe = Probe::of(element.score(), element.name());
         let mut bytes = ByteCounter(&mut self.bytes);
-        // SAFETY: nodes are shared between trees only by cloning a tree, so the caller's guarantee covers all leaves.
+        // SAFETY: the caller keeps the element alive for this tree and its clones. No other tree can share their
+        // leaves, so that covers every leaf that will point to the element.
         let split = unsafe { self.root.insert(&probe, element, Edges { first: true, last: true }, &mut bytes) };
         self.len += 1;
         let Some(split) = split else { return };
@@ -323,7 +324,8 @@ impl Tree {
     /// Removes an element that is in the tree.
     pub fn remove(&mut self, element: ElementRef<'_>) {
         let probe = Probe::of(element.score(), element.name());
-        // The caller may free the element next, so removing a different one would leave a dangling pointer.
+        // Check that the removed element is this very allocation. The caller may free it next, so removing a different
+        // one would leave a dangling pointer in the tree.
         let mut same = |removed: ElementRef<'_>| {
             assert!(removed.raw() == element.raw(), "the tree holds a different element at this position")
         };
@@ -359,9 +361,9 @@ impl Tree {
         }
     }
 
-    /// Defragments an element that is on a mostly empty allocator page. Its leaf and the separators on its path are
-    /// also moved if they are on such pages; separators are copied even if they have other owners. Nodes shared with a
-    /// clone are not moved. Returns the number of bytes moved.
+    /// Defragments an element that is on a mostly empty allocator page. Also moves its leaf, and the separator elements
+    /// on the path to that leaf, if they are on such pages. A separator is copied even if it has other owners. Nodes
+    /// shared with a clone are not moved. Returns the number of bytes moved.
     ///
     /// # Safety
     /// `element` is the handle owned by this set's dictionary, in a segment that no clone of the dictionary shares.
@@ -389,7 +391,8 @@ impl Tree {
                 }
             }
         };
-        // A shared leaf would have to be copied, and the old memory would not be freed.
+        // Skip the element if it or its leaf is shared. Another owner would keep the old allocation, so no memory would
+        // be freed.
         if Arc::get_mut(leaf).is_none() || !element.is_unique() {
             return moved;
         }
