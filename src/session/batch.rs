@@ -1,8 +1,8 @@
 //! Batches of client commands that run later or on another shard, and their replies.
 //!
-//! A [`Batch`] carries the commands that one shard sends to another in one tick, and returns with the replies in the
-//! same allocation. Steady traffic between two shards therefore allocates nothing, and every batch is freed by the
-//! shard that created it.
+//! A [`Batch`] carries the commands that one shard sends to another in one tick (event loop iteration), and returns
+//! with the replies in the same allocation. Steady traffic between two shards therefore allocates nothing, and every
+//! batch is freed by the shard that created it.
 
 use std::ops::Range;
 
@@ -98,7 +98,7 @@ pub(crate) struct Batch {
     pub replies: Out,
     pub responses: Vec<Response>,
     pub block: Option<Box<Block>>,
-    /// If the batch comes from a script that runs as a restricted ACL user, the name of that user.
+    /// The name of the script's ACL user. Set only if the batch holds a script and that user is restricted.
     pub user: Option<Box<str>>,
 }
 
@@ -155,7 +155,8 @@ impl Batch {
         self.data.len() + spans + self.large_args.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Returns whether the batch belongs to heavy clients. Heavy and light clients never share a batch.
+    /// Returns whether the batch belongs to heavy clients, which send long pipelines or slow commands. Their commands
+    /// never share a batch with those of other clients.
     #[inline]
     pub(crate) fn is_heavy(&self) -> bool {
         self.requests.first().is_some_and(|request| request.origin.heavy)

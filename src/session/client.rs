@@ -51,9 +51,9 @@ pub(crate) struct PauseReason(u16);
 impl PauseReason {
     /// The next command waits for the replies to all earlier commands.
     pub(crate) const BARRIER: PauseReason = PauseReason(1);
-    /// A coordinator task is executing the client's command.
+    /// An async task, such as that of INFO or KEYS, is executing the client's command.
     pub(crate) const TASK: PauseReason = PauseReason(1 << 1);
-    /// The outbox to another shard is full, or slots are about to move between shards.
+    /// The queue of outgoing messages to another shard is full, or slots are about to move between shards.
     pub(crate) const OUTBOX: PauseReason = PauseReason(1 << 2);
     /// The client is not reading its replies.
     pub(crate) const OUTPUT: PauseReason = PauseReason(1 << 3);
@@ -139,13 +139,13 @@ pub(crate) struct Traffic {
 pub(crate) struct MultiState {
     /// The commands queued for EXEC.
     pub queued: Option<Box<Multi>>,
-    /// The block that EXEC is running.
+    /// The MULTI block that EXEC is running.
     pub running: Option<Box<Running>>,
-    /// The latest transaction that the client started on this shard.
+    /// The ID of the latest transaction (multi-shard command or MULTI block) that the client started on this shard.
     pub transaction: Option<usize>,
     /// The keys that the next EXEC depends on.
     pub watched: WatchList,
-    /// The keys that were watched when the running EXEC started. They are unwatched after it finishes.
+    /// The keys that were watched when the running EXEC started. They are unwatched when that EXEC finishes.
     pub unwatch_after: Vec<Watched>,
 }
 
@@ -160,7 +160,8 @@ pub(crate) struct Blocked {
     pub keys: Range<usize>,
     pub until_ms: Option<u64>,
     pub at_timeout: TimeoutReply,
-    /// The index of an argument that names a key which the command does not wait for, but needs when it is unblocked.
+    /// The argument index of a second key, such as BLMOVE's destination. The command does not wait for this key, but
+    /// needs it once unblocked.
     pub extra_key: Option<usize>,
     /// The command's ID on the control executor, if it waits there for replica acknowledgements.
     pub ack_wait_id: Option<u64>,
@@ -194,7 +195,7 @@ pub(crate) struct Output {
     pub replies: Replies,
     /// Replies to be sent next.
     pub ready: Out,
-    /// Whether the replies in `ready` reveal writes that are not on disk yet and must wait for the fsync.
+    /// Whether the replies in `ready` must wait for an fsync, because they depend on writes that are not on disk yet.
     pub reply_needs_fsync: bool,
     /// A write log position, and the replies that may be sent only once the log is on disk up to that position.
     pub awaiting_fsync: Option<Box<(u64, Out)>>,
@@ -208,7 +209,7 @@ pub(crate) struct Output {
     pub sent_ms: u64,
     /// The time at which the current pipeline started executing, if all its commands arrived together.
     pub pipeline_began_ms: Option<u64>,
-    /// Whether the client is in the shard's flush list.
+    /// Whether the client is in the shard's list of clients whose output is to be flushed.
     pub queued: bool,
     /// The shards that hold back the client's commands because it is not reading its replies.
     pub held_back: HeldBackOn,
@@ -217,10 +218,10 @@ pub(crate) struct Output {
     /// Whether invalidation messages were dropped because the client was not reading its output. When the client reads
     /// again, it is sent an invalidation of all keys.
     pub missed_invalidations: bool,
-    /// The memory of eviction notifications for this client that have not been sent yet.
+    /// The memory used by this client's unsent eviction notifications. It does not count against `maxmemory`.
     pub uncounted: Uncounted,
-    /// Whether a push has exceeded the hard output limit. The client gets no more pushes and is closed at the end of
-    /// the tick.
+    /// Whether a push or a reply has exceeded the hard output limit. The client gets no more pushes and is closed at
+    /// the end of the tick.
     pub overflowed: bool,
 }
 
@@ -243,7 +244,7 @@ pub(crate) struct Client {
     pub subscribed: bool,
     /// The CLIENT TRACKING settings, if tracking is on.
     pub tracking: Option<Box<Settings>>,
-    /// Whether the keys that the next command reads are tracked.
+    /// Whether the keys that the next command reads are tracked for client-side caching.
     pub tracks: bool,
     /// The cluster routing flags of the latest command.
     pub routing: Routing,
@@ -325,10 +326,11 @@ impl Client {
         }
     }
 
-    /// Returns whether the client is heavy, which gives its commands a lower priority than other clients' commands.
+    /// Returns whether the client is heavy: it sends long pipelines or slow commands, so it gets a lower priority.
     ///
     /// The replication stream from a primary is never heavy. A client with CLIENT TRACKING is never heavy either: if
-    /// its batch were interrupted, an invalidation could arrive before the reply to the read that it invalidates.
+    /// its batch of commands were interrupted, an invalidation could arrive before the reply to the read that it
+    /// invalidates.
     #[inline]
     pub(crate) fn is_heavy(&self) -> bool {
         self.traffic.usage.is_heavy() && !self.session.modes.from_primary && self.tracking.is_none()
@@ -349,7 +351,7 @@ impl Client {
         }
     }
 
-    /// Returns whether a command counts as an access to its keys.
+    /// Returns whether a command updates the LRU/LFU data of its keys. Under CLIENT NO-TOUCH, only TOUCH does.
     #[inline]
     pub(crate) fn touches(&self, commands: &Commands, id: CommandId) -> bool {
         !self.session.no_touch || commands.get(id).name == "touch"
@@ -368,8 +370,8 @@ impl Client {
         }
     }
 
-    /// Copies the session's ASKING and READONLY flags for a newly arrived command. The command keeps these values even
-    /// if it runs later.
+    /// Copies the session's ASKING and READONLY flags into `routing` for a newly arrived command. The command keeps
+    /// these values even if it runs later.
     #[inline]
     pub(crate) fn capture_routing_flags(&mut self) {
         self.routing =

@@ -4,8 +4,8 @@
 /// of them have arrived.
 pub const MAX_PENDING_REPLIES: usize = 4096;
 
-/// The maximum size of a connection's commands in flight to other shards, excluding the last command. At the limit,
-/// parsing pauses.
+/// The maximum total size of a connection's commands in flight to other shards. At the limit, parsing pauses. The
+/// command that reaches the limit may exceed it.
 pub const MAX_IN_FLIGHT_BYTES: usize = 512 * 1024;
 
 /// Input and output buffers larger than this are not kept for reuse.
@@ -14,5 +14,5 @@ pub const KEEP_BUFFER_BYTES: usize = 64 * 1024;
 /// The maximum number of output buffers and batches kept for reuse.
 pub const SPARE_BUFFERS: usize = 128;
 
-/// The client table is checked in this many parts, one part per periodic sweep. There are ten sweeps per second.
+/// The number of periodic sweeps that it takes to check every client once. There are ten sweeps per second.
 pub(crate) const SWEEPS_PER_FULL_PASS: usize = 10;

@@ -77,7 +77,7 @@ pub(crate) struct Session<U = Rc<User>> {
     user: Option<U>,
     /// Whether the session has logged in, or the default user currently needs no password.
     authenticated: bool,
-    /// Whether the session has supplied a password, or connected while none was required.
+    /// Whether the session has supplied a valid password, or connected while no password was required.
     logged_in: bool,
     needs_acl_check: bool,
     pub no_evict: bool,
@@ -113,7 +113,8 @@ impl<U> Session<U> {
 }
 
 impl Session<String> {
-    /// Attaches a moved session to a shard's user table. Returns `None` if its user is not in the table.
+    /// Completes a session's move to another shard by looking up its user in that shard's `users`. Returns `None` if
+    /// the user does not exist there.
     pub(crate) fn attach(&self, users: &Users) -> Option<Session> {
         let mut session = self.with_user(Some(users.get(self.user.as_ref()?.as_bytes())?.clone()));
         session.update_user(users);
@@ -152,7 +153,7 @@ impl Session {
         session
     }
 
-    /// Clears ASKING after a command, unless a MULTI block is being queued.
+    /// Clears the ASKING flag after a command, unless a MULTI block is being queued.
     pub(crate) fn clear_asking_flag(&mut self) {
         self.asking &= self.modes.in_multi;
     }

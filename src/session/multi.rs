@@ -73,16 +73,16 @@ impl Needs {
     }
 }
 
-/// A block that is running.
+/// A MULTI block that EXEC is running.
 pub(crate) struct Running {
     pub batch: Box<Batch>,
     pub next: usize,
     /// The combined flags of all commands in the MULTI block.
     pub traits: CombinedFlags,
-    /// The transaction that holds the block's locks.
+    /// The ID of the transaction that holds the MULTI block's locks.
     pub transaction: Option<usize>,
-    /// Whether the MULTI block locks the whole keyspace and fetches keys from other shards as it runs, for a few
-    /// commands at a time.
+    /// Whether the MULTI block locks the whole keyspace and borrows other shards' keys while it runs. Each fetch gets
+    /// the keys for the next few commands.
     pub fetches: bool,
     /// The index of the first command whose keys are not yet fetched or known to be local.
     pub fetched: usize,
@@ -92,10 +92,10 @@ pub(crate) struct Running {
     pub started: u64,
     /// Push messages to send after the EXEC reply.
     pub deferred_pushes: Out,
-    /// The writes that the block propagates.
+    /// The MULTI block's writes, collected for replication and the append-only file.
     pub log: LogBlock,
-    /// In cluster mode, set once a MULTI block that may write has been suspended. The node could lose the block's slot
-    /// during the wait.
+    /// The reply that must be withdrawn if the node loses the MULTI block's cluster slot. Set in cluster mode when a
+    /// block that may write is suspended.
     pub tentative: Option<TentativeReply>,
 }
 

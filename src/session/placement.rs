@@ -21,11 +21,12 @@ const UNBALANCED_LOAD_GAP: f64 = 0.25;
 /// A connection is moved only if its load is at most this fraction of the load difference between the two shards.
 /// Moving a busier connection would just reverse the imbalance.
 const MAX_GAP_FRACTION: f64 = 0.75;
-/// The maximum number of moves per plan. Further moves wait for the next round.
+/// The maximum number of connections that one call of [`plan`] moves. The rest wait for the next call.
 pub(crate) const MAX_MOVES_PER_ROUND: usize = 512;
 
-/// The amount subtracted from the affinity score when a sampled key is not on the currently leading shard. A key on the
-/// leading shard adds 1, so the score rises only if more than three quarters of the sampled keys are on that shard.
+/// The penalty in the vote on which shard owns a client's keys ([`Affinity`]). A sampled key on the leading shard adds
+/// 1 to the score, and any other key subtracts this amount. The score therefore rises only if over three quarters of
+/// the keys are on that shard.
 const MISS_PENALTY: u8 = 3;
 const MIN_SCORE_FOR_HOME_SHARD: u8 = 32;
 const MAX_SCORE: u8 = 64;
@@ -110,7 +111,7 @@ struct Plan<Id> {
     own: usize,
     /// The projected shard loads after `moves`.
     shards: Vec<ShardLoad>,
-    /// The number of shards likely to choose the same target in this round.
+    /// The number of shards that are likely to move connections to the same target shard at the same time.
     sources_per_target: f64,
     moves: Vec<(Id, usize)>,
 }
@@ -119,8 +120,9 @@ impl<Id: Copy> Plan<Id> {
     fn move_connections_to_their_keys(&mut self, candidates: &mut Vec<Candidate<Id>>) {
         self.move_candidates(candidates, |plan, candidate| {
             let home = candidate.home.filter(|home| *home != plan.own && *home < plan.shards.len())?;
-            // Always allow the move if the shard that owns the keys has no connections and its load comes mostly from
-            // this connection. That shard already does the work, and the move saves the cross-shard messages.
+            // Allow the move even without spare capacity if the keys' shard has no connections and most of its load
+            // comes from this connection. That shard already does the work, and the move saves the cross-shard
+            // messages.
             let is_main_user = plan.shards[home].connections == 0 && candidate.load >= plan.shards[home].busy;
             (candidate.is_settled && (is_main_user || plan.has_room(home, candidate.load))).then_some(home)
         });
@@ -197,8 +199,8 @@ impl<Id: Copy> Plan<Id> {
 mod tests {
     use super::*;
 
-    /// Runs placement rounds until no connection moves, and returns the number of connections per shard. Fails if that
-    /// takes more than eight rounds.
+    /// Applies placement plans repeatedly until no connection moves, and returns the number of connections per shard.
+    /// Fails if that takes more than eight rounds.
     ///
     /// `base` is each active shard's load from other shards' clients. Each element of `groups` describes identical
     /// connections: their count, their current shard, their load, and the shard that owns their keys.

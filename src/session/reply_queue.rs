@@ -2,9 +2,9 @@
 //!
 //! Invariants
 //! - While no command is pending on another shard, the queue is empty and replies are written directly to the output.
-//! - A reply that is ready before an earlier one stays in the stash until all earlier replies have been released.
+//! - A reply that is ready before an earlier one stays in a buffer, the stash, until all earlier replies are output.
 //! - The stash is empty when the queue is empty.
-//! - A push inserted after a reply is released immediately after that reply.
+//! - A push message inserted after a reply is output immediately after that reply.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,13 +26,13 @@ enum Slot {
 #[derive(Default)]
 pub(crate) struct Replies {
     slots: VecDeque<Slot>,
-    /// Sequence number of the first slot.
+    /// The sequence number of the oldest reply in the queue.
     head: u32,
     stash: Out,
     /// The total amount that compaction has removed from the front of `stash`. Subtracting it from an absolute position
     /// gives a position in `stash`.
     dropped: Mark,
-    /// Push messages in the stash, keyed by the sequence number of the reply that they follow.
+    /// The positions of buffered push messages in `stash`, keyed by the sequence number of the reply that they follow.
     pushes: BTreeMap<u32, Vec<Range<Mark>>>,
     /// Whether the queue may contain the reply to a command on keys. It is false if only PUBLISH replies are pending.
     awaits_key_command: bool,
@@ -50,7 +50,7 @@ impl Replies {
         self.slots.len()
     }
 
-    /// Returns the size of the stash, in bytes.
+    /// Returns the number of bytes buffered for replies that wait for earlier replies.
     #[inline]
     pub(crate) fn stashed_bytes(&self) -> usize {
         self.stash.len()
@@ -83,19 +83,19 @@ impl Replies {
         self.pushes.entry(sequence).or_default().push(start..end);
     }
 
-    /// Reserves the next slot for a reply from shard `on`, and returns its sequence number.
+    /// Reserves the next place in the queue for a reply from shard `on`, and returns its sequence number.
     pub(crate) fn wait(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.awaits_key_command = true;
         self.wait_for_publish(on, muted)
     }
 
-    /// Reserves the next slot for the reply to a PUBLISH, and returns its sequence number.
+    /// Reserves the next place in the queue for the reply to a PUBLISH, and returns its sequence number.
     pub(crate) fn wait_for_publish(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.slots.push_back(Slot::Waiting { on, muted, bytes: 0 });
         self.head.wrapping_add(self.slots.len() as u32 - 1)
     }
 
-    /// Adds `weight` bytes to the request size of the most recently reserved slot.
+    /// Adds `weight` bytes to the recorded request size of the newest queue entry.
     pub(crate) fn add_request_bytes(&mut self, weight: usize) {
         if let Some(Slot::Waiting { bytes, .. }) = self.slots.back_mut() {
             *bytes += weight;
@@ -116,7 +116,7 @@ impl Replies {
         }
     }
 
-    /// Returns whether a reply to a key command may still be pending.
+    /// Returns whether a reply to a command on keys, as opposed to PUBLISH, may still be pending.
     pub(crate) fn awaits_key_command(&self) -> bool {
         self.awaits_key_command
     }
@@ -166,7 +166,7 @@ impl Replies {
         !muted
     }
 
-    /// Removes the first slot, whose reply has been written to `out`.
+    /// Removes the first queue entry, whose reply is already in `out`, and outputs the pushes that follow it.
     #[inline]
     fn pop(&mut self, out: &mut Out) {
         if !self.pushes.is_empty() {
@@ -187,8 +187,8 @@ impl Replies {
     fn release(&mut self, out: &mut Out) {
         while let Some(Slot::Ready { start, end }) = self.slots.front() {
             let range = relative_to(*start, self.dropped)..relative_to(*end, self.dropped);
-            // Move large values to the output instead of copying them. If the stash kept its copies, they would still
-            // count as pending output after the client has read them.
+            // Move large values to the output instead of copying them. Copies left in `stash` would still count as
+            // pending output after the client has read them.
             out.take_range(&mut self.stash, range);
             self.pop(out);
         }
@@ -201,7 +201,7 @@ impl Replies {
         }
     }
 
-    /// Drops the part of the stash before the oldest reply that it still holds.
+    /// Compacts the buffer of out-of-order replies by dropping the prefix that has already been output.
     fn compact(&mut self) {
         let starts = self.slots.iter().filter_map(|slot| match slot {
             Slot::Waiting { .. } => None,
@@ -215,7 +215,7 @@ impl Replies {
         }
     }
 
-    /// Returns the absolute position of the end of the stash.
+    /// Returns the end position of the `stash` buffer, counting the bytes that compaction has dropped from its front.
     fn stash_end(&self) -> Mark {
         let end = self.stash.end();
         Mark { bytes: self.dropped.bytes + end.bytes, attached: self.dropped.attached + end.attached }
@@ -229,7 +229,7 @@ impl Replies {
     }
 }
 
-/// Converts an absolute mark to one relative to `dropped`.
+/// Converts an absolute position to a position in a buffer from whose front `dropped` has been removed.
 fn relative_to(mark: Mark, dropped: Mark) -> Mark {
     Mark { bytes: mark.bytes - dropped.bytes, attached: mark.attached - dropped.attached }
 }
@@ -327,7 +327,8 @@ mod tests {
         })
     }
 
-    /// Builds a two-byte reply with attachments, each labelled with the command's number.
+    /// Builds a two-byte reply with large values attached at the given offsets. Each part is labelled with the
+    /// command's number.
     fn reply(number: usize, attached: &[usize]) -> Out {
         let bytes = |place: &usize| (*place, Bytes::from(format!("[{number}@{place}]")).into());
         Out::with(b"<>", attached.iter().map(bytes))

@@ -56,7 +56,7 @@ impl ClientTable {
         }
     }
 
-    /// Removes one pause reason of a client in the table, unless it has disconnected.
+    /// Looks a client up by its socket and removes one pause reason. Does nothing if the client has disconnected.
     pub(crate) fn resume_socket(&mut self, commands: &Commands, socket: SocketId, reason: PauseReason) {
         self.with_client(socket, |clients, client| clients.resume(commands, client, reason));
     }
@@ -70,7 +70,8 @@ impl ClientTable {
             client.output.ready.append(&held);
         }
         client.output.replies.skip_sequence();
-        // After a MULTI block, the client's last command is EXEC, not the last queued command.
+        // After a MULTI block, `last_command` is the last queued command. Ignore it, because the command that has
+        // finished is EXEC.
         let id = if reason.has(PauseReason::TRANSACTION) { None } else { client.traffic.last_command };
         client.clear_caching_flag(commands, id);
     }

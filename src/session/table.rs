@@ -21,9 +21,9 @@ pub(crate) struct ClientTable {
     runnable: Vec<SocketId>,
     /// The clients waiting for space in the outbox to another shard.
     throttled: Vec<SocketId>,
-    /// The index at which the next sweep starts.
+    /// The index in `connections` at which the next periodic check of clients starts.
     sweep_from: usize,
-    /// The index of the first client whose load the next connection placement round estimates.
+    /// The index in `connections` at which the next estimate of client loads starts.
     weigh_from: usize,
     spare_outputs: Vec<Out>,
 }

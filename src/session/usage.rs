@@ -1,14 +1,14 @@
 //! Classifies clients as heavy or light by their command execution time.
 //!
-//! A burst is the input that a client sends until the node has executed all of it. A client is heavy while over a third
-//! of its recent bursts are long, and for the remainder of a very long burst. A single slow command or a preempted
-//! thread therefore does not leave a client heavy.
+//! A burst is a run of one client's commands. It ends when the node has executed all input received from the client. A
+//! client is heavy while over a third of its recent bursts are long, and for the remainder of a very long burst. A
+//! single slow command or a preempted thread therefore does not leave a client heavy.
 //!
 //! A heavy client becomes light only between bursts, when none of its commands is in flight.
 
 const LONG_BURST_NS: u64 = 40_000;
 const VERY_LONG_BURST_NS: u64 = 2_000_000;
-/// The score added for a long burst. A short burst subtracts 1.
+/// The amount that a long-running burst of commands adds to a client's heaviness score. A short burst subtracts 1.
 const LONG_BURST_SCORE: u8 = 2;
 const MIN_SCORE_FOR_HEAVY: u8 = 8;
 const MAX_SCORE: u8 = 12;

@@ -20,7 +20,8 @@ pub struct Watched {
     pub key: Box<[u8]>,
     /// The key's version at the time of WATCH, or 0 until the owning shard has reported it.
     pub version: u64,
-    /// On a replica, whether the key had already expired but the primary had not deleted it yet.
+    /// Whether the key had expired but was still stored at the time of WATCH, as on a replica that awaits the primary's
+    /// DEL.
     pub expired: bool,
 }
 

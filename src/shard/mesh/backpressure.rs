@@ -10,7 +10,7 @@ use crate::shard::limits::{OUTBOX_BATCHES, OUTPUT_PER_TURN_BYTES};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::{Env, Notice, ShardIo, post_notice};
 
-/// Pauses a client that sends to other shards if an outbox is full or too many of its replies are outstanding.
+/// Pauses a client if the message queue to any shard is full, or if too many of the client's replies are outstanding.
 pub(in crate::shard) fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
     if !client.paused_by.has(PauseReason::OUTBOX) && is_outbox_full(env, io) {
         clients.throttle(client);
@@ -18,7 +18,8 @@ pub(in crate::shard) fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo
     client.pause_if_too_much_in_flight();
 }
 
-/// Resumes throttled clients and held-back batches once the outboxes, the cluster bus and the log have caught up.
+/// Resumes the clients and command batches that backpressure has stopped, once the queues to other shards, the cluster
+/// bus and the write log have caught up.
 #[inline]
 pub(in crate::shard) fn release(
     env: &Env,
@@ -39,8 +40,8 @@ pub(in crate::shard) fn release(
     if data.must_writers_wait_for_log(env, gates) {
         return;
     }
-    // Schedule another tick for the held-back batches. That is unnecessary if they wait for eviction, which schedules
-    // its own ticks.
+    // Schedule another tick to run the batches that backpressure has held back. If they wait for eviction, that is
+    // unnecessary, because eviction schedules its own ticks.
     if batches.has_held_back() && (!gates.full || gates.paused) {
         if batches.may_answer_held_back(io) { io.tick_again() } else { io.poll_soon() }
     }
@@ -56,7 +57,8 @@ pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
     (0..env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES)
 }
 
-/// Returns whether remote commands may run, which requires room for their keyspace events and log entries.
+/// Returns whether commands from other shards may run. There must be room to queue their keyspace events and write log
+/// entries.
 #[inline]
 pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &ShardIo) -> bool {
     let publishes = env.config.notify_keyspace_events.any();

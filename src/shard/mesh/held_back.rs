@@ -4,11 +4,13 @@
 //! Invariants
 //! - Commands from one shard run in arrival order. While any of them wait, that shard's later commands and MULTI blocks
 //!   wait too; other shards' commands pass them.
-//! - As the only exception, a light batch overtakes a queue of only heavy batches, which belong to other clients.
+//! - As the only exception, a batch of light clients overtakes a queue that holds only batches of heavy (low-priority)
+//!   clients.
 //! - The commands of a client that is not reading its replies wait separately ([`StalledClients`]).
 //!
-//! Check-outs, task questions and the virtual client's commands never wait here, because they arrive only after
-//! everything before them was answered. The queues are bounded by the senders' limits on requests in flight.
+//! Requests to borrow keys, closures from tasks, and multi-shard commands from the primary never wait here, because
+//! they arrive only after everything before them was answered. The queues are bounded by the senders' limits on
+//! requests in flight.
 
 use std::collections::VecDeque;
 
@@ -30,7 +32,7 @@ pub(crate) struct HeldBack {
 pub(crate) struct Queue {
     pub from: ExecutorId,
     batches: VecDeque<Box<Batch>>,
-    /// Number of light batches in the queue.
+    /// The number of queued batches that belong to light (high-priority) clients.
     light: usize,
     /// Whether the first batch is the remainder of one that was split because its replies or writes were large.
     has_remainder: bool,
@@ -90,13 +92,14 @@ impl HeldBack {
     /// Requeues the remainder of a partly run batch, ahead of later arrivals.
     pub(crate) fn put_back(&mut self, from: ExecutorId, rest: Box<Batch>) {
         let queue = self.queue_for(from, &rest);
-        // Only a batch that was split for its size counts as a remainder, and it has no responses yet. A batch
-        // interrupted by the end of a slice keeps its first responses.
+        // Set `has_remainder` only for a batch that was split off because of size. Such a batch has no responses yet,
+        // whereas a batch interrupted by the end of a time slice has some.
         queue.has_remainder |= rest.responses.is_empty();
         queue.batches.push_front(rest);
     }
 
-    /// Returns the queue for batches from shard `from`, after counting `batch` as one of its entries.
+    /// Returns the queue for shard `from`, creating it if needed, and updates its `light` count for `batch`. The caller
+    /// inserts the batch.
     fn queue_for(&mut self, from: ExecutorId, batch: &Batch) -> &mut Queue {
         let found = self.queues().position(|queue| queue.from == from);
         let at = found.unwrap_or_else(|| {

@@ -1,4 +1,5 @@
-//! The messages that executors send each other, and the handling of notices. `shard/mod.rs` handles the other messages.
+//! The messages that executors send each other, and the handling of notices (one-way messages). `shard/mod.rs` handles
+//! the other messages.
 //!
 //! Messages between two executors arrive in the order in which they were sent.
 //!
@@ -47,7 +48,7 @@ pub(crate) enum Message {
     Requests(Box<Batch>),
     /// The batch with its replies.
     Replies(Box<Batch>),
-    /// Lock these keys and lend their entries.
+    /// A request to lock these keys and lend their entries to the sender.
     CheckOut(Box<CheckOut>),
     /// The locked keys with their entries, or a refusal.
     CheckedOut(Box<CheckOut>),
@@ -57,13 +58,13 @@ pub(crate) enum Message {
     Publications(Box<Publications>),
     /// A batch of publications, returned with its receiver counts.
     Published(Box<Publications>),
-    /// A key has become ready for a blocked client on the receiving shard.
+    /// A key that a client of the receiving shard is blocked on has received data.
     ReadyKey(Box<ReadyKey>),
-    /// A ready key, returned to its owner.
+    /// The key of a `ReadyKey` message, returned to the shard that owns it.
     ReadyKeyBack(Box<ReadyKey>),
-    /// A connection accepted elsewhere, to be served here.
+    /// A newly accepted connection for the receiving shard to serve.
     Connection(Box<Arrival>),
-    /// A client of the sender, to be served here from now on.
+    /// An existing client that moves from the sending shard to the receiving shard.
     MovedClient(Box<MovedClient>),
     /// Wakes the receiver, as there are invalidations in its [`Inbox`](crate::tracking::Inbox).
     InvalidationsPending,
@@ -71,7 +72,7 @@ pub(crate) enum Message {
     Notice(Box<Notice>),
     /// A closure from a task, such as the task of INFO, to run on the receiver. See [`tasks`](super::tasks).
     Question(Job),
-    /// The answer to a question. The token identifies the waiting task.
+    /// The result of a `Question` closure. The token identifies the waiting task.
     Answer { token: usize, value: Box<dyn Any + Send> },
     /// To the control executor: the writes of one tick.
     Log(Box<LogBatch>),
@@ -84,13 +85,14 @@ pub(crate) enum Message {
     /// From the control executor: an instruction for a shard.
     Order(Box<Order>),
     /// From the control executor to the first shard: RESP commands from the primary's stream that involve several
-    /// shards. They run in order through the virtual client, and a [`Message::Control`] reports their completion.
+    /// shards. An internal client without a socket runs them in order, and a [`Message::Control`] reports their
+    /// completion.
     Apply { bytes: Vec<u8> },
     /// The process is exiting: stop this executor.
     Stop,
 }
 
-// Each pair of executors has two mailboxes of a thousand messages.
+// Keep messages small: each pair of executors has two mailboxes with room for a thousand messages.
 const _: () = assert!(size_of::<Message>() <= 32);
 
 /// Sends a request or a report to the control executor.
@@ -98,7 +100,7 @@ pub(crate) fn send_to_control(io: &mut ShardIo, request: ControlRequest) {
     io.post(CONTROL, Message::Control(Box::new(request)));
 }
 
-/// Sends a notice to another shard. [`Shard::notify`] also accepts this shard.
+/// Sends a notice (a one-way message) to another shard. Use [`Shard::notify`] if the target may be the sender itself.
 pub(crate) fn post_notice(io: &mut ShardIo, to: ExecutorId, notice: Notice) {
     io.post(to, Message::Notice(Box::new(notice)));
 }
@@ -128,7 +130,8 @@ pub(crate) enum Notice {
     /// Reports, for ACL LOG, the denials of a script run by the given client of the receiving shard. The client may
     /// have disconnected.
     ScriptDenials(SocketId, Vec<Denial>),
-    /// The given transaction on the receiving shard is waiting for a lock held by a busy script, and cannot be refused.
+    /// The given transaction of the receiving shard waits for a lock held by a script that is past
+    /// `busy-reply-threshold`. The sending shard cannot refuse the lock request itself.
     TransactionIsStuck(usize, ScriptKind),
     /// One client has stopped watching these keys.
     Unwatch(Vec<Watched>),
@@ -136,8 +139,8 @@ pub(crate) enum Notice {
     Blocked(Vec<WaitRequest>),
     /// A client has stopped blocking.
     Unblocked(Waiter),
-    /// Requests a second key from the receiving shard for a blocked command that is being served, such as the
-    /// destination of BLMOVE.
+    /// Asks the receiving shard to lend a second key, such as the destination of BLMOVE, to a blocked command that is
+    /// being served.
     SecondKeyWanted(Serving, Box<CheckOut>),
     /// The requested second key, or a refusal.
     SecondKey(Serving, Box<CheckOut>),
@@ -150,13 +153,13 @@ pub(crate) enum Notice {
         names: Arc<[Bytes]>,
         change: Change,
     },
-    /// Follows the cluster bus messages that were forwarded to the receiving shard. The messages count as undelivered
+    /// Sent after cluster bus messages that were forwarded to the receiving shard. Those messages count as undelivered
     /// until every shard has received this notice.
     BusMessagesDelivered(Arc<BusMessages>),
     /// The sender's number of MONITOR clients.
     Monitors(usize),
     MonitorLine(Out),
-    /// A client with client-side caching has read keys of the receiver.
+    /// A client with client-side caching has read keys that the receiving shard owns.
     KeysRead {
         keys: Vec<Box<[u8]>>,
         reader: Reader,
@@ -168,12 +171,13 @@ pub(crate) enum Notice {
     RedirectLost(SocketId),
     /// The sender has done its part of a FLUSHALL or FLUSHDB.
     Flushed(FlushId),
-    /// A client of a writable replica has written a key of the receiver.
+    /// A client of a writable replica has written a key that the receiving shard owns. `at_ms` is the key's expiry
+    /// time, which the replica must enforce itself.
     OwnExpiry {
         name: KeyId,
         at_ms: Option<u64>,
     },
-    /// Memory is above `maxmemory`, and the receiver has more keys than the sender.
+    /// Asks the receiving shard to evict, because memory is above `maxmemory` and it has more keys than the sender.
     Evict,
     /// Release free pages to the operating system.
     ReleaseMemory,

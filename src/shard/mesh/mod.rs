@@ -2,8 +2,8 @@
 //!
 //! - A **message** is a variant of [`Message`](message::Message) or [`Notice`](message::Notice), listed in
 //!   `message.rs`. Use one for anything on the path of an ordinary command, and for each step of a protocol whose order
-//!   matters: batches, check-outs, publications, blocking, tracking. Its buffers can be reused, and its handler is
-//!   found by name.
+//!   matters: command batches, borrowing keys, pub/sub, blocking, tracking. Its buffers can be reused, and its handler
+//!   is found by name.
 //! - A **closure** travels in `Message::Question`, and runs on the receiver with the whole shard. Use one when a task
 //!   does rare work and awaits the result: INFO, CONFIG SET, FLUSHALL, KEYS, slot moves. It costs several allocations.
 //!   Closures are listed nowhere. Each is written at its call site, mostly in `server/` and `rebalance/`, as an

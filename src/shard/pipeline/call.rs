@@ -49,8 +49,7 @@ impl Call {
         }
     }
 
-    /// Builds the call for a batched request. Returns `None` if it is not a data command, which never happens in a
-    /// batch.
+    /// Builds the `Call` for a batched request. Returns `None` if the request is not a data command.
     #[inline]
     pub(crate) fn of_request(commands: &Commands, request: &Request, visiting: bool) -> Option<Call> {
         let Handler::Data(handler) = commands.get(request.command).handler else { return None };

@@ -1,12 +1,12 @@
-//! Fair scheduling: heavy clients ([`crate::session::usage`]) run in time slices, so that light clients do not wait for
-//! their pipelines.
+//! Fair scheduling: heavy clients, which send long pipelines or slow commands ([`crate::session::usage`]), run in time
+//! slices, so that light clients do not wait for them.
 //!
 //! All heavy work on a shard shares one slice per tick. That covers the input of its own clients, which waits in a run
 //! queue, and batches from other shards, which wait in [`crate::shard::mesh::held_back`].
 //!
 //! Invariants
-//! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, block or
-//!   script is never interrupted, nor is the last turn of a broken connection.
+//! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, MULTI
+//!   block or script is never interrupted, nor is the remaining input of a broken connection.
 //! - Waiting heavy work gets a slice at least every second tick. On a saturated executor, it gets between 20% and 50%
 //!   of the time.
 //! - While many heavy clients wait, their replies are sent once per [`LONG_SLICE_NS`], however short the slices are.
@@ -22,36 +22,36 @@ use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SE
 use crate::shard::mesh::batches::Batches;
 use crate::shard::{Shard, ShardIo};
 
-/// Once this many heavy clients and batches are waiting, together they get as much time as all other work. A smaller
-/// number gets proportionally less time.
+/// The number of waiting heavy (low-priority) clients and batches at which they together get as much time as all other
+/// work. Fewer waiters get proportionally less time.
 const HEAVY_WAITERS_FOR_EQUAL_SHARE: u64 = 4;
 
 #[derive(Default)]
 pub(crate) struct Fairness {
     run_queue: VecDeque<SocketId>,
-    /// Time that the client at the head of the run queue has used of its turn.
+    /// How long the client at the head of the run queue has run since it reached the head.
     turn_ns: u64,
-    /// Time left in this tick's slice.
+    /// The time that heavy (low-priority) clients may still use in this tick.
     slice_ns: u64,
     /// When the last time slice ended, in clock ticks. `None` if that slice left no work waiting.
     waiting_since: Option<u64>,
     /// When a light client was last served. `has_served_light` says whether that was in this tick.
     light_seen_ms: u64,
     has_served_light: bool,
-    /// Whether the last tick skipped its slice.
+    /// Whether the last tick skipped the time slice for heavy (low-priority) clients.
     has_skipped: bool,
     /// Whether batches from other shards run before local heavy clients. This alternates, so that neither starves the
     /// other.
     batches_first: bool,
-    /// Deadline, in clock ticks, for sending the replies of heavy clients. `gathers_replies` says whether they are held
-    /// in this tick.
+    /// The deadline, in clock ticks, for sending the delayed replies of heavy (low-priority) clients. `gathers_replies`
+    /// is true if they are delayed in the current event loop iteration.
     replies_due: u64,
     gathers_replies: bool,
 }
 
 impl Fairness {
     pub(crate) fn begin_tick(&mut self, now_ms: u64, has_heavy_work: bool) {
-        // Stop timing the wait if no heavy work is left, since work can also leave the queues outside a slice.
+        // Stop timing the wait if no heavy work is left. The queues can also empty without a time slice having run.
         self.waiting_since = self.waiting_since.filter(|_| has_heavy_work);
         if std::mem::take(&mut self.has_served_light) {
             self.light_seen_ms = now_ms;
@@ -77,7 +77,7 @@ impl Fairness {
         !self.run_queue.is_empty()
     }
 
-    /// Returns whether this client runs first in the next slice.
+    /// Returns whether this client is at the head of the run queue, and so runs first in the next time slice.
     #[inline]
     pub(crate) fn is_next(&self, socket: SocketId) -> bool {
         self.run_queue.front() == Some(&socket)
@@ -91,7 +91,7 @@ impl Fairness {
         self.gathers_replies && client.is_heavy()
     }
 
-    /// Decides whether new input from an unpaused client runs now or waits for a slice.
+    /// Handles new input from an unpaused client: lets it run now, or queues a heavy client to wait for a time slice.
     #[inline]
     pub(in crate::shard) fn schedule_input(&mut self, batches: &Batches, now_ms: u64, client: &mut Client) {
         if !client.output.queued && client.output.replies.is_empty() {
@@ -104,7 +104,8 @@ impl Fairness {
         }
     }
 
-    /// Whether heavy work that arrives now need not wait for the end of the tick.
+    /// Returns whether newly arrived commands of a heavy (low-priority) client may run at once, instead of at the end
+    /// of the tick.
     pub(in crate::shard) fn may_run_heavy(&self, batches: &Batches, now_ms: u64) -> bool {
         self.has_slice_left() && !self.has_heavy_work(batches) && !self.has_light_clients(now_ms)
     }
@@ -114,7 +115,7 @@ impl Fairness {
         self.has_queued() || batches.has_held_back()
     }
 
-    /// Returns the deadline, in clock ticks, for heavy work that starts with the current command.
+    /// Returns the time, in clock ticks, at which the remaining time slice ends if it starts with the current command.
     pub(crate) fn slice_end(&self, metrics: &Metrics) -> u64 {
         metrics.ticks_from_command(self.slice_ns)
     }
@@ -124,8 +125,7 @@ impl Fairness {
         self.slice_ns > 0
     }
 
-    /// Adds a client to the run queue to wait for a time slice. A client that is in the middle of its turn stays at the
-    /// head.
+    /// Adds a client to the run queue to wait for a time slice. A client that is already at the head stays there.
     pub(crate) fn enqueue(&mut self, client: &mut Client) {
         client.paused_by.add(PauseReason::SLICE);
         if !self.is_next(client.socket) {
@@ -146,10 +146,11 @@ impl Fairness {
 }
 
 impl Shard {
-    /// Gives the rest of the tick's slice to waiting heavy work.
+    /// Runs the waiting commands of heavy (low-priority) clients for the rest of this tick's time slice.
     pub(in crate::shard) fn run_heavy_work(&mut self, io: &mut ShardIo) {
         let fairness = &mut self.fairness;
-        // Skip one slice so that replies to light clients are sent first.
+        // If light clients were served in this tick, skip the time slice so that their replies are sent first. Never
+        // skip twice in a row.
         fairness.has_skipped = fairness.has_served_light && !fairness.has_skipped;
         if !fairness.has_skipped {
             let waiting = (fairness.run_queue.len() + self.batches.held_back_len()) as u64;
@@ -175,8 +176,8 @@ impl Shard {
         }
     }
 
-    /// Runs the input of a broken connection that was only waiting for a slice. A client may send commands and close
-    /// without reading the replies.
+    /// Runs the remaining input of a broken connection, if it was only waiting for a time slice. A client may send
+    /// commands and close without reading the replies.
     #[cold]
     pub(in crate::shard) fn run_last_turn(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.with_connection(socket, |shard, connection| {

@@ -15,7 +15,8 @@ use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::shard::Env;
 use crate::slots;
 
-/// Commands parsed at once: enough to overlap the misses, few enough that their cache lines stay in L1.
+/// The maximum number of commands parsed ahead: enough to overlap the cache misses on their keys, and few enough that
+/// the prefetched lines stay in L1.
 pub(crate) const MAX_LOOKAHEAD_COMMANDS: usize = 16;
 
 /// One command that was parsed ahead.

@@ -40,7 +40,8 @@ pub(crate) struct Metrics {
     pub latency: LatencyMonitor,
     /// The shortest command duration that a command log or the latency monitor records.
     logged_from_nanoseconds: u64,
-    /// Equal to `logged_from_nanoseconds`, or 0 while hot keys or slots are tracked.
+    /// The shortest command duration that `observe` records. Equal to `logged_from_nanoseconds`, or 0 while hot keys or
+    /// slot statistics are tracked.
     observed_from_nanoseconds: u64,
     /// The command time left until the next command is passed to [`Metrics::observe`]. Never above
     /// `observed_from_nanoseconds`, so a command of at least that duration is always observed.
@@ -189,7 +190,7 @@ impl Metrics {
         self.rate.nanoseconds(ticks, self.command_began)
     }
 
-    /// Returns the time since the last command.
+    /// Returns the nanoseconds since the last command ended.
     pub(crate) fn idle_nanoseconds(&self) -> u64 {
         self.nanoseconds_since(self.command_began)
     }
@@ -299,8 +300,8 @@ impl Metrics {
         }
     }
 
-    /// Takes the slots that this shard's clients have used since the last call, with sampled microseconds of command
-    /// time. Slots may repeat.
+    /// Takes the load samples collected since the last call. Each is a slot that this shard's clients used, and
+    /// microseconds of command time. Slots may repeat.
     pub(crate) fn take_slot_load_samples(&mut self) -> Vec<(u16, u32)> {
         // Keep the buffer, so that sampling does not allocate.
         let heat = self.heat.clone();

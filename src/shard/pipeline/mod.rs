@@ -42,7 +42,8 @@ pub(in crate::shard) struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Returns the traits that admission checks. For EXEC, these combine all commands of the block.
+    /// Returns the command flags that decide whether the command may run now. For EXEC, these combine the flags of all
+    /// queued commands.
     pub(super) fn traits(&self, dispatch: &Dispatch, scripts: &mut Scripts, client: &Client) -> CombinedFlags {
         match &client.block.queued {
             _ if client.session.modes.from_primary => CombinedFlags::default(),
@@ -89,7 +90,7 @@ impl Dispatch {
         self.max_reply_bytes = max_reply_bytes(config);
     }
 
-    /// Returns whether a reply exceeds the client's output limit. The replies of a block count as one reply.
+    /// Returns whether a reply exceeds the client's output limit. The replies of a MULTI block count as one reply.
     pub(super) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
         let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
         reply.len() > self.max_reply_bytes.saturating_sub(before)

@@ -21,12 +21,12 @@ enum Stop {
     Large { header: usize },
 }
 
-/// The limits that end a client's turn.
+/// The limits on one turn, which is an uninterrupted run of one client's commands.
 #[derive(Clone, Copy)]
 struct Turn {
     /// The value of [`Client::buffered_output_bytes`] beyond which the turn ends.
     enough_bytes: usize,
-    /// Deadline in clock ticks; `u64::MAX` for a light client.
+    /// The end of the client's time slice, in clock ticks. `u64::MAX` for a light client, which has no time limit.
     slice_end: u64,
 }
 
@@ -70,7 +70,7 @@ impl Shard {
         }
     }
 
-    /// Executes the connection's buffered commands until the input runs out or the client's turn ends.
+    /// Executes the connection's buffered commands until the input runs out or the client must yield to other clients.
     fn run_buffered(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Stop {
         let mut bytes = std::mem::take(&mut connection.input.bytes);
         let (consumed, stop) = self.run_turn(io, connection, &bytes);
@@ -101,7 +101,7 @@ impl Shard {
         stopped
     }
 
-    /// Executes the commands in `bytes` until the client pauses or its turn ends.
+    /// Executes the commands in `bytes` until the client pauses or reaches a limit in `turn`.
     fn parse_and_execute(
         &mut self,
         io: &mut ShardIo,
@@ -172,8 +172,8 @@ impl Shard {
         (at, Stop::Rest)
     }
 
-    /// Parses several commands ahead and executes them until the turn ends. Returns the number of bytes and commands
-    /// consumed.
+    /// Parses several commands ahead and executes them until a limit in `turn` is reached. Returns the number of bytes
+    /// and commands consumed.
     fn run_ahead(
         &mut self,
         io: &mut ShardIo,
@@ -204,10 +204,12 @@ impl Shard {
     }
 }
 
-/// Ends the client's turn once it has run `COMMANDS_PER_TURN` commands or its output has passed `enough`.
+/// Makes the client yield to other clients once it has run `COMMANDS_PER_TURN` commands or its output exceeds `enough`
+/// bytes.
 #[inline]
 fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, enough: usize) {
-    // Local replies also queue up after a pending reply from another shard.
+    // Check this after local commands too: their replies also queue up while an earlier reply is pending on another
+    // shard.
     client.pause_if_too_much_in_flight();
     if (commands >= COMMANDS_PER_TURN || client.buffered_output_bytes() > enough) && !client.paused_by.any() {
         client.paused_by.add(PauseReason::TURN);

@@ -14,7 +14,7 @@ use crate::shard::transactions::multi::{execabort_error_for, forget_block};
 use crate::shard::{Shard, ShardIo};
 
 impl Shard {
-    /// Executes a parsed command in the client's reply mode.
+    /// Executes a parsed command, and drops its reply if the client's CLIENT REPLY mode requires that.
     #[inline]
     pub(super) fn execute(
         &mut self,
@@ -39,7 +39,7 @@ impl Shard {
         }
         client.output.muted = true;
         let step = self.check_and_execute(io, client, args, LookaheadHints::default());
-        // CLIENT REPLY ON does reply, and so does RESET if replies were off.
+        // CLIENT REPLY ON clears `muted` so that its own reply is kept. RESET does the same if replies were off.
         if client.output.muted {
             client.drop_reply(start);
             client.output.muted =
@@ -85,7 +85,8 @@ impl Shard {
         Step::Done
     }
 
-    /// Replies to a refused command. Inside MULTI this fails the block, and a refused EXEC discards it.
+    /// Replies with an error to a refused command. Inside MULTI, this makes the later EXEC fail. If the refused command
+    /// is EXEC, the queued commands are discarded.
     pub(super) fn refuse_command(
         &mut self,
         io: &mut ShardIo,

@@ -21,7 +21,7 @@ enum KeyLocation {
     There(usize),
     /// On several shards.
     Many,
-    /// On this shard, and the command may block on them.
+    /// The keys are on this shard, and the command may block on them.
     Blocks,
     /// The keys depend on the stored data, as for SORT with BY or GET patterns.
     Elsewhere,
@@ -54,7 +54,7 @@ impl Shard {
                 self.execute_server(io, client, id, server, args);
                 Step::Done
             }
-            // Unreachable in practice: a container without a subcommand fails the arity check.
+            // Unreachable in practice: a container command, such as CONFIG, fails the arity check without a subcommand.
             Handler::Container => self.reject(io, client, id, &Error::Syntax),
         }
     }

@@ -25,7 +25,7 @@ impl Shard {
         self.metrics.record_run(&self.env, &mut self.clients, client, call.id, args, &response);
     }
 
-    /// Runs a command on the client's shard, then the key-change hooks.
+    /// Runs a command on the client's shard, then the key-change hooks (WATCH, tracking, notifications).
     #[inline(always)]
     pub(in crate::shard) fn run_here(
         &mut self,
@@ -61,15 +61,15 @@ impl Shard {
     pub(in crate::shard) fn run_handler(&mut self, call: &Call, args: &Args<'_>, out: &mut Out) -> Response {
         let Call { id, proto, applied, .. } = *call;
         let (start, bytes_before) = (out.end(), out.len());
-        // The replies of a block count as one reply.
+        // The replies of a MULTI block count as one reply for the output limit.
         let max_bytes =
             if self.data.log().is_in_block() { 0 } else { out.len() }.saturating_add(self.dispatch.max_reply_bytes);
         let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
-        // Keys never expire for commands from the primary. That includes reads that cache state in a value. A client's
-        // write expires keys normally. That holds on a writable replica too, and for a write that was admitted just
-        // before a pause began.
+        // Replicas and paused nodes normally do not delete expired keys. Override that in two cases. For a command from
+        // the primary, even a read that caches state in a value, keys never count as expired. A client's write deletes
+        // expired keys as usual, both on a writable replica and if it was admitted just before the pause.
         let expiry_suspended = self.env.role.is_replica() || self.gates.paused;
         let overrides_expiry_mode = expiry_suspended && (applied || self.env.commands.get(id).flags.has(Flags::WRITE));
         if overrides_expiry_mode {

@@ -83,7 +83,8 @@ async fn kill(call: Rc<TaskCall>, kind: ScriptKind) -> Result<Out, Error> {
     let outcomes = call.on_all(move |shard, io| {
         let outcomes: Vec<Outcome> =
             shard.scripts.pending.long_running().map(|(status, _)| status.kill(kind)).collect();
-        // Killed scripts end only in their next turn, but PING must succeed as soon as the kill is answered.
+        // A killed script ends only when it is next resumed. Clear its busy state now, because PING must succeed as
+        // soon as the kill is answered.
         for index in shard.scripts.pending.killed() {
             shard.set_script_stage(io, index, Stage::Unnoticed);
         }

@@ -38,7 +38,7 @@ const REPLY_TOO_LARGE: Error =
     Error::text("ERR the reply is larger than script-max-memory or client-output-buffer-limit allows");
 
 impl Shard {
-    /// Runs an attempt for one time slice. Returns `Ok` if the script has finished.
+    /// Runs a script for one time slice. Returns `Ok` if it has finished, and otherwise what it needs to continue.
     pub(super) fn run_slice(
         &mut self,
         io: &mut ShardIo,
@@ -60,7 +60,7 @@ impl Shard {
 
     fn run_events(&mut self, io: &mut ShardIo, invocation: &Invocation, attempt: &mut Attempt) -> Result<(), Need> {
         let Attempt { run, footprint, is_calling, denials } = attempt;
-        // Long scripts share one slice per tick.
+        // Scripts that have been suspended before share one time slice per tick, so divide it among them.
         let sharing = if footprint.was_suspended { self.scripts.waiting_for_turn + 1 } else { 1 };
         let slice = (SCRIPT_SLICE.as_nanos() as u64).div_ceil(sharing);
         let mut nanoseconds = 0;
@@ -91,8 +91,8 @@ impl Shard {
         Err(Need::Turn)
     }
 
-    /// Runs one command for a script and returns the nanoseconds since the script's previous command. If the result is
-    /// a `Need`, the command has had no effect.
+    /// Runs one command for a script and returns the nanoseconds since the script's previous command. `Err` says what
+    /// the script must wait for, and means that the command has had no effect.
     fn call_for_script(
         &mut self,
         io: &mut ShardIo,
@@ -118,14 +118,14 @@ impl Shard {
             Handler::Server(server) => !replies_without_a_task(server) && !self.env.commands.is_help(id),
             Handler::Container => false,
         };
-        // Claim the whole node if the command runs as a task. Also claim it for the script's first write if a client
-        // pause began while the script was suspended. In that case the script waits for the pause to end and then
-        // restarts.
+        // Lock all keys of the node if the command runs as a multi-shard task. Also do so for the script's first write
+        // if a client pause began while the script was suspended. In that case the script waits for the pause to end
+        // and then restarts.
         if is_task || self.gates.paused && writes && !footprint.wrote {
             self.key_claims().claim_whole_node(footprint)?;
         }
-        // A command that runs as a task locates its keys itself. They are claimed only in cluster mode, where their
-        // slots must be checked first.
+        // A command that runs as a multi-shard task finds its keys itself. Reserve them for the script only in cluster
+        // mode, where their slots must be checked first.
         let claims = !is_task || footprint.slots.is_some();
         let hash = if claims {
             let route = self.dispatch.route(id);
@@ -187,7 +187,8 @@ impl Shard {
         self.metrics.stats.counters.nested_commands += 1;
         self.metrics.stats.counters.nested_nanos += response.nanoseconds;
         footprint.reply_needs_fsync |= response.reply_needs_fsync;
-        // Borrowed keys first: their invalidations precede the keyspace events of this shard's keys.
+        // Queue the changes to keys borrowed from other shards first, so that their invalidations precede the keyspace
+        // events of local keys.
         if let Some(changes) = self.data.take_borrowed_changes() {
             footprint.defer(Effect::BorrowedKeyChanges(changes));
         }
@@ -304,7 +305,7 @@ fn replies_without_a_task(server: Server) -> bool {
     matches!(server, Command | Echo | LastSave | Lolwut | Ping | PubSub | Publish | Select | Spublish | Time)
 }
 
-/// Runs a pending call that queries other shards, such as KEYS. The script holds the whole-node lock.
+/// Runs a script's pending command that queries other shards, such as KEYS. The script holds the lock on all keys.
 pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, attempt: &mut Attempt, id: CommandId) {
     let (mut call, footprint) = (attempt.run.call(), &mut attempt.footprint);
     let origin = Origin { database: footprint.database as u16, proto: call.proto, ..invocation.origin };

@@ -1,4 +1,4 @@
-//! Parses EVAL and FCALL: which script a command names, its declared keys, and its traits.
+//! Parses EVAL and FCALL: which script a command names, its declared keys, and its command flags.
 
 use std::rc::Rc;
 
@@ -29,7 +29,7 @@ pub(super) struct Caller {
     pub in_block: bool,
 }
 
-/// The parts of a script call that stay the same across attempts.
+/// The parts of an EVAL or FCALL that stay the same if the script is rolled back and restarted.
 pub(super) struct Invocation {
     /// The client's shard.
     pub client_shard: ExecutorId,
@@ -63,14 +63,15 @@ impl Invocation {
         })
     }
 
-    /// Takes the log of the enclosing MULTI block, which the script continues.
+    /// Takes the logged writes of the enclosing MULTI block, so that the script can append its own. Returns an empty
+    /// buffer outside MULTI.
     pub(super) fn take_block_log(&self, data: &mut Data) -> LogBlock {
         if self.in_block { data.log_mut().leave_block() } else { LogBlock::default() }
     }
 }
 
 impl Scripts {
-    /// Returns the traits to check against the node's state for a command. For a script, they depend on its flags.
+    /// Returns the command flags to check against the node's state. For a script, they depend on its shebang flags.
     #[inline]
     pub(crate) fn traits(&mut self, command: &Command, args: &Args<'_>) -> CombinedFlags {
         match source_of(command).and_then(|source| self.engine.program(source, args.get(1)).ok()) {
@@ -93,7 +94,8 @@ impl Scripts {
         if self.pending.len() >= MAX_PENDING_SCRIPTS && !origin.from_primary {
             return Err(Error::text("ERR Too many scripts are waiting"));
         }
-        // The precedence of these two errors is as in Redis.
+        // As in Redis, a bad key count is reported before an unknown script. The order is reversed for FCALL and for a
+        // malformed SHA.
         let keys = key_count(command, args);
         let is_malformed_sha = matches!(source, Source::Sha) && args.get(1).len() != 40;
         if !matches!(source, Source::Function) && !is_malformed_sha {
@@ -132,8 +134,8 @@ fn source_of(command: &Command) -> Option<Source> {
     }
 }
 
-/// Returns a script's command traits. A script with shebang flags declares whether it writes. A script without flags
-/// may write, and is refused only when it actually tries to.
+/// Returns the command flags that apply to a script. A script with shebang flags declares whether it writes. A script
+/// without them may write, and is refused only when it actually tries to.
 fn traits_of(command: &Command, program: &Program) -> CombinedFlags {
     let base = command.flags.without(Flags::STALE);
     let Some(script) = program.flags() else { return CombinedFlags::of_flags(base) };

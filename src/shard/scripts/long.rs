@@ -1,7 +1,7 @@
 //! What the whole node knows about long scripts, and how it behaves while one runs.
 //!
-//! - While a long script holds locks, requests for all keys wait outside the lock queues, so other clients do not queue
-//!   after them (`transactions/whole_node.rs`).
+//! - While a long script holds locks, requests to lock all keys wait outside the lock queues, so other clients do not
+//!   queue after them (`transactions/whole_node.rs`).
 //! - While a script is past `busy-reply-threshold`, PING is refused on every shard, so Sentinels treat the node as a
 //!   busy Redis.
 //! - Sentinels then replace a primary, and cannot demote it before the script ends. Such a primary refuses writes,
@@ -17,7 +17,7 @@ use crate::shard::role::Role;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Env, Notice, Shard, ShardIo};
 
-/// How the current attempt of a script affects the rest of the node.
+/// How a running script affects the rest of the node, depending on how long it has run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Unnoticed,
@@ -33,8 +33,8 @@ pub(crate) struct LongScripts {
     blocking: AtomicUsize,
     busy_evals: AtomicUsize,
     busy_functions: AtomicUsize,
-    /// Whether a Sentinel has been subscribed at any time since the node became busy. A Sentinel reconnects after a
-    /// failover, so checking only the current subscriptions could miss it.
+    /// Whether a Sentinel has been subscribed to its hello channel at any time since a script made the node busy. A
+    /// Sentinel reconnects after a failover, so checking only the current subscriptions could miss it.
     is_watched: AtomicBool,
 }
 
@@ -58,7 +58,8 @@ impl LongScripts {
         if self.is_watched.load(Ordering::Relaxed) && role == Role::Primary { self.check_not_busy() } else { Ok(()) }
     }
 
-    /// Counts a script under its new stage. Returns whether the shards must be notified.
+    /// Moves a script from the counter for stage `before` to the counter for `after`. Returns whether the shards must
+    /// be notified.
     fn change_stage(&self, kind: ScriptKind, before: Stage, after: Stage) -> bool {
         if before == after {
             return false;
@@ -110,7 +111,8 @@ impl Shard {
         }
     }
 
-    /// Updates the gates and deferred work after a long script has ended or become busy.
+    /// Updates this shard's admission flags and retries deferred work, after a long script has ended or passed
+    /// `busy-reply-threshold`.
     pub(in crate::shard) fn on_long_scripts_changed(&mut self, io: &mut ShardIo) {
         self.set_gates();
         self.transactions.queue_deferred(&mut self.gates, &mut self.metrics.stats.counters);

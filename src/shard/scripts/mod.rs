@@ -65,7 +65,7 @@ pub(super) struct Scripts {
     pending: pending::PendingScripts,
     /// Number of scripts that resume in the next tick.
     waiting_for_turn: u64,
-    /// The last script's footprint, kept for reuse.
+    /// The previous script's `Footprint`, kept to reuse its allocations.
     spare: Option<Box<Footprint>>,
     /// The pseudo-client under which a script's keyless commands run.
     client: Option<Box<Client>>,
@@ -128,7 +128,7 @@ impl Scripts {
     }
 }
 
-/// One attempt to run a script.
+/// One attempt to run a script. After a lock conflict, the attempt is rolled back and a new one starts.
 struct Attempt {
     run: Run,
     footprint: Box<Footprint>,
@@ -138,7 +138,7 @@ struct Attempt {
     denials: Vec<Denial>,
 }
 
-/// What an attempt needs before it can continue.
+/// What a script needs before it can continue.
 enum Need {
     /// Another time slice.
     Turn,
@@ -150,7 +150,7 @@ enum Need {
     Task(CommandId),
 }
 
-/// The locks under which an attempt begins.
+/// The locks that a script holds when it starts or restarts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     DeclaredKeys,
@@ -162,14 +162,15 @@ enum Progress {
     /// The script starts, or restarts, once it holds these locks.
     Waits(Scope),
     Suspended(Attempt, Need),
-    /// The script has ended, but its reply waits until all shards have received the messages that it published. As with
-    /// PUBLISH, this keeps the order, because the client's next message may be published from another shard.
+    /// The script has ended, but its reply waits until all shards have received the messages that it published.
+    /// Otherwise the client's next message, which may be published from another shard, could overtake them.
     Delivering(Ending),
     Ended(Ending),
 }
 
 enum Ending {
-    /// The script ran. `run` holds its reply, which may reveal writes that are not on disk.
+    /// The script ran, and `run` holds its reply. `reply_needs_fsync` is true if the reply depends on writes that are
+    /// not on disk yet.
     Ran {
         run: Run,
         reply_needs_fsync: bool,
@@ -274,7 +275,7 @@ impl Shard {
         backpressure::apply(&self.env, &mut self.clients, io, client);
     }
 
-    /// Runs a script from another shard's client whose declared keys are all here.
+    /// Runs a script sent by a client of another shard. This shard owns all of the script's declared keys.
     pub(super) fn on_script(&mut self, io: &mut ShardIo, from: ExecutorId, batch: Box<Batch>) {
         self.metrics.begin_command();
         let (started, request) = (self.metrics.command_began(), batch.requests[0]);
@@ -360,7 +361,7 @@ impl Shard {
         }
     }
 
-    /// Rolls an attempt back, so that the script starts again under the whole-node lock.
+    /// Rolls back a script's writes, so that it can restart with all keys of the node locked.
     fn restart(&mut self, io: &mut ShardIo, mut attempt: Attempt) -> Progress {
         self.metrics.stats.counters.scripts_restarted += 1;
         attempt.footprint.roll_back(&mut self.data);

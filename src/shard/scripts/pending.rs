@@ -24,7 +24,7 @@ pub(super) struct Status {
     pub kind: ScriptKind,
     /// The script's arguments, for FUNCTION STATS. Empty for an EVAL.
     pub args: OwnedArgs,
-    /// When the script's current attempt was first suspended. `None` while the script waits to begin.
+    /// When the script was first suspended since its latest start or restart. `None` while it waits to begin.
     pub running_since: Option<Instant>,
     pub is_from_primary: bool,
     pub may_write: bool,
@@ -34,7 +34,7 @@ pub(super) struct Status {
 }
 
 impl Status {
-    /// Marks the script to end in its next turn, if it is of this kind and has not written.
+    /// Marks the script to end when it is next resumed, if it is of this kind and has not written.
     pub(super) fn kill(&mut self, kind: ScriptKind) -> Outcome {
         match *self {
             Status { is_from_primary: true, .. } => Err(UNKILLABLE_FROM_PRIMARY_ERROR),

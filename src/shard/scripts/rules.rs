@@ -26,7 +26,7 @@ const STALE_REPLICA_ERROR: Error = Error::text("ERR Can not execute the command 
 const WRITES_TOO_LARGE: Error =
     Error::text("OOM the writes of this script take more than script-max-memory in the replication log");
 
-/// A script and the state that decides what it may do.
+/// A script invocation together with the node state that decides whether it may start and which commands it may call.
 pub(super) struct Rules<'a> {
     env: &'a Env,
     gates: &'a Gates,
@@ -70,8 +70,8 @@ impl<'a> Rules<'a> {
         Ok(())
     }
 
-    /// Checks that a script may call a command, in the same order as Redis. The node's state never stops a script that
-    /// has already written.
+    /// Checks that a script may call a command, in the same order as Redis. Once a script has written, the node's state
+    /// no longer causes its commands to be refused.
     pub(super) fn check_call(
         &self,
         metrics: &mut Metrics,

@@ -35,7 +35,7 @@ pub(crate) struct Job {
     started: u64,
     /// The script's index in `Scripts::pending`.
     status: usize,
-    /// Number of the script's locks that are marked busy.
+    /// The number of the script's locks that are marked as held past `busy-reply-threshold`.
     busy_locks: usize,
     /// The purpose of the transaction that the script is waiting for, if any.
     awaits: Option<Awaited>,
@@ -48,8 +48,8 @@ enum Awaited {
 }
 
 impl Job {
-    /// Returns the command traits that decide whether a client pause postpones the script's transaction. A script that
-    /// has started is not postponed.
+    /// Returns the command flags that decide whether a client pause postpones the script's transaction. They are empty
+    /// for a script that has started, so that it is never postponed.
     pub(crate) fn traits(&self) -> CombinedFlags {
         if self.is_fetching() { CombinedFlags::default() } else { self.invocation.traits }
     }
@@ -111,7 +111,8 @@ impl Scripts {
         Box::new(Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false })
     }
 
-    /// Marks a script as not running when an attempt ends, and withdraws it from the node's long scripts.
+    /// Marks a script as not running after it has finished or been rolled back, and removes it from the count of busy
+    /// scripts.
     fn end_attempt(&mut self, env: &Env, job: &mut Job) {
         self.pending[job.status].running_since = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
@@ -148,8 +149,8 @@ impl Shard {
 
     pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
         (job.has_retried, job.awaits) = (true, None);
-        // During a pause, request the whole-node lock after all, because only a transaction can wait for the pause to
-        // end.
+        // During a client pause, skip the retry and request the whole-node lock, because only a transaction can wait
+        // for the pause to end.
         let progress = if self.gates.paused {
             Progress::Waits(Scope::WholeNode)
         } else {
@@ -162,7 +163,7 @@ impl Shard {
         self.metrics.begin_command();
         job.started = self.metrics.command_began();
         let args = job.batch.args(&job.batch.requests[0]);
-        // The function may have been replaced or deleted meanwhile.
+        // Look the function up again, because it may have been replaced or deleted while the script waited.
         if self.scripts.pending[job.status].kind == ScriptKind::Function {
             match self.scripts.invoke(&self.env, job.invocation.caller(), job.invocation.id, &args) {
                 Ok(invocation) => {
@@ -192,7 +193,8 @@ impl Shard {
         }
         self.metrics.begin_command();
         match (self.advance(io, &job.invocation, attempt), loss) {
-            // The script's writes will be removed together with the keys of the lost slot.
+            // The node has lost the script's cluster slot. The script's writes will be removed with the slot's keys, so
+            // reply with the error.
             (Progress::Ended(Ending::Ran { .. }) | Progress::Delivering(_), Some(error)) => {
                 Progress::Ended(Ending::NotRun(error, CallResult::Failed))
             }
@@ -243,7 +245,8 @@ impl Shard {
         let Some((core, tasks)) = self.env.executor() else { return };
         self.scripts.waiting_for_turn += 1;
         tasks.spawn(async move {
-            // Yield before a task too, since the task may finish without ever waiting.
+            // Yield to the event loop even if the script waits for a multi-shard command, because that command may
+            // finish without ever yielding.
             core.tasks.turn().await;
             if let Need::Task(id) = need {
                 calls::run_task(&core, &job.invocation, &mut attempt, id).await;
@@ -273,7 +276,8 @@ impl Shard {
         }
     }
 
-    /// Marks the locks of a script as busy once it has run for too long.
+    /// Checks a suspended script's running time. Past `busy-reply-threshold`, marks its locks as busy, so that commands
+    /// waiting for them get BUSY.
     fn mark_busy_if_overdue(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
         let status = &mut self.scripts.pending[job.status];
         status.wrote = footprint.wrote;
@@ -299,15 +303,15 @@ impl Shard {
         transactions
             .chain(of_block)
             .for_each(|transaction| locks.extend(self.transactions.in_progress.tickets_of(transaction)));
-        // An attempt never releases a lock, so comparing the counts detects new locks.
+        // A running script never releases a lock, so a higher count means that it has new locks to mark.
         if locks.len() > job.busy_locks {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
                 self.env.shared.busy_scripts.fetch_add(1, Ordering::Relaxed);
             }
             locks.into_iter().for_each(|(shard, ticket)| self.notify(io, shard, Notice::LockIsBusy(ticket, kind)));
         }
-        // Change the stage only after the locks are marked busy. Deferred requests then queue for those locks and are
-        // refused at once.
+        // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys queue
+        // for those locks, and they must be refused at once.
         self.set_script_stage(io, job.status, Stage::Busy);
     }
 }

@@ -18,7 +18,7 @@ use crate::shard::limits::HANG_UP_CHECKS_PER_ROUND;
 use crate::transaction::checkout::Plan;
 use crate::transaction::waiters::{KeyId, Turn, Waiter};
 
-/// A timer is set only for a deadline within this time. Housekeeping rechecks later deadlines before they are due.
+/// A timer is set only for a deadline within this time. Later deadlines are rechecked periodically before they are due.
 const TIMER_HORIZON_MS: u64 = 250;
 
 /// The blocked clients of one shard.
@@ -26,7 +26,7 @@ const TIMER_HORIZON_MS: u64 = 250;
 pub(crate) struct BlockedClients {
     /// The blocked clients, by serial number.
     sockets: BTreeMap<u64, SocketId>,
-    /// The serial of the last client checked for a hang-up.
+    /// The serial number of the last blocked client that was checked for a disconnect.
     last_checked: u64,
     /// Pairs of deadline and serial number.
     deadlines: BTreeSet<(u64, u64)>,
@@ -66,8 +66,8 @@ impl BlockedClients {
         self.sockets.values().copied().collect()
     }
 
-    /// Returns the next blocked clients to check for a disconnect that produced no event. Until the periodic sweep
-    /// finds it, such a dead client could be served instead of a live one.
+    /// Returns the next group of blocked clients to check for a disconnect that produced no I/O event. Until such a
+    /// dead client is found, it could be served instead of a live one.
     pub(crate) fn next_to_check(&mut self) -> Vec<SocketId> {
         let unchecked = (Bound::Excluded(self.last_checked), Bound::Unbounded);
         let next = self.sockets.range(unchecked).take(HANG_UP_CHECKS_PER_ROUND);
@@ -76,7 +76,7 @@ impl BlockedClients {
         sockets
     }
 
-    /// Sets a timer for the next timeout or the end of a pause, if that is soon.
+    /// Sets a timer for the next blocked client's timeout or the end of CLIENT PAUSE, if that is soon.
     pub(crate) fn set_timer(&mut self, env: &Env, pauses: &Pauses) {
         let deadline = self.deadlines.first().map(|(at, _)| *at);
         let end_of_pause = pauses.by_client().map(|pause| pause.until_ms);
@@ -108,12 +108,13 @@ impl BlockedClients {
     }
 }
 
-/// Returns the blocked command that `turn` refers to, if the command is still blocked.
+/// Returns the blocked command of the waiter in `turn`, if that command is still blocked.
 pub(super) fn blocked_command_of(clients: &ClientTable, turn: Turn) -> Option<&Blocked> {
     clients.get(turn.waiter.socket)?.blocked.as_deref().filter(|blocked| blocked.waiter == turn.waiter)
 }
 
-/// Returns the second key that a blocked command needs, if it is still blocked and needs one.
+/// Returns the second key that a blocked command needs, such as BLMOVE's destination. Returns `None` if the command
+/// needs none or is not blocked any more.
 pub(super) fn second_key_of(clients: &ClientTable, hasher: &Hasher, turn: Turn) -> Option<(KeyId, Box<[u8]>)> {
     let blocked = blocked_command_of(clients, turn)?;
     let (args, database) = (blocked.args.args(), blocked.database);

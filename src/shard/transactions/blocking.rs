@@ -5,7 +5,8 @@
 //! Invariants
 //! - A blocked command ends exactly once: served for one key, by its timeout, by CLIENT UNBLOCK, by a change of role or
 //!   of its slot's owner, or by a disconnect.
-//! - No shard serves it after that. A later offer of a key finds a different serial number, or no client.
+//! - No shard serves it after that. If a key arrives for it later, the command's serial number does not match, or the
+//!   client is gone.
 //!
 //! The key owners' side is in [`ready_keys`](crate::shard::transactions::ready_keys).
 
@@ -37,7 +38,7 @@ pub(crate) const AOF_DISABLED_ERROR: Error =
 const ROLE_CHANGED: Error =
     Error::text("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
 
-/// A request to a key's owner to register a blocked command for that key.
+/// A request to the shard that owns a key to add a blocked command to that key's wait queue.
 pub(crate) struct WaitRequest {
     turn: Turn,
     name: KeyId,
@@ -45,7 +46,7 @@ pub(crate) struct WaitRequest {
     want: WaitCondition,
 }
 
-/// Returns a waiter's requests to the owners of its keys, indexed by shard.
+/// Builds the requests that register a blocked command for each of its keys, grouped by the shard that owns the key.
 fn wait_requests(
     env: &Env,
     hasher: &Hasher,
@@ -66,7 +67,8 @@ fn wait_requests(
     requests
 }
 
-/// Records the number by which the control executor knows a client's WAIT, for cancelling it.
+/// Records the control executor's ID for a client's WAIT, so that the WAIT can be cancelled. Cancels it at once if the
+/// client has stopped waiting.
 pub(crate) fn record_wait_number(clients: &mut ClientTable, io: &mut ShardIo, waiter: Waiter, number: u64) {
     let blocked = clients.get_mut(waiter.socket).and_then(|connection| connection.client.blocked.as_mut());
     match blocked.filter(|blocked| blocked.waiter == waiter) {
@@ -76,22 +78,23 @@ pub(crate) fn record_wait_number(clients: &mut ClientTable, io: &mut ShardIo, wa
 }
 
 impl Transactions {
-    /// Queues a blocked command for its keys, on the shard that owns them. The caller updates the gates.
+    /// Adds a blocked command to the wait queues of its keys, on the shard that owns them. The caller must then call
+    /// `Shard::set_gates`.
     pub(crate) fn register_waiter(&mut self, requests: Vec<WaitRequest>) {
         for WaitRequest { turn, name, key, want } in requests {
             self.waiters.wait(name, &key, turn, want);
         }
     }
 
-    /// Removes a blocked command from the queues of all its keys, on the shard that owns them. The caller updates the
-    /// gates.
+    /// Removes a blocked command from the wait queues of its keys, on the shard that owns them. The caller must then
+    /// call `Shard::set_gates`.
     pub(crate) fn remove_waiter(&mut self, waiter: Waiter) {
         self.waiters.leave(waiter);
     }
 }
 
 impl Shard {
-    /// Runs a command that may block. All its keys are here and unlocked.
+    /// Runs a command that may block. All its keys must be available on this shard, without lock conflicts.
     pub(in crate::shard) fn execute_blocking(
         &mut self,
         io: &mut ShardIo,
@@ -200,7 +203,8 @@ impl Shard {
 
     // Serving
 
-    /// Reruns a local client's blocked command for a key that is ready and available here, if it is still blocked.
+    /// Reruns a local client's command, if it is still blocked, now that an awaited key is ready and available on this
+    /// shard.
     pub(super) fn serve_waiter(&mut self, io: &mut ShardIo, turn: Turn) {
         self.with_connection(turn.waiter.socket, |shard, connection| {
             let client = &mut connection.client;
@@ -319,7 +323,7 @@ impl Shard {
 
     // Timers
 
-    /// Ends the waits and the pause whose deadlines have passed.
+    /// Times out the blocked clients whose deadlines have passed, and ends CLIENT PAUSE if it is over.
     fn time_out(&mut self, io: &mut ShardIo, alarm_ms: u64) {
         self.read_clock();
         self.transactions.blocked.on_alarm(alarm_ms);
@@ -334,7 +338,7 @@ impl Shard {
     }
 }
 
-/// Drops the reply that was just written, if the client does not want it.
+/// Drops the reply that was just written, if CLIENT REPLY suppresses it.
 fn drop_reply_if_muted(clients: &mut ClientTable, pubsub: &mut PubSub, client: &mut Client, start: ReplyStart) {
     if std::mem::take(&mut client.output.muted) {
         client.drop_reply(start);

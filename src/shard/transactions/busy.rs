@@ -1,7 +1,7 @@
 //! BUSY errors: refuses work that waits for a lock of a script that has passed `busy-reply-threshold`.
 //!
-//! The primary's stream and blocked clients that are being served cannot be refused, and keep waiting. Work that waits
-//! for their locks is refused in turn.
+//! The primary's stream and blocked clients that are being served cannot be refused, and keep waiting. Other work that
+//! waits for their locks is then refused too.
 
 use super::Transactions;
 use super::in_progress::Work;
@@ -54,8 +54,8 @@ impl Shard {
                     self.refuse_waiter(io, waiter, kind.busy());
                 }
             }
-            // Also refuse the queued whole-node requests. They are not in the lock table yet, and may be queued after
-            // the script itself.
+            // Also refuse the queued requests to lock all keys of the node. They are not in the lock table yet, and may
+            // be queued after the script's own request.
             let Transactions { whole_node, in_progress, .. } = &mut self.transactions;
             whole_node.refuse_waiting(&self.replication, |work| in_progress.refuse(work, kind.busy()));
         }
@@ -95,7 +95,7 @@ impl Shard {
         }
     }
 
-    /// Fails the work of a transaction that ended without its locks.
+    /// Replies with `error` to the command, MULTI block, task or script whose transaction could not get its locks.
     pub(super) fn refuse_work(&mut self, io: &mut ShardIo, work: Work, error: Error) {
         match work {
             Work::Command { socket, batch } => {

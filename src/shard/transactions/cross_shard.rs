@@ -5,7 +5,7 @@
 //! ([`Shard::run_granted`]), never inside another command.
 //!
 //! If a client disconnects before its transaction has run, the transaction stops waiting and returns its keys, so that
-//! live clients do not queue after it. A client is kept while its block runs, because a block runs as a whole.
+//! live clients do not queue after it. A client is kept while its MULTI block runs, because a block runs as a whole.
 
 use super::in_progress::Work;
 use super::locks::{Job, Waiter};
@@ -86,7 +86,7 @@ impl Shard {
         }
     }
 
-    /// Handles a shard's answer to a check-out.
+    /// Handles a shard's answer to a check-out (a request to lock and borrow keys).
     pub(in crate::shard) fn on_checked_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
         let number = checkout.transaction;
         if !checkout.granted {
@@ -118,7 +118,7 @@ impl Shard {
         self.execute_actions(io, number, actions);
     }
 
-    /// Runs a transaction that holds all its locks.
+    /// Runs the work of a transaction that has acquired all its locks.
     fn run_transaction(&mut self, io: &mut ShardIo, number: usize) {
         if self.gates.paused && self.postpone_transaction(io, number) {
             return;
@@ -165,8 +165,9 @@ impl Shard {
 
     pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
         if checkout.locked {
-            // This check-out fetches keys for a running block. Lend expired keys instead of removing them: the block
-            // may have written them itself, so the removal must be logged in the block.
+            // This request fetches keys for a running MULTI block or script, which already holds their locks. Lend
+            // expired keys instead of removing them: the block or script may have written them, so the removal must be
+            // logged with its writes.
             self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
             self.hand_out(io, from, None, checkout);
             self.data.reset_expiry_mode(&self.env, &self.pauses);
@@ -192,7 +193,8 @@ impl Shard {
         self.answer_check_out(io, from, checkout);
     }
 
-    /// Fills a check-out for another shard with the entries of its keys and their tracking clients.
+    /// Fills another shard's request to borrow keys with the keys' entries, and with the CLIENT TRACKING clients that
+    /// have read them.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         checkout.collect(self.data.keyspace_mut(), self.env.now_ms);
         if !self.tracking.table().is_empty() {
@@ -311,8 +313,8 @@ impl Shard {
     pub(super) fn begin_queued(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
         let client = work.client();
         if let Some(socket) = client {
-            // A half-closed client can still receive its reply. A fully closed client looks the same until something is
-            // sent to it.
+            // Drop the client only if its socket is broken. A half-closed client can still receive its reply, and a
+            // fully closed one looks the same until something is sent to it.
             if io.fd(socket).is_some_and(net::is_broken) {
                 self.close(io, socket);
             }

@@ -1,4 +1,5 @@
-//! The transactions that this shard coordinates: their work, their check-outs, and which of them are ready to run.
+//! The transactions that this shard coordinates: their work, their check-outs (requests to lock and borrow keys), and
+//! which of them are ready to run.
 //!
 //! Sends nothing. Its methods return the coordinator's [`Action`]s, which [`cross_shard`](super::cross_shard) executes.
 
@@ -19,21 +20,22 @@ use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
 use crate::transaction::locks::Ticket;
 use crate::transaction::waiters::{KeyId, Turn};
 
-/// The result of a non-waiting transaction that finds a key locked. Clients never see it.
+/// The internal error for a transaction that may not wait and finds a key locked. Clients never see it.
 const KEY_IS_LOCKED: Error = Error::text("TRYAGAIN a key is locked");
 
 /// The work that runs once all locks are held.
 pub(crate) enum Work {
     /// One command, in a batch of its own.
     Command { socket: SocketId, batch: Box<Batch> },
-    /// The block of a client that has sent EXEC.
+    /// The MULTI block of a client that has sent EXEC.
     Block { socket: SocketId },
-    /// The next commands of a client's running block, whose transaction holds the locks.
+    /// The next commands of a running MULTI block, whose keys must be fetched from other shards. The block already
+    /// holds the locks.
     Step { socket: SocketId },
-    /// A blocked command whose turn was postponed until all its keys are available.
+    /// A blocked command, such as BLMOVE, that could not be served at once because its second key was locked.
     Serve { turn: Turn, name: KeyId },
-    /// A task, which receives the transaction's number and must end the transaction itself. `traits` describes what the
-    /// task does while it holds the locks.
+    /// An async task, which receives the transaction's number and must end the transaction itself. `traits` holds the
+    /// flags of the command that the task runs under the locks.
     Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: CombinedFlags },
     /// A script, which ends the transaction itself.
     Script(Box<scripts::Job>),
@@ -63,7 +65,8 @@ impl Work {
 /// A transaction coordinated by this shard.
 struct Transaction {
     coordinator: Coordinator,
-    /// The check-outs in ascending shard order. A check-out is `None` while it is with the keys' owner.
+    /// The check-outs (requests to lock and borrow keys), in ascending shard order. An entry is `None` while the keys'
+    /// shard has the request.
     parts: Vec<(usize, Option<Box<CheckOut>>)>,
     work: Option<Work>,
     /// The error that the transaction's work receives if the transaction ends without running.
@@ -106,7 +109,7 @@ impl InProgress {
         (number, actions)
     }
 
-    /// Records a shard's answer to a check-out, and returns the next actions.
+    /// Records a shard's answer to a request to lock and borrow keys, and returns the next actions.
     pub(super) fn on_answer(&mut self, from: usize, checkout: Box<CheckOut>) -> Vec<Action> {
         let number = checkout.transaction;
         let answer = if checkout.granted { Answer::Granted } else { Answer::Refused };
@@ -121,7 +124,7 @@ impl InProgress {
         actions
     }
 
-    /// Returns the actions that check in all of a transaction's parts, which releases its locks.
+    /// Returns the actions that give all of a transaction's borrowed keys back to their shards and release its locks.
     pub(super) fn check_in_all(&mut self, number: usize) -> Vec<Action> {
         let mut actions = Vec::new();
         self.slab[number].coordinator.on_commands_finished(&mut actions);
@@ -178,10 +181,10 @@ impl InProgress {
         self.slab[number].work.take()
     }
 
-    // Check-outs
+    // Check-outs (requests to lock and borrow keys)
 
-    /// Returns a transaction's check-out for `shard`. The value is `None` while the check-out has been sent to that
-    /// shard and not yet returned.
+    /// Returns a transaction's check-out (its request to lock and borrow keys) for `shard`. The value is `None` while
+    /// that shard has the request.
     pub(super) fn part(&mut self, number: usize, shard: usize) -> &mut Option<Box<CheckOut>> {
         let parts = &mut self.slab[number].parts;
         match parts.iter_mut().find(|(of, _)| *of == shard) {
@@ -236,7 +239,7 @@ impl InProgress {
         }
     }
 
-    /// Moves the borrowed entries back into their check-outs.
+    /// Moves the borrowed entries back into the transaction's per-shard requests, ready to be returned to their owners.
     pub(super) fn reclaim_borrowed(&mut self, env: &Env, data: &mut Data, tracking: &mut Tracking, number: usize) {
         for (shard, part) in &mut self.slab[number].parts {
             if let Some(part) = part.as_mut().filter(|_| *shard != env.id) {
@@ -257,7 +260,7 @@ mod tests {
 
     const CLIENT: SocketId = SocketId { index: 1, generation: 0 };
 
-    /// Begins a block on a node with one shard, and takes its check-out.
+    /// Begins a MULTI block's transaction on a node with one shard, and takes its lock request.
     fn begin(all: &mut InProgress) -> (usize, Box<CheckOut>) {
         let mut plan = Plan::new(&SlotMap::even(1), CLIENT);
         plan.all(Mode::Exclusive);

@@ -34,9 +34,9 @@ pub(crate) enum Waiter {
     },
     /// A rare operation to run under the lock.
     Job(Job),
-    /// A key that is to be locked so that it can be offered to the clients blocked on it.
+    /// A key to be locked so that the clients blocked on it can be served.
     Round(KeyId),
-    /// The keys of lost slots are to be removed.
+    /// The removal of the keys in cluster slots that this node has lost.
     SlotRemoval,
 }
 
@@ -56,12 +56,13 @@ pub(crate) struct Locks {
     table: LockTable<Waiter>,
     /// Waiters that were granted a lock and have not resumed yet.
     granted: Vec<(Ticket, Waiter)>,
-    /// The waiting check-outs, by requesting shard and transaction, so that they can be cancelled.
+    /// The lock tickets of waiting transaction requests, by requesting shard and transaction number, so that they can
+    /// be cancelled.
     check_outs: HashMap<(usize, usize), Ticket>,
     /// The locks of scripts that have run for too long.
     busy: HashMap<Ticket, ScriptKind>,
-    /// Jobs that need all keys of this shard, and wait outside the table for a long script. See
-    /// [`whole_node`](super::whole_node).
+    /// Jobs that need all keys of this shard and wait for a long script to end. They stay outside the lock table, so
+    /// that other commands do not queue after them. See [`whole_node`](super::whole_node).
     deferred: Vec<(Claims, Job)>,
 }
 
@@ -78,7 +79,8 @@ impl Locks {
         free
     }
 
-    /// Acquires locks now or later. The waiter resumes in [`Shard::run_granted`]. Returns its ticket if it has to wait.
+    /// Acquires locks now or later. In both cases the waiter resumes in [`Shard::run_granted`]. Returns the lock ticket
+    /// only if the request has to wait.
     pub(crate) fn acquire(
         &mut self,
         gates: &mut Gates,
@@ -100,13 +102,13 @@ impl Locks {
         waits
     }
 
-    /// Acquires locks only if they are free now. The caller updates the gate before another command can run.
+    /// Acquires locks only if they are free now. The caller must call `update_gate` before another command can run.
     #[inline]
     pub(crate) fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
         self.table.try_acquire(claims)
     }
 
-    /// Releases a lock without serving blocked clients under it.
+    /// Releases a lock at once. Unlike `Rounds::release_lock`, does not first serve the clients blocked on its keys.
     #[inline]
     pub(super) fn release(&mut self, gates: &mut Gates, ticket: Ticket) {
         self.table.release(ticket, &mut self.granted);
@@ -138,9 +140,9 @@ impl Locks {
         std::mem::take(&mut self.granted)
     }
 
-    // Check-outs that wait
+    // Check-outs (requests to lock and borrow keys) that wait
 
-    /// Acquires the locks of a check-out from shard `from`, now or later.
+    /// Acquires, now or later, the locks that a transaction of shard `from` has requested.
     pub(super) fn queue_check_out(
         &mut self,
         gates: &mut Gates,
@@ -148,21 +150,24 @@ impl Locks {
         from: usize,
         checkout: Box<CheckOut>,
     ) {
-        // The check-out keeps its claims, because a pause may make it ask again.
+        // Clone the list of requested locks instead of taking it, because a client pause may make the transaction
+        // request them again.
         let (claims, number) = (checkout.claims.clone(), checkout.transaction);
         if let Some(ticket) = self.acquire(gates, counters, &claims, Waiter::CheckOut { from, checkout }) {
             self.check_outs.insert((from, number), ticket);
         }
     }
 
-    /// Stops tracking a check-out. Returns its ticket if it had to wait.
+    /// Stops tracking a transaction's waiting lock request. Returns its lock ticket, or `None` if the request was not
+    /// waiting.
     pub(super) fn forget_check_out(&mut self, from: usize, transaction: usize) -> Option<Ticket> {
         self.check_outs.remove(&(from, transaction))
     }
 
     // Jobs that wait for a long script
 
-    /// Queues a job for its locks, now or after a long script.
+    /// Queues a job for its locks. If the job needs the whole shard while a long script holds locks, defers it until
+    /// that script ends or becomes busy.
     pub(super) fn queue_or_defer(
         &mut self,
         env: &Env,

@@ -5,17 +5,17 @@
 //! |---|---|
 //! | `locks` | the locks on this shard's keys, and their waiters |
 //! | `in_progress` | the state of the transactions that this shard coordinates |
-//! | `cross_shard` | checks keys out and in, and runs the work that holds its locks |
+//! | `cross_shard` | borrows and returns keys, and runs the work that holds its locks |
 //! | `whole_node` | the queue for the whole-node lock |
-//! | `multi`, `placement` | MULTI and EXEC, and where a block runs |
+//! | `multi`, `placement` | MULTI and EXEC, and where a MULTI block runs |
 //! | `watch` | WATCH and SWAPDB |
 //! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
-//! | `rounds`, `ready_keys` | reserves a ready key on its owner, and offers it to its waiters |
+//! | `rounds`, `ready_keys` | reserves a ready key on its owner, and offers it to its blocked clients |
 //! | `postponed` | work that waits for a client pause to end |
 //! | `busy` | BUSY errors for work that waits for a long script |
 //!
 //! Invariants
-//! - Commands and blocks are strictly serialisable, wherever their keys are.
+//! - Commands and MULTI blocks are strictly serialisable, wherever their keys are.
 //! - Only this folder changes the holders of and waiters for a key.
 
 mod blocked_clients;
@@ -83,7 +83,7 @@ impl Transactions {
         &self.blocked
     }
 
-    /// Returns whether nothing is in progress except `allowed` transactions.
+    /// Returns whether exactly `allowed` transactions, and no other work, are in progress.
     pub(super) fn is_idle_except(&self, allowed: usize) -> bool {
         self.in_progress.len() == allowed
             && !self.has_runnable()
@@ -93,18 +93,19 @@ impl Transactions {
             && self.ready_keys.is_idle()
     }
 
-    /// Returns whether a waiter, a transaction or a round is ready to resume.
+    /// Returns whether any work can resume: a granted lock request, a transaction, or the serving of blocked clients.
     #[inline]
     fn has_runnable(&self) -> bool {
         self.locks.has_granted() || self.in_progress.has_runnable() || self.ready_keys.has_runnable()
     }
 
-    /// Postpones a batch that has not requested any lock until the pause ends.
+    /// Postpones a batch until the client pause ends. The batch must not have requested any lock.
     pub(super) fn postpone_batch(&mut self, from: usize, batch: Box<Batch>) {
         self.postponed.add_batch(self.locks.next_arrival(), from, batch);
     }
 
-    /// Lets all requests that were deferred for a long script queue for their locks.
+    /// Lets the requests for all keys, which were held outside the lock table while a long script ran, queue for their
+    /// locks.
     pub(super) fn queue_deferred(&mut self, gates: &mut Gates, counters: &mut Counters) {
         self.whole_node.stop_deferring();
         self.locks.queue_deferred(gates, counters);
@@ -145,7 +146,7 @@ impl Transactions {
 }
 
 impl Shard {
-    /// Returns a [`Rounds`], which borrows the parts needed to release locks and reserve keys for blocked clients.
+    /// Returns a view of the shard that can release locks and reserve keys for blocked clients.
     #[inline]
     pub(super) fn rounds(&mut self) -> Rounds<'_> {
         let counters = &mut self.metrics.stats.counters;

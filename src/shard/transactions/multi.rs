@@ -1,13 +1,14 @@
-//! MULTI, EXEC and DISCARD: queues commands in a block and runs them atomically. EXEC fails with EXECABORT after a
-//! queueing error, and with a null reply if a watched key has changed (`transaction/watch.rs`). `session/multi.rs`
+//! MULTI, EXEC and DISCARD: queues commands in a MULTI block and runs them atomically. EXEC fails with EXECABORT after
+//! a queueing error, and with a null reply if a watched key has changed (`transaction/watch.rs`). `session/multi.rs`
 //! stores the queue.
 //!
 //! A block runs in one of three ways: immediately, if all its keys are on the client's shard and unlocked; as one
-//! message, if they are all on one other shard; otherwise as a transaction.
+//! message, if they are all on one other shard; otherwise as a cross-shard transaction.
 //!
 //! Server commands run only on the client's shard, through the same functions as outside a block. If one needs a task,
-//! the block waits for it with all locks held. A block with whole-keyspace commands locks everything. It fetches remote
-//! keys only for the commands between two of those, which thus find every key on its owner.
+//! the block waits for it with all locks held. A block with whole-keyspace commands, such as KEYS, locks everything. It
+//! borrows remote keys for its other commands, and returns them before each whole-keyspace command, which therefore
+//! finds every key on its owner.
 
 use super::in_progress::Work;
 use super::placement::{is_block_free, plan_block, plan_fetch, single_shard_for_block};
@@ -71,7 +72,7 @@ impl Shard {
         args: &Args<'_>,
     ) {
         match server {
-            // The block writes the reply to EXEC.
+            // On success, the code that runs the MULTI block writes the reply to EXEC.
             Server::Exec => {
                 if let Err(error) = self.exec(io, client) {
                     self.answer(client, id, args, |_, _, _| Err(error));
@@ -119,7 +120,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Runs EXEC. The block writes the reply, and the caller writes any error.
+    /// Runs EXEC. On success, the reply is written as the MULTI block runs. The caller must write any returned error.
     pub(super) fn exec(&mut self, io: &mut ShardIo, client: &mut Client) -> Outcome {
         client.session.modes.in_multi = false;
         let multi = client.block.queued.take().ok_or(EXEC_WITHOUT_MULTI_ERROR)?;
@@ -137,7 +138,8 @@ impl Shard {
             self.forget_watched(io, watched);
             return Err(error);
         }
-        // Only the client's shard can refuse individual commands of a block.
+        // If ACL rules deny some of the queued commands, run the MULTI block on the client's shard. Only that shard can
+        // refuse individual commands.
         if client.session.restricted_user().is_some_and(|user| !allows_block(&self.env, user, &batch)) {
             needs = needs.max(Needs::HomeShard);
         }
@@ -163,7 +165,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Runs a block on the shard that has its keys, or as a transaction.
+    /// Runs a MULTI block on the shard that owns all its keys, or else as a cross-shard transaction.
     fn place_block(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
         let Some(only) = single_shard_for_block(&self.env, client, &watched, needs) else {
             return self.start_block_transaction(io, client, watched, needs);
@@ -179,7 +181,8 @@ impl Shard {
         let broken = !watched.iter().all(|watched| self.is_unchanged(io, watched));
         self.forget_watched(io, watched);
         if needs == Needs::RemoteReplies {
-            // The block waits for tasks as a transaction does, so the client's later commands must wait too.
+            // The MULTI block will wait for replies from other shards, so pause the client's later commands as for a
+            // transaction.
             client.paused_by.add(PauseReason::TRANSACTION);
         }
         self.start_block(io, client, None, broken);
@@ -192,7 +195,7 @@ impl Shard {
         } else if let Some(running) = &client.block.running {
             plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
         }
-        // Unwatch only after the check-out has been sent, so that each owning shard still has the watched keys'
+        // Unwatch only after the lock requests have been sent, so that each owning shard still has the watched keys'
         // versions when it checks them for changes.
         client.block.unwatch_after = watched.clone();
         watched.into_iter().for_each(|watched| plan.watched(watched));
@@ -204,7 +207,8 @@ impl Shard {
         };
     }
 
-    /// Runs the client's block. All its keys are here and unlocked, or held by `transaction`.
+    /// Runs the client's MULTI block. Its keys are either all local and unlocked, or locked by `transaction`. `broken`
+    /// is true if a watched key has changed.
     pub(super) fn start_block(
         &mut self,
         io: &mut ShardIo,
@@ -239,7 +243,7 @@ impl Shard {
         self.run_block(io, client, &verdict);
     }
 
-    /// Runs the client's block, or replies with the reason why it cannot run.
+    /// Runs the client's MULTI block, or replies with the reason why it cannot run.
     pub(super) fn run_block(&mut self, io: &mut ShardIo, client: &mut Client, verdict: &Verdict) {
         let Some(running) = &mut client.block.running else { return };
         let count = running.batch.requests.len();
@@ -262,7 +266,8 @@ impl Shard {
         }
     }
 
-    /// Runs the client's block until a command needs a task or remote keys, or all have run.
+    /// Runs the client's MULTI block to its end, or until a command must wait for an async task or for keys of other
+    /// shards.
     pub(in crate::shard) fn continue_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
         while running.next < running.batch.requests.len() {
@@ -283,7 +288,8 @@ impl Shard {
         self.finish_block(io, client, *running);
     }
 
-    /// Runs the commands whose keys have been fetched, returns the keys, and continues the block.
+    /// Runs the MULTI block's commands whose keys the transaction `step` has borrowed. Then returns the keys and
+    /// continues the block.
     pub(super) fn run_step(&mut self, io: &mut ShardIo, client: &mut Client, step: usize) {
         if let Some(running) = &mut client.block.running
             && std::mem::take(&mut running.is_probing)
@@ -326,7 +332,8 @@ impl Shard {
         }
         running.log = self.data.log_mut().leave_block();
         mute(client, start);
-        // Keys fetched for a step are returned by that step's own transaction.
+        // Skip this if the MULTI block fetches keys as it runs. Each fetch is its own transaction, which collects the
+        // changes to its keys.
         if let Some(number) = running.transaction.filter(|_| !running.fetches) {
             self.collect_changes(number);
         }
@@ -392,9 +399,9 @@ impl Shard {
         }
     }
 
-    // A block on the shard that has all its keys
+    // A MULTI block on the shard that owns all its keys
 
-    /// Decides whether a block from another shard runs.
+    /// Decides whether a MULTI block sent by another shard may run, and records the verdict in the batch.
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
@@ -406,7 +413,7 @@ impl Shard {
         runs
     }
 
-    /// Gives a client the replies of its block, which ran on another shard.
+    /// Gives a client the replies of its MULTI block, which ran on another shard.
     pub(in crate::shard) fn deliver_block(&mut self, io: &mut ShardIo, batch: &Batch, verdict: &Verdict) {
         let Some(first) = batch.requests.first() else { return };
         let socket = first.origin.socket;
@@ -450,7 +457,7 @@ impl Shard {
         });
     }
 
-    /// Shows EXEC to monitors, after the commands of its block.
+    /// Shows EXEC to MONITOR clients, after the commands that it ran.
     fn feed_exec_to_monitors(&mut self, io: &mut ShardIo, client: &mut Client) {
         if self.gates.monitors {
             let exec: OwnedArgs = ["EXEC"].into_iter().collect();
@@ -465,7 +472,7 @@ pub(crate) fn execabort_error_for(error: &Error) -> Error {
     Error::concat(&[b"EXECABORT Transaction discarded because of: ", text.strip_prefix(b"ERR ").unwrap_or(text)])
 }
 
-/// Sends a block to the shard that has all its keys.
+/// Sends a MULTI block to the shard that owns all its keys.
 fn send_block(
     batches: &mut Batches,
     counters: &mut Counters,
@@ -476,7 +483,8 @@ fn send_block(
 ) {
     let Some(mut running) = client.block.running.take() else { return };
     if client.tracking.is_some() {
-        // The invalidation of a key that the block reads follows the reply to EXEC.
+        // Give every command the sequence number of EXEC's reply, so that invalidations of the keys that they read are
+        // sent after that reply.
         let sequence = client.output.replies.next_sequence();
         running.batch.requests.iter_mut().for_each(|request| request.origin.sequence = sequence);
     }
@@ -486,8 +494,8 @@ fn send_block(
     io.post(shard, Message::Requests(running.batch));
 }
 
-/// Decides whether a block runs, now that its keys are available. The node's state may have changed since EXEC was
-/// checked.
+/// Decides whether a MULTI block runs, now that its keys are available. The node's state may have changed since EXEC
+/// was checked. `broken` is true if a watched key has changed.
 fn decide_verdict(
     env: &Env,
     gates: Gates,
@@ -510,8 +518,8 @@ fn decide_verdict(
     }
 }
 
-/// Withdraws the reply of a block whose slot was lost. Its writes are removed with the slot's keys, so they must
-/// not be acknowledged.
+/// Withdraws the reply of a MULTI block if the node has lost its cluster slot. The writes are removed with the slot's
+/// keys, so they must not be acknowledged.
 fn revoke_reply_if_slot_lost(
     env: &Env,
     cluster: &ClusterPart,
@@ -521,7 +529,7 @@ fn revoke_reply_if_slot_lost(
 ) {
     let Err(error) = cluster.check_slot_kept(env, slot, client.routing) else { return };
     let Some(start) = start else {
-        // The client never gets the end of the reply.
+        // Part of the reply may already have been sent, so disconnect the client before it gets the rest.
         client.disconnected = true;
         return;
     };
@@ -530,7 +538,7 @@ fn revoke_reply_if_slot_lost(
     mute(client, start);
 }
 
-/// Writes the header of EXEC's reply, or the whole reply if the block does not run.
+/// Writes the header of EXEC's reply, or the whole reply if the MULTI block does not run.
 fn begin_reply(stats: &mut ShardStats, client: &mut Client, verdict: &Verdict, commands: usize) {
     let mut writer = Writer::new(&mut client.output.ready, client.session.proto);
     match verdict {
@@ -550,7 +558,8 @@ fn mute(client: &mut Client, start: ReplyStart) {
     }
 }
 
-/// Returns whether the client's output must be held, because the reply of its running block may be replaced.
+/// Returns whether the client's output must be held back, because an error may still replace the reply of its running
+/// MULTI block.
 #[cold]
 pub(crate) fn holds_tentative_reply(client: &mut Client) -> bool {
     let fits = client.buffered_output_bytes() <= TENTATIVE_REPLY_BYTES;

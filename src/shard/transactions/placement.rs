@@ -14,11 +14,12 @@ use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
 use crate::transaction::locks::Mode;
 use crate::transaction::watch::Watched;
 
-/// Returns the single shard on which a block can run without a transaction, if there is one.
+/// Returns the single shard on which a MULTI block can run without a cross-shard transaction, if there is one.
 pub(super) fn single_shard_for_block(env: &Env, client: &Client, watched: &[Watched], needs: Needs) -> Option<usize> {
     let slots = &env.slots;
     if needs > Needs::HomeShard {
-        // Keys must be locked while the block waits for other shards, but without keys there is nothing to lock.
+        // The MULTI block will wait for other shards, and needs a transaction to lock its keys meanwhile. Only a block
+        // without keys can do without one.
         let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !block_has_keys(env, client);
         return locks_nothing.then_some(env.id);
     }
@@ -26,7 +27,7 @@ pub(super) fn single_shard_for_block(env: &Env, client: &Client, watched: &[Watc
         return Some(env.id);
     }
     let batch = &client.block.running.as_ref()?.batch;
-    // A batch without commands would not identify its client.
+    // Run an empty MULTI block on the client's shard, because a batch identifies its client only through its commands.
     let home = needs == Needs::HomeShard || batch.requests.is_empty();
     let mut only = home.then_some(env.id);
     let mut several = false;
@@ -42,7 +43,7 @@ pub(super) fn single_shard_for_block(env: &Env, client: &Client, watched: &[Watc
     if several { None } else { Some(only.unwrap_or(env.id)) }
 }
 
-/// Returns whether any command of the client's block names keys.
+/// Returns whether any command of the client's MULTI block names keys.
 fn block_has_keys(env: &Env, client: &Client) -> bool {
     let Some(running) = &client.block.running else { return false };
     running.batch.requests.iter().any(|request| {
@@ -65,7 +66,7 @@ pub(super) fn is_block_free(env: &Env, hasher: &Hasher, locks: &Locks, client: &
             .all(|request| locks.are_free(env.commands.get(request.command), &running.batch.args(request), hasher))
 }
 
-/// Adds the keys of all commands of a block to `plan`.
+/// Adds the keys of all commands of a MULTI block to `plan`.
 pub(super) fn plan_block(env: &Env, keyspace: &Keyspace, plan: &mut Plan, batch: &Batch) {
     for request in &batch.requests {
         let command = env.commands.get(request.command);
@@ -73,9 +74,9 @@ pub(super) fn plan_block(env: &Env, keyspace: &Keyspace, plan: &mut Plan, batch:
     }
 }
 
-/// Plans the fetch of remote keys for the next commands of a block that holds the whole-node lock. The fetch stops
-/// before the first command that is not a plain data command. Counts the covered commands as fetched. Returns `None` if
-/// all their keys are on this shard.
+/// Plans the fetch of remote keys for the next commands of a MULTI block that holds the whole-node lock. The plan stops
+/// before the first command that is not a plain data command, and `running.fetched` advances to that point. Returns
+/// `None` if all the keys are on this shard.
 pub(super) fn plan_fetch(env: &Env, keyspace: &Keyspace, client: &Client, running: &mut Running) -> Option<Plan> {
     let mut plan = Plan::new(&env.slots, client.socket);
     running.fetched = running.next;

@@ -29,7 +29,7 @@ use crate::transaction::checkout::Parts;
 
 /// Work that waits for a pause to end.
 enum Postponed {
-    /// Commands or a block from clients of shard `from`.
+    /// Commands or a MULTI block from clients of shard `from`.
     Commands { from: usize, batch: Box<Batch> },
     /// A transaction's requests to each shard, and its work.
     Transaction { parts: Parts, work: Work },
@@ -38,7 +38,7 @@ enum Postponed {
 /// All postponed work on one shard.
 #[derive(Default)]
 pub(crate) struct PostponedQueue {
-    /// The work by arrival number, which is shared with this shard's lock requests.
+    /// The postponed work, by arrival number. The numbers come from the same sequence as this shard's lock requests.
     waiting: BTreeMap<u64, Postponed>,
     /// The connections that have postponed commands, with their shards.
     senders: HashSet<(usize, SocketId)>,
@@ -63,7 +63,7 @@ impl PostponedQueue {
                 || requests.iter().any(|request| self.has_commands_of(from, request.origin.socket)))
     }
 
-    /// Postpones a batch until the pause ends. `arrival` is its place in the order of lock requests.
+    /// Postpones a batch until the client pause ends. `arrival` is its place in the order of lock requests.
     pub(super) fn add_batch(&mut self, arrival: u64, from: usize, batch: Box<Batch>) {
         self.senders.extend(batch.requests.iter().map(|request| (from, request.origin.socket)));
         self.waiting.insert(arrival, Postponed::Commands { from, batch });
@@ -96,8 +96,9 @@ impl Shard {
     fn run_postponed(&mut self, io: &mut ShardIo) {
         for waiting in std::mem::take(&mut self.transactions.postponed).waiting.into_values() {
             match waiting {
-                // Run the batch directly. All held-back batches arrived later, including those of clients that are not
-                // reading, so queueing after them would reorder commands.
+                // Run the batch directly instead of queueing it with those that backpressure holds back. They all
+                // arrived later, including those of clients that are not reading, so queueing after them would reorder
+                // commands.
                 Postponed::Commands { from, batch } => self.run_as_unit(io, from, batch),
                 Postponed::Transaction { parts, work }
                     if parts.iter().any(|(_, part)| part.claims.whole().is_some()) =>
@@ -122,7 +123,8 @@ fn traits_of_work(env: &Env, clients: &ClientTable, work: &Work) -> CombinedFlag
             Some(blocked) => CombinedFlags::of(env.commands.get(blocked.command)),
             None => CombinedFlags::default(),
         },
-        // The step's MULTI block has already begun and must run to its end, so the step is never postponed.
+        // These commands belong to a MULTI block that has begun and must run to its end. Empty flags keep them from
+        // being postponed.
         Work::Step { .. } => CombinedFlags::default(),
         Work::Script(job) => job.traits(),
         Work::Task { traits, .. } => *traits,

@@ -25,7 +25,7 @@ use crate::shard::{Env, Message, Notice, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, Plan};
 use crate::transaction::waiters::{KeyId, Turn};
 
-/// A ready key on its way to a waiter and back.
+/// A key that has received data, on its way to a blocked client's shard and back.
 pub(crate) struct ReadyKey {
     turn: Turn,
     /// Further blocked clients that are served while the key is on their shard. All of them only read the key.
@@ -92,7 +92,8 @@ impl Shard {
         }
     }
 
-    /// On the waiter's shard: runs the waiter's command, after borrowing its second key if it needs one.
+    /// Runs a blocked command on its client's shard, after borrowing its second key (such as BLMOVE's destination) if
+    /// it needs one.
     pub(in crate::shard) fn take_turn(&mut self, io: &mut ShardIo, serving: Serving) {
         let Some((second, key)) = second_key_of(&self.clients, self.data.keyspace().hasher(), serving.turn) else {
             return self.serve_turn(io, serving, None);
@@ -102,7 +103,8 @@ impl Shard {
         self.notify(io, self.env.slots.shard_of(second.slot), Notice::SecondKeyWanted(serving, checkout));
     }
 
-    /// On the owner of the second key: locks and lends it, or refuses.
+    /// Locks and lends a blocked command's second key, such as BLMOVE's destination, or refuses if it is locked. Runs
+    /// on the shard that owns that key.
     pub(in crate::shard) fn hand_out_second_key(
         &mut self,
         io: &mut ShardIo,
@@ -119,7 +121,7 @@ impl Shard {
         self.notify(io, to, Notice::SecondKey(serving, checkout));
     }
 
-    /// Handles the answer from the owner of the second key.
+    /// Handles the answer to a request for a blocked command's second key, such as BLMOVE's destination.
     pub(in crate::shard) fn on_second_key(
         &mut self,
         io: &mut ShardIo,
@@ -137,7 +139,7 @@ impl Shard {
         }
     }
 
-    /// Runs the waiter's command on the borrowed keys, if it is still blocked, and then returns them.
+    /// Runs a command on the borrowed keys, if it is still blocked, and then returns the keys to their shards.
     fn serve_turn(&mut self, io: &mut ShardIo, mut serving: Serving, mut second: Option<(usize, Box<CheckOut>)>) {
         let here = self.env.id;
         let away = second.as_mut().filter(|(owner, _)| *owner != here).map(|(_, checkout)| &mut **checkout);
@@ -182,7 +184,8 @@ impl Shard {
         self.begin_transaction(io, plan, Work::Serve { turn, name });
     }
 
-    /// On the owner: takes a key back. A waiter that was served has already left the queues.
+    /// Takes back a key that this shard lent to serve a blocked client. If that client was served, it has already left
+    /// the wait queues.
     pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
         offer.checkout.put_back(self.data.keyspace_mut());
         self.process_returned_changes(io, &offer.checkout);

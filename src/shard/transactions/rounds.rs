@@ -1,7 +1,8 @@
-//! Reserves ready keys for blocked clients: when a round begins and ends, and which lock it runs under.
+//! Reserves keys for blocked clients. A *round* offers one key that has received data to the clients blocked on it.
+//! This file decides when a round begins and ends, and which lock it runs under.
 //!
-//! A lock is released here, because a key that became ready under it passes to a round first.
-//! [`ready_keys`](super::ready_keys) describes the rounds and serves their waiters.
+//! Locks are released through this file, because a key that received data under a lock must first pass to a round.
+//! [`ready_keys`](super::ready_keys) describes the rounds and serves their clients.
 
 use std::collections::VecDeque;
 
@@ -21,16 +22,16 @@ use crate::transaction::waiters::{KeyId, WaiterTable};
 /// The rounds in progress on one shard. A round offers one ready key to the clients blocked on it, one at a time.
 #[derive(Default)]
 pub(super) struct ReadyKeys {
-    /// The lock under which each round holds its key.
+    /// For each key whose blocked clients are being served, the lock that is held meanwhile.
     locks: HashMap<KeyId, Ticket>,
-    /// Number of rounds running under each lock.
+    /// For each lock, the number of keys whose blocked clients are being served under it.
     rounds_of: HashMap<Ticket, usize>,
-    /// Rounds that can continue. A round whose waiter was served locally continues before the next begins, so that
-    /// several keys filled by one block are drained one after the other, as in Redis.
+    /// The keys whose next blocked client can be served now. After a local client is served, the same key continues
+    /// before the next one. Several keys filled by one MULTI block are thus drained one after the other, as in Redis.
     ready: VecDeque<KeyId>,
-    /// Ready keys that are still locked by the transaction that made them ready.
+    /// Keys that have data for blocked clients, but are still locked by the transaction that wrote them.
     unclaimed: OrderedKeySet,
-    /// Keys that became ready during a client pause.
+    /// Keys that received data for blocked clients during a client pause.
     parked: OrderedKeySet,
 }
 
@@ -70,17 +71,17 @@ impl ReadyKeys {
         !self.ready.is_empty()
     }
 
-    /// Takes the next round that can continue.
+    /// Takes the next key whose blocked clients can be served now.
     pub(super) fn next_round(&mut self) -> Option<KeyId> {
         self.ready.pop_front()
     }
 
-    /// Lets a round continue before all others.
+    /// Queues a key to serve its next blocked client before any other key does.
     pub(super) fn continue_first(&mut self, name: KeyId) {
         self.ready.push_front(name);
     }
 
-    /// Lets a round continue after all others.
+    /// Queues a key to serve its next blocked client after all other queued keys.
     pub(super) fn continue_last(&mut self, name: KeyId) {
         self.ready.push_back(name);
     }
@@ -117,7 +118,7 @@ impl<'a> Rounds<'a> {
         Rounds { env, keyspace, pauses, gates, counters, locks, waiters, ready_keys }
     }
 
-    /// Reserves a changed key for its waiters, if the change made it ready.
+    /// Locks a changed key for the clients blocked on it, if the change lets any of them be served.
     pub(crate) fn key_changed(&mut self, db: usize, hash: KeyHash) {
         let name = KeyId::new(db, hash);
         if !self.is_ready(name) {
@@ -174,8 +175,8 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Starts rounds for the ready keys that a lock covers, before it is released. Returns whether there are any, in
-    /// which case the lock must be kept.
+    /// Starts serving the clients blocked on the ready keys of a lock that is about to be released. Returns whether any
+    /// are being served, in which case the lock must be kept.
     fn claim_ready(&mut self, ticket: Ticket) -> bool {
         for name in self.ready_keys.unclaimed.take() {
             if !self.locks.table().holds_key_exclusively(ticket, lock_key(name.key_hash())) {
@@ -200,7 +201,8 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Queues the keys that became ready during a pause for their locks.
+    /// Requests the locks of the keys that received data during a client pause, so that their blocked clients can be
+    /// served.
     pub(crate) fn unpark(&mut self) {
         for name in self.ready_keys.parked.take() {
             self.queue_round(name);

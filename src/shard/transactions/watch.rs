@@ -44,7 +44,7 @@ impl Shard {
         self.start_call(client, id, args, move |call| watch_everywhere(call, new));
     }
 
-    /// Drops a client's watches, including those that its running block depended on.
+    /// Unwatches all of a client's keys, including those that its running MULTI block depended on.
     pub(in crate::shard) fn unwatch(&mut self, io: &mut ShardIo, client: &mut Client) {
         let mut watched = client.block.watched.take();
         watched.append(&mut client.block.unwatch_after);
@@ -130,7 +130,7 @@ fn by_shard(watched: Vec<Watched>, slots: &SlotMap) -> Vec<Vec<Watched>> {
     parts
 }
 
-/// Runs WATCH in a slot that is migrating to another node key by key. The keys must still be here.
+/// Runs WATCH in a cluster slot that is being migrated key by key. First checks that the keys are on this node.
 async fn watch_in_open_slot(call: Rc<TaskCall>, id: CommandId, new: Vec<Watched>) -> Result<Out, Error> {
     let (args, check, mut claims) = (call.args(), call.slot_check(id), Claims::new());
     call.here(|shard, _| {
@@ -140,7 +140,8 @@ async fn watch_in_open_slot(call: Rc<TaskCall>, id: CommandId, new: Vec<Watched>
     watch_everywhere(call, new).await
 }
 
-/// Runs WATCH for remote or locked keys. Each owner answers once no change to them is in flight.
+/// Runs WATCH for keys that are locked or on other shards. Each owning shard answers once no change to its keys is in
+/// flight.
 async fn watch_everywhere(call: Rc<TaskCall>, new: Vec<Watched>) -> Result<Out, Error> {
     let mut all = Vec::new();
     for (shard, mut part) in by_shard(new, &call.slots()).into_iter().enumerate() {

@@ -31,7 +31,7 @@ pub(crate) struct WholeNodeQueue {
     current: Option<usize>,
     /// The requests that have not begun their transactions.
     waiting: VecDeque<(Parts, Work)>,
-    /// Whether the waiting requests have already waited for one long script.
+    /// Whether the waiting requests have already waited for one long script. If so, they are not deferred for another.
     is_overdue: bool,
 }
 
@@ -92,7 +92,8 @@ fn is_deferred(env: &Env, replication: &Replication, work: &Work) -> bool {
 }
 
 impl Shard {
-    /// Locks all keys on all shards for a task, which receives the number of the transaction to end.
+    /// Locks all keys on all shards for an async task. `sender` receives the transaction's number, with which the task
+    /// must end the transaction.
     pub(in crate::shard) fn lock_all(
         &mut self,
         io: &mut ShardIo,

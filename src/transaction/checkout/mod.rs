@@ -1,8 +1,8 @@
-//! Check-out of keys for multi-shard commands and transactions: the request sent to each shard, and the plan that
-//! builds those requests.
+//! Check-out (locking and borrowing) of keys for multi-shard commands and transactions: the request sent to each shard,
+//! and the plan that builds those requests.
 //!
-//! A [`CheckOut`] travels to the shard that owns its keys, returns with their entries, and travels there again to check
-//! them in.
+//! A [`CheckOut`] travels to the shard that owns its keys, returns with their entries, and travels there again to give
+//! them back (the check-in).
 
 use hashbrown::HashMap;
 
@@ -46,8 +46,8 @@ pub struct CheckOut {
     pub client: SocketId,
     /// The client's shard, if it is not the requesting shard.
     pub client_shard: Option<usize>,
-    /// Whether the request fails, instead of waiting, if its keys are locked by a script that has exceeded its time
-    /// limit.
+    /// Whether the request fails, instead of waiting, if its keys are locked by a script that is past
+    /// `busy-reply-threshold`.
     pub can_be_refused: bool,
     /// Whether the owner queues the request if its keys are locked, instead of refusing it.
     pub waits: bool,
@@ -63,7 +63,7 @@ pub struct CheckOut {
     pub granted: bool,
     /// The error reply, if waiting for the locks failed.
     pub refusal: Option<Error>,
-    /// The lock ticket, if a lock was needed.
+    /// The handle for releasing the granted locks. `None` if the request needed no new locks.
     pub ticket: Option<Ticket>,
     /// Whether a watched key has changed.
     pub watch_failed: bool,
@@ -74,7 +74,7 @@ pub struct CheckOut {
     pub changes: Changes,
     /// For each writable key, the clients that have read it with CLIENT TRACKING on.
     pub readers: HashMap<Box<[u8]>, Readers>,
-    /// A key with blocked clients. The shard that owns the key resumes serving those clients after this request.
+    /// A key with blocked clients. Its shard resumes serving those clients when the borrowed keys are returned.
     pub resumes: Option<KeyId>,
 }
 
@@ -102,7 +102,7 @@ impl CheckOut {
         }
     }
 
-    /// Creates a check-out of one writable key whose lock is already held.
+    /// Creates a request to borrow one key for writing.
     pub fn for_key(author: SocketId, db: usize, hash: KeyHash, key: &[u8]) -> CheckOut {
         let mut checkout = CheckOut::new(author);
         checkout.key(db, hash, key, true);
@@ -168,7 +168,7 @@ impl CheckOut {
         }
     }
 
-    /// Copies the change records that concern this check-out's keys.
+    /// Copies the records in `changes` that concern this request's keys.
     pub fn take_changes(&mut self, changes: &Changes) {
         for (change, key) in changes.iter() {
             if self.keys.iter().any(|own| own.db == usize::from(change.db) && own.hash == change.hash) {
@@ -191,10 +191,10 @@ impl CheckOut {
     }
 }
 
-/// The check-out request for each participating shard.
+/// For each participating shard, the request to lock and borrow its keys.
 pub(crate) type Parts = Vec<(usize, Box<CheckOut>)>;
 
-/// A builder that groups the keys of a transaction into one check-out per shard.
+/// A builder that groups the keys of a transaction into one lock-and-borrow request per shard.
 pub struct Plan {
     slots: SlotMap,
     parts: Vec<Option<Box<CheckOut>>>,
@@ -272,7 +272,7 @@ impl Plan {
         self.parts.iter_mut().flatten().for_each(|part| part.locked = true);
     }
 
-    /// Returns the check-out request for each participating shard, in ascending shard order.
+    /// Returns the lock-and-borrow request for each participating shard, in ascending shard order.
     pub fn into_parts(self) -> Parts {
         self.parts.into_iter().enumerate().filter_map(|(shard, part)| part.map(|part| (shard, part))).collect()
     }
@@ -287,13 +287,13 @@ impl From<Plan> for Parts {
 /// Calls `f` for each key of a command, with the database, the key, and whether the key needs an exclusive lock. If the
 /// arguments are malformed, `f` is not called, because the command will be rejected.
 ///
-/// A command that writes any key also locks the keys that it only reads exclusively. Under a shared lock, an expired
-/// source key could not be deleted. The primary would then treat the key as missing, while a replica that re-executes
-/// the command would still see it.
+/// A command that writes any key locks all its keys exclusively, even those that it only reads. Under a shared lock, an
+/// expired source key could not be deleted. The primary would then treat the key as missing, while a replica that
+/// re-executes the command would still see it.
 pub(crate) fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl FnMut(usize, &[u8], bool)) {
     let Ok(keys) = keys::keys(command, args) else { return };
     let writes = command.flags.has(Flags::WRITE);
-    // PFCOUNT caches its result in the value.
+    // PFCOUNT is not a write command, but changes the value by caching its result there.
     let updates_cache = command.flags.has(Flags::MAY_REPLICATE);
     let is_changed = |access: KeyAccess| {
         let written = writes && (!access.has(KeyAccess::RO) || access.has(KeyAccess::CHANGED));

@@ -15,7 +15,7 @@ use crate::slots;
 use crate::types::Encodings;
 
 const CALLS: usize = 200;
-/// The number of calls after which the keys are refilled.
+/// The number of generated commands after which the test keys are recreated.
 const CALLS_PER_FILL: usize = 50;
 const DATABASES: usize = 3;
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -168,7 +168,7 @@ impl Shards {
         }
     }
 
-    /// Runs a command with its keys checked out, and returns whether it succeeded.
+    /// Runs a command on keys borrowed from the owning shard, and returns whether it succeeded.
     fn run(&mut self, id: CommandId, words: &[String]) -> bool {
         let owned = OwnedArgs::from_iter(words);
         let args = owned.args();

@@ -16,19 +16,19 @@
 #[cfg(test)]
 mod tests;
 
-/// An action for the driver to execute.
+/// An action that the transaction coordinator asks its caller, the driver, to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Request this shard's locks and entries without waiting. The shard grants or refuses them.
+    /// Request the given shard's locks and entries without waiting. The shard grants or refuses them.
     Try(usize),
-    /// Request this shard's locks and entries. The shard answers once it can grant them.
+    /// Request the given shard's locks and entries. The shard answers once it can grant them.
     Wait(usize),
-    /// Return the locks and unchanged entries to this shard. There is no answer.
+    /// Return the locks and unchanged entries to the given shard. The shard sends no answer.
     GiveBack(usize),
-    /// All shards have granted their locks. The driver must run the commands and then call
+    /// All shards have granted their locks. The caller must run the commands and then call
     /// [`Coordinator::on_commands_finished`].
     Run,
-    /// Return the possibly modified entries to this shard and release its locks. The shard sends no answer.
+    /// Return the possibly modified entries to the given shard and release its locks. The shard sends no answer.
     CheckIn(usize),
     /// The transaction is over. No answer is outstanding.
     Done,
@@ -43,7 +43,7 @@ pub(crate) enum Answer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// All shards were tried at once, and `unanswered` of them have not answered yet.
+    /// All shards were asked for their locks at once, without waiting. `unanswered` of them have not answered yet.
     Trying {
         unanswered: usize,
     },
@@ -67,7 +67,7 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Starts a transaction on the `participants` shards, and appends the first steps for the driver to `actions`.
+    /// Starts a transaction on the `participants` shards, and appends the caller's first steps to `actions`.
     pub(crate) fn start(participants: ShardSet, actions: &mut Vec<Action>) -> Coordinator {
         let unanswered = participants.len();
         let mut coordinator = Coordinator {

@@ -85,7 +85,7 @@ impl Claims {
         Claims { keys: vec![(key, mode)], whole: None }
     }
 
-    /// Claims the whole shard, including keys that do not exist.
+    /// Creates a request to lock the whole shard, including keys that do not exist.
     pub fn all(mode: Mode) -> Claims {
         Claims { keys: Vec::new(), whole: Some(mode) }
     }
@@ -95,7 +95,7 @@ impl Claims {
         self.keys.push((key, mode));
     }
 
-    /// Adds a claim on the whole shard. If there already is one, the stronger mode applies.
+    /// Adds a lock on the whole shard to the request. If there already is one, the stronger mode applies.
     pub fn add_all(&mut self, mode: Mode) {
         self.whole = self.whole.max(Some(mode));
     }
@@ -105,7 +105,7 @@ impl Claims {
         &self.keys
     }
 
-    /// Returns the mode in which the whole shard is claimed, if it is.
+    /// Returns the mode of the requested whole-shard lock, if there is one.
     pub fn whole(&self) -> Option<Mode> {
         self.whole
     }
@@ -114,7 +114,7 @@ impl Claims {
         self.keys.is_empty() && self.whole.is_none()
     }
 
-    /// Removes all claims and keeps the allocation.
+    /// Removes all requested locks and keeps the allocation.
     pub fn clear(&mut self) {
         self.keys.clear();
         self.whole = None;
@@ -133,12 +133,12 @@ impl Claims {
 #[derive(Clone, Copy, Debug)]
 struct Scope {
     whole: Option<Mode>,
-    /// Whether the request has any exclusive claim.
+    /// Whether the request needs any exclusive lock.
     writes: bool,
 }
 
 impl Scope {
-    /// Returns whether two requests conflict because one of them claims the whole shard.
+    /// Returns whether two requests conflict because one of them locks the whole shard.
     fn conflicts(self, other: Scope) -> bool {
         let covers = |a: Scope, b: Scope| match a.whole {
             Some(Mode::Exclusive) => true,
@@ -149,7 +149,8 @@ impl Scope {
     }
 }
 
-/// A handle to one request in one table, valid until the request is released or cancelled. Tickets are never reused.
+/// A handle to one lock request in one table, valid until the request is released or cancelled. Tickets are never
+/// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
     index: u32,
@@ -229,7 +230,7 @@ struct Request<W> {
     waiter: Option<W>,
 }
 
-/// The capacity for requests, keys and claims that is retained when the table becomes idle.
+/// The number of lock requests, and of keys, for which an idle table keeps its allocations.
 const RETAINED_CAPACITY: usize = 1024;
 
 pub(crate) struct LockTable<W> {
@@ -241,7 +242,7 @@ pub(crate) struct LockTable<W> {
     arrivals: u64,
     active: usize,
     waiting: usize,
-    /// The requests that claim the whole shard.
+    /// The indexes of the requests that lock the whole shard.
     whole: Vec<u32>,
 }
 

@@ -68,7 +68,7 @@ pub(crate) struct WaitCondition {
     pub kind: Kind,
     /// Whether the command is also served when the key is deleted or changes type.
     pub wakes_when_gone: bool,
-    /// The content that a value of type `kind` must have.
+    /// The further condition that a value of type `kind` must meet, such as having stream entries after a given ID.
     pub news: WakeCondition,
 }
 
@@ -185,15 +185,16 @@ impl WaiterTable {
         self.queues.keys().filter(|name| name.db == db).copied().collect()
     }
 
-    /// Starts a round, in which the key is offered to each of its waiters in arrival order. The caller must hold the
-    /// key's lock. Returns false if the key has no waiters or a round is already in progress.
+    /// Starts a round, in which the key is offered to each of its blocked commands in arrival order. The caller must
+    /// hold the key's lock. Returns false if the key has no waiters or a round is already in progress.
     pub(crate) fn begin_round(&mut self, name: KeyId) -> bool {
         let Some(queue) = self.queues.get_mut(&name).filter(|queue| queue.round.is_none()) else { return false };
         queue.round = Some(0);
         true
     }
 
-    /// Returns the next waiter to serve, given the key's current type and value. Returning `None` ends the round.
+    /// Returns the next blocked command to serve, given the key's current type and value. If there is none, returns
+    /// `None` and stops serving the key.
     pub(crate) fn next_turn(&mut self, name: KeyId, kind: Option<Kind>, value: &ValueView<'_>) -> Option<Turn> {
         let is_worth_it = |want: &WaitCondition| want.is_met_by(kind) && want.news.is_met_by(value);
         let queue = self.queues.get_mut(&name)?;

@@ -134,7 +134,8 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A reference model: each key's waiters in order, and the waiters that had a turn in the active round.
+/// A reference model: each key's waiters in order, and the waiters that were offered the key in the current pass over
+/// its queue.
 #[derive(Default)]
 struct Model {
     waiting: [Vec<u64>; 4],
@@ -157,7 +158,7 @@ proptest! {
                             model.waiting[key].push(waiter_id);
                         }
                         // A waiter that blocks again counts as a new command, so it may be offered the key again in the
-                        // same round.
+                        // same pass over the queue.
                         model.tried[key].iter_mut().for_each(|tried| tried.retain(|other| *other != waiter_id));
                     }
                 }

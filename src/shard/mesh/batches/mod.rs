@@ -22,8 +22,9 @@ use crate::shard::{Env, Message, ShardIo};
 /// Command batches in transit between this shard and the others.
 #[derive(Default)]
 pub(in crate::shard) struct Batches {
-    /// Batches to post at the end of the tick, by shard: light clients first, then heavy ones. The order matters
-    /// because a client can become heavy within a tick.
+    /// The batches to send at the end of the tick, indexed by target shard. Each pair holds the light clients' batch,
+    /// then the heavy (low-priority) clients' batch. This order keeps a client's commands in sequence if it becomes
+    /// heavy within a tick.
     outgoing: Vec<[Option<Box<Batch>>; 2]>,
     /// Empty batches, kept for reuse.
     #[allow(clippy::vec_box)] // batches are sent between shards in boxes
@@ -45,7 +46,8 @@ impl Batches {
         self.outgoing.resize_with(shards, Default::default);
     }
 
-    /// Returns whether no command waits here to be sent or run, except those of clients that are not reading.
+    /// Returns whether this shard has no batched commands left to send or run. Commands held back for clients that are
+    /// not reading their replies are ignored.
     pub(crate) fn is_idle(&self) -> bool {
         self.outgoing.iter().flatten().all(Option::is_none) && self.held_back.is_empty()
     }
@@ -120,12 +122,12 @@ impl Batches {
         self.held_back.len()
     }
 
-    /// Returns whether any held-back batch could run.
+    /// Returns whether any held-back batch could run without putting too many replies in flight to its sender.
     pub(crate) fn may_answer_held_back(&self, io: &ShardIo) -> bool {
         self.held_back.queues().any(|queue| has_room_for_answers(io, queue))
     }
 
-    /// Takes the next held-back batch that is due. Returns `None` under backpressure.
+    /// Takes the next held-back batch from a queue that `is_due` accepts. Returns `None` under backpressure.
     fn next_held_back(
         &mut self,
         env: &Env,
@@ -175,8 +177,7 @@ fn origin_of(client: &Client, call: &Call, sequence: u32) -> Origin {
 }
 
 /// Returns whether more of a queue's held-back commands may run. They may if the sending shard has received enough of
-/// the earlier reply batches. Each reply batch can be large, because commands keep running until the replies reach a
-/// size limit.
+/// the earlier reply batches, each of which can be large. A queue that waits only for a time slice is not limited.
 fn has_room_for_answers(io: &ShardIo, queue: &Queue) -> bool {
     queue.waits_only_for_slices() || io.untaken(queue.from) <= MAX_ANSWERS_IN_FLIGHT
 }

@@ -1,5 +1,5 @@
-//! The client's side of a command that cannot run at once on its own shard: it waits for locks, checks out keys from
-//! other shards, or gets its reply in a returned batch.
+//! The sending side of a command that cannot run at once on its client's shard. Such a command waits for locks, borrows
+//! keys from other shards, or runs on another shard, which returns the reply in a batch.
 
 use crate::resp::{Args, Mark};
 use crate::session::batch::Batch;
@@ -12,7 +12,7 @@ use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
 
 impl Shard {
-    /// Runs a command with keys on several shards, by checking the keys out to this shard.
+    /// Runs a command with keys on several shards, by locking the keys and borrowing them from their owners.
     pub(in crate::shard) fn execute_cross_shard(
         &mut self,
         io: &mut ShardIo,
@@ -31,7 +31,7 @@ impl Shard {
         Step::Done
     }
 
-    /// Runs a single cross-shard command whose keys have been checked out.
+    /// Runs a single cross-shard command once its keys have been locked and borrowed from their owners.
     pub(in crate::shard) fn run_checked_out_command(&mut self, io: &mut ShardIo, client: &mut Client, batch: &Batch) {
         let start = client.reply_start();
         self.metrics.begin_command();
@@ -48,7 +48,7 @@ impl Shard {
         self.clients.resume(&self.env.commands, client, PauseReason::TRANSACTION);
     }
 
-    /// Queues a command until its locked keys on this shard are free.
+    /// Queues a local command whose keys are locked, to run when the locks are released.
     #[cold]
     pub(in crate::shard) fn defer_here(&mut self, client: &mut Client, call: &Call, args: &Args<'_>) {
         let sequence = client.output.replies.wait(self.env.id, client.output.muted);

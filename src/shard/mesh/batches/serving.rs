@@ -19,8 +19,8 @@ use crate::tracking::Reader;
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        // If memory is full, hold the batch back here only if it is a script or other batches are already held back.
-        // Data commands check for full memory themselves.
+        // Full memory holds the batch back only if it contains a script or other batches are already held back. Data
+        // commands check for full memory themselves when they run.
         let may_wait = self.batches.has_held_back() || is_script(&self.env, &batch);
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
             && !(may_wait && is_memory_full(&self.env, &mut self.gates));
@@ -40,7 +40,8 @@ impl Shard {
         }
     }
 
-    /// Runs the held-back batches that delay light clients or a slot move, stopping at the first that does not finish.
+    /// Runs held-back batches from the queues that contain light (high-priority) clients' commands, or from all queues
+    /// if slots are about to move. Stops at the first batch that does not finish.
     pub(in crate::shard) fn run_held_back(&mut self, io: &mut ShardIo) {
         let is_moving = self.gates.moving;
         while let Some((from, batch)) =
@@ -49,7 +50,7 @@ impl Shard {
         {}
     }
 
-    /// Runs the held-back batches of heavy clients until the slice ends.
+    /// Runs the held-back batches of heavy (low-priority) clients until their time slice ends.
     pub(in crate::shard) fn run_heavy_batches(&mut self, io: &mut ShardIo) {
         while self.fairness.has_slice_left()
             && let Some((from, batch)) =
@@ -58,7 +59,8 @@ impl Shard {
         {}
     }
 
-    /// Runs a heavy batch for the rest of the slice. Returns whether the whole batch was processed.
+    /// Runs a batch of heavy (low-priority) clients for the rest of the time slice. Returns whether the whole batch was
+    /// processed.
     fn run_in_slice(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) -> bool {
         self.metrics.begin_command();
         let began = self.metrics.command_began();
@@ -90,8 +92,8 @@ impl Shard {
         is_done
     }
 
-    /// Runs a MULTI block or a postponed command as one unit. This preserves order, because any other waiting commands
-    /// of the same client arrived later.
+    /// Runs a MULTI block, or a command that a client pause has postponed, without splitting the batch. This cannot
+    /// reorder the client's commands, because any others that are waiting arrived later.
     pub(in crate::shard) fn run_as_unit(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
         if self.transactions.postponed.must_wait(&self.env, &self.gates, from, &batch.requests) {
             return self.transactions.postpone_batch(from, batch);
@@ -103,7 +105,7 @@ impl Shard {
         self.answer_batch(io, from, batch);
     }
 
-    /// Executes a batch whose locks are held, or a block that needs none.
+    /// Executes a batch whose locks are held, or a MULTI block that needs no locks.
     pub(in crate::shard) fn run_batch(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch) {
         self.metrics.begin_command();
         if batch.block.is_some() && !self.check_block(io, batch) {
@@ -120,9 +122,9 @@ impl Shard {
         }
     }
 
-    /// Executes at least one remote command, stopping at `slice_end`. If memory fills up or the replies grow large, the
-    /// remainder moves to a new batch that waits for eviction or the next tick. Returns whether there is no such
-    /// remainder.
+    /// Executes commands from another shard until `slice_end`, but at least one. If memory fills up or the replies grow
+    /// large, the remaining commands move to a new batch, which waits for eviction or the next tick. Returns false in
+    /// that case.
     fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
         self.metrics.begin_command();
         let slice_end = slice_end.max(self.metrics.command_began());
@@ -147,8 +149,8 @@ impl Shard {
         is_done
     }
 
-    /// Defers a command if its client is not reading replies, or if a pause or a lock applies to it. Any of these may
-    /// have begun since the previous command. Returns whether the command was deferred.
+    /// Defers a command if its client is not reading replies, a client pause applies to it, or its keys are locked. Any
+    /// of these may have begun since the previous command. Returns whether the command was deferred.
     #[inline]
     fn defer_if_needed(&mut self, from: usize, request: &Request, args: &Args<'_>) -> bool {
         if !self.batches.unread.is_empty() && self.batches.unread.try_hold(from, request, args) {
@@ -185,7 +187,7 @@ impl Shard {
         }
     }
 
-    /// Runs one batched command, then the key-change hooks.
+    /// Runs one batched command, then the key-change hooks (WATCH, tracking, notifications).
     #[inline]
     pub(in crate::shard) fn run_request(
         &mut self,
@@ -206,7 +208,8 @@ impl Shard {
             self.remember_reads(io, &call, args, Reader::new(from, request.origin.socket, request.origin.sequence));
         }
         if from == CONTROL {
-            // Normally the client's shard counts a command, but the control executor keeps no command statistics.
+            // The client's shard normally records the statistics. This command came from the control executor, which
+            // keeps none, so record them here.
             self.metrics.record(call.id, &response);
             if self.metrics.slots.is_enabled() {
                 self.metrics.count_applied_for_slot(&self.env, call.id, args, response.nanoseconds);

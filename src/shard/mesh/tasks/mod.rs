@@ -51,18 +51,19 @@ pub(crate) struct TaskCall {
     pub sender: Author,
     /// Whether the command is part of a MULTI block, which already holds all the locks that the command needs.
     pub locked: bool,
-    /// The traits to recheck once the command has its locks. A block is checked as a whole instead.
+    /// The command flags to recheck against the node's state once the command has its locks. A MULTI block is checked
+    /// as a whole instead.
     traits: CombinedFlags,
     /// Whether the command depends on the map from slots to shards.
     is_routed: Cell<bool>,
     /// The time used for key expiry, if a script called the command.
     script_now_ms: Option<u64>,
-    /// The log block that receives the command's writes, if a script called the command.
+    /// The buffer that collects the command's writes for replication, if a script called the command.
     pub(in crate::shard) script_log: Cell<Option<LogBlock>>,
 }
 
 impl TaskCall {
-    /// Creates a call for a script that holds the whole-node lock.
+    /// Creates the `TaskCall` for a command called by a script. The script holds the lock on all keys of the node.
     pub(in crate::shard) fn of_script(
         core: Rc<Core<Shard>>,
         args: &Args<'_>,
@@ -88,8 +89,8 @@ impl TaskCall {
         }
     }
 
-    /// Evicts for the command, or refuses it, according to `maxmemory`. Skipped in a block, which is checked as a
-    /// whole.
+    /// Enforces `maxmemory` before the command runs, by evicting keys or refusing the command. Does nothing in a MULTI
+    /// block, which is checked as a whole.
     pub(crate) fn make_room(&self, id: CommandId) -> Outcome {
         self.here(
             |shard, _| if shard.gates.memory_limit && !self.locked { shard.evictor().make_room(id) } else { Ok(()) },
@@ -131,7 +132,7 @@ impl TaskCall {
         self.here(|shard, _| shard.env.shards())
     }
 
-    /// Returns the slot map, which stays valid until the call ends.
+    /// Returns the map from slots to shards. No slot moves until this command ends.
     pub(crate) fn slots(&self) -> SlotMap {
         self.here(|shard, _| {
             if !self.is_routed.replace(true) {
@@ -162,7 +163,7 @@ impl TaskCall {
             .await
     }
 
-    /// Runs `f` on every shard with connection moves suspended, so that `f` sees each client exactly once.
+    /// Runs `f` on every shard while no connection may move between shards, so that `f` sees each client exactly once.
     pub(crate) async fn on_all_clients<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
@@ -200,7 +201,7 @@ impl TaskCall {
         self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
     }
 
-    /// Locks the given keys exclusively, leaving their entries on their shards. Pass the result to
+    /// Locks the given keys exclusively, without borrowing them from their shards. Pass the result to
     /// [`TaskCall::unlock`].
     pub(crate) async fn lock_keys(&self, keys: impl ExactSizeIterator<Item = &[u8]>) -> Result<Option<usize>, Error> {
         if keys.len() == 0 {
@@ -273,8 +274,9 @@ impl TaskCall {
 }
 
 impl Shard {
-    /// Runs a task's closure on this shard. Inside a MULTI block, expired keys are hidden but not removed. The block
-    /// may have written those keys and is not logged yet, so replicas would see the removal before the write.
+    /// Runs a task's closure on this shard. Inside a MULTI block, expired keys are hidden but not removed. The MULTI
+    /// block may have written those keys, and its writes are not replicated yet, so replicas would see the removal
+    /// first.
     fn run_for_call<R>(
         &mut self,
         io: &mut ShardIo,

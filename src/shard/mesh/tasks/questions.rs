@@ -111,7 +111,7 @@ where
     async move { answer.await.and_then(|value| value.downcast().ok()).map(|value| *value) }
 }
 
-/// The handle for answering a question from a shard.
+/// The handle with which an executor sends a result back to the task that asked for it.
 pub(crate) struct Answer<R> {
     shard: usize,
     token: usize,
@@ -123,7 +123,8 @@ impl<R: Send + 'static> Answer<R> {
         io.post(self.shard, Message::Answer { token: self.token, value: Box::new(value) });
     }
 
-    /// Answers from a shard. If that shard asked the question, delivers directly, since no executor posts to itself.
+    /// Sends the result from the current shard to the task that asked. If the task is on the same shard, delivers it
+    /// directly, because an executor cannot send a message to itself.
     pub(super) fn send_from_shard(self, env: &Env, questions: &mut Questions, io: &mut ShardIo, value: R) {
         if self.shard == env.id {
             questions.deliver(self.token, Box::new(value));

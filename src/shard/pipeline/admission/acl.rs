@@ -43,13 +43,13 @@ impl Access {
         Access { users: Users::new(&config.requirepass), recent: Log::default(), log: Log::default() }
     }
 
-    /// Returns the user for a script from another shard. A user that is unknown here, because an ACL change is in
-    /// progress, has no permissions.
+    /// Looks up the ACL user of a script that another shard has sent. If this shard does not know the user, because an
+    /// ACL change is in progress, returns a user without permissions.
     pub(crate) fn user_of_script(&self, name: &str) -> Rc<User> {
         self.users.get(name.as_bytes()).cloned().unwrap_or_else(|| Rc::new(User::without_permissions(name)))
     }
 
-    /// A new `requirepass` replaces the passwords of the default user.
+    /// Applies a configuration change: a new `requirepass` replaces the passwords of the default user.
     pub(crate) fn configure(&mut self, clients: &mut ClientTable, old: &Config, new: &Config) {
         if new.requirepass != old.requirepass {
             let default = self.users.default_user().with_password(&new.requirepass);
@@ -69,7 +69,7 @@ impl Access {
         client.subscribed && !Rc::ptr_eq(old, new) && Kind::ALL.into_iter().any(loses)
     }
 
-    /// Logs the denials of a script. `client` is its client's line in the format of CLIENT LIST.
+    /// Adds a script's ACL denials to the ACL log. `client` describes the calling client in the format of CLIENT LIST.
     pub(crate) fn log_script_denials(&mut self, config: &Config, denials: Vec<Denial>, client: &str) {
         denials.into_iter().for_each(|denial| self.log_denial(config, denial, Context::Script, client.to_owned()));
     }
@@ -169,8 +169,8 @@ impl Authorizer<'_> {
         args: &Args<'_>,
         database: usize,
     ) -> Outcome {
-        // If an earlier SELECT of the block was refused, the command would run in the wrong database, whose keys were
-        // not checked out.
+        // If an earlier SELECT in the MULTI block was refused, the command would run in the wrong database. Its keys
+        // were not borrowed for that database, so refuse it.
         if database != client.session.database
             && !client.session.modes.from_primary
             && !matches!(self.env.commands.get(id).handler, Handler::Server(Server::Select))
@@ -202,8 +202,8 @@ impl Shard {
         Authorizer { env, access, metrics, registry: pubsub.registry(), exec_id: dispatch.exec_id }
     }
 
-    /// Applies a user change, and closes clients whose user was deleted or lost a channel that they subscribe to. The
-    /// client with id `asking` gets its reply first.
+    /// Applies an ACL change, and closes each client whose user was deleted or may no longer use a subscribed channel.
+    /// The client with ID `asking`, which made the change, gets its reply before it is closed.
     pub(crate) fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
         self.access.users.apply(change);
         let clients = self.clients.iter().map(|connection| &connection.client);

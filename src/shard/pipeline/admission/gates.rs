@@ -1,4 +1,5 @@
-//! The gates: flags that summarise the shard's rare states, so that admission can skip their checks with one branch.
+//! The gates: flags that summarise the shard's rare states, so that a command can skip all their checks with one
+//! branch.
 
 use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
@@ -18,13 +19,13 @@ pub(crate) struct Gates {
     pub locks: bool,
     /// The node's role, or the state of its data, may forbid commands.
     pub guarded: bool,
-    /// The control executor is lagging, so writers wait.
+    /// The control executor is lagging in processing the write log, so write commands wait.
     pub log_backpressure: bool,
     /// Slots are about to move between shards, so new commands wait.
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
     pub cluster: bool,
-    /// Replies must wait until the writes that they reveal are fsynced. The commands themselves run without delay.
+    /// Replies must wait until the writes that they depend on are fsynced. The commands themselves run without delay.
     pub unsaved: bool,
 }
 
@@ -50,7 +51,7 @@ impl Gates {
 }
 
 impl Shard {
-    /// Recomputes the gates from the shard's state.
+    /// Recomputes the gates (the flags that enable rarely needed checks) from the shard's state.
     pub(crate) fn set_gates(&mut self) {
         self.gates = Gates {
             monitors: self.monitors.any(),

@@ -185,7 +185,7 @@ impl Shard {
             self.invalidator().after_command(client, id);
         }
         // As in Redis, MONITOR shows a command after it ran, so SELECT appears with the new database. EXEC appears
-        // after the commands of its block.
+        // after the commands that it runs.
         let shown = monitor::is_shown(command.flags)
             && !(id == self.dispatch.exec_id && client.paused_by.has(PauseReason::TRANSACTION));
         if self.gates.monitors && shown && matches!(step, Step::Done) {
@@ -194,15 +194,15 @@ impl Shard {
         step
     }
 
-    /// Checks that a command may run now, which can be long after it was sent.
+    /// Rechecks, just before a data command runs, that it is still allowed. It may have been sent long before.
     pub(in crate::shard) fn admit(&mut self, call: &Call, args: &Args<'_>) -> Outcome {
         let Call { id, applied, .. } = *call;
         if self.gates.cluster {
             self.cluster.check_call(&self.env, &mut self.data, call, args)?;
         }
-        // Skip the remaining checks inside a block. As in Redis, the block was checked, and memory was freed for it, as
-        // a whole beforehand. Evicting here would also log the removals with the block, possibly after other clients'
-        // concurrent writes to those keys.
+        // Skip the remaining checks inside a MULTI block or script. As in Redis, it was checked as a whole beforehand,
+        // and memory was freed for it then. Keys evicted here would also be logged with its writes, possibly after
+        // other clients' concurrent writes to those keys.
         if self.data.log().is_in_block() {
             return Ok(());
         }

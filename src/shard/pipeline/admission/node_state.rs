@@ -65,15 +65,16 @@ impl Env {
             || self.shared.long_scripts.busy_kind().is_some()
     }
 
-    /// Checks that the node's state allows commands with these traits to run or be queued. `in_script` says whether a
-    /// script calls them.
+    /// Checks that the node's state allows commands with the flags in `traits` to run or be queued. `in_script` is true
+    /// if a script calls them.
     #[inline(never)]
     pub(crate) fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.missing_flags());
         let writes = has.has(Flags::WRITE);
         if writes && self.role == Role::Primary {
             self.check_can_persist()?;
-            // The calls of a script are checked in `Rules::check_call`, which exempts the busy script itself.
+            // Skip this BUSY check for a script's commands. `Rules::check_call` does it for them, and exempts the busy
+            // script itself.
             if !in_script {
                 self.shared.long_scripts.check_writes(self.role)?;
             }
@@ -113,7 +114,7 @@ impl Env {
     }
 }
 
-/// Returns the combined traits of batched requests, excluding those from the primary.
+/// Returns the combined command flags of batched requests, excluding requests from the primary.
 pub(crate) fn traits_of(env: &Env, requests: &[Request]) -> CombinedFlags {
     let requests = requests.iter().filter(|request| !request.origin.from_primary);
     requests

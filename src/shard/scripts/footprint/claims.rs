@@ -1,5 +1,5 @@
-//! Claims keys for a running script: decides whether a key is available, must be fetched, or needs the whole-node lock,
-//! and saves its before-image.
+//! Claims (reserves) keys for a running script. Decides whether a key is available, must be fetched from another shard,
+//! or needs the whole-node lock, and saves its old value for rollback.
 
 use super::{Fetch, FetchedKeys, Footprint};
 use crate::commands::{Command, Flags};
@@ -23,8 +23,8 @@ pub(in crate::shard::scripts) struct KeyClaims<'a> {
 }
 
 impl KeyClaims<'_> {
-    /// Claims a script's declared keys. If the footprint has a transaction, that transaction already holds them.
-    /// Returns `false` if the script must wait for the keys.
+    /// Reserves the keys that a script declares in KEYS. If `footprint` has a transaction, that transaction has already
+    /// locked them. Returns `false` if the script must wait for the keys.
     pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         for key in declared_keys(args, invocation.keys) {
             let hash = footprint.hash(self.data.keyspace().hasher(), key);
@@ -36,7 +36,7 @@ impl KeyClaims<'_> {
         true
     }
 
-    /// Claims a key for the script if it is local and unlocked. Returns whether it did.
+    /// Reserves a key for the script if the key is on this shard and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
         let is_free =
             self.env.slots.shard_of(hash.slot) == self.env.id && self.locks.is_free(lock_key(hash), Mode::Exclusive);
@@ -46,7 +46,7 @@ impl KeyClaims<'_> {
         is_free
     }
 
-    /// Returns whether the whole node can be claimed without messages or waiting.
+    /// Returns whether the script can lock all keys of the node without messages or waiting.
     fn can_claim_node_immediately(&self) -> bool {
         self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
     }
@@ -78,7 +78,7 @@ impl KeyClaims<'_> {
         }
         let (mut need, mut single) = (None, None);
         match route {
-            // MOVE uses its one key in two databases.
+            // MOVE takes the general path below, because it uses its one key in two databases.
             Route::One(index) if command.name != "move" => {
                 let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
                 let (db, key) = (footprint.database, args.get(index.into()));
@@ -121,7 +121,8 @@ impl KeyClaims<'_> {
                         Plan::new(&self.env.slots, invocation.origin.socket).with_client_shard(invocation.client_shard);
                     Need::Keys(Box::new(Fetch { plan, keys: FetchedKeys::default(), are_locked }))
                 };
-                // Keys that need a lock and keys that do not are fetched separately.
+                // One fetch holds either keys that the script has already locked or keys that it has not. A key of the
+                // other kind is left for a later fetch.
                 if let Need::Keys(fetch) = need.get_or_insert_with(new)
                     && fetch.are_locked == are_locked
                 {
@@ -145,8 +146,8 @@ impl KeyClaims<'_> {
         hash
     }
 
-    /// Saves a key's current value for rollback, if the next command may change the key. If saving it would cost more
-    /// than locking the whole node, claims the whole node instead.
+    /// Saves a key's current value for rollback, if the next command may change the key. If that would cost more than
+    /// locking all keys of the node, takes that lock instead, which makes rollback unnecessary.
     fn save_before_image(
         &mut self,
         footprint: &mut Footprint,

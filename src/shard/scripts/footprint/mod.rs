@@ -1,11 +1,12 @@
-//! A script's footprint: the keys, locks and effects of one attempt, and how they are committed or rolled back.
+//! A script's footprint: the keys, locks and effects of one attempt to run it, and how they are committed or rolled
+//! back.
 //!
 //! Invariants
 //! - While the script runs, each key that it has touched is either locked by it, or local and unlocked. While it is
 //!   suspended, all are locked.
-//! - Until it holds the whole node, each key that it has changed has a before-image, and none of its effects are
-//!   visible.
-//! - An attempt that holds the whole node is never rolled back.
+//! - Until it holds the whole-node lock, the old value (before-image) of each changed key is saved, and none of its
+//!   effects are visible.
+//! - An attempt that holds the whole-node lock is never rolled back.
 
 mod claims;
 
@@ -27,7 +28,7 @@ use crate::transaction::checkout::Plan;
 use crate::transaction::locks::{Claims, Ticket};
 use claims::KeyClaims;
 
-/// A footprint with capacity for more keys than this is not reused for the next script.
+/// A `Footprint` whose key table has grown beyond this capacity is freed instead of reused for the next script.
 const MAX_REUSED_KEY_CAPACITY: usize = 4096;
 /// The longest key whose hash is cached in `last_key`.
 const MAX_CACHED_KEY_BYTES: usize = 256;
@@ -59,12 +60,12 @@ pub(super) struct Footprint {
     pub was_suspended: bool,
     /// Whether the script has run longer than `busy-reply-threshold`.
     pub is_busy: bool,
-    /// The keys that the script has claimed. While the script holds the whole-node lock, only keys of other shards are
-    /// listed.
+    /// The keys that the script has reserved for its use. While the script holds the whole-node lock, only keys of
+    /// other shards are listed.
     keys: HashMap<DatabaseAndKeyHash, Key>,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
-    /// The databases of `keys`. A lock covers a key in all databases.
+    /// The databases that occur in `keys`. Needed because a lock on a key name covers that name in all databases.
     databases: Vec<usize>,
     /// The local keys that the script must lock before it is suspended.
     unlocked: Claims,
@@ -81,13 +82,13 @@ pub(super) struct Footprint {
 
 #[derive(Clone, Copy, Default)]
 struct Key {
-    /// The transaction that checked the key out.
+    /// The transaction that locked the key and borrowed it from its shard, if any.
     transaction: Option<usize>,
     was_read: bool,
     has_image: bool,
 }
 
-/// A side effect that is deferred until the attempt commits.
+/// A side effect of a script that is deferred until the script commits, so that a rollback can discard it.
 pub(super) enum Effect {
     KeyChanges(Changes),
     /// Changes to keys borrowed from other shards.
@@ -102,7 +103,7 @@ pub(super) enum Effect {
     TrackedRead(Call, OwnedArgs, Reader),
 }
 
-/// Keys of other shards that a call needs.
+/// Keys on other shards that a script's `redis.call` needs.
 pub(super) struct Fetch {
     pub plan: Plan,
     pub keys: FetchedKeys,
@@ -114,7 +115,7 @@ pub(super) struct Fetch {
 pub(super) struct FetchedKeys(Vec<DatabaseAndKeyHash>);
 
 impl Footprint {
-    /// Restores the before-images, and drops the log and the deferred effects.
+    /// Restores the old values of the keys that the script changed, and drops its logged writes and deferred effects.
     pub(super) fn roll_back(&mut self, data: &mut Data) {
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
         for image in self.images.drain(..) {
@@ -123,8 +124,8 @@ impl Footprint {
         (self.log, self.deferred_effects) = Default::default();
     }
 
-    /// Directs log entries into the script's log block until [`Footprint::leave_log`] is called. If `replicates` is
-    /// false, only expiries are logged.
+    /// Collects write log entries in the script's own buffer until [`Footprint::leave_log`] is called. If `replicates`
+    /// is false, only expiries are logged.
     #[inline]
     pub(super) fn enter_log(&mut self, data: &mut Data, replicates: bool) {
         data.begin_block(std::mem::take(&mut self.log));
@@ -156,7 +157,7 @@ impl Footprint {
         }
     }
 
-    /// Returns whether the footprint exceeds the limits on rollback state.
+    /// Returns whether the script has too many keys, fetches or deferred effects to keep the state for a rollback.
     pub(super) fn is_too_large(&self) -> bool {
         self.deferred_bytes > SCRIPT_DEFERRED_BYTES
             || self.keys.len() > SCRIPT_KEYS
@@ -207,7 +208,8 @@ impl Footprint {
 }
 
 impl Scripts {
-    /// Returns the footprint for a new attempt, without any keys. `transaction` holds the locks of `scope`.
+    /// Returns an empty `Footprint` (keys, locks and effects) for a new attempt to run a script. `transaction` holds
+    /// the locks of `scope`.
     pub(super) fn new_footprint(
         &mut self,
         env: &Env,
@@ -226,7 +228,7 @@ impl Scripts {
         footprint
     }
 
-    /// Keeps a footprint for the next script, unless it has grown large.
+    /// Keeps a `Footprint`'s allocations for the next script, unless they have grown large.
     pub(super) fn recycle(&mut self, mut footprint: Box<Footprint>) {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= MAX_REUSED_KEY_CAPACITY {
             footprint.keys.clear();
@@ -261,7 +263,8 @@ impl Shard {
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
-        // Return borrowed keys before a task runs, because a command over all keys expects each key to be on its owner.
+        // Return borrowed keys before a multi-shard command such as KEYS runs, because it expects each key to be on the
+        // shard that owns it.
         let is_task = matches!(need, Need::Task(_));
         if footprint.holds_whole_node && (is_task || footprint.is_too_large()) {
             self.apply_deferred_effects(io, invocation, footprint);
@@ -271,7 +274,7 @@ impl Shard {
         }
     }
 
-    /// Commits the attempt. Returns whether its reply reveals writes that are not on disk.
+    /// Commits a script's writes and deferred effects. Returns whether its reply must wait for an fsync.
     pub(super) fn commit(&mut self, io: &mut ShardIo, invocation: &Invocation, mut footprint: Box<Footprint>) -> bool {
         let log = std::mem::take(&mut footprint.log);
         if invocation.in_block {
@@ -279,8 +282,8 @@ impl Shard {
         } else {
             self.data.log_mut().enter_block(log);
         }
-        // A suspended script's keys were recorded under log batches that have since been closed without its writes.
-        // Treat every key as unsynced instead.
+        // A suspended script's keys were marked as unsynced under log batches that have since been closed without its
+        // writes. Those marks may clear too early, so treat every key as unsynced.
         if footprint.was_suspended && footprint.wrote {
             self.data.unsaved_mut().note_write_to_any_key(self.gates);
         }
@@ -327,7 +330,7 @@ impl Shard {
         }
     }
 
-    /// Ends the transactions of an attempt and releases its locks.
+    /// Ends the transactions that a script has started, and releases its locks.
     pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
         // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
         // released.
