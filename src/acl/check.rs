@@ -119,7 +119,8 @@ impl User {
     }
 }
 
-/// Returns why the selector denies the request, and the index of the offending argument (0 for the command itself).
+/// Returns the reason that the selector denies the request, and the index of the offending argument (0 for the command
+/// itself). Returns `None` if the selector allows the request.
 fn denial_reason(selector: &Selector, request: &Request<'_>) -> Option<(Reason, usize)> {
     let (command, args) = (request.commands.get(request.id), &request.args);
     if let Some(index) = selector.databases.as_ref().and_then(|allowed| denied_database(allowed, command, request)) {
@@ -138,12 +139,12 @@ fn denied_key(selector: &Selector, command: &Command, args: &Args<'_>) -> Option
     if selector.all_keys {
         return None;
     }
-    // Require write access to all keys, because the writes that follow SYNCSLOTS on a slot migration connection are not
-    // checked individually.
+    // SYNCSLOTS requires write access to all keys. It starts a slot migration, whose later writes on this connection
+    // are not checked individually.
     if command.name == "syncslots" && !selector.allows_every_key(WRITE) {
         return Some(0);
     }
-    // If the keys cannot be extracted, the command handler rejects the arguments.
+    // Arguments from which the keys cannot be extracted are not denied, because the command handler rejects them.
     let mut keys = keys::keys(command, args).ok()?;
     keys.find(|(index, access)| !selector.allows_key(args.get(*index), permissions_for(*access)))
         .map(|(index, _)| index)

@@ -21,7 +21,8 @@ pub(super) enum Sign {
 pub(super) struct CommandSet {
     /// The starting rule, `+@all` or `-@all`, which later rules modify.
     base: Sign,
-    /// A bitmap, indexed by command ID, of the commands for which the opposite of `base` applies.
+    /// A bitmap, indexed by command ID. A set bit inverts `base` for that command: denied after `+@all`, allowed after
+    /// `-@all`.
     exceptions: Vec<u64>,
     /// The commands that are allowed only with a specific first argument, as in the rule `+select|0`.
     first_arguments: Vec<(CommandId, Vec<u8>)>,

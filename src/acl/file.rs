@@ -98,8 +98,8 @@ pub(crate) fn save(users: &Users, path: &Path) -> io::Result<()> {
     config::replace(path, &text)
 }
 
-/// Returns the `user` directives for CONFIG REWRITE. A default user implied by `requirepass` is omitted, because its
-/// directive would override a later edit of `requirepass`.
+/// Returns the `user` directives for CONFIG REWRITE. Omits the default user if it is undeclared and only reflects
+/// `requirepass`, because its directive would override a later edit of `requirepass`.
 pub(crate) fn directives_for_rewrite(users: &Users, config: &Config) -> Vec<String> {
     if !config.aclfile.is_empty() {
         return Vec::new();
@@ -108,8 +108,8 @@ pub(crate) fn directives_for_rewrite(users: &Users, config: &Config) -> Vec<Stri
     let implied = User::default_with(&config.requirepass);
     let directive =
         |user: &User| user.describe().split(|byte| *byte == b' ').map(quote_if_needed).collect::<Vec<_>>().join(" ");
-    // CONFIG REWRITE does not change included files. If a deleted user is declared in an included file, write a `reset`
-    // rule that removes the user's permissions instead.
+    // CONFIG REWRITE does not change included files, so a deleted user that is declared in one would come back on
+    // restart. Write a `reset` rule for such a user, which removes its permissions.
     let is_included =
         |line: &&UserLine| matches!(&line.origin, LineOrigin::File(path) if Some(path) != config.file.as_ref());
     let mut deleted: BTreeSet<&[u8]> = config.users.iter().filter(is_included).map(|line| &line.name[..]).collect();

@@ -26,8 +26,8 @@ struct Entry {
     client: String,
     created_us: u64,
     updated_us: u64,
-    /// The value of `acllog-max-len` when the entry was recorded. As in Redis, a new value takes effect at the next
-    /// denial.
+    /// The value of `acllog-max-len` when the entry was recorded. Adding the entry truncates the log to this length.
+    /// So, as in Redis, a changed `acllog-max-len` takes effect at the next denial.
     max_len: usize,
     /// While shards' logs are being merged, the index of the log that this entry came from. Two entries from the same
     /// log are never combined.
@@ -69,8 +69,8 @@ impl Log {
         self.entries.truncate(max_len);
     }
 
-    /// Merges the entries of `logs` into this log in time order. Entry IDs are skipped for the entries that `logs` had
-    /// already dropped.
+    /// Merges the entries of the shards' `logs` into this log in time order. The next entry ID also advances by the
+    /// number of entries that `logs` had already dropped.
     pub(crate) fn merge_from(&mut self, logs: Vec<Log>) {
         self.next_id += logs.iter().map(|log| log.next_id - log.entries.len() as u64).sum::<u64>();
         let mut entries = Vec::new();

@@ -66,7 +66,7 @@ impl Selector {
         self.all_channels || self.channels.iter().any(|glob| glob == pattern)
     }
 
-    // Rules
+    // Applying ACL rules to the selector.
 
     pub(super) fn apply(&mut self, rule: &[u8], commands: &Commands) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {

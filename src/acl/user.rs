@@ -85,7 +85,7 @@ impl User {
         std::iter::once(&self.root).chain(&self.others)
     }
 
-    // Rules
+    // Applying ACL rules to the user.
 
     pub(super) fn apply(&mut self, rule: &[u8], compiler: Compiler<'_>) -> Result<(), RuleError> {
         match &rule.to_ascii_lowercase()[..] {
@@ -142,7 +142,7 @@ impl User {
         self.passwords.len() + self.selectors().map(Selector::rule_count).sum::<usize>()
     }
 
-    // Descriptions
+    // Formatting the user for ACL LIST, ACL GETUSER and the ACL file.
 
     fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_enabled { "on" } else { "off" }];

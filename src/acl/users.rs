@@ -1,4 +1,5 @@
-//! One shard's copy of the user table. With a copy per shard, holding a reference to a user touches no shared memory.
+//! One shard's copy of the ACL user table. Each shard has its own copy, so that taking a reference to a user touches no
+//! memory shared between threads.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -46,7 +47,7 @@ impl Users {
     }
 
     /// Returns the user if it is enabled and accepts the password. The password is hashed even if the user does not
-    /// exist.
+    /// exist, so that timing does not reveal which users exist.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Rc<User>> {
         let hash = std::hint::black_box(PasswordHash::of(password));
         self.get(name).filter(|user| user.accepts_password(&hash))

@@ -1,21 +1,23 @@
 //! Blocking commands: the interface between handlers such as BLPOP, BZPOPMIN and XREAD BLOCK and the shard that runs
 //! them. Waiting and timeouts are in `shard/transactions/blocking.rs`.
 //!
-//! A blocking handler checks its keys in order ([`Ctx::candidates`]) and takes what it finds. If it finds nothing, it
-//! calls [`Ctx::block`] and returns without a reply. When one of the keys may be ready, the handler is called again for
-//! that key alone, before any other command sees the key. Its table entry has the flags BLOCKING and BARRIER.
+//! A blocking handler checks its keys in order ([`Ctx::candidates`]) and serves the client from them if it can.
+//! Otherwise it calls [`Ctx::block`] and returns without a reply. When one of the keys may be ready, the handler is
+//! called again for that key alone, before any other command sees the key. The command's entry in the command table has
+//! the flags BLOCKING and BARRIER.
 //!
-//! The handler replaces arguments that refer to the state at call time (`$`) with their resolved values
-//! ([`Ctx::call_again_with`]).
+//! Before blocking, the handler resolves arguments that refer to the current state, such as XREAD's `$`, and stores the
+//! result for the next call ([`Ctx::call_again_with`]).
 //!
 //! [`Ctx::block_for`] offers three more options:
 //! - *extra key*: another key that the command needs while it is served, on any shard (the destination of BLMOVE). That
-//!   key is locked and available when the handler is called again. While another transaction holds its lock, the client
-//!   keeps its position in the queue; only non-blocking commands can take the value first.
-//! - *wake condition*: a condition on a key beyond its type, so that each entry does not wake thousands of readers of
-//!   one stream.
+//!   key is locked and available when the handler is called again. While another transaction holds that lock, the
+//!   client keeps its position in the wait queue, and only non-blocking commands can take the awaited value first.
+//! - *wake condition*: a condition on a key beyond its type, so that a new stream entry does not needlessly wake
+//!   thousands of readers.
 //! - *wake on delete*: the handler is also called again when the key is deleted, expires or changes type (XREADGROUP,
-//!   whose group is then gone). It normally replies with an error. If it blocks again, it keeps its position.
+//!   whose group is then gone). The handler normally replies with an error. If it blocks again, the client keeps its
+//!   position in the wait queue.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,8 +54,8 @@ impl TimeoutReply {
     }
 }
 
-/// The condition that a key of the right type must meet to wake a waiter. It is evaluated on the key's shard, so it
-/// costs no round trip to the waiter.
+/// The condition that a key of the right type must meet to wake a blocked client. It is evaluated on the key's shard,
+/// so it costs no round trip to the client's shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum WakeCondition {
     #[default]
@@ -103,7 +105,8 @@ pub struct Block {
     /// The deadline as Unix time in milliseconds, or `None` to wait forever.
     pub until_ms: Option<u64>,
     pub timeout_reply: TimeoutReply,
-    /// Index of the argument that names another key, which the command needs while it is served.
+    /// Index of the argument that names an additional key that the command needs once it wakes, such as the destination
+    /// of BLMOVE.
     pub extra_key: Option<usize>,
     /// Whether deleting a key or changing its type also ends the wait.
     pub wakes_on_delete: bool,
@@ -138,7 +141,7 @@ impl Block {
 /// The state exchanged between a blocking handler and the shard that runs it.
 #[derive(Default)]
 pub struct Blocking {
-    /// Index of the key argument that the handler is being called again for.
+    /// When the handler is called again after blocking, the argument index of the key that became ready.
     pub ready_key: Option<usize>,
     /// Set by the handler when it found nothing and wants to block.
     pub block: Option<Block>,
@@ -171,8 +174,8 @@ impl Ctx<'_> {
 }
 
 impl Ctx<'_> {
-    /// Sets the arguments for the next call of a command that called [`Ctx::block`]. The keys must keep their
-    /// positions.
+    /// Sets the arguments with which a blocked command runs again when it wakes. The keys must keep their argument
+    /// indices.
     pub fn call_again_with(&mut self, args: OwnedArgs) {
         if let Some(blocking) = &mut self.blocking {
             blocking.retry_args = Some(args);

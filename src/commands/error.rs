@@ -46,7 +46,8 @@ impl Error {
         Error::with(format!("ERR wrong number of arguments for '{name}' command"))
     }
 
-    /// Returns the error for a subcommand whose argument count passes the arity check but not its syntax.
+    /// Returns the error for a subcommand call that passes the arity check, but whose argument count fits none of the
+    /// subcommand's forms.
     pub fn subcommand_syntax(args: &Args<'_>) -> Error {
         let container = c_string(args.get(0)).to_ascii_uppercase();
         let what: &[u8] = b"ERR unknown subcommand or wrong number of arguments for '";

@@ -1,7 +1,8 @@
-//! Arguments and replies shared by the expiry commands for hash fields and set members. "Field" means either.
+//! Arguments and replies shared by the expiry commands for hash fields and set members. In this file, "field" also
+//! means a set member.
 //!
-//! Options may also follow the fields. Redis 8 accepts that, and propagates them in the position where its client put
-//! them.
+//! Options may come before or after the field list. Redis 8 accepts both orders, and keeps its client's order when it
+//! propagates the command to replicas.
 
 use super::Error;
 use super::error::c_string;
@@ -25,7 +26,7 @@ pub(super) struct FieldKeywords {
     /// The name of the field count in HEXPIRE's error text.
     count_name: &'static str,
     /// The name of the command that adds fields with an expiry: HSETEX or SADDEX. `add_width` is its number of
-    /// arguments per field. `if_all` and `if_none` are its condition keywords.
+    /// arguments per field. `if_all` and `if_none` are its keywords that require all fields, or no field, to exist.
     add_command: &'static str,
     add_width: usize,
     if_all: &'static str,
@@ -228,7 +229,7 @@ impl<'a> AddOptions<'a> {
         self.data().step_by(self.width)
     }
 
-    /// Returns whether the existence condition holds.
+    /// Returns whether the FXX or FNX condition (MXX or MNX for sets) holds, or true if none was given.
     pub(super) fn conditions_hold(&self, exists: impl Fn(&[u8]) -> bool) -> bool {
         self.must_exist.is_none_or(|wanted| self.fields().all(|field| exists(field) == wanted))
     }

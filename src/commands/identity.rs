@@ -4,7 +4,7 @@
 pub(crate) const REDIS_VERSION: &str = "7.4.6";
 
 /// The version that this node announces with `REPLCONF version`, which only Valkey reads. It must not be above 7.2:
-/// Valkey would then assume a Valkey 8 replica, which applies `CLUSTER_METRICS SETSLOT` from the replication stream.
+/// Valkey would then assume a Valkey 8 replica, which applies `CLUSTER SETSLOT` from the replication stream.
 pub(crate) const REPLICA_VERSION: &str = "7.2.4";
 
 /// The server mode reported to clients.

@@ -1,4 +1,4 @@
-//! Command introspection: COMMAND, and the HELP subcommand of every container.
+//! Command introspection: COMMAND, and the HELP subcommand of every container (a command with subcommands).
 //!
 //! All data comes from the command table. The reply shapes match Redis 7.2 in both protocols. `history` and the
 //! per-argument `since` are omitted, because they describe Redis's own history.
@@ -289,7 +289,8 @@ fn write_argument(argument: &Argument, out: &mut Writer<'_>) {
         Repeat::Values => flags.push("multiple"),
         Repeat::TokenAndValues => flags.extend(["multiple", "multiple_token"]),
     }
-    // Three entries are always present: the name, the type, and either the display text or the arguments of the group.
+    // Three map entries are always present: the name, the type, and either the display text or, for a group of
+    // arguments, the nested arguments.
     let present = [argument.key_spec.is_some(), argument.token.is_some(), !flags.is_empty()];
     out.map(3 + present.into_iter().filter(|present| *present).count());
     write_field("name", &argument.name, out);
@@ -314,7 +315,8 @@ fn write_argument(argument: &Argument, out: &mut Writer<'_>) {
     }
 }
 
-/// Returns the HELP of a container in Redis's format: a heading line, then two lines per subcommand, with HELP last.
+/// Returns the HELP lines of a command with subcommands, in Redis's format: a heading line, then two lines per
+/// subcommand, with HELP last.
 pub(crate) fn help(container: &Command) -> Vec<String> {
     let name = container.name.to_ascii_uppercase();
     let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
@@ -330,7 +332,7 @@ pub(crate) fn help(container: &Command) -> Vec<String> {
     lines
 }
 
-/// Replies with the HELP of a container.
+/// Replies with the HELP text of a command with subcommands.
 pub(crate) fn write_help(container: &Command, out: &mut Writer<'_>) {
     let lines = help(container);
     out.array(lines.len());

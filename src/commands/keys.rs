@@ -3,8 +3,8 @@
 //! It relies only on the key specifications in the command table and does not allocate. Routing uses [`single_key`] or
 //! [`for_each_key`]; COMMAND GETKEYSANDFLAGS also needs the access flags of each key.
 //!
-//! A handler may touch only the keys found here, because only these are locked and fetched from other shards. So keys
-//! that follow an option are found by the same function that the handler uses ([`KeySpec::parser`]).
+//! A handler may touch only the keys found here, because only these are locked and fetched from other shards. To keep
+//! the two in agreement, keys that follow an option are found by the handler's own parser ([`KeySpec::parser`]).
 //!
 //! The argument count must already be checked ([`Command::accepts_arg_count`]). A key count or range that still does
 //! not fit the arguments is an error, never a panic.
@@ -18,7 +18,8 @@ use crate::types::numbers::parse_u64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InvalidKeys;
 
-/// The keys that one specification names: each `step`-th argument from `first` to `last`, both included.
+/// The argument indices of the keys that one key specification describes: every `step`-th index from `first` to `last`,
+/// both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     pub first: usize,
@@ -71,7 +72,7 @@ fn spec_arg_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, I
         (None, BeginSearch::Keyword(..) | BeginSearch::Unknown) => return Ok(None),
     };
     let (first, last, step) = match spec.find {
-        // The trailing keys are optional (PFMERGE).
+        // An open-ended key range may be empty, like the source keys of PFMERGE.
         FindKeys::Range { last: -1, .. } if begin == args.len() => return Ok(None),
         FindKeys::Range { last, step, .. } => (begin, range_end(begin, last, args.len())?, step),
         FindKeys::Counted { count, first, step } => {
@@ -118,8 +119,8 @@ pub(crate) fn for_each_key(command: &Command, args: &Args<'_>, mut f: impl FnMut
     Ok(())
 }
 
-/// Calls `f` with the index of each argument whose slot routes the command in a cluster: keys, shard channels and
-/// cursors. Invalid arguments are left for the handler to reject.
+/// Calls `f` with the index of each argument whose hash slot routes the command in a cluster: keys, sharded pub/sub
+/// channels and CLUSTERSCAN cursors. Invalid arguments are left for the handler to reject.
 #[inline]
 pub(crate) fn for_each_routing_arg(command: &Command, args: &Args<'_>, f: impl FnMut(usize)) {
     // The initial CLUSTERSCAN cursor, 0, does not identify a slot.
@@ -288,7 +289,7 @@ mod tests {
         }
     }
 
-    /// A key, member or group may have the same name as an option.
+    /// A key, member or consumer group that is named like an option must not be mistaken for that option.
     #[test]
     fn keys_after_options() {
         for (line, keys) in [

@@ -3,9 +3,9 @@
 //! Each command and subcommand has a dense [`CommandId`], which is the same in every [`Commands`] of a process and
 //! indexes the statistics arrays. The ids of a command's subcommands directly follow its own.
 //!
-//! Names are stored in an open-addressing table whose slots hold the whole lower-case name in two words. A lookup takes
-//! two loads of the name, a multiplication and almost always one comparison. Names over 16 bytes, which only
-//! `rename-command` can create, are searched linearly.
+//! Names are stored in an open-addressing hash table whose entries hold the whole lower-case name in two `u64`s. A
+//! lookup takes two loads of the name, a multiplication and almost always one comparison. Names over 16 bytes are
+//! searched linearly.
 //!
 //! `rename-command` only changes the name under which a command is found. Its id and full name stay the same.
 
@@ -70,7 +70,7 @@ struct Entry {
     command: &'static Command,
     /// For example `get` or `client|list`.
     full_name: Box<str>,
-    /// The id of a subcommand's container. For a top-level command, its own id.
+    /// For a subcommand, the id of its parent command. For a top-level command, its own id.
     container: u16,
     /// Whether this is a subcommand that is unavailable on this server.
     is_absent: bool,
@@ -79,7 +79,7 @@ struct Entry {
 /// The command registry of one server.
 pub struct Commands {
     entries: Vec<Entry>,
-    /// The active names, in lower case and sorted, each with its command.
+    /// The names under which top-level commands can be called after `rename-command`, in lower case and sorted.
     names: Vec<(Box<[u8]>, CommandId)>,
     index: NameIndex,
 }
@@ -208,8 +208,8 @@ impl Commands {
         if command.accepts_arg_count(args.len()) { Ok((id, command)) } else { Err(Error::arity(self.full_name(id))) }
     }
 
-    /// Like [`Commands::resolve`], but does not check the argument count. A container without arguments resolves to
-    /// itself.
+    /// Like [`Commands::resolve`], but does not check the argument count. A command with subcommands that is called
+    /// without one resolves to itself.
     #[inline]
     pub fn lookup(&self, args: &Args<'_>) -> Option<CommandId> {
         let top = self.find(args.get(0))?;
@@ -247,12 +247,12 @@ impl Commands {
         &self.entries[id.index()].full_name
     }
 
-    /// Returns the container of a subcommand, or a top-level command itself.
+    /// Returns the parent command if `id` is a subcommand, or else the command itself.
     pub fn container(&self, id: CommandId) -> &'static Command {
         self.get(CommandId(self.entries[id.index()].container))
     }
 
-    /// Returns whether `id` is the HELP subcommand of a container.
+    /// Returns whether `id` is a HELP subcommand.
     pub fn is_help(&self, id: CommandId) -> bool {
         self.entries[id.index()].container != id.0 && self.get(id).name == "help"
     }
@@ -262,7 +262,7 @@ impl Commands {
         self.entries.len()
     }
 
-    /// Returns the top-level commands that have a name, sorted by name.
+    /// Returns the callable top-level commands, sorted by their current name. Disabled commands are omitted.
     pub fn named(&self) -> impl ExactSizeIterator<Item = CommandId> {
         self.names.iter().map(|(_, id)| *id)
     }
@@ -297,8 +297,8 @@ fn unknown_subcommand(args: &Args<'_>) -> Error {
     Error::concat(&[b"ERR unknown subcommand '", sub, b"'. Try ", &container, b" HELP."])
 }
 
-/// A lower-case name of 1 to 16 bytes, stored as its first bytes, its last bytes and its length. The two parts may
-/// overlap.
+/// A lower-case name of 1 to 16 bytes, packed into integers for fast comparison. `head` holds its first bytes and
+/// `tail` its last bytes; the two may overlap.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct FoldedName {
     head: u64,

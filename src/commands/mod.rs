@@ -72,7 +72,8 @@ pub struct Ctx<'a> {
     pub in_script: bool,
     /// The blocking state, or `None` if the command is not allowed to block.
     pub blocking: Option<&'a mut Blocking>,
-    /// Collects the commands to propagate in place of this one. `None` while the write log is off.
+    /// Collects the commands to send to replicas and the append-only file in place of the running command. `None` while
+    /// the write log is off.
     pub propagation: Option<&'a mut Propagation>,
 }
 
@@ -92,8 +93,8 @@ impl<'a> Ctx<'a> {
         }
     }
 
-    /// Records that the command made `changes` changes. Every handler that modifies data must call this after the
-    /// change takes effect; it is the only way that a change is reported outside the handler.
+    /// Adds `changes` to the command's change count. Every handler that modifies data must call this after the change
+    /// takes effect, because the shard uses only this count to decide whether the command wrote anything.
     #[inline]
     pub fn changed(&mut self, changes: u64) {
         self.dirty += changes;

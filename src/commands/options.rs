@@ -64,7 +64,7 @@ pub(crate) fn clamp_range_unless_reversed(start: i64, end: i64, len: u64) -> Opt
     clamp_range(start, end, len)
 }
 
-/// The unit and base of an expiry argument.
+/// The unit of an expiry argument, and whether it is relative to now or a Unix time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeForm {
     /// EX

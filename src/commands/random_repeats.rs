@@ -1,9 +1,9 @@
 //! Random elements with repetition: SRANDMEMBER, HRANDFIELD and ZRANDMEMBER with a negative count.
 //!
-//! The count is unbounded, so the reply may not fit in memory. Its beginning is drawn from the collection itself. The
-//! rest is drawn while the reply is being sent, from a pool, because the collection may have changed by then. If all
-//! elements fit in [`POOL_BYTES`], the pool holds them all, so every draw is independent and uniform, as in Redis.
-//! Otherwise it holds a random sample of that size, taken with repetition.
+//! The count is unbounded, so the reply may not fit in memory. The first elements are drawn from the collection itself.
+//! The rest are drawn while the reply is being sent. The collection may have changed by then, so they come from a pool
+//! of copied elements. If all elements fit in [`POOL_BYTES`], the pool holds them all, so every draw is independent and
+//! uniform, as in Redis. Otherwise it holds a random sample of that size, taken with repetition.
 //!
 //! [`POOL_BYTES`]: crate::resp::POOL_BYTES
 
@@ -14,8 +14,9 @@ use crate::resp::{Pool, RandomDraws, Writer};
 /// generated while it is sent.
 const MAX_DIRECTLY_WRITTEN_BYTES: usize = 1024 * 1024;
 
-/// Writes `count` elements of a non-empty collection, or as many as the reply limit allows. The caller has written the
-/// array header. `draw` writes one random element. `fill` adds elements to the pool until all are added or it is full.
+/// Writes `count` random elements of a non-empty collection, or as many as the reply limit allows. The caller has
+/// written the array header. `draw` writes one random element. `fill` copies the collection's elements into a pool for
+/// the draws made during sending, and stops if the pool is full.
 pub(super) fn write_repeated(
     out: &mut Writer<'_>,
     count: u64,
@@ -45,8 +46,8 @@ pub(super) fn write_repeated(
         }
         out.draws(RandomDraws::new(pool, left - 1, Rng::new(rng.next_u64())));
     }
-    // Write the last element directly, so that the reply does not end with an attachment. When several replies share a
-    // buffer, an attachment is assigned to the reply whose bytes follow it.
+    // Write the last element directly, so that the reply does not end with an attachment (the lazily generated draws).
+    // When several replies share a buffer, an attachment at a reply's end would be assigned to the next reply.
     draw(out, &mut rng);
 }
 
@@ -58,8 +59,8 @@ mod tests {
     use crate::keyspace::Rng;
     use crate::resp::{Out, POOL_BYTES, Proto, Writer};
 
-    /// The most memory that a reply may hold. It covers the directly written bytes, the element pool, one generated
-    /// piece, and the amount by which each may exceed its limit.
+    /// The most memory that a reply of random elements may hold: the directly written bytes, the pool of copied
+    /// elements, and one lazily generated chunk, each of which may slightly exceed its limit.
     const MAX_HELD_BYTES: usize = super::MAX_DIRECTLY_WRITTEN_BYTES + 2 * POOL_BYTES;
 
     /// Returns a node with one collection of each type, with members `m0`, `m1` and so on.
@@ -89,8 +90,8 @@ mod tests {
 
     #[test]
     fn a_reply_has_the_requested_length() {
-        // The sizes cover a packed collection, a hash table that fits in the element pool, and a hash table that does
-        // not.
+        // The sizes cover a packed collection, a hash table small enough to be copied whole for later draws
+        // (`POOL_BYTES`), and a larger hash table.
         for (len, least_seen) in [(3, 3), (1000, 1000), (100_000, 60_000)] {
             let mut node = node(len);
             for command in ["srandmember s", "hrandfield h", "zrandmember z"] {

@@ -50,8 +50,8 @@ impl<'a> RedactedArgs<'a> {
     }
 }
 
-/// Returns the indices of the secret arguments of HELLO. The options are parsed as HELLO parses them, because a client
-/// name may be `auth`. An unknown option and all arguments after it count as secret.
+/// Returns the indices of the secret arguments of HELLO. The options are parsed in order instead of searched for,
+/// because the value of SETNAME may be the word `auth`. An unknown option and all arguments after it count as secret.
 fn hello_secrets(args: &Args<'_>) -> Vec<usize> {
     let mut secret = Vec::new();
     let mut at = 2;
@@ -69,7 +69,8 @@ fn hello_secrets(args: &Args<'_>) -> Vec<usize> {
     secret
 }
 
-/// Returns the secret arguments of CONFIG SET. An unknown directive may be a misspelled password directive.
+/// Returns the indices of the secret values in CONFIG SET. The value of an unknown directive counts as secret, because
+/// the name may be a misspelled password directive.
 fn config_set_secrets(args: &Args<'_>) -> Vec<usize> {
     let is_secret = |name: &usize| config::is_secret(args.get(*name)).unwrap_or(true);
     (2..args.len()).step_by(2).filter(is_secret).map(|name| name + 1).collect()

@@ -19,11 +19,11 @@ pub(crate) struct ReplicaCapabilities {
     pub eof: bool,
     /// The replica accepts a new replication ID in the reply to PSYNC.
     pub psync2: bool,
-    /// The replica accepts a snapshot in sync frames (it is a Basalt node).
+    /// The replica is a Basalt node, and accepts a snapshot in Basalt's own framed format (sync frames).
     pub frames: bool,
     /// The version that the replica announced.
     pub version: String,
-    /// The replica wants only the snapshot.
+    /// The replica wants only the snapshot, without the replication stream that follows it.
     pub rdb_only: bool,
     /// Whether the replica asked for a snapshot without keys (`rdb-filter-only`).
     pub filtered: bool,

@@ -79,8 +79,8 @@ impl<'a> ScanOptions<'a> {
 pub(crate) struct ScanResults<'a> {
     bytes: &'a mut Vec<u8>,
     count: usize,
-    /// The number of bytes left before the reply size limit. The element that crosses the limit is still added, and
-    /// later elements are dropped.
+    /// The room that was left under the reply size limit when collection began, in bytes. The element that crosses the
+    /// limit is still added, and later elements are dropped.
     max_bytes: usize,
 }
 

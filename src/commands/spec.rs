@@ -15,7 +15,7 @@ pub struct Command {
     pub flags: Flags,
     pub keys: &'static [KeySpec],
     pub group: Group,
-    /// Categories beyond those that follow from `flags` and `group`.
+    /// The explicit ACL categories, in addition to those derived from `flags` and `group`.
     pub acl: Acl,
     pub since: &'static str,
     pub complexity: &'static str,
@@ -474,8 +474,8 @@ pub struct KeySpec {
     pub access: KeyAccess,
     /// The `notes` field of COMMAND INFO.
     pub notes: Option<&'static str>,
-    /// The function that finds keys that follow an option. The handler uses the same function. A plain keyword search,
-    /// as COMMAND INFO describes it, would mistake a key or member for the option if it has the same name.
+    /// The function that finds keys that follow an option, such as STORE. The command's handler uses the same function.
+    /// The plain keyword search that COMMAND INFO describes would mistake a key or member named `store` for the option.
     pub parser: Option<KeyParser>,
 }
 
@@ -529,15 +529,15 @@ pub enum BeginSearch {
 #[derive(Clone, Copy)]
 pub enum FindKeys {
     /// The keys are every `step`-th argument up to `last`. A non-negative `last` is relative to the first key, and a
-    /// negative `last` counts from the end of the arguments. As in Redis, a `limit` above 1 means that only 1/`limit`
-    /// of the arguments are keys.
+    /// negative `last` counts from the end of the arguments. As in Redis, a `limit` above 1 means that only the first
+    /// 1/`limit` of the remaining arguments are keys (2 for XREAD).
     Range {
         last: i8,
         step: u8,
         limit: u8,
     },
-    /// The number of keys is given at offset `count`, and the first key is at offset `first`. Both offsets are relative
-    /// to the start position of the search. The keys are `step` arguments apart.
+    /// The argument at offset `count` holds the number of keys, and the first key is at offset `first`. Both offsets
+    /// are relative to the argument that [`BeginSearch`] finds. The keys are `step` arguments apart.
     Counted {
         count: u8,
         first: u8,
@@ -560,12 +560,12 @@ impl KeyAccess {
     pub const INSERT: KeyAccess = KeyAccess(1 << 6);
     pub const DELETE: KeyAccess = KeyAccess(1 << 7);
     pub const VARIABLE_FLAGS: KeyAccess = KeyAccess(1 << 8);
-    /// The argument is not a key, but is routed like one (a shard channel).
+    /// The argument is not a key, but is routed by hash slot like one (a sharded pub/sub channel).
     pub const NOT_KEY: KeyAccess = KeyAccess(1 << 9);
     /// The command modifies the value, whatever the other flags say. XREADGROUP needs this flag, because Redis declares
     /// its keys as read-only. The flag is specific to Basalt, and COMMAND INFO omits it.
     pub const CHANGED: KeyAccess = KeyAccess(1 << 10);
-    /// A client that relies only on the specification may miss keys.
+    /// The key specification is incomplete: a client that relies on it alone may miss keys.
     pub const INCOMPLETE: KeyAccess = KeyAccess(1 << 11);
 
     pub const fn or(self, other: KeyAccess) -> KeyAccess {

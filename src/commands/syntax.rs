@@ -2,7 +2,8 @@
 //!
 //! A line uses the notation of the Redis command pages:
 //!
-//! - `WORD` in capitals is a token, and `word` is a value. A token owns the values or the choice that follow it.
+//! - `WORD` in capitals is a token (a literal keyword), and `word` is a value. A token forms one argument with the
+//!   values or the choice that follow it.
 //! - `[...]` is optional, `<...>` groups, and `|` separates alternatives within either.
 //! - `...` repeats everything before it within its brackets. `key [key ...]` and `key value [key value ...]` repeat the
 //!   part before the bracket. `[GET x [GET x ...]]` also repeats the token.
@@ -49,7 +50,7 @@ impl Kind {
     }
 }
 
-/// Whether an argument may be repeated, and whether its token is repeated with it.
+/// Whether an argument may be repeated, and whether its leading keyword (token) is repeated with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
     Once,
@@ -173,7 +174,7 @@ fn is_token(word: &str) -> bool {
         || word.starts_with(|c: char| c.is_ascii_uppercase()) && !word.contains(|c: char| c.is_ascii_lowercase())
 }
 
-/// Returns the argument name for a token that is a symbol.
+/// Returns the COMMAND DOCS argument name for a literal symbol such as `*`.
 fn symbol_name(word: &str) -> Option<&'static str> {
     match word {
         "*" => Some("auto-id"),
@@ -200,7 +201,8 @@ impl Builder<'_> {
         while i < nodes.len() {
             if let Some(repeated) = repetition(nodes, i) {
                 let from = begins.iter().rposition(|begin| *begin <= i - repeated).unwrap_or(0);
-                // A token that is not repeated with its values stays outside the repeating argument.
+                // If the repeated part starts with a keyword (token), as in `GET pattern [GET pattern ...]`, the
+                // keyword repeats with its values.
                 let with_token = matches!(nodes[i - repeated], Node::Word(word) if is_token(word));
                 let repeat = if with_token { Repeat::TokenAndValues } else { Repeat::Values };
                 self.repeat(&mut arguments, from, repeat);
@@ -250,7 +252,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Builds the argument for a token and the values or choice that follow it.
+    /// Builds the argument for a keyword (token) and the values or alternatives that follow it in the syntax line.
     fn token_argument(&mut self, token: &'static str, nodes: &[Node]) -> (Argument, usize) {
         let mut values = Vec::new();
         for node in nodes {
@@ -289,7 +291,8 @@ impl Builder<'_> {
         let name = if word == "ip:port" { "old-format" } else { word };
         let mut argument = leaf(name.into(), word.into(), self.kind(word));
         if argument.kind == Kind::Key {
-            // Keys appear in the order of the specifications. The last specification covers all remaining keys.
+            // Key arguments appear in the order of the command's key specifications. The last specification covers all
+            // remaining keys.
             argument.key_spec = Some(self.keys.min(self.command.keys.len() - 1));
             self.keys += 1;
         }
@@ -346,7 +349,8 @@ fn leaf(name: Cow<'static, str>, display: Cow<'static, str>, kind: Kind) -> Argu
     }
 }
 
-/// Converts a sequence to one argument: its only element, or else a block.
+/// Converts a sequence of arguments to one argument: its only element, or else a `block`, which is COMMAND DOCS's type
+/// for a sequence.
 fn single_or_block(mut arguments: Vec<Argument>) -> Argument {
     match arguments.len() {
         1 => arguments.remove(0),
@@ -358,8 +362,9 @@ fn group(kind: Kind, name: Cow<'static, str>, arguments: Vec<Argument>) -> Argum
     Argument { arguments, ..leaf(name, "".into(), kind) }
 }
 
-/// Names an argument after its token in two cases. The first is a value such as `ip:port`, whose colon is only for
-/// display. The second is a `NOT-` filter, whose name must differ from the name of the plain filter.
+/// Names an argument after its keyword (token) instead of its value in two cases. The first is a value such as
+/// `ip:port`, whose colon may not appear in a name. The second is a `NOT-` filter, whose name must differ from the name
+/// of the plain filter.
 fn with_name_from_token(mut argument: Argument, token: &'static str) -> Argument {
     if argument.display.contains(':') || token.starts_with("NOT-") {
         argument.name = token.to_ascii_lowercase().into();
@@ -367,7 +372,7 @@ fn with_name_from_token(mut argument: Argument, token: &'static str) -> Argument
     argument
 }
 
-/// Returns the first token or name of an alternative.
+/// Returns the first keyword of an argument or, if it has none, its first value name.
 fn first_word(argument: &Argument) -> &str {
     argument.token.or(argument.arguments.first().map(first_word)).unwrap_or(&argument.name)
 }
@@ -388,7 +393,7 @@ fn block_name(token: Option<&str>, arguments: &[Argument]) -> Cow<'static, str> 
     }
 }
 
-/// Values that are integers wherever they occur.
+/// The names of the arguments that are integers, unless [`ARGUMENT_TYPE_OVERRIDES`] says otherwise.
 const INTEGER_ARGUMENT_NAMES: &[&str] = &[
     "bit",
     "client-id",
@@ -425,7 +430,7 @@ const INTEGER_ARGUMENT_NAMES: &[&str] = &[
     "version",
 ];
 
-/// Values that are floating point numbers wherever they occur.
+/// The names of the arguments that are floating point numbers, unless [`ARGUMENT_TYPE_OVERRIDES`] says otherwise.
 const DOUBLE_ARGUMENT_NAMES: &[&str] = &["float", "height", "latitude", "longitude", "radius", "score", "width"];
 
 /// Exceptions to deriving an argument's type from its name. Each entry is `((command, argument name), type)`.
@@ -448,7 +453,7 @@ const ARGUMENT_TYPE_OVERRIDES: &[((&str, &str), Kind)] = &[
     (("zincrby", "increment"), Kind::Double),
 ];
 
-/// The names of choices, keyed by the first words of their alternatives.
+/// The COMMAND DOCS names of `oneof` arguments, keyed by the first words of their alternatives.
 const CHOICE_NAMES: &[(&str, &str)] = &[
     ("AUTH|AUTH2", "authentication"),
     ("key|\"\"", "key-selector"),
@@ -491,7 +496,7 @@ const CHOICE_NAMES: &[(&str, &str)] = &[
     ("id|$", "id-selector"),
 ];
 
-/// The names of blocks, keyed by their token or first word.
+/// The COMMAND DOCS names of `block` arguments (sequences), keyed by their keyword or first value name.
 const BLOCK_NAMES: &[(&str, &str)] = &[
     ("key", "data"),
     ("parameter", "data"),

@@ -103,8 +103,8 @@ impl Node {
         self.run_attached(owned).to_vec()
     }
 
-    /// Runs a command and returns its reply with large values still attached. Asserts that a failing handler wrote
-    /// nothing else.
+    /// Runs a command and returns its output buffer, in which large values are referenced instead of copied. Asserts
+    /// that a handler that returns an error changed nothing and wrote no reply.
     pub(super) fn run_attached(&mut self, owned: &OwnedArgs) -> Out {
         let args = owned.args();
         let mut out = Out::default();

@@ -2,8 +2,9 @@
 
 use super::{Command, Flags, Handler, Server};
 
-/// The combined flags of a group of commands, which are checked against the node's state. It records the flags that at
-/// least one command has, and the flags that at least one command lacks. An empty group passes every check.
+/// The combined flags of a group of commands, such as a MULTI block, for checking whether the node's state allows them
+/// all. It records the flags that at least one command has, and the flags that at least one command lacks. An empty
+/// group passes every check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CombinedFlags {
     has: Flags,
@@ -14,8 +15,8 @@ impl CombinedFlags {
     pub(crate) fn of(command: &Command) -> CombinedFlags {
         let mut flags = command.flags;
         if matches!(command.handler, Handler::Server(Server::ReplicaOf)) {
-            // Unlike in Redis, REPLICAOF is allowed while loading, because it is the way to abort a load that never
-            // ends.
+            // Unlike in Redis, REPLICAOF is allowed while the node loads data, because it is the way to abort a load
+            // that never ends.
             flags = flags.without(Flags::NO_ASYNC_LOADING) | Flags::LOADING;
         }
         CombinedFlags::of_flags(flags)

@@ -1,7 +1,8 @@
 //! The emulated cluster topology for `core-endpoints`: each shard appears as a primary with its own port and slots.
 //!
-//! The nodes together own every slot exactly once, so a client can route every key. A view is built for one client: the
-//! host is the address at which that client reaches this node, and "myself" is the shard that it is connected to.
+//! The emulated nodes together own every slot exactly once, so a client can route every key. A view is built for one
+//! client: the host is the address at which that client reaches this server, and "myself" is the shard that the client
+//! is connected to.
 //!
 //! Reply formats match CLUSTER SLOTS, SHARDS, NODES, INFO and MYID of Redis 7.2.
 
@@ -56,7 +57,7 @@ impl ClusterView {
             out.bulk_str(&self.host);
             out.int(i64::from(node.port));
             out.bulk_str(&node.id);
-            // The node has no additional addresses.
+            // An empty map of additional networking metadata, such as a hostname.
             out.map(0);
         }
     }
@@ -102,7 +103,8 @@ impl ClusterView {
         let mut text = String::new();
         for (index, node) in self.nodes.iter().enumerate() {
             let myself = if index == self.myself { "myself," } else { "" };
-            // There is no real bus. A bus port that would overflow is shown as 0.
+            // The emulated cluster has no cluster bus, so the bus port is only for display. It is 0 if it would
+            // overflow.
             let bus_port = node.port.checked_add(BUS_PORT_OFFSET).unwrap_or(0);
             // Writing to a `String` cannot fail.
             let _ = write!(

@@ -3,8 +3,9 @@
 //!
 //! Invariants
 //! - Entries are stored in logging order, with ascending IDs.
-//! - Each kind has one node-wide ID counter, so IDs are unique across shards and the newest entry has the highest ID.
-//! - An entry holds at most 32 arguments, each truncated to 128 bytes plus a truncation note.
+//! - Each [`Kind`] of log has one node-wide ID counter, so IDs are unique across shards and the newest entry has the
+//!   highest ID.
+//! - An entry holds at most 32 arguments, each truncated to 128 bytes plus a `... (n more bytes)` suffix.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

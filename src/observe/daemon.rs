@@ -99,8 +99,8 @@ const HUGE_PAGES_VARIABLE: &str = "MIMALLOC_ALLOW_THP";
 /// Re-executes the process once with the allocator's huge pages disabled, because they would dominate the memory of a
 /// small process.
 ///
-/// Returns if the variable is already set, by an earlier call or by the operator, or if the exec fails. In that case
-/// the process still works but may use more memory.
+/// Returns without doing so if `MIMALLOC_ALLOW_THP` is already set, by an earlier call or by the operator. Also returns
+/// if the exec fails; the process then still works but may use more memory.
 pub(crate) fn reexec_without_huge_pages() {
     let mut args = env::args_os();
     if let (None, Some(name), Ok(program)) = (env::var_os(HUGE_PAGES_VARIABLE), args.next(), env::current_exe()) {
@@ -163,7 +163,7 @@ impl ParentPipe {
     }
 
     fn send(mut self, message: &[u8]) {
-        // The write fails only if the parent was killed, and then nothing is waiting for it.
+        // Ignore a write error. It only occurs if the parent was killed, and then no process waits for the message.
         let _ = self.0.write_all(message);
     }
 }
@@ -181,7 +181,7 @@ pub(crate) fn daemonize() -> Result<ParentPipe, DaemonError> {
 }
 
 fn detach() -> Result<ParentPipe, DaemonError> {
-    // Open this before forking, while an error message can still reach the terminal.
+    // Open /dev/null before forking, while an error message can still reach the terminal.
     let null = fs::File::options().read(true).write(true).open("/dev/null").map_err(DaemonError::NullDevice)?;
     let (report, launcher) = io::pipe().map_err(DaemonError::Fork)?;
     // SAFETY: `daemonize` checked that this is the only thread, so no lock is held by a thread that is missing in the
@@ -190,7 +190,7 @@ fn detach() -> Result<ParentPipe, DaemonError> {
         ForkResult::Child => drop(report),
         ForkResult::Parent => {
             drop(launcher);
-            // Skip the exit handlers, which belong to the child.
+            // The parent exits without running the exit handlers, because the child runs them.
             sys::exit_immediately(wait_for_startup(report))
         }
     }
@@ -263,7 +263,7 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // Callers that need the error use `remove`.
+        // `drop` cannot report an error. Callers that need it use `remove`.
         let _ = self.try_remove();
     }
 }

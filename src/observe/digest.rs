@@ -1,8 +1,9 @@
 //! DEBUG DIGEST and DEBUG DIGEST-VALUE: fingerprints that match those of a Redis server with the same data.
 //!
-//! A digest combines SHA-1 hashes in two ways: *xor* where order does not matter (keys, set members), and *mix* where
-//! it does (name before value, list elements). The keys of a database are combined by xor, so each shard digests its
-//! own keys and the results are xored together. [`dataset_digest`] then mixes in each database number once.
+//! A digest combines SHA-1 hashes in two ways: *xor* where order does not matter (keys, set members), and *mix* (xor,
+//! then hash again) where it does (name before value, list elements). The keys of a database are combined by xor, so
+//! each shard digests its own keys and the results are xored together. [`dataset_digest`] then mixes in each database
+//! number once.
 
 use sha1::{Digest as _, Sha1};
 

@@ -19,7 +19,8 @@ const CHUNK_BUCKETS: usize = 1 << CHUNK_BITS;
 /// The number of chunks needed to cover [`MAX_NANOS`].
 const CHUNKS: usize = (bucket_of(MAX_NANOS) >> CHUNK_BITS) + 1;
 
-/// The upper bound of the first bucket in the LATENCY HISTOGRAM reply. Each further bucket doubles the bound.
+/// The approximate upper bound of the first bucket in the LATENCY HISTOGRAM reply. Each further bucket doubles the
+/// bound.
 const FIRST_STEP_NANOS: u64 = 1024;
 
 type Chunk = Box<[u64; CHUNK_BUCKETS]>;
@@ -140,13 +141,14 @@ impl Histogram {
     }
 }
 
-/// Iterates over the upper edges of the steps of [`Histogram::cumulative_micros`], up to about half an hour.
+/// Iterates over the upper bounds of the buckets that LATENCY HISTOGRAM reports, up to about half an hour.
 pub(crate) fn step_edges_nanos() -> impl Iterator<Item = u64> {
     (0..32).map(|step| step_upper_bound(FIRST_STEP_NANOS << step))
 }
 
-/// Returns the upper bound of the LATENCY HISTOGRAM step that contains `high` nanoseconds. The bound is the end of the
-/// histogram bucket that starts at a power of two.
+/// Returns the upper bound of the LATENCY HISTOGRAM step (a coarse bucket in the reply) that contains `high`
+/// nanoseconds. As in Redis, the bound is not a power of two itself, but the end of the fine bucket that starts at that
+/// power.
 fn step_upper_bound(high: u64) -> u64 {
     let mut power = FIRST_STEP_NANOS;
     loop {

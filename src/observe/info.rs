@@ -42,7 +42,7 @@ pub(crate) struct NodeInfo {
 pub(crate) struct BalanceInfo {
     pub changes: u64,
     pub postponed: u64,
-    /// The latest rebalance or postponement, with its reason.
+    /// A description of the latest rebalance that was completed or postponed, with its reason.
     pub last: String,
     /// The slot ranges and the shards that own them.
     pub slot_map: String,
@@ -146,7 +146,7 @@ pub(crate) struct PersistenceInfo {
 /// The gauges of the `stats` section. Its other fields are counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StatGauges {
-    /// The bytes of writes waiting for the control executor.
+    /// The bytes of logged writes that the control executor has not yet merged into the replication stream.
     pub journal_pending_bytes: u64,
     /// The estimated percentage of keys that have expired but are not deleted yet.
     pub expired_stale_percent: f64,
@@ -155,8 +155,8 @@ pub(crate) struct StatGauges {
     pub pubsub_channels: u64,
     pub pubsub_patterns: u64,
     pub pubsub_shard_channels: u64,
-    /// On a writable replica, the number of keys with an expiry that clients wrote directly. The replica expires these
-    /// keys itself.
+    /// On a writable replica, the number of keys with an expiry that were written by the replica's own clients instead
+    /// of its primary. The replica expires these keys itself.
     pub replica_expiring_keys: u64,
     /// The number of open connections to MIGRATE targets.
     pub migrate_links: u64,
@@ -187,7 +187,7 @@ pub(crate) struct CpuInfo {
     pub user_us: u64,
     pub children_sys_us: u64,
     pub children_user_us: u64,
-    /// The system time of the shard executors. INFO reports it under Redis's `main_thread` names.
+    /// The system CPU time of all shard threads. INFO reports it as `used_cpu_sys_main_thread`.
     pub executors_sys_us: u64,
     pub executors_user_us: u64,
 }

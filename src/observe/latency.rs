@@ -186,7 +186,7 @@ pub(crate) fn write_graph(
 }
 
 /// Writes the reply to LATENCY HISTOGRAM for the `wanted` commands and their subcommands, or for all commands if
-/// `wanted` is empty. `names` holds full names (`config|get`), indexed by command ID.
+/// `wanted` is empty. `names` holds the full command names (`config|get`), indexed by command ID.
 pub(crate) fn write_histogram(out: &mut Writer<'_>, names: &[String], stats: &[CommandStats], wanted: &[&[u8]]) {
     let called = || names.iter().zip(stats).filter(|(_, stats)| !stats.latency.is_empty());
     let shown: Vec<(&String, &CommandStats)> = if wanted.is_empty() {

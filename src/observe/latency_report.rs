@@ -35,7 +35,7 @@ pub(crate) fn graph(event: &Event, unix_time_seconds: u64) -> String {
 }
 
 struct Bar {
-    /// The height of the bar, from 0 to `GRAPH_ROWS * LEVELS.len() - 1`.
+    /// The height of the bar, from 0 to `GRAPH_ROWS * BAR_FILL_CHARS.len() - 1`.
     level: usize,
     label: String,
 }

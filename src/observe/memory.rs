@@ -18,7 +18,7 @@ const DOCTOR_MAX_REPLICA_BUFFER_BYTES: u64 = 10 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DbOverhead {
     pub db: usize,
-    /// The memory of the hash table's directories, segments and entry headers.
+    /// The memory of the key hash table's own structures: directories, segments and entry headers.
     pub table_bytes: u64,
     /// The extra memory for keys with an expiry.
     pub expires_bytes: u64,
@@ -44,7 +44,7 @@ pub(crate) struct MemoryInfo {
     pub maxmemory_policy: &'static str,
     /// The allocator's name and version.
     pub allocator: &'static str,
-    /// Memory that eviction cannot free, such as replica buffers.
+    /// Memory that does not count against `maxmemory`, such as replica buffers.
     pub not_counted_for_evict: u64,
     pub replication_backlog: u64,
     pub replication_buffers: u64,
@@ -151,7 +151,7 @@ pub(crate) fn write_stats(out: &mut Writer<'_>, memory: &MemoryInfo) {
         out.map(3);
         write_int(out, "overhead.hashtable.main", db.table_bytes as i64);
         write_int(out, "overhead.hashtable.expires", db.expires_bytes as i64);
-        // Each slot has its own table, so Basalt needs no slot-to-keys index.
+        // Each hash slot has its own key table, so Basalt needs no slot-to-keys index.
         write_int(out, "overhead.hashtable.slot-to-keys", 0);
     }
     write_int(out, "overhead.total", memory.overhead() as i64);

@@ -15,7 +15,7 @@ pub(crate) struct PersistenceStatus {
     pub rewrites: u64,
     /// The number of consecutive failed rewrites.
     pub rewrite_failures: u64,
-    /// The number of fsyncs that delayed writers.
+    /// The number of times that writes were held back because the disk fell behind with the append-only file.
     pub delayed_syncs: u64,
     /// The status of the append-only file, if it is enabled.
     pub log: Option<AofStatus>,

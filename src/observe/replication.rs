@@ -10,8 +10,8 @@ pub(crate) struct Status {
     pub link: Option<LinkStatus>,
     pub replicas: Vec<ReplicaStatus>,
     pub failover: Failover,
-    /// The current replication ID. `second_id` holds the replication ID from before a promotion, and the first offset
-    /// for which that older ID is no longer valid.
+    /// The current replication ID. `second_id` holds the ID from before this node was promoted to primary, and the
+    /// first offset for which that older ID is not valid.
     pub id: String,
     pub second_id: Option<(String, u64)>,
     /// The replication offset in bytes. On a replica, it counts only applied bytes.
@@ -20,7 +20,7 @@ pub(crate) struct Status {
     pub counters: Counters,
     /// The progress of the snapshot being loaded, if any.
     pub loading: Option<LoadingStatus>,
-    /// The bytes of the replication stream buffered for replicas beyond the backlog.
+    /// The bytes of the replication stream that are buffered for replicas in addition to the backlog.
     pub replicas_bytes: usize,
     /// The number of cluster bus connections. `bus_bytes` is the data waiting to be sent on them.
     pub bus_links: usize,
@@ -129,7 +129,7 @@ pub(crate) struct LinkStatus {
     pub sync: Option<(i64, u64, i64)>,
     /// The seconds since the link went down, or -1 if it has never been up.
     pub down_since_s: i64,
-    /// The stream offset that has been read, whether or not it is applied.
+    /// The replication offset up to which this replica has read the stream, including commands not yet applied.
     pub read_offset: u64,
     pub applied_offset: u64,
     pub client_id: u64,

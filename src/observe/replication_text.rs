@@ -59,7 +59,7 @@ const EMPTY_PRIMARY_ADVICE: &str = "the primary restarted without its data; prom
 
 fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status, link: &LinkStatus) {
     let is_up = link.state == LinkState::Connected;
-    // Without a link, the node stays at the offset that the last link reached.
+    // While the link to the primary is down, report the offset that the previous link reached.
     let applied = link.applied_offset.max(status.offset);
     lines!(text,
         "master_host": link.host;
@@ -89,8 +89,8 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
         lines!(text, "master_sync_refused": "empty-primary";);
     }
     if let Some(reason) = link.refused.as_deref().or(link.sync_refusal.map(|_| EMPTY_PRIMARY_ADVICE)) {
-        // This field is a Basalt extension. A Redis replica never refuses to replicate; it continues even with diverged
-        // data.
+        // This field is a Basalt extension. A Redis replica never refuses to replicate from its primary, even if their
+        // data has diverged.
         lines!(text, "master_link_refused": reason;);
     }
     lines!(text,

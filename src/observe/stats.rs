@@ -5,7 +5,7 @@
 //! - `merge` is associative and commutative, except for the order of error codes, so shards may be merged in any order.
 //! - Counting allocates only the first time that a command, an error code or a latency range is seen.
 //!
-//! Commands are only dense indices here. Their names are supplied when the text is rendered.
+//! This module identifies commands only by index. Their names are supplied when INFO is rendered.
 
 use super::histogram::Histogram;
 
@@ -82,21 +82,23 @@ counters! {
     /// `command_nanos`.
     nested_commands,
     nested_nanos,
-    /// The number of multi-slot commands, MULTI blocks and scripts. On a node with several shards, such a command
-    /// stalls its client's pipeline.
+    /// The number of multi-slot commands, MULTI blocks and scripts. On a node with several shards, the client's later
+    /// pipelined commands must wait for such a command.
     coordinated_commands,
     /// Commands forwarded to the shard that owns their keys. `remote_commands_executed` counts those run for another
     /// shard.
     remote_commands_sent,
     remote_commands_executed,
-    /// Connections moved here from another shard. `connection_moves_cancelled` counts cancelled moves away from this
-    /// shard.
+    /// Connections moved to this shard from another shard. `connection_moves_cancelled` counts cancelled moves away
+    /// from this shard.
     connections_moved_in,
     connection_moves_cancelled,
-    /// Time slices given to waiting heavy clients, which are clients with long pipelines or slow commands.
+    /// Time slices given to heavy clients (those with long pipelines or slow commands), which run after the other
+    /// clients.
     heavy_slices,
-    /// Hash table segments written by snapshot scans. `snapshot_forced_keys` counts the keys written ahead of the scan
-    /// because they were about to change. `snapshot_bytes` is the total size of the written records.
+    /// Segments of the key hash table that snapshot scans have written. `snapshot_forced_keys` counts the keys written
+    /// before the scan reached them, because they were about to change. `snapshot_bytes` is the total size of the
+    /// written records.
     snapshot_walked_segments,
     snapshot_forced_keys,
     snapshot_bytes,
@@ -108,9 +110,9 @@ counters! {
     transactions,
     /// Attempts to lock keys that the owning shard refused because the keys were already locked.
     transactions_refused,
-    /// Times that a script fetched undeclared keys from other shards.
+    /// The number of times that a script fetched keys not declared in KEYS from other shards.
     script_fetches,
-    /// Scripts that were rolled back and rerun under the whole-node lock.
+    /// Scripts that were rolled back and rerun while holding a lock on all shards.
     scripts_restarted,
     /// Lock requests that were sent to a shard with the instruction to wait until the keys are free.
     transactions_waited,
@@ -120,7 +122,8 @@ counters! {
     /// received in those changes.
     slot_moves,
     keys_moved_in,
-    /// Batches of writes that this shard sent to the journal. `journal_bytes` is their total size.
+    /// Batches of writes that this shard sent to the journal, the ordered log behind replication and the append-only
+    /// file. `journal_bytes` is their total size.
     journal_batches,
     journal_bytes,
     /// Calls of `io_uring_enter` or `epoll_wait`.
@@ -279,7 +282,7 @@ pub(crate) struct Rates {
     pub input_bytes: Rate,
     pub output_bytes: Rate,
     pub ticks: Rate,
-    /// Nanoseconds of tick time per second.
+    /// Nanoseconds spent in event loop iterations per second.
     pub tick_nanos: Rate,
 }
 
@@ -296,8 +299,8 @@ pub(crate) struct ShardStats {
     pub errors: ErrorCounts,
     pub rates: Rates,
     pub latency_tracking: LatencyTracking,
-    /// The statistics per command. The vector stays empty until the first command runs, to save memory on inactive
-    /// shards. After that it has `command_count` entries.
+    /// The statistics per command. The vector stays empty until the first command runs, to save memory on shards that
+    /// serve no clients. After that it has `command_count` entries.
     commands: Vec<CommandStats>,
     command_count: usize,
 }

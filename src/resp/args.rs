@@ -43,7 +43,8 @@ impl Span {
     }
 
     /// Returns this span adjusted for a copy of its command into another buffer. A span into the buffer is shifted by
-    /// `delta` bytes. The index of a separate allocation is increased by `bigs`.
+    /// `delta` bytes. If the span refers to a separately allocated argument, its index is increased by `bigs`, the
+    /// number of such arguments that the destination already holds.
     pub fn moved(self, delta: isize, bigs: usize) -> Span {
         match self.separate_index() {
             Some(index) => Span::separate(index + bigs),
@@ -58,8 +59,8 @@ pub struct Args<'a> {
     buf: &'a [u8],
     spans: &'a [Span],
     bigs: &'a [Bytes],
-    /// The length of the multibulk request at the start of `buf`. It is 0 if `buf` does not hold the command as one
-    /// contiguous multibulk request.
+    /// The length of the multibulk (RESP array) request at the start of `buf`, or 0 if `buf` does not hold the whole
+    /// request in one piece.
     framed: usize,
 }
 

@@ -3,14 +3,14 @@
 //! A value of [`ATTACH_MIN_BYTES`](super::ATTACH_MIN_BYTES) or more is sent from where it is stored, without a copy
 //! ([`bulk_shared`](super::Writer::bulk_shared)).
 //!
-//! Any client can request a reply larger than memory: `SRANDMEMBER s -9223372036854775807`. [`RandomDraws`] is a
-//! generator for such a reply. It moves like any attachment: between shards, through the reply queue, or into the reply
-//! of EXEC. The socket requests each piece after sending the previous one.
+//! Any client can request a reply larger than memory: `SRANDMEMBER s -9223372036854775807`. [`RandomDraws`] generates
+//! such a reply piece by piece, from a pool of copied elements. Like any attachment, it can move between shards,
+//! through the reply queue, or into the reply of EXEC. Each piece is generated after the previous one has been sent.
 //!
 //! Invariants
 //! - A generator's memory does not depend on the reply's length. It holds its pool and one piece of at most
 //!   [`PIECE_BYTES`].
-//! - A generator produces exactly as many elements as its header announces.
+//! - A generator produces exactly as many elements as the reply's array header announces for it.
 //! - A clone of a generator that has not started produces the same bytes.
 
 use std::ops::{Deref, Range};
@@ -21,10 +21,10 @@ use bytes::Bytes;
 use super::writer::{Out, Proto, Writer};
 use crate::types::rng::Rng;
 
-/// The number of bytes generated at a time. It is enough to keep a fast client busy, and takes roughly 0.1 ms to
-/// generate.
+/// The number of bytes of a lazily generated reply that are produced at a time. It is enough to keep a fast client
+/// busy, and takes roughly 0.1 ms to generate.
 pub(crate) const PIECE_BYTES: usize = 64 * 1024;
-/// The size at which a pool is full: about 40,000 short members.
+/// The size at which a [`Pool`] of elements for random draws is full: about 40,000 short members.
 pub const POOL_BYTES: usize = 1024 * 1024;
 
 /// Data that is sent as part of a reply without being copied into the reply buffer. It dereferences to the bytes that
@@ -45,7 +45,7 @@ impl Attachment {
         }
     }
 
-    /// Returns whether more pieces follow the current bytes.
+    /// Returns whether a generated attachment has more bytes to produce after its current piece.
     pub fn has_more(&self) -> bool {
         match self {
             Attachment::Shared(_) => false,
@@ -79,7 +79,7 @@ impl From<Bytes> for Attachment {
     }
 }
 
-/// RESP-encoded elements to draw from.
+/// RESP-encoded copies of a collection's elements, from which [`RandomDraws`] picks at random.
 pub struct Pool {
     written: Out,
     /// The end offset of each element in `written`.
@@ -112,14 +112,14 @@ impl Pool {
     }
 }
 
-/// A generator of random elements from a pool, with repetition.
+/// Lazily generates a reply of elements picked at random from a [`Pool`], with repetition.
 #[derive(Clone)]
 pub struct RandomDraws {
     pool: Arc<Pool>,
     rng: Rng,
     /// The number of elements that remain to be drawn.
     left: u64,
-    /// The range of pool bytes of the current element that has not been output yet.
+    /// The part of the most recently drawn element that did not fit in `piece`, as a byte range in `pool`.
     rest: Range<usize>,
     piece: Vec<u8>,
 }

@@ -25,8 +25,8 @@ pub enum Proto {
     Resp3,
 }
 
-/// A position between two replies in an [`Out`]. A byte offset alone would not show whether an attachment at that
-/// offset belongs to the earlier or the later reply.
+/// A position between two replies in an [`Out`]. It also counts attachments (values sent without a copy), because a
+/// byte offset alone would not show whether an attachment at that offset belongs to the earlier or the later reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// Number of bytes of `buf` before this position.
@@ -39,12 +39,13 @@ pub struct Mark {
 #[derive(Default)]
 pub struct Out {
     pub buf: Vec<u8>,
-    /// The attachments, in ascending order of offset. Each is sent before the byte of `buf` at its offset.
+    /// The reply parts that are sent without being copied into `buf`, in ascending order of offset. Each is sent before
+    /// the byte of `buf` at its offset.
     pub attached: Vec<(usize, Attachment)>,
     /// Total bytes held by the attachments. Maintained incrementally, because the length is checked after each reply.
     attached_bytes: usize,
-    /// The memory in this buffer that holds notifications about evicted keys, which does not count against `maxmemory`.
-    /// It is set when sending starts.
+    /// The part of this buffer's memory that holds notifications about evicted keys and therefore does not count
+    /// against `maxmemory`. It is set when sending starts.
     pub uncounted: Uncounted,
 }
 
@@ -79,7 +80,8 @@ impl Out {
         self.attached_bytes -= self.attached.drain(range).map(|(_, part)| part.held_bytes()).sum::<usize>();
     }
 
-    /// Returns the contiguous pieces of the output, in order. The output must not contain generated parts.
+    /// Returns the output as a list of byte slices, in order. It must not contain attachments that are generated on
+    /// demand.
     pub fn pieces(&self) -> Vec<&[u8]> {
         let (mut pieces, mut from): (Vec<&[u8]>, usize) = (Vec::with_capacity(2 * self.attached.len() + 1), 0);
         for (offset, part) in &self.attached {
@@ -157,7 +159,8 @@ impl Out {
         self.buf.extend_from_slice(&other.buf[start.bytes..end.bytes]);
     }
 
-    /// Like [`Out::append_range`], but moves the attachments out of `other`. The marks of `other` stay valid.
+    /// Like [`Out::append_range`], but moves the attachments out of `other` instead of cloning them. Empty placeholders
+    /// remain, so every [`Mark`] into `other` stays valid.
     pub fn take_range(&mut self, other: &mut Out, range: Range<Mark>) {
         let Range { start, end } = range;
         let base = self.buf.len();
@@ -280,7 +283,7 @@ impl<'a> Writer<'a> {
         self.bulk(digits.format(n).as_bytes());
     }
 
-    /// Writes a bulk string. A large one is attached instead of copied.
+    /// Writes a bulk string. A large one is referenced from the output buffer instead of copied into it.
     pub fn bulk_shared(&mut self, bytes: &Bytes) {
         if bytes.len() < ATTACH_MIN_BYTES {
             return self.bulk(bytes);
@@ -400,7 +403,8 @@ impl<'a> Writer<'a> {
         following.for_each(|(offset, _)| *offset += bytes);
     }
 
-    /// Attaches elements that are generated while they are sent. The array header must already be written.
+    /// Appends random elements that are generated lazily while the reply is sent. The array header must already be
+    /// written.
     pub fn draws(&mut self, draws: RandomDraws) {
         self.out.attach(Attachment::Generated(Box::new(draws)));
     }

@@ -75,9 +75,9 @@ impl FieldType {
 
     /// Converts the value of a BITFIELD SET to an `i128` for the overflow check.
     ///
-    /// Two kinds of value count as overflowing upwards: a negative value for an unsigned field, and a value that is
-    /// more than `i64::MAX` below the maximum of a signed field. This matches Redis, so that a Redis replica ends up
-    /// with the same data.
+    /// Like Redis, this reinterprets two kinds of negative value as unsigned, so that they count as too large: any
+    /// negative value for an unsigned field, and a value more than `i64::MAX` below the maximum of a signed field. A
+    /// Redis replica thus ends up with the same data.
     fn widen_set_value(self, value: i64) -> i128 {
         let too_far_below = self.bits < 64 && self.max() - i128::from(value) > i128::from(i64::MAX);
         if !self.signed || too_far_below { i128::from(value as u64) } else { i128::from(value) }
@@ -179,7 +179,7 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
     Ok(operations)
 }
 
-/// Parses an offset in bits or, with a `#` prefix, in fields of this type.
+/// Parses a field's offset and returns it in bits. With a `#` prefix, the number is multiplied by the width of `kind`.
 fn field_offset(ctx: &Ctx<'_>, arg: &[u8], kind: FieldType) -> Result<u64, Error> {
     let (digits, factor) = match arg.strip_prefix(b"#") {
         Some(digits) => (digits, i64::from(kind.bits)),

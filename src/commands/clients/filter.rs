@@ -1,7 +1,7 @@
 //! The filters of CLIENT LIST and CLIENT KILL. They match Valkey 9's, which are a superset of Redis 8's.
 //!
-//! A client must pass all filters. If a filter is given twice, the last one applies. IDs accumulate, except in CLIENT
-//! KILL ID, as in Redis.
+//! A client must pass all filters. If a filter is given twice, the last one applies. The exceptions are NOT-ID and the
+//! ID filter of CLIENT LIST, whose IDs accumulate.
 
 use std::mem::discriminant;
 
@@ -46,7 +46,7 @@ impl Filter {
         Filter { required: vec![Condition::Addr(address.to_vec())], ..Filter::default() }
     }
 
-    /// Returns the filter, and the values of `ID` in argument order.
+    /// Parses the filter arguments. Returns the filter, and the client IDs given with `ID` in argument order.
     pub(super) fn parse(
         args: &Args<'_>,
         of: Subcommand,
@@ -59,7 +59,7 @@ impl Filter {
             let mut values = 1;
             match args.get(at).to_ascii_lowercase().as_slice() {
                 b"id" if of == Subcommand::List => {
-                    // Redis accepts any number here.
+                    // As in Redis, CLIENT LIST accepts any integer as an ID, even zero or a negative one.
                     let ids: Vec<i64> = args.iter_from(at + 1).map_while(parse_i64).collect();
                     values = ids.len();
                     if values == 0 || at + values + 2 == args.len() {
@@ -76,7 +76,7 @@ impl Filter {
                     values = ids.len();
                     filter.excluded_ids.extend(ids);
                 }
-                // Redis checks the argument count before the type.
+                // Like Redis, report a stray final argument before validating the client type.
                 b"type" if of == Subcommand::List && at + 3 == args.len() => return Err(Error::Syntax),
                 b"skipme" => filter.skip_me = parse_word(value, "yes", "no")?,
                 option => {

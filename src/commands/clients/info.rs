@@ -152,7 +152,8 @@ pub(crate) struct ClientInfo {
     pub reply_buffer_size: usize,
     pub reply_buffer_peak: usize,
     pub output_buffer: usize,
-    /// The number of replies attached to or queued after the output buffer (`oll=` in CLIENT LIST).
+    /// The number of large values and lazily generated reply parts that the output buffer references instead of copying
+    /// (`oll=` in CLIENT LIST).
     pub output_list: usize,
     pub output_memory: usize,
     pub total_memory: usize,

@@ -9,7 +9,8 @@ use crate::resp::{Args, Writer};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ListRequest {
     filter: Filter,
-    /// The requested IDs. If not empty, clients are listed in this order, once per occurrence.
+    /// The client IDs given with the ID filter. If there are any, clients are listed in this order, and a repeated ID
+    /// is listed repeatedly.
     ids: Vec<i64>,
 }
 
@@ -19,8 +20,9 @@ impl ListRequest {
         Filter::parse(args, Subcommand::List, existing).map(|(filter, ids)| ListRequest { filter, ids })
     }
 
-    /// Renders the reply from the clients of all shards, oldest connection first. `me` is the ID of the calling client.
-    /// Returns `None` if the lines for the requested IDs, which may repeat without limit, exceed `max_bytes`.
+    /// Builds the CLIENT LIST reply from the clients of all shards, oldest connection first unless IDs were requested.
+    /// `me` is the ID of the calling client. Requested IDs may repeat without limit, so this returns `None` if their
+    /// lines exceed `max_bytes`.
     pub(crate) fn render(&self, mut clients: Vec<ClientInfo>, me: u64, max_bytes: usize) -> Option<String> {
         clients.retain(|client| self.filter.matches(client, me));
         clients.sort_by_key(|client| client.id);

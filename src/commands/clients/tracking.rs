@@ -91,7 +91,8 @@ impl Options {
         let mut prefixes = before.map(|before| before.prefixes.clone()).unwrap_or_default();
         if mode == Mode::Broadcast {
             self.check_overlap(before)?;
-            // As in Redis, the empty prefix, which matches all keys, is added to the existing prefixes.
+            // BCAST without PREFIX means the empty prefix, which matches all keys. As in Redis, it is added to the
+            // existing prefixes.
             if self.prefixes.is_empty() {
                 prefixes.insert(Vec::new());
             }

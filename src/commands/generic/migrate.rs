@@ -53,7 +53,7 @@ pub(crate) struct Options {
     pub timeout: Duration,
     pub copy: bool,
     pub replace: bool,
-    /// Indices of the arguments for the target's AUTH. Empty if there are none.
+    /// Indices of the arguments to send with AUTH to the target server. Empty if there are none.
     pub credentials: Range<usize>,
     /// Indices of the keys.
     pub keys: Range<usize>,

@@ -15,7 +15,7 @@ const MAX_BITFIELD_OVERHANG_BYTES: u64 = 8;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfExists {
     Keep,
-    /// REPLACE
+    /// The REPLACE option: overwrite the key.
     Replace,
 }
 
@@ -75,9 +75,9 @@ pub(crate) fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Now,
-    /// IDLETIME
+    /// The IDLETIME option.
     IdleSeconds(u64),
-    /// FREQ
+    /// The FREQ option: the LFU counter.
     Frequency(u8),
 }
 

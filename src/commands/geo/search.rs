@@ -316,11 +316,12 @@ struct Hit<'s> {
     score: f64,
     point: Point,
     distance_m: f64,
-    /// Position in discovery order.
+    /// The order in which the search found this member. It breaks ties when sorting by distance.
     discovery_index: usize,
 }
 
-/// Checks the members of all cells that the area overlaps, and stops after `limit` hits.
+/// Returns the members inside the search area, by checking each geohash cell that the area overlaps. Stops after
+/// `limit` hits.
 fn search<'s>(set: ZsetRef<'s>, figure: GeoShape, unit: Unit, centre: Point, limit: usize) -> Vec<Hit<'s>> {
     let mut found = Vec::new();
     for cell in figure.cells(unit, centre) {

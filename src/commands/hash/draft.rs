@@ -1,4 +1,5 @@
-//! A mutable view of a hash in either encoding. It converts a compact hash to a full one when it exceeds the limits.
+//! A mutable view of a hash in either encoding. It converts a compact (listpack) hash to a full (hash table) one when
+//! the hash exceeds the compact size limits.
 //!
 //! A compact hash is modified in a copy of its bytes, which is stored once at the end. Nothing is stored if nothing
 //! changed, a command that adds no field creates no key, and a hash without fields is deleted.
@@ -33,7 +34,8 @@ pub(super) enum KeyEffect {
 }
 
 impl HashEditor<'_> {
-    /// Converts to the full encoding up front if `fields` fields, or one of `texts`, would exceed the compact limits.
+    /// Converts to the full encoding up front if the field count `fields`, or the length of a name or value in `texts`,
+    /// exceeds the compact encoding's limits.
     pub(super) fn reserve<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
         let fits = self.limits.allow_fields(fields) && texts.all(|text| text.len() <= self.limits.max_bytes);
         if !fits {
@@ -74,8 +76,8 @@ impl HashEditor<'_> {
         if let EditorEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
                 let prior = compact::set(bytes, field, value, ttl);
-                // As in Redis, check the field count even if no field was added, because the limit may have been
-                // lowered.
+                // As in Redis, check the field count even if no field was added, because `hash-max-listpack-entries`
+                // may have been lowered.
                 if !self.limits.allow_fields(compact::len(bytes)) {
                     self.convert_to_full_encoding();
                 }

@@ -182,7 +182,8 @@ pub(crate) fn hpexpiretime(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// Replies with `convert(expiry, now)` for each field. Both inputs are Unix milliseconds.
 fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> Outcome {
     let key = args.get(1);
-    // Argument errors are reported after type errors, but the fields are needed before the hash is looked up.
+    // Parse the field list first, because the named fields must be expired before the lookup. Hold back a parse error,
+    // because a type error takes precedence.
     let fields = FIELDS.first(args, 2);
     let first = fields.clone().unwrap_or(args.len());
     let (now_ms, live_ms) = (ctx.keys.now_ms(), ctx.keys.fields_now_ms());

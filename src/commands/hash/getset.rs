@@ -103,7 +103,8 @@ pub(crate) fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let ttl = if options.lifetime == Lifetime::Unspecified { Ttl::Drop } else { Ttl::Keep };
     let mut touched = ChangedFields::new(ctx);
-    // Fields that keep their expiry.
+    // `kept` collects the fields whose expiry KEEPTTL preserves. The propagated HSET clears these expiries, so they are
+    // propagated again.
     let (propagates, mut kept) = (ctx.propagates(), Vec::new());
     let (sets, effect) = ctx.change_hash(key, options.fields(), |hash, _| {
         if !options.conditions_hold(|field| hash.field_state(field).is_some()) {

@@ -1,7 +1,8 @@
 //! The hash commands.
 //!
-//! A small hash is packed into its keyspace entry; a large one is a separate [`Hash`]. If this node is responsible for
-//! expiry, expired fields are removed before any other access to the hash. All reads skip expired fields.
+//! A small hash is packed into its keyspace entry; a large one is a separate [`Hash`]. On a node that removes expired
+//! data itself (not a replica), a command first removes a bounded number of expired fields, and any that it names.
+//! Reads skip the remaining expired fields.
 //!
 //! - this file: the read-only commands
 //! - `draft`: a mutable view of a hash in either encoding

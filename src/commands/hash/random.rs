@@ -17,7 +17,7 @@ const SINGLE_PASS_RATIO: usize = 3;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReplyContent {
     Field,
-    /// WITHVALUES
+    /// The field and its value (WITHVALUES).
     Both,
 }
 
@@ -94,7 +94,7 @@ fn reply_with_count(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let len = unexpired_field_count(&hash, now_ms);
     if count < 0 {
-        // A replica keeps a hash whose fields have all expired until its primary removes it.
+        // `len` can be 0, because a replica keeps a hash whose fields have all expired until its primary removes it.
         let count = if len == 0 { 0 } else { count.unsigned_abs() };
         content.write_array_header(out, count as usize);
         write_with_repeats(out, content, &hash, now_ms, count, rng);

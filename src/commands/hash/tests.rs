@@ -398,7 +398,7 @@ fn changes_count_as_in_redis() {
     }
 }
 
-/// Returns the keyspace events so far, without plain modifications.
+/// Returns the names of the keyspace events so far, except `new`.
 fn events(node: &mut Node) -> Vec<&'static str> {
     let taken = node.keyspace.changes.take();
     let name = |what| if let crate::keyspace::ChangeKind::Event(_, name) = what { Some(name) } else { None };

@@ -1,7 +1,7 @@
 //! The HyperLogLog commands, on string values in Redis's own format (see [`hll`]).
 //!
-//! As in Redis, PFCOUNT on a single key caches the estimate in the value. It is then propagated, so that replicas keep
-//! byte-identical values.
+//! As in Redis, PFCOUNT on a single key caches the estimate in the value. A PFCOUNT that updates this cache is
+//! propagated, so that replicas keep byte-identical values.
 
 use super::scratch::with_scratch;
 use super::{Ctx, Error, Outcome};
@@ -49,9 +49,9 @@ pub(crate) fn pfadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Some(value) => {
             let value = bytes(value)?;
             let encoding = hll::validate(value)?;
-            // Most elements change no register, so check before writing. Stop at the first element that changes a
-            // register, because each check of a sparse value may scan all registers. Adding the remaining elements is
-            // cheaper, because the value soon becomes dense.
+            // Most elements change no register, so check read-only before modifying the value. Stop checking at the
+            // first element that would change a register: each check of a sparse value may scan all registers, whereas
+            // adding the remaining elements soon makes the value dense and fast.
             let mut changes = false;
             for element in args.iter_from(2) {
                 changes = hll::would_change(value, element)?;

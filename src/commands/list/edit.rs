@@ -115,7 +115,7 @@ pub(crate) fn ltrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if let Some(len) = len_for_write(ctx, key)? {
         let keep = clamp_index_range(start, end, len);
         let kept = keep.end - keep.start;
-        // If no element is kept, the whole key is deleted instead.
+        // An empty result needs no trim, because `after_shrinking` below deletes the whole key.
         if kept > 0 && kept < len {
             trim_to(ctx, key, keep)?;
         }

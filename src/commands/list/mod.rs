@@ -1,8 +1,8 @@
 //! The list commands.
 //!
-//! A small list is packed into its keyspace entry; a large one is a separate [`List`]. The choice depends on
-//! `list-max-listpack-size` and on practical size limits, and only the functions in this file make it. Elements that
-//! are read or popped are written directly to the reply.
+//! A small list is packed into its keyspace entry; a large one is a separate [`List`]. The functions in this file
+//! choose the encoding, based on `list-max-listpack-size` and on practical size limits. Elements that are read or
+//! popped are written directly to the reply.
 //!
 //! - this file: shared helpers, LLEN, LINDEX and LRANGE
 //! - `push`: LPUSH and its variants
@@ -139,8 +139,8 @@ enum Remaining {
     Nothing,
 }
 
-/// Finishes a removal or replacement of elements: emits the event, then deletes an empty list or packs one that has
-/// become small.
+/// Finishes a removal or replacement of elements. Emits the keyspace event `what`, then deletes the list if it is
+/// empty, or converts it to the compact encoding if it has become small.
 fn after_shrinking(ctx: &mut Ctx<'_>, key: &[u8], what: &'static str, left: Remaining) -> Outcome {
     ctx.keys.changed(key);
     event(ctx, key, what);

@@ -80,7 +80,7 @@ pub(crate) fn lpos(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         if found.len() as u64 == max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
-    // Beyond the last element there is nothing to compare.
+    // Cap MAXLEN at the length of the list.
     let max_compared = search.max_compared.min(len_of(&list));
     let _ = match list {
         CollectionRef::Packed(bytes) => {

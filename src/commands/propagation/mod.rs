@@ -5,8 +5,9 @@
 //! with PXAT). The forms match Redis 7.0.
 //!
 //! Invariants
-//! - Each shard reuses one [`Propagation`], so a command only allocates if its form is longer than any before.
-//! - While the log is off, handlers receive no [`Propagation`]. A handler that rewrites its command then pays one
+//! - Each shard reuses one [`Propagation`], so a command only allocates if its rewritten form outgrows the reused
+//!   buffer.
+//! - While the write log is off, handlers receive no [`Propagation`], and a call to rewrite the command costs only one
 //!   branch.
 
 use super::Ctx;
@@ -15,8 +16,8 @@ use crate::resp::write_command;
 /// A buffer that has grown beyond this size is freed instead of reused.
 const MAX_RETAINED_BYTES: usize = 256 * 1024;
 
-/// The usual number of elements per command in [`Ctx::propagate_in_chunks`]. [`elements_per_chunk`] raises it if the
-/// leading arguments that each command repeats are long.
+/// The default number of elements per command when [`Ctx::propagate_in_chunks`] splits a long command.
+/// [`elements_per_chunk`] uses more if the repeated prefix (command name and key) is long.
 const CHUNK_ELEMENTS: usize = 1024;
 
 /// Returns how many elements to put in each command when a long command is split and each part repeats the arguments
@@ -132,7 +133,7 @@ impl Ctx<'_> {
         }
     }
 
-    /// Returns whether the write log is on. Check it before building an expensive form.
+    /// Returns whether the write log is on. Check it before building an expensive rewritten command.
     #[inline]
     pub fn propagates(&self) -> bool {
         self.propagation.is_some()

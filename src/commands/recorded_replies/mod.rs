@@ -1,8 +1,9 @@
 //! Tests that compare Basalt's replies with recorded replies of redis-server 7.0.15.
 //!
-//! Each session starts with an empty keyspace. The sessions exclude replies that depend on the current time or differ
-//! between Redis 7.0 and 7.2. To check the recordings against a live Redis, run `REDIS_ADDR=127.0.0.1:6379 cargo test
-//! --lib recorded_replies -- --ignored`, which **empties all databases of that Redis**.
+//! Each session (a recorded sequence of commands) starts with an empty keyspace. The sessions exclude replies that
+//! depend on the current time or differ between Redis 7.0 and 7.2. To check the recordings against a live Redis, run
+//! `REDIS_ADDR=127.0.0.1:6379 cargo test --lib recorded_replies -- --ignored`, which **empties all databases of that
+//! Redis**.
 
 mod sessions;
 

@@ -20,7 +20,8 @@ fn existing_sets<'a>(
     from: usize,
     count: usize,
 ) -> Result<Vec<&'a [u8]>, WrongType> {
-    // Expire members before reading any key: a key that is named twice must not disappear after it was found.
+    // Remove expired members from all sets before reading any. Otherwise a key that is named twice could be found first
+    // and then deleted when its last member expires.
     args.iter_from(from).take(count).for_each(|name| keys.expire_fields(name, std::iter::empty()));
     let mut existing = Vec::with_capacity(count);
     for name in args.iter_from(from).take(count) {
@@ -196,7 +197,7 @@ impl<'k> Difference<'k> {
         let from = args.get(first);
         let existing = existing_sets(keys, args, first, args.len() - first)?;
         let mut sets = sets_at(keys, &existing).into_iter();
-        // Subtracting a set from itself leaves nothing.
+        // The result is empty if the first set is missing or is subtracted from itself.
         let is_empty = existing.first() != Some(&from) || existing[1..].contains(&from);
         match sets.next().filter(|_| !is_empty) {
             Some(from) => Ok(Self { from, others: sets.collect() }),
@@ -214,7 +215,7 @@ impl<'k> Difference<'k> {
 
     /// Iterates over the members of the first set that are in no other set.
     fn members(&mut self) -> impl Iterator<Item = Item<'k>> {
-        // Larger sets are more likely to contain the member.
+        // Check larger sets first, because they are more likely to contain the member.
         self.others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         self.from.iter().filter(|member| !self.others.iter().any(|set| set.contains_item(*member)))
     }

@@ -15,7 +15,8 @@ use crate::keyspace::{CollectionMut, KeyView, WrongType};
 use crate::resp::Args;
 use crate::types::set::{Set, SetRef};
 
-/// Runs `change` on the set at `key`, if it exists, and updates the expiry index. Converts a compact set to a table.
+/// Runs `change` on the set at `key`, if it exists, and updates the keyspace's index of member expiries. A compact set
+/// is first converted to a hash table.
 pub(super) fn change_expiries<R>(
     keys: &mut KeyView<'_>,
     key: &[u8],

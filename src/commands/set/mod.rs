@@ -70,7 +70,8 @@ fn event(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str) {
     ctx.keys.event(key, EventClass::Set, name);
 }
 
-/// Stores a set at `key`, keeping the expiry of any existing value. Returns the draft's buffer for reuse.
+/// Stores a set at `key`, keeping the expiry of any existing value. Returns the byte buffer of a compact `draft` for
+/// reuse.
 fn put(keys: &mut KeyView<'_>, key: &[u8], draft: Draft) -> Vec<u8> {
     match draft {
         Draft::Compact(bytes) => {

@@ -14,8 +14,8 @@ use crate::types::lazy_free;
 use crate::types::set::compact;
 use crate::types::set::{Draft, Set, SetRef};
 
-/// If SPOP removes at least this many times as many members as it keeps, it randomly picks the members to keep instead
-/// of the members to remove. Redis does the same.
+/// SPOP randomly picks the members to keep, instead of the members to remove, if `removed >= kept *
+/// PICK_SURVIVORS_RATIO`. Redis does the same.
 const PICK_SURVIVORS_RATIO: usize = 5;
 /// If a request asks for more than `len / LIST_ALL_RATIO` members, they are picked from a list of all members instead
 /// of by random draws.
@@ -100,7 +100,7 @@ fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) {
 }
 
 fn pop_many(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
-    // A lookup for writing counts no keyspace hit or miss.
+    // Check the type with a lookup for writing, which counts no keyspace hit or miss.
     ctx.keys.collection_for_write::<Set>(key)?;
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);
     let len = set.len();
@@ -186,7 +186,7 @@ fn pop_from_full(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     Ok(())
 }
 
-/// Pops from a set that has expiries and more than `count` unexpired members.
+/// Pops `count` members from a set whose members can expire. The set must have more than `count` unexpired members.
 fn pop_unexpired(ctx: &mut Ctx<'_>, key: &[u8], count: usize) -> Outcome {
     let (rng, now_ms) = (ctx.keys.rng(), ctx.keys.fields_now_ms());
     let Some(CollectionMut::Full(set)) = ctx.keys.collection_for_write::<Set>(key)? else { return Ok(()) };

@@ -209,7 +209,8 @@ fn encodings_change_when_redis_changes_them() {
         ("srem i a", "i", "listpack"),
         ("sadd j 1 2 3 4", "j", "intset"),
         ("sadd j a", "j", "hashtable"),
-        // SADD with this many arguments creates a hash table, even though all members are the same.
+        // SADD with more arguments than the encoding limits allow creates a hash table, even though all members are the
+        // same.
         ("sadd h 1 1 1 1 1 1 1", "h", "hashtable"),
         ("sadd o a b", "o", "listpack"),
         ("sadd o a a a a c", "o", "hashtable"),

@@ -1,10 +1,10 @@
 //! SORT and SORT_RO: sort a list, set or sorted set by its elements or by external keys, then return or store the
 //! result.
 //!
-//! The steps are: parse the request ([`Query`]), load the elements ([`Query::load`]), look up the keys formed by
-//! patterns ([`look_up_all`]), sort ([`Query::order`]) and reply. Keys formed by patterns may be on other shards
-//! ([`uses_pattern_keys`]). The caller then runs the steps one by one, each on the shard that owns its keys. The order
-//! matches Redis in the C locale.
+//! The steps are: parse the request ([`Query`]), load the elements ([`Query::load`]), look up the keys formed by BY and
+//! GET patterns ([`look_up_all`]), sort ([`Query::order`]) and reply. Keys formed by patterns may be on other shards
+//! ([`uses_pattern_keys`]). In that case the caller runs the steps one by one, each on the shard that owns its keys.
+//! The order matches Redis in the C locale.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -48,8 +48,8 @@ impl StringList {
         self.spans.push(self.spans[index].clone());
     }
 
-    /// Merges the lists `parts` into one list. For each string of the result, `places` holds the index of its list in
-    /// `parts` and its index within that list.
+    /// Interleaves the lists in `parts` into one list. If `places[i]` is `(list, index)`, string `i` of the result is
+    /// string `index` of `parts[list]`.
     pub(crate) fn gather(parts: &[StringList], places: &[(usize, usize)]) -> StringList {
         let mut bytes = Vec::with_capacity(parts.iter().map(StringList::bytes).sum());
         let mut starts = Vec::with_capacity(parts.len());
@@ -121,8 +121,8 @@ impl Pattern {
         })
     }
 
-    /// Writes the key name for `element` into `key`. Keys are built one at a time, because both the pattern and the
-    /// number of elements can be very large.
+    /// Writes the key name for `element` into `key`. Callers reuse this buffer instead of building all names at once,
+    /// because a long pattern times many elements could need a lot of memory.
     pub(crate) fn write_key(&self, element: &[u8], key: &mut Vec<u8>) {
         key.clear();
         for part in [&self.before, element, &self.after] {
@@ -161,7 +161,8 @@ pub(crate) struct Query {
     gets: Vec<Get>,
     /// Index of the STORE destination argument.
     pub store: Option<usize>,
-    /// Whether a script made the call. As in Redis, scripts see the members of a set in a defined order.
+    /// Whether a script made the call. As in Redis, a set is then sorted even if BY disables sorting, so that the
+    /// script sees a deterministic order.
     pub in_script: bool,
 }
 
@@ -242,7 +243,7 @@ impl Query {
                 i += 1;
             } else if args.is(i, "by") && left >= 1 {
                 i += 1;
-                // Once a BY has disabled sorting, a later BY does not re-enable it.
+                // A BY pattern without `*` disables sorting, and a later BY does not re-enable it.
                 if query.by != By::Nothing {
                     query.by = Pattern::parse(args.get(i)).map_or(By::Nothing, By::Value);
                 }
@@ -298,7 +299,8 @@ impl Query {
             ValueRef::Object(object @ (Object::List(_) | Object::Zset(_))) => (object.kind(), object.len()),
             ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Str(_) => return Err(Error::WrongType),
         };
-        // A set's iteration order is not reproducible on a replica.
+        // Sort a set even though BY disabled sorting, if the result is stored or goes to a script. A set's iteration
+        // order is not reproducible on a replica.
         if kind == Kind::Set && self.by == By::Nothing && (self.store.is_some() || self.in_script) {
             (self.by, self.is_alpha) = (By::Elements, true);
         }
@@ -339,8 +341,8 @@ impl Query {
         start..start.saturating_add(count).min(len)
     }
 
-    /// Returns the indices of the result's elements, in order. `weights` holds the value of [`Query::by`] for each
-    /// element.
+    /// Sorts and applies LIMIT, and returns the indices into `elements` in result order. `weights` holds the value that
+    /// the BY pattern gave for each element.
     pub(crate) fn order(&self, elements: &StringList, weights: Option<&StringList>) -> Result<Vec<usize>, Error> {
         let mut order: Vec<usize> = (0..elements.len()).collect();
         if self.by == By::Nothing {
@@ -404,7 +406,8 @@ impl Query {
     /// Writes the reply when all keys are on this shard. Each GET value is looked up just before it is written, because
     /// all values together may not fit in memory.
     ///
-    /// Stops at the reply size limit. Otherwise a list that refers to one long value many times could take minutes.
+    /// Stops at the reply size limit. Otherwise a SORT whose GET pattern yields the same long value for many elements
+    /// could take minutes.
     fn look_up_and_write(&self, ctx: &mut Ctx<'_>, elements: &StringList, order: &[usize]) {
         ctx.out.array(self.parts(order));
         let (mut value, mut key) = (StringList::default(), Vec::new());
@@ -487,7 +490,8 @@ pub(crate) fn look_up_all<'a>(
     values
 }
 
-/// Appends the value of a pattern key: a string, or a field of a hash.
+/// Looks up `key`, a name formed from a BY or GET pattern, and appends its string value or its hash `field` to
+/// `values`. Appends `None` if there is no such value.
 fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut StringList) {
     let now_ms = keys.now_ms();
     match field {
@@ -509,10 +513,12 @@ fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mu
 /// The number of elements in each command that propagates the result of SORT STORE.
 const ELEMENTS_PER_COMMAND: usize = 64 * 1024;
 
-/// Calls `emit` with each command that propagates a stored result. [`propagated_command_count`] returns their number.
+/// Calls `emit` with the DEL and RPUSH commands that propagate the result of SORT STORE. [`propagated_command_count`]
+/// returns their number.
 ///
-/// SORT itself is not propagated. Elements of equal weight keep the set's order, which differs between nodes, and a
-/// replica still sees expired keys until the primary deletes them.
+/// SORT itself is not propagated, because a replica could compute a different result. Elements of equal weight keep the
+/// set's iteration order, which differs between nodes, and a replica still sees expired keys until the primary deletes
+/// them.
 pub(crate) fn propagate_stored(key: &[u8], result: &StringList, mut emit: impl FnMut(&[&[u8]])) {
     emit(&[b"DEL", key]);
     let chunk_len = elements_per_chunk(ELEMENTS_PER_COMMAND, &[key]);

@@ -101,8 +101,8 @@ impl Options {
         !self.approximate && self.references.is_none()
     }
 
-    /// Validates the options and returns the requested trim. LIMIT is ignored if the command comes from a primary,
-    /// because the primary has already applied the limit and merely forwards its client's argument.
+    /// Validates the options and returns the requested trim. LIMIT is ignored in a command from a primary: the primary
+    /// has already applied the limit, and only repeats its client's argument.
     fn trim(&self, keys: &KeyView<'_>, limits: BlockLimits) -> Result<Option<Trim>, Error> {
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Error::text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
@@ -190,8 +190,8 @@ impl<'a> AddRequest<'a> {
         Ok((id, self.trim.map(|trim| trim.run(stream))))
     }
 
-    /// Propagates XADD with the assigned ID and a trim that removes the same entries on a replica. A command that
-    /// already has an explicit ID and such a trim is propagated verbatim.
+    /// Propagates XADD with the assigned ID, and with its trim rewritten to remove the same entries on a replica. A
+    /// command that needs neither rewrite is propagated verbatim.
     fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, trimmed: Option<TrimResult>) {
         let Some(propagation) = &mut ctx.propagation else { return };
         if matches!(self.new, NewId::Given(_)) && self.options.can_propagate_verbatim() {

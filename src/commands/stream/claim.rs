@@ -260,7 +260,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 taken += 1;
             }
         }
-        // A propagated claim also carries the group's last delivered ID.
+        // The propagated XCLAIM carries the group's last delivered ID, so no separate XGROUP SETID is needed.
         must_propagate_position = false;
         changes += 1;
     }
@@ -338,7 +338,8 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         mark_consumer_active(group, owner, now_ms);
     }
     out.array_from(mark, taken);
-    // The cursor is only known at the end, but comes first in the reply.
+    // The cursor is known only now but comes first in the reply, so append it and rotate it in front of the claimed
+    // entries.
     let claimed = out.mark() - mark;
     out.array(3);
     write_id(out, following(group, next).unwrap_or(Id::MIN));

@@ -1,7 +1,7 @@
 //! Deletion that is aware of consumer groups, as in Redis 8.2: XDELEX, XACKDEL, and trims with DELREF or ACKED.
 //!
-//! The effects are propagated as XACK, XTRIM and XDEL, which Redis 7.0 supports and which do not depend on block
-//! boundaries.
+//! The effects are propagated as XACK, XTRIM and XDEL. Redis 7.0 supports these, and their result does not depend on
+//! how a replica groups the entries into stream blocks.
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 use crate::types::stream::{Id, Keep, MAX_ID_TEXT, Precision, Stream};
 
-// The replies for one ID.
+// The per-ID reply codes of XDELEX and XACKDEL.
 const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;
@@ -43,7 +43,7 @@ impl ReferencePolicy {
 pub(super) struct Effects {
     /// The acknowledged IDs, by group name.
     acknowledged: Vec<(Vec<u8>, Vec<Id>)>,
-    /// The length of the stream after removing the oldest entries.
+    /// The length of the stream after its oldest entries were trimmed, or `None` if none were.
     trimmed_to: Option<u64>,
     deleted: Vec<Id>,
 }

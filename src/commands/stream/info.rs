@@ -6,7 +6,8 @@ use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::{Args, Writer};
 use crate::types::stream::{Consumer, Entries, Group, Id, Log, Stream};
 
-/// Entries per list that FULL shows without a COUNT.
+/// The number of stream entries, and of pending entries per group or consumer, that XINFO STREAM FULL shows without
+/// COUNT.
 const DEFAULT_FULL_COUNT: u64 = 10;
 
 const ID_BYTES: usize = size_of::<Id>();
@@ -162,11 +163,13 @@ fn write_consumer(out: &mut Writer<'_>, group: &Group, consumer: &Consumer, show
     }
 }
 
-/// Returns the number of nodes in the radix tree that Redis would build from the block IDs. That tree has one leaf per
-/// block, one node per branching point, and one node per unbranched run of bytes.
+/// Returns `radix-tree-nodes` for XINFO STREAM: the size of the radix tree that Redis would build from the IDs of the
+/// stream's blocks. That tree has one leaf per block, one node per branching point, and one node per unbranched run of
+/// bytes.
 fn radix_tree_nodes(log: &Log) -> usize {
     let mut nodes = log.blocks().max(1);
-    // The byte offsets at which earlier block IDs diverge from the most recent block ID, in ascending order.
+    // The branching points on the path to the most recent stream block's ID: the byte offsets at which earlier block
+    // IDs diverge from it, in ascending order.
     let mut forks: Vec<usize> = Vec::new();
     let mut last: Option<[u8; ID_BYTES]> = None;
     for id in log.block_ids().map(Id::to_bytes) {

@@ -175,7 +175,8 @@ struct GroupPropagator<'p, 'a> {
 }
 
 impl GroupPropagator<'_, '_> {
-    /// Suppresses the original command, so that only the following calls are propagated.
+    /// Suppresses propagation of the client's command, so that only the changes reported through this propagator reach
+    /// replicas.
     fn suppress_original(&mut self) {
         if let Some(propagation) = &mut self.propagation {
             propagation.suppress();

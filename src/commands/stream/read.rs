@@ -185,7 +185,7 @@ fn after(id: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     let last_id = || stream.map_or(Id::MIN, |stream| stream.log().last_id());
     match id {
         b"$" => Ok(last_id()),
-        // Read the last entry or, if there is none, the next one added.
+        // `+` reads the stream's last entry or, if there is none, the next entry that is added.
         b"+" => Ok(stream.and_then(|stream| stream.log().last_live_id()).and_then(Id::prev).unwrap_or_else(last_id)),
         b">" => Err(Error::text(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
@@ -194,15 +194,15 @@ fn after(id: &[u8], stream: Option<&Stream>) -> Result<Id, Error> {
     }
 }
 
-/// Resolves the IDs of a client that is about to block, so that `$` and `+` keep their current meaning on the next
-/// call.
+/// Resolves the ID arguments of an XREAD that is about to block, so that `$` and `+` keep their current meaning when
+/// the command runs again.
 fn resolve(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &Options<'_>) -> Result<Vec<Id>, Error> {
     let is_symbol = |id: &[u8]| matches!(id, b"$" | b"+");
     let mut after_ids = Vec::with_capacity(options.keys.len());
     for at in options.keys.clone() {
         let id = args.get(options.id_at(at));
-        // When the handler is called again after blocking, only the ready key is accessible. By then `$` and `+` have
-        // been replaced, so no lookup is needed.
+        // Look up the stream only for `$` and `+`. When the handler runs again after blocking, only the ready key is
+        // accessible, but by then these symbols have been replaced with IDs.
         let stream = if is_symbol(id) { stream(&mut ctx.keys, args.get(at))? } else { None };
         after_ids.push(after(id, stream)?);
     }
@@ -224,7 +224,8 @@ fn begin_stream(out: &mut Writer<'_>, key: &[u8]) {
 }
 
 impl Writer<'_> {
-    /// Wraps the `streams` streams written since `mark`: in a map for RESP3, in an array of pairs for RESP2.
+    /// Inserts the reply header at position `mark`, before the `streams` streams written since then: a map header in
+    /// RESP3, an array header in RESP2.
     fn map_of_streams(&mut self, mark: usize, streams: usize) {
         match self.proto() {
             Proto::Resp2 => self.array_from(mark, streams),
@@ -261,7 +262,7 @@ pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     };
     let conditions = vec![WakeCondition::ForGroup(Arc::from(reader.group)); options.keys.len()];
     let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, TimeoutReply::NullArray);
-    // Deleting the stream deletes the group, so the client would otherwise wait in vain.
+    // Also wake the client if the stream is deleted. That deletes the group, so no entry could ever arrive for it.
     ctx.block_for(block.with_wake_conditions(conditions).waking_on_delete());
     Ok(())
 }
@@ -381,7 +382,7 @@ fn write_history(
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AckMode {
-    /// NOACK
+    /// NOACK: delivered entries do not become pending.
     Immediately,
     Later,
 }

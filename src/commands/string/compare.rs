@@ -35,8 +35,8 @@ impl Comparison {
         keyword(word, &WORDS)
     }
 
-    /// Evaluates the comparison. A missing key differs from every operand. As in Redis, only the length of a digest is
-    /// validated, and only if the key exists.
+    /// Evaluates the comparison. A missing key differs from every operand. As in Redis, a digest operand is checked
+    /// only for its length, and only if the key exists.
     pub(super) fn holds(self, value: Option<StrRef<'_>>, operand: &[u8]) -> Result<bool, Error> {
         let wants_equal = matches!(self, Comparison::Equal | Comparison::DigestEqual);
         let Some(value) = value else { return Ok(!wants_equal) };

@@ -1,8 +1,8 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The textbook table of prefix lengths is filled row by row, keeping only the latest row. If backtracking is needed,
-//! one bit per cell records which neighbour was longer, which takes 1/32 of the memory of a full table. The size limit
-//! still assumes a full table, to match Redis.
+//! The dynamic programming table of LCS lengths is filled row by row, keeping only the latest row. If backtracking is
+//! needed, one bit per cell records which neighbouring cell was larger, which takes 1/32 of the memory of a full table.
+//! The size limit still assumes a full table, to match Redis.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::StrRef;
 use crate::resp::Args;
 
-/// Bytes per cell of a full table.
+/// The bytes per cell of a full LCS table, which the size limit assumes.
 const CELL_BYTES: u128 = 4;
 
 /// Longest string that is accepted: positions and lengths are 32 bits wide.
@@ -70,7 +70,7 @@ impl Options {
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]
 pub(crate) fn lcs(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    // Both keys are looked up before either error is returned.
+    // Look up both keys before returning a type error for either.
     let (a, b) = (read(ctx, args.get(1)), read(ctx, args.get(2)));
     let (a, b) = (a?, b?);
     let options = Options::parse(args)?;

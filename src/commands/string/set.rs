@@ -134,7 +134,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// Returns true if no option reads the old value.
+    /// Returns true if SET has neither GET nor a comparison such as IFEQ, so it does not need the old value.
     fn is_plain(&self) -> bool {
         self.reply == Reply::Done && self.comparison.is_none()
     }
@@ -152,7 +152,7 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, 3)?;
     let expiry = options.lifetime.expiry(ctx.keys.now_ms(), "set")?;
     let key = args.get(1);
-    // Evaluate the conditions before writing any reply, because they may fail.
+    // Evaluate the conditions before writing any reply, because a comparison may return an error.
     let sets = options.condition.holds(ctx, key)
         && options
             .comparison
@@ -162,7 +162,8 @@ fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     }
     if sets {
         store(ctx, args, 1, expiry);
-        // A SET that needs no rewriting is propagated verbatim: a condition that held here also holds on a replica.
+        // Rewrite a SET that has GET, a comparison or an expiry time. Any other SET is propagated verbatim, because an
+        // NX or XX condition that held on this node also holds on a replica.
         if !options.is_plain() || matches!(expiry, Expiry::AtMs(_)) {
             propagate(ctx, key, args.get(2), expiry);
         }

@@ -162,8 +162,8 @@ fn large_values_are_stored_and_returned_without_a_copy() {
     }
 }
 
-/// An unread reply is accounted for by its length, so a reply with a small range of a value must not keep the whole
-/// value allocated.
+/// A client's unread replies are accounted for by their length. A reply with a small range of a value must therefore
+/// not keep the whole value allocated.
 #[test]
 fn a_small_range_reply_does_not_retain_the_whole_value() {
     let value = Bytes::from(vec![b'x'; 4 * ATTACH_MIN_BYTES]);

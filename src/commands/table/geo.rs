@@ -14,8 +14,8 @@ const fn key_spec_after_keyword(word: &'static str, from: i8, parser: KeyParser)
     KeySpec::new(BeginSearch::Keyword(word, from), one, OW_UPDATE).found_by(parser)
 }
 
-/// A key parser that finds no key. STORE and STOREDIST have one key specification each, but a call has only one
-/// destination, which the first specification already finds.
+/// A key parser that finds no key, for the STOREDIST key specification. A call has only one destination key, and the
+/// parser of the STORE specification finds it for both options.
 const PARSER_WITHOUT_KEYS: KeyParser = |_| None;
 
 const COMPLEXITY_BY_MEMBER: &str = "O(N) where N is the number of members asked for.";

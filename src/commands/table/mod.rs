@@ -129,7 +129,7 @@ const TIP_SPECIAL_RESPONSE_POLICY: &str = "response_policy:special";
 const COMPLEXITY_O1: &str = "O(1)";
 const COMPLEXITY_DEPENDS_ON_SUBCOMMAND: &str = "Depends on subcommand.";
 
-/// Returns the HELP subcommand, which every container has.
+/// Returns the entry of the HELP subcommand, which every command with subcommands has.
 const fn help(group: Group, handler: Handler, since: &'static str) -> Command {
     Command::new("help", 2, group, handler).about(since, COMPLEXITY_O1, "Print this help.").flags(LOADING_STALE)
 }

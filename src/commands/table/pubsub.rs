@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A shard channel is routed like a key, but is not one.
+/// A sharded pub/sub channel is routed by hash slot like a key, but is not one.
 const SHARD_CHANNEL: &[KeySpec] = &[first(KeyAccess::NOT_KEY)];
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1, KeyAccess::NOT_KEY)];
 

@@ -10,7 +10,7 @@ const DIFFERENCES_FROM_REDIS_7_0: &[(&str, &str, &str)] = &[
     // In Redis 7.2, these subcommands also accept a command name without arguments.
     ("command|getkeys", "arity", "-3"),
     ("command|getkeysandflags", "arity", "-3"),
-    // These subcommands are allowed while loading. Redis allows the first three only in later versions.
+    // Basalt allows these subcommands while loading. Redis versions after 7.0 also allow the first three.
     ("cluster|info", "flags", "loading,stale"),
     ("cluster|myid", "flags", "loading,stale"),
     ("cluster|nodes", "flags", "loading,stale"),
@@ -35,8 +35,8 @@ const DIFFERENCES_FROM_REDIS_7_0: &[(&str, &str, &str)] = &[
     ("wait", "categories", "slow,blocking,connection"),
     ("bzpopmax", "flags", "write,blocking,fast"),
     ("bzpopmin", "flags", "write,blocking,fast"),
-    // As in Valkey 8, MULTI and WATCH abort a transaction that they are sent in, like any other command that cannot be
-    // queued.
+    // As in Valkey 8, a MULTI or WATCH inside a MULTI block aborts the transaction, like any other command that cannot
+    // be queued.
     ("multi", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
     ("watch", "flags", "noscript,loading,stale,fast,no_multi,allow_busy"),
     // Valkey 9 added CLUSTER REPLICATE NO ONE.
@@ -157,7 +157,7 @@ fn all_commands() -> impl Iterator<Item = (String, &'static Command)> {
     })
 }
 
-/// Returns whether a command has no keys. Shard channels are not keys.
+/// Returns whether a command has no keys. Sharded pub/sub channels are not keys.
 fn has_no_keys(command: &Command) -> bool {
     command.keys.iter().all(|spec| spec.access.has(KeyAccess::NOT_KEY))
 }
@@ -202,7 +202,8 @@ fn every_entry_is_complete() {
             assert!(sub.subcommands.is_empty(), "{name}");
             assert!(sub.arity.unsigned_abs() >= 2, "{name} {}", sub.name);
         }
-        // The specification in COMMAND INFO is not sufficient to find keys that follow an option.
+        // Keys that follow an option need a parser, because the keyword search in COMMAND INFO is not sufficient to
+        // find them.
         let is_option = |spec: &KeySpec| matches!(spec.begin, BeginSearch::Keyword(..));
         assert!(command.keys.iter().all(|spec| !is_option(spec) || spec.parser.is_some()), "{name}");
         match command.handler {

@@ -100,7 +100,7 @@ impl<'a> Pairs<'a> {
 pub(crate) struct AddSummary {
     pub added: u64,
     pub updated: u64,
-    /// The last score that the conditions accepted.
+    /// The last new score that the NX, XX, GT and LT conditions allowed, for the reply to INCR.
     score: Option<f64>,
 }
 

@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
-//! Keys are processed one at a time: the first supplies the elements, and each later key updates them. Scores are
-//! therefore added in Redis's order, smallest set first, so sums match Redis bit for bit.
+//! Keys are processed one at a time: the first supplies the elements, and each later key updates them. Unions and
+//! intersections take the smallest set first, as Redis does, so floating point sums match Redis bit for bit.
 
 use std::ops::{ControlFlow, Range};
 
@@ -88,7 +88,8 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Returns the members at a key that was already looked up, so that a command can borrow several keys at once.
+    /// Returns the members at a key that was already looked up. It borrows the keyspace immutably, so a command can
+    /// read several keys at once.
     fn found(keys: &'a KeyView<'_>, key: &[u8]) -> Option<Members<'a>> {
         let sorted = keys.peek_collection::<Zset>(key).map(|held| match held {
             CollectionRef::Packed(run) => Members::Sorted(ZsetRef::Compact(run)),
@@ -213,7 +214,7 @@ fn sources<'a>(ctx: &mut Ctx<'_>, args: &Args<'a>, keys: Range<usize>) -> Result
     Ok(sources)
 }
 
-/// Returns the members at `key` without counting another lookup.
+/// Returns the members at `key` without counting a keyspace hit or miss again.
 fn members<'k>(ctx: &'k mut Ctx<'_>, key: &[u8]) -> Result<Option<Members<'k>>, Error> {
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.value(key).map(|value| Members::of(value, now_ms)).transpose()

@@ -19,7 +19,7 @@ struct Entry {
 /// A list of distinct members and their scores, in the order chosen by the caller.
 #[derive(Debug, Default)]
 pub(crate) struct MemberList {
-    /// The concatenated bytes of all members, including dropped ones.
+    /// The concatenated bytes of all members, including those that [`MemberList::retain`] has removed.
     names: Vec<u8>,
     entries: Vec<Entry>,
 }

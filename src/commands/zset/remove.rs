@@ -64,7 +64,7 @@ fn remove_from_compact<'a>(run: &[u8], new: &mut Vec<u8>, members: impl Iterator
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remaining {
     Nothing,
-    /// The set was modified in place, and the keyspace has not been notified yet.
+    /// The set was modified in place, so the caller must still report the change with `KeyView::changed`.
     Changed,
     Stored,
 }
@@ -110,7 +110,8 @@ pub(super) fn remove_ranks(
                 let ranks = find(ZsetRef::Full(set), &mut ctx.out);
                 let removed = ranks.len();
                 if removed == set.len() {
-                    // Delete the whole key instead, which allows the set to be freed lazily.
+                    // All elements are removed, so delete the whole key instead, which allows the set to be freed in
+                    // the background.
                     (removed, Remaining::Nothing)
                 } else {
                     (set.remove_range(ranks, |_, _| {}), Remaining::Changed)

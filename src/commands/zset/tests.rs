@@ -76,7 +76,8 @@ fn compact_sets_convert_to_the_full_encoding() {
     assert_eq!(encoding(&mut node, "long"), small);
     node.run("zincrby long 1 longer");
     assert_eq!(encoding(&mut node, "long"), large);
-    // ZADD with this many pairs creates the large encoding, even if all pairs name the same member.
+    // ZADD with more pairs than the compact encoding allows creates the full encoding, even if all pairs name the same
+    // member.
     node.run("zadd pairs 1 a 1 a 1 a 1 a 1 a");
     assert_eq!((node.ask("zcard pairs"), encoding(&mut node, "pairs")), (":1\r\n".into(), large.into()));
     node.run("zadd more 1 a");

@@ -48,8 +48,8 @@ pub struct HotKeys {
     /// The key hasher. It is the same on all shards, because their results are merged by hash.
     hasher: RandomState,
     rng: Rng,
-    /// The total cost of all commands. `selected` is the cost of the commands on the slots chosen with SLOTS. `sampled`
-    /// is the part of `selected` that was sampled.
+    /// The total cost of all commands. `selected` is the cost of the commands on the hash slots chosen with the SLOTS
+    /// option. `sampled` is the part of `selected` from the commands that the SAMPLE option picked.
     all: Cost,
     selected: Cost,
     sampled: Cost,
@@ -73,7 +73,7 @@ impl HotKeys {
         }
     }
 
-    /// Creates an empty state for another shard in the same HOTKEYS run.
+    /// Creates empty measurements for another shard, with the same options, start time and key hasher.
     pub fn for_another_shard(&self, seed: u64) -> HotKeys {
         HotKeys { stopped: self.stopped, ..HotKeys::new(self.options.clone(), self.started, self.hasher.clone(), seed) }
     }
@@ -86,7 +86,7 @@ impl HotKeys {
         self.options.is_background
     }
 
-    /// Returns whether the run is still active although its DURATION has passed.
+    /// Returns whether key tracking is still active although the DURATION of HOTKEYS START has passed.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         self.is_active() && self.options.duration_ms.is_some_and(|duration| now_ms >= self.started.unix_ms + duration)
     }
@@ -97,7 +97,7 @@ impl HotKeys {
 
     /// Records an executed command.
     pub fn record(&mut self, command: &Command, args: &Args<'_>, cost: Cost) {
-        // Skip commands with invalid arguments, and shard channels, which are not keys.
+        // Skip commands with invalid arguments, and sharded pub/sub commands, whose channels are not keys.
         let Ok(keys) = keys::keys(command, args) else { return };
         let count = keys.clone().count() as u64;
         if count == 0 || command.flags.has(Flags::PUBSUB) {
@@ -133,7 +133,7 @@ impl HotKeys {
     }
 }
 
-/// Writes the reply to HOTKEYS GET. `shards` is empty if no run was started.
+/// Writes the reply to HOTKEYS GET. `shards` is empty if tracking was never started or has been reset.
 pub fn write_report(out: &mut Writer<'_>, shards: &[HotKeys], now: Times) {
     let Some(first) = shards.first() else { return out.null() };
     let options = &first.options;
@@ -160,7 +160,7 @@ pub fn write_report(out: &mut Writer<'_>, shards: &[HotKeys], now: Times) {
     }
 }
 
-/// Returns the numeric report fields that apply to the run's options.
+/// Returns the numeric fields of the HOTKEYS GET reply that apply to the options of HOTKEYS START.
 fn totals(first: &HotKeys, shards: &[HotKeys], now: Times) -> Vec<(&'static str, u64)> {
     let sum = |of: fn(&HotKeys) -> Cost| shards.iter().map(of).fold(Cost::default(), Cost::plus);
     let (all, selected, sampled) = (sum(|shard| shard.all), sum(|shard| shard.selected), sum(|shard| shard.sampled));

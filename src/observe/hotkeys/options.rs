@@ -25,9 +25,9 @@ pub struct Options {
     pub(super) sample_ratio: usize,
     /// The selected slots in ascending order, or `None` for all.
     pub(super) slots: Option<Vec<u16>>,
-    /// Whether the BACKGROUND option was given, which is a Basalt extension for monitoring tools. HOTKEYS START and
-    /// HOTKEYS RESET may always replace a background run. A background run never replaces the result of an ordinary
-    /// run.
+    /// Whether the BACKGROUND option was given, a Basalt extension that lets monitoring tools track keys without
+    /// disturbing users. HOTKEYS START and HOTKEYS RESET may always replace background tracking. Background tracking
+    /// never replaces the result of an ordinary HOTKEYS START.
     pub is_background: bool,
 }
 

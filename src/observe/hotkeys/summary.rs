@@ -1,10 +1,10 @@
-//! Finds the heaviest keys of a stream in bounded memory: a weighted Misra-Gries summary that drops its lighter half
-//! when it is full.
+//! Finds the keys with the largest total weight (CPU time or bytes) in bounded memory: a weighted Misra-Gries summary
+//! that drops its lighter half when it is full.
 //!
 //! Invariants
 //! - At most [`MAX_KEYS`] keys are tracked, and each name is truncated to [`MAX_KEY_BYTES`].
-//! - A key's weight counts from its latest insertion. It never exceeds the true weight, and is at most `floor` below
-//!   it.
+//! - A key's recorded weight counts only from when it last entered the summary. It never exceeds the true weight, and
+//!   is at most `Summary::floor` below it.
 //! - `floor` is at most 2 / [`MAX_KEYS`] of the total weight, so every key with a larger share is present.
 
 use std::cmp::Reverse;
@@ -13,8 +13,8 @@ use hashbrown::HashMap;
 
 use crate::observe::commandlog::truncated;
 
-/// The maximum number of keys tracked per shard and metric. It is enough to find every key with 0.1% of the total
-/// weight.
+/// The maximum number of keys tracked per shard and metric. It is enough to find every key with at least 0.1% of the
+/// total CPU time or traffic.
 pub const MAX_KEYS: usize = 2048;
 /// The length at which key names are truncated.
 pub const MAX_KEY_BYTES: usize = 512;
@@ -23,7 +23,7 @@ pub const MAX_KEY_BYTES: usize = 512;
 struct Counter {
     name: Vec<u8>,
     weight: u64,
-    /// An upper bound on the weight that the key had before it was inserted.
+    /// An upper bound on the weight that the key accumulated before this counter was created.
     missed: u64,
 }
 

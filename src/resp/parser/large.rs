@@ -5,9 +5,10 @@
 //! - Until [`TRUSTED_BYTES`] have arrived, it reserves at most [`FIRST_STEP_BYTES`] or twice the bytes received.
 //!
 //! Reserving the whole length up front would avoid all copies, but a client could then send twenty bytes and have 512
-//! MB counted against `maxmemory`. Doubling all the way would move hundreds of megabytes in one tick whenever the
-//! allocator cannot extend a block in place. So the buffer doubles while it is small, which moves at most twice
-//! `TRUSTED_BYTES` in total. Once the client has really sent that much, the rest is reserved in one step.
+//! MB counted against `maxmemory`. Doubling the buffer up to the full length would stall the event loop by copying
+//! hundreds of megabytes whenever the allocator cannot grow it in place. So the buffer doubles only while it is small,
+//! which copies at most twice `TRUSTED_BYTES` in total. Once the client has really sent that much, the rest is reserved
+//! in one step.
 
 /// The initial reservation for a large bulk string.
 pub const FIRST_STEP_BYTES: usize = 1024 * 1024;
@@ -18,7 +19,7 @@ pub const TRUSTED_BYTES: usize = 32 * 1024 * 1024;
 /// A large bulk string that is being received.
 pub struct LargeBulk {
     buf: Vec<u8>,
-    /// The length of `buf`, tracked separately because `buf` may be lent out.
+    /// The length of `buf`, tracked separately because [`LargeBulk::lend`] may have taken `buf` for a socket read.
     received: usize,
     announced: usize,
 }
@@ -66,7 +67,7 @@ impl LargeBulk {
         std::mem::take(&mut self.buf)
     }
 
-    /// Takes the buffer back. It may have grown by at most [`Self::missing`] bytes.
+    /// Takes back the buffer that [`Self::lend`] handed out. It may have grown by at most [`Self::missing`] bytes.
     pub fn put_back(&mut self, buf: Vec<u8>) {
         assert!(buf.len() >= self.received && buf.len() <= self.announced, "more received than was announced");
         self.received = buf.len();

@@ -30,8 +30,8 @@ pub const MAX_INLINE_BYTES_DEFAULT: usize = 64 * 1024;
 /// The maximum argument count that Redis 7 accepts.
 pub const MAX_MULTIBULK: i64 = i32::MAX as i64;
 
-/// The hard limit for an argument or a string value, regardless of `proto-max-bulk-len`. Entries, elements and spans
-/// store lengths in 32 bits, which must also cover the header before the bytes.
+/// The hard limit for an argument or a string value, regardless of `proto-max-bulk-len`. Keyspace entries, collection
+/// elements and argument spans store lengths in 32 bits, and the 1024-byte margin leaves room for their headers.
 pub const MAX_BULK_BYTES: u64 = u32::MAX as u64 - 1024;
 
 /// The maximum argument count that an unauthenticated client may announce.
@@ -47,7 +47,8 @@ pub const LARGE_MIN_BYTES: usize = ATTACH_MIN_BYTES;
 /// are stored separately, so a command needs about 250,000 arguments to reach this size.
 const MAX_INPUT_BYTES: usize = u32::MAX as usize - 1;
 
-/// The number of spans for which [`Parser::reset`] keeps capacity after an unusually long command.
+/// The number of argument spans for which [`Parser::reset`] keeps capacity after a command with unusually many
+/// arguments.
 const MAX_RETAINED_SPANS: usize = 1024;
 const MAX_RETAINED_SCRATCH_BYTES: usize = MAX_INLINE_BYTES_DEFAULT;
 
@@ -132,9 +133,9 @@ pub enum Parsed {
     Nothing { consumed: usize },
     /// The command is incomplete. Call again with the same bytes followed by more.
     Incomplete,
-    /// A large bulk string has started. The caller keeps `input[..header]` and feeds the following bytes to
-    /// [`Parser::large`] until the payload is complete. It then calls `parse` again with `input[..header]`, directly
-    /// followed by the bytes after the payload.
+    /// A large bulk string has started, and its payload bypasses the input buffer. The caller keeps `input[..header]`
+    /// and feeds the following bytes to [`Parser::large`] until the payload is complete. It then calls `parse` again
+    /// with `input[..header]`, directly followed by the bytes after the payload.
     Large { header: usize },
 }
 
@@ -148,7 +149,8 @@ enum Stage {
     Length,
     /// Within a payload of this many bytes, which starts at `pos`.
     Payload(usize),
-    /// Within a payload that goes to `large`. The input resumes at `pos` with the bytes after the payload.
+    /// Within a large payload, which is received into `Parser::large` instead of the input. The input resumes at `pos`
+    /// with the bytes after the payload.
     Large,
     /// The command is complete. The next byte belongs to the next command.
     Done,
@@ -297,7 +299,8 @@ impl Parser {
         Ok(Parsed::Command { consumed: self.pos })
     }
 
-    /// The fast path: consumes arguments while each is small, has a canonical length line, and has fully arrived.
+    /// The fast path: consumes arguments while each is small, has fully arrived, and has a plain `$<digits>` length
+    /// line.
     #[inline]
     fn parse_whole_arguments(&mut self, input: &[u8], limits: &Limits) {
         let max_len = limits.max_bulk_bytes.min(UNAUTHENTICATED_MAX_BULK_BYTES) as usize;
