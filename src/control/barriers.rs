@@ -11,7 +11,8 @@ use crate::shard::barrier::BarrierWork;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, WritePauseReason};
 
-/// A continuation that runs after a barrier. It receives the number of the first batch after the barrier.
+/// A continuation that runs after a barrier (work that all shards do at one logical moment). It receives the number of
+/// the first journal batch after the barrier.
 type AfterBarrier = Box<dyn FnOnce(&mut ControlExecutor, &mut ShardIo, u64)>;
 
 #[derive(Default)]
@@ -23,13 +24,15 @@ pub(crate) struct Barriers {
 }
 
 impl Barriers {
-    /// Runs `work` on all shards at one logical moment, then calls `after` with the number of the first batch after it.
+    /// Runs `work` on all shards at one logical moment, then calls `after` with the number of the first journal batch
+    /// after that moment.
     pub(crate) fn request(&mut self, io: &mut ShardIo, work: BarrierWork, after: AfterBarrier) {
         self.queued.push_back((work, after));
         self.start_next(io);
     }
 
-    /// Ends a write pause. This takes a barrier, because the barrier that pauses writers may still be queued.
+    /// Ends a pause of client writes. This is queued as a barrier, so that it cannot overtake the barrier that starts
+    /// the pause.
     pub(crate) fn resume_writes(&mut self, io: &mut ShardIo, why: WritePauseReason) {
         self.request(io, BarrierWork::HoldWrites { why, hold: false }, Box::new(|_, _, _| ()));
     }

@@ -1,4 +1,5 @@
-//! Starts a snapshot on all shards at one logical moment, for a file or for replicas, and reports where it was cut.
+//! Starts a snapshot on all shards at one logical moment (the cut), for a file or for replicas, and reports the cut's
+//! position in the replication stream.
 //!
 //! Invariants
 //! - On a replica, the primary's stream is paused and fully applied at the cut, so the cut has an exact offset.
@@ -64,8 +65,8 @@ impl CutRequest {
 }
 
 impl ControlExecutor {
-    /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until everything is
-    /// applied.
+    /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until the shards have
+    /// applied all commands already sent to them.
     pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: SnapshotStartedCallback) {
         if self.roles.is_replica(&self.replica) {
             let then: SnapshotStartedCallback = Box::new(move |executor, io, cut| {

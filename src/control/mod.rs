@@ -78,7 +78,7 @@ pub(crate) struct ControlExecutor {
     migrations: Migrations,
     shutdown: ShutdownState,
     signals: Signals,
-    /// The signal descriptor is readable.
+    /// Whether the signal descriptor has become readable during this tick.
     signalled: bool,
     stop: bool,
 }

@@ -31,7 +31,7 @@ impl ControlExecutor {
                 self.run_primary_actions(io);
                 let kills_upstream = self.replica.has_client_id_in(&clients);
                 if kills_upstream {
-                    // Only the connection ends: the link to the primary then reconnects.
+                    // Close only the connection. The node stays a replica and reconnects to its primary.
                     self.drive_link(io, LinkEvent::Ended(Some("killed by a client")));
                 }
                 answer.send(io, replicas + usize::from(kills_upstream));

@@ -1,12 +1,13 @@
-//! Role changes: which primary the node is about to follow, and the queue of changes that wait for their turn.
+//! Role changes: which primary the node is about to follow, and the queue of pending changes.
 //! `shard/replication/role_change.rs` runs each change.
 //!
-//! A change has three steps, each requested by the shard that runs it: `begin_change` closes the link to the old
-//! primary, `change_role` follows the shards' switch, and `end_change` starts the next queued change.
+//! A change has three steps, each requested by the shard that runs it. `begin_change` closes the link to the old
+//! primary. `change_role` switches the control executor's role after the shards have switched theirs. `end_change`
+//! starts the next queued change.
 //!
 //! Invariants
 //! - One change runs at a time, and none while the node loads its files at start-up.
-//! - A demoted primary follows its new primary only after the stream of its own writes has ended.
+//! - A demoted primary follows its new primary only after all its own writes are in its replication stream.
 
 use std::collections::VecDeque;
 
@@ -25,7 +26,7 @@ type RoleChange = (Option<PrimaryAddress>, Answer<Option<bool>>);
 pub(super) struct Roles {
     /// Role changes queued after the one in progress; `None` if none is in progress.
     queued: Option<VecDeque<RoleChange>>,
-    /// The primary to follow once the node's own stream has ended.
+    /// The primary to follow once all of this node's own writes are in its replication stream.
     next_target: Option<PrimaryAddress>,
 }
 
@@ -77,7 +78,8 @@ impl ControlExecutor {
         }
     }
 
-    /// Takes the role that all shards have switched to. `number` is the first batch after the switch.
+    /// Switches the control executor to the role that all shards have switched to. `number` is the number of the first
+    /// journal batch after their switch.
     pub(super) fn change_role(&mut self, io: &mut ShardIo, target: Option<PrimaryAddress>, number: u64) {
         match target {
             Some(target) => {

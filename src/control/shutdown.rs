@@ -34,12 +34,13 @@ struct PendingShutdown {
     /// Distinguishes this shutdown from an earlier, aborted one.
     number: u64,
     how: Shutdown,
-    /// The next completed snapshot is the final one.
+    /// Whether the next completed snapshot is the final one before the exit.
     saves: bool,
     wait: Option<u64>,
-    /// Set once writers are stopped: all their batches are below this number.
+    /// Set once client writes are paused. All earlier writes are in journal batches below this number.
     stopped_at: Option<u64>,
-    /// Whether the shutdown has paused the primary's stream. Without the pause, the files would never catch up with it.
+    /// Whether this replica has paused its primary's stream for the shutdown. Without the pause, the files would never
+    /// catch up with that stream.
     holds_stream: bool,
     /// The deadline for waiting for replicas.
     deadline: Instant,
@@ -88,8 +89,8 @@ impl ShutdownState {
         ending
     }
 
-    /// Whether the stream contains every write made before clients were paused. The barrier alone does not prove this,
-    /// because its confirmation can arrive before another shard's last batch.
+    /// Whether the replication stream contains every write made before clients were paused. The confirmation of the
+    /// pause does not prove this, because it can arrive before another shard's last journal batch.
     pub(super) fn has_last_writes(&self, stream: &Stream) -> bool {
         let stopped_at = self.pending.as_ref().and_then(|ending| ending.stopped_at);
         stopped_at.is_some_and(|number| stream.next_number() >= number)
@@ -154,8 +155,8 @@ impl ControlExecutor {
         if !waits && !saves_snapshot(how, &self.env.config) && !self.files.has_aof() {
             return self.end_process(io);
         }
-        // Check the replicas' lag only after the barrier. Until then, clients can still write and acknowledged writes
-        // may be in flight.
+        // Check the replicas' lag only after the barrier has paused writes on all shards. Until then, clients can still
+        // write and acknowledged writes may be in flight.
         let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
             let is_wanted = |of: &&mut PendingShutdown| of.number == ending;
             let Some(ending) = executor.shutdown.pending.as_mut().filter(is_wanted) else {
@@ -182,8 +183,8 @@ impl ControlExecutor {
         );
     }
 
-    /// Handles SHUTDOWN NOSAVE while a script is busy. The script blocks all barriers, so the shutdown waits only until
-    /// the writes already logged are synced to disk.
+    /// Handles SHUTDOWN NOSAVE while a script is busy. The script keeps the shards from pausing at a common barrier, so
+    /// the shutdown waits only until the writes already logged are synced to disk.
     fn shut_down_during_script(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
         if !self.files.has_complete_aof() || self.roles.is_replica(&self.replica) {
             return self.end_process(io);
@@ -219,15 +220,15 @@ impl ControlExecutor {
     /// Schedules the final snapshot, which the next [`Self::start_scheduled_save`] starts.
     fn save_at_shutdown(&mut self, io: &mut ShardIo) {
         if self.files.lacks_data(&self.replica) {
-            return self.flush_at_shutdown(io); // there is nothing new
+            return self.flush_at_shutdown(io); // memory holds nothing newer than the files
         }
         self.cancel_save(io, "the node is shutting down and will save again");
         self.shutdown.set_awaits_final_snapshot(true);
         self.files.schedule_save();
     }
 
-    /// Exits once the append-only file has all writes. A failing disk does not delay the exit, which would otherwise
-    /// never happen.
+    /// Exits once the append-only file has all writes. If the disk is failing, exits without them, because the wait
+    /// might never end.
     fn flush_at_shutdown(&mut self, io: &mut ShardIo) {
         if self.files.begin_exit_wait() {
             self.start_scheduled_save(io);
@@ -265,7 +266,8 @@ impl ControlExecutor {
         self.shutdown.set_awaits_final_snapshot(false);
         self.cancel_save(io, "the node is shutting down");
         self.files.await_writer_threads();
-        // Close listeners before clients see the exit: a successor may need the cluster bus port at once.
+        // Close the listeners before clients see the exit, because a restarted process may need the cluster bus port at
+        // once.
         io.retain_listeners(|_, _| false);
         io.post(0, Message::order(Order::ShutDown));
     }

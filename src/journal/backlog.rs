@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
-/// The smallest block size. A block is a sixteenth of the backlog size, clamped between this and `MAX_BLOCK_BYTES`, so
-/// the backlog holds little more than its configured size.
+/// The smallest size of the memory blocks that hold the backlog. A block is a sixteenth of the backlog size, clamped
+/// between this and `MAX_BLOCK_BYTES`, so that the backlog holds little more than its configured size.
 const MIN_BLOCK_BYTES: usize = 16 << 10;
 const MAX_BLOCK_BYTES: usize = 64 << 10;
 
@@ -38,13 +38,13 @@ impl Block {
     }
 }
 
-/// The last bytes of the stream.
+/// The replication backlog: the most recent bytes of the replication stream, stored in memory blocks.
 pub struct Backlog {
     size: u64,
-    /// Blocks that no longer change.
+    /// The memory blocks that are no longer appended to, oldest first.
     blocks: VecDeque<Block>,
     blocks_capacity: usize,
-    /// The block that is being filled. Its capacity is its final size.
+    /// The memory block that is being filled. It never grows beyond its initial capacity.
     tail: Vec<u8>,
     tail_start: u64,
 }
@@ -86,7 +86,7 @@ impl Backlog {
         self.end() - self.start()
     }
 
-    /// Memory of the blocks, in bytes.
+    /// Returns the backlog's memory usage in bytes.
     pub fn memory(&self) -> usize {
         self.blocks_capacity + self.tail.capacity() + self.blocks.capacity() * size_of::<Block>()
     }
@@ -111,7 +111,8 @@ impl Backlog {
         }
     }
 
-    /// Appends `bytes`, as a separate block without copying if their size is suitable.
+    /// Appends `bytes`. If their size is suitable, the vector becomes a memory block of the backlog without being
+    /// copied.
     pub fn append_owned(&mut self, bytes: Vec<u8>) {
         // Blocks are only dropped whole. A very large block would keep too much memory alive when only a few of its
         // bytes are needed.
@@ -123,7 +124,7 @@ impl Backlog {
         self.push(bytes);
     }
 
-    /// Ends the block that is being filled.
+    /// Closes the memory block that is being filled, so that it can be shared with readers.
     fn seal(&mut self) {
         if !self.tail.is_empty() {
             let tail = std::mem::take(&mut self.tail);
@@ -140,7 +141,7 @@ impl Backlog {
         self.blocks.push_back(block);
     }
 
-    /// Drops whole blocks that are neither within the last `size` bytes nor after `needed`.
+    /// Drops the oldest memory blocks, but keeps the last `size` bytes and all bytes from position `needed` on.
     pub fn trim(&mut self, needed: u64) {
         let end = self.end();
         while let Some(first) = self.blocks.front()
@@ -171,7 +172,7 @@ impl Backlog {
                 return taken;
             }
         }
-        // The tail is still being filled, so it is copied rather than shared.
+        // The last memory block is still being filled, so its bytes are copied rather than shared.
         let from = (position + taken as u64 - self.tail_start) as usize;
         let len = (self.tail.len() - from).min(max - taken);
         out.buf.extend_from_slice(&self.tail[from..from + len]);

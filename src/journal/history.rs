@@ -22,7 +22,7 @@ pub(crate) const MAX_OFFSET: u64 = 1 << 62;
 /// The placeholder that INFO shows when there is no second ID.
 pub(crate) const NO_ID: &str = "0000000000000000000000000000000000000000";
 
-/// The history of this node's data.
+/// The replication IDs and the offset that identify this node's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
     id: String,
@@ -57,7 +57,8 @@ impl History {
         &self.id
     }
 
-    /// Returns the second ID and the number of the first byte that does not belong to it.
+    /// Returns the previous replication ID (`master_replid2`) and the number of the first stream byte that does not
+    /// belong to it.
     pub fn second(&self) -> Option<(&str, u64)> {
         self.second.as_ref().map(|(id, offset)| (id.as_str(), *offset))
     }
@@ -71,13 +72,14 @@ impl History {
         self.offset += bytes;
     }
 
-    /// Starts the unrelated history `id`, which no replica can continue.
+    /// Switches to the new replication ID `id` and forgets the previous IDs, so that no replica can resync partially.
     pub fn renew(&mut self, id: String) {
         self.id = id;
         self.second = None;
     }
 
-    /// Starts history `id` on promotion. The current ID becomes the second ID, so sibling replicas can still continue.
+    /// Switches to the new replication ID `id` on promotion. The old ID becomes the second ID, so that other replicas
+    /// of the former primary can still resync partially.
     pub fn shift(&mut self, id: String) {
         self.shift_at(id, self.offset);
     }

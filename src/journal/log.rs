@@ -28,7 +28,7 @@ pub struct LogBatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
     pub db: u16,
-    /// Where the run ends in the batch's bytes.
+    /// The offset in the batch's bytes at which these commands end.
     pub end: usize,
 }
 
@@ -67,7 +67,7 @@ impl LogBatch {
         }
     }
 
-    /// Iterates over the runs as database and bytes.
+    /// Iterates over the groups of consecutive commands in the same database. Yields each group's database and bytes.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let mut from = 0;
         self.runs.iter().map(move |run| (run.db, &self.bytes[std::mem::replace(&mut from, run.end)..run.end]))
@@ -106,9 +106,9 @@ pub struct Sequencer {
     next: AtomicU64,
     /// The total size of the batches that shards have sent and that the control executor has not merged yet.
     unmerged_bytes: AtomicUsize,
-    /// A shard has paused writers until the unmerged bytes decrease.
+    /// Whether a shard has paused its writing clients until `unmerged_bytes` decreases.
     waited_for: AtomicBool,
-    /// Writers are paused regardless of the unmerged bytes, because the disk is lagging.
+    /// Whether writing clients are paused regardless of `unmerged_bytes`, because the disk is lagging.
     held: AtomicBool,
 }
 
@@ -121,7 +121,8 @@ pub const BACKPRESSURE_BYTES: usize = 16 << 20;
 pub const BEHIND_BYTES: usize = BACKPRESSURE_BYTES;
 
 impl Sequencer {
-    /// Returns the number of the next batch. All earlier batches are closed.
+    /// Returns the number that the next journal batch will get. All batches with lower numbers have been closed by
+    /// their shards.
     pub fn next(&self) -> u64 {
         self.next.load(Ordering::SeqCst)
     }
@@ -138,12 +139,13 @@ impl Sequencer {
         self.unmerged_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether writers must pause, because too much is unmerged or the disk is lagging.
+    /// Whether writing clients must pause, because too many logged bytes have not been merged yet or the disk is
+    /// lagging.
     pub fn must_pause_writers(&self) -> bool {
         self.unmerged_bytes.load(Ordering::Relaxed) > BACKPRESSURE_BYTES || self.held.load(Ordering::Relaxed)
     }
 
-    /// Pauses or resumes writers and returns the previous setting.
+    /// Pauses or resumes writing clients because of a lagging disk. Returns the previous setting.
     pub fn hold(&self, holds: bool) -> bool {
         self.held.swap(holds, Ordering::SeqCst)
     }
@@ -175,7 +177,8 @@ impl Log {
         self.on
     }
 
-    /// Turns the log on or off. Turning it off drops the open batch, so the caller must close it first to keep it.
+    /// Turns the log on or off. Turning it off discards the batch that is being filled, so call [`Log::close`] first to
+    /// keep those writes.
     pub fn set_enabled(&mut self, on: bool) {
         self.on = on;
         if !on {
@@ -193,7 +196,8 @@ impl Log {
         self.held = false;
     }
 
-    /// Logs `count` commands in one database; several commands form an atomic block. The log must be on.
+    /// Logs `count` commands in one database, which `write` appends. Several commands are wrapped in MULTI and EXEC.
+    /// The log must be on.
     #[inline]
     pub fn enter(&mut self, count: usize, write: impl FnOnce(&mut LogBatch)) {
         debug_assert!(self.on);
@@ -211,23 +215,23 @@ impl Log {
         }
     }
 
-    /// Starts or resumes a block: further commands are appended to `block`.
+    /// Starts or resumes collecting the writes of a MULTI block or script. Further commands are appended to `block`.
     pub fn begin_block(&mut self, block: LogBlock) {
         self.block = Some(block);
     }
 
-    /// Whether commands are being collected in a block.
+    /// Whether the writes of a MULTI block or script are being collected.
     #[inline]
     pub fn is_in_block(&self) -> bool {
         self.block.is_some()
     }
 
-    /// Stops collecting commands in the block and returns it.
+    /// Stops collecting the writes of a MULTI block or script, and returns them.
     pub fn leave_block(&mut self) -> LogBlock {
         self.block.take().unwrap_or_default()
     }
 
-    /// Logs a whole block, unless the log was turned off since the block began.
+    /// Logs the collected writes of a MULTI block or script, unless the log has been turned off meanwhile.
     pub fn enter_block(&mut self, block: LogBlock) {
         if !self.on {
             return;
@@ -249,14 +253,15 @@ impl Log {
         !self.open.is_empty() && !self.held
     }
 
-    /// Numbers the open batch and returns it.
+    /// Closes the batch that is being filled, gives it the next batch number, and returns it. Returns `None` if the
+    /// batch is empty or the log is held.
     pub fn close(&mut self, sequencer: &Sequencer) -> Option<Box<LogBatch>> {
         if !self.is_waiting() {
             return None;
         }
         let keep = self.open.bytes.capacity().min(MAX_PREALLOCATED_BYTES);
         let mut batch = Box::new(std::mem::take(&mut self.open));
-        // A busy shard usually writes about as much as in the previous tick.
+        // Preallocate the next batch, because a busy shard usually writes about as much as in the previous tick.
         self.open.bytes.reserve(keep.min(batch.bytes.len()));
         sequencer.unmerged_bytes.fetch_add(batch.bytes.len(), Ordering::Relaxed);
         batch.number = sequencer.next.fetch_add(1, Ordering::SeqCst);

@@ -19,15 +19,16 @@ const MAX_BATCH_NUMBER_GAP: u64 = 1 << 22;
 /// Puts batches into the order of their numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Merge {
-    /// The next number to come out, which is the number of `waiting[0]`.
+    /// The number of the next batch to be popped, which belongs in `waiting[0]`.
     next: u64,
-    /// Indexed by the distance to `next`; a gap is `None`. The last element is always `Some`.
+    /// The batches that have arrived, indexed by their number minus `next`. A missing batch is `None`. The last element
+    /// is always `Some`.
     #[allow(clippy::vec_box)] // they arrive boxed
     waiting: VecDeque<Option<Box<LogBatch>>>,
 }
 
 impl Merge {
-    /// Returns the next number to come out. All earlier batches have been popped.
+    /// Returns the number of the next batch to be popped. All earlier batches have been popped.
     pub(crate) fn next_number(&self) -> u64 {
         self.next
     }

@@ -28,7 +28,7 @@ const LARGE_BATCH_BYTES: usize = 32 << 10;
 /// Where in the stream a snapshot was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CutAt {
-    /// The snapshot contains exactly the batches below this number.
+    /// The snapshot contains exactly the writes of the journal batches below this number.
     Number(u64),
     /// On a replica: the snapshot contains everything up to `offset`, and the stream continues in database `db`.
     Offset { offset: u64, db: u32 },
@@ -56,15 +56,15 @@ pub struct Stream {
     merge: Merge,
     backlog: Option<Backlog>,
     backlog_bytes: u64,
-    /// Whether the backlog can serve partial resyncs. False if it was created for a snapshot that the shards have not
-    /// started yet.
+    /// Whether the backlog can serve partial resyncs. False while the backlog exists only for a snapshot that the
+    /// shards have not started yet.
     live: bool,
     /// The stream's current database; `None` forces a SELECT before the next command.
     selected: Option<u16>,
     awaited: Option<PendingCut>,
     /// Batch bytes merged since the last [`Stream::take_merged`].
     merged: usize,
-    /// For each follower, the offset from which it needs the stream.
+    /// For each registered reader, the offset from which it needs the stream.
     followers: Slab<u64>,
 }
 
@@ -87,7 +87,7 @@ impl Stream {
         &self.history
     }
 
-    /// Returns the backlog if it is complete.
+    /// Returns the backlog, if there is one that can serve partial resyncs.
     pub fn backlog(&self) -> Option<&Backlog> {
         self.backlog.as_ref().filter(|_| self.live)
     }
@@ -96,7 +96,7 @@ impl Stream {
         self.history.offset()
     }
 
-    /// The number of the batch that comes next.
+    /// Returns the number of the next journal batch to be merged into the stream.
     pub fn next_number(&self) -> u64 {
         self.merge.next_number()
     }
@@ -178,13 +178,14 @@ impl Stream {
         self.selected = None;
     }
 
-    // Cuts
+    // Snapshot positions
 
     /// Starts recording the offset of each batch, because a snapshot has been requested and any later batch may be the
     /// first one after it.
     pub fn await_cut(&mut self) {
         if self.backlog.is_none() {
-            // Offsets did not count the writes made without a backlog, so the old history cannot be continued.
+            // Take a new replication ID. The offset did not count the writes made while there was no backlog, so no
+            // replica may resync partially with the old ID.
             self.history.renew(random_hex());
             self.backlog = Some(Backlog::new(self.backlog_bytes, self.history.offset()));
             self.live = false;
@@ -257,7 +258,7 @@ impl Stream {
         *follower = offset.map(|offset| self.register(offset));
     }
 
-    /// The offset from which a follower needs the stream.
+    /// Returns the offset from which a registered reader needs the stream.
     pub fn position(&self, follower: &Follower) -> u64 {
         self.followers[follower.0]
     }
@@ -276,7 +277,8 @@ impl Stream {
 
     // Roles
 
-    /// Frees a backlog that has long been unused. The log will be turned off, so a new history starts.
+    /// Frees a backlog that has long been unused. Also takes a new replication ID, because the shards' write logs will
+    /// be turned off and the offset will miss later writes.
     pub fn free(&mut self) {
         debug_assert!(!self.is_followed());
         self.history.renew(random_hex());
@@ -293,7 +295,8 @@ impl Stream {
         }
     }
 
-    /// Replaces the history after a data set of another history was loaded.
+    /// Takes the replication ID and offset of a data set that has replaced this node's, and starts an empty backlog
+    /// there.
     pub fn adopt(&mut self, id: String, offset: u64) {
         self.awaited = None;
         self.history.adopt(id, offset);
@@ -329,7 +332,7 @@ impl Stream {
         self.backlog.as_ref()
     }
 
-    /// Drops the bytes that exceed the backlog size and that no follower needs.
+    /// Drops the bytes that exceed the backlog size and that no registered reader needs.
     pub fn trim(&mut self) {
         let needed = self.lowest_needed_offset().unwrap_or(self.offset());
         if let Some(backlog) = &mut self.backlog {

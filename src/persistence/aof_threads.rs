@@ -33,7 +33,7 @@ pub struct Names {
 /// A unit of work for the I/O threads. In each variant, `at` is an offset in the replication stream, and `base` is the
 /// number of the base file that the job belongs to.
 pub(crate) enum Job {
-    /// Appends the stream up to `at`.
+    /// Appends the replication stream up to offset `at`.
     Append {
         note: Vec<u8>,
         out: Out,
@@ -66,7 +66,8 @@ pub(crate) enum Job {
 pub(crate) enum Sync {
     No,
     Yes,
-    /// Reports that the write is complete, and then syncs. Readers of the replication stream wait only for the write.
+    /// Report that the write is complete, and then sync. Replicas that wait for the write thus do not wait for the
+    /// sync.
     AfterReport,
 }
 
@@ -86,7 +87,7 @@ pub struct Completion {
     /// The event name under which the latency monitor records the job.
     pub event: &'static str,
     pub took: Duration,
-    /// The ticket with which the job was submitted.
+    /// The ID with which the job was submitted.
     pub ticket: u64,
     pub base: Option<u64>,
     pub result: Result<Outcome, String>,
@@ -98,7 +99,7 @@ pub struct Completion {
 
 pub enum Outcome {
     Appended,
-    /// The path to which the base must be written.
+    /// The path to which the new base file must be written.
     BaseAt(PathBuf),
     BaseFinished,
     BaseAbandoned,
@@ -151,7 +152,8 @@ impl AofThreads {
         Ok(AofThreads { jobs, completions: done, thread, written })
     }
 
-    /// Lets the threads exit after their last job, and returns the handle for their successors to join.
+    /// Lets the I/O threads exit after their last job. Returns a handle that the next set of I/O threads joins before
+    /// it starts.
     pub(crate) fn end(self) -> JoinHandle<()> {
         self.thread
     }
@@ -211,7 +213,8 @@ impl SharedState {
     fn run(&self, done: &Sender<Completion>) {
         let mut tail = ThreadFile::default();
         while let Some(answer) = self.next(&mut tail) {
-            // The job is carried out even if its result is no longer awaited.
+            // A closed channel is not an error: the remaining jobs are carried out even if their results are no longer
+            // awaited.
             if done.send(answer).is_ok() {
                 self.signal.raise();
             }
@@ -227,8 +230,9 @@ impl SharedState {
         let (base, result) = match job {
             Job::Append { note, out, at, sync } => {
                 if sync != Sync::No && !tail.is_current(&work) {
-                    // Wait for the syncs of the other threads, which may have received an error that they have not
-                    // recorded yet.
+                    // This thread is about to open a new descriptor, which will not report earlier write errors. So
+                    // wait for the syncs of the other threads, which may have received such an error and not recorded
+                    // it yet.
                     work = self.await_syncs(work);
                 }
                 let mut result = work.append(tail, &note, &out, at, sync);
@@ -325,7 +329,7 @@ impl FileState {
             if files.roll_back()? > 0 {
                 self.appended = self.synced;
             }
-            // If the file itself had no error, nothing was rolled back or synced.
+            // If the error did not come from the file itself, `roll_back` has not synced anything, so sync here.
             if files.unsynced_bytes() > 0 {
                 files.sync()?;
             }

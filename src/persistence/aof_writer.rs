@@ -37,13 +37,13 @@ const BATCH_DELAY: Duration = Duration::from_millis(100);
 const CONCURRENT_SYNC_THRESHOLD: Duration = Duration::from_millis(2);
 /// The interval between syncs under `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between syncs under `appendfsync no`. Bytes stay in the backlog until they are synced, so syncing
-/// cannot be left to the kernel indefinitely.
+/// The interval between syncs under `appendfsync no`. Even this policy syncs, because the replication backlog keeps all
+/// bytes in memory until they are synced.
 const LAZY_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_UNSYNCED_BYTES: u64 = 32 << 20;
 /// Clients' write commands are paused while a file write or sync has been running for longer than this.
 const MAX_IO_TIME_BEFORE_WRITE_PAUSE: Duration = Duration::from_secs(2);
-/// The limit on bytes held in memory for the I/O threads.
+/// The limit on stream bytes that wait in memory to be written to the file. Above it, writing clients are paused.
 pub const MAX_PENDING_BYTES: u64 = 64 << 20;
 
 /// Former name of [`MAX_PENDING_BYTES`].
@@ -63,7 +63,7 @@ struct InFlightJob {
     end: u64,
     number: u64,
     syncs: bool,
-    /// No other job is submitted until this one completes.
+    /// Whether no other job may be submitted until this one completes.
     is_exclusive: bool,
     began: Instant,
 }
@@ -73,7 +73,7 @@ struct InFlightJob {
 enum RepairState {
     None,
     Wanted,
-    /// Recovery is running or has failed, and is retried at this time.
+    /// The recovery job is running or has failed. After a failure, it is retried at this time.
     Later(Instant),
 }
 
@@ -106,14 +106,15 @@ pub struct AofWriter {
     /// All journal batches with a lower number are on disk.
     pub synced_number: u64,
     base_cut: BaseBoundary,
-    /// The number of the base that is being written, or of the next one.
+    /// The sequence number that identifies the base file being written, or the next one, in jobs and their completions.
     base: u64,
     submitted_at: Instant,
     synced_at: Instant,
     /// How long a sync takes: a moving average.
     sync_time: Duration,
     noted_s: u64,
-    /// The end of the last job that ended on a command boundary. An annotation may be inserted only there.
+    /// The most recent end offset of a job that falls between two commands in the stream. An annotation may be inserted
+    /// only at such an offset.
     command_boundary: u64,
     /// Offsets at which unsubmitted journal batches end, each with the number of the next batch. Not every batch is
     /// listed. Append jobs end at these offsets where possible.
@@ -176,7 +177,8 @@ impl AofWriter {
         self.threads.end()
     }
 
-    /// Submits the rest of the stream. Call it only before [`Self::end`] or [`Self::suspend`].
+    /// Submits a job that appends and syncs the rest of the replication stream. Call it only before [`Self::end`] or
+    /// [`Self::suspend`].
     pub fn append_rest(&mut self, stream: &Stream) {
         if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == RepairState::None) {
             let mut out = Out::default();
@@ -231,7 +233,8 @@ impl AofWriter {
         }
     }
 
-    /// Whether writers must wait for the disk.
+    /// Whether writing clients must pause, because a write or sync is taking too long or too many bytes wait to be
+    /// written.
     pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
         let is_slow =
@@ -296,7 +299,7 @@ impl AofWriter {
         self.submit(Job::FinishBase { base: self.base });
     }
 
-    /// Abandons the base that is being written.
+    /// Abandons the base file that is being written.
     pub fn abandon_base(&mut self) {
         self.base_cut = BaseBoundary::None;
         self.base += 1;
@@ -304,7 +307,8 @@ impl AofWriter {
         self.submit(Job::AbandonBase);
     }
 
-    /// Ends the file because the data set has been replaced. A new file starts with the next base.
+    /// Stops appending, because the data set has been replaced. Appending resumes in a new append-only file when the
+    /// next base snapshot starts.
     pub fn suspend(&mut self) {
         self.close();
         self.base_cut = BaseBoundary::None;
@@ -315,7 +319,7 @@ impl AofWriter {
 
     // The stream
 
-    /// Records the stream's current offset as a batch end.
+    /// Records in `marks` that a journal batch ends at the stream's current offset.
     fn record_batch_end(&mut self, stream: &Stream) {
         let here = (stream.offset(), stream.next_number());
         // If the stream's offset has moved backwards, the recorded batch ends belong to an earlier replication history.
@@ -330,7 +334,8 @@ impl AofWriter {
         self.marks.push_back(here);
     }
 
-    /// Takes the last unsubmitted batch end up to `limit`. Returns its offset and the number of the next batch.
+    /// Removes the recorded ends of journal batches up to offset `limit`. Returns the last one, with the number of the
+    /// batch after it, unless its bytes are already submitted.
     fn take_batch_end(&mut self, limit: u64) -> Option<(u64, u64)> {
         let mut last = None;
         while let Some(mark) = self.marks.front().copied().filter(|(offset, _)| *offset <= limit) {
@@ -340,15 +345,17 @@ impl AofWriter {
         last
     }
 
-    /// Submits the writes and syncs that are due. `is_awaited` means that a reader of the stream waits for the write.
-    /// If `note_s` gives the current Unix time, a timestamp annotation is written whenever the second has changed.
+    /// Submits the writes and syncs that are due. `is_awaited` is whether a replica waits for the write. If `note_s`
+    /// gives the current Unix time, a timestamp annotation is written whenever the second has changed.
     pub fn pump(&mut self, stream: &Stream, policy: AppendFsync, is_awaited: bool, note_s: Option<u64>) {
         self.record_batch_end(stream);
         if self.follows && self.synced == stream.offset() {
-            // Batches that were never appended also count as synced, because the base file contains their writes.
+            // The whole stream is synced. This includes journal batches that were never appended, because the base file
+            // contains their writes.
             self.synced_number = stream.next_number();
         }
-        // If no client waits for syncs, one at a time is enough; appends continue concurrently.
+        // Only under `appendfsync always` do clients wait for syncs. Otherwise one sync at a time is enough, and one
+        // append may run beside it.
         let max_jobs = match policy {
             AppendFsync::Always if self.sync_time > CONCURRENT_SYNC_THRESHOLD => MAX_CONCURRENT_SYNCS,
             AppendFsync::Always => 1,
@@ -449,7 +456,7 @@ impl AofWriter {
         self.threads.completions()
     }
 
-    /// Whether `done` concerns the base being written rather than an abandoned one.
+    /// Whether the completed job `done` concerns the base file that is being written, rather than an abandoned one.
     pub fn is_for_current_base(&self, done: &Completion) -> bool {
         done.base == Some(self.base)
     }
@@ -465,7 +472,8 @@ impl AofWriter {
         match &done.result {
             Ok(Outcome::Recovered(offset)) => {
                 self.submitted = *offset;
-                // The annotations may have been rolled back too.
+                // The recovery may have truncated the last `#REPL:` annotation. Forget the replication ID, so that the
+                // next append writes it again.
                 self.id.clear();
                 self.repair = RepairState::None;
                 false
@@ -475,7 +483,8 @@ impl AofWriter {
                     self.failed = None;
                 }
                 if syncs {
-                    // The sync began after all earlier bytes had been appended.
+                    // Everything up to this job's end is on disk, because its sync began after all earlier bytes had
+                    // been appended.
                     self.synced = self.synced.max(end);
                     self.synced_number = self.synced_number.max(number);
                     self.synced_at = self.synced_at.max(began);

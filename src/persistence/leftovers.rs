@@ -14,7 +14,8 @@ use super::snapshot_file::TEMPORARY_PREFIX;
 use crate::types::byte_text;
 
 /// Removes unfinished snapshots from `folder`. `killed_pid` is the ID of a Basalt process that died while using the
-/// folder. It identifies the files of older releases, which named temporary files as Redis does.
+/// folder. Older releases named their temporary files as Redis does, so such a file is removed only if its name
+/// contains that ID.
 pub(crate) fn remove_snapshots(folder: &Path, killed_pid: Option<u32>) {
     for name in file_names(folder) {
         let Some(stem) = name.strip_suffix(".rdb") else { continue };

@@ -28,7 +28,7 @@ impl Lock {
     /// Locks `path`, which is an append-only folder or an RDB file and need not exist yet. Other paths in the same
     /// parent folder are not locked.
     pub fn take(path: &Path) -> Result<Lock, Error> {
-        // The working directory may change before the lock file is removed.
+        // Use an absolute path, because the working directory may change before the lock file is removed.
         let lock = lock_file(&path::absolute(path).map_err(|error| Error::io(path, error))?);
         match open_and_lock(&lock) {
             Ok(Some(mut file)) => {
@@ -75,7 +75,8 @@ pub(super) fn open_and_lock(path: &Path) -> io::Result<Option<File>> {
         if !lock(&file)? {
             return Ok(None);
         }
-        // The previous holder may have removed or renamed the file before unlocking it.
+        // Check that `path` still names the locked file, and retry if not. The previous holder may have removed or
+        // renamed the file before unlocking it.
         match fs::metadata(path) {
             Ok(named) if is_same_file(&named, &file.metadata()?) => return Ok(Some(file)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -11,7 +11,7 @@ use crate::types::quote::{quote, split_quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Relative to the manifest's folder.
+    /// The file name, relative to the manifest's folder.
     pub name: String,
     /// The sequence number. Later increments have higher numbers.
     pub sequence: u64,

@@ -9,7 +9,7 @@
 //! - [`schedule`] decides when a save point or a rewrite is due, and when a failed one is retried.
 //! - [`AofWriter`] decides when the append-only file is written and synced (`appendfsync`); [`aof_threads`] does the
 //!   I/O.
-//! - [`AppendOnly`] is the append-only file: base, increments and manifest.
+//! - [`AppendOnly`] is the append-only file: base file, incremental files and manifest.
 //! - [`SnapshotFile`] is an RDB file that is being written.
 //! - [`Lock`] keeps two processes from writing the same files.
 //! - [`side_files`] keeps data that is truncated or overwritten; [`leftovers`] removes temporary files of killed
@@ -18,7 +18,7 @@
 //! - [`check`] implements `basalt check-rdb` and `basalt check-aof`.
 //!
 //! Knows nothing about shards, sockets or commands. `control/persistence/` drives it on the control executor: SAVE and
-//! BGSAVE (`mod.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
+//! BGSAVE (`schedule.rs`, `saving.rs`), turning the append-only file on and off (`aof.rs`), and loading at start-up
 //! (`restore/`).
 
 pub(crate) mod annotations;

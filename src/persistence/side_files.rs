@@ -31,7 +31,7 @@ pub(crate) fn preserve_file(path: &Path, suffix: &str) -> io::Result<PathBuf> {
     })
 }
 
-/// The endings to try for a side file, in order: `.<suffix>`, `.<suffix>.2` and so on.
+/// Returns the name endings to try for a backup copy (side file), in order: `.<suffix>`, `.<suffix>.2` and so on.
 pub(super) fn candidate_suffixes(suffix: &str) -> impl Iterator<Item = String> {
     (1..=MAX_SIDE_FILES)
         .map(move |number| if number == 1 { format!(".{suffix}") } else { format!(".{suffix}.{number}") })

@@ -37,8 +37,8 @@ pub struct SnapshotFile {
 impl SnapshotFile {
     /// Creates `temp-basalt-<pid>.rdb` in `folder`, for a later [`Self::rename_to`] within that folder.
     pub fn in_folder(folder: &Path, syncs: Syncs) -> io::Result<SnapshotFile> {
-        // Containers that share a folder can have the same process ID. An unlocked file is a dead process's leftover
-        // and can be reused.
+        // Try further names if the first is locked, because containers that share a folder can have the same process
+        // ID. An unlocked file is a dead process's leftover and can be reused.
         let pid = std::process::id();
         let names = std::iter::once(format!("{TEMPORARY_PREFIX}{pid}.rdb"))
             .chain((1..).map(|number| format!("{TEMPORARY_PREFIX}{pid}-{number}.rdb")));
@@ -108,7 +108,7 @@ impl Drop for SnapshotFile {
     fn drop(&mut self) {
         let path = mem::take(&mut self.path);
         if !path.as_os_str().is_empty() {
-            // At worst the file remains, and the next snapshot reuses it.
+            // Ignore a failed removal. At worst the file remains, and the next snapshot reuses it.
             let _ = fs::remove_file(path);
         }
     }
@@ -165,7 +165,8 @@ impl Destination {
             return Ok(file.written);
         }
         if let Some(manifest) = &self.manifest {
-            // A failure only costs a needless warning at the next start.
+            // Ignore a failure to update the manifest's modification time. The next start-up would then only treat the
+            // snapshot as newer than the append-only file, keep a copy of it and log a warning.
             let _ = file.file.get_ref().metadata().and_then(|own| File::open(manifest)?.set_modified(own.modified()?));
         }
         let len = file.rename_to(&self.path)?;

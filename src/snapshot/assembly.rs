@@ -4,9 +4,9 @@
 //! - There is one snapshot at a time: the shards finish one before the next is requested.
 //! - Every reader gets the same bytes. A piece is kept until the slowest reader has it, and only then may its shard
 //!   send more.
-//! - The replication stream that follows the snapshot starts at the offset of the cut.
+//! - The replication stream that follows the snapshot starts at the offset at which the snapshot was taken.
 //!
-//! A cut can have any number of consumers: [`Sink`]s (files), and readers that keep their own position and use
+//! A snapshot can have any number of consumers: [`Sink`]s (files), and readers that keep their own position and use
 //! [`Snapshot::read`] (replicas' sockets).
 //!
 //! The snapshot goes through a file if its length must be sent first: for a replica without `REPLCONF capa eof`, or
@@ -67,7 +67,7 @@ enum Framing {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sink(usize);
 
-/// The numbers of bytes handed to a sink and confirmed by it.
+/// The number of snapshot bytes handed to a consumer, and the number that it has confirmed as stored.
 #[derive(Default)]
 struct Progress {
     given: u64,
@@ -88,7 +88,8 @@ pub(crate) struct Snapshot {
     /// The snapshot offsets at which the first piece begins and the last piece ends.
     begin: u64,
     end: u64,
-    /// The shard whose record is unfinished. Chunks from other shards queue in `waiting` meanwhile.
+    /// The shard whose latest chunk ended in the middle of a record. Chunks from other shards queue in `waiting` until
+    /// that record is complete.
     open: Option<usize>,
     waiting: VecDeque<Chunk>,
     /// The number of shards that have not sent their last chunk.
@@ -159,7 +160,7 @@ impl Snapshot {
 
     /// Adds a chunk. Returns true if it completes the snapshot.
     pub(crate) fn chunk(&mut self, chunk: Chunk) -> bool {
-        // Flow control limits the number of waiting chunks.
+        // This queue stays small, because flow control limits how many chunks the shards send.
         self.waiting.push_back(chunk);
         while let Some(next) = self.waiting.iter().position(|chunk| self.open.is_none_or(|shard| chunk.shard == shard))
             && let Some(chunk) = self.waiting.remove(next)
@@ -241,14 +242,15 @@ impl Snapshot {
         taken
     }
 
-    /// Adds a consumer. Call it only before anything is released.
+    /// Registers a consumer that takes the snapshot piece by piece. Call it only before the first
+    /// [`Snapshot::release`].
     pub(crate) fn add_sink(&mut self) -> Sink {
         debug_assert_eq!(self.begin, 0);
         self.sinks.push(Progress::default());
         Sink(self.sinks.len() - 1)
     }
 
-    /// Returns the next piece for a sink, if it has arrived.
+    /// Returns the next piece of the snapshot for the consumer `sink`, if it has arrived.
     pub(crate) fn next_for(&mut self, sink: Sink) -> Option<Bytes> {
         let progress = &mut self.sinks[sink.0];
         let piece = self.pieces.get(self.pieces.partition_point(|piece| piece.end <= progress.given))?;
@@ -256,7 +258,7 @@ impl Snapshot {
         Some(piece.bytes.clone())
     }
 
-    /// Records that a sink has stored `bytes` more bytes.
+    /// Records that the consumer `sink` has stored `bytes` more bytes.
     pub(crate) fn confirm(&mut self, sink: Sink, bytes: usize) {
         self.sinks[sink.0].confirmed += bytes as u64;
     }
@@ -279,7 +281,7 @@ impl Snapshot {
         }
     }
 
-    /// Drops everything.
+    /// Drops all buffered pieces and chunks.
     pub(crate) fn clear(&mut self) {
         self.pieces.clear();
         self.early.clear();

@@ -1,8 +1,8 @@
 //! A snapshot of the whole node, assembled from the chunks that each shard sends.
 //!
-//! Shards serialise their data as of the cut (`keyspace/snapshot/`, `shard/data/snapshot.rs`) and send it as
-//! [`Chunk`]s. [`assembly`] joins them into one byte stream in the readers' format. It keeps each piece until the
-//! slowest reader has it, and only then lets the shard send more.
+//! Shards serialise their data as of one common moment, the cut (`keyspace/snapshot/`, `shard/data/snapshot.rs`), and
+//! send it as [`Chunk`]s. [`assembly`] joins them into one byte stream in the readers' format. It keeps each piece
+//! until the slowest reader has it, and only then lets the shard send more.
 //!
 //! Knows nothing about the readers or the transport.
 
@@ -39,9 +39,10 @@ pub(crate) struct Chunk {
     pub shard: usize,
     /// The database of all records in this chunk. In the frame format, `data` also contains this number.
     pub db: u32,
-    /// The last record continues in this shard's next chunk, and no other shard's chunk may come between them.
+    /// Whether the last record continues in this shard's next chunk. If so, no other shard's chunk may come between the
+    /// two.
     pub open: bool,
     pub data: Bytes,
-    /// This is the shard's last chunk.
+    /// Whether this is the shard's last chunk.
     pub last: bool,
 }

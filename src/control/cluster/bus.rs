@@ -27,7 +27,8 @@ const DNS_RESOLVED_TOKEN: u32 = 19;
 pub const MAX_LINKS: usize = 4096;
 /// The size limit of a link's send buffer when `cluster-link-sendbuf-limit` is 0.
 const DEFAULT_SEND_LIMIT_BYTES: usize = 1 << 30;
-/// The send buffer limit of an incoming link, which carries only replies. Any peer could send PINGs without reading.
+/// The send buffer limit of an incoming bus link, which carries only replies. The limit is needed because any peer
+/// could send PINGs without reading the replies.
 const MAX_UNSENT_REPLY_BYTES: usize = 8 << 20;
 /// The timeout for the TLS handshake of an incoming link.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +54,7 @@ fn template(config: &Config) -> Target {
         port: 0,
         from: config.bind_source_addr.parse().ok(),
         keepalive: Duration::from_secs(config.tcp_keepalive.into()),
-        // `Bus` enforces the limit itself, because it may change while a link is open.
+        // `Bus` enforces the send buffer limit itself, because the limit may change while a link is open.
         max_unsent_bytes: usize::MAX,
         tls: config.cluster_tls(),
     }

@@ -56,8 +56,8 @@ pub(crate) struct ClusterSide {
     file: NodesFile,
     /// The state machine's clock: the Unix time at start-up, advanced by the monotonic clock.
     started: (Instant, u64),
-    /// Until the bus starts: the number of shards that have not reported their non-empty slots, and the slots reported
-    /// so far.
+    /// The number of shards that have not yet reported their non-empty slots, and the slots reported so far. `None`
+    /// once the bus has started.
     loading: Option<(usize, SlotSet)>,
     /// The replication state last reported to the state machine.
     replication: ReplicationState,
@@ -71,15 +71,17 @@ pub(crate) struct ClusterSide {
     /// The primary that the shards were last ordered to follow.
     primary: Option<PrimaryAddress>,
     is_changing_role: bool,
-    /// The number of write pauses and resumes so far. It identifies the pause that a completed barrier belongs to.
+    /// The number of write pauses and resumes so far. A completed barrier compares it with the value at its request, to
+    /// detect that its pause is outdated.
     pauses: u64,
-    /// The first batch number after the write pause, until the pause has been reported to the state machine.
+    /// The number of the first journal batch after the write pause. Cleared when the pause is reported to the state
+    /// machine.
     paused_at: Option<u64>,
 
     /// The state machine's actions that wait until a change has been saved to disk or applied by the shards.
     held: Vec<Action>,
     bus_held_since_ms: Option<u64>,
-    /// The time limit for the current or next delay of bus messages.
+    /// The longest time for which outgoing bus messages may be held back while a change is being saved or applied.
     hold_ms: u64,
     /// Whether this node claimed imported slots while bus messages were being delayed. If so, the shards get the new
     /// topology only after it is saved. Otherwise a restart could lose the claim and delete keys that clients had
@@ -164,7 +166,7 @@ impl ClusterSide {
 
     pub(super) fn configure(&mut self, config: &Config) {
         self.bus.configure(config);
-        // The bus port does not change with the client port.
+        // Keep the bus port that was bound at start-up, even if the client port has changed.
         let mut config = config.clone();
         config.cluster_port = self.bus.port;
         let now_ms = self.now_ms();
@@ -179,7 +181,8 @@ impl ClusterSide {
         }
     }
 
-    /// Starts handing the node's slots over. Returns false if the node has not joined the cluster yet.
+    /// Starts handing this node's slots over to another node before a shutdown. Returns false if the node has not
+    /// joined the cluster yet.
     pub(super) fn leave(&mut self) -> bool {
         self.loading.is_none().then(|| self.send_event(Event::Leave)).is_some()
     }
@@ -248,7 +251,8 @@ impl ClusterSide {
     fn claim(&mut self, slots: &SlotSet, node_timeout_ms: u64) {
         self.send_event(Event::ClaimSlots(slots));
         self.note_changes();
-        // The source deletes its keys when it learns of the claim, so wait longer for the disk before announcing it.
+        // The source node deletes its keys when it learns that this node claims the slots. So hold bus messages back
+        // for longer than usual, to let the claim reach the disk first.
         (self.hold_ms, self.is_claiming) = (self.hold_ms.max(node_timeout_ms / 4), true);
     }
 
@@ -287,7 +291,7 @@ impl ClusterSide {
         }
     }
 
-    /// Takes the actions that need not be delayed any longer.
+    /// Removes and returns the state machine's actions that no longer have to wait for the disk or the shards.
     fn take_due_actions(&mut self, now_ms: u64) -> Vec<Action> {
         self.held.append(&mut self.machine.take_actions());
         let are_shards_behind = self.unconfirmed > 0 || self.is_changing_role;
@@ -301,8 +305,8 @@ impl ClusterSide {
         let is_due = |action: &mut Action| match action {
             Action::Connect { .. } | Action::Send { .. } | Action::Close { .. } => !holds_bus,
             Action::PauseWrites | Action::ResumeWrites => !are_shards_behind,
-            // Send this directly after the topology that removed the slots, so that it arrives before any later
-            // topology that gives them back.
+            // Order the removal of the keys directly after the shards are sent the topology without these slots. The
+            // order then arrives before any later topology that gives the slots back.
             Action::DropSlots(_) => !self.has_new_topology,
             Action::MayLeave => !is_behind,
             Action::Deliver(_) => true,
@@ -352,8 +356,8 @@ impl ClusterSide {
     /// `offset` is the end of the node's replication stream. The stream contains all batches numbered below
     /// `next_number`.
     fn apply_pending_changes(&mut self, io: &mut ShardIo, next_number: u64, offset: u64) -> Vec<Action> {
-        // Wait until the stream has every batch from before the pause: the barrier's notification can overtake another
-        // shard's last batch.
+        // Report the write pause only when the replication stream has every journal batch from before it. The barrier's
+        // notification alone is not enough, because it can overtake another shard's last batch.
         if self.paused_at.take_if(|number| *number <= next_number).is_some() {
             self.send_event(Event::WritesPaused { offset });
         }
@@ -417,7 +421,8 @@ impl ControlExecutor {
         }
     }
 
-    /// Reports the current replication state to the state machine, and returns the driver.
+    /// Reports the current replication state to the cluster state machine, and returns the cluster's driver. Returns
+    /// `None` outside cluster mode.
     pub(super) fn updated_cluster(&mut self) -> Option<&mut ClusterSide> {
         let cluster = self.cluster.as_deref_mut()?;
         let is_loading = self.files.is_loading(&self.replica);
@@ -427,7 +432,8 @@ impl ControlExecutor {
 
     pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, mut control: ClusterControl) {
         if let ClusterControl::UsedSlots(slots) = &mut control {
-            // The keys of inherited imports are about to be removed.
+            // Do not count the slots of a former primary's unfinished imports as used, because their keys are about to
+            // be removed.
             self.migrations.inherited.slots().for_each(|slot| slots.remove(slot));
         }
         let Some(cluster) = self.updated_cluster() else {

@@ -24,7 +24,7 @@ const RETRY_MS: u64 = 1000;
 pub(super) struct NodesFile {
     pub path: PathBuf,
     signal: Arc<Signal>,
-    /// `None` only during `drop`.
+    /// The writer thread. `None` only during `drop`.
     writer: Option<Worker<String, io::Result<()>>>,
     is_writing: bool,
     /// Whether the cluster's node table has changed since the last write of the file began.
@@ -98,7 +98,7 @@ impl NodesFile {
 
 impl Drop for NodesFile {
     fn drop(&mut self) {
-        // A panic of the thread has already been logged.
+        // Ignore the result of the join: a panic of the writer thread has already been logged.
         let _ = self.writer.take().map(|writer| writer.end().join());
     }
 }

@@ -21,10 +21,10 @@ use crate::shard::{Message, ShardIo, Shared};
 struct AofConditions {
     /// Whether the process is about to exit and the replication stream already contains the final writes.
     closes: bool,
-    /// This replica has yet to receive its primary's data set.
+    /// Whether this node is a replica that has yet to receive its primary's data set.
     awaits_data: bool,
     is_replica: bool,
-    /// A slot import or a manual failover waits for the file.
+    /// Whether a slot import or a manual failover is waiting for the append-only file to be synced.
     cluster_waits: bool,
 }
 
@@ -66,8 +66,8 @@ impl Files {
                 if closes && log.is_idle(stream) {
                     log.close();
                 }
-                // The file is useless without its first base snapshot, so the exit waits for that snapshot. The
-                // exception is a replica that has not received its primary's data yet.
+                // The append-only file is useless without its first base snapshot, so a shutdown waits for that
+                // snapshot. The exception is a replica that has not received its primary's data yet.
                 let is_whole = log.has_base || awaits_data;
                 (is_whole || log.failed.is_some()) && log.is_idle(stream)
             }
@@ -95,8 +95,8 @@ impl Files {
         self.release_replies(io, env);
     }
 
-    /// Reports to the shards which batches are on disk. Replicas do this too, because their first write after a
-    /// promotion must also wait.
+    /// Reports to the shards which journal batches are on disk, so that they can release replies under `appendfsync
+    /// always`. A replica reports this too, because its first write after a promotion must also wait for the disk.
     fn release_replies(&self, io: &mut ShardIo, env: &Env) {
         let synced = self.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
         let below = synced.or(self.moving).filter(|_| env.config.syncs_always()).unwrap_or(u64::MAX);
@@ -183,7 +183,8 @@ impl ControlExecutor {
         if rewrites {
             self.files.abandon_base();
         }
-        // End the writer before its snapshot, or another snapshot would start.
+        // Stop the AOF writer before cancelling its base snapshot. Otherwise another base snapshot would be started for
+        // it.
         if let Some(log) = self.files.log.take() {
             self.files.previous_aof_thread = Some(log.end(self.primary.machine.stream()));
         }
@@ -199,13 +200,15 @@ impl ControlExecutor {
         }
     }
 
-    /// Suspends persistence because another node's data replaces the data set, so the file cannot be continued.
+    /// Cancels any save and suspends the append-only file. Called when another node's data replaces the data set, which
+    /// the file cannot continue.
     pub(in crate::control) fn on_data_replaced(&mut self, io: &mut ShardIo) {
         if self.files.saving.is_some() {
             self.cancel_save(io, "the master's data set is replacing this node's");
         }
         if let Some(log) = &mut self.files.log {
-            // If the synchronisation fails, the file is the only copy of the old data.
+            // Write the rest of the stream first: if the full sync fails, the append-only file is the only copy of the
+            // old data.
             if self.replica.is_synchronising() {
                 log.append_rest(self.primary.machine.stream());
             }

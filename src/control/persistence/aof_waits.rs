@@ -19,8 +19,8 @@ pub(super) struct LogWait {
 }
 
 impl Files {
-    /// Registers `answer` to be sent once all batches below `number` are on disk. If there is no append-only file, the
-    /// next `pump_aof` sends it.
+    /// Registers `answer` to be sent once all journal batches below `number` are on disk. If there is no append-only
+    /// file, the next `pump_aof` sends it.
     pub(crate) fn await_sync(&mut self, number: u64, answer: Answer<Saved>) {
         self.log_waits.push(LogWait { number, offset: None, answer });
     }

@@ -1,8 +1,8 @@
 //! FLUSHALL: replaces `dump.rdb` with an empty snapshot before the command is answered. `shard/server/keys.rs` removes
 //! the keys.
 //!
-//! The file needs no cut of the keyspace, so it does not wait for a rewrite, a full sync, or the locks of the MULTI
-//! block or script that called FLUSHALL.
+//! Writing the empty file does not involve the shards. It therefore does not wait for a rewrite, a full sync, or the
+//! locks of the MULTI block or script that called FLUSHALL.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,7 +30,7 @@ pub(super) struct EmptySnapshots {
 }
 
 struct Flush {
-    /// The node's count of changes, including the flush.
+    /// The node's total number of changes to the data, including those made by this FLUSHALL.
     changes: u64,
     began: Instant,
     answer: Answer<Saved>,
@@ -41,7 +41,8 @@ fn write((destination, bytes): (Destination, Vec<u8>)) -> io::Result<u64> {
         file.write(&bytes)?;
         destination.install(file)
     });
-    // An abandoned snapshot that contains the flushed keys may still be finishing.
+    // A cancelled save that contains the flushed keys may still be finishing. Even if this write has failed, prevent
+    // that save from replacing `dump.rdb`.
     installed.inspect_err(|_| destination.supersede_older())
 }
 
@@ -110,7 +111,8 @@ impl Files {
 }
 
 impl ControlExecutor {
-    /// Abandons any snapshot that may contain the flushed keys. With save points, answers once `dump.rdb` is empty.
+    /// Cancels a running save of `dump.rdb`, which may contain the flushed keys. If save points are configured, also
+    /// empties `dump.rdb` before sending `answer`.
     pub(crate) fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
         if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
             self.cancel_save(io, "all databases were emptied");

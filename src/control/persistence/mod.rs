@@ -72,17 +72,17 @@ pub(crate) struct Files {
     saving: Option<Saving>,
     emptying: Option<EmptySnapshots>,
     destinations: Destinations,
-    /// A full sync has replaced the data set since `dump.rdb` was written.
+    /// Whether a full sync has replaced the data set since `dump.rdb` was written.
     snapshot_is_stale: bool,
     log: Option<AofWriter>,
     /// Commands waiting for the append-only file to be synced; at most one per client.
     log_waits: Vec<LogWait>,
-    /// Set while the append-only file is being recreated in a new `dir`. The old file contains all batches below this
-    /// number.
+    /// Set while the append-only file is being recreated in a new `dir`. The old file contains all journal batches
+    /// below this number.
     moving: Option<u64>,
-    /// `appendonly` is off, and `log` exists only for one BGREWRITEAOF.
+    /// Whether `appendonly` is off and the AOF writer in `log` exists only to serve one BGREWRITEAOF.
     rewrites_only: bool,
-    /// The disk lags too far to accept more writes.
+    /// Whether client writes are paused because the append-only file lags too far behind.
     is_disk_lagging: bool,
     /// The previous AOF writer thread, which may still be running. The next writer thread joins it before writing the
     /// same files.
@@ -99,7 +99,7 @@ pub(crate) struct Files {
     is_rewrite_scheduled: bool,
     save_retry: Retry,
     rewrite_retry: Retry,
-    /// The process exits once all writes are in the files.
+    /// Whether the process exits as soon as all writes are in the files.
     is_exiting: bool,
     stats: PersistenceStatus,
 }
@@ -202,7 +202,7 @@ impl Files {
         self.restore.is_some()
     }
 
-    /// Whether the disk lags too far to accept more writes.
+    /// Whether client writes are paused because the append-only file lags too far behind.
     pub(crate) fn is_disk_lagging(&self) -> bool {
         self.is_disk_lagging
     }

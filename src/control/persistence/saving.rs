@@ -69,9 +69,10 @@ pub(super) struct Saving {
     /// The path of `dump.rdb` when the file was opened.
     path: PathBuf,
     answers: Vec<Answer<Saved>>,
-    /// No client or save point requested this save, so a client's SAVE or BGSAVE preempts it.
+    /// Whether the node started this save on its own, without a client or a save point. A client's SAVE or BGSAVE
+    /// cancels such a save.
     pub is_preemptible: bool,
-    /// The `Finish` job has been submitted.
+    /// Whether `Job::Finish` has been submitted to the writer thread.
     is_finishing: bool,
     /// Cleared to make the writer thread stop early.
     is_wanted: Arc<AtomicBool>,
@@ -424,7 +425,8 @@ impl ControlExecutor {
         if saving.purpose == Purpose::Reload && !is_well {
             self.end_reloading(io);
         }
-        // A caller that cancels a save is in the middle of a change, and may start a save of its own.
+        // Start no scheduled save after a cancellation: the caller that cancelled is still changing state, and may
+        // start a save of its own.
         if !matches!(result, Err(Failure::Cancelled(_))) {
             self.start_scheduled_save(io);
         }

@@ -47,8 +47,8 @@ impl Files {
         self.is_restoring() || replica.is_loading()
     }
 
-    /// Whether a load is in progress or has failed. The files then hold more than memory, so only an explicit command
-    /// may replace them.
+    /// Whether a load of the data set is in progress or has failed. The files then hold more data than memory does, so
+    /// only an explicit command may replace them.
     pub(crate) fn lacks_data(&self, replica: &ReplicaSide) -> bool {
         self.is_loading(replica) || replica.has_dropped_data()
     }
@@ -81,8 +81,9 @@ impl Files {
         }
     }
 
-    /// Whether to save even though no save point is due. There are two cases. A full sync replaces the data without
-    /// adding to the change count. A failed save blocks the writes that would make a save point due.
+    /// Whether to save even though no save point is due. This is needed after a full sync, which replaces the data
+    /// without counting as changes. It is also needed after a failed save, which blocks the writes that would make a
+    /// save point due.
     fn needs_unscheduled_save(&self, config: &Config) -> bool {
         let has_failed = self.stats.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.snapshot_is_stale || has_failed && !config.save.0.is_empty();
@@ -190,7 +191,7 @@ impl ControlExecutor {
             && !awaits_data
             && files.rewrite_retry.is_allowed(clock::unix_ms() / 1000);
         if begins_log || std::mem::take(&mut files.is_rewrite_scheduled) {
-            // No client waits for the error, and it has been logged.
+            // Ignore an error: it has been logged, and no client waits for this rewrite.
             let _ = self.begin_rewriting(io);
         } else if std::mem::take(&mut files.is_save_scheduled) {
             self.begin_saving(io, Purpose::Rdb, None);
@@ -200,7 +201,8 @@ impl ControlExecutor {
     /// Runs the periodic persistence work, ten times per second.
     pub(crate) fn on_files_timer(&mut self, io: &mut ShardIo) {
         if self.files.lacks_data(&self.replica) && self.shutdown.awaits_final_snapshot() {
-            // A full synchronisation began while the final snapshot waited for its turn.
+            // A full sync began before the shutdown's final snapshot could start. There is no complete data set to
+            // save, so continue the shutdown without the snapshot.
             self.on_final_snapshot(io, &Ok(()));
         }
         if self.files.update_disk_backpressure(io, &self.env.shared, &self.primary) {

@@ -28,7 +28,7 @@ use crate::types::byte_text;
 pub(crate) struct StartupFiles {
     /// The files to load, in order.
     pub(super) parts: VecDeque<Part>,
-    /// The append-only file that the parts belong to, or a newly created one.
+    /// The append-only file that `parts` belong to, or a newly created append-only file.
     pub(super) files: Option<AppendOnly<Disk>>,
     /// Locks that keep other nodes from writing the files.
     pub(super) locks: Vec<Lock>,

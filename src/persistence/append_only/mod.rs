@@ -1,8 +1,9 @@
-//! The multi-part append-only file: a base, the increments after it, and the manifest that lists them in order.
+//! The multi-part append-only file. Its parts are a base file and the increments (incremental files) after it. A
+//! manifest lists them in order.
 //!
 //! Invariants, at any power loss
-//! - A manifest on disk lists only files that are completely on disk. Only the last increment may have a torn tail, and
-//!   only after its synced length.
+//! - A manifest on disk lists only files that are completely on disk. Only the last increment may have a torn (partly
+//!   written) tail, and only after its synced length.
 //! - A file that the manifest does not list is not needed, and is removed only once that manifest is on disk.
 //! - If there are parts but no manifest, a marker file shows that they were still being created. Without the marker
 //!   they may be user data, and nothing is touched.
@@ -23,7 +24,7 @@ use super::{Error, Storage, side_files};
 use crate::rdb::{SIGNATURE_BYTES, has_signature};
 use names::Names;
 
-/// Far larger than any real manifest.
+/// The size limit of a manifest. It is far larger than any real manifest.
 pub(super) const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
 /// The kernel's limit on buffers per vectored write.
@@ -34,12 +35,12 @@ pub(crate) fn manifest_name(dir_name: &str, file_name: &str) -> String {
     Names::new(dir_name, file_name).manifest()
 }
 
-/// The path of a base that is being written, relative to `dir`.
+/// Returns the temporary path, relative to `dir`, of a base file that is being written.
 pub(super) fn new_base_name(dir_name: &str, file_name: &str) -> String {
     Names::new(dir_name, file_name).new_base()
 }
 
-/// The format that a part (a base or an increment) starts with.
+/// The format that a base or incremental file starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// RDB data, optionally followed by commands.
@@ -47,7 +48,7 @@ pub enum Kind {
     Commands,
 }
 
-/// One data file. Parts are loaded in order.
+/// One base or incremental file of the append-only file. The files are loaded in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     pub path: PathBuf,
@@ -60,7 +61,7 @@ pub struct AppendOnly<S: Storage> {
     names: Names,
     base: Option<ListedFile>,
     increments: Vec<ListedFile>,
-    /// The last increment, once it is open for appending.
+    /// The last incremental file, once it is open for appending.
     tail: Option<OpenIncrement<S::File>>,
     /// The sequence number of the first incremental file that follows the new base file, while that base is being
     /// written.
@@ -94,7 +95,8 @@ enum IncrementState {
     Sound,
     /// An append failed and may have been partly written.
     Torn,
-    /// A sync failed. The kernel then treats unwritten pages as clean, so everything after `synced` must be rewritten.
+    /// A sync failed. The kernel then treats the unwritten pages as clean and never retries them, so everything after
+    /// the `synced` length must be written again.
     Unsynced,
 }
 
@@ -159,8 +161,9 @@ impl<S: Storage> AppendOnly<S> {
         self.sync_manifest()
     }
 
-    /// Starts an append-only file whose base is not written yet. Appends go to its first increment, which starts with
-    /// `head`. It replaces the previous files only after [`Self::finish_base`] and the next [`Self::sync`].
+    /// Starts an append-only file whose base file is not written yet. Appends go to its first incremental file, which
+    /// starts with `head`. The new files replace the previous ones only after [`Self::finish_base`] and the next
+    /// [`Self::sync`].
     pub fn begin(storage: S, dir_name: &str, file_name: &str, head: &[u8]) -> Result<Self, Error> {
         let mut files = AppendOnly::new(storage, dir_name, file_name);
         let old = files.read_manifest()?;
@@ -185,7 +188,7 @@ impl<S: Storage> AppendOnly<S> {
         self.add_increment(head)
     }
 
-    /// Returns the parts in load order.
+    /// Returns the base and incremental files in load order.
     pub fn parts(&self) -> Vec<Part> {
         let part = |piece: &ListedFile| {
             let path = self.storage.path(&self.names.path_in_folder(&piece.entry.name));
@@ -194,7 +197,7 @@ impl<S: Storage> AppendOnly<S> {
         self.base.iter().chain(&self.increments).map(part).collect()
     }
 
-    /// Truncates the torn tail of the last part, leaving `len` bytes. Call it before [`Self::resume`].
+    /// Truncates the last file to `len` bytes, to remove an incomplete command. Call it before [`Self::resume`].
     pub fn truncate_last(&mut self, len: u64) -> Result<(), Error> {
         debug_assert!(self.tail.is_none(), "the increment is already open for appending");
         let Some(piece) = self.increments.last_mut().or(self.base.as_mut()) else { return Ok(()) };
@@ -208,7 +211,7 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Opens the last increment for appending.
+    /// Opens the last incremental file for appending.
     pub fn resume(&mut self) -> Result<(), Error> {
         let Some(last) = self.increments.last() else {
             return self.begin_increment(&[]).map_err(|error| self.error(error));
@@ -272,8 +275,8 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Opens another descriptor for the current increment. The kernel reports a failed write once per open file, so a
-    /// descriptor opened before an append sees all errors of that append.
+    /// Opens another descriptor for the current incremental file. The kernel reports a failed write once per open file,
+    /// so a descriptor opened before an append sees all errors of that append.
     pub fn open_tail(&self) -> io::Result<S::File> {
         let last = self.increments.last().ok_or_else(|| io::Error::other("there is nothing to append to"))?;
         self.storage.open(&self.names.path_in_folder(&last.entry.name))
@@ -321,7 +324,7 @@ impl<S: Storage> AppendOnly<S> {
     /// base that is about to be written. After an error, call [`Self::roll_back`] to continue appending to the old
     /// file.
     pub fn begin_increment(&mut self, head: &[u8]) -> io::Result<()> {
-        // Only the last part may have a torn tail.
+        // Sync the current file first, because only the last file may end with a partial write after a power loss.
         self.sync()?;
         self.add_increment(head)
     }
@@ -346,21 +349,21 @@ impl<S: Storage> AppendOnly<S> {
         Ok(())
     }
 
-    /// Returns the path at which to write a new base with [`super::SnapshotFile::at`]. The base must hold the data up
-    /// to the start of the current last increment.
+    /// Returns the path at which to write a new base file with [`super::SnapshotFile::at`]. The base must hold the data
+    /// up to the start of the current incremental file.
     pub fn new_base(&mut self) -> PathBuf {
         self.first_after_new_base = self.increments.last().map(|last| last.entry.sequence);
         self.storage.path(&self.names.new_base())
     }
 
-    /// Installs the new base, which must be complete and synced, and removes the parts that it replaces. After an error
-    /// everything is as it was before [`Self::new_base`].
+    /// Installs the new base file, which must be complete and synced, and removes the files that it replaces. After an
+    /// error everything is as it was before [`Self::new_base`].
     pub fn finish_base(&mut self) -> io::Result<()> {
         let result = self.replace_base();
         match result {
             Ok(()) if self.sync_manifest().is_ok() => self.remove_leftovers(&[]),
-            // The next sync makes the manifest durable. The old files are removed with the next base or at the next
-            // start.
+            // The manifest could not be synced, so keep the old files for now. The next sync makes the manifest
+            // durable, and the old files are removed after the next rewrite or at the next start-up.
             Ok(()) => {}
             Err(_) => self.abandon_base(),
         }
@@ -393,13 +396,14 @@ impl<S: Storage> AppendOnly<S> {
     /// Discards the unfinished base.
     pub fn abandon_base(&mut self) {
         self.first_after_new_base = None;
-        // The files may not exist. Any leftover is removed with the next base or at the next start.
+        // Ignore errors, because the files may not exist. Any leftover is removed after the next rewrite or at the next
+        // start-up.
         for name in [self.names.new_base(), self.names.path_in_folder(&self.names.base(self.next_base))] {
             let _ = self.storage.remove(&name);
         }
     }
 
-    /// Bytes of all parts: INFO's `aof_current_size`.
+    /// Returns the total size of the base and incremental files: INFO's `aof_current_size`.
     pub fn size(&self) -> u64 {
         self.base.iter().chain(&self.increments).map(|piece| piece.len).sum()
     }
@@ -482,7 +486,8 @@ impl<S: Storage> AppendOnly<S> {
             Ok((len, if has_signature(&begins) { Kind::Rdb } else { Kind::Commands }))
         });
         match looked {
-            // An empty RDB base, read as commands, would look like a valid empty data set.
+            // Refuse an empty RDB base file. It would otherwise be read as a file of commands, and look like a valid
+            // empty data set.
             Ok((0, _)) if entry.name.ends_with(".base.rdb") => {
                 Err(Error::io(self.storage.path(&name), io::Error::other("it has 0 bytes. Restore it from a backup.")))
             }
@@ -557,7 +562,7 @@ impl<S: Storage> AppendOnly<S> {
             self.names.path_in_folder(name) == self.names.new_base() || *name == self.names.base(self.next_base)
         };
         if names.iter().any(is_unfinished_base) {
-            return Ok(()); // The unlisted increments are useless without the unfinished base.
+            return Ok(()); // The unlisted incremental files are useless without their unfinished base file.
         }
         let listed = || self.increments.iter().map(|piece| &piece.entry).chain(history);
         for name in names.iter().filter(|name| self.names.increment_number(name) >= Some(self.next_increment)) {

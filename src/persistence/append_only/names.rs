@@ -24,7 +24,7 @@ impl Names {
         format!("{}.{number}.incr.aof", self.file)
     }
 
-    /// Returns the manifest's path. Like the temporary names, it includes the folder.
+    /// Returns the manifest's path, including the folder.
     pub(super) fn manifest(&self) -> String {
         self.path_in_folder(&format!("{}.manifest", self.file))
     }
@@ -37,7 +37,7 @@ impl Names {
         self.temporary_path("base")
     }
 
-    /// Returns the path of the marker file that exists while the first parts have no manifest yet.
+    /// Returns the path of the marker file that exists while the first base and incremental files have no manifest yet.
     pub(super) fn creation_marker(&self) -> String {
         self.temporary_path("begun")
     }
@@ -46,7 +46,7 @@ impl Names {
         self.path_in_folder(&format!("temp-{}.{what}", self.file))
     }
 
-    /// The number in the name of an increment.
+    /// Returns the sequence number in the name of an incremental file, or `None` for any other name.
     pub(super) fn increment_number(&self, name: &str) -> Option<u64> {
         name.strip_prefix(&self.file)?.strip_prefix('.')?.strip_suffix(".incr.aof")?.parse().ok()
     }

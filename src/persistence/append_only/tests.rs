@@ -126,7 +126,7 @@ impl History {
         self.files().sync()
     }
 
-    /// Rolls back. The discarded records are the next to be appended.
+    /// Repairs the file after an error. The records that this discards are appended again next.
     fn roll_back(&mut self) {
         assert!(
             self.files().sync().is_err() || self.files().roll_back().unwrap() == 0,

@@ -21,7 +21,7 @@ use crate::types::byte_text;
 pub(crate) struct Options {
     /// Whether the file may be truncated at the first damage (`--fix`).
     pub fixes: bool,
-    /// Commands run after this Unix time are truncated.
+    /// If set, the commands that ran after this Unix time are removed from the file (`--truncate-to-timestamp`).
     pub until_s: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ struct Part<'a> {
     name: String,
     /// The kind of file, as printed in the output: `AOF`, `BASE AOF` or `INCR AOF`.
     kind: &'static str,
-    /// Only the last part may be truncated, because later parts depend on earlier ones.
+    /// Whether this is the last file. Only the last file may be truncated, because later files depend on earlier ones.
     is_last: bool,
 }
 

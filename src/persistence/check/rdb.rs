@@ -113,7 +113,7 @@ fn item_length(source: &mut Source<'_>, reader: &mut Reader, at: usize) -> Resul
         match reader.item_length(rest) {
             Ok(length) => return Ok(length),
             Err(reason @ Reason::Incomplete { missing }) => {
-                // Read ahead in proportion to the item, so that a long item is not rescanned too often.
+                // Read ahead by at least half the bytes seen so far, so that a long item is not rescanned too often.
                 let wanted = usize::try_from(missing).unwrap_or(usize::MAX).max(rest.len() / 2);
                 if !source.more(wanted).map_err(|flaw| (flaw, false))? {
                     return Err((Flaw { at: source.len() as u64, what: reason.to_string() }, false));

@@ -30,7 +30,7 @@ impl Migrations {
             .collect()
     }
 
-    /// Returns all jobs, newest first, each with its unsent bytes.
+    /// Returns all migration jobs, newest first, each with its number of unsent bytes.
     fn jobs(&self) -> impl Iterator<Item = (&Job, usize)> {
         let running = self.tasks.iter().rev().map(|task| (&task.job, task.buffered_bytes()));
         running.chain(self.ended.iter().map(|job| (job, 0)))

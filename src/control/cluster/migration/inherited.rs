@@ -71,7 +71,8 @@ impl Migrations {
             return;
         }
         let inherited = mem::take(&mut self.inherited);
-        // Keep slots that are being imported key by key. Keys that MIGRATE has moved exist nowhere else.
+        // Do not purge slots that are being imported key by key: the keys that MIGRATE has already moved here exist
+        // nowhere else.
         let manual_imports = &self.topology.importing;
         let slots = self.purge(
             io,

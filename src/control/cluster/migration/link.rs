@@ -37,7 +37,7 @@ impl Link {
             port: if tls.is_some() { node.tls_port } else { node.port },
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.repl_timeout.into()),
-            // Nothing is queued in the link itself. Data waits in `unsent`, which the task bounds.
+            // `Links` needs no limit, because outgoing data waits in `unsent`, whose size the migration task limits.
             max_unsent_bytes: usize::MAX,
             tls,
         };
@@ -93,12 +93,13 @@ impl Task {
                 }
             }
             Event::Ended { .. } | Event::SendFailed { .. } => self.link.is_lost = true,
-            // Sending and receiving continue at the end of the tick.
+            // Other events need no handling: `drive_task` continues sending and receiving at the end of the tick.
             _ => {}
         }
     }
 
-    /// Parses data from an outgoing link as replies. The target's SYNCSLOTS commands look like array replies.
+    /// Parses data from an outgoing link as replies. The SYNCSLOTS commands that the target node sends are parsed as
+    /// array replies.
     fn read_replies(&mut self, data: &[u8], now_ms: u64) {
         self.link.received.extend_from_slice(data);
         let mut at = 0;

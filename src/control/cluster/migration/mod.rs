@@ -41,7 +41,7 @@ use task::{Side, Task};
 const DNS_RESOLVED_TOKEN: u32 = 24;
 /// The reserved task ID for removing the keys of imports that a former primary left unfinished.
 const INHERITED_PURGE_TASK_ID: u64 = 0;
-/// The reserved task ID that a planned failover uses to wait until all key removals have finished.
+/// The reserved task ID that a planned failover uses to wait until the shards have finished removing the keys of slots.
 const FAILOVER_DRAIN_TASK_ID: u64 = u64::MAX;
 
 /// Whether the shards have finished the key removals that a planned failover waits for.
@@ -64,7 +64,7 @@ enum Switch {
 pub(crate) struct Migrations {
     /// Whether the node runs in cluster mode. If not, the slot migration entries in the primary's stream are ignored.
     is_in_cluster: bool,
-    /// The running migrations, oldest first. No two share a slot, which bounds their number.
+    /// The running migrations, oldest first. No two share a slot, so there are at most as many migrations as slots.
     tasks: Vec<Task>,
     last_task: u64,
     /// The finished jobs, newest first. At most `cluster-slot-migration-log-max-len`.
@@ -79,7 +79,7 @@ pub(crate) struct Migrations {
     journal: Switch,
     pause: Switch,
     pub(super) inherited: Inherited,
-    /// The slots of inherited imports whose keys are being removed.
+    /// The slots whose keys are being removed because a former primary left their import unfinished.
     purging: Option<SlotSet>,
     removals: Removals,
     /// The slots whose keys the shards hide from clients, because their import is incomplete.
@@ -131,7 +131,8 @@ impl Migrations {
         self.tasks.iter().any(|task| task.job.hides_keys())
     }
 
-    /// Whether the append-only file must be synced immediately, regardless of `appendfsync`.
+    /// Whether a slot import is waiting for its data to be durable, so that the append-only file must be synced
+    /// immediately, regardless of `appendfsync`.
     pub(crate) fn awaits_disk(&self) -> bool {
         self.tasks.iter().any(Task::awaits_replicas_or_aof)
     }
@@ -236,7 +237,8 @@ impl Migrations {
             (None, _) | (Some(Drain::Removals), Removals::Requested) => {}
             (Some(Drain::Removals), Removals::Unknown) => {
                 self.removals = Removals::Requested;
-                // An empty purge completes after all earlier removals.
+                // Request a purge of no slots. It completes only after all earlier key removals, so its report shows
+                // that they have finished.
                 self.purge(io, FAILOVER_DRAIN_TASK_ID, std::iter::empty());
             }
             (Some(Drain::HandOvers), _) | (Some(Drain::Removals), Removals::Finished) => {
@@ -350,7 +352,7 @@ impl ControlExecutor {
         if !self.files.is_restoring() && !self.roles.is_replica(&self.replica) && !self.roles.is_changing() {
             self.migrations.purge_inherited(io, cluster);
         }
-        // Hide the slots before any imported key arrives.
+        // Hide the importing slots from clients before any imported key arrives.
         self.migrations.hide_importing_slots(io);
         let mut tasks = mem::take(&mut self.migrations.tasks);
         tasks.iter_mut().for_each(|task| self.drive_task(io, task));

@@ -33,7 +33,8 @@ pub(super) struct Task {
 pub(super) enum Side {
     Export(Box<Export>),
     Import(Box<Import>),
-    /// An import whose source has not connected yet. The link carries the request to the source.
+    /// An import whose source node has not connected yet. The task's link carries the CLUSTER MIGRATESLOTS request to
+    /// that node.
     Invitation,
 }
 
@@ -46,7 +47,7 @@ pub(super) struct Export {
 pub(super) struct Import {
     pub stream: Stream,
     pub intake: Intake,
-    /// A SYNCSLOTS subcommand that waits until the commands before it have run.
+    /// A received SYNCSLOTS subcommand, which is handled only after the commands before it have run.
     pub word: Option<Subcommand>,
 }
 
@@ -95,8 +96,8 @@ impl Migrations {
         let file = &cluster.file;
         let awaits_disk = matches!(phase, Phase::Reclaiming | Phase::ReplicatingSnapshot) && file.has_unsaved_changes();
         if *pieces == 0 && !awaits_disk && self.jobs_have_current_topology(cluster) {
-            // The target's claim to the slots must be on disk. If it restarted without the claim, it would remove keys
-            // that the source has already deleted.
+            // Fail the import if `nodes.conf` cannot be saved. If this node restarted without its claim to the slots on
+            // disk, it would remove the imported keys, which the source has already deleted.
             if let (Phase::ReplicatingSnapshot | Phase::ReplicatingRest, Some(error)) = (*phase, file.error()) {
                 task.job.handle(Input::Fail(format!("The cluster config file cannot be saved: {error}")), now_ms);
             } else if *phase == task.job.phase() {
@@ -217,7 +218,8 @@ impl Import {
             }
         }
         if *word == Some(Subcommand::SnapshotEof) {
-            // Valkey's writes begin in database 0 without a SELECT, whichever database its snapshot ended in.
+            // After its snapshot, a Valkey source sends writes for database 0 without a SELECT, even if the snapshot
+            // ended in another database.
             stream.select(0);
         }
         Ok(true)
@@ -253,7 +255,7 @@ impl ControlExecutor {
             task.link.close(&mut self.migrations.links, io);
         }
         if task.link.flush(&mut self.migrations.links, io) {
-            // The buffer has room for more output.
+            // The send has emptied the link's buffer, so run another tick to produce more output.
             io.tick_again();
         }
     }

@@ -54,7 +54,8 @@ impl Restore {
         exit_with_error(&format!("Fatal error loading the DB, check server logs. Exiting. {place} {what}"))
     }
 
-    /// Exits if the bytes `from..end` are malformed. Ending inside a command does not count as malformed.
+    /// Exits the process if the file's bytes `from..end` are malformed. A range that merely ends in the middle of a
+    /// command is accepted.
     fn refuse_malformed(&self, from: u64, end: u64) {
         self.inspect(|bytes| {
             let bytes = bytes.get(..end as usize).unwrap_or(bytes);
@@ -167,7 +168,8 @@ impl Files {
     #[cold]
     pub(crate) fn on_replay_error(&mut self, config: &Config, command: &str, error: &[u8]) {
         let Some(restore) = &mut self.restore else { return };
-        // A writable replica logs its primary's stream, including the commands that conflicted with local writes.
+        // Some failures are expected on a writable replica: its file records the primary's whole stream, including
+        // commands that failed because of local writes.
         if config.aof_load_skip_failed || !config.replica_read_only && may_depend_on_data(error) {
             restore.skipped_commands += 1;
             return;

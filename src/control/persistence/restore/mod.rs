@@ -3,13 +3,14 @@
 //!
 //! Invariants
 //! - Clients get `LOADING` until everything is loaded.
-//! - An append-only file that ends inside a command or block is truncated there if `aof-load-truncated` allows it, and
-//!   the tail is kept in a side file. Any other damage ends the process and leaves the files untouched ([`failures`]).
+//! - An append-only file that ends inside a command or MULTI block is truncated there if `aof-load-truncated` allows
+//!   it, and the removed tail is kept in a separate file. Any other damage ends the process and leaves the files
+//!   untouched ([`failures`]).
 //! - The node resumes at the replication position recorded in the files, so replicas that are not past it need no full
 //!   sync.
 //!
 //! An RDB file is loaded into a separate data set, which then replaces the empty one atomically. Commands are applied
-//! like a primary's.
+//! as if a primary had sent them.
 
 mod failures;
 
@@ -74,9 +75,9 @@ pub(super) struct Restore {
     read_before: u64,
     keys: u64,
     started_ms: u64,
-    /// The files record the data's position in a replication stream.
+    /// Whether the files record the data's position in a replication stream.
     has_position: bool,
-    /// The offset at which to truncate the last part's torn tail.
+    /// The offset at which to truncate the last file, if it ends with an incomplete command.
     torn_at: Option<u64>,
     /// The number of commands that failed during replay and were skipped, as the configuration allows.
     skipped_commands: u64,
@@ -121,19 +122,19 @@ fn exit_with_error(message: &str) -> ! {
 }
 
 impl Files {
-    /// Whether a shard's message about load `id` belongs to the restore, and not to a sync.
+    /// Whether load `id`, named in a shard's message, is the loading of this node's files rather than a full sync.
     pub(crate) fn is_restore(&self, id: u64) -> bool {
         self.restore.as_ref().is_some_and(|restore| restore.id == id)
     }
 
-    /// Prepares to read the RDB data of the current part, once the shards are ready for it.
+    /// Prepares to read the RDB data of the current file. Called once the shards are ready to load it.
     fn begin_rdb_data(&mut self, config: &Config, replica: &ReplicaSide) {
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
         let slots = replica.applier.slots().clone();
         let mut loader = Loader::new(slots, databases, MAX_STRING_BYTES, config.rdbchecksum);
         if let Some(restore) = &mut self.restore {
-            // As in Redis, keys count as expired only when a primary loads `dump.rdb`: not on a replica, and not in the
-            // base of an append-only file.
+            // As in Redis, count expired keys only when a primary loads `dump.rdb`. Do not count them on a replica, or
+            // in the base of an append-only file.
             if restore.files.is_none() && config.replicaof.is_none() {
                 loader.expired_before_ms = restore.started_ms;
             }
@@ -155,7 +156,7 @@ impl Files {
                 Err(error) => restore.exit_on_read_error(&error),
             };
             let fed = match loader.feed(&buffer[..read]) {
-                // Commands follow the RDB data.
+                // In an append-only file, bytes after the RDB data are commands, not an error.
                 Err(LoadError::Trailing { offset }) if restore.files.is_some() => Ok(Some(offset)),
                 Err(error) => Err(error),
                 Ok(()) => Ok((read == 0).then_some(restore.read)),
@@ -163,7 +164,8 @@ impl Files {
             restore.read += read as u64;
             let ended = fed.and_then(|ended| match ended {
                 Some(end) => match loader.finish() {
-                    // The reader has read ahead, past a large value.
+                    // The RDB reader can also find the trailing commands only now, if it had read ahead past a large
+                    // value.
                     Err(LoadError::Damaged(rdb::Error { offset, reason: Reason::Trailing }))
                         if restore.files.is_some() =>
                     {
@@ -231,7 +233,7 @@ impl Files {
 }
 
 impl ControlExecutor {
-    /// Starts from the files found: loads their data, or resumes an empty append-only file.
+    /// Loads the data in the files that were found at start-up. If they hold none, only sets up the append-only file.
     pub(in crate::control) fn start_from_files(&mut self, io: &mut ShardIo, mut found: StartupFiles) {
         self.files.folder.clone_from(&self.env.config.dir);
         if found.has_data() {
@@ -250,7 +252,7 @@ impl ControlExecutor {
         }
     }
 
-    /// Starts loading `found`. `reloads` is the answer to DEBUG RELOAD.
+    /// Starts loading the files in `found`. For DEBUG RELOAD, `reloads` is the pending reply to that command.
     pub(super) fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
         let StartupFiles { mut parts, files, locks } = found;
         let Some(part) = parts.pop_front() else { return };
@@ -278,7 +280,7 @@ impl ControlExecutor {
         self.read_part(io);
     }
 
-    /// Starts reading the current part.
+    /// Starts reading the current file.
     fn read_part(&mut self, io: &mut ShardIo) {
         let Some(restore) = &mut self.files.restore else { return };
         let path = restore.part.path.clone();
@@ -395,7 +397,8 @@ impl ControlExecutor {
             info!(
                 "Another server has appended to the append-only file: the replication history before that is dropped"
             );
-            // Keep the offset, because later annotations count from it.
+            // Change the replication ID but keep the offset, because the file's later position annotations count from
+            // it.
             let offset = self.primary.machine.stream().offset();
             self.drive_primary(io, PrimaryEvent::NewHistory { id: random_hex(), offset });
         }
@@ -418,7 +421,7 @@ impl ControlExecutor {
         }
     }
 
-    /// Finishes the restore after the last part.
+    /// Finishes the restore after the last file has been loaded.
     fn finish_restore(&mut self, io: &mut ShardIo) {
         let Some(restore) = self.files.restore.take() else { return };
         let Restore {
@@ -447,11 +450,13 @@ impl ControlExecutor {
         }
         self.files.locks = locks;
         let target = self.env.config.replicaof.clone();
-        // Frees the read buffers and stops accepting annotations, which a primary does not send.
+        // Reset the stream parser. This frees its buffers and stops it from accepting AOF annotations, which a primary
+        // never sends.
         let (offset, database) = (self.primary.machine.stream().offset(), self.replica.stream.database());
         self.replica.reset_stream_to(&self.env.config, offset, database);
         if is_placed && target.is_none() {
-            // No replica has seen the writes that follow, so they start a new history.
+            // Take a new replication ID, as in a promotion, because the writes that follow are not part of the history
+            // that replicas may have.
             self.drive_primary(io, PrimaryEvent::Promoted);
         }
         self.replica.mark_position_known();
@@ -460,7 +465,8 @@ impl ControlExecutor {
                 truncate_incomplete_tail(&mut files, &part.path, end);
             }
             let history = self.primary.machine.stream().history();
-            // A primary selects a database before its first write; a replica continues its primary's stream.
+            // Record database 0 on a primary, which sends a SELECT before its first write anyway. A replica continues
+            // in the database that its primary's stream had selected.
             let database = if target.is_some() { self.replica.stream.database() } else { 0 };
             let head = position_annotation(history.id(), history.offset(), database);
             reopen(&mut files, &head, is_placed);
@@ -500,7 +506,8 @@ fn reopen(files: &mut AppendOnly<Disk>, head: &[u8], is_placed: bool) {
     }
 }
 
-/// Moves the bytes after `end` from the last part, at `path`, to a side file.
+/// Truncates the last file of the append-only file, at `path`, to `end` bytes. The removed bytes are kept in a separate
+/// file.
 fn truncate_incomplete_tail(files: &mut AppendOnly<Disk>, path: &Path, end: u64) {
     let place = path.display();
     let side = side_files::preserve_tail(path, end).unwrap_or_else(|error| {
@@ -537,7 +544,8 @@ fn first_position(file: &File) -> io::Result<Option<SnapshotPosition>> {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     let mut notes = lines.take_while(|line| line.starts_with(b"#") && line.ends_with(b"\n"));
     Ok(notes.find_map(|line| match Annotation::parse(line)? {
-        // The stream parser reads the annotation too, and selects its database.
+        // Database 0 is a placeholder: the stream parser reads the annotation again, and selects the database that it
+        // names.
         Annotation::Position(at) => {
             Some(SnapshotPosition { id: at.replication_id.to_owned(), offset: at.offset, db: 0 })
         }

@@ -53,9 +53,10 @@ pub(crate) enum Event<'a> {
     },
     /// A shard's batch of writes.
     Log(Box<LogBatch>),
-    /// As a replica: bytes of the upstream primary's stream.
+    /// Bytes of the replication stream that this node, as a replica, has received from its own primary.
     Stream(&'a [u8]),
-    /// The shards have started the snapshot while holding all locks. From this point they also log writes.
+    /// The shards have started the snapshot, at a moment when all keys were locked. From this point they also log their
+    /// writes.
     Cut {
         snapshot: u64,
         at: CutAt,
@@ -79,7 +80,7 @@ pub(crate) enum Event<'a> {
         link: LinkId,
         result: Result<Bytes, String>,
     },
-    /// [`Action::TurnLogOff`] is complete.
+    /// The shards have turned their write logs off, as [`Action::TurnLogOff`] requested.
     LogIsOff,
     /// Starts waiting for acknowledgements from `replicas` replicas. `None` means all replicas. The wait times out at
     /// `deadline_ms`, if that is set.
@@ -94,14 +95,14 @@ pub(crate) enum Event<'a> {
     WaitOver {
         who: u64,
     },
-    /// The node is becoming a replica. The shards have turned their logs off, and all batches below `number` are
-    /// closed.
+    /// The node is becoming a replica. The shards have turned their write logs off, and all their writes are in journal
+    /// batches below `number`.
     Demoted {
         number: u64,
     },
-    /// The node has become a primary, and the log is on.
+    /// The node has become a primary, and the shards' write logs are on.
     Promoted,
-    /// As a replica: whether the link to the upstream primary is up and the data is in sync.
+    /// This node is a replica, and the link to its own primary has gone up (with the data in sync) or down.
     Upstream {
         up: bool,
     },
@@ -110,12 +111,13 @@ pub(crate) enum Event<'a> {
         id: String,
         offset: u64,
     },
-    /// As a replica: the primary continues the stream, possibly under a new ID from `offset` on.
+    /// This node is a replica, and its primary has accepted a partial resync. The stream continues from `offset` under
+    /// the replication ID `id`, which may be new.
     Continued {
         id: String,
         offset: u64,
     },
-    /// [`Action::PauseWrites`] is complete: all batches with writes are below `number`.
+    /// [`Action::PauseWrites`] is complete. All writes are in journal batches below `number`.
     WritesPaused {
         number: u64,
     },
@@ -157,17 +159,17 @@ pub(crate) enum Action {
         #[cfg_attr(not(test), expect(dead_code, reason = "the state machine has logged it; tests check it"))]
         reason: Reason,
     },
-    /// Begin a snapshot of all shards, and turn the log on if it is off. [`Event::Cut`] or [`Event::SnapshotOver`]
-    /// answers.
+    /// Begin a snapshot on all shards, and turn their write logs on if they are off. The driver responds with
+    /// [`Event::Cut`] or [`Event::SnapshotOver`].
     StartSnapshot {
         id: u64,
         format: SnapshotFormat,
     },
-    /// Abort a snapshot that is no longer needed. [`Event::SnapshotOver`] answers.
+    /// Abort a snapshot that is no longer needed. The driver responds with [`Event::SnapshotOver`].
     AbortSnapshot {
         id: u64,
     },
-    /// Grant a shard credit for `bytes` more bytes of the snapshot.
+    /// Allow a shard to send `bytes` more bytes of the snapshot.
     Grant {
         snapshot: u64,
         shard: usize,
@@ -190,33 +192,34 @@ pub(crate) enum Action {
     SpoolClose {
         spool: u64,
     },
-    /// Turn off the log, which is no longer needed. [`Event::LogIsOff`] answers.
+    /// Turn off the shards' write logs, which are no longer needed. The driver responds with [`Event::LogIsOff`].
     TurnLogOff,
     /// Report that batches with a total size of `bytes` have been merged into the replication stream.
     Merged {
         bytes: usize,
     },
-    /// How many replicas count for `min-replicas-to-write`.
+    /// Report the number of replicas that count towards `min-replicas-to-write`.
     GoodReplicas(usize),
     /// Answer a wait with the acknowledgement counts, or with `None` if the node has become a replica.
     Answer {
         who: u64,
         acknowledged: Option<Acknowledged>,
     },
-    /// [`Event::Demoted`] is complete: the node's own stream ends here.
+    /// Report that the demotion begun by [`Event::Demoted`] is complete: the replication stream contains all of this
+    /// node's own writes.
     Demoted,
-    /// Pause client writes until [`Action::ResumeWrites`]. [`Event::WritesPaused`] answers.
+    /// Pause client writes until [`Action::ResumeWrites`]. The driver responds with [`Event::WritesPaused`].
     PauseWrites,
     ResumeWrites,
-    /// Become a replica of this address and ask it to take over with PSYNC FAILOVER. [`Event::FailoverAnswered`]
-    /// answers.
+    /// Become a replica of the node at this address, and ask it to take over with PSYNC FAILOVER. The driver responds
+    /// with [`Event::FailoverAnswered`].
     FollowTarget {
         host: String,
         port: u16,
     },
     /// Become a primary again, and only then resume writes, so that paused writes do not run on a replica.
     RevertToPrimary,
-    /// Become a primary, because the upstream primary sent PSYNC FAILOVER. [`Event::Promoted`] answers.
+    /// Become a primary, because this node's primary sent PSYNC FAILOVER. The driver responds with [`Event::Promoted`].
     PromoteSelf,
     /// Report the replication offset of the snapshot that is being saved to a file.
     SavedAt {
@@ -230,7 +233,7 @@ pub(crate) enum Action {
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub backlog_bytes: u64,
-    /// 0 keeps the backlog forever.
+    /// `repl-backlog-ttl` in seconds. A value of 0 keeps the backlog forever.
     pub backlog_ttl_s: u64,
     pub ping_period_s: u64,
     pub timeout_s: u64,

@@ -30,7 +30,7 @@ pub(super) enum Failover {
         to: Option<(String, i64)>,
         deadline_ms: Option<u64>,
         force: bool,
-        /// All writes are in batches below this number; `None` until writes are paused.
+        /// All writes are in journal batches below this number. `None` until writes are paused.
         number: Option<u64>,
     },
     InProgress {
@@ -118,7 +118,8 @@ impl Primary {
         self.actions.push(Action::ResumeWrites);
     }
 
-    /// Records that writes are paused and that all of them are in batches below `below`.
+    /// Records that client writes are paused, and that all earlier writes are in journal batches numbered below
+    /// `below`.
     pub(super) fn on_writes_paused(&mut self, below: u64, now_ms: u64) {
         if let Failover::WaitForSync { number, .. } = &mut self.failover {
             *number = Some(below);
@@ -126,7 +127,7 @@ impl Primary {
         self.advance_failover(now_ms);
     }
 
-    /// Handles the target's answer.
+    /// Handles the failover target's reply to PSYNC FAILOVER.
     pub(super) fn on_failover_answered(&mut self, accepted: bool) {
         if !matches!(self.failover, Failover::InProgress { .. }) {
             return;
@@ -160,7 +161,7 @@ impl Primary {
         }
         let wanted = |link: &&Link| to.as_ref().is_none_or(|to| listens_at(link, to));
         if !force && !self.links.values().any(|link| wanted(&link)) {
-            // A replica cannot reconnect during the failover.
+            // Abort instead of waiting, because a replica cannot reconnect during the failover.
             return self.end_failover("Replica disconnected");
         }
         if number.is_none_or(|number| self.stream.next_number() < number) {
@@ -174,7 +175,8 @@ impl Primary {
         self.swap_roles(to, deadline_ms, true, now_ms);
     }
 
-    /// Starts the takeover. Without a deadline the target has `repl-timeout` to take over.
+    /// Makes this node a replica of `to`, and asks that node to become the primary. If `deadline_ms` is `None`, the
+    /// target has `repl-timeout` to do so.
     fn swap_roles(&mut self, to: (String, i64), deadline_ms: Option<u64>, is_synced: bool, now_ms: u64) {
         let deadline_ms = deadline_ms.unwrap_or(now_ms + self.settings.timeout_s * 1000).max(now_ms + MIN_TAKEOVER_MS);
         self.actions.push(Action::FollowTarget { host: to.0.clone(), port: to.1 as u16 });
@@ -188,7 +190,7 @@ impl Primary {
 
     // The target's side
 
-    /// Validates a takeover request. Returns `None` if the handshake is not one.
+    /// Validates a PSYNC FAILOVER request. Returns `None` if the handshake carries any other request.
     pub(super) fn check_takeover(&self, handshake: &ReplicaHandshake) -> Option<Result<(), &'static str>> {
         let args = handshake.request.args();
         if !(args.is(0, "psync") && args.len() > 3 && args.is(3, "failover")) {

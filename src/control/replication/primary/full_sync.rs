@@ -64,7 +64,7 @@ impl Primary {
             return;
         }
         if matches!(self.role, Role::Replica { .. }) && matches!(at, CutAt::Number(_)) {
-            return; // cut before the node was demoted, and already abandoned
+            return; // taken before the demotion, and already abandoned
         }
         self.header = header;
         let db = match at {
@@ -76,7 +76,8 @@ impl Primary {
         }
     }
 
-    /// Starts the transfer once the cut's stream offset is known, and announces it to the replicas.
+    /// Starts the transfer of the snapshot once its replication offset is known, and announces it to the waiting
+    /// replicas.
     pub(super) fn begin_snapshot(&mut self, offset: u64, db: u32, now_ms: u64) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.stage == Stage::Starting) else {
             return; // no longer needed
@@ -106,7 +107,7 @@ impl Primary {
         }
         self.write_spool();
         if !self.links.values().any(Link::wants_snapshot) {
-            // The snapshot was requested only to start the stream.
+            // No replica needs the snapshot's data. It was requested only to turn the replication stream on.
             self.drop_snapshot(now_ms);
         }
     }
@@ -115,8 +116,7 @@ impl Primary {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.id == chunk.id) else { return };
         match snapshot.stage {
             Stage::Aborting => return,
-            // Chunks can arrive before the cut's batch number is known, or before all batches that precede the cut have
-            // arrived.
+            // Chunks can arrive before the snapshot's replication offset is known, so keep them until it is.
             Stage::Starting => return snapshot.defer_chunk(chunk),
             Stage::Running | Stage::Complete => {}
         }
@@ -135,7 +135,8 @@ impl Primary {
         self.on_snapshot_bytes_sent(now_ms);
     }
 
-    /// Handles sending progress: grants credit to the shards and finishes complete transfers.
+    /// Called after snapshot bytes have been sent. Allows the shards to produce more, and finishes the transfers that
+    /// are complete.
     pub(super) fn on_snapshot_bytes_sent(&mut self, now_ms: u64) {
         let Some(snapshot) = &mut self.snapshot else { return };
         if let Delivery::Direct { .. } = snapshot.delivery {
@@ -283,7 +284,7 @@ impl Primary {
         }
     }
 
-    /// Starts sending the complete spool file to its replicas.
+    /// Starts sending the complete spool file (the temporary snapshot file) to the replicas that wait for it.
     fn send_spool(&mut self, spool: u64, len: u64, now_ms: u64) {
         let mut readers = 0;
         for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot) {

@@ -31,7 +31,7 @@ use crate::shard::{Handover, Message, ShardIo, WritePauseReason};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::waiters::Waiter;
 
-/// The token of the descriptor that signals completions from the spool thread.
+/// The token of the descriptor that signals completions from the threads that read and write temporary snapshot files.
 pub(crate) const SPOOL_THREADS_TOKEN: u32 = 16;
 
 /// The party that waits for replica acknowledgements and receives the result.
@@ -40,7 +40,7 @@ pub(crate) enum WaitRequester {
     Migration(u64),
     /// A client blocked in WAIT.
     Client(Waiter),
-    /// A command that only needs the current count.
+    /// A command that only needs the current number of replicas that have acknowledged, and does not block.
     Count(Answer<Option<Acknowledged>>),
     /// A shutdown that waits for replicas.
     Shutdown,
@@ -52,20 +52,20 @@ pub(crate) struct PrimarySide {
     started: Instant,
     sockets: HashMap<SocketId, LinkId>,
     links: HashMap<LinkId, SocketId>,
-    /// Pending waits, by the number that the state machine uses for them.
+    /// The pending waits for replica acknowledgements, by the ID that the state machine uses for them.
     waiting: HashMap<u64, WaitRequester>,
     next_wait: u64,
     /// The ID of the snapshot that has been requested but that the shards have not started yet.
     pending_cut: Option<u64>,
     outcome_after_cut: Option<Option<String>>,
 
-    /// A failover has made this node a replica of its target.
+    /// Whether a FAILOVER has made this node a replica of the failover target.
     fails_over: bool,
     /// The number of additional snapshot bytes that each shard may produce. The shards have not been notified of these
     /// amounts yet.
     granted: Vec<usize>,
     granted_snapshot: u64,
-    /// Created when the first replica needs a file.
+    /// The temporary snapshot files. `None` until a replica first needs its snapshot sent from a file.
     spools: Option<Spools>,
 }
 
@@ -183,8 +183,8 @@ impl PrimarySide {
         clients.iter().filter(|id| self.machine.kill(**id, now_ms)).count()
     }
 
-    /// Starts a FAILOVER, or aborts it if `request` is `None`. The error is the reply. Run the machine's actions
-    /// afterwards.
+    /// Starts a FAILOVER, or aborts it if `request` is `None`. An error is the reply for the client. The caller must
+    /// then run the state machine's actions.
     pub(crate) fn fail_over(&mut self, request: Option<FailoverRequest>) -> Result<(), &'static str> {
         let now_ms = self.now_ms();
         match request {
@@ -198,7 +198,7 @@ impl PrimarySide {
         self.machine.stream().backlog().is_some()
     }
 
-    /// Whether the next PSYNC asks the primary to take over.
+    /// Whether this node's next PSYNC must carry FAILOVER, which asks the receiving node to become the primary.
     pub(crate) fn fails_over(&self) -> bool {
         self.fails_over
     }
@@ -248,7 +248,7 @@ impl PrimarySide {
         }
     }
 
-    /// Grants a shard credit for `bytes` more bytes of a snapshot. The grant is sent at the end of the tick.
+    /// Allows a shard to send `bytes` more bytes of snapshot `id`. The shard is notified at the end of the tick.
     pub(crate) fn grant_snapshot(&mut self, io: &mut ShardIo, id: u64, shard: usize, bytes: usize) {
         if self.granted_snapshot != id {
             self.flush_grants(io);
@@ -258,7 +258,7 @@ impl PrimarySide {
         self.granted[shard] += bytes;
     }
 
-    /// Sends the accumulated snapshot credit to the shards, once per tick.
+    /// Notifies each shard of how many more snapshot bytes it may send. Called once per tick.
     fn flush_grants(&mut self, io: &mut ShardIo) {
         let id = self.granted_snapshot;
         for (shard, granted) in self.granted.iter_mut().enumerate() {
@@ -269,8 +269,8 @@ impl PrimarySide {
         }
     }
 
-    /// Carries out an action on a spool file (a temporary snapshot file). Returns an event with the error if the action
-    /// is a write and the spools cannot be set up.
+    /// Carries out an action on a spool file (a temporary snapshot file). If support for spool files cannot be set up
+    /// and the action is a write, returns an event with the error.
     fn spool(&mut self, io: &mut ShardIo, action: Action) -> Option<Event<'static>> {
         let spools = match &mut self.spools {
             Some(spools) => spools,
@@ -298,7 +298,7 @@ impl PrimarySide {
         None
     }
 
-    /// Takes the completions of the spool threads, as events for the state machine.
+    /// Takes the completed reads and writes of temporary snapshot files, as events for the state machine.
     pub(crate) fn spool_events(&mut self) -> Vec<Event<'static>> {
         let Some(spools) = &mut self.spools else { return Vec::new() };
         let event = |done| match done {
@@ -339,8 +339,8 @@ impl ControlExecutor {
         }
     }
 
-    /// Starts a wait until `replicas` replicas, or all if `None`, have the target writes. The result goes to `waiting`.
-    /// Returns the number with which to cancel the wait.
+    /// Starts a wait until `replicas` replicas (all replicas, if `None`) have acknowledged the writes up to `target`.
+    /// The result is sent to `waiting`. Returns the ID with which to cancel the wait.
     pub(crate) fn wait_for(
         &mut self,
         io: &mut ShardIo,
@@ -371,7 +371,7 @@ impl ControlExecutor {
         self.run_primary_actions(io);
     }
 
-    /// Issues the sends of this tick.
+    /// Sends the output that has accumulated for replicas during this tick.
     pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);

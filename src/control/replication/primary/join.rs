@@ -86,8 +86,9 @@ impl Primary {
             }
         }
         self.counters.sync_full += 1;
-        // A filtered snapshot has no keys and can usually be sent immediately. But if the replica also wants the stream
-        // and there is no backlog yet, it must wait for a real snapshot to start the stream.
+        // A filtered snapshot (one without keys) can usually be sent immediately. The exception is a replica that also
+        // wants the replication stream while there is no backlog: it must wait for a real snapshot, which turns the
+        // stream on.
         if link.handshake.capabilities.filtered
             && (link.handshake.capabilities.rdb_only || self.stream.backlog().is_some())
         {

@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - One [`Action::Send`](super::Action::Send) is in flight at a time.
-//! - The output is, in order: replies to the request, the snapshot, and the stream without a gap from the cut or the
-//!   resume offset.
+//! - The output is, in order: replies to the request, the snapshot, and the replication stream. The stream starts at
+//!   the snapshot's offset, or at the requested offset in a partial resync, and has no gaps.
 //! - An online replica sends only REPLCONF ACK and newlines. A command that would need a reply closes the link, as in
 //!   Redis.
 
@@ -80,7 +80,7 @@ pub(super) struct Link {
     pub id: LinkId,
     pub handshake: ReplicaHandshake,
     pub phase: Phase,
-    /// The replica used SYNC, so it may never send acknowledgements.
+    /// Whether the replica used SYNC instead of PSYNC. Such a replica may never send acknowledgements.
     pub uses_sync: bool,
     /// The offset up to which the stream has been queued for sending. The backlog keeps all later bytes. `None` until
     /// the replica's starting offset is known.
@@ -98,7 +98,7 @@ pub(super) struct Link {
     /// The total number of bytes sent.
     sent_bytes: u64,
     replies: Vec<u8>,
-    /// Bytes read from the spool file and not yet sent.
+    /// Bytes read from the temporary snapshot file and not yet sent.
     file_part: Option<bytes::Bytes>,
     in_flight: Option<InFlightSend>,
     parser: Parser,
@@ -215,7 +215,7 @@ impl Link {
         self.in_flight.is_some()
     }
 
-    /// Stores the requested part of the spool file.
+    /// Stores a part of the temporary snapshot file that has been read for this replica, until it can be sent.
     pub(super) fn file_part(&mut self, part: bytes::Bytes) {
         if let Phase::File { asked, .. } = &mut self.phase {
             *asked = false;
@@ -223,7 +223,8 @@ impl Link {
         }
     }
 
-    /// Returns the offset and length of the next spool read, if one is needed, and marks it as requested.
+    /// Returns the offset and length of the next read from the temporary snapshot file, if one is needed, and marks the
+    /// read as requested.
     pub(super) fn next_file_read(&mut self) -> Option<(u64, usize)> {
         let Phase::File { taken, len, asked, .. } = &mut self.phase else { return None };
         if *asked || self.file_part.is_some() || taken == len {
@@ -233,8 +234,8 @@ impl Link {
         Some((*taken, (*len - *taken).min(MAX_SEND_BYTES as u64) as usize))
     }
 
-    /// Fills `out` with the next output, taking the stream only up to `sendable`. Leaves it empty if there is nothing
-    /// to send or a send is in flight.
+    /// Fills `out` with the replica's next output, including stream bytes only up to offset `sendable`. Leaves `out`
+    /// empty if there is nothing to send or a send is in flight.
     pub(super) fn take(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) {
         if self.in_flight.is_some() {
             return;
@@ -304,7 +305,7 @@ impl Link {
         Some(taken - in_flight as u64)
     }
 
-    /// Whether the whole spool file has been sent.
+    /// Whether the whole temporary snapshot file has been sent to the replica.
     pub(super) fn has_sent_file(&self) -> bool {
         matches!(self.phase, Phase::File { taken, len, .. } if taken == len) && self.is_drained()
     }

@@ -60,7 +60,7 @@ const KEEP_ALIVE_MS: u64 = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Primary,
-    /// Becoming a replica once all batches below `number` are merged.
+    /// Becoming a replica, once all journal batches below `number` have been merged into the replication stream.
     Leaving {
         number: u64,
     },
@@ -74,18 +74,18 @@ pub(crate) struct Primary {
     settings: Settings,
     role: Role,
     stream: Stream,
-    /// The read position of the slowest replica, which keeps later stream bytes in memory.
+    /// The registration of the slowest replica's read position with the stream, which keeps all later bytes in memory.
     replicas_follower: Option<Follower>,
     file_follower: Option<Follower>,
     links: BTreeMap<LinkId, Link>,
     snapshot: Option<Snapshot>,
-    /// The snapshot's sink, if it goes through a spool file.
+    /// The consumer that writes the snapshot to a temporary file, if the snapshot is sent from one.
     spool_sink: Option<Sink>,
-    /// The snapshot's header, kept until all batches that precede the snapshot have arrived.
+    /// The snapshot's header, kept until all journal batches that precede the snapshot have arrived.
     header: SnapshotHeader,
     next_snapshot: u64,
     waits: Waits,
-    /// The next flush asks the replicas to acknowledge.
+    /// Whether the next [`Primary::flush`] asks the replicas to acknowledge, with REPLCONF GETACK.
     wants_acks: bool,
     counters: Counters,
     /// The time since which there have been no replicas.
@@ -94,17 +94,18 @@ pub(crate) struct Primary {
     kept_alive_ms: u64,
     /// The count last reported with [`Action::GoodReplicas`].
     good_replicas: usize,
-    /// The shards are turning their logs off.
+    /// Whether the shards are in the process of turning their write logs off.
     is_log_turning_off: bool,
-    /// The state of the snapshot for a file, if any.
+    /// The state of the snapshot that is being saved to `dump.rdb` or an AOF base file, if any.
     saving: saving::Saving,
-    /// Whether a restart would load the append-only file. Set by [`Primary::saved_to`].
+    /// Whether a restart would load the append-only file. Set by [`Primary::set_aof_synced_offset`].
     is_file_recoverable: bool,
     /// The offset up to which the stream may be sent to replicas.
     sendable: u64,
-    /// The node is shutting down, so nothing more is added to the stream.
+    /// Whether the node is shutting down. If so, no PING or GETACK is added to the replication stream.
     is_shutting_down: bool,
-    /// Nothing is added to the stream for now, so that a replica can reach its end for a cluster failover.
+    /// Whether a cluster failover has paused writes. If so, no PING or GETACK is added to the replication stream, so
+    /// that a replica can reach its end.
     pub is_paused: bool,
     failover: Failover,
     successor: Option<Successor>,
@@ -237,7 +238,8 @@ impl Primary {
             }
             Event::Continued { id, offset } => {
                 if self.stream.follow(&id, offset) {
-                    // Replicas learn the new ID when they reconnect, which needs only a partial resync.
+                    // The replication ID has changed. Disconnect the replicas, which learn the new ID when they
+                    // reconnect with a partial resync.
                     self.drop_all(Reason::Resync, now_ms);
                 }
             }
@@ -247,7 +249,7 @@ impl Primary {
         }
     }
 
-    /// Issues the sends, after the events of a tick.
+    /// Requests the sends of all pending output to replicas. Call it after the events of a tick.
     pub(crate) fn flush(&mut self, now_ms: u64) {
         if self.may_add_to_stream() && std::mem::take(&mut self.wants_acks) {
             self.stream.append(GETACK);
@@ -296,7 +298,7 @@ impl Primary {
 
     fn demote(&mut self, number: u64, now_ms: u64) {
         self.role = Role::Leaving { number };
-        // Replicas that are still syncing must retry once this node's data is settled.
+        // This node's data may be replaced by its new primary's, so replicas that are still syncing must retry later.
         self.close_syncing_links(now_ms);
         for who in self.waits.clear() {
             self.actions.push(Action::Answer { who, acknowledged: None });
@@ -326,7 +328,8 @@ impl Primary {
         self.drop_all(Reason::Resync, now_ms);
         self.no_replicas_since_ms = now_ms;
         if let Some((link, mut handshake)) = self.successor.take() {
-            // The promotion is done, so drop the FAILOVER argument and admit it as an ordinary replica.
+            // This node is now the primary. Admit the former primary as an ordinary replica, by replaying its PSYNC
+            // without the FAILOVER argument.
             handshake.request = handshake.request.args().iter_from(0).take(3).collect();
             self.join(link, handshake, now_ms);
         }

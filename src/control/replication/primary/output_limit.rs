@@ -9,7 +9,8 @@ impl Primary {
     pub(super) fn check_output_limits(&mut self, now_ms: u64) {
         let limit = self.settings.output_limit;
         let end = self.stream.offset();
-        // A limit below the backlog size would disconnect a replica right after its partial resync.
+        // Raise the hard limit to at least the backlog size. A lower limit could disconnect a replica right after its
+        // partial resync.
         let hard = limit.hard_bytes.max(self.settings.backlog_bytes);
         let mut over = Vec::new();
         for link in self.links.values_mut() {

@@ -1,15 +1,15 @@
-//! Coordinates snapshots for files with those for replicas. They share the stream, and the shards run one snapshot at a
-//! time.
+//! Coordinates snapshots that are saved to files with snapshots for replicas. Both kinds use the same replication
+//! stream, and the shards run only one snapshot at a time.
 
 use super::{Action, Primary, Role};
 use crate::journal::stream::CutAt;
 
-/// The state of the snapshot for a file.
+/// The state of the snapshot that is being saved to `dump.rdb` or an AOF base file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Saving {
     #[default]
     No,
-    /// Its stream offset is needed and not known yet.
+    /// The snapshot needs a replication offset, which is not known yet.
     AwaitsCut,
     Runs,
 }
@@ -31,7 +31,8 @@ impl Primary {
         self.snapshot.is_none() && !self.saving.is_on() && !self.is_log_turning_off && !is_leaving
     }
 
-    /// Registers a snapshot for a file and returns its ID. With `in_stream`, its stream offset will be determined.
+    /// Registers a snapshot that will be saved to a file, and returns its ID. If `in_stream` is true, the snapshot's
+    /// replication offset will also be determined.
     pub(crate) fn begin_saving(&mut self, in_stream: bool) -> u64 {
         debug_assert!(self.may_save());
         self.saving = if in_stream { Saving::AwaitsCut } else { Saving::Runs };
@@ -74,7 +75,8 @@ impl Primary {
         }
     }
 
-    /// Ends the stream for shutdown, and closes the links that are not online yet.
+    /// Stops adding PING and GETACK to the replication stream because the node is shutting down, and closes the links
+    /// that are not online yet.
     pub(crate) fn begin_shutdown(&mut self, now_ms: u64) {
         self.is_shutting_down = true;
         self.close_syncing_links(now_ms);
@@ -98,8 +100,8 @@ impl Primary {
         self.file_follower.as_ref().filter(|_| self.is_file_recoverable).map(|follower| self.stream.position(follower))
     }
 
-    /// Limits the stream that is sent to replicas to offset `position`. Replicas that received more would be ahead of
-    /// this node after a crash, and could not resync partially.
+    /// Sends the replication stream to replicas only up to offset `position`. Replicas that received more would be
+    /// ahead of this node after a crash, and could not resync partially.
     pub(crate) fn send_up_to(&mut self, position: u64) {
         self.sendable = position;
     }

@@ -27,13 +27,13 @@ enum Job {
     Read { link: LinkId, offset: u64, len: usize },
 }
 
-/// A completed job of a spool thread.
+/// A completed read or write of a temporary snapshot file.
 pub(super) enum Completion {
     Written { spool: u64, result: Result<usize, String> },
     Read { spool: u64, link: LinkId, result: Result<Bytes, String> },
 }
 
-/// The spool files, by snapshot ID.
+/// The spool files (temporary snapshot files for replicas), by snapshot ID.
 pub(super) struct Spools {
     files: HashMap<u64, Sender<Job>>,
     sender: Sender<Completion>,

@@ -8,14 +8,14 @@ use crate::shard::control::{Acknowledged, Durability};
 /// The offset that replicas must acknowledge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
-    /// The end of the stream when all batches below this number are merged.
+    /// The offset at which the replication stream ends once all journal batches below this number are merged.
     Number(u64),
     Offset(u64),
 }
 
 struct Wait {
     who: u64,
-    /// `None` means all replicas that are still online.
+    /// The number of replicas that must acknowledge. `None` means all replicas that are still online.
     replicas: Option<usize>,
     place: Durability,
     target: Target,
@@ -65,7 +65,8 @@ impl Primary {
         }
     }
 
-    /// Converts targets whose batches are merged into offsets.
+    /// Converts each wait's target from a journal batch number into a stream offset, once the batches before it are
+    /// merged.
     pub(super) fn resolve_waits(&mut self) {
         let (next, offset) = (self.stream.next_number(), self.stream.offset());
         for wait in &mut self.waits.0 {

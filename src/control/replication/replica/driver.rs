@@ -68,7 +68,7 @@ impl ControlExecutor {
         }
     }
 
-    /// Handles an event on the primary's socket. `ReplicaSide::has` must be true for the socket.
+    /// Handles an event on the socket to the primary. `ReplicaSide::owns_socket` must be true for the socket.
     pub(crate) fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
             SocketEvent::Connected { error: None, .. } => {
@@ -222,7 +222,8 @@ impl ControlExecutor {
         }
     }
 
-    /// Sends a requested acknowledgement once its offset is applied, and handles failed commands.
+    /// Sends the acknowledgement that the primary requested, once the stream is applied up to that request. Also
+    /// handles commands from the primary that have failed.
     fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
         if self.replica.applier.take_acknowledgement() {
             let applied = self.replica.applier.applied_offset();
@@ -236,7 +237,7 @@ impl ControlExecutor {
             // While files are being loaded, each failure was already handled when it was reported.
             && !self.files.is_restoring()
         {
-            // The data has diverged.
+            // This replica's data no longer matches the primary's, so a full sync is needed.
             self.forget_position(io, PositionState::Diverged);
             self.drive_link(io, Event::Refused(&failure.to_string()));
         }

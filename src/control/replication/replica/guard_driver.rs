@@ -1,5 +1,5 @@
-//! Drives the [`Guard`](super::guard::Guard): reports Sentinels and explicit choices of a primary to it, and turns
-//! its verdicts into events for the link.
+//! Drives the [`Guard`](super::guard::Guard), which keeps a replica from copying a primary that restarted empty.
+//! Reports Sentinels and explicit choices of a primary to it, and turns its verdicts into events for the link.
 
 use tracing::{info, warn};
 
@@ -61,7 +61,8 @@ impl ReplicaSide {
         verdict_to_sync_step(verdict)
     }
 
-    /// Gets the guard's verdict on the complete snapshot. `Ok` means that it may replace the data.
+    /// Finishes the check that the snapshot does not come from a primary that restarted empty. `Ok` means that the
+    /// snapshot may replace the data.
     pub(super) fn guard_end(&mut self) -> SyncStep {
         let now_ms = self.now_ms();
         let verdict = self.guard.finish(now_ms);

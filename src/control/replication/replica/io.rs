@@ -58,20 +58,20 @@ pub(crate) struct ReplicaSide {
     pub(super) link: Option<Link>,
     connection: Option<Connection>,
     pub links: Links,
-    /// Unprocessed input, before the stream begins.
+    /// Unprocessed input from the primary during the handshake and the snapshot transfer.
     pub(super) input: Vec<u8>,
     pub(in crate::control) stream: Stream,
     pub(in crate::control) applier: Applier,
     pub(super) sync: Option<Sync>,
-    /// The ID of the last sync or restore.
+    /// The ID of the last load of a data set, either by a full sync or from files.
     last_load_id: u64,
     /// The number of abandoned snapshots that the shards have yet to drop.
     pub(super) aborting: usize,
     pub(super) position_state: PositionState,
     pub(super) guard: Guard,
-    /// A cluster watches the node, so there is no need to look for Sentinels.
+    /// Whether the node is in a cluster. The cluster then monitors it, so there is no need to look for Sentinels.
     pub(super) is_in_cluster: bool,
-    /// A shard has yet to report whether Sentinels are connected.
+    /// Whether shard 0 has been asked if Sentinels are connected, and has not answered yet.
     pub(super) looks_for_sentinels: bool,
     /// Whether commands from the primary are buffered because the shards cannot take them yet.
     pub(super) has_pending_units: bool,
@@ -148,8 +148,8 @@ impl ReplicaSide {
         self.sync.is_some()
     }
 
-    /// Whether the data were dropped for a snapshot that has not been installed. The node's files then hold more
-    /// than its memory.
+    /// Whether the data was dropped to make room for a snapshot that has not been installed. The node's files then hold
+    /// more data than its memory.
     pub(crate) fn has_dropped_data(&self) -> bool {
         matches!(self.position_state, PositionState::Dropped)
     }
@@ -201,7 +201,8 @@ impl ReplicaSide {
         self.is_synchronising() || self.has_dropped_data()
     }
 
-    /// Returns a new ID for a sync or a restore, by which the shards' messages about it are recognised.
+    /// Returns a new ID for a full sync or a load from files. The shards include the ID in their messages about that
+    /// load.
     pub(crate) fn next_load_id(&mut self) -> u64 {
         self.last_load_id += 1;
         self.last_load_id
@@ -216,8 +217,8 @@ impl ReplicaSide {
         self.connection.as_ref().is_some_and(|connection| clients.contains(&connection.client_id))
     }
 
-    /// Creates the link to a primary, which connects at its first tick. Any previous link must have ended. During a
-    /// failover the target is asked to take over.
+    /// Creates the link to the primary `target`. The link connects at its first tick, and any previous link must have
+    /// ended. During a FAILOVER, the link asks `target` to become the primary.
     pub(crate) fn follow(&mut self, config: &Config, primary: &PrimarySide, target: PrimaryAddress) {
         let now_ms = self.now_ms();
         let mut link = Link::new(target.host.clone(), target.port, settings(config), None, now_ms);
@@ -269,7 +270,7 @@ impl ReplicaSide {
         }
     }
 
-    /// Marks the position as known, because a primary's data always matches its own history.
+    /// Records that the data matches the end of this node's own replication stream, as it always does on a primary.
     pub(crate) fn mark_position_known(&mut self) {
         self.position_state = PositionState::Known;
     }
@@ -312,7 +313,8 @@ impl ReplicaSide {
         let link = self.link.as_mut()?;
         let may_listen = matches!(link.state(), LinkState::Sync | LinkState::Connected);
         if may_listen && self.connection.as_ref().is_some_and(|connection| connection.receiving.is_none()) {
-            // This node is not receiving, so the silence must not count as a timeout.
+            // This node has paused reading from the socket, so the primary's apparent silence must not count towards
+            // the timeout.
             link.record_activity(now_ms);
         }
         let applied = self.applier.applied_offset();
@@ -405,7 +407,8 @@ impl ReplicaSide {
         io.receive_into(socket, buffer, max);
     }
 
-    /// Records the end of a receive that has filled its buffer to `len` bytes.
+    /// Records that a receive has completed. `len` is the buffer's total length, including the bytes that it held
+    /// before.
     pub(super) fn note_received(&mut self, len: usize) {
         let held = self.connection.as_mut().and_then(|connection| connection.receiving.take());
         self.input_bytes += (len - held.unwrap_or(0)) as u64;
@@ -430,7 +433,7 @@ impl ReplicaSide {
         self.holds > 0
     }
 
-    /// Posts the units that the applier has prepared for the shards.
+    /// Sends the shards the commands from the primary that the applier has prepared for them.
     pub(super) fn post_ready_batches(&mut self, io: &mut ShardIo) {
         while let Some(ready) = self.applier.ready.pop_front() {
             match ready {

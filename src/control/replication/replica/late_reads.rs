@@ -6,7 +6,7 @@ use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo};
 
-/// The requester of a delay.
+/// A party that waits until the shards have been given the stream data that has already arrived from the primary.
 pub(crate) enum DelayedRequester {
     /// The reads of this shard's clients.
     Reads(ExecutorId),

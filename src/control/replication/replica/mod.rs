@@ -4,13 +4,13 @@
 //! - Each shard's data always equals the primary's at the offset that the shard has reached. The reported applied
 //!   offset holds on all shards.
 //! - Keys change in stream order, and a MULTI block or a cross-shard command is visible entirely or not at all.
-//! - A link may break at any byte. An incomplete unit has no effect, and the next link resumes after the last complete
-//!   unit.
+//! - A link may break at any byte. An incomplete command or MULTI block has no effect, and the next link resumes after
+//!   the last complete one.
 //! - A snapshot replaces the data on all shards atomically, complete and verified, or not at all.
 //! - A completely received snapshot is loaded even if the primary dies. A role change waits for it, unless the old data
 //!   is still there.
-//! - A watched replica does not copy a primary that has restarted empty ([`guard`]).
-//! - Memory for unprocessed input is bounded. At the bound, the primary is not read.
+//! - A replica that Sentinels or a cluster monitor does not copy a primary that has restarted empty ([`guard`]).
+//! - Memory for unprocessed input is bounded. At the bound, the replica stops reading from the primary.
 //!
 //! [`io`] has the state, the socket and the clock, and `driver` carries out the link's actions. `sync` drives the
 //! stages of a full resync, using [`load`] for the snapshot's content and `spool` for its file. [`link`] (with

@@ -6,7 +6,7 @@
 //!
 //! Knows nothing about the meaning of the bytes.
 
-/// Length of the mark, Redis's `CONFIG_RUN_ID_SIZE`.
+/// The length of the EOF mark that ends a diskless snapshot: Redis's `CONFIG_RUN_ID_SIZE`.
 pub(crate) const MARK_BYTES: usize = 40;
 
 /// An EOF mark with its Horspool skip table. On arbitrary data, most steps skip the whole length of the mark.
@@ -43,7 +43,7 @@ enum End {
     Mark(Mark),
 }
 
-/// The payload of one snapshot.
+/// Tracks the bytes of one incoming snapshot, to find where they end.
 pub(crate) struct Payload {
     end: End,
     /// The payload's size, if it was announced.

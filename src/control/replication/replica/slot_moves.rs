@@ -24,7 +24,8 @@ impl ReplicaSide {
         }
     }
 
-    /// Ends the pause. The caller then applies the stream data that has arrived meanwhile.
+    /// Resumes the primary's stream after slots have moved between shards. The caller must then apply the stream data
+    /// that arrived meanwhile.
     pub(crate) fn resume_after_slot_move(&mut self) {
         self.applier.is_paused = false;
     }

@@ -66,9 +66,9 @@ impl From<ProtocolError> for StreamError {
 /// The next item of the primary's stream: one command or one whole MULTI block.
 #[derive(Clone, Copy)]
 pub(crate) enum Unit<'a> {
-    /// A unit without effect on the data: PING, SELECT, an empty line, or a discarded block.
+    /// Input without effect on the data: PING, SELECT, an empty line, or a discarded MULTI block.
     Nothing,
-    /// The primary requests an acknowledgement of everything before this unit.
+    /// REPLCONF GETACK: the primary requests an acknowledgement of everything before this command.
     GetAck,
     Command {
         args: Args<'a>,
@@ -86,7 +86,7 @@ pub(crate) struct Block<'a> {
     bigs: &'a [Bytes],
 }
 
-/// A command of a block.
+/// One command of a MULTI block.
 #[derive(Clone, Copy)]
 struct QueuedCommand {
     first_span: u32,
@@ -134,7 +134,7 @@ fn word(name: &[u8]) -> ControlCommand {
     if name.eq_ignore_ascii_case(name_of_length) { meaning } else { ControlCommand::Other }
 }
 
-/// The kind of the unit that has been parsed.
+/// The kind of unit (a command or a whole MULTI block) that has been parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum UnitKind {
     Nothing,
@@ -143,7 +143,7 @@ enum UnitKind {
     Block,
 }
 
-/// The parsed commands of the block being read.
+/// The parsed commands of the MULTI block that is being read.
 #[derive(Default)]
 struct Queue {
     open: bool,
@@ -160,7 +160,7 @@ impl Queue {
         self.bigs.clear();
     }
 
-    /// Adds a command that starts `offset` bytes into the block.
+    /// Adds a command that starts `offset` bytes into the MULTI block.
     fn push(&mut self, args: &Args<'_>, offset: usize, in_place: bool, database: u16) {
         let (first_span, first_big) = (self.spans.len(), self.bigs.len());
         let (_, spans, _) = args.parts();
@@ -221,19 +221,19 @@ pub(crate) struct Stream {
     limits: Limits,
     max_block_bytes: usize,
     databases: u16,
-    /// The buffer that is lent out, and its length at that time.
+    /// Which buffer is lent to the kernel for a receive, and its length when it was lent.
     lent: Option<(LentBufferKind, usize)>,
-    /// The input is a file, whose `#` annotation lines are not part of the stream.
+    /// Whether the input is an append-only file, whose `#` annotation lines are not part of the replication stream.
     has_annotations: bool,
-    /// The last two replication IDs named by annotations, with their start offsets.
+    /// The last two replication IDs named by the append-only file's annotations, each with its start offset.
     annotated_ids: VecDeque<(String, u64)>,
-    /// The last annotation other than a timestamp was [`Annotation::Closed`].
+    /// Whether the last annotation other than a timestamp was [`Annotation::Closed`].
     is_closed: bool,
     has_foreign_commands: bool,
-    /// Bytes of annotations inside the unconsumed block.
+    /// The number of annotation bytes inside the MULTI block that has not been consumed yet.
     block_annotation_bytes: usize,
-    /// The slot migration commands found in the stream. They are not returned as units, so the caller must drain this
-    /// list separately.
+    /// The slot migration commands found in the stream. [`Stream::unit`] does not return them, so the caller must drain
+    /// this list separately.
     pub migration_notes: Vec<OwnedArgs>,
 }
 
@@ -290,7 +290,7 @@ impl Stream {
         self.databases = databases;
     }
 
-    /// Returns the replication offset after the last consumed unit.
+    /// Returns the replication offset after the last consumed command or MULTI block.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
@@ -381,7 +381,8 @@ impl Stream {
 
     // Units
 
-    /// Returns the next unit if it is complete. The same unit is returned until [`Stream::consume`].
+    /// Returns the next command or MULTI block, if it is complete. Returns the same one again until [`Stream::consume`]
+    /// is called.
     #[inline]
     pub(crate) fn unit(&mut self) -> Result<Option<Unit<'_>>, StreamError> {
         let found = match self.found {
@@ -406,7 +407,7 @@ impl Stream {
         }))
     }
 
-    /// Returns the length of the unit that [`Stream::unit`] has found.
+    /// Returns the length in bytes of the command or MULTI block that [`Stream::unit`] has found.
     #[inline]
     pub(crate) fn unit_bytes(&self) -> usize {
         let plain = self.parsed - self.start;
@@ -416,7 +417,7 @@ impl Stream {
         plain + self.splices[self.consumed_splices..].iter().map(|splice| splice.bytes.len()).sum::<usize>()
     }
 
-    /// Advances past the unit that [`Stream::unit`] has found.
+    /// Advances past the command or MULTI block that [`Stream::unit`] has found.
     #[inline]
     pub(crate) fn consume(&mut self) {
         debug_assert!(self.found.is_some());
@@ -428,7 +429,7 @@ impl Stream {
         self.block_annotation_bytes = 0;
     }
 
-    /// Passes the bytes of all units consumed since the last call to `f`, in order.
+    /// Passes all stream bytes consumed since the last call to `f`, in order.
     pub(crate) fn drain(&mut self, f: impl FnMut(&[u8])) {
         if self.drained < self.start {
             for_each_stream_piece(&self.buf, self.drained..self.start, &self.splices[..self.consumed_splices], f);
@@ -438,7 +439,7 @@ impl Stream {
         self.consumed_splices = 0;
     }
 
-    /// Finds the next unit. After an error, every call returns that error.
+    /// Finds the next command or MULTI block. After an error, every call returns that error.
     #[inline]
     fn find_or_fail(&mut self) -> Result<Option<UnitKind>, StreamError> {
         if let Some(error) = self.failed {
@@ -447,7 +448,7 @@ impl Stream {
         self.find().inspect_err(|error| self.failed = Some(*error))
     }
 
-    /// Parses until a unit is complete.
+    /// Parses until a command or MULTI block is complete, or the input runs out.
     fn find(&mut self) -> Result<Option<UnitKind>, StreamError> {
         loop {
             while self.has_annotations && self.parser.is_idle() {
@@ -566,7 +567,8 @@ impl Stream {
         if too_large { Err(StreamError::TooLargeBlock(self.max_block_bytes)) } else { Ok(()) }
     }
 
-    /// Classifies the parsed command at position `command` as a unit or as part of a block.
+    /// Classifies the parsed command at buffer position `command`. Returns `None` if it begins or continues a MULTI
+    /// block.
     #[inline]
     fn take_command(&mut self, command: usize) -> Result<Option<UnitKind>, StreamError> {
         let args = self.parser.args(&self.buf[command..]);
@@ -642,7 +644,7 @@ mod tests {
         format!("{database}: {}", words.collect::<Vec<_>>().join(" "))
     }
 
-    /// Consumes all available units. Returns each as text, with the offset after it.
+    /// Consumes all complete commands and MULTI blocks. Returns each as text, with the offset after it.
     fn take(stream: &mut Stream, raw: &mut Vec<u8>) -> Vec<(String, u64)> {
         let mut units = Vec::new();
         loop {

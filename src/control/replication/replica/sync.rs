@@ -57,9 +57,9 @@ pub(super) struct Sync {
     /// How clients are served while the snapshot is loading.
     mode: Loading,
     spool: Option<Spool>,
-    /// Bytes that arrived before they could be processed.
+    /// Snapshot bytes that arrived before they could be processed.
     early: Vec<u8>,
-    /// All bytes have been received.
+    /// Whether all bytes of the snapshot have been received.
     ended: bool,
     pub(super) loader: Loader,
     summary: Option<Summary>,
@@ -76,9 +76,9 @@ enum Stage {
         keys: usize,
         expired: usize,
     },
-    /// Writing the snapshot to the spool file.
+    /// Writing the snapshot to a temporary file.
     Receiving,
-    /// The node is shutting down, and keeps its data for the final snapshot.
+    /// The load is postponed because the node is shutting down, and must keep its old data for its final save.
     Postponed,
     /// Waiting for the barrier that starts the load.
     Beginning,
@@ -136,7 +136,7 @@ impl Sync {
         })
     }
 
-    /// Posts the ready parcels to the shards.
+    /// Sends the shards the snapshot records that the loader has ready for them.
     fn post_parcels(&mut self, io: &mut ShardIo) {
         while let Some((shard, parcel)) = self.loader.ready.pop_front() {
             io.post(shard, Message::order(Order::Load { id: self.id, parcel }));
@@ -166,14 +166,16 @@ impl ReplicaSide {
         self.sync = Some(Sync::new(id, position, loader));
     }
 
-    /// Handles the start of the payload. Counts the local keys, which determine how it is loaded.
+    /// Called when the snapshot's bytes begin. Asks the shards to count their keys, because the count determines how
+    /// the snapshot is loaded.
     pub(super) fn on_payload_start(&mut self, io: &mut ShardIo, size: Option<u64>) {
         let shards = io.shards();
         let Some(sync) = &mut self.sync else { return };
         sync.size = size;
         sync.stage = Stage::Deciding { waiting: shards, keys: 0, expired: 0 };
         let id = sync.id;
-        // Ask for Sentinels first, so that the answer arrives before the first shard's key count.
+        // Ask whether Sentinels are connected before asking for key counts, so that shard 0 answers that question
+        // first.
         self.check_for_sentinels_or_cluster(io);
         for shard in 0..shards {
             io.post(shard, Message::order(Order::CountKeys { id }));
@@ -203,7 +205,8 @@ impl ReplicaSide {
             return Ok(Destination::Undecided);
         }
         let (size, ended, position, early) = (sync.size, sync.ended, sync.position.clone(), sync.early.clone());
-        // Only the primary removes expired keys, so they pile up here while it is away.
+        // Leave expired keys out of the count. Only the primary removes them, so they accumulate on a replica while the
+        // primary is unreachable.
         self.guard_snapshot(primary, position.as_ref(), keys.saturating_sub(expired) as u64);
         self.guard_bytes(&early)?;
         if ended {
@@ -300,7 +303,7 @@ impl ReplicaSide {
         Ok(())
     }
 
-    /// Handles a shard's result for a parcel of `bytes` bytes.
+    /// Handles a shard's result of loading one group of snapshot records, of `bytes` bytes.
     pub(crate) fn on_parcel_loaded(
         &mut self,
         io: &mut ShardIo,
@@ -374,7 +377,7 @@ impl ReplicaSide {
 }
 
 impl ControlExecutor {
-    /// Passes the failure of a step to the link, which disconnects and aborts the sync.
+    /// If `step` of the full sync has failed, reports that to the link, which disconnects and aborts the sync.
     pub(in crate::control) fn end_sync_if_failed(&mut self, io: &mut ShardIo, step: SyncStep) {
         if let Err(end) = step {
             self.drive_link(io, end);
@@ -427,7 +430,7 @@ impl ControlExecutor {
             sync.stage = Stage::Postponed;
             return;
         }
-        // As in Redis, old data may be served only if it is an earlier state of the same history.
+        // As in Redis, clients may read the old data during the load only if the snapshot has the same replication ID.
         let swaps = self.env.config.repl_diskless_load == DisklessLoad::Swapdb;
         let same = sync.position.as_ref().is_some_and(|position| position.id == own_id);
         sync.mode = if swaps && same { Loading::Async } else { Loading::Blocking };
@@ -445,7 +448,7 @@ impl ControlExecutor {
         );
     }
 
-    /// Records that the data no longer belongs to any history.
+    /// Records that the data no longer matches any replication position, so that the next sync is a full one.
     pub(super) fn forget_position(&mut self, io: &mut ShardIo, state: PositionState) {
         self.on_data_replaced(io);
         self.replica.position_state = state;
@@ -488,7 +491,7 @@ impl ControlExecutor {
             self.apply_stream(io);
             self.replica.receive(io);
         } else {
-            // Correct the shards, which assumed that the link was up when they installed the snapshot.
+            // The shards assumed that the link was up when they installed the snapshot. Notify them that it is down.
             order_all(io, || Order::LinkIsUp(false));
         }
         self.try_finish_closing_link(io);

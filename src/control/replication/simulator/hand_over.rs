@@ -1,4 +1,4 @@
-//! FAILOVER on a simulated node, and the check that a hand-over loses no acknowledged write.
+//! FAILOVER on a simulated node, and the check that this planned switch of primaries loses no acknowledged write.
 
 use super::node::{Mail, Node, Role, World};
 use crate::commands::replication::FailoverRequest;
@@ -37,7 +37,7 @@ impl Node {
         self.demote(usize::from(port) - 1, &mut world.truth);
     }
 
-    /// Reverts to primary after an aborted hand-over.
+    /// Makes the node a primary again after an aborted FAILOVER.
     pub(super) fn revert_to_primary(&mut self, world: &mut World) {
         self.asks_for_takeover = false;
         self.is_paused = false;

@@ -45,7 +45,7 @@ const TICK_MS: u64 = 100;
 /// The number of steps that run after an injected fault, before the simulation starts to repair the system.
 const STEPS_AFTER_FAULT: u64 = 100;
 
-/// Parameters that the seed chooses once per history.
+/// Parameters that are chosen from the seed once per simulation run.
 #[derive(Debug)]
 struct Parameters {
     nodes: usize,
@@ -75,7 +75,7 @@ impl Parameters {
     }
 }
 
-/// The fault schedule of a history.
+/// When faults are injected during a simulation run.
 #[derive(Clone, Copy, Debug)]
 enum Faults {
     /// Faults chosen by the seed.
@@ -93,7 +93,8 @@ enum Faults {
         fault: Fault,
         victim: usize,
     },
-    /// Node 1 is forced into a full sync as soon as it is in sync. The fault strikes `after` steps into the snapshot.
+    /// Node 1 is forced into another full sync as soon as it is in sync. The fault is injected on node `victim`,
+    /// `after` steps after the snapshot begins.
     InLoad {
         after: u64,
         fault: Fault,
@@ -168,7 +169,7 @@ impl Simulation {
         }
         let is_operation = matches!(faults, Faults::InHandOver { .. } | Faults::InLoad { .. });
         if is_operation {
-            // Keep the operation short, so that a fault can be tried at each step.
+            // Keep the failover or the load short, so that a fault can be tried at each of its steps.
             setting =
                 Parameters { nodes: 2 + rng.below(2), value_bytes: 10, piece_bytes: 3000, write_every: 8, ..setting };
         }
@@ -541,7 +542,7 @@ impl Simulation {
         }
         self.nodes[id].promote(&mut self.world);
         for other in 0..self.nodes.len() {
-            // Some nodes are not reconfigured, or not yet.
+            // Leave some nodes following their old primary, as if the reconfiguration had not reached them yet.
             if other != id && (self.heals || self.world.rng.below(4) > 0) {
                 self.run_replicaof(other, id);
             }
@@ -581,7 +582,7 @@ impl Simulation {
             Role::Primary => node.demote(to, &mut self.world.truth),
             Role::Replica => node.follow(to, &mut self.world),
             Role::Demoting { .. } => node.role = Role::Demoting { to },
-            // A real node would briefly be a primary first.
+            // Take a shortcut: a real node would briefly become a primary before it follows `to`.
             Role::Promoting => {
                 node.role = Role::Replica;
                 node.follow(to, &mut self.world);
@@ -653,7 +654,7 @@ pub(super) struct Summary {
     /// The number of partial resyncs.
     partial: u64,
     full: u64,
-    /// Promotions at the end of a hand-over.
+    /// The number of promotions that ended a FAILOVER.
     hand_overs: u64,
     /// Snapshots whose load continued after their connection had ended.
     orphaned_loads: u64,
@@ -690,7 +691,7 @@ fn random_histories_keep_the_replication_invariants() {
     }
 }
 
-/// Injects a fault at each step of a history in turn.
+/// Repeats a simulation run once for each of its steps, with a fault injected at that step.
 #[test]
 fn a_fault_may_strike_at_every_step() {
     let histories = number_from_env("BASALT_SIM_HISTORIES").unwrap_or(300);

@@ -44,7 +44,8 @@ pub(super) struct World {
     pub settings: Settings,
     pub timeout_ms: u64,
     pub frames: bool,
-    /// A snapshot is loaded beside the old data and swapped in at the end. Otherwise the old data is dropped first.
+    /// Whether a snapshot is loaded beside the old data and swapped in at the end. Otherwise the old data is dropped
+    /// first.
     pub swaps: bool,
     /// Clients occasionally use a command that replicas do not know.
     pub has_unknown: bool,
@@ -78,11 +79,11 @@ pub(super) enum Mail {
     },
     Replies(Box<Batch>),
     AppliedAlone,
-    /// The data loaded by this attempt has been installed.
+    /// The snapshot of full sync number `attempt` has been installed.
     Replaced {
         attempt: u64,
     },
-    /// A shard has loaded a parcel of `bytes` bytes for this attempt.
+    /// A shard has loaded `bytes` bytes of snapshot records for full sync number `attempt`.
     ParcelLoaded {
         attempt: u64,
         bytes: usize,
@@ -120,7 +121,7 @@ struct Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Primary,
-    /// Waiting for its own stream to end before it becomes a replica of `to`.
+    /// Waiting until its own writes are all in its replication stream, before it becomes a replica of node `to`.
     Demoting {
         to: usize,
     },
@@ -143,7 +144,7 @@ pub(super) struct Node {
     pub mail: Vec<VecDeque<Mail>>,
     source: Option<Source>,
     spools: BTreeMap<u64, Vec<u8>>,
-    // In a hand-over
+    // During a FAILOVER
     pub is_paused: bool,
     pub asks_for_takeover: bool,
     pub returns_when_demoted: bool,
@@ -162,12 +163,12 @@ pub(super) struct Node {
     pub standing: PositionState,
     /// The node to follow once the snapshot that is being loaded is installed.
     pub next_target: Option<usize>,
-    /// The data loaded by an attempt, until it is installed.
+    /// The number of a full sync and the data that it has loaded, until that data is installed.
     pub replacement: Option<(u64, Vec<State>)>,
     pub inbox: Vec<VecDeque<Work>>,
     held_back: Vec<HeldBack>,
     pub alone: Option<Vec<u8>>,
-    /// A snapshot that waits until everything taken from the stream is applied.
+    /// A requested snapshot that waits until the shards have applied all dispatched commands from the primary.
     wants_cut: Option<(u64, SnapshotFormat)>,
     pub last_ack: Option<(String, u64)>,
 }
@@ -259,7 +260,7 @@ impl Node {
         match rng.below(20) {
             0..=9 => self.log(shard, &[(dbs[0], &[b"SET", &keys[0], &values[0]])]),
             10..=12 => self.log(shard, &[(dbs[0], &[b"DEL", &keys[0]])]),
-            // A block on one shard, which may change the database.
+            // A MULTI block on one shard, whose two commands may use different databases.
             13..=15 => {
                 self.log(shard, &[(dbs[0], &[b"SET", &keys[0], &values[0]]), (dbs[1], &[b"SET", &keys[0], &values[1]])])
             }
@@ -302,7 +303,7 @@ impl Node {
         }
     }
 
-    /// Returns the number of the next batch.
+    /// Closes the open journal batch of every shard, and returns the number of the next batch.
     pub(super) fn close_logs(&mut self) -> u64 {
         (0..self.shards()).for_each(|shard| self.close_log(shard));
         self.sequencer.next()
@@ -383,7 +384,7 @@ impl Node {
         self.mail[0].push_back(Mail::SnapshotOver { snapshot });
     }
 
-    /// Whether a shard has snapshot data and credit to send it.
+    /// Whether a shard has snapshot data left, and flow control allows it to send more.
     pub(super) fn can_send_chunk(&self, shard: usize) -> bool {
         self.source.as_ref().is_some_and(|source| {
             let part = &source.shards[shard];
@@ -535,7 +536,8 @@ impl Node {
 
     // Roles
 
-    /// Handles REPLICAOF on a primary. Its logs are turned off, and their remaining writes still belong to its history.
+    /// Handles REPLICAOF on a primary. The shards' write logs are turned off, and the writes still in them become part
+    /// of the node's replication history.
     pub(super) fn demote(&mut self, to: usize, truth: &mut Truth) {
         let number = self.turn_logs(false, truth);
         self.role = Role::Demoting { to };
@@ -575,7 +577,7 @@ impl Node {
         if !self.applier.is_idle() {
             return;
         }
-        // A snapshot requested as a replica must be cut before the promotion, or never.
+        // A snapshot that was requested while the node was a replica must start before the promotion, or not at all.
         self.try_cut(world);
         self.role = Role::Primary;
         self.standing = PositionState::Known;
@@ -635,7 +637,7 @@ impl Node {
         }
     }
 
-    /// Runs the virtual client's pending units.
+    /// Runs the pending cross-shard and keyless commands from the primary.
     pub(super) fn run_virtual_client(&mut self) {
         let Some(bytes) = self.alone.take() else { return };
         let mut db = 0;
@@ -685,7 +687,7 @@ impl Node {
         let (id, offset) =
             (stream.history().id(), self.standing.offset_to_report(self.applier.applied_offset()).max(stream.offset()));
         match &self.history {
-            // The caller compares the data with that position.
+            // The reported position must be the replica's real one. `check` then compares the data with that position.
             Some(held) => assert_eq!((id, offset), (held.as_str(), self.applier.applied_offset()), "node {}", self.id),
             // A former primary without a backlog has made writes that its offset does not count.
             None if stream.backlog().is_none() => {}

@@ -93,7 +93,7 @@ pub(crate) struct Writes {
     batches: BTreeMap<u64, Vec<WrittenCommand>>,
     /// For each batch number `n`, the data set after applying all batches below `n`.
     states: BTreeMap<u64, Rc<State>>,
-    /// The batch numbers that were preceded by unlogged writes.
+    /// The numbers of the batches that follow unlogged writes, each with the data set at that point.
     restarts: BTreeMap<u64, Rc<State>>,
     state: State,
 }
@@ -243,7 +243,8 @@ impl Recorder {
         &self.id
     }
 
-    /// Corrects the recorded states when the batches from `number` on start from different data.
+    /// Corrects the expected data after the write logs were off, because the batches from `number` on start from data
+    /// that includes unlogged writes.
     pub(crate) fn on_log_restarted(&mut self, number: u64, writes: &Writes, truth: &mut Truth) {
         if self.number == number {
             let state = &writes.states[&number];

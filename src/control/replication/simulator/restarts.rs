@@ -15,7 +15,7 @@ pub(super) struct Dump {
 }
 
 impl Node {
-    /// Saves a replica's data if nothing is in flight and it belongs to a history.
+    /// Saves a replica's data, if no command is in flight and the data has a known replication position.
     pub(super) fn save(&mut self) {
         if self.role == Role::Replica
             && self.applier.is_idle()

@@ -52,14 +52,15 @@ pub(super) struct Loading {
     loader: Loader,
     position: Position,
     has_ended: bool,
-    /// The shards have been ordered to install it.
+    /// Whether the shards have been ordered to install the snapshot.
     installs: bool,
-    /// The old data must be dropped once no command is in flight.
+    /// Whether the old data has yet to be dropped, which happens once no command is in flight.
     flushes: bool,
     /// Whether the node had keys when the snapshot began. If so, it drops them only after the whole snapshot has
     /// arrived.
     replaces_keys: bool,
-    /// The bytes that arrived while commands were still in flight; `None` once the guard has seen them.
+    /// The snapshot bytes that arrived while commands were still in flight. `None` once they have been passed to the
+    /// check for a primary that restarted empty.
     unguarded: Option<Vec<u8>>,
     incoming: Vec<State>,
 }
@@ -332,7 +333,8 @@ impl Node {
         }
     }
 
-    /// Shows the guard the snapshot bytes received so far. No command may be in flight.
+    /// Passes the snapshot bytes received so far to the check for a primary that restarted empty. No command may be in
+    /// flight.
     fn consult_guard(&mut self, world: &mut World) {
         let own_keys = self.all().len() as u64;
         let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading.as_mut()) else { return };

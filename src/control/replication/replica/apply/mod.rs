@@ -39,7 +39,8 @@ pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The size limit of one message to the virtual client, which runs the primary's cross-shard and keyless commands.
 const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
-/// The number of stream errors logged individually per second. Further errors are only counted.
+/// The maximum number of failed commands from the primary that are logged individually per second. Further failures are
+/// only counted.
 const MAX_ERRORS_LOGGED_PER_SECOND: u64 = 20;
 
 /// The pseudo socket that stream commands originate from. No real client has this ID.
@@ -99,11 +100,12 @@ impl From<StreamError> for FollowError {
 /// A message to post to the shards.
 pub(crate) enum Ready {
     Batch(usize, Box<Batch>),
-    /// Serialised commands that span shards or have no key. The virtual client on shard 0 runs them.
+    /// Serialised commands that span shards or have no key. The virtual client (a client without a connection, on
+    /// shard 0) runs them.
     Apply(Vec<u8>),
 }
 
-/// A batch that is open or in flight.
+/// A batch of commands for a shard that is still being filled, or that has been sent and awaits answers.
 struct OutstandingBatch {
     /// The stream offset of the batch's first command.
     start: u64,
@@ -150,16 +152,17 @@ enum Destination<S> {
 
 pub(crate) struct Applier {
     commands: Arc<Commands>,
-    /// The route of each command, by ID. `None` if the command is not allowed in a stream.
+    /// How to find the keys of each command, indexed by command ID. `None` for a command that a primary never
+    /// propagates.
     routes: Vec<Option<Route>>,
     slots: SlotMap,
     /// Whether dispatching is paused because slots are about to move between shards.
     pub is_paused: bool,
-    /// Each shard's open batch, with its number.
+    /// For each shard, the batch of commands that is being filled, with its batch number.
     open: Vec<Option<(u32, Box<Batch>)>>,
     /// The batches that are being filled or await answers, ordered by the stream offset of their first commands.
     outstanding: VecDeque<OutstandingBatch>,
-    /// The number of the first outstanding batch.
+    /// The batch number of the first entry in `outstanding`.
     first_number: u32,
     in_flight_units: usize,
     in_flight_bytes: usize,
@@ -167,7 +170,7 @@ pub(crate) struct Applier {
     /// limits.
     full: bool,
     alone: Alone,
-    // Batches are sent boxed.
+    // The boxes are kept because batches are sent to the shards in boxes.
     #[allow(clippy::vec_box)]
     spare: Vec<Box<Batch>>,
     /// Messages to post, in order.
@@ -176,7 +179,8 @@ pub(crate) struct Applier {
     pub migration_notes: Vec<OwnedArgs>,
     /// The stream offset up to which commands have been dispatched to the shards.
     taken: u64,
-    /// The offset of a pending GETACK, to acknowledge once it is applied.
+    /// The stream offset of a REPLCONF GETACK that has not been answered. It is answered once the stream is applied up
+    /// to there.
     ack_at: Option<u64>,
     /// The first failure since the last [`Applier::take_failure`].
     failure: Option<FollowError>,
@@ -218,14 +222,15 @@ impl Applier {
         &self.slots
     }
 
-    /// Replaces the slot map. No batch may be outstanding.
+    /// Replaces the slot map. The shards must have answered all dispatched commands.
     pub(crate) fn set_slots(&mut self, slots: SlotMap) {
         debug_assert!(self.is_idle());
         self.open.resize_with(slots.shard_count(), || None);
         self.slots = slots;
     }
 
-    /// Restarts at `offset`, as after a full resync. No batch may be outstanding.
+    /// Restarts at stream offset `offset`, as after a full resync. The shards must have answered all dispatched
+    /// commands.
     pub(crate) fn begin_at(&mut self, offset: u64) {
         debug_assert!(self.is_idle());
         self.taken = offset;
@@ -296,8 +301,8 @@ impl Applier {
             stream.consume();
             self.taken = stream.offset();
             if let Some(last) = self.outstanding.back_mut() {
-                // Charge the bytes to the newest batch. The unit may have gone to another one, but only the total
-                // matters.
+                // Count the bytes towards the newest batch. The command may have gone to another batch, but only the
+                // total matters.
                 last.bytes += bytes;
                 self.in_flight_bytes += bytes;
             }
@@ -316,8 +321,8 @@ impl Applier {
         let mut bytes = Vec::new();
         select(&mut bytes, stream.database());
         let mut selected = stream.database();
-        // An error only ends this loop. A later call hits the same error and reports it, after the preceding commands
-        // have been applied.
+        // A parse error only ends this loop. A later call hits the same error and reports it, after the preceding
+        // commands have been applied.
         while bytes.len() < MAX_APPLY_MESSAGE_BYTES
             && let Ok(Some(unit)) = stream.unit()
         {
@@ -338,7 +343,8 @@ impl Applier {
                         }
                         write_command(&mut bytes, 1, [&b"EXEC"[..]].into_iter());
                         if selected != before {
-                            // If the block is refused, for example for lack of memory, its SELECT has no effect.
+                            // Repeat the SELECT after the MULTI block. If the block is refused, for example for lack of
+                            // memory, the SELECT inside it has no effect.
                             select(&mut bytes, selected);
                         }
                     }
@@ -400,13 +406,14 @@ impl Applier {
                 let found = keys::for_each_key(self.commands.get(id), args, |index| {
                     several |= *first.get_or_insert(of(index)) != of(index);
                 });
-                // If the keys cannot be extracted, the command's handler rejects the arguments wherever it runs.
+                // Treat the command as keyless if its keys cannot be extracted: its handler will reject the arguments
+                // on any shard.
                 first.filter(|_| found.is_ok() && !several).map(|shard| KeyOwner { shard, slot: None })
             }
         }
     }
 
-    /// Chooses the destination of a block from the keys of all its commands.
+    /// Chooses where a MULTI block runs, from the keys of all its commands.
     fn destination_of_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
         let (mut shard, mut several) = (None, false);
         for (args, _) in block.commands() {
@@ -451,7 +458,7 @@ impl Applier {
         self.open_batch(start, shard);
         let Some((number, batch)) = &mut self.open[shard] else { return };
         for (args, database) in block.commands() {
-            // The lookup cannot fail: `place_block` has just done the same one.
+            // The lookup cannot fail: `destination_of_block` has just looked up the same command.
             if let Some(command) = self.commands.lookup(&args) {
                 batch.push(origin(*number, database), command, &args, None);
             }
@@ -537,7 +544,8 @@ impl Applier {
     /// Notes that a command of the primary has failed.
     pub(crate) fn record_failure(&mut self, message: &[u8], command: &str) {
         self.errors += 1;
-        // A replica with its own memory limit (`replica-ignore-maxmemory no`) keeps only what fits.
+        // An OOM error does not end replication: a replica with its own memory limit (`replica-ignore-maxmemory no`) is
+        // expected to keep only what fits.
         if !message.starts_with(b"OOM ") {
             let error = message.escape_ascii().to_string();
             let failure = FollowError::Failed { command: command.to_owned(), error };
@@ -574,7 +582,8 @@ impl Applier {
     }
 }
 
-/// Builds the route table. Replicated commands other than data commands are keyless.
+/// Builds the table that says how to find each command's keys. Replicated commands other than data commands are treated
+/// as keyless.
 fn routes(commands: &Commands) -> Vec<Option<Route>> {
     let routes = Route::table(commands).into_iter().enumerate();
     let of_streams = |(id, route): (usize, Route)| {
@@ -594,7 +603,7 @@ fn is_replicated(command: &Command) -> bool {
             let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
             changes && !command.flags.has(Flags::BLOCKING)
         }
-        // Before Redis 5, scripts were propagated and logged verbatim.
+        // Accept script calls, because Redis before version 5 propagated and logged them verbatim.
         Handler::Server(Server::Eval | Server::EvalSha | Server::Fcall | Server::Function) => {
             CombinedFlags::of(command).may_propagate()
         }

@@ -80,7 +80,8 @@ impl Node {
             match ready {
                 Ready::Batch(shard, batch) => self.inbox[shard].push_back(batch),
                 Ready::Apply(bytes) => {
-                    // Returning batches may carry no answer, if all their commands were answered in other batches.
+                    // A batch that a shard returns may carry no answer, if all its commands were answered in other
+                    // batches.
                     let answers =
                         self.replies.iter().flat_map(|batch| &batch.responses).any(|response| !response.deferred);
                     let waits = self.inbox.iter().any(|batches| !batches.is_empty()) || !self.waiting.is_empty();
@@ -156,7 +157,7 @@ fn write(out: &mut Vec<u8>, text: &str) {
     write_command(out, words.len(), words.iter().copied());
 }
 
-/// Builds one unit of the stream; `n` makes its values unique.
+/// Builds one command or MULTI block of the stream. `n` makes its values unique.
 fn unit(kind: u8, keys: [u8; 3], n: usize) -> Vec<u8> {
     let [a, b, c] = keys.map(|key| key % 12);
     let mut out = Vec::new();
@@ -330,7 +331,7 @@ fn a_block_with_a_function_command_runs_on_the_virtual_client() {
     assert!(node.alone.is_some_and(|alone| alone.ends_with(&bytes)));
 }
 
-/// A replica with its own memory limit may refuse a block, and then the block's SELECT has no effect.
+/// A replica with its own memory limit may refuse a MULTI block, and then the SELECT inside the block has no effect.
 #[test]
 fn commands_after_a_block_reselect_their_database() {
     let [stream_bytes, expected] = [

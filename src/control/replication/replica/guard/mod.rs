@@ -35,7 +35,7 @@ pub(crate) const SENTINEL_WAIT_MS: u64 = 5000;
 /// primary a snapshot.
 pub(crate) const MAX_PAUSE_MS: u64 = 60_000;
 
-/// A full synchronisation that is about to begin.
+/// The snapshot that a primary offers in a full sync, with the replica's own position and key count for comparison.
 pub(crate) struct OfferedSnapshot<'a> {
     pub own: &'a Position,
     pub own_keys: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Guard {
     /// When Sentinels or a cluster last watched the node.
     watched_ms: Option<u64>,
     recent_until_ms: u64,
-    /// The data come from files, and the replica has not been in sync since.
+    /// Whether the data was loaded from files and the replica has not been in sync since.
     is_restored: bool,
     awaits_sentinels_until_ms: u64,
     inspection: Option<Inspection>,
@@ -118,7 +118,8 @@ impl Guard {
         Some(if fails_over { SyncRefusal::EmptyPrimary } else { SyncRefusal::Diverged })
     }
 
-    /// Starts checking a snapshot. `offer` is `None` if either side has no history to compare.
+    /// Starts checking whether a snapshot comes from a primary that restarted empty. `offer` is `None` if the replica
+    /// or the snapshot has no replication position to compare.
     pub(crate) fn begin(&mut self, offer: Option<OfferedSnapshot<'_>>, now_ms: u64) {
         self.inspection = offer.and_then(|offer| self.inspect(&offer, now_ms));
         if self.inspection.is_none() {
@@ -135,7 +136,8 @@ impl Guard {
         if self.is_ordered || !may_be_watched || own_keys == 0 || snapshot.id == own.id {
             return None;
         }
-        // Offsets never decrease along a history, even when its ID changes.
+        // A lower offset shows that the primary has started over, because offsets never decrease along a replication
+        // history, even when its ID changes.
         let has_started_over = snapshot.offset < own.offset || snapshot.offset == 0;
         let is_recent = now_ms < self.recent_until_ms || self.refusal.is_some();
         // A restarted primary can reach a higher offset than the replica if the old offset was small. But if the

@@ -102,19 +102,20 @@ pub(crate) enum Action {
     Close,
     /// Close the connection, but finish loading the snapshot that it has delivered.
     HangUp,
-    /// The primary continues the stream at `resume`, under `new_id` if its replication ID has changed.
+    /// The primary has accepted a partial resync from [`Link::resume`]. `new_id` is its replication ID, if that has
+    /// changed.
     Continue {
         new_id: Option<String>,
     },
     /// A snapshot for this position will follow; `None` if the primary reported no position.
     FullResync(Option<Position>),
-    /// The payload begins, with its size if known.
+    /// The snapshot's bytes begin. `size` is their number, if the primary announced it.
     Begin {
         size: Option<u64>,
     },
-    /// This range of the input is payload.
+    /// This range of the input is part of the snapshot.
     Payload(Range<usize>),
-    /// The payload is complete. Answer with [`Event::Installed`] or [`Event::Failed`].
+    /// The snapshot has been received completely. The driver responds with [`Event::Installed`] or [`Event::Failed`].
     End,
     /// The outcome of PSYNC with FAILOVER.
     Failover {
@@ -140,10 +141,10 @@ enum State {
     Connecting,
     /// The expected replies, in reverse order.
     Handshake(Vec<Step>),
-    /// Waiting for the line that announces the payload.
+    /// Waiting for the line that precedes the snapshot and gives its length or EOF mark.
     Announcement,
     Payload(Payload),
-    /// The payload is complete and is being loaded.
+    /// The snapshot has been received completely and is being loaded.
     Installing {
         size: Option<u64>,
         received: u64,
@@ -162,7 +163,7 @@ pub(crate) struct Link {
     pub resume: Option<Position>,
     /// The position of the incoming snapshot.
     incoming: Option<Position>,
-    /// PSYNC asks the primary to take over from this node.
+    /// Whether PSYNC carries FAILOVER, which asks the receiving node to take over as primary from this node.
     pub failover: bool,
     /// Whether the failover target has acknowledged every write, as opposed to a forced failover. If so, PSYNC carries
     /// the argument `SYNCED`, and the target refuses to take over if it has lost writes since. Redis and Valkey ignore
@@ -176,11 +177,12 @@ pub(crate) struct Link {
     last_ack_ms: u64,
     /// The offset up to which the local append-only file is synced, if there is one.
     pub saved_to: Option<u64>,
-    /// False for a primary without PSYNC, which is sent no offsets.
+    /// Whether the primary has reported a replication position. If it has not, as with a primary without PSYNC, it is
+    /// sent no acknowledgements.
     knows_positions: bool,
     /// Why the last stream could not be applied. Cleared when a snapshot is installed.
     pub refused: Option<String>,
-    /// The delay that was used the last time that the stream could not be applied.
+    /// The delay before the full sync that was scheduled the last time that the primary's stream could not be applied.
     refused_pause_ms: u64,
     stream_since_ms: u64,
 }
@@ -437,7 +439,8 @@ impl Link {
         }
     }
 
-    /// Handles the loss of an established link. Reconnects at once, before the primary's backlog moves on.
+    /// Handles the loss of an established link. Reconnects at once, while the primary's backlog still has the missing
+    /// bytes.
     fn on_link_lost(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         warn!("Connection with master lost.");
         info!("Caching the disconnected master state.");
@@ -561,7 +564,7 @@ impl Link {
         let offset;
         let mut words: Vec<&[u8]> = match self.position() {
             Some(position) => {
-                // The number of the first missing byte, counted from 1.
+                // PSYNC takes the number of the first missing byte, counted from 1.
                 offset = (position.offset + 1).to_string();
                 info!("Trying a partial resynchronization (request {}:{offset}).", position.id);
                 vec![b"PSYNC", position.id.as_bytes(), offset.as_bytes()]
@@ -647,7 +650,7 @@ impl Link {
         self.last_ack_ms = now_ms;
     }
 
-    /// Parses the line that precedes the payload.
+    /// Parses the line that precedes the snapshot and gives its length or EOF mark.
     fn on_payload_header(&mut self, line: &[u8], now_ms: u64, actions: &mut Vec<Action>) {
         let text = String::from_utf8_lossy(line);
         let payload = match line {

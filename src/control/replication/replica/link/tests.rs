@@ -10,7 +10,7 @@ const OTHER_ID: &str = "abcdefabcdefabcdefabcdefabcdefabcdefabcd";
 struct Peer {
     link: Link,
     now_ms: u64,
-    /// Sent by the primary and not consumed.
+    /// Bytes that the primary has sent and the link has not consumed yet.
     input: Vec<u8>,
     /// The commands that the replica has sent, as text.
     sent: Vec<String>,
@@ -281,7 +281,7 @@ fn a_silent_primary_times_out_in_every_state() {
         peer.tick(limit);
         assert_eq!(peer.take_done(), [], "after {stage:?}");
         peer.tick(1);
-        // An established stream is requested again at once.
+        // If the stream was already established, the link reconnects at once.
         let resumes = stage.contains(&"+CONTINUE\r\n").then_some(Action::Connect);
         let expected: Vec<Action> = std::iter::once(Action::Close).chain(resumes).collect();
         assert_eq!(peer.take_done(), expected, "after {stage:?}");

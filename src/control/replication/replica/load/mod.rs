@@ -107,7 +107,7 @@ pub(crate) struct Loader {
     libraries: Vec<Vec<u8>>,
     /// The groups of records that are ready to be sent, each with its destination shard.
     pub ready: VecDeque<(usize, Parcel)>,
-    /// Bytes in `ready`, plus those that the shards have not confirmed.
+    /// The number of record bytes in `ready`, plus the bytes sent to shards that they have not confirmed as loaded.
     in_flight: usize,
     /// The number of snapshot bytes fed so far.
     pub taken: u64,
@@ -119,7 +119,7 @@ pub(crate) struct Loader {
     /// The replication position from the RDB file's auxiliary fields.
     replication_id: Option<String>,
     replication_offset: Option<u64>,
-    /// A buffer for frames that are decoded here.
+    /// A buffer for decoding the frames whose keys belong to several shards.
     scratch: Vec<u8>,
     /// Whether the loader only counts keys. In that mode it writes no log lines.
     only_counts: bool,
@@ -185,7 +185,7 @@ impl Loader {
         self.in_flight == 0
     }
 
-    /// Records that a shard has loaded a parcel of `bytes` bytes.
+    /// Records that a shard has loaded one group of records, of `bytes` bytes.
     pub(crate) fn on_parcel_loaded(&mut self, bytes: usize) {
         debug_assert!(bytes <= self.in_flight);
         self.in_flight = self.in_flight.saturating_sub(bytes);
@@ -335,7 +335,8 @@ impl Loader {
         }
     }
 
-    /// Forwards a frame unchanged if one shard owns all its slots, and otherwise decodes it here.
+    /// Forwards a frame unchanged if one shard owns all its slots. Otherwise decodes the frame and distributes its
+    /// records.
     fn on_frame(&mut self, frame: Frame) -> Result<(), LoadError> {
         if let Some(code) = frame.library()? {
             self.libraries.push(code.to_vec());
