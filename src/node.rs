@@ -80,8 +80,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Serves until shutdown. The error is written for the operator. If the process daemonizes, `launcher` is set so that
-/// the caller can forward the error.
+/// Serves until shutdown. The error message is meant for the operator. If the process daemonizes, `launcher` is set to
+/// a pipe to the parent process, so that the caller can forward the error.
 fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), String> {
     daemon::ignore_signals();
     let commands = renamed_commands(&config)?;
@@ -90,7 +90,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let supervisor = Supervisor::detect(config.supervised);
     let in_background = config.daemonize && !supervisor.is_present();
     if in_background {
-        // This must happen before any thread is started.
+        // Daemonizing forks the process, so it must happen before any thread is started.
         *launcher = Some(daemon::daemonize().map_err(|error| error.to_string())?);
     }
     // From here on, SIGINT and SIGTERM cause a clean shutdown, whatever the process is doing.
@@ -292,7 +292,8 @@ fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<
     listeners::check_shard_ports(config, new.clone())
 }
 
-/// Opens `metrics-port`, if it is configured. Requests wait until shard 0 listens on the returned endpoint.
+/// Starts the HTTP server on `metrics-port`, if that is configured. Returns the in-process endpoint through which HTTP
+/// requests connect to the node. They wait until shard 0 listens on it.
 fn start_http(config: &Arc<Config>) -> Result<Option<Arc<InProcess>>, String> {
     if config.metrics_port == 0 {
         return Ok(None);

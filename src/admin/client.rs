@@ -76,8 +76,8 @@ impl Client {
         }
     }
 
-    /// Discards the rest of an oversized reply. No other reply is in flight. Oversized replies must be tolerated,
-    /// because any client of the node can cause them with a long client name or key.
+    /// Discards the rest of an oversized reply. No other reply is in flight, so nothing else is lost. Oversized replies
+    /// must be tolerated, because any client of the node can cause them with a long client name or key.
     fn skip_oversized_reply(&mut self) -> io::Result<()> {
         let malformed = || io::Error::other("the reply is malformed or too long");
         let begun = std::mem::take(&mut self.input);

@@ -145,7 +145,8 @@ impl Group {
         })
     }
 
-    /// Retries `step` with a fresh view until it succeeds or the wait times out. Prints each new reason for waiting.
+    /// Retries `step` with the Sentinels' current view until it succeeds or `--wait` has passed. Prints each new reason
+    /// for waiting.
     fn retry(&self, step: impl Fn(View) -> io::Result<Address>) -> io::Result<Address> {
         let (start, mut reason) = (Instant::now(), String::new());
         loop {

@@ -84,7 +84,7 @@ pub mod simulated {
         static STEP: Cell<Option<u64>> = const { Cell::new(None) };
     }
 
-    /// Makes every later reading on this thread advance the counter by `nanoseconds`.
+    /// Makes every later call of `ticks` on this thread advance the simulated counter by `nanoseconds`.
     pub fn set_step(nanoseconds: u64) {
         STEP.set(Some(nanoseconds));
     }

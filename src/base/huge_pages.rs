@@ -22,15 +22,16 @@ use super::sys::{self, PageAdvice, SmallPagesGuard};
 const MAX_SHARDS_WITHOUT_MANAGEMENT: usize = 4;
 /// The address space per shard whose page size this module manages. It is larger than the memory of an empty shard.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
-/// Once the node uses this many bytes per shard, newly touched memory is expected to fill up with data.
+/// The memory use per shard, in bytes, above which the node counts as holding much data. Untouched regions are then
+/// expected to fill up, so they get a huge page at their first fault.
 const DATA_THRESHOLD_PER_SHARD: usize = 2 << 20;
-/// A region becomes a huge page when at least `DENSE_PERCENT` of it is resident. It returns to small pages when less
-/// than `SPARSE_PERCENT` is resident.
+/// A memory region becomes a huge page when at least `DENSE_PERCENT` of it is resident. It returns to small pages when
+/// less than `SPARSE_PERCENT` is resident.
 const DENSE_PERCENT: usize = 75;
 const SPARSE_PERCENT: usize = 50;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of regions that one periodic review converts to huge pages. Each conversion stalls the threads
-/// that access that region.
+/// The maximum number of memory regions that one periodic page-size review converts to huge pages. Each conversion
+/// stalls the threads that access that region.
 const MAX_COLLAPSES_PER_REVIEW: usize = 16;
 const HUGE_PAGE_SETTINGS_DIR: &str = "/sys/kernel/mm/transparent_hugepage";
 
@@ -43,8 +44,8 @@ pub fn disable_at_startup() {
     *STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner) = SmallPagesGuard::begin();
 }
 
-/// Selects the policy for a node with `shards` shards. Call it before their threads start. Does nothing if the kernel
-/// has no huge pages or a sandbox hides the required interfaces.
+/// Selects the huge page policy for a node with `shards` shards. Call it before their threads start. Does nothing if
+/// the kernel has no huge pages or a sandbox hides the required interfaces.
 pub fn prepare_for(shards: usize) {
     let guard = STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
     if shards > MAX_SHARDS_WITHOUT_MANAGEMENT {
@@ -55,7 +56,8 @@ pub fn prepare_for(shards: usize) {
     }
 }
 
-/// Creates huge pages in the regions where page faults would have created them without [`disable_at_startup`].
+/// Converts the memory that was touched while [`disable_at_startup`] was in effect to huge pages, as its page faults
+/// would normally have done.
 fn collapse_touched_regions() {
     let (Some(region_bytes), Some(arena)) = (huge_page_bytes(), memory::first_arena()) else { return };
     let mut flags = Vec::new();
@@ -73,7 +75,7 @@ fn huge_page_bytes() -> Option<usize> {
     setting("hpage_pmd_size")?.trim().parse().ok().filter(|bytes| *bytes > 0)
 }
 
-/// Returns the start addresses of the regions that lie entirely within `addresses`.
+/// Returns the start addresses of the aligned regions of `region_bytes` bytes that lie entirely within `addresses`.
 fn region_starts(addresses: &Range<usize>, region_bytes: usize) -> impl Iterator<Item = usize> + use<> {
     (addresses.start.div_ceil(region_bytes)..addresses.end / region_bytes).map(move |number| number * region_bytes)
 }
@@ -111,7 +113,8 @@ impl PageState {
         match (self, resident_percent) {
             (_, 0) if has_much_data => PageState::HugeAtFault,
             (_, DENSE_PERCENT..) | (PageState::Huge, SPARSE_PERCENT..) => PageState::Huge,
-            // The kernel had no huge page available at the fault, and may create one later.
+            // The kernel had no huge page available at the first page fault. Keep the advice, because it may create one
+            // later.
             (PageState::HugeAtFault, 1..) if has_much_data => PageState::HugeAtFault,
             _ => PageState::Small,
         }
@@ -123,7 +126,8 @@ struct Regions {
     /// The start address and page state of each region.
     regions: Vec<(usize, PageState)>,
     shards: usize,
-    /// The resident memory of the process, in bytes, at the last review that left no region for later.
+    /// The resident memory of the process, in bytes, at the last page-size review. `None` if there was no review yet,
+    /// or if the last one postponed some regions.
     resident_at_last_review: Option<usize>,
 }
 

@@ -1,11 +1,11 @@
 //! The global allocator: mimalloc, with an exact count of allocated bytes.
 //!
 //! Invariants
-//! - Every block is counted by its size class (the size that mimalloc reserves). The class is computed from the layout
-//!   alone, so a free always subtracts what its allocation added.
-//! - Each thread counts in a slot that only it writes. Freeing a block on another thread makes one slot too small (even
-//!   negative) and another too large, but the sum stays exact.
-//! - A slot keeps its count when its thread exits, and the next thread that claims it continues from that count.
+//! - Every memory block is counted by its size class (the size that mimalloc reserves). The class is computed from the
+//!   layout alone, so a free always subtracts what its allocation added.
+//! - Each thread has a byte counter (a *slot*) that only it writes. Freeing a block on another thread makes one counter
+//!   too small (even negative) and another too large, but the sum stays exact.
+//! - A counter keeps its value when its thread exits, and the next thread that claims it continues from that value.
 //!
 //! Memory that bypasses the allocator (direct mappings) is added with [`adjust`].
 
@@ -21,10 +21,11 @@ use mimalloc::MiMalloc;
 /// thread per executor and a few more.
 const SLOTS: usize = 256;
 
-/// Size classes up to this size are computed locally. Larger ones are queried from mimalloc.
+/// Size classes up to this size are computed by [`good_size`]. Larger ones are queried from mimalloc.
 const MAX_COMPUTED_CLASS_BYTES: usize = 32 << 10;
 
-/// Whether blocks come from the system allocator, the only one that AddressSanitizer checks. They are still counted.
+/// Whether memory comes from the system allocator, the only allocator that AddressSanitizer checks. Allocations are
+/// still counted.
 const USE_SYSTEM_ALLOCATOR: bool = cfg!(feature = "system-allocator");
 
 /// One thread's byte counter. It is aligned to two cache lines, because the prefetcher fetches lines in pairs.
@@ -35,20 +36,21 @@ struct Slot {
 }
 
 static REGISTRY: [Slot; SLOTS] = [const { Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(false) } }; SLOTS];
-/// The counter shared by threads that have no slot of their own: threads beyond the first `SLOTS`, and exiting threads
-/// that have released their slot.
+/// The byte counter shared by threads that have no counter of their own: threads beyond the first `SLOTS`, and exiting
+/// threads that have released their counter.
 static SHARED_SLOT: Slot = Slot { bytes: AtomicI64::new(0), owned: AtomicBool::new(true) };
-/// Slots at or above this index have never been claimed.
+/// The counters in `REGISTRY` at or above this index have never been claimed by a thread.
 static CLAIMED_SLOT_COUNT: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// This thread's slot. It is const-initialized and has no destructor, so it is usable throughout the thread's life.
+    /// This thread's byte counter. It is const-initialized and has no destructor, so it is usable throughout the
+    /// thread's life.
     static THREAD_SLOT: Cell<Option<&'static Slot>> = const { Cell::new(None) };
     static SLOT_RELEASER: SlotReleaser = const { SlotReleaser };
 }
 
-/// Releases the thread's slot when the thread exits.
+/// Releases the thread's byte counter for reuse when the thread exits.
 struct SlotReleaser;
 
 impl Drop for SlotReleaser {
@@ -63,8 +65,9 @@ impl Drop for SlotReleaser {
 
 /// mimalloc with byte counters. Install it as the `#[global_allocator]`.
 ///
-/// mimalloc aligns every block to its class, up to 16 bytes, but its *aligned* entry points do not rely on that: a
-/// request for 96 bytes aligned to 8 returns a block of 112. So they are only used for stricter alignments.
+/// mimalloc aligns every memory block to its size class, up to 16 bytes. Its *aligned* allocation functions do not rely
+/// on that, and waste memory: a request for 96 bytes aligned to 8 returns a block of 112. They are therefore used only
+/// for stricter alignments.
 pub struct Counting;
 
 /// Returns whether mimalloc's default alignment for this size satisfies `layout`.
@@ -151,7 +154,7 @@ pub fn adjust(bytes: i64) {
     if std::ptr::eq(slot, &SHARED_SLOT) {
         slot.bytes.fetch_add(bytes, Ordering::Relaxed);
     } else {
-        // Only this thread writes the slot, so no atomic addition is needed.
+        // Only this thread writes this counter, so no atomic addition is needed.
         slot.bytes.store(slot.bytes.load(Ordering::Relaxed) + bytes, Ordering::Relaxed);
     }
 }
@@ -168,10 +171,11 @@ fn claim_thread_slot() -> &'static Slot {
         return &SHARED_SLOT;
     };
     CLAIMED_SLOT_COUNT.fetch_max(index + 1, Ordering::Release);
-    // Store the slot before registering the destructor, because the registration may itself allocate.
+    // Set `THREAD_SLOT` before registering the destructor, because the registration may itself allocate.
     THREAD_SLOT.set(Some(slot));
     if SLOT_RELEASER.try_with(|_| ()).is_err() {
-        // The thread's destructors have already run, so the slot would never be released.
+        // The thread's destructors have already run, so the claimed counter would never be released. Use the shared
+        // one.
         THREAD_SLOT.set(Some(&SHARED_SLOT));
         slot.owned.store(false, Ordering::Release);
         return &SHARED_SLOT;
@@ -201,7 +205,7 @@ pub fn resident_bytes() -> std::io::Result<usize> {
     Ok(pages * super::sys::page_bytes())
 }
 
-/// Returns the net allocated bytes of each counter slot, for MEMORY MALLOC-STATS.
+/// Returns the net allocated bytes of each per-thread counter, for MEMORY MALLOC-STATS.
 pub fn by_thread() -> Vec<i64> {
     let claimed = CLAIMED_SLOT_COUNT.load(Ordering::Acquire);
     REGISTRY[..claimed].iter().map(|slot| slot.bytes.load(Ordering::Relaxed)).collect()
@@ -279,8 +283,8 @@ pub fn release() {
 /// be freed.
 #[inline]
 pub fn is_sparse<T>(block: &T) -> bool {
-    /// A page is sparse if less than this percentage of its blocks is in use. The allocator fills its emptiest pages
-    /// first.
+    /// An allocator page is sparse if less than this percentage of its memory blocks is in use. The allocator fills its
+    /// emptiest pages first.
     const SPARSE_PERCENT: usize = 60;
     #[cfg(test)]
     if tests::ALL_IS_SPARSE.get() {
@@ -296,7 +300,7 @@ pub fn is_sparse<T>(block: &T) -> bool {
     }
 }
 
-/// Statistics of a defragmentation pass, which moves blocks out of sparse pages.
+/// Statistics of a defragmentation pass, which moves allocations out of mostly empty allocator pages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DefragStats {
     /// Number of values and elements examined.
@@ -304,7 +308,8 @@ pub struct DefragStats {
     pub bytes: usize,
 }
 
-/// Reallocates `vector` with the same capacity if it is in a sparse page. Returns the number of bytes moved.
+/// Reallocates `vector` with the same capacity if it is in a mostly empty allocator page. Returns the number of bytes
+/// moved.
 pub fn relocate<T>(vector: &mut Vec<T>) -> usize {
     if !vector.first().is_some_and(is_sparse) {
         return 0;
@@ -324,8 +329,8 @@ pub fn huge_page_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// Returns the address range of the mapping that holds mimalloc's first blocks. Call it before `madvise` splits the
-/// mapping.
+/// Returns the address range of mimalloc's first arena, the mapping that holds the first allocations. Call it before
+/// `madvise` splits the mapping.
 pub(super) fn first_arena() -> Option<Range<usize>> {
     let maps = std::fs::read_to_string("/proc/self/maps").ok().filter(|_| !USE_SYSTEM_ALLOCATOR)?;
     let addresses = |line: &str| {
@@ -341,7 +346,8 @@ pub(super) fn first_arena() -> Option<Range<usize>> {
 /// Reserves an address range that mimalloc uses up before reserving more by itself. Returns the range.
 pub(super) fn reserve_arena(bytes: usize) -> Option<Range<usize>> {
     let (mut arena, mut reserved) = (std::ptr::null_mut(), 0);
-    // SAFETY: both calls write to a live local, and the second receives the arena that the first created.
+    // SAFETY: the calls write only to the locals `arena` and `reserved`. The second call receives the arena that the
+    // first created.
     let start = unsafe {
         if USE_SYSTEM_ALLOCATOR || mi_reserve_os_memory_ex(bytes, true, false, false, &mut arena) != 0 {
             return None;
@@ -387,7 +393,7 @@ pub mod tests {
     static GLOBAL: Counting = Counting;
 
     thread_local! {
-        /// Treats every block as sparse on this thread, so that defragmentation moves everything it can.
+        /// Makes [`is_sparse`] return true on this thread, so that defragmentation moves everything it can.
         pub static ALL_IS_SPARSE: Cell<bool> = const { Cell::new(false) };
     }
 

@@ -23,7 +23,7 @@ fn check_errno(result: c_int) -> io::Result<c_int> {
 
 /// Returns the kernel name, release and architecture, as `uname -srm` prints them.
 pub(crate) fn operating_system() -> String {
-    // SAFETY: all zeroes is a valid `utsname`, and the call fills this live local.
+    // SAFETY: all zeroes is a valid `utsname`, and `uname` writes only to the local `name`.
     let name = unsafe {
         let mut name: libc::utsname = mem::zeroed();
         libc::uname(&mut name);
@@ -56,7 +56,7 @@ pub(crate) type CalendarTime = libc::tm;
 /// Converts a Unix time to the machine's time zone. The fields are meaningless if the year does not fit.
 pub(crate) fn local_time(unix_seconds: u64) -> CalendarTime {
     let seconds = libc::time_t::try_from(unix_seconds).unwrap_or(libc::time_t::MAX);
-    // SAFETY: all zeroes is a valid `tm`. Both pointers are to live locals, and the reentrant function keeps neither.
+    // SAFETY: all zeroes is a valid `tm`. Both pointers refer to local variables, and `localtime_r` keeps neither.
     unsafe {
         let mut calendar: libc::tm = mem::zeroed();
         libc::localtime_r(&raw const seconds, &raw mut calendar);
@@ -83,7 +83,7 @@ impl CpuTime {
     }
 
     fn of(who: c_int) -> CpuTime {
-        // SAFETY: all zeroes is a valid `rusage`, and the call fills this live local.
+        // SAFETY: all zeroes is a valid `rusage`, and `getrusage` writes only to the local `usage`.
         let usage = unsafe {
             let mut usage: libc::rusage = mem::zeroed();
             libc::getrusage(who, &mut usage);
@@ -97,7 +97,7 @@ impl CpuTime {
 /// Returns the CPU time that the calling thread has used so far.
 pub(crate) fn thread_cpu_time() -> io::Result<Duration> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call fills this live local.
+    // SAFETY: the call writes only to `time`, a valid `timespec`.
     check_errno(unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) })?;
     Ok(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
@@ -148,7 +148,7 @@ impl SmallPagesGuard {
     /// Disables huge pages until the guard is dropped. Returns `None` if they are already disabled, or if a sandbox
     /// forbids the change.
     pub(crate) fn begin() -> Option<SmallPagesGuard> {
-        // SAFETY: this option takes no pointer.
+        // SAFETY: `PR_GET_THP_DISABLE` takes no pointer.
         let is_thp_enabled = unsafe {
             libc::prctl(
                 libc::PR_GET_THP_DISABLE,
@@ -173,7 +173,7 @@ const UNUSED_PRCTL_ARGUMENT: libc::c_ulong = 0;
 
 /// Disables or re-enables transparent huge pages for the process. Returns whether the call succeeded.
 fn disable_huge_pages(is_disabled: bool) -> bool {
-    // SAFETY: this option takes no pointer and does not modify memory.
+    // SAFETY: `PR_SET_THP_DISABLE` takes no pointer and does not modify memory.
     unsafe {
         libc::prctl(
             libc::PR_SET_THP_DISABLE,
@@ -232,7 +232,7 @@ pub(crate) fn redirect_standard_streams(file: &File) -> io::Result<()> {
 
 /// Ignores `signal`. Has no effect on SIGKILL and SIGSTOP.
 pub(crate) fn ignore_signal(signal: c_int) {
-    // SAFETY: installs no handler.
+    // SAFETY: `SIG_IGN` installs no handler function.
     unsafe { libc::signal(signal, libc::SIG_IGN) };
 }
 
@@ -244,7 +244,8 @@ pub(crate) fn exit_on_signal(signal: c_int) {
 
 /// Makes the child process unblock all signals and restore the default action for `signals`.
 pub(crate) fn reset_signals_in_child<'a>(command: &'a mut Command, signals: &'static [libc::c_int]) -> &'a mut Command {
-    // SAFETY: between fork and exec only async-signal-safe functions are called, on a live local.
+    // SAFETY: the closure runs between fork and exec. It calls only async-signal-safe functions, and their pointers
+    // refer to the local `none`.
     unsafe {
         command.pre_exec(move || {
             for &signal in signals {
@@ -272,7 +273,8 @@ pub(crate) struct SignalFd(OwnedFd);
 impl SignalFd {
     /// Blocks `signals` in this thread and the threads it starts, so that they are delivered only to this descriptor.
     pub(crate) fn new(signals: &[c_int]) -> io::Result<SignalFd> {
-        // SAFETY: the set is a live local, filled before use; the descriptor is checked and then owned.
+        // SAFETY: the local `set` is initialized before use. The new descriptor is checked before `OwnedFd` takes
+        // ownership.
         unsafe {
             let mut set: libc::sigset_t = mem::zeroed();
             libc::sigemptyset(&mut set);
@@ -294,7 +296,7 @@ impl SignalFd {
 
     /// Takes one pending signal.
     pub(crate) fn read(&self) -> Option<c_int> {
-        // SAFETY: an all-zero record is valid, and at most its size is written to it.
+        // SAFETY: all zeroes is a valid `signalfd_siginfo`, and `read` writes at most the size of `info`.
         unsafe {
             let mut info: libc::signalfd_siginfo = mem::zeroed();
             let size = size_of::<libc::signalfd_siginfo>();
@@ -309,7 +311,7 @@ impl SignalFd {
 /// Returns the columns and lines of standard output, if it is a terminal that reports its size.
 pub(crate) fn terminal_size() -> Option<(usize, usize)> {
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: this request fills a `winsize`, here a live local.
+    // SAFETY: `TIOCGWINSZ` writes one `winsize`, and `size` is a valid local of that type.
     check_errno(unsafe { libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &mut size) }).ok()?;
     (size.ws_col > 0 && size.ws_row > 0).then_some((size.ws_col.into(), size.ws_row.into()))
 }
@@ -319,7 +321,7 @@ pub(crate) struct RawTerminal(libc::termios);
 
 impl RawTerminal {
     pub(crate) fn new() -> io::Result<RawTerminal> {
-        // SAFETY: an all-zero `termios` is valid, and the calls read or fill live locals.
+        // SAFETY: an all-zero `termios` is valid, and the calls access only the locals `before` and `raw`.
         unsafe {
             let mut before: libc::termios = mem::zeroed();
             check_errno(libc::tcgetattr(libc::STDIN_FILENO, &mut before))?;
@@ -333,7 +335,7 @@ impl RawTerminal {
 
 impl Drop for RawTerminal {
     fn drop(&mut self) {
-        // SAFETY: the call reads a live field. It fails only if the terminal is gone.
+        // SAFETY: the call only reads `self.0`, a valid `termios`. It fails only if the terminal is gone.
         unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, &self.0) };
     }
 }

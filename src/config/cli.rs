@@ -218,8 +218,8 @@ struct Options {
 }
 
 impl Options {
-    /// Converts command-line arguments to configuration lines. `stdin_may_be_first` is true if no file name preceded
-    /// the arguments. In that case `-` selects standard input as the first argument too, not only as the last.
+    /// Converts command-line arguments to configuration lines. A last argument `-` selects standard input. If
+    /// `stdin_may_be_first` is set (no file name was given), so does a first argument `-`.
     ///
     /// An argument that starts with `--` is normally an option name. Directly after an option name that still needs a
     /// value, it is taken as that value, so a password may start with dashes.

@@ -5,7 +5,7 @@ use super::fields::Field;
 use super::values::Setting;
 use crate::keyspace::EventClass;
 
-/// The letter of each class, in the order in which CONFIG GET shows them.
+/// The flag letter of each keyspace event class, in the order in which CONFIG GET shows them.
 const CLASSES: [(char, EventClass); 12] = [
     ('g', EventClass::Generic),
     ('$', EventClass::String),

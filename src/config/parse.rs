@@ -160,7 +160,7 @@ impl fmt::Debug for UserLine {
 pub struct Reader {
     config: Config,
     /// The names of the directives whose values come from included files. It also contains `dir` if an `include` has a
-    /// relative path.
+    /// relative path, because that path is resolved against `dir`.
     included: BTreeSet<&'static str>,
 }
 

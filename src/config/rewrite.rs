@@ -74,13 +74,13 @@ impl IncludedSettings {
     }
 }
 
-/// A line of the old file.
+/// A line of the existing configuration file, classified for rewriting.
 enum Line {
     /// A line to keep unchanged.
     Verbatim(Vec<u8>),
-    /// A placeholder for one line of this directive.
+    /// A line that sets the named directive. It is replaced with a line that has the current value.
     Place(&'static str),
-    /// A placeholder for a `sentinel` directive, identified by its second word.
+    /// A `sentinel` line, identified by its second word. It is replaced with a current directive of the same name.
     SentinelPlace(String),
 }
 
@@ -204,14 +204,15 @@ fn lines_for(directive: &Directive, config: &Config, unconfigured: &Config, in_f
     format_directive_lines(directive, &value)
 }
 
-/// Returns the lines to write after the last `include` to override the inherited value with the current one.
+/// Returns the lines to write after the last `include`, so that the current value overrides the value from the included
+/// files.
 fn overriding_lines(directive: &Directive, config: &Config, inherited: &Config, in_file: bool) -> VecDeque<String> {
     let value = directive.value(config);
     if !in_file && value == directive.value(inherited) {
         return VecDeque::new();
     }
     let mut lines = format_directive_lines(directive, &value);
-    // Save points accumulate, so the inherited ones are cleared first.
+    // `save` lines accumulate, so first clear the save points of the included files.
     if matches!(directive.kind, Kind::SavePoints) && !config.save.0.is_empty() {
         lines.push_front("save \"\"".to_owned());
     }

@@ -14,11 +14,11 @@ use crate::types::quote::quote;
 /// When a directive may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// By CONFIG SET, at any time.
+    /// CONFIG SET may change it at any time.
     Runtime,
-    /// By CONFIG SET, where `enable-protected-configs` allows it.
+    /// CONFIG SET may change it only if `enable-protected-configs` allows that for the client.
     Protected,
-    /// Only in the configuration that the server starts with.
+    /// It can be set only in the configuration that the server starts with.
     Start,
 }
 
@@ -114,7 +114,7 @@ pub struct Directive {
 /// Where a directive's value is stored.
 #[derive(Debug)]
 pub(super) enum Storage {
-    /// In a field of `Config`.
+    /// The value is stored in a typed field of `Config`.
     Field { store: fn(&Config) -> Setting, load: fn(&mut Config, &Setting) },
     /// The directive has no effect. Its value is stored in `Config::kept` only for CONFIG GET and CONFIG REWRITE.
     Kept,

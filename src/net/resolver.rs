@@ -20,7 +20,7 @@ use crate::runtime::Signal;
 pub(crate) const MAX_ACTIVE_LOOKUPS: usize = 8;
 /// A name lookup that runs for longer than this counts as hung. The system resolver normally gives up after 30 seconds.
 const HUNG_LOOKUP_THRESHOLD: Duration = Duration::from_secs(60);
-/// The limit on all threads, including hung ones.
+/// The limit on all lookup threads, including hung ones.
 const MAX_THREADS: usize = 64;
 
 /// A function that resolves a name. The ports of the returned addresses are meaningless.

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 /// The interval over which activity is counted.
 const WINDOW: Duration = Duration::from_millis(1);
-/// Events are coalesced when at least this many connections were active in one [`WINDOW`].
+/// A sleeping executor waits for several events per wake-up if at least this many connections were active in one
+/// [`WINDOW`].
 const MIN_CONNECTIONS_TO_COALESCE: u32 = 16;
 /// The number of additional events that a sleeping executor waits for after the first event, when events are coalesced.
 const EXTRA_EVENTS_TO_COALESCE: u32 = 3;
@@ -28,7 +29,7 @@ impl Activity {
         Activity { window: 1, began: Instant::now(), active: 0, before: 0 }
     }
 
-    /// Records input on a connection. `seen` is the window of the connection's previous input.
+    /// Records input on a connection. `seen` is the number of the time window in which that connection last had input.
     #[inline]
     pub(super) fn record_input(&mut self, seen: &mut u32) {
         if *seen != self.window {

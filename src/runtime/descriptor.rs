@@ -47,7 +47,7 @@ pub(super) fn is_transient_accept_error(error: &io::Error) -> bool {
 /// Returns the number of bytes waiting in the socket's receive queue.
 pub fn unread_bytes(fd: RawFd) -> usize {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: the kernel writes one integer to a live local, or nothing on failure.
+    // SAFETY: the kernel writes one `c_int` to the local `bytes`, or nothing on failure.
     unsafe { libc::ioctl(fd, libc::FIONREAD, &raw mut bytes) };
     usize::try_from(bytes).unwrap_or(0)
 }

@@ -22,7 +22,7 @@ pub(crate) fn reserved_descriptors(shards: usize) -> u64 {
 /// Raises the open-file limit towards `wanted` as far as allowed, and returns the resulting limit.
 pub(crate) fn raise_limit(wanted: u64) -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: fills and reads a live local.
+    // SAFETY: the calls access only `limit`, a valid `rlimit`.
     unsafe {
         libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit);
         if limit.rlim_cur >= wanted {

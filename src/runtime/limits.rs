@@ -11,8 +11,9 @@ pub const COMPLETION_ENTRIES: u32 = 16 * 1024;
 /// front, and a full-size ring would be half the memory of an inactive shard.
 pub const SMALL_RING_ENTRIES: u32 = 128;
 pub const SMALL_COMPLETION_ENTRIES: u32 = 512;
-/// The number of receive buffers that a ring starts with. The kernel uses all buffers in turn, so each one becomes
-/// resident memory. The number doubles after a tick in which a receive found no free buffer.
+/// The number of receive buffers that an io_uring ring starts with. It is small because the kernel cycles through all
+/// buffers, which makes each one resident memory. The number doubles after a tick in which a receive found no free
+/// buffer.
 pub const FIRST_RECEIVE_BUFFERS: u16 = 16;
 /// The maximum number of provided receive buffers per ring. Receives that find no free buffer are retried in order.
 pub const RECEIVE_BUFFERS: u16 = 256;
@@ -25,19 +26,21 @@ pub const READY_EVENTS: usize = 1024;
 /// The number of connections that the epoll driver accepts per listener and tick, so that a connection storm does not
 /// delay existing clients.
 pub const ACCEPTS_PER_TICK: usize = 64;
-/// The capacity of a mailbox. Further messages wait in the sender's outbox.
+/// The capacity of a mailbox (the message queue from one executor to another). Further messages wait in the sender's
+/// outbox.
 pub const MAILBOX_MESSAGES: usize = 1024;
 /// Capacity of a mailbox when it is first used.
 pub const FIRST_MAILBOX_MESSAGES: usize = 4;
-/// The number of messages taken from one mailbox per tick, so that one sender cannot starve the sockets.
+/// The maximum number of messages taken from one mailbox per tick, so that one sending executor cannot starve the
+/// sockets.
 pub const MESSAGES_PER_TICK: usize = 256;
 /// The maximum number of buffers in one vectored send (the kernel's UIO_MAXIOV).
 pub const SEND_PIECES: usize = 1024;
 /// The maximum bytes per send operation. Larger output is split, so that the service can see a slow reader's progress.
 pub const SEND_BYTES: usize = 256 * 1024;
-/// The number of plaintext bytes that a transport encodes at once: a few TLS records.
+/// The maximum number of plaintext bytes that a transport encodes at once: a few TLS records.
 pub const SEALED_BYTES: usize = 64 * 1024;
-/// The limit on a transport's unsent control messages, in bytes.
+/// The limit, in bytes, on a transport's own unsent protocol messages, such as TLS alerts and key updates.
 pub const MAX_CONTROL_OUTPUT_BYTES: usize = 16 * 1024;
 /// The time budget for TLS handshakes in one tick. Once it is used up, no further handshake step begins in that tick. A
 /// step that computes a signature takes between 0.1 ms (P-256) and 1 ms (RSA 2048).

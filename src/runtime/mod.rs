@@ -1,11 +1,13 @@
 //! The thread-per-core runtime: executors, their I/O drivers, mailboxes and timers.
 //!
-//! Each executor is a thread with a *driver*: its own io_uring ring, or epoll if io_uring is unavailable. The *reactor*
-//! enters the kernel once per tick, delivers events to a [`Service`], and runs [tasks](task). An idle executor sleeps
-//! in the driver and nowhere else. Executors share no data. They exchange owned messages through a [`mailbox`].
+//! Each executor is a thread with a *driver*: its own io_uring ring, or epoll if io_uring is unavailable. Its event
+//! loop is the *reactor*, and one iteration is a *tick*. In each tick the reactor enters the kernel, delivers events to
+//! a [`Service`], and runs [tasks](task). An idle executor sleeps in the driver and nowhere else. Executors share no
+//! data. They exchange owned messages through a [`mailbox`].
 //!
 //! Invariants
-//! - With io_uring, at most one `io_uring_enter` per tick carries all receives, sends and wake-ups of that tick.
+//! - With io_uring, the receives, sends and wake-ups of a tick are submitted together, normally in one
+//!   `io_uring_enter`. If that call carries sends, a sleep needs a second call.
 //! - This module owns any memory that the kernel reads or writes until the kernel is done with it.
 //! - Messages between two executors are never lost or reordered, and a message wakes a sleeping executor.
 //! - A full mailbox never blocks. Further messages wait in the sender's outbox, whose length the service can see.

@@ -1,4 +1,4 @@
-//! The reactor: an executor's event loop.
+//! The reactor: an executor's event loop. One iteration is a *tick*.
 //!
 //! Each tick enters the kernel, delivers all events, delivers messages, lets the service finish the tick, and flushes
 //! outgoing messages. Ready tasks run between ticks. An executor sleeps only when it enters the kernel, and wakes on an
@@ -57,7 +57,7 @@ impl<S: Service> Core<S> {
     }
 }
 
-/// The longest sleep of an executor that is waiting for another executor to drain a full or backlogged mailbox.
+/// The longest sleep of an executor that polls another one: while a mailbox is full, or after [`Io::poll_soon`].
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Runs ticks until the service stops.
@@ -74,7 +74,8 @@ pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Re
             deliver_messages(&mut *service, &mut io);
             service.end_tick(&mut io);
             io.flush_messages();
-            // Stop only after all messages are delivered, because they may ask the other executors to stop.
+            // Stop only after all outgoing messages are in their mailboxes, because they may ask the other executors to
+            // stop.
             if service.stopping() && !io.has_unsent_messages() {
                 return io.shut_down(&mut buffers);
             }
@@ -151,8 +152,8 @@ pub(super) fn deliver_events<M>(io: &mut Io<M>, buffers: &mut Buffers, mut deliv
 
 fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
     io.mailboxes.adopt_queues();
-    // Take the control executor's messages first. Its replication stream must be applied before the commands of clients
-    // that waited for that stream on other shards.
+    // Take the control executor's messages first. On a replica they carry the replication stream. A client on another
+    // shard may have waited for that stream, so the stream must be applied before that client's commands.
     for from in io.executors() {
         // Messages that arrive during this loop wait for the next tick. The sender may first need feedback from this
         // tick, for example that a client has stopped reading.

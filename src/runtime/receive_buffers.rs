@@ -1,10 +1,11 @@
 //! The provided buffers from which io_uring picks when a socket receives.
 //!
-//! They have their own mapping with small pages, so only buffers that were used are resident. Like the rings, they do
-//! not count towards `used_memory`, so they never cause evictions.
+//! They have their own mapping with small pages, so only buffers that were used are resident. Like the io_uring rings,
+//! they do not count towards `used_memory`, so they never cause evictions.
 //!
 //! Invariants
-//! - The kernel owns a buffer in circulation, except between its completion and [`ReceiveBuffers::give_back`].
+//! - Once a buffer is made available, the kernel owns it, except between its completion and
+//!   [`ReceiveBuffers::give_back`].
 
 use std::io;
 use std::ptr::{self, NonNull};
@@ -26,7 +27,7 @@ pub(super) struct ReceiveBuffers {
     circulating: u16,
 }
 
-/// The page-aligned address of the [`RECEIVE_BUFFERS`] entries that a ring registers.
+/// The page-aligned address of the buffer table: [`RECEIVE_BUFFERS`] entries that are registered with an io_uring ring.
 #[derive(Clone, Copy)]
 pub(super) struct BufferTable(u64);
 
@@ -66,7 +67,7 @@ impl ReceiveBuffers {
         BufferTable(self.entries.as_ptr() as u64)
     }
 
-    /// Doubles the number of buffers in circulation, up to [`RECEIVE_BUFFERS`].
+    /// Doubles the number of buffers that are available to the kernel, up to [`RECEIVE_BUFFERS`].
     #[cold]
     pub(super) fn double_available_buffers(&mut self) {
         let wanted = (self.circulating * 2).clamp(FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFERS);
@@ -78,14 +79,16 @@ impl ReceiveBuffers {
     /// # Safety
     /// No receive has been submitted to a ring that has these buffers, and none will be.
     pub(super) unsafe fn unmap(self) {
-        // SAFETY: mapped by `new` with this length. The kernel reads entries and writes buffers only for a receive.
+        // SAFETY: `new` created the mapping with this length. The kernel accesses it only for a receive, and the caller
+        // guarantees that there is none.
         unsafe { libc::munmap(self.entries.as_ptr().cast(), mapping_bytes()) };
     }
 
     /// Returns the first `len` bytes of buffer `id`, which a completion has just named.
     pub(super) fn get(&self, id: u16, len: usize) -> &[u8] {
         assert!(id < RECEIVE_BUFFERS && len <= RECEIVE_BUFFER_BYTES);
-        // SAFETY: in range, and the kernel does not write to a buffer between its completion and `publish`.
+        // SAFETY: the assertion keeps the slice within the buffer. The kernel does not write to a buffer between its
+        // completion and `publish`.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr().add(id as usize * RECEIVE_BUFFER_BYTES), len) }
     }
 
@@ -93,8 +96,8 @@ impl ReceiveBuffers {
     pub(super) fn give_back(&mut self, id: u16) {
         assert!(id < RECEIVE_BUFFERS);
         let index = self.tail & (RECEIVE_BUFFERS - 1);
-        // SAFETY: the index is in range; the kernel reads the entry only once the tail has passed it. Only address,
-        // length and id are written: the first entry's remaining field is the tail.
+        // SAFETY: the index is in range, and the kernel reads the entry only once the tail has passed it. Only the
+        // address, length and ID are written, because the first entry's remaining field stores the tail.
         unsafe {
             let entry = &mut *self.entries.as_ptr().add(index as usize);
             entry.set_addr(self.memory.as_ptr().add(id as usize * RECEIVE_BUFFER_BYTES) as u64);

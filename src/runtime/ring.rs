@@ -18,7 +18,7 @@ use super::receive_buffers::BufferTable;
 /// The buffer group that every receive of a ring draws from.
 pub(super) const BUFFER_GROUP: u16 = 0;
 
-/// The longest time by which coalescing may delay the first completion.
+/// The longest time, in microseconds, by which waiting for several completions may delay the first one.
 const MAX_COALESCE_WAIT_US: u32 = 25;
 
 pub(super) struct Ring {

@@ -9,7 +9,7 @@ pub struct Signal(OwnedFd);
 
 impl Signal {
     pub fn new() -> io::Result<Signal> {
-        // SAFETY: a plain system call; the descriptor is checked and then owned.
+        // SAFETY: `eventfd` takes no pointer. The new descriptor is checked before `OwnedFd` takes ownership.
         unsafe {
             match libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) {
                 -1 => Err(io::Error::last_os_error()),
@@ -34,13 +34,14 @@ impl Signal {
 /// Performs [`Signal::raise`] on a raw descriptor.
 pub(super) fn raise(fd: RawFd) {
     let one = 1u64;
-    // SAFETY: eight bytes of a live local are read. A full counter (EAGAIN) means that the signal is already pending.
+    // SAFETY: the kernel reads the eight bytes of the local `one`. A full counter (EAGAIN) means that the signal is
+    // already pending.
     unsafe { libc::write(fd, (&raw const one).cast(), size_of::<u64>()) };
 }
 
 /// Performs [`Signal::take`] on a raw descriptor.
 pub(super) fn take(fd: RawFd) {
     let mut count = 0u64;
-    // SAFETY: eight bytes are written to a live local. EAGAIN means that it was not raised.
+    // SAFETY: the kernel writes eight bytes to the local `count`. EAGAIN means that the signal was not raised.
     unsafe { libc::read(fd, (&raw mut count).cast(), size_of::<u64>()) };
 }

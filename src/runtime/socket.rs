@@ -24,7 +24,7 @@ pub(super) enum Receiving {
     Idle,
     /// Receiving continuously.
     Armed,
-    /// io_uring found no buffer. The receive is re-armed when one may be free.
+    /// io_uring found no free receive buffer. The receive is restarted when one may be free.
     Starved,
     /// The io_uring receive is being cancelled. Bytes that arrive until then are still delivered.
     Stopping,
@@ -40,14 +40,15 @@ pub(super) struct Sending {
     out: Out,
     /// The number of bytes sent from `out.buf`.
     sent: usize,
-    /// The number of attachments sent completely.
+    /// The number of attachments (reply parts stored outside `out.buf`) that have been sent completely.
     attachments_sent: usize,
-    /// The number of bytes sent from the current piece of the next attachment.
+    /// The number of bytes sent from the first unfinished attachment. For a generated attachment, it counts within the
+    /// current piece.
     attachment_offset: usize,
     /// The part of [`Out::len`] that is still unsent: the remaining bytes of `out.buf` and the remaining attachments.
     held: usize,
-    /// The next `sealed_from` bytes of plaintext, as encoded by the transport. The first `sealed_sent` bytes of this
-    /// buffer have been sent.
+    /// The encoded (TLS) chunk that is being sent. It represents `sealed_from` bytes of plaintext, and its first
+    /// `sealed_sent` bytes have been sent.
     sealed: Vec<u8>,
     sealed_from: usize,
     sealed_sent: usize,
@@ -81,7 +82,7 @@ pub(super) struct Socket {
     pub fd: RawFd,
     pub generation: u32,
     pub receiving: Receiving,
-    /// Boxed, as the kernel keeps a pointer to the header.
+    /// The send in flight. It is boxed because the kernel keeps a pointer to its `msghdr`.
     pub sending: Option<Box<Sending>>,
     /// The address that is being connected to. Boxed, as the kernel keeps a pointer to it.
     pub connecting: Option<Box<SockAddr>>,
@@ -90,7 +91,7 @@ pub(super) struct Socket {
     /// The allocation of the last completed send, kept for reuse by the next send.
     spare: Option<Box<Sending>>,
     pub closing: bool,
-    /// The activity window in which the socket last received data.
+    /// The number of the time window (see `activity.rs`) in which the socket last received data.
     pub activity_window: u32,
     pub ready: Readiness,
     /// The transport, such as TLS, that encodes and decodes this socket's data, if any.
@@ -162,8 +163,8 @@ impl Socket {
         }
     }
 
-    /// Starts sending `out`, which the socket owns until [`Socket::sent`] returns it. With `quiet`, the completion is
-    /// not urgent.
+    /// Starts sending `out`, which the socket owns until [`Socket::sent`] returns it. If `quiet` is set, the completion
+    /// does not keep the executor awake.
     #[inline]
     pub(super) fn send(&mut self, out: Out, quiet: bool) {
         debug_assert!(!out.is_empty());
@@ -277,7 +278,8 @@ impl Sending {
         self.out = out;
     }
 
-    /// Advances the send position by `bytes` plaintext bytes. `bytes` is 0 when only part of an encoded chunk was sent.
+    /// Advances the send position by `bytes` plaintext bytes. `bytes` is 0 when only part of an encoded (TLS) chunk was
+    /// sent.
     fn advance(&mut self, mut bytes: usize) {
         while let Some((offset, part)) = self.out.attached.get_mut(self.attachments_sent) {
             let before = bytes.min(*offset - self.sent);
@@ -336,7 +338,8 @@ impl Sending {
             self.sealed.clear();
             self.sealed_sent = 0;
             self.gather(SEALED_BYTES);
-            // SAFETY: the pieces lie in `out`, which does not change here, and the two types have the same layout.
+            // SAFETY: `pieces` points into `self.out`, which does not change while the slice is used. `iovec` and
+            // `IoSlice` have the same layout.
             let pieces: &[IoSlice<'_>] =
                 unsafe { slice::from_raw_parts(self.pieces.as_ptr().cast(), self.pieces.len()) };
             self.sealed_from = pieces.iter().map(|piece| piece.len()).sum();
@@ -345,8 +348,8 @@ impl Sending {
         &self.sealed[self.sealed_sent..]
     }
 
-    /// Returns how many plaintext bytes count as sent after `bytes` more encoded bytes. This is the plaintext size of
-    /// the current chunk if these bytes complete the chunk, and 0 otherwise.
+    /// Returns how many plaintext bytes count as sent after `bytes` more encoded (TLS) bytes. This is the plaintext
+    /// size of the current encoded chunk if these bytes complete it, and 0 otherwise.
     fn plaintext_sent(&self, bytes: usize) -> usize {
         if self.sealed_sent + bytes == self.sealed.len() { self.sealed_from } else { 0 }
     }

@@ -141,7 +141,7 @@ fn ring_error(what: &'static str, error: io::Error) -> StartError {
 
 fn memory_lock_limit() -> u64 {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: fills a live local.
+    // SAFETY: the call writes only to `limit`, a valid `rlimit`.
     unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
     limit.rlim_cur
 }
@@ -184,8 +184,8 @@ impl Executors {
     }
 }
 
-/// The maximum number of descriptors that an executor keeps open. This covers its ring (two rings while one replaces
-/// the other), three descriptors of glommio, and the eventfds for wake-ups.
+/// The maximum number of descriptors that an executor keeps open. This covers its io_uring ring (two rings while one
+/// replaces the other), three descriptors of glommio, and the eventfds for wake-ups.
 pub const FILES_PER_EXECUTOR: u64 = 8;
 
 /// Estimates the `used_memory` of the executors for `shards` empty shards, once each has sent a message to all others.
@@ -270,7 +270,7 @@ fn start_with<M: Send + 'static>(
     run: impl Fn(Seat<'_, M>) -> io::Result<()> + Clone + Send + 'static,
 ) -> Result<(Executors, Vec<Links<M>>), StartError> {
     if kind == DriverKind::IoUring {
-        // The limit may have been lowered since the start.
+        // Check the locked-memory limit again, because it may have been lowered since the process started.
         check_memory_lock()?;
     }
     huge_pages::prepare_for(cpus.shards.len());
@@ -305,7 +305,8 @@ fn start_with<M: Send + 'static>(
         })
     });
     if let Err(error) = started {
-        // Join the threads, because the next attempt may need their thread slots and descriptors.
+        // Join the threads, because a later attempt may need the threads and descriptors that they count against the
+        // process's limits.
         drop(signals);
         threads.into_iter().for_each(|thread| drop(thread.join()));
         return Err(error);

@@ -286,7 +286,8 @@ mod tests {
         assert_eq!((seen.borrow().len(), tasks.next_deadline()), (2, None));
     }
 
-    /// A spawned task does not run in the same round as its parent, so a chain of spawns cannot starve the reactor.
+    /// A spawned task does not run in the same `run_ready` call as its parent, so a chain of spawns cannot starve the
+    /// reactor.
     #[test]
     fn a_task_spawned_by_a_task_runs_after_the_next_tick() {
         let tasks = Tasks::default();

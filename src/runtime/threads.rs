@@ -26,8 +26,8 @@ use crate::base::memory;
 const GLOMMIO_IO_BYTES: usize = 64 * 1024;
 /// The depth of glommio's own rings, which Basalt does not use.
 const GLOMMIO_RING_DEPTH: usize = 8;
-/// How long to wait for the kernel to stop counting the exited trial thread against the thread limit. See
-/// [`try_one_more_thread`].
+/// How long to wait for the kernel to stop counting an exited trial thread against the thread limit.
+/// [`try_one_more_thread`] starts that thread to check that one more is allowed.
 const TRIAL_RELEASE_WAIT: Duration = Duration::from_secs(1);
 
 /// Why a thread with its executor could not be started.
@@ -57,7 +57,7 @@ pub(super) fn spawn<T: Send + 'static>(
 ) -> Result<Thread<T>, SpawnError> {
     static SERIAL: AtomicUsize = AtomicUsize::new(1);
     let name = match kind {
-        // Follows glommio's thread naming.
+        // Append a serial number, as glommio does when it names threads.
         DriverKind::IoUring => format!("{name}-{}", SERIAL.fetch_add(1, Ordering::Relaxed)),
         DriverKind::Epoll => name.to_owned(),
     };
@@ -98,7 +98,7 @@ fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
         GlommioError::IoError(error) => SpawnError::Executor(error),
         error => SpawnError::Executor(io::Error::other(error.to_string())),
     })?;
-    // Like the rings, glommio's memory does not count towards `used_memory`. Most of it is never touched.
+    // Like the io_uring rings, glommio's memory does not count towards `used_memory`. Most of it is never touched.
     let glommio_bytes = memory::thread_bytes() - before;
     memory::adjust(-glommio_bytes);
     let result = executor.run(async move { run() });
@@ -106,7 +106,8 @@ fn run_in_glommio<T>(run: impl FnOnce() -> T) -> Result<T, SpawnError> {
     Ok(result)
 }
 
-/// Starts a thread that ends at once, and waits until the kernel no longer counts it against any limit.
+/// Checks that one more thread may be started. Starts a trial thread that ends at once, and waits until the kernel no
+/// longer counts it against any limit.
 fn try_one_more_thread() -> io::Result<()> {
     // SAFETY: `gettid` has no preconditions.
     let trial = thread::Builder::new().spawn(|| unsafe { libc::syscall(libc::SYS_gettid) })?;
@@ -119,8 +120,8 @@ fn try_one_more_thread() -> io::Result<()> {
     Ok(())
 }
 
-/// Installs a hook that reports a panic in a starting thread as its start-up error. Other panics go to the previous
-/// hook.
+/// Installs a panic hook that reports a panic in a starting thread as its start-up error, and then parks that thread
+/// forever. Other panics go to the previous hook.
 ///
 /// The parked thread holds the hook's read lock, so no hook may be set after this one.
 fn park_on_panic_at_start() {

@@ -61,7 +61,8 @@ pub(super) unsafe fn push_table(l: State, kind: Kind) {
 /// Returns false if the reply is an error.
 #[inline]
 unsafe fn pass_command_to_host(l: State, why: Suspension) -> bool {
-    // SAFETY: the script owns the buffers before and after the suspension, and only references live across it.
+    // SAFETY: the script owns the context's command and reply buffers before and after the suspension. This frame holds
+    // only references across the suspension.
     unsafe {
         let context = current();
         if let Err(message) = take_command(l, context) {
@@ -82,7 +83,7 @@ unsafe extern "C-unwind" fn call(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn pcall(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run. `pass_command_to_host` pushes one value, the reply or the error.
+    // SAFETY: Lua calls this only during a script run. `pass_command_to_host` pushes one value, the reply or the error.
     unsafe { pass_command_to_host(l, Suspension::Call) };
     1
 }
@@ -104,7 +105,8 @@ unsafe extern "C-unwind" fn acl_check_cmd(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn sha1hex(l: State) -> c_int {
-    // SAFETY: the string stays at index 1 while `charge` suspends, and `ManuallyDrop` removes the hasher's destructor.
+    // SAFETY: the string stays at Lua stack index 1 even if `charge` suspends the script. `ManuallyDrop` removes the
+    // hasher's destructor.
     unsafe {
         if lua_gettop(l) != 1 {
             raise_error(l, "wrong number of arguments");
@@ -133,7 +135,7 @@ unsafe fn single_string_argument<'a>(l: State) -> Option<&'a [u8]> {
 }
 
 unsafe extern "C-unwind" fn error_reply(l: State) -> c_int {
-    // SAFETY: `text` stays at index 1 while `charge` suspends.
+    // SAFETY: `text` stays at Lua stack index 1 even if `charge` suspends the script.
     unsafe {
         if let Some(text) = single_string_argument(l) {
             charge(l, text.len());
@@ -154,7 +156,7 @@ unsafe extern "C-unwind" fn status_reply(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn setresp(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run. The frame owns nothing when an error is raised.
+    // SAFETY: Lua calls this only during a script run. This frame has no destructors that a Lua error would skip.
     unsafe {
         if lua_gettop(l) != 1 {
             raise_error(l, "redis.setresp() requires one argument.");
@@ -169,7 +171,7 @@ unsafe extern "C-unwind" fn setresp(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn set_repl(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run. The frame owns nothing when an error is raised.
+    // SAFETY: Lua calls this only during a script run. This frame has no destructors that a Lua error would skip.
     unsafe {
         if lua_gettop(l) != 1 {
             raise_error(l, "redis.set_repl() requires one argument.");
@@ -184,8 +186,8 @@ unsafe extern "C-unwind" fn set_repl(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn log(l: State) -> c_int {
-    // SAFETY: the words are arguments, and the buffer's slot is above them. `write_log` drops its string before
-    // `charge`.
+    // SAFETY: the logged strings are arguments, so they stay on the Lua stack, below the buffer's stack slot.
+    // `write_log` drops its `String` before `charge` can suspend the script.
     unsafe {
         let count = lua_gettop(l);
         if count < 2 {
@@ -222,7 +224,7 @@ fn write_log(level: i32, line: &[u8]) {
 }
 
 unsafe extern "C-unwind" fn return_boolean<const BOOLEAN: c_int>(l: State) -> c_int {
-    // SAFETY: needs one free slot.
+    // SAFETY: the push needs one free Lua stack slot, which every C function has.
     unsafe { lua_pushboolean(l, BOOLEAN) };
     1
 }

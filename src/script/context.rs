@@ -1,7 +1,8 @@
-//! The state that the host and the script side of a run share, and the switch from the script to the host.
+//! The state that both sides of a script run share: the script, and the *host* (the shard's code that resumes it). Also
+//! implements the switch from the script to the host.
 //!
-//! Everything that a run owns lives here rather than on its native stack, so the stack can be abandoned at any
-//! suspension.
+//! Everything that a run owns lives in its [`Context`] rather than on its native stack, so the stack can be abandoned
+//! at any suspension.
 
 use std::cell::{Cell, RefCell, UnsafeCell};
 use std::ptr;
@@ -15,10 +16,9 @@ use super::register_function::RegisteredFunctions;
 use super::vm::{Reference, Vm};
 use crate::resp::{Out, Proto, Span};
 
-/// The number of Lua instructions between two ticks. A tick is a point at which a script yields to the host, so that
-/// the host can check the time.
+/// The number of Lua instructions after which a script yields to the shard, so that the shard can check the time.
 const TICK_INSTRUCTIONS: usize = 10_000;
-/// The minimum number of Lua instructions between two yields to the host. A script yields more often as the heap grows,
+/// The minimum number of Lua instructions between two yields of a script. A script yields more often as the heap grows,
 /// because one instruction, such as a string comparison, can take time proportional to the heap size.
 const MIN_TICK_INSTRUCTIONS: usize = 200;
 const TICK_SCALE_BYTES: usize = 1 << 20;
@@ -27,11 +27,11 @@ const TICK_SCALE_BYTES: usize = 1 << 20;
 pub(super) const LOOP_ITERATION_COST: usize = 64;
 
 thread_local! {
-    /// The context of the run that is currently executing.
+    /// The context of the script run that is currently executing on this thread.
     pub static CURRENT: Cell<*const Context> = const { Cell::new(ptr::null()) };
 }
 
-/// The reason why a run yields to the host before it ends.
+/// The reason why a script yields to the shard before it ends.
 pub(super) enum Suspension {
     Call,
     Check,
@@ -49,11 +49,11 @@ pub(super) enum Kind {
     Library,
 }
 
-/// The state that is reset for each run.
+/// The state that is reset for each script run.
 #[derive(Default)]
 pub(super) struct Settings {
     pub kind: Kind,
-    /// The registry index of the function to run.
+    /// The index in Lua's registry of the function to run.
     pub function: c_int,
     pub client_proto: Proto,
     pub max_reply_bytes: usize,
@@ -72,7 +72,7 @@ pub(super) struct Buffers {
     /// contiguous if the reply has attachments.
     pub words: Vec<u8>,
     pub spans: Vec<Span>,
-    /// The reply to a call, and finally the script's own reply.
+    /// The reply to the current `redis.call`. After the script has ended, it holds the script's own reply.
     pub reply: Out,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Context {
     /// The Lua thread that was executing when the run was suspended: either `thread` or a coroutine that the script
     /// created.
     pub suspended_in: Cell<State>,
-    /// The command and reply buffers. The host may access them while the script waits for a command and after the run
+    /// The command and reply buffers. The shard may access them while the script waits for a command and after the run
     /// ends. At all other times they belong to the script.
     pub buffers: UnsafeCell<Buffers>,
     pub failure: Cell<Option<Failure>>,
@@ -106,10 +106,10 @@ pub(super) struct Context {
     pub registered: RefCell<RegisteredFunctions>,
 }
 
-/// Returns the context of the current run. The caller must be executing inside a run.
+/// Returns the context of the current script run. The caller must be executing inside a run.
 #[inline]
 pub(super) unsafe fn current<'a>() -> &'a Context {
-    // SAFETY: the host points `CURRENT` at a run's context while that run executes.
+    // SAFETY: `Run::resume` points `CURRENT` at a run's context while that run executes.
     unsafe { &*CURRENT.get() }
 }
 
@@ -117,7 +117,8 @@ impl Context {
     #[inline]
     pub(super) unsafe fn suspend(&self, l: State, why: Suspension) {
         self.suspended_in.set(l);
-        // SAFETY: the yielder is on this run's native stack, which is executing. After the switch back, `l` runs again.
+        // SAFETY: the yielder is on this run's native stack, which is executing. When `suspend` returns, `l` is the
+        // running Lua thread again.
         unsafe {
             (*self.yielder.get()).suspend(why);
             if self.vm.arguments_owner.get() != self.thread && self.settings.kind == Kind::Script {
@@ -141,19 +142,20 @@ impl Context {
 
     /// Ends the run in a way that the script cannot catch.
     pub(super) unsafe fn out_of_memory(&self, l: State) -> ! {
-        // SAFETY: by the contract in `script/mod.rs` no frame needs to be dropped, so the stack may be abandoned.
+        // SAFETY: by the contract in `script/mod.rs`, no frame has a destructor to run, so the native stack may be
+        // abandoned.
         unsafe { self.suspend(l, Suspension::OutOfMemory) };
         unreachable!("a run that is out of memory is not resumed")
     }
 }
 
-/// Accounts for `bytes` of work done in native code, and yields to the host when the work budget is used up. Native
-/// code executes no Lua instructions, so the instruction hook would never interrupt it.
+/// Accounts for `bytes` of work done in native code, and yields to the shard when the script's work budget is used up.
+/// Native code executes no Lua instructions, so the instruction hook would never interrupt it.
 ///
 /// May suspend the run, and needs two free Lua stack slots.
 #[inline]
 pub(super) unsafe fn charge(l: State, bytes: usize) {
-    // SAFETY: the caller is inside a run and allows a suspension here.
+    // SAFETY: the caller is inside a script run, and allows this call to suspend it.
     unsafe {
         if current().vm.heap.spend(bytes) {
             checkpoint(l);
@@ -166,11 +168,11 @@ pub(super) unsafe fn charge(l: State, bytes: usize) {
 #[inline]
 pub(super) unsafe fn may_recurse() -> bool {
     let marker = 0u8;
-    // SAFETY: the caller is inside a run.
+    // SAFETY: the caller is inside a script run.
     (&raw const marker).addr() > unsafe { current() }.recursion_floor
 }
 
-/// Enforces the memory limit, and yields so that the host can check the time.
+/// Enforces the script memory limit, and yields so that the shard can check the time.
 #[cold]
 pub(super) unsafe fn checkpoint(l: State) {
     // SAFETY: `l` is the running thread of the current run, and only references live across the suspension.
@@ -189,7 +191,8 @@ pub(super) unsafe fn checkpoint(l: State) {
 pub(super) unsafe fn schedule_checkpoint(l: State, heap: &Heap) {
     // The hook must not raise errors, because Lua would run an `xpcall` handler with hooks disabled.
     unsafe extern "C-unwind" fn hook(l: State, _: *mut lua_Debug) {
-        // SAFETY: the hook is set only on threads that execute inside a run, and Lua reserves stack slots for it.
+        // SAFETY: the hook is set only on Lua threads that execute inside a script run, and Lua reserves stack slots
+        // for it.
         unsafe { checkpoint(l) };
     }
     let instructions = match heap.used() / TICK_SCALE_BYTES {

@@ -16,7 +16,7 @@ const MAX_CALL_BYTES: usize = i32::MAX as usize;
 /// Moves all stack values into the context's buffers as a command. Returns an error message on failure.
 #[inline]
 pub(super) unsafe fn take_command(l: State, context: &Context) -> Result<(), &'static str> {
-    // SAFETY: the script owns the buffers, and this function does not suspend.
+    // SAFETY: the context's buffers belong to the script while it executes, and this function does not suspend it.
     let Buffers { words, spans, reply } = unsafe { &mut *context.buffers.get() };
     words.clear();
     spans.clear();
@@ -57,10 +57,11 @@ fn write_number(out: &mut Vec<u8>, number: f64) {
     }
 }
 
-/// Returns the host's reply to a call as one contiguous slice.
+/// Returns the reply to the script's last command as one contiguous slice.
 #[inline]
 pub(super) unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
-    // SAFETY: the script owns the buffers. The host does not access them when the script yields only for a time check.
+    // SAFETY: the context's buffers belong to the script. The shard does not access them when the script yields only
+    // for a time check.
     let Buffers { words, reply, .. } = unsafe { &mut *context.buffers.get() };
     if reply.attached.is_empty() {
         return &reply.buf;
@@ -72,11 +73,12 @@ pub(super) unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
         from = *offset;
         loop {
             if words.len() + part.len() > context.vm.heap.limit() {
-                // SAFETY: this frame holds only references.
+                // SAFETY: this frame holds only references, so it may be abandoned.
                 unsafe { context.out_of_memory(l) };
             }
             words.extend_from_slice(part);
-            // SAFETY: the pieces belong to the context, so a suspension leaks nothing.
+            // SAFETY: the reply's pieces belong to the context, so nothing leaks if the suspended script is never
+            // resumed.
             unsafe { charge(l, part.len()) };
             if !part.has_more() {
                 break;
@@ -92,8 +94,8 @@ pub(super) unsafe fn call_reply(l: State, context: &Context) -> &[u8] {
 /// Parses one RESP value from `input` and pushes it.
 pub(super) unsafe fn push_reply(l: State, input: &mut &[u8]) {
     let line_end = input.iter().position(|byte| *byte == b'\r').unwrap_or(input.len());
-    // SAFETY: each arm pushes one value, and `check_nesting` reserves both stacks before each level of recursion.
-    // `input` is in the context's buffers, which outlive a suspension.
+    // SAFETY: each arm pushes one value, and `check_nesting` ensures space on the Lua stack and the native stack before
+    // each level of recursion. `input` is in the context's buffers, which outlive a suspension.
     unsafe {
         let [kind, line @ ..] = take_line(l, input, line_end) else { raise_malformed_reply(l) };
         let integer = || parse_i64(line).unwrap_or_else(|| raise_malformed_reply(l));
@@ -146,7 +148,8 @@ pub(super) unsafe fn push_reply(l: State, input: &mut &[u8]) {
 }
 
 unsafe fn push_pairs(l: State, input: &mut &[u8], count: i64, push_value: unsafe fn(State, &mut &[u8])) {
-    // SAFETY: `check_nesting` reserves the slots. A key and a value are pushed above the table for each `lua_rawset`.
+    // SAFETY: `check_nesting` reserves the Lua stack slots. A key and a value are pushed above the table for each
+    // `lua_rawset`.
     unsafe {
         check_nesting(l);
         lua_newtable(l);
@@ -160,7 +163,8 @@ unsafe fn push_pairs(l: State, input: &mut &[u8], count: i64, push_value: unsafe
 
 /// Raises an error unless the Lua stack and the native stack both have room for one more nesting level of a reply.
 unsafe fn check_nesting(l: State) {
-    // SAFETY: replies are converted inside a run, and this frame owns nothing.
+    // SAFETY: replies are converted only during a script run. This frame has no destructors that a Lua error would
+    // skip.
     unsafe {
         if !may_recurse() || lua_checkstack(l, STACK_SLOTS_PER_LEVEL) == 0 {
             raise(l, "stack overflow (reply is nested too deeply)");
@@ -171,7 +175,7 @@ unsafe fn check_nesting(l: State) {
 /// Consumes `len` bytes and a CRLF from `input`.
 #[inline]
 unsafe fn take_line<'a>(l: State, input: &mut &'a [u8], len: usize) -> &'a [u8] {
-    // SAFETY: this frame owns nothing that the error would skip.
+    // SAFETY: this frame has no destructors that the Lua error would skip.
     let Some((line, [_, _, rest @ ..])) = input.split_at_checked(len) else { unsafe { raise_malformed_reply(l) } };
     *input = rest;
     line
@@ -179,7 +183,7 @@ unsafe fn take_line<'a>(l: State, input: &mut &'a [u8], len: usize) -> &'a [u8] 
 
 #[cold]
 unsafe fn raise_malformed_reply(l: State) -> ! {
-    // SAFETY: the contract in `script/mod.rs` allows raising an error here.
+    // SAFETY: the contract in `script/mod.rs` allows this function to raise a Lua error.
     unsafe { raise_error(l, "The reply of the command cannot be converted to a Lua value") }
 }
 
@@ -232,7 +236,7 @@ pub(super) unsafe fn is_counted_in_error_stats(l: State, table: c_int) -> bool {
 /// Pops the script's result and writes it as the reply. Calls no metamethods.
 #[inline]
 pub(super) unsafe fn write_result(l: State, context: &Context) {
-    // SAFETY: the script owns the buffers until the run ends.
+    // SAFETY: the context's buffers belong to the script until the run ends.
     let reply = unsafe { &mut (*context.buffers.get()).reply };
     reply.clear();
     let max_bytes = context.settings.max_reply_bytes.min(context.vm.heap.limit());
@@ -321,7 +325,8 @@ impl<'a> Encoder<'a> {
         Some(())
     }
 
-    /// Writes a tagged table such as `{ok = ...}`. Returns false if the table is not tagged.
+    /// Writes a table that represents a single RESP value, such as `{ok = ...}` or `{err = ...}`. Returns false if the
+    /// table has no such field.
     #[inline(never)]
     unsafe fn write_tagged_scalar(&mut self, table: c_int) -> Option<bool> {
         let (l, resp3) = (self.l, self.out.proto() == Proto::Resp3);

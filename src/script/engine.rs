@@ -1,5 +1,5 @@
-//! The Lua interpreter of one shard, with compiled copies of the registry's scripts and libraries. EVALSHA gets
-//! NOSCRIPT here if `registry.rs` lacks the script.
+//! The Lua interpreter of one shard, with compiled copies of the node's scripts and libraries. It returns NOSCRIPT for
+//! EVALSHA if the node-wide script cache (`registry.rs`) lacks the script.
 
 use std::ffi::c_int;
 use std::rc::Rc;
@@ -28,8 +28,8 @@ const NO_FUNCTION: Error = Error::text("ERR Function not found");
 /// The time limit for loading a library that another shard or node has already accepted. The limit is generous so that
 /// the load does not fail on a busy machine.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of evicted scripts that may stay compiled until the next [`Engine::maintain`]. A further
-/// 1/[`SWEEP_DIVISOR`] of the cached scripts may stay too.
+/// The number of evicted scripts that may stay compiled until the next [`Engine::maintain`]. The actual allowance is
+/// this number plus 1/[`SWEEP_DIVISOR`] of the compiled scripts.
 const MAX_STALE_SCRIPTS: u64 = 64;
 /// Stale entries are removed from a cache of compiled programs once they exceed 1/`SWEEP_DIVISOR` of its entries. This
 /// keeps the amortized work per removal constant.
@@ -39,11 +39,11 @@ const MAINTENANCE_COLLECT_KB: c_int = 256;
 /// The number of garbage collection cycles needed to free all current garbage. One cycle is not enough, because the
 /// cycle in progress keeps the objects that it has already marked.
 const GC_CYCLES_TO_FREE_ALL: u8 = 2;
-/// Compiled scripts are dropped when the heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The registry keeps their
-/// source.
+/// Compiled scripts are dropped when the Lua heap exceeds 1/`CACHE_DIVISOR` of the memory limit. The node's
+/// [`Registry`] keeps their source.
 const CACHE_DIVISOR: usize = 2;
 
-/// How a command identifies its program.
+/// How a command identifies the script or function to run: by body (EVAL), SHA-1 (EVALSHA) or name (FCALL).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Body,
@@ -68,14 +68,14 @@ struct CachedFunction {
 pub(crate) struct Engine {
     pub(super) registry: Arc<Registry>,
     heap: Rc<Heap>,
-    /// The Lua state and its run pool, created on first use.
+    /// The Lua state with its pool of reusable Lua threads and native stacks, created on first use.
     pool: Option<Rc<Pool>>,
     by_sha: HashMap<Sha, CachedScript>,
     by_body: HashMap<Arc<[u8]>, CachedScript>,
     /// Compiled functions, by lower-case name.
     functions: HashMap<Vec<u8>, CachedFunction>,
     lower_case_name: Vec<u8>,
-    /// The registry's removal counters at the last sweep of the caches.
+    /// The [`Registry`]'s counts of removed scripts and functions when stale compiled copies were last dropped.
     removals: u64,
     function_removals: u64,
     /// Seeds `math.random`.
@@ -156,7 +156,7 @@ impl Engine {
         self.compile_script(&script.body, |_| script.clone())
     }
 
-    /// Prepares a run whose keys are `args[3..3 + keys]`. The remaining arguments become `ARGV`.
+    /// Prepares a script run whose `KEYS` are `args[3..3 + keys]`. The remaining arguments become `ARGV`.
     pub(crate) fn start(
         &mut self,
         program: &Program,

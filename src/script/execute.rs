@@ -1,4 +1,5 @@
-//! The script's side of a run, from its arguments to its reply or error. Executes on the run's own native stack.
+//! The script's side of a run (one execution of a script or function), from its arguments to its reply or error. This
+//! code executes on the run's own native stack.
 
 use std::ops::Range;
 
@@ -20,9 +21,10 @@ pub(super) struct Input<'a> {
     pub keys: usize,
 }
 
-/// Creates a Lua thread for runs, and stores it at the registry index `anchor`.
+/// Creates a reusable Lua thread for script runs, and stores it at index `anchor` of Lua's registry.
 pub(super) unsafe fn new_thread(l: State, anchor: c_int) -> State {
-    // SAFETY: both threads share one state. The new one stays on the stack until the registry anchors it.
+    // SAFETY: both Lua threads share one state. The new thread stays on the stack until it is stored in the registry,
+    // so it cannot be collected.
     unsafe {
         let thread = lua_newthread(l);
         lua_pushcfunction(l, record_failure);
@@ -48,7 +50,7 @@ pub(super) unsafe fn run(context: &Context, input: *const ()) -> c_int {
 }
 
 unsafe extern "C-unwind" fn body(l: State) -> c_int {
-    // SAFETY: only `run` calls this, on the run's own stack.
+    // SAFETY: only `run` calls this, so a script run is executing.
     let context = unsafe { current() };
     let kind = context.settings.kind;
     // SAFETY: the argument is the `Input` given to `run`, which is valid until the first suspension.
@@ -69,7 +71,7 @@ unsafe extern "C-unwind" fn body(l: State) -> c_int {
             Kind::Function => ranges.into_iter().for_each(|range| push_list(l, &args, range)),
             Kind::Library => {}
         }
-        // Setup ends here. The host's first `resume` continues from this point.
+        // Setup is complete, so return to `Run::start`. The shard's first `Run::resume` continues from this point.
         context.suspend(l, Suspension::Tick);
         lua_call(l, if kind == Kind::Function { 2 } else { 0 }, 1);
         if kind != Kind::Library {

@@ -1,10 +1,11 @@
-//! The allocator of a Lua state. It tracks memory, enforces `script-max-memory` and requests checkpoints.
+//! The allocator of a Lua state. It tracks memory, enforces `script-max-memory` and requests *checkpoints*, at which a
+//! script checks its memory and yields to the shard.
 //!
-//! Lua 5.1 cannot collect garbage during an allocation, so an allocation may exceed the limit. The count hook then
-//! fires at the next instruction, collects garbage, and ends the script if live data is above the limit.
+//! Lua 5.1 cannot collect garbage during an allocation, so an allocation may exceed the limit. The instruction hook
+//! then fires at the next instruction, collects garbage, and ends the script if live data is above the limit.
 //!
 //! Invariants
-//! - No block is larger than the limit, and the total is at most [`MAX_OVERSHOOT_FACTOR`] times the limit.
+//! - No single allocation is larger than the limit, and the total is at most [`MAX_OVERSHOOT_FACTOR`] times the limit.
 //! - Shrinking is never refused.
 
 use std::alloc::{self, Layout};
@@ -20,8 +21,7 @@ const MIN_LIMIT_BYTES: usize = 256 << 10;
 /// The factor by which the heap may exceed the limit. It leaves room for garbage and for the temporary copy made while
 /// building a string.
 const MAX_OVERSHOOT_FACTOR: usize = 3;
-/// The work that a script may do between two checkpoints (memory check and yield to the host), in bytes allocated or
-/// scanned.
+/// The work that a script may do before it must check its memory and yield to the shard, in bytes allocated or scanned.
 const BUDGET_BYTES: isize = 1 << 20;
 /// The alignment of every Lua allocation. It suffices because Lua's objects consist of pointers and doubles.
 const ALIGN: usize = 8;
@@ -33,9 +33,9 @@ pub(super) struct Heap {
     /// The heap size above which a full garbage collection is due. When live data is close to the memory limit, this
     /// threshold is set above the limit so that collections do not run back to back.
     threshold: Cell<usize>,
-    /// The bytes of work that the script may still do before it must yield to the host.
+    /// The bytes of work that the script may still do before it must yield to the shard.
     budget: Cell<isize>,
-    /// Whether the memory limit is lifted, which it is while the host collects garbage.
+    /// Whether the memory limit is lifted. This is the case while garbage is collected outside a script run.
     pub unlimited: Cell<bool>,
     /// The Lua thread that is currently executing a script, or null.
     pub running: Cell<*mut lua_State>,
@@ -71,7 +71,8 @@ impl Heap {
         self.budget.set(BUDGET_BYTES);
     }
 
-    /// Charges work to the budget, and returns whether a checkpoint is due.
+    /// Subtracts `bytes` of work from the script's budget. Returns whether the budget is used up, so that the script
+    /// must yield.
     #[inline]
     pub(super) fn spend(&self, bytes: usize) -> bool {
         self.budget.set(self.budget.get().saturating_sub_unsigned(bytes));
@@ -90,7 +91,7 @@ impl Heap {
         used <= limit
     }
 
-    /// Makes the hook fire at the next instruction.
+    /// Makes Lua's instruction hook fire at the next instruction, so that the script checks its memory and yields.
     #[cold]
     fn request_checkpoint(&self) {
         let thread = self.running.get();

@@ -31,7 +31,7 @@ pub(super) enum Slot {
     Index,
     StackOverflow,
     HandlerFailed,
-    /// The read-only environment of scripts.
+    /// The read-only environment of EVAL scripts.
     ScriptEnv,
     /// The read-only environment of libraries. It is a proxy for either `FunctionGlobals` or `LoadGlobals`.
     FunctionEnv,
@@ -77,18 +77,18 @@ impl Slot {
 
     #[inline]
     pub(super) unsafe fn push(self, l: State) {
-        // SAFETY: a raw read of the registry raises nothing and needs one free slot.
+        // SAFETY: a raw read of the registry raises no error and needs one free Lua stack slot.
         unsafe { lua_rawgeti_(l, LUA_REGISTRYINDEX, self as c_int) };
     }
 
-    /// Pops a value into this slot.
+    /// Pops a value from the Lua stack and stores it at this registry index.
     pub(super) unsafe fn store(self, l: State) {
         // SAFETY: the caller has pushed the value.
         unsafe { lua_rawseti_(l, LUA_REGISTRYINDEX, self as c_int) };
     }
 
-    /// Pushes the field with this slot's name from the table at the absolute index `table`, if it has type `kind`.
-    /// Returns whether it did.
+    /// Looks up the string at this registry index, such as `err`, in the table at the absolute stack index `table`.
+    /// Pushes the value if it has type `kind`, and returns whether it did.
     #[inline]
     pub(super) unsafe fn field(self, l: State, table: c_int, kind: c_int) -> bool {
         // SAFETY: `table` is absolute, so it still names the table after the key is pushed.
@@ -102,7 +102,8 @@ impl Slot {
         }
     }
 
-    /// Pushes a table with a single field that has this slot's name. `value` pushes the field's value.
+    /// Pushes a table with a single field, whose name is the string at this registry index. `value` pushes the field's
+    /// value.
     #[inline]
     pub(super) unsafe fn table(self, l: State, value: impl FnOnce()) {
         // SAFETY: `value` pushes one value, which leaves the new table at -3.
@@ -142,7 +143,7 @@ pub(super) unsafe fn check_bytes<'a>(l: State, index: c_int) -> &'a [u8] {
 
 /// Raises `text`, prefixed with the position of the calling Lua code.
 pub(super) unsafe fn raise(l: State, text: &str) -> ! {
-    // SAFETY: two strings are pushed and joined, and this frame owns nothing that the error would skip.
+    // SAFETY: two strings are pushed and joined, and this frame has no destructors that the Lua error would skip.
     unsafe {
         luaL_where(l, 1);
         push_bytes(l, text.as_bytes());
@@ -203,7 +204,7 @@ pub(super) unsafe fn compile(l: State, source: &[u8], name: &CStr, env: Slot) ->
 
 const INLINE_BYTES: usize = 512;
 
-/// A string builder without a destructor. A long string lives in a userdata, in a stack slot that `new` pushes.
+/// A string builder without a destructor. A long string lives in a userdata, in a Lua stack slot that `new` pushes.
 pub(super) struct Buffer {
     l: State,
     slot: c_int,
@@ -215,7 +216,7 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) unsafe fn new(l: State) -> Buffer {
-        // SAFETY: needs one free slot.
+        // SAFETY: the push needs one free Lua stack slot, which the contract in `script/mod.rs` provides.
         let slot = unsafe {
             lua_pushnil(l);
             lua_gettop(l)
@@ -230,7 +231,8 @@ impl Buffer {
     pub(super) unsafe fn reserve(&mut self, more: usize) {
         if more > self.capacity - self.len {
             self.capacity = self.len.saturating_add(more).max(self.capacity / 2 * 3).min(isize::MAX as usize);
-            // SAFETY: the new block has room for `len` bytes, and the old one stays in `slot` until they are copied.
+            // SAFETY: the new userdata has room for `len` bytes. The old one stays at Lua stack index `slot` until they
+            // are copied.
             unsafe {
                 let block = lua_newuserdata(self.l, self.capacity).cast();
                 ptr::copy_nonoverlapping(self.start(), block, self.len);
@@ -262,7 +264,8 @@ impl Buffer {
     }
 
     pub(super) unsafe fn bytes(&mut self) -> &[u8] {
-        // SAFETY: the first `len` bytes are initialized, and `slot` keeps a spilled block alive.
+        // SAFETY: the first `len` bytes are initialized. If they are in a userdata, Lua stack index `slot` keeps it
+        // alive.
         unsafe { slice::from_raw_parts(self.start(), self.len) }
     }
 }

@@ -37,7 +37,7 @@ struct Arguments<'a> {
     flags: ScriptFlags,
 }
 
-/// Stack slots that hold the named arguments.
+/// The Lua stack indexes that hold the named arguments of `register_function`.
 const CALLBACK: c_int = 2;
 const NAME: c_int = 3;
 const DESCRIPTION: c_int = 4;
@@ -91,8 +91,8 @@ pub(super) unsafe extern "C-unwind" fn register_function(l: State) -> c_int {
 }
 
 unsafe fn named_arguments<'a>(l: State) -> Arguments<'a> {
-    // SAFETY: `lua_settop` creates the three slots, which keep the returned strings alive. Each iteration pops the
-    // value and leaves the key for `lua_next`.
+    // SAFETY: `lua_settop` creates the three Lua stack slots that keep the callback and the returned strings alive.
+    // Each iteration pops the value and leaves the key for `lua_next`.
     unsafe {
         if lua_istable(l, 1) == 0 {
             raise_registration_error(l, c"ERR calling %s.register_function with a single argument is only applicable to Lua table (representing named arguments).");

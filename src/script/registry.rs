@@ -24,7 +24,7 @@ pub(super) fn hex(digest: [u8; 20]) -> Sha {
     std::array::from_fn(|i| b"0123456789abcdef"[usize::from(digest[i / 2] >> (4 - i % 2 * 4) & 15)])
 }
 
-/// Converts `text` to a registry key, if it has the right length.
+/// Converts `text` to the lower-case SHA-1 that keys the script cache, if it has the right length.
 pub(super) fn parse_sha(text: &[u8]) -> Option<Sha> {
     let mut sha = Sha::try_from(text).ok()?;
     sha.make_ascii_lowercase();

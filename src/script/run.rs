@@ -1,4 +1,5 @@
-//! The host side of a script run, and the pool of Lua threads and native stacks for runs.
+//! The shard's side of a script run (one execution of a script or function), and the pool of reusable Lua threads and
+//! native stacks.
 //!
 //! Invariants
 //! - A run is ended early by abandoning its native stack and its Lua thread, which a script cannot catch.
@@ -28,14 +29,14 @@ pub(super) const MAX_RUNS: usize = 4096;
 /// The virtual size of a run's native stack. It covers [`STACK_RESERVE_BYTES`], plus the deepest recursion that the
 /// 8000 slots of a Lua stack allow.
 const STACK_BYTES: usize = 8 << 20;
-/// The part of a stack reserved for Lua's 225 nested C calls and one pattern match.
+/// The part of a run's native stack that is reserved for Lua's 225 nested C calls and one pattern match.
 const STACK_RESERVE_BYTES: usize = 4 << 20;
-/// The largest buffer capacity that is kept for reuse by the next run.
+/// The largest command or reply buffer capacity that is kept for reuse by the next script run.
 const MAX_KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// While the Lua heap is at most this large, `KEYS` and `ARGV` of a finished run are not released until the next run
 /// replaces them.
 const SMALL_HEAP_BYTES: usize = 128 << 10;
-/// The maximum number of stacks that one [`Pool::trim`] unmaps.
+/// The maximum number of spare native stacks that one [`Pool::trim`] unmaps.
 const MAX_STACKS_FREED_PER_TRIM: usize = 32;
 
 /// A compiled script or function. It is valid only for the engine that compiled it.
@@ -68,11 +69,12 @@ impl Program {
 /// Why [`Run::resume`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// `redis.call` or `redis.pcall`: see [`Run::call`].
+    /// The script has called `redis.call` or `redis.pcall`. [`Run::call`] returns the command.
     Call,
-    /// `redis.acl_check_cmd`. The reply is 1, 0, or an error to be raised.
+    /// The script has called `redis.acl_check_cmd`. The shard must reply with 1, 0, or an error for the script to
+    /// raise.
     Check,
-    /// The script has yielded so that the host can check the time and serve other clients.
+    /// The script has yielded so that the shard can check the time and serve other clients.
     Tick,
     Done,
 }
@@ -81,9 +83,9 @@ pub(crate) enum Event {
 pub(crate) struct ScriptCall<'a> {
     pub args: Args<'a>,
     pub proto: Proto,
-    /// False after `redis.set_repl(redis.REPL_NONE)`.
+    /// Whether the command is replicated. It is false after `redis.set_repl(redis.REPL_NONE)`.
     pub replicates: bool,
-    /// The buffer to which the host must write exactly one reply.
+    /// The buffer to which the shard must write exactly one reply.
     pub reply: &'a mut Out,
 }
 
@@ -91,7 +93,7 @@ pub(super) struct Pool {
     pub vm: Rc<Vm>,
     spare: RefCell<Vec<(Box<Context>, DefaultStack)>>,
     runs: Cell<usize>,
-    /// The peak number of concurrent runs since the last trim.
+    /// The peak number of concurrent script runs since the last [`Pool::trim`].
     peak_runs: Cell<usize>,
 }
 
@@ -104,7 +106,7 @@ impl Pool {
         self.runs.get() == 0
     }
 
-    /// Frees some of the stacks that were not needed since the last call, keeping at least one.
+    /// Frees some of the spare native stacks that no script needed since the last call, keeping at least one.
     pub(super) fn trim(&self) {
         let needed = self.peak_runs.replace(self.runs.get()).max(1) - self.runs.get();
         let mut spare = self.spare.borrow_mut();
@@ -116,7 +118,7 @@ impl Pool {
     fn take(&self) -> Result<(Box<Context>, DefaultStack), Error> {
         let (mut context, stack) = self.spare.borrow_mut().pop().map_or_else(|| self.create_context_and_stack(), Ok)?;
         if context.thread.is_null() {
-            // SAFETY: runs in a protected call.
+            // SAFETY: the closure runs in a protected Lua call, which catches allocation errors.
             context.thread = self.vm.protected_call(|l| unsafe { execute::new_thread(l, context.anchor.index) })?;
         }
         self.runs.set(self.runs.get() + 1);
@@ -133,7 +135,7 @@ impl Pool {
             .map_err(|error| Error::with(format!("ERR Can't allocate a stack for the script: {error}")))?;
         sys::avoid_huge_pages(stack.limit().get()..stack.base().get());
         let place = || {
-            // SAFETY: runs in a protected call.
+            // SAFETY: the closure runs in a protected Lua call, which catches allocation errors.
             self.vm.protected_call(|l| unsafe {
                 lua_pushboolean(l, 0);
                 self.vm.reference(l)
@@ -160,7 +162,8 @@ impl Pool {
 pub(crate) struct Run {
     pool: Rc<Pool>,
     program: Program,
-    /// The run's context: an owned box, held as a raw pointer because the suspended stack has references to it.
+    /// The run's context: an owned box, held as a raw pointer because the run's suspended native stack has references
+    /// to it.
     context: NonNull<Context>,
     coroutine: ManuallyDrop<Coroutine<(), Suspension, c_int>>,
     last: Event,
@@ -288,11 +291,11 @@ impl Run {
         self.fail(Failure { message: error.message().to_vec(), position: None, from_call: false })
     }
 
-    /// Ends a suspended run.
+    /// Ends a suspended script run with `error` as its reply.
     #[cold]
     pub(super) fn abort(&mut self, error: &Error) -> Event {
-        // SAFETY: the suspended Lua thread is alive. It is either the run's own thread, or a coroutine that the stack
-        // of its resumer keeps alive.
+        // SAFETY: the suspended Lua thread is alive. It is either the run's own thread, or a coroutine that is kept
+        // alive by the stack of the thread that resumed it.
         let position = unsafe { execute::position(self.context().suspended_in.get(), 0) };
         self.fail(Failure { message: error.message().to_vec(), position, from_call: false })
     }
@@ -317,9 +320,9 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // SAFETY: neither field is used again. No frame of a suspended run owns anything, and discarding the stack
-        // removes all references to the context. Lua coroutines that were active keep the status "normal", so nothing
-        // resumes them.
+        // SAFETY: `coroutine` and `context` are not used again. No frame of a suspended run has a destructor, and
+        // discarding the native stack removes all references to the context. Lua coroutines that were active keep the
+        // status "normal", so Lua refuses to resume them.
         let (stack, mut context) = unsafe {
             let mut coroutine = ManuallyDrop::take(&mut self.coroutine);
             coroutine.force_reset();

@@ -20,7 +20,8 @@ const BASE_NAMES: &str = "_VERSION assert collectgarbage coroutine error gcinfo 
 /// garbage accumulates while it runs.
 const COLLECTOR_SPEED_PERCENT: c_int = 400;
 
-/// A static whose address marks the metatables of proxies. Scripts cannot forge this key.
+/// A static whose address is the key that marks the metatables of read-only proxy tables. Scripts cannot forge this
+/// key.
 static PROXY_MARK: u8 = 0;
 
 /// Sets up the sandbox in a new Lua state. Scripts see the state's globals only through a read-only proxy table.
@@ -130,7 +131,8 @@ unsafe fn map_globals(l: State, change: impl Fn(&[u8])) {
 /// Adds `redis`, `server` and `_G` to the table of globals on top of the stack, and replaces that table with a
 /// read-only proxy.
 unsafe fn make_environment(l: State, kind: Kind) {
-    // SAFETY: the globals are on top, and `make_proxy` gives the proxy the metatable that is fetched after it.
+    // SAFETY: the globals table is on top of the stack. `make_proxy` sets a metatable on the proxy, so
+    // `lua_getmetatable` pushes one value.
     unsafe {
         api::push_table(l, kind);
         make_proxy(l);
@@ -200,10 +202,10 @@ unsafe extern "C-unwind" fn refuse_write(l: State) -> c_int {
     unsafe { raise(l, READ_ONLY_ERROR) }
 }
 
-/// Returns whether the first argument is a proxy.
+/// Returns whether the first argument is a read-only proxy table.
 #[inline]
 pub(super) unsafe fn is_proxy(l: State) -> bool {
-    // SAFETY: the metatable and the mark are both popped again.
+    // SAFETY: the metatable and its `PROXY_MARK` field are both popped again.
     unsafe {
         if lua_getmetatable(l, 1) == 0 {
             return false;
@@ -216,7 +218,8 @@ pub(super) unsafe fn is_proxy(l: State) -> bool {
 
 /// Raises an error unless the first argument is a table that may be changed.
 pub(super) unsafe fn check_writable(l: State) {
-    // SAFETY: the error value is pushed before it is raised, and this frame owns nothing.
+    // SAFETY: the error value is pushed before it is raised, and this frame has no destructors that the error would
+    // skip.
     unsafe {
         luaL_checktype(l, 1, LUA_TTABLE);
         if is_proxy(l) {

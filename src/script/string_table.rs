@@ -97,7 +97,8 @@ unsafe extern "C-unwind" fn intern(l: *mut Thread, start: *const u8, len: usize)
     // Lua passes null for an empty buffer.
     // SAFETY: Lua passes `len` readable bytes.
     let bytes = if len == 0 { &[] } else { unsafe { slice::from_raw_parts(start, len) } };
-    // SAFETY: `l` is a live thread. A chain holds only allocated strings, each with `len` bytes after its header.
+    // SAFETY: `l` is a live Lua thread. A hash chain holds only allocated strings, each with `len` bytes after its
+    // header.
     unsafe {
         let (global, hash) = ((*l).global, hash(bytes));
         let mut string = *bucket(global, hash);
@@ -118,7 +119,8 @@ unsafe extern "C-unwind" fn intern(l: *mut Thread, start: *const u8, len: usize)
 unsafe fn create(l: *mut Thread, bytes: &[u8], hash: u32) -> *mut StringHeader {
     // SAFETY: `l` is a live thread.
     let (global, len) = (unsafe { (*l).global }, bytes.len());
-    // SAFETY: the block has room for the header, the bytes and a terminator. It is linked before `resize` can raise.
+    // SAFETY: the allocation has room for the header, the bytes and a terminator. The string is in its hash chain
+    // before `resize` can raise an error.
     unsafe {
         let string = allocate::<StringHeader>(l, len + 1);
         let marks = (*global).white & WHITE_MARKS;
@@ -169,10 +171,11 @@ unsafe extern "C-unwind" fn resize(l: *mut Thread, bucket_count: c_int) {
 /// string functions.
 #[unsafe(export_name = "luaS_newudata")]
 unsafe extern "C-unwind" fn new_userdata(l: *mut Thread, len: usize, environment: *mut c_void) -> *mut UserdataHeader {
-    // SAFETY: `l` is a live thread, and the new block is initialized before the collector's list includes it.
+    // SAFETY: `l` is a live Lua thread, and the new userdata is initialized before the collector's list includes it.
     unsafe {
         let (global, userdata) = ((*l).global, allocate::<UserdataHeader>(l, len));
-        // The collector looks for finalizers only in the part of its list that follows the main thread.
+        // Link the userdata after the main thread, because the collector looks for finalizers only in that part of its
+        // object list.
         let main = (*global).main_thread;
         let (next, kind, marks) = ((*main).next, LUA_TUSERDATA as u8, (*global).white & WHITE_MARKS);
         userdata.write(UserdataHeader { next, kind, marks, metatable: ptr::null_mut(), environment, len });
@@ -183,7 +186,7 @@ unsafe extern "C-unwind" fn new_userdata(l: *mut Thread, len: usize, environment
 
 /// Allocates a header and `payload_bytes` after it, or raises a Lua error.
 unsafe fn allocate<Header>(l: *mut Thread, payload_bytes: usize) -> *mut Header {
-    // SAFETY: `l` is a live thread, and the callers allocate only while the table is consistent.
+    // SAFETY: `l` is a live Lua thread, and the callers allocate only while the string table is consistent.
     unsafe {
         match payload_bytes.checked_add(size_of::<Header>()) {
             Some(bytes) => luaM_realloc_(l, ptr::null_mut(), 0, bytes).cast(),
@@ -200,7 +203,7 @@ unsafe fn bucket(global: *mut Global, hash: u32) -> *mut *mut StringHeader {
 
 #[inline]
 unsafe fn link(global: *mut Global, string: *mut StringHeader) {
-    // SAFETY: `string` has an initialized header and is in no chain of the current array.
+    // SAFETY: `string` has an initialized header and is in no hash chain of the current bucket array.
     unsafe { (*string).next = bucket(global, (*string).hash).replace(string) };
 }
 

@@ -1,4 +1,4 @@
-//! Owns one Lua state and references to its values. The main thread never executes scripts. It only compiles and
+//! Owns one Lua state and references to its values. Lua's main thread never executes scripts. It only compiles and
 //! collects garbage.
 
 use std::cell::Cell;
@@ -14,7 +14,7 @@ pub(super) const OUT_OF_MEMORY: Error = Error::text("ERR Script exceeded the mem
 pub(super) struct Vm {
     main: State,
     pub heap: Rc<Heap>,
-    /// The thread of the run whose `KEYS` and `ARGV` are in the globals. The pointer is only compared, never
+    /// The Lua thread of the script run whose `KEYS` and `ARGV` are in the globals. The pointer is only compared, never
     /// dereferenced.
     pub arguments_owner: Cell<State>,
 }
@@ -39,7 +39,8 @@ impl Vm {
         Ok(vm)
     }
 
-    /// Calls `work` on the main thread with an empty stack. The only error that it may raise is lack of memory.
+    /// Calls `work` in a protected Lua call, on Lua's main thread with an empty stack. The only error that `work` may
+    /// raise is lack of memory.
     pub(super) fn protected_call<T, F: Fn(State) -> T>(&self, work: F) -> Result<T, Error> {
         unsafe extern "C-unwind" fn enter<T, F: Fn(State) -> T>(l: State) -> c_int {
             // SAFETY: the only argument is the pointer to `call` below.
@@ -93,14 +94,14 @@ impl Vm {
     #[inline]
     pub(super) fn collect_if_needed(&self) {
         if self.heap.needs_collection() {
-            // SAFETY: runs in a protected call.
+            // SAFETY: `without_memory_limit` runs the closure in a protected Lua call.
             self.without_memory_limit(|l| unsafe { self.heap.collect(l) });
         }
     }
 
     /// Runs the collector for the equivalent of `kb` kilobytes of allocation. Returns whether a cycle has ended.
     pub(super) fn collect_step(&self, kb: c_int) -> bool {
-        // SAFETY: runs in a protected call.
+        // SAFETY: `without_memory_limit` runs the closure in a protected Lua call.
         self.without_memory_limit(|l| unsafe { lua_gc(l, LUA_GCSTEP, kb) == 1 })
     }
 
@@ -143,7 +144,7 @@ impl Vm {
 
 impl Drop for Vm {
     fn drop(&mut self) {
-        // SAFETY: every run and reference holds the `Vm`, so none is left.
+        // SAFETY: every script run and `Reference` keeps the `Vm` alive, so none of them is left.
         unsafe { lua_close(self.main) };
     }
 }

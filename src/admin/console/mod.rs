@@ -35,7 +35,7 @@ type SharedSampler = Arc<Mutex<Sampler>>;
 
 #[derive(Default)]
 pub(super) struct Console {
-    /// One sampler per user, most recently used first.
+    /// One sampler (the state that turns a node's replies into console data) per user, most recently used first.
     samplers: Mutex<VecDeque<(Vec<u8>, SharedSampler)>>,
 }
 

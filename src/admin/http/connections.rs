@@ -30,14 +30,14 @@ struct Entry {
     authenticated: bool,
 }
 
-/// A connection's slot in the set of open connections. Dropping it frees the slot.
+/// A connection's place among the [`MAX_CONNECTIONS`] open HTTP connections. Dropping it frees the place.
 pub(super) struct Slot {
     connections: Arc<Connections>,
     pub socket: Arc<Socket>,
 }
 
 impl Connections {
-    /// Registers a connection, blocking until a slot is free.
+    /// Registers a connection, blocking until fewer than [`MAX_CONNECTIONS`] are open.
     pub(super) fn admit(self: &Arc<Self>, socket: Socket, peer: IpAddr) -> Slot {
         let mut open = self.lock();
         while open.len() >= MAX_CONNECTIONS {

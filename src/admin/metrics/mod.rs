@@ -19,7 +19,7 @@ use text::{Exposition, Family, Kind, Labels};
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The number of buckets in `basalt_command_duration_seconds`: powers of two from a microsecond to a second.
+/// The number of buckets in `basalt_command_duration_seconds`. Their bounds double from a microsecond to a second.
 const DURATION_BUCKETS: usize = 21;
 
 type Fields<'a> = HashMap<&'a str, &'a str>;

@@ -1,4 +1,4 @@
-//! Prometheus's text format, version 0.0.4. Samples are added in any order, and written by family.
+//! Prometheus's text format, version 0.0.4. Samples are added in any order, and written grouped by metric family.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write;
@@ -23,8 +23,8 @@ pub(super) struct Family {
 }
 
 impl Exposition {
-    /// Returns the family called `name`, creating it if needed. `name` and `help` are not escaped, because they never
-    /// come from a client.
+    /// Returns the metric family called `name`, creating it if needed. `name` and `help` are not escaped, because they
+    /// never come from a client.
     pub(super) fn family(&mut self, kind: Kind, name: &str, help: &str) -> &mut Family {
         let kind = match kind {
             Kind::Counter => "counter",

@@ -11,7 +11,7 @@ const MAX_LISTED_CLIENTS: f64 = 1500.0;
 
 #[derive(Default)]
 pub(super) struct Clients {
-    /// The total command count per client ID, as of `unix_seconds`.
+    /// The number of commands that each client, keyed by its ID, had run at the time `unix_seconds`.
     commands: BTreeMap<u64, f64>,
     unix_seconds: f64,
 }

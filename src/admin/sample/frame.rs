@@ -88,7 +88,7 @@ impl Panel {
 #[derive(Clone, Default)]
 pub(crate) struct Row {
     pub cells: Vec<String>,
-    /// The length of a bar, from 0 to 1.
+    /// The length of the row's bar chart, from 0 to 1, or `None` if the row has no bar.
     pub bar: Option<f64>,
     /// The indentation level in a tree view.
     pub depth: usize,

@@ -1,7 +1,7 @@
-//! Hot keys and their slots, measured with short HOTKEYS runs.
+//! Hot keys and their hash slots, measured with short HOTKEYS runs.
 //!
-//! The runs use BACKGROUND, so an operator's own run takes priority. While an operator's run or its result exists, the
-//! panels show that run.
+//! These runs use the BACKGROUND option, so a run that an operator starts takes priority. While an operator's run or
+//! its result exists, the console's panels show that run.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +9,21 @@ use super::frame::{Panel, Row, age, percent, printable, share};
 use super::{Client, Failure, InfoSnapshot, MAX_ROWS, Reply, bulk, entry, items, number, pairs, query};
 use crate::slots::slot_of;
 
-/// The sampler starts a one-second HOTKEYS run once per this number of samples. Runs are spaced out because they slow
-/// down every command slightly.
+/// The number of console samples between two one-second HOTKEYS runs. Runs are spaced out because they slow down every
+/// command slightly.
 const SAMPLES_PER_RUN: u64 = 10;
 /// The maximum age in seconds of a HOTKEYS result from another viewer that is reused instead of starting a new run.
 const MAX_RESULT_AGE_SECONDS: f64 = 9.0;
-/// The approximate number of commands that one run should sample. It determines the sample ratio.
+/// The approximate number of commands that one HOTKEYS run should sample. It determines the run's SAMPLE ratio.
 const TARGET_SAMPLED_COMMANDS: f64 = 5000.0;
 
 #[derive(Default)]
 pub(super) struct HotKeySampler {
-    /// The key panel and the slot panel, or `None` until the first result.
+    /// The hot key panel and the hot slot panel, or `None` until the first HOTKEYS result.
     panels: Option<[Panel; 2]>,
-    /// Whether the panels are up to date until the next scheduled run.
+    /// Whether the panels show the latest result, so that no query is needed until the next scheduled HOTKEYS run.
     is_up_to_date: bool,
-    /// Whether this sampler has started a run and not yet read its result.
+    /// Whether this sampler has started a HOTKEYS run and not yet read its result.
     has_started: bool,
 }
 

@@ -45,7 +45,8 @@ impl Latency {
     }
 }
 
-/// Returns the percentiles of the calls between two readings, or `None` if there were none or the counters were reset.
+/// Returns the latency percentiles of the commands that ran between two histogram readings. Returns `None` if no
+/// command ran or the counters were reset.
 fn percentiles(before: &Buckets, now: &Buckets) -> Option<[u64; 3]> {
     if before.iter().any(|(edge, calls)| now.get(edge) < Some(calls)) {
         return None;

@@ -11,9 +11,9 @@ use super::{Client, Failure, InfoSnapshot, Reply, bulk, items, query};
 use crate::types::Kind;
 
 const KEYS_PER_SCAN_PAGE: &str = "200";
-/// The maximum number of keys measured per type and page.
+/// The maximum number of keys measured with MEMORY USAGE per data type and SCAN page.
 const MAX_MEASURED_KEYS_PER_TYPE: usize = 6;
-/// The number of recent pages that the estimate uses.
+/// The number of recent SCAN pages that the estimate uses.
 const MAX_PAGES: usize = 24;
 
 #[derive(Clone, Copy, Default)]

@@ -21,7 +21,7 @@ use self::node::InfoSnapshot;
 use super::client::{Client, Info, entry, items, pairs};
 use crate::resp::reply::Reply;
 
-/// The maximum number of rows in a ranking.
+/// The maximum number of rows in a ranked table, such as the hot keys or the busiest clients.
 const MAX_ROWS: usize = 8;
 /// The maximum number of samples in the charts.
 const MAX_POINTS: usize = 120;
@@ -55,8 +55,9 @@ impl Sampler {
         Duration::from_secs(shards.div_ceil(SHARDS_PER_INTERVAL_SECOND).max(1) as u64)
     }
 
-    /// Returns the current frame, querying the node if the interval has passed. Rates appear from the second sample.
-    /// After an error the connection is unusable, but the sampler can continue with a new one.
+    /// Returns the current frame (the console's data), querying the node if the sampling interval has passed. Rates
+    /// appear from the second sample. After an error the connection is unusable, but the sampler can continue with a
+    /// new one.
     pub(super) fn sample(&mut self, client: &mut Client) -> io::Result<&Frame> {
         match self.taken.map(|taken| taken.elapsed()) {
             Some(age) if age < self.interval() => return Ok(&self.frame),

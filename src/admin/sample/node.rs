@@ -54,7 +54,8 @@ impl InfoSnapshot {
         self.per_second(before?, self.number(name) - before?.number(name))
     }
 
-    /// Converts `growth` to a rate. Returns `None` if the counter was reset or the clock went backwards.
+    /// Converts a counter's `growth` since `before` to a rate per second. Returns `None` if the counter was reset or
+    /// the clock went backwards.
     fn per_second(&self, before: &InfoSnapshot, growth: f64) -> Option<f64> {
         let seconds = self.unix_seconds() - before.unix_seconds();
         (seconds > 0.0 && growth >= 0.0).then(|| growth / seconds)

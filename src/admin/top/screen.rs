@@ -1,4 +1,4 @@
-//! Lays a frame out as lines of text. Every character is one column wide.
+//! Lays out a frame (one sample of console data) as lines of text. Every character is one column wide.
 
 use crate::admin::sample::frame::{Frame, Panel, Row, Stat, Topic, count, microseconds, share};
 
@@ -66,8 +66,8 @@ struct Layout {
     is_compact: bool,
 }
 
-/// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the rankings shrink first, then
-/// the other tables.
+/// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the ranked tables (hot keys,
+/// clients and so on) shrink first, then the shard and replication tables.
 pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < MIN_HEIGHT_FOR_FULL_LAYOUT;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];

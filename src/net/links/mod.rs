@@ -56,14 +56,15 @@ struct Link {
     target: Target,
     stage: Stage,
     endpoints: Endpoints,
-    /// Bytes that wait for the connection to be established, or for the send in flight to finish.
+    /// Bytes that wait for the connection to be established, or for the previous send to finish.
     unsent: Vec<u8>,
     /// The remaining bytes of the send in flight.
     sending_bytes: usize,
 }
 
 pub(crate) struct Links {
-    /// The token with which [`Event::Readable`] reports that the resolver has finished a lookup.
+    /// The [`Io::watch`] token of the resolver's descriptor. An [`Event::Readable`] with it means that a name lookup
+    /// has finished.
     token: u32,
     links: HashMap<SocketId, Link>,
     lookup: Lookup,
@@ -83,8 +84,8 @@ impl Links {
         Links { lookup, ..Links::new(token) }
     }
 
-    /// Starts connecting. [`Event::Connected`] reports the outcome in a later tick. There is no connect timeout here:
-    /// the service [closes](Links::close) a link that takes too long.
+    /// Starts connecting. [`Event::Connected`] reports the outcome in a later tick. `Links` has no connect timeout, so
+    /// the caller must [close](Links::close) a link that takes too long.
     pub(crate) fn open<M>(&mut self, io: &mut Io<M>, target: Target) -> SocketId {
         let id = io.new_socket();
         let address = target.host.parse().map(|ip| SocketAddr::new(ip, target.port));
@@ -161,7 +162,8 @@ impl Links {
         self.links.get(&id).map(|link| &link.endpoints)
     }
 
-    /// Consumes events that concern only the links, and returns all other events to the service.
+    /// Consumes the events that `Links` handles completely, such as resolver answers. Returns all other events for the
+    /// caller to handle.
     pub(crate) fn on_event<'a, M>(&mut self, io: &mut Io<M>, event: Event<'a>) -> Option<Event<'a>> {
         if matches!(event, Event::Readable { token } if token == self.token) {
             self.on_resolver_answers(io);

@@ -21,7 +21,7 @@ const EXTENSIONS_TAG: Tag = Tag::ContextSpecific { constructed: true, number: Ta
 pub(super) struct Certificate<'a> {
     /// Whether the certificate has neither a version field nor extensions.
     pub is_version_1: bool,
-    /// The part that the signature covers.
+    /// The part of the certificate that the signature covers.
     pub signed: &'a [u8],
     pub signature_algorithm: &'a [u8],
     /// The signature bits, without tag and length.
@@ -69,7 +69,8 @@ impl<'a> Certificate<'a> {
         let flag = || {
             let constraints =
                 decodable_elements::<Extension>(self.extensions?).find(|e| e.extn_id == BasicConstraints::OID)?;
-            // Decoding all of `BasicConstraints` would fail for a path length above 255.
+            // Decode only the CA flag, because decoding all of `BasicConstraints` would fail for a path length above
+            // 255.
             bool::from_der(elements(constraints.extn_value.as_bytes())?.first()?).ok()
         };
         flag().unwrap_or(self.is_version_1 && self.issuer == self.subject)

@@ -85,7 +85,8 @@ impl Files {
     }
 
     fn read(&mut self, path: &Path) -> Result<String, String> {
-        // A pipe or a terminal could block forever, which would also block every later configuration or role change.
+        // Accept only regular files. Reading a pipe or a terminal could block forever, which would also block every
+        // later configuration or role change.
         if !fs::metadata(path).map_err(|error| load_error_message(path, error))?.is_file() {
             return Err(load_error_message(path, "it is not a regular file"));
         }
@@ -127,7 +128,7 @@ fn private_key(pem: &str, passphrase: &[u8]) -> Result<PrivateKeyDer<'static>, &
     if pem.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(UNSUPPORTED_ENCRYPTION);
     }
-    // The PEM reader skips sections whose label it does not know.
+    // Relabel an encrypted key as a plain one, because the PEM reader skips sections whose label it does not know.
     let relabelled = pem.replace(ENCRYPTED_LABEL, "PRIVATE KEY-----");
     let key =
         PrivateKeyDer::from_pem_slice(relabelled.as_bytes()).map_err(|_| "it has no private key in PEM format")?;

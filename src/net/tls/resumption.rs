@@ -1,5 +1,5 @@
-//! TLS session resumption (`tls-session-caching`): tickets, and a cache for TLS 1.2 clients without ticket support. All
-//! shards share both, because a client may reconnect to any shard.
+//! TLS session resumption (`tls-session-caching`): session tickets, and a session cache for TLS 1.2 clients without
+//! ticket support. All shards share both, because a client may reconnect to any shard.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;

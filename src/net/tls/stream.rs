@@ -48,8 +48,8 @@ impl Stream {
         Ok(if self.connection.is_handshaking() { Progress::Handshake } else { Progress::Open })
     }
 
-    /// Rejects a resumed session whose certificate has expired. Each resumption issues a new ticket, so a client could
-    /// otherwise outlive its certificate.
+    /// Rejects a resumed session whose certificate has expired. Each resumption issues a new session ticket, so a
+    /// client could otherwise keep connecting after its certificate has expired.
     fn reject_expired_resumption(&mut self) -> io::Result<()> {
         if self.connection.handshake_kind() == Some(HandshakeKind::Resumed)
             && let Some(certificate) = self.peer_certificate().and_then(Certificate::parse)

@@ -59,7 +59,8 @@ impl Verifier {
         Ok(Verifier { trusted, roots, root_keys, client_chains, client_auth, algorithms })
     }
 
-    /// Verifies a pinned self-signed certificate or a version 1 certificate. Returns `None` for any other kind.
+    /// Verifies the two kinds of certificates that rustls rejects: a self-signed certificate that is itself trusted,
+    /// and an X.509 version 1 certificate. Returns `None` for any other kind.
     fn verify_directly(&self, der: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
         let certificate = Certificate::parse(der)?;
         let is_pinned = certificate.issuer == certificate.subject && self.trusted.iter().any(|own| own == der);

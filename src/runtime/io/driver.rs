@@ -17,7 +17,7 @@ pub(super) trait Driver {
     /// Closes the listener at index `place`. The index is freed once the kernel has released the listener.
     fn stop_listening(&mut self, open: &mut SocketTable, place: usize);
 
-    /// Reports [`Event::Readable`] each time `fd` becomes readable.
+    /// Reports [`Event::Readable`] with `token` each time `fd` becomes readable.
     fn watch(&mut self, token: u32, fd: RawFd);
 
     fn attach(&mut self, id: SocketId, socket: &mut Socket);
@@ -66,11 +66,11 @@ pub(super) trait Driver {
     fn enters(&self) -> u64;
 }
 
-/// The buffers that hold received bytes until the service has processed them.
+/// The buffers that hold received bytes until the executor's service has processed them.
 pub(crate) enum Buffers {
-    /// Provided buffers, from which io_uring picks one per receive.
+    /// io_uring's provided buffers, from which the kernel picks one per receive.
     Provided(ReceiveBuffers),
-    /// A single buffer that every receive reuses.
+    /// The epoll driver's single buffer, which every receive reuses.
     Single(Box<[u8]>),
 }
 
@@ -99,7 +99,8 @@ impl Buffers {
     }
 }
 
-/// A completion that refers to received bytes by buffer ID. The buffer is returned after the event is delivered.
+/// The result of an I/O operation, as a driver reports it. It refers to received bytes by buffer ID, and that buffer is
+/// returned to the driver after the event is delivered.
 pub(crate) enum Completed {
     Nothing,
     /// A completion for a socket that has been closed.
@@ -117,8 +118,8 @@ pub(crate) enum Completed {
         len: usize,
         stopped: bool,
     },
-    /// Plaintext decoded by a transport, delivered like `Received`. The vector is returned with
-    /// [`Io::recycle_plaintext`](super::Io).
+    /// Plaintext decoded by a transport such as TLS, delivered like `Received`. The vector is then returned for reuse
+    /// with [`Io::recycle_plaintext`](super::Io).
     Decoded {
         socket: SocketId,
         plain: Vec<u8>,

@@ -29,8 +29,8 @@ use crate::runtime::ring::Wait;
 use crate::runtime::socket::{Outgoing, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
 
-/// The source of an epoll event, stored in the top byte of the event's user data. The lower bytes hold either a
-/// socket's generation and index, or a token.
+/// The source of an epoll event, stored in the top byte of the event's user data. The lower bytes hold a socket's
+/// generation and index, a listener's index, or the token of a watched descriptor.
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
@@ -68,13 +68,13 @@ pub(super) struct Epoll {
     events: Vec<libc::epoll_event>,
     /// The number of `events` already handled.
     taken: usize,
-    /// The listener with pending connections, and how many more may be accepted from it in this tick.
+    /// The index of the listener with pending connections, and how many more may be accepted from it in this tick.
     accepting: Option<(usize, usize)>,
     due: VecDeque<QueuedWork>,
-    /// The number of `due` entries that belong to the current tick.
+    /// The number of entries in the `due` work queue that belong to the current tick.
     due_this_tick: usize,
-    /// The number of `due` entries for the next tick that only report the completion of an `Io::send_quietly`. These
-    /// entries do not keep the executor awake.
+    /// The number of entries in the `due` work queue that only report the completion of an `Io::send_quietly`. They
+    /// wait for the next tick, but do not keep the executor awake.
     quiet: usize,
     /// Sockets with something to send.
     to_send: Vec<SocketId>,
@@ -91,7 +91,7 @@ pub(super) struct Epoll {
 
 impl Epoll {
     pub(super) fn new(event_fd: RawFd) -> io::Result<Epoll> {
-        // SAFETY: a plain system call; the descriptor is checked and then owned.
+        // SAFETY: `epoll_create1` takes no pointer. The new descriptor is checked before `OwnedFd` takes ownership.
         let epoll = unsafe {
             match libc::epoll_create1(libc::EPOLL_CLOEXEC) {
                 -1 => return Err(io::Error::last_os_error()),
@@ -120,7 +120,7 @@ impl Epoll {
 
     fn epoll_ctl(&self, operation: i32, fd: RawFd, events: u32, data: u64) -> io::Result<()> {
         let mut event = libc::epoll_event { events, u64: data };
-        // SAFETY: the kernel only reads the event, which is alive.
+        // SAFETY: the kernel only reads `event`, which outlives the call.
         match unsafe { libc::epoll_ctl(self.epoll.as_raw_fd(), operation, fd, &mut event) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
@@ -149,7 +149,7 @@ impl Epoll {
                 let room = socket.receive_space();
                 (room.as_mut_ptr().cast(), room.len(), true)
             }
-            // The socket stays marked as readable.
+            // Input is paused. The socket stays marked as readable, so it is read when receiving resumes.
             Receiving::Idle | Receiving::Starved | Receiving::Stopping => return Completed::Nothing,
         };
         // SAFETY: `len` bytes at `place` are live and writable, and are not otherwise referenced during the call.
@@ -268,7 +268,7 @@ impl Epoll {
         }
         socket.ready.readable = true;
         socket.ready.more |= events & !(READABLE | WRITABLE) != 0;
-        // A read may already be queued for the next tick.
+        // If a read is already queued, leave the socket to it, so that the socket is read only once per tick.
         if socket.ready.queued { Completed::Nothing } else { self.read(id, socket, buffer) }
     }
 
@@ -287,7 +287,8 @@ impl Epoll {
             self.accepting = None;
             return Completed::Nothing;
         };
-        // SAFETY: no address is requested. The descriptor is checked and then owned.
+        // SAFETY: the address pointers are null, so the kernel writes nothing. The new descriptor is checked before
+        // `OwnedFd` takes ownership.
         let accepted = unsafe {
             match libc::accept4(fd.as_raw_fd(), ptr::null_mut(), ptr::null_mut(), libc::SOCK_CLOEXEC) {
                 -1 => Err(io::Error::last_os_error()),
@@ -302,7 +303,8 @@ impl Epoll {
                 }
                 Completed::Nothing
             }
-            // Out of descriptors or memory: retrying immediately would only spin.
+            // The process is out of descriptors or memory. Pause the listener, because retrying immediately would only
+            // spin.
             Err(error) => {
                 self.accepting = None;
                 if let Err(error) = self.epoll_ctl(libc::EPOLL_CTL_DEL, fd.as_raw_fd(), 0, 0) {
@@ -406,7 +408,7 @@ impl Driver for Epoll {
     }
 
     fn detach(&mut self, socket: &Socket) {
-        // Fails if attaching the socket had failed.
+        // The call fails only if `attach` could not register the socket, and then there is nothing to remove.
         let _ = self.epoll_ctl(libc::EPOLL_CTL_DEL, socket.fd, 0, 0);
     }
 

@@ -1,4 +1,5 @@
-//! Sockets with a [transport](crate::runtime::transport): received bytes are decoded before the service gets them.
+//! Sockets with a [transport](crate::runtime::transport) such as TLS: received bytes are decoded before the executor's
+//! service gets them.
 
 use std::io;
 use std::mem;
@@ -15,8 +16,8 @@ impl<M> Io<M> {
         self.open.socket(id)?.layer.as_deref_mut()
     }
 
-    /// Installs a transport on an accepted connection and runs its handshake, which ends in [`Event::Connected`] or
-    /// [`Event::Ended`]. The service enforces the time limit.
+    /// Installs a transport such as TLS on an accepted connection and runs its handshake, which ends in
+    /// [`Event::Connected`] or [`Event::Ended`]. The caller must enforce a time limit.
     pub fn accept_handshake(&mut self, id: SocketId, transport: Box<dyn Transport>) {
         self.set_transport(id, transport);
         if let Some(layer) = self.layer(id) {
@@ -49,7 +50,8 @@ impl<M> Io<M> {
         Some(completed)
     }
 
-    /// Receives once through a transport. Uses buffered plaintext first, if there is any.
+    /// Implements [`Io::receive_into`] for a socket with a transport such as TLS. Uses buffered plaintext first, if
+    /// there is any.
     pub(super) fn receive_into_layered(&mut self, id: SocketId, buffer: Vec<u8>, max: usize) {
         let Some(layer) = self.layer(id) else { return };
         layer.into = Some((buffer, max));
@@ -87,8 +89,8 @@ impl<M> Io<M> {
         self.plain = plain;
     }
 
-    /// Translates a completion of the raw socket into the completion that the service sees, by passing it through the
-    /// socket's transport.
+    /// Passes a driver's completion through the socket's transport (such as TLS), and returns the completion that the
+    /// service sees.
     pub(super) fn apply_transport(&mut self, completed: Completed, buffers: &mut Buffers) -> Completed {
         let id = match &completed {
             Completed::Received { socket, .. } => Some(*socket),
@@ -147,8 +149,8 @@ impl<M> Io<M> {
         let was_open = layer.is_open;
         layer.receive(fd, wire, &mut plain, was_open && has_send)?;
         if layer.has_control_output() {
-            // The transport's control messages can be sent only after the send in flight completes. The executor must
-            // therefore handle that completion without sleeping first.
+            // The transport's own protocol messages, such as TLS alerts, can be sent only after the send in flight
+            // completes. The executor must therefore handle that completion without sleeping first.
             socket.quiet = false;
         }
         if has_send && !was_open && layer.is_open {
@@ -158,7 +160,7 @@ impl<M> Io<M> {
         Ok(plain)
     }
 
-    /// Handles raw bytes that the socket received for a handshake or for [`Io::receive_into`].
+    /// Handles encoded (TLS) bytes that the socket received for a handshake or for [`Io::receive_into`].
     fn on_encoded_input(&mut self, id: SocketId, wire: &[u8]) -> Completed {
         let mut plain = match self.decode_input(id, wire) {
             Ok(plain) => plain,
@@ -188,7 +190,8 @@ impl<M> Io<M> {
         // If the transport has failed, the service has already received `Event::Ended`.
         let Some(layer) = self.layer(id).filter(|layer| !layer.has_failed) else { return Completed::Nothing };
         if !layer.is_open && error.is_none() {
-            // Report an error, or queued output would wait forever.
+            // Report EOF during the handshake as an error. Otherwise queued output would wait for the handshake
+            // forever.
             error = Some(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer disconnected during the handshake"));
         }
         let plain = mem::take(&mut layer.buffered);

@@ -172,7 +172,7 @@ pub struct Io<M> {
     pending: VecDeque<Pending>,
     /// The number of `pending` items that belong to the current tick.
     pending_this_tick: usize,
-    /// Whether any socket has ever had a transport.
+    /// Whether any socket has ever had a transport such as TLS. If not, completions skip the transport lookup.
     has_layers: bool,
     /// A reusable buffer for plaintext decoded by transports.
     plain: Vec<u8>,
@@ -183,7 +183,7 @@ pub struct Io<M> {
     pub(super) mailboxes: Mailboxes<M>,
     /// Whether the next tick must run without sleeping first, even if no event arrives.
     again: bool,
-    /// Whether the next sleep must be short.
+    /// Whether [`Io::poll_soon`] was called, so that the next sleep must be short.
     polls_soon: bool,
     pub counters: IoCounters,
 }
@@ -194,8 +194,8 @@ impl<M> Io<M> {
         let event_fd = mailboxes.event_fd();
         let (kernel, buffers) = match kind {
             DriverKind::IoUring => {
-                // Only shard 0 and the control executor start with a full-size ring. The other shards may never get a
-                // connection, so they start with a small ring.
+                // Only shard 0 and the control executor start with a full-size io_uring ring. The other shards may
+                // never get a connection, so they start with a small ring.
                 let size = if matches!(mailboxes.id(), 0 | CONTROL) { Size::Full } else { Size::Small };
                 let (uring, buffers) = Uring::new(size, event_fd)?;
                 mailboxes.publish_ring(uring.fd());
@@ -228,7 +228,8 @@ impl<M> Io<M> {
         if let (AnyDriver::Uring(uring), Buffers::Provided(buffers)) = (&self.kernel, buffers)
             && uring.enters() == 0
         {
-            // SAFETY: the ring has never been entered, and is closed with `self`.
+            // SAFETY: `io_uring_enter` was never called, so no receive was submitted. The ring is closed when `self` is
+            // dropped.
             unsafe { buffers.unmap() };
         }
     }
@@ -286,8 +287,9 @@ impl<M> Io<M> {
         id
     }
 
-    /// Installs a transport on a socket, before any data is received or sent. An outgoing socket reports
-    /// [`Event::Connected`] after the handshake. On a connected socket, the handshake runs while the service receives.
+    /// Installs a transport such as TLS on a socket, before any data is received or sent. An outgoing socket reports
+    /// [`Event::Connected`] after the handshake. On a socket that is already connected, the handshake runs once the
+    /// caller starts receiving.
     pub fn set_transport(&mut self, id: SocketId, transport: Box<dyn Transport>) {
         self.has_layers = true;
         if let Some(socket) = self.open.socket(id) {
@@ -502,7 +504,7 @@ impl<M> Io<M> {
         self.mailboxes.id()
     }
 
-    /// Returns the number of shards that this executor has links to, including itself.
+    /// Returns the number of shards that this executor can exchange messages with, including itself if it is a shard.
     pub fn shards(&self) -> usize {
         self.mailboxes.shards()
     }
@@ -517,7 +519,7 @@ impl<M> Io<M> {
         self.mailboxes.members()
     }
 
-    /// Adds the links to newly started shards.
+    /// Adds the message links between this executor and newly started shards.
     pub fn add_links(&mut self, links: Links<M>) {
         self.mailboxes.add_links(links);
     }
@@ -544,8 +546,8 @@ impl<M> Io<M> {
 
     // Interface for the reactor
 
-    /// Submits the output that must not wait for a sleep. Returns whether work is already pending, in which case the
-    /// executor must not sleep.
+    /// Submits the queued sends to the kernel before the executor may sleep. Returns whether work is already pending,
+    /// in which case the executor must not sleep.
     #[inline]
     pub(super) fn hand_over(&mut self) -> bool {
         let has_pending = !self.pending.is_empty() || !self.handshakes.is_empty();
@@ -590,8 +592,8 @@ impl<M> Io<M> {
         ask!(&mut self.kernel, driver => driver.end_events(&mut self.open, buffers));
     }
 
-    /// Shuts down the executor's I/O. Finishes the last sends and closes the listeners, so that a successor can bind
-    /// their ports immediately. The wait is bounded, because a peer may not read.
+    /// Shuts down the executor's I/O. Finishes the last sends and closes the listeners, so that a restarted server can
+    /// bind their ports immediately. The wait is bounded, because a peer may not read.
     pub(super) fn shut_down(&mut self, buffers: &mut Buffers) -> io::Result<()> {
         self.open.is_shutting_down = true;
         self.mailboxes.leave();
@@ -633,7 +635,8 @@ impl<M> Io<M> {
         std::mem::take(&mut self.again)
     }
 
-    /// Sets the park flag. Returns false if a message has arrived, in which case the executor must not sleep.
+    /// Sets the flag that tells message senders to wake this executor. Returns false if a message has already arrived,
+    /// in which case the executor must not sleep.
     pub(super) fn park(&mut self) -> bool {
         self.mailboxes.park()
     }

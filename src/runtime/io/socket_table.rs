@@ -8,7 +8,7 @@ use super::SocketId;
 use crate::runtime::descriptor;
 use crate::runtime::socket::Socket;
 
-/// Generations have 24 bits, so that they fit into a [`tag`].
+/// Socket generations have 24 bits, so that they fit into the user data that [`tag`] builds.
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
 /// Builds the user data that the kernel returns with an event: a kind in the top byte, and a socket ID below it.

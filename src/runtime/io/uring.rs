@@ -55,8 +55,8 @@ fn is_end_of_quiet_send(open: &mut SocketTable, completion: &cqueue::Entry) -> b
 
 pub(super) struct Uring {
     ring: Ring,
-    /// The receive buffers to register when the small ring is replaced with a full-size ring. This is `Some` only while
-    /// the ring is small and has never had a socket.
+    /// The receive buffers to register when the small io_uring ring is replaced with a full-size ring. This is `Some`
+    /// only while the ring is small and has never had a socket.
     to_enlarge: Option<BufferTable>,
     /// The number of unhandled completions in this tick. Completions that arrive during the tick belong to the next
     /// one.
@@ -64,14 +64,14 @@ pub(super) struct Uring {
     /// Sockets that found no receive buffer, in the order in which they are retried.
     starved: VecDeque<SocketId>,
     watched: Vec<(u32, RawFd)>,
-    /// The eventfd that wakes this executor when a ring message cannot.
+    /// The eventfd through which other executors wake this one when they cannot post a message to its io_uring ring.
     event_fd: RawFd,
-    /// The user data of the wake-ups that failed as ring messages. Later wake-ups with the same user data use the
-    /// eventfd instead. The user data identifies the target ring, so a failure on a replaced ring does not affect its
-    /// replacement.
+    /// Identifies, by user data, the wake-ups that could not be posted to another executor's io_uring ring. Later
+    /// wake-ups for that ring use the executor's eventfd instead. The user data includes the target ring's descriptor,
+    /// so a failure on a replaced ring does not affect its replacement.
     failed_ring_wakeups: Vec<u64>,
     activity: Activity,
-    /// Whether sends were pushed since the ring was last entered.
+    /// Whether sends were added to the submission queue since the last `hand_over`.
     has_new_sends: bool,
     /// Whether `hand_over` has already called `io_uring_enter` to submit this tick's sends. The completions of those
     /// sends belong to the next tick.
@@ -158,7 +158,7 @@ impl Uring {
     }
 
     fn push(&mut self, entry: squeue::Entry, data: u64) {
-        // SAFETY: every entry is built from memory owned by `Socket` (kept until the completion), or from none.
+        // SAFETY: an entry points only to static memory, or to memory that its `Socket` keeps until the completion.
         if let Err(error) = unsafe { self.ring.push(&entry.user_data(data)) } {
             self.fatal_error.get_or_insert(error);
         }
@@ -276,7 +276,8 @@ impl Uring {
             }
             return Completed::Nothing;
         }
-        // Out of descriptors or memory: retrying immediately would only spin.
+        // The process is out of descriptors or memory. Pause the listener, because retrying immediately would only
+        // spin.
         static PAUSE: types::Timespec = types::Timespec::new().nsec(ACCEPT_PAUSE_MS as u32 * 1_000_000);
         self.push(opcode::Timeout::new(&raw const PAUSE).build(), token_data(Op::Pause, place as u32));
         Event::AcceptFailed { listener, error }.into()
@@ -381,7 +382,7 @@ impl Driver for Uring {
 
     fn stop_listening(&mut self, open: &mut SocketTable, place: usize) {
         let Some(fd) = open.listeners[place].fd.take() else { return };
-        // The accept in flight would hold the port until it is cancelled.
+        // Shut the listener down first. The accept in flight would otherwise hold the port until it is cancelled.
         descriptor::stop_accepting(&fd);
         self.cancel(token_data(Op::Accept, place as u32));
         self.close_fd(fd.into_raw_fd());

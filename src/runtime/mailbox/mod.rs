@@ -1,10 +1,12 @@
-//! The mailbox mesh: one bounded queue for each ordered pair of executors, and the flags for waking sleeping executors.
+//! The mailbox mesh: one bounded message queue for each ordered pair of executors, and the flags for waking sleeping
+//! executors.
 //!
 //! Invariants
 //! - Each queue has one producer and one consumer, so no lock is needed.
-//! - Before sleeping, an executor sets its park flag and then checks its mailboxes again. A sender pushes its message
-//!   and then checks the flag. Both sequences are sequentially consistent, so at least one side sees the other.
-//! - Shards can be added. Each executor adopts its new links when it is ready, and messages on them wait until then.
+//! - Before sleeping, an executor sets its `parked` flag and then checks its mailboxes again. A sender pushes its
+//!   message and then checks the flag. Both sequences are sequentially consistent, so at least one side sees the other.
+//! - Shards can be added. Each executor installs its links to the new shards when it is ready, and messages from those
+//!   shards wait until then.
 //! - The number of pairs is quadratic in the shard count, so a queue is allocated by its first message and replaced by
 //!   a larger one when full. The receiver takes all messages from a queue before any from its replacement.
 
@@ -25,9 +27,9 @@ use super::{CONTROL, ExecutorId};
 #[repr(align(128))]
 struct WakeupState<M> {
     parked: AtomicBool,
-    /// The ring that a wake-up is posted to, or [`NO_RING`].
+    /// The descriptor of the executor's io_uring ring, to which wake-ups are posted, or [`NO_RING`].
     ring_fd: AtomicI32,
-    /// Wakes an executor that has no ring, or whose ring the kernel cannot post to.
+    /// The eventfd that wakes the executor if it has no io_uring ring, or if the kernel cannot post to its ring.
     signal: Signal,
     /// New incoming queues that the executor has not started to read yet, oldest first. `None` after the executor has
     /// stopped receiving messages.
@@ -64,12 +66,12 @@ const NO_RING: RawFd = -1;
 struct Link<M> {
     sleeper: Arc<WakeupState<M>>,
     to: Option<Producer<M>>,
-    /// Whether `to` was used since the last [`Mailboxes::free_idle_queues`].
+    /// Whether the outgoing queue `to` was used since the last [`Mailboxes::free_idle_queues`].
     is_used: bool,
-    /// Messages waiting to enter the mailbox, oldest first.
+    /// Messages waiting to enter the outgoing queue `to`, oldest first.
     outbox: VecDeque<M>,
     from: Option<Consumer<M>>,
-    /// Unread messages from earlier queues of this sender, which `from` has replaced.
+    /// Unread messages from this sender's earlier, smaller queues. They are delivered before the messages in `from`.
     leftover_messages: VecDeque<M>,
 }
 
@@ -112,10 +114,10 @@ impl<M> Link<M> {
         let wanted = (self.capacity() + self.outbox.len()).next_power_of_two();
         let (producer, consumer) = RingBuffer::new(wanted.clamp(FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES));
         self.to = Some(producer);
-        // Fill the queue first, so that the receiver never adopts an empty queue.
+        // Fill the queue before passing it to the receiver, so that the receiver never gets an empty queue.
         self.fill_queue();
         let mut queues = self.sleeper.new_queues();
-        // If the executor has ended, the consumer is dropped and the queue counts as abandoned.
+        // If the receiving executor has stopped, drop the consumer. The queue then counts as abandoned.
         let Some(queues) = &mut *queues else {
             self.outbox.clear();
             return false;
@@ -126,7 +128,7 @@ impl<M> Link<M> {
     }
 
     fn adopt(&mut self, consumer: Consumer<M>) {
-        // The sender wrote to the old queue for the last time before it handed over the new one.
+        // The old queue can be drained now, because the sender stopped writing to it before it handed over the new one.
         if let Some(mut old) = self.from.replace(consumer) {
             self.leftover_messages.extend(std::iter::from_fn(|| old.pop().ok()));
         }
@@ -148,7 +150,7 @@ impl<M> Link<M> {
     }
 }
 
-/// The links from one executor to newly started shards.
+/// The message links from one executor to newly started shards.
 pub struct Links<M>(Vec<Link<M>>);
 
 /// One executor's message queues to and from all other executors.
@@ -158,14 +160,15 @@ pub(super) struct Mailboxes<M> {
     links: Vec<Link<M>>,
 }
 
-/// Returns an executor's index in the mesh. The control executor comes first, so that shards can be appended.
+/// Returns an executor's index in the list of all executors. The control executor comes first, so that shards can be
+/// appended.
 #[inline]
 fn position(id: ExecutorId) -> usize {
     const _: () = assert!(CONTROL == usize::MAX);
     id.wrapping_add(1)
 }
 
-/// The executors of a mesh, by [`position`].
+/// The wake-up state of all executors that exchange messages, indexed by [`position`].
 pub struct Members<M>(Vec<Arc<WakeupState<M>>>);
 
 impl<M> Default for Members<M> {
@@ -174,11 +177,11 @@ impl<M> Default for Members<M> {
     }
 }
 
-/// The parts needed to add shards to a mesh.
+/// The parts needed to connect new shards to the existing executors.
 pub(super) struct Extension<M> {
-    /// The new links for each existing member.
+    /// For each existing executor, its links to the new shards.
     pub links: Vec<Links<M>>,
-    /// The mailboxes of the new members.
+    /// The mailboxes of the new executors.
     pub ends: Vec<Mailboxes<M>>,
 }
 
@@ -187,7 +190,8 @@ impl<M> Members<M> {
         self.0.len().saturating_sub(1)
     }
 
-    /// Extends the mesh to the control executor and `shards` shards.
+    /// Creates the missing executors' mailboxes and links, so that the control executor and `shards` shards are all
+    /// connected.
     pub(super) fn extend(self, shards: usize) -> io::Result<Extension<M>> {
         let (present, mut sleepers) = (self.0.len(), self.0);
         for _ in present..=shards {
@@ -237,8 +241,8 @@ impl<M> Mailboxes<M> {
         &self.link(self.id).sleeper
     }
 
-    /// Publishes the descriptor of the ring in which this executor will sleep. A wake-up that is still in flight to the
-    /// previous ring may safely get lost, because the sleep that it was meant for has ended.
+    /// Publishes the descriptor of the io_uring ring in which this executor will sleep. A wake-up that is still in
+    /// flight to the previous ring may safely get lost, because the sleep that it was meant for has ended.
     pub(super) fn publish_ring(&self, ring_fd: RawFd) {
         self.own_wakeup_state().ring_fd.store(ring_fd, Ordering::Release);
         // This fence ensures that a sender that sees `parked` set for the next sleep also sees the new ring descriptor.
@@ -263,8 +267,8 @@ impl<M> Mailboxes<M> {
         self.link(to).outbox.len()
     }
 
-    /// Returns the number of messages that executor `to` has not taken yet. Messages left in a replaced queue are not
-    /// counted, but the result is never zero while such messages remain.
+    /// Returns the number of messages that executor `to` has not taken yet. Messages left in a queue that a larger one
+    /// has replaced are not counted, but the result is never zero while such messages remain.
     pub(super) fn untaken(&self, to: ExecutorId) -> usize {
         let link = self.link(to);
         link.outbox.len() + link.to.as_ref().map_or(0, |producer| link.capacity() - producer.slots())
@@ -288,7 +292,7 @@ impl<M> Mailboxes<M> {
             if moved {
                 let sleeper = &link.sleeper;
                 fence(Ordering::SeqCst);
-                // The first sender to see the flag clears it, so a sleeping executor gets one wake-up.
+                // The first sender to see `parked` set clears it, so a sleeping executor gets only one wake-up.
                 if sleeper.parked.load(Ordering::Relaxed) && sleeper.parked.swap(false, Ordering::Acquire) {
                     let ring = sleeper.ring_fd.load(Ordering::Acquire);
                     wake(sleeper.signal.fd(), (ring != NO_RING).then_some(ring));
@@ -303,13 +307,14 @@ impl<M> Mailboxes<M> {
         self.links.iter_mut().for_each(Link::free_idle_queues);
     }
 
-    /// Returns whether messages may be waiting in queues that [`Mailboxes::adopt_queues`] has not adopted yet.
+    /// Returns whether senders have allocated new queues, with messages, that [`Mailboxes::adopt_queues`] has not
+    /// installed yet.
     #[inline]
     pub(super) fn has_new_queues(&self) -> bool {
         self.own_wakeup_state().has_new_queues.load(Ordering::Relaxed)
     }
 
-    /// Adopts the queues that senders have allocated. Call this before counting or taking messages.
+    /// Installs the incoming queues that senders have newly allocated. Call this before counting or taking messages.
     #[inline]
     pub(super) fn adopt_queues(&mut self) {
         if self.has_new_queues() {
@@ -359,8 +364,8 @@ impl<M> Mailboxes<M> {
         self.has_new_queues() || self.links.iter().filter_map(|link| link.from.as_ref()).any(|from| !from.is_empty())
     }
 
-    /// Sets the park flag before a sleep. Returns false if a message has arrived, in which case the executor must not
-    /// sleep.
+    /// Sets the `parked` flag before a sleep, so that senders wake this executor. Returns false if a message has
+    /// already arrived, in which case the executor must not sleep.
     #[inline]
     pub(super) fn park(&self) -> bool {
         self.own_wakeup_state().parked.store(true, Ordering::Relaxed);

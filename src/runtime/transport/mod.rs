@@ -1,16 +1,18 @@
 //! An optional layer, such as TLS, between a connection's plaintext and the bytes on the wire.
 //!
 //! It is transparent to the service: [`Io`](super::Io) decodes received bytes before reporting them, and encodes output
-//! before sending it. Counters count plaintext. A connection keeps its transport when it moves to another executor.
+//! before sending it. Byte counts refer to plaintext. A connection keeps its transport when it moves to another
+//! executor.
 //!
 //! Buffers per connection, in addition to the transport's own buffer for an incomplete record:
 //! - input: one receive, at most [`WIRE_BYTES`](super::limits::WIRE_BYTES), until the service takes it
 //! - output: [`SEALED_BYTES`](super::limits::SEALED_BYTES), until the connection is idle
-//! - control messages: [`MAX_CONTROL_OUTPUT_BYTES`]. A peer that triggers more without reading them is disconnected.
+//! - control messages (the transport's own, such as TLS alerts): [`MAX_CONTROL_OUTPUT_BYTES`]. A peer that triggers
+//!   more without reading them is disconnected.
 //!
-//! Handshakes that end in [`Event::Connected`](super::Event::Connected) take turns. Their input is processed after the
-//! other events of a tick, for up to [`HANDSHAKE_TIME_PER_TICK`](super::limits::HANDSHAKE_TIME_PER_TICK). Nothing more
-//! is received from a peer that is waiting for its turn.
+//! Handshakes that end in [`Event::Connected`](super::Event::Connected) wait in a queue. Their input is processed after
+//! the other events of a tick, for up to [`HANDSHAKE_TIME_PER_TICK`](super::limits::HANDSHAKE_TIME_PER_TICK). Nothing
+//! more is received from a peer while its handshake is queued.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -67,7 +69,7 @@ pub(super) struct Layer {
     pub buffered: Vec<u8>,
     /// The service's buffer for the next plaintext, and the maximum number of bytes to add.
     pub into: Option<(Vec<u8>, usize)>,
-    /// Control messages that the kernel has not accepted yet.
+    /// The transport's control messages, such as TLS alerts, that the kernel has not accepted yet.
     control_output: Vec<u8>,
 }
 
@@ -86,7 +88,8 @@ impl Layer {
         }
     }
 
-    /// Decodes `wire` and appends the plaintext to `plain`. If `is_sending` is set, control messages are held back.
+    /// Decodes `wire` and appends the plaintext to `plain`. Any control messages that the transport produces in
+    /// response are sent immediately, unless `is_sending` says that a send is in flight.
     pub(super) fn receive(&mut self, fd: RawFd, wire: &[u8], plain: &mut Vec<u8>, is_sending: bool) -> io::Result<()> {
         if self.has_failed || self.has_ended {
             return Ok(());
@@ -118,7 +121,7 @@ impl Layer {
         progress.map(drop)
     }
 
-    /// Returns whether control messages are waiting for a send to complete or for buffer space.
+    /// Returns whether the transport's control messages are waiting for a send to complete or for socket buffer space.
     pub(super) fn has_control_output(&self) -> bool {
         !self.control_output.is_empty()
     }
@@ -127,7 +130,7 @@ impl Layer {
         self.transport.peer_certificate().filter(|_| self.is_open)
     }
 
-    /// Sends as many pending control bytes as fit. No send may be in flight.
+    /// Sends as many bytes of the transport's pending control messages as the socket accepts. No send may be in flight.
     pub(super) fn flush_control_output(&mut self, fd: RawFd) {
         if !self.control_output.is_empty() {
             let sent = descriptor::send_now(fd, &self.control_output);

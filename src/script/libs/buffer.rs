@@ -9,7 +9,7 @@ use super::stack::{Anchor, Stack};
 
 /// An output buffer. Typical documents need no allocation.
 pub(super) type Bytes<'call> = Buffer<'call, u8, 2048>;
-/// The containers that enclose the value being converted. The Lua stack size bounds their number.
+/// The stack of arrays and maps that enclose the value being converted. The Lua stack size bounds their number.
 pub(super) type Nesting<'call, T> = Buffer<'call, T, 16>;
 
 pub(super) struct Buffer<'call, T, const INLINE: usize> {
@@ -69,7 +69,7 @@ impl<'call, T: Copy, const INLINE: usize> Buffer<'call, T, INLINE> {
         // If the size saturates, Lua refuses the allocation.
         stack.allocate(&mut self.anchor, capacity.saturating_mul(size_of::<T>()), |block| {
             self.block = block.cast();
-            // SAFETY: the new block is larger than the previous storage, which is still alive.
+            // SAFETY: the new memory block is larger than the previous storage, which is still alive.
             unsafe { self.block.copy_from_nonoverlapping(previous, self.length) };
         });
         self.capacity = capacity;

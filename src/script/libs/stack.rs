@@ -20,7 +20,8 @@ use mlua_sys::*;
 /// The size limit for an error message. Longer messages are truncated, which only happens to messages that quote an
 /// argument.
 const MAX_MESSAGE_BYTES: usize = 128;
-/// The number of values that a call converts before it lets the interpreter's hook run.
+/// The number of values that a library call converts before it lets Lua's instruction hook run, which may suspend the
+/// script.
 const VALUES_PER_HOOK_CHECK: u32 = 4096;
 
 /// The settings that all functions of one library table share, such as the options of `cjson`.
@@ -54,7 +55,7 @@ pub(super) enum Value<'a> {
     Other,
 }
 
-/// A stack slot that keeps a block of memory from being garbage collected.
+/// A Lua stack slot that keeps a block of memory from being garbage collected.
 pub(super) struct Anchor<'call>(c_int, PhantomData<Cell<&'call ()>>);
 
 pub(super) struct Stack<'call> {
@@ -83,7 +84,8 @@ impl<'call> Stack<'call> {
         self.top
     }
 
-    /// Makes space for `slots` more values, unless that exceeds Lua's limit of 8000 for a C function.
+    /// Makes space for `slots` more values on the Lua stack. Returns false if that exceeds Lua's limit of 8000 for a C
+    /// function.
     #[inline]
     pub(super) fn reserve(&mut self, slots: c_int) -> bool {
         self.top + slots <= self.room || self.grow(slots + LUA_MINSTACK) || self.grow(slots)
@@ -133,7 +135,7 @@ impl<'call> Stack<'call> {
 
     #[inline(always)]
     pub(super) fn get(&self, index: c_int) -> Value<'_> {
-        // SAFETY: an index that has a type is valid. A string stays in its slot while `self` is borrowed.
+        // SAFETY: an index that has a type is valid. A string stays in its Lua stack slot while `self` is borrowed.
         unsafe {
             match self.type_of(index) {
                 LUA_TNONE | LUA_TNIL => Value::Nil,
@@ -155,7 +157,7 @@ impl<'call> Stack<'call> {
     pub(super) fn to_number(&self, index: c_int) -> Option<f64> {
         match self.get(index) {
             Value::Number(number) => Some(number),
-            // SAFETY: the index is valid, and neither call changes the slot.
+            // SAFETY: the index is valid, and neither call changes the value on the Lua stack.
             Value::String(_) => unsafe {
                 (lua_isnumber(self.state, index) != 0).then(|| lua_tonumber(self.state, index))
             },
@@ -194,23 +196,23 @@ impl<'call> Stack<'call> {
 
     #[inline]
     pub(super) fn push_nil(&mut self) {
-        // SAFETY: `prepare_push` makes space.
+        // SAFETY: `prepare_push` makes space on the Lua stack.
         unsafe { lua_pushnil(self.prepare_push()) }
     }
 
     pub(super) fn push_null(&mut self) {
-        // SAFETY: `prepare_push` makes space.
+        // SAFETY: `prepare_push` makes space on the Lua stack.
         unsafe { lua_pushlightuserdata(self.prepare_push(), ptr::null_mut()) }
     }
 
     pub(super) fn push_boolean(&mut self, value: bool) {
-        // SAFETY: `prepare_push` makes space.
+        // SAFETY: `prepare_push` makes space on the Lua stack.
         unsafe { lua_pushboolean(self.prepare_push(), value.into()) }
     }
 
     #[inline]
     pub(super) fn push_number(&mut self, value: f64) {
-        // SAFETY: `prepare_push` makes space.
+        // SAFETY: `prepare_push` makes space on the Lua stack.
         unsafe { lua_pushnumber(self.prepare_push(), value) }
     }
 
@@ -218,12 +220,12 @@ impl<'call> Stack<'call> {
     pub(super) fn push_string(&mut self, bytes: &[u8]) {
         // An empty slice may have a dangling pointer, which C does not allow.
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
-        // SAFETY: `prepare_push` makes space, and Lua copies the bytes.
+        // SAFETY: `prepare_push` makes space on the Lua stack, and Lua copies the bytes.
         unsafe { lua_pushlstring_(self.prepare_push(), start, bytes.len()) }
     }
 
     pub(super) fn push_table(&mut self, array_slots: u8, hash_slots: u8) {
-        // SAFETY: `prepare_push` makes space.
+        // SAFETY: `prepare_push` makes space on the Lua stack.
         unsafe { lua_createtable(self.prepare_push(), array_slots.into(), hash_slots.into()) }
     }
 
@@ -250,7 +252,8 @@ impl<'call> Stack<'call> {
             // SAFETY: the table is below the two copies.
             unsafe { lua_rawset(self.prepare_pop(2), -3) };
         }
-        // SAFETY: the slot exists and is not pinned.
+        // SAFETY: as asserted above, `first` is a valid Lua stack index above the `pinned` slots, so it may be
+        // overwritten.
         unsafe { lua_replace(self.prepare_pop(1), first) };
         self.pop(count - 1);
     }
@@ -271,7 +274,7 @@ impl<'call> Stack<'call> {
     /// Moves the top value below the `count` values under it.
     pub(super) fn move_below(&mut self, count: c_int) {
         assert!((0..self.top - self.pinned).contains(&count));
-        // SAFETY: the slots exist and are not pinned.
+        // SAFETY: as asserted above, the moved values are on the Lua stack and above the `pinned` slots.
         unsafe { lua_insert(self.state, -1 - count) }
     }
 
@@ -347,7 +350,7 @@ impl<'call> Stack<'call> {
         self.push_string(flag.to_bytes());
         self.push_boolean(true);
         self.set_entry(-3);
-        // SAFETY: both values are tables, and `prepare_pop` checks that the upper one is not pinned.
+        // SAFETY: both values are tables, and `prepare_pop` checks that the upper one may be popped.
         unsafe { lua_setmetatable(self.prepare_pop(1), -2) };
     }
 
@@ -370,8 +373,8 @@ impl<'call> Stack<'call> {
         }
     }
 
-    /// Pushes a slot that can keep a memory block alive. This slot and all slots below it cannot be popped for the rest
-    /// of the call.
+    /// Pushes a Lua stack slot that can keep a memory block alive. This slot and all slots below it cannot be popped
+    /// for the rest of the call.
     #[inline]
     pub(super) fn push_anchor(&mut self) -> Anchor<'call> {
         self.push_nil();
@@ -379,10 +382,11 @@ impl<'call> Stack<'call> {
         Anchor(self.top, PhantomData)
     }
 
-    /// Allocates a block of `bytes` bytes, aligned to 8, and makes `anchor` keep it alive instead of the previous
-    /// block. `initialize` may still read the previous block.
+    /// Allocates a Lua-owned memory block of `bytes` bytes, aligned to 8, and makes `anchor` keep it alive instead of
+    /// the previous block. `initialize` may still read the previous block.
     pub(super) fn allocate(&self, anchor: &mut Anchor<'call>, bytes: usize, initialize: impl FnOnce(*mut u8)) {
-        // SAFETY: there is space for the userdata, which moves to a slot that only `anchor` uses.
+        // SAFETY: `lua_checkstack` makes space for the userdata, which then moves to a Lua stack slot that only
+        // `anchor` uses.
         unsafe {
             if lua_checkstack(self.state, 1) == 0 {
                 self.fail("stack overflow");
@@ -400,12 +404,12 @@ impl<'call> Stack<'call> {
         settings: Settings,
     ) {
         self.push_table(0, 0);
-        // SAFETY: `prepare_push` makes space, and the block has the size and alignment of `Settings`.
+        // SAFETY: `prepare_push` makes space, and the new userdata has the size and alignment of `Settings`.
         unsafe { lua_newuserdata(self.prepare_push(), size_of::<Settings>()).cast::<Settings>().write(settings) };
         for &(name, function) in functions {
             self.push_string(name.as_bytes());
             self.push_copy(-2);
-            // SAFETY: the closure takes the place of its upvalue.
+            // SAFETY: the call pops the upvalue and pushes the closure, so the stack height is unchanged.
             unsafe { lua_pushcclosure(self.state, function, 1) };
             self.set_entry(-4);
         }
@@ -450,7 +454,7 @@ impl<'call> Stack<'call> {
     #[cold]
     pub(super) fn fail(&self, message: impl Display + Copy) -> ! {
         let message = Message::new(message);
-        // SAFETY: the message is terminated, and nothing reads the stack after the error.
+        // SAFETY: the message is NUL-terminated, and nothing reads the Lua stack after the error.
         unsafe { luaL_error(self.clear_for_error(), c"%s".as_ptr(), message.bytes.as_ptr()) };
         unreachable!("luaL_error does not return")
     }
@@ -458,7 +462,7 @@ impl<'call> Stack<'call> {
     #[cold]
     pub(super) fn bad_argument(&self, index: c_int, message: impl Display + Copy) -> ! {
         let message = Message::new(message);
-        // SAFETY: the message is terminated, and nothing reads the stack after the error.
+        // SAFETY: the message is NUL-terminated, and nothing reads the Lua stack after the error.
         unsafe { luaL_argerror(self.clear_for_error(), index, message.bytes.as_ptr().cast()) };
         unreachable!("luaL_argerror does not return")
     }

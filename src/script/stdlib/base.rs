@@ -52,7 +52,7 @@ unsafe extern "C-unwind" fn call_on_real_table(l: State) -> c_int {
     }
 }
 
-/// Replaces `pairs`. Its upvalues are the proxy-aware `next` and Lua's original `next`.
+/// Replaces `pairs`. Its upvalues are the `next` that sees through read-only proxy tables, and Lua's original `next`.
 unsafe extern "C-unwind" fn pairs(l: State) -> c_int {
     // SAFETY: `install` gave this closure both upvalues.
     unsafe {
@@ -64,7 +64,7 @@ unsafe extern "C-unwind" fn pairs(l: State) -> c_int {
     3
 }
 
-/// Replaces `getmetatable`, so that a library table appears to have no metatable.
+/// Replaces `getmetatable`, so that a read-only library table such as `string` appears to have no metatable.
 unsafe extern "C-unwind" fn getmetatable(l: State) -> c_int {
     // SAFETY: the upvalue is Lua's `getmetatable`, which leaves its result on top.
     unsafe {
@@ -113,7 +113,7 @@ unsafe extern "C-unwind" fn xpcall(l: State) -> c_int {
 
 /// Replaces `unpack`. Lua's version computes the count in 32 bits (CVE-2025-46817).
 unsafe extern "C-unwind" fn unpack(l: State) -> c_int {
-    // SAFETY: the argument is checked to be a table, and `lua_checkstack` reserves a slot for each result.
+    // SAFETY: the argument is checked to be a table, and `lua_checkstack` reserves a Lua stack slot for each result.
     unsafe {
         luaL_checktype(l, 1, LUA_TTABLE);
         let (first, last) = (optional_int(l, 2, 1), optional_int(l, 3, lua_objlen(l, 1) as c_int));
@@ -135,10 +135,11 @@ unsafe extern "C-unwind" fn loadstring(l: State) -> c_int {
     }
 }
 
-/// Replaces `load`. It reads all pieces first, because a run must not be suspended inside the parser.
+/// Replaces `load`. It reads all pieces of the source before compiling, because a script must not be suspended inside
+/// the parser.
 unsafe extern "C-unwind" fn load(l: State) -> c_int {
-    // SAFETY: the name is an argument or static, and the buffer's slot is below each piece, which is copied before it
-    // is popped.
+    // SAFETY: the name is an argument or static. The buffer's Lua stack slot is below each piece of source, which is
+    // copied before it is popped.
     unsafe {
         let name = CStr::from_ptr(luaL_optstring(l, 2, c"=(load)".as_ptr()));
         luaL_checktype(l, 1, LUA_TFUNCTION);

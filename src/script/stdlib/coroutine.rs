@@ -1,5 +1,5 @@
-//! Replacements for Lua's `coroutine` functions. The allocator must know which coroutine is running, and a run's own
-//! thread must look like the main thread.
+//! Replacements for Lua's `coroutine` functions. They are needed because the allocator must know which coroutine is
+//! running, and because the Lua thread that runs a script must look like the main thread.
 
 use crate::script::context::{LOOP_ITERATION_COST, charge, current};
 use crate::script::lua::*;
@@ -16,7 +16,7 @@ unsafe extern "C-unwind" {
 }
 
 unsafe extern "C-unwind" fn running(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run. One value is pushed.
+    // SAFETY: Lua calls this only during a script run. One value is pushed.
     unsafe {
         if l == current().thread {
             lua_pushnil(l);
@@ -28,7 +28,8 @@ unsafe extern "C-unwind" fn running(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn resume(l: State) -> c_int {
-    // SAFETY: `thread` is checked and stays at index 1 during the transfer, which leaves a slot free for the status.
+    // SAFETY: `thread` is checked, and stays at Lua stack index 1 during `resume_and_move_results`. That function
+    // leaves a stack slot free for the status.
     unsafe {
         let thread = lua_tothread(l, 1);
         luaL_argcheck(l, (!thread.is_null()).into(), 1, c"coroutine expected".as_ptr());
@@ -50,7 +51,7 @@ unsafe extern "C-unwind" fn wrap(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn resume_wrapped(l: State) -> c_int {
-    // SAFETY: the upvalue is a thread, and a failed transfer leaves its error on top.
+    // SAFETY: the upvalue is a thread, and `resume_and_move_results` leaves the error on top if it fails.
     unsafe {
         if resume_and_move_results(l, lua_tothread(l, lua_upvalueindex(1)), lua_gettop(l)) {
             return lua_gettop(l);

@@ -1,5 +1,5 @@
 //! Replacements for functions of Lua's standard library: those that would bypass read-only tables, run for long without
-//! yielding to the host, overflow, or share state between runs. Results and error texts are those of Lua 5.1.
+//! yielding to the shard, overflow, or share state between script runs. Results and error texts are those of Lua 5.1.
 
 mod base;
 mod coroutine;
@@ -46,12 +46,12 @@ unsafe fn optional_int(l: State, index: c_int, default: c_int) -> c_int {
 
 /// Replaces `math.random` with POSIX's `lrand48`, so that a seed gives the same sequence as in Redis.
 unsafe extern "C-unwind" fn random(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run.
+    // SAFETY: Lua calls this only during a script run.
     let state = &unsafe { current() }.settings.random;
     state.set(state.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & ((1 << 48) - 1));
     let fraction = f64::from((state.get() >> 17) as i32 % i32::MAX) / f64::from(i32::MAX);
     let between = |low: c_int, high: c_int| {
-        // SAFETY: the frame owns nothing that an error would skip.
+        // SAFETY: this frame has no destructors that a Lua error would skip.
         unsafe { luaL_argcheck(l, (low <= high).into(), lua_gettop(l), c"interval is empty".as_ptr()) };
         (fraction * (f64::from(high) - f64::from(low) + 1.0)).floor() + f64::from(low)
     };
@@ -69,7 +69,7 @@ unsafe extern "C-unwind" fn random(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn randomseed(l: State) -> c_int {
-    // SAFETY: Lua calls this inside a run. `check_int` checks the argument.
+    // SAFETY: Lua calls this only during a script run. `check_int` checks the argument.
     unsafe { current().settings.random.set(u64::from(check_int(l, 1) as u32) << 16 | 0x330E) };
     0
 }

@@ -1,5 +1,5 @@
 //! A matcher for Lua patterns (reference manual 5.1, section 5.4.1). Lua's own matcher recurses without a limit, and
-//! can backtrack for years without reaching the hook.
+//! can backtrack for years without reaching the instruction hook that interrupts scripts.
 
 use std::ops::Range;
 
@@ -74,7 +74,7 @@ impl<'a> Matcher<'a> {
     /// Pushes all captures, or the whole match if there are none. Returns the number of values.
     pub(super) unsafe fn push_captures(&self, whole: &Range<usize>) -> c_int {
         let count = self.count.max(1);
-        // SAFETY: `luaL_checkstack_` reserves a slot for each capture, and two for `charge`.
+        // SAFETY: `luaL_checkstack_` reserves a Lua stack slot for each capture, and two for `charge`.
         unsafe {
             luaL_checkstack_(self.l, count as c_int + 2, c"too many captures".as_ptr());
             (0..count).for_each(|index| self.push_capture(index, whole));
@@ -129,7 +129,7 @@ impl<'a> Matcher<'a> {
         rest: &'a [u8],
         depth: usize,
     ) -> Option<usize> {
-        // SAFETY: the iterators have no destructors, and `depth` grows with the recursion.
+        // SAFETY: the iterators have no destructors, and passing `depth + 1` keeps the recursion bounded.
         unsafe {
             let max_repeats = (at..).take_while(|at| self.class_matches_at(class, *at)).count();
             (least..max_repeats + 1).rev().find_map(|taken| self.matches(at + taken, rest, depth + 1))
@@ -137,7 +137,7 @@ impl<'a> Matcher<'a> {
     }
 
     unsafe fn match_lazy(&mut self, mut at: usize, class: &[u8], rest: &'a [u8], depth: usize) -> Option<usize> {
-        // SAFETY: the frame owns nothing, and `depth` grows with the recursion.
+        // SAFETY: this frame has no destructors, and passing `depth + 1` keeps the recursion bounded.
         unsafe {
             loop {
                 let end = self.matches(at, rest, depth + 1);
@@ -150,11 +150,11 @@ impl<'a> Matcher<'a> {
     }
 
     unsafe fn open(&mut self, capture: Capture, at: usize, rest: &'a [u8], depth: usize) -> Option<usize> {
-        // SAFETY: the frame owns nothing that the error would skip.
+        // SAFETY: this frame has no destructors that the Lua error would skip.
         let Some(place) = self.captures.get_mut(self.count) else { unsafe { raise(self.l, "too many captures") } };
         *place = capture;
         self.count += 1;
-        // SAFETY: `depth` grows with the recursion.
+        // SAFETY: passing `depth + 1` keeps the recursion bounded.
         let end = unsafe { self.matches(at, rest, depth + 1) };
         self.count -= usize::from(end.is_none());
         end
@@ -164,21 +164,21 @@ impl<'a> Matcher<'a> {
         for index in (0..self.count).rev() {
             let Capture::Open(start) = self.captures[index] else { continue };
             self.captures[index] = Capture::Closed(start, at);
-            // SAFETY: `depth` grows with the recursion.
+            // SAFETY: passing `depth + 1` keeps the recursion bounded.
             let end = unsafe { self.matches(at, rest, depth + 1) };
             if end.is_none() {
                 self.captures[index] = Capture::Open(start);
             }
             return end;
         }
-        // SAFETY: the frame owns nothing that the error would skip.
+        // SAFETY: this frame has no destructors that the Lua error would skip.
         unsafe { raise(self.l, "invalid pattern capture") }
     }
 
     unsafe fn match_balanced(&self, at: usize, open: u8, close: u8) -> Option<usize> {
         let mut level = 1isize;
         let inner = self.text[at..].strip_prefix(&[open])?.iter().position(|byte| {
-            // SAFETY: the text stays alive during a suspension, and the iterator has no destructor.
+            // SAFETY: the text stays alive if `charge` suspends the script, and the iterator has no destructor.
             unsafe { charge(self.l, 4) };
             level += if *byte == close { -1 } else { isize::from(*byte == open) };
             level == 0
@@ -190,12 +190,12 @@ impl<'a> Matcher<'a> {
     /// pattern.
     unsafe fn match_frontier(&self, at: usize, pattern: &'a [u8]) -> Option<&'a [u8]> {
         if !pattern.starts_with(b"[") {
-            // SAFETY: the frame owns nothing that the error would skip.
+            // SAFETY: this frame has no destructors that the Lua error would skip.
             unsafe { raise(self.l, "missing '[' after '%f' in pattern") };
         }
-        // SAFETY: `split_class` may raise an error, and this frame owns nothing that the error would skip.
+        // SAFETY: `split_class` may raise a Lua error, and this frame has no destructors that the error would skip.
         let (set, rest) = unsafe { self.split_class(pattern) };
-        // SAFETY: the text and the pattern stay alive during a suspension.
+        // SAFETY: the text and the pattern stay alive if `charge` suspends the script.
         unsafe { charge(self.l, 4 * set.len()) };
         let inside = |at: usize| in_class(set, self.text.get(at).copied().unwrap_or(0));
         (!inside(at.wrapping_sub(1)) && inside(at)).then_some(rest)
@@ -204,12 +204,12 @@ impl<'a> Matcher<'a> {
     unsafe fn back_reference(&self, at: usize, digit: u8) -> Option<usize> {
         match self.captures[..self.count].get(usize::from(digit.wrapping_sub(b'1'))) {
             Some(&Capture::Closed(start, end)) => {
-                // SAFETY: the text stays alive during a suspension.
+                // SAFETY: the text stays alive if `charge` suspends the script.
                 unsafe { charge(self.l, end - start) };
                 self.text[at..].starts_with(&self.text[start..end]).then_some(at + end - start)
             }
             Some(Capture::Position(_)) => None,
-            // SAFETY: the frame owns nothing that the error would skip.
+            // SAFETY: this frame has no destructors that the Lua error would skip.
             Some(Capture::Open(_)) | None => unsafe { raise(self.l, "invalid capture index") },
         }
     }
@@ -218,7 +218,7 @@ impl<'a> Matcher<'a> {
     #[inline]
     unsafe fn split_class(&self, pattern: &'a [u8]) -> (&'a [u8], &'a [u8]) {
         let mut end = match pattern {
-            // SAFETY: the frame owns nothing that the error would skip.
+            // SAFETY: this frame has no destructors that the Lua error would skip.
             [b'%'] => unsafe { raise(self.l, "malformed pattern (ends with '%')") },
             [b'%', ..] => return pattern.split_at(2),
             [b'[', b'^', ..] => 2,
@@ -231,13 +231,13 @@ impl<'a> Matcher<'a> {
                 return pattern.split_at(end + 1);
             }
         }
-        // SAFETY: the frame owns nothing that the error would skip.
+        // SAFETY: this frame has no destructors that the Lua error would skip.
         unsafe { raise(self.l, "malformed pattern (missing ']')") }
     }
 
     #[inline]
     unsafe fn class_matches_at(&self, class: &[u8], at: usize) -> bool {
-        // SAFETY: the text and the pattern stay alive during a suspension.
+        // SAFETY: the text and the pattern stay alive if `charge` suspends the script.
         unsafe { charge(self.l, 4 * class.len()) };
         self.text.get(at).is_some_and(|byte| in_class(class, *byte))
     }

@@ -30,7 +30,8 @@ unsafe fn search_arguments<'a>(l: State) -> (&'a [u8], &'a [u8], usize) {
 }
 
 unsafe extern "C-unwind" fn find(l: State) -> c_int {
-    // SAFETY: the text and the pattern stay at indexes 1 and 2, and `push_captures` reserves its own slots.
+    // SAFETY: the text and the pattern stay at Lua stack indexes 1 and 2, and `push_captures` reserves its own stack
+    // space.
     unsafe {
         let (text, pattern, from) = search_arguments(l);
         let mut matcher = Matcher::new(l, text, pattern);
@@ -50,7 +51,8 @@ unsafe extern "C-unwind" fn find(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn first_match(l: State) -> c_int {
-    // SAFETY: the text and the pattern stay at indexes 1 and 2, and `push_captures` reserves its own slots.
+    // SAFETY: the text and the pattern stay at Lua stack indexes 1 and 2, and `push_captures` reserves its own stack
+    // space.
     unsafe {
         let (text, pattern, from) = search_arguments(l);
         let mut matcher = Matcher::new(l, text, pattern);
@@ -60,7 +62,7 @@ unsafe extern "C-unwind" fn first_match(l: State) -> c_int {
 }
 
 unsafe fn return_nil(l: State) -> c_int {
-    // SAFETY: needs one free slot.
+    // SAFETY: the push needs one free Lua stack slot, which the contract in `script/mod.rs` provides.
     unsafe { lua_pushnil(l) };
     1
 }
@@ -93,8 +95,8 @@ unsafe extern "C-unwind" fn next_match(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn gsub(l: State) -> c_int {
-    // SAFETY: the three values are arguments. The buffer's slot is below the value of `call_or_index_replacement`,
-    // which is copied before it is popped.
+    // SAFETY: the text, the pattern and the replacement are arguments, so they stay on the Lua stack. The buffer's
+    // stack slot is below the value that `call_or_index_replacement` pushes, which is copied before it is popped.
     unsafe {
         let text = check_bytes(l, 1);
         let mut matcher = Matcher::new(l, text, check_bytes(l, 2));
@@ -171,7 +173,7 @@ unsafe fn call_or_index_replacement<'a>(l: State, matcher: &Matcher<'_>, found: 
 
 /// Replaces `string.rep`. It allocates all memory at once, and returns immediately for an empty string.
 unsafe extern "C-unwind" fn rep(l: State) -> c_int {
-    // SAFETY: the text is an argument, and the buffer's slot stays on the stack until the result is pushed.
+    // SAFETY: the text is an argument, and the buffer's Lua stack slot stays until the result is pushed.
     unsafe {
         let text = check_bytes(l, 1);
         let total = text.len().saturating_mul(check_int(l, 2).max(0) as usize);

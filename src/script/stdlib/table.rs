@@ -1,5 +1,5 @@
-//! Replacements for the `table` functions. A table with thirty elements can have a length of 2^30, so the memory limit
-//! does not bound these loops.
+//! Replacements for the `table` functions, which yield during long loops. A sparse table with thirty elements can have
+//! a length of 2^30, so the memory limit does not bound these loops.
 
 use super::{check_int, optional_int};
 use crate::script::context::{LOOP_ITERATION_COST, charge};
@@ -54,7 +54,8 @@ unsafe extern "C-unwind" fn insert(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn remove(l: State) -> c_int {
-    // SAFETY: `length` ensures a table. A proxy is empty, so it returns before any write.
+    // SAFETY: `length` ensures a table. A read-only proxy table is empty, so for a proxy this function returns before
+    // any write.
     unsafe {
         let last = length(l);
         let place = optional_int(l, 2, last);
@@ -70,8 +71,8 @@ unsafe extern "C-unwind" fn remove(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn concat(l: State) -> c_int {
-    // SAFETY: `length` ensures a table. The buffer's slot is below each element, which is copied before it is popped.
-    // The format matches its two arguments.
+    // SAFETY: `length` ensures a table. The buffer's Lua stack slot is below each element, which is copied before it is
+    // popped. The format matches its two arguments.
     unsafe {
         let separator = if lua_isnoneornil(l, 2) != 0 { b"" } else { check_bytes(l, 2) };
         let len = length(l);
@@ -128,7 +129,7 @@ unsafe extern "C-unwind" fn sort(l: State) -> c_int {
 }
 
 unsafe extern "C-unwind" fn less_than(l: State) -> c_int {
-    // SAFETY: Lua's `sort` calls this inside a run with two arguments.
+    // SAFETY: Lua's `sort` calls this during a script run, with two arguments.
     unsafe {
         charge(l, LOOP_ITERATION_COST + if lua_type(l, 1) == LUA_TSTRING { lua_objlen(l, 1) } else { 0 });
         lua_pushboolean(l, lua_lessthan(l, 1, 2));

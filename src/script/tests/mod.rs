@@ -1,5 +1,5 @@
-//! Tests the engine with a mock host: `ECHO x` replies `x`, `RAW_ENCODING_NAME x` replies with the RESP in `x`, and
-//! `DRAW n` generates an array.
+//! Tests the script engine with mock commands: `ECHO x` replies `x`, `RAW x` replies with the RESP in `x`, and `DRAW n`
+//! generates an array.
 
 mod commands;
 mod newer_redis;

@@ -158,7 +158,8 @@ impl Container {
         }
     }
 
-    /// Completes the container, whose table is on top.
+    /// Completes the array or object whose table is on top of the Lua stack, by marking it as an array if that is
+    /// configured.
     #[inline]
     fn finish(self, lexer: &mut Lexer) {
         if lexer.marks_arrays && !self.is_object {

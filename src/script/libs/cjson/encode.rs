@@ -95,7 +95,8 @@ fn open_table<'call>(
     Container { array_length, written: 0 }
 }
 
-/// Returns the array length with which to encode the table on top, or `None` to encode it as an object.
+/// Returns the array length with which to encode the table on top of the Lua stack, or `None` to encode it as an
+/// object.
 #[inline]
 fn array_length(stack: &mut Stack, settings: &Settings) -> Option<i32> {
     if stack.has_metatable_flag(ARRAY_FLAG) {

@@ -6,7 +6,8 @@
 
 use crate::script::string_table;
 
-/// The maximum number of keys, a power of two. The search for duplicate keys is quadratic in it.
+/// The maximum number of keys whose insertion order is planned. It is a power of two, and small because the search for
+/// duplicate keys takes quadratic time.
 pub(super) const MAX_KEYS: usize = 16;
 
 /// Returns the table size, and the indexes of `keys` in insertion order. The keys must be interned strings.
