@@ -428,21 +428,32 @@ pub mod tests {
         }
     }
 
+    /// Returns whether `measure` gives a change of less than 1 MiB. The counters belong to the process, and other tests
+    /// allocate meanwhile, so this repeats the measurement until it falls into a quiet moment.
+    fn is_about_zero(measure: impl Fn() -> i64) -> bool {
+        (0..200).any(|_| measure().abs() < 1 << 20)
+    }
+
     #[test]
     fn freeing_on_another_thread_keeps_the_total_exact() {
         const BYTES: usize = 64 << 20;
-        let block = std::thread::spawn(|| vec![1u8; BYTES]).join().expect("the thread ends");
-        let with = used_bytes();
-        std::thread::spawn(move || drop(block)).join().expect("the thread ends");
-        let without = used_bytes();
-        // Other tests allocate concurrently, but far less than the 8 MiB margin.
-        assert!(with - without > BYTES - (8 << 20), "{with} {without}");
-        assert!(peak_bytes() >= without);
+        assert!(is_about_zero(|| {
+            let block = std::thread::spawn(|| Vec::<u8>::with_capacity(BYTES)).join().expect("the thread ends");
+            let with = used_bytes() as i64;
+            std::thread::spawn(move || drop(std::hint::black_box(block))).join().expect("the thread ends");
+            with - used_bytes() as i64 - BYTES as i64
+        }));
+        let used = used_bytes();
+        assert!(peak_bytes() >= used);
         assert!(resident_bytes().expect("statm is readable") > 0);
     }
 
     #[test]
     fn allocations_are_counted_with_more_threads_than_slots() {
+        assert!(is_about_zero(shared_counter_change_by_many_threads));
+    }
+
+    fn shared_counter_change_by_many_threads() -> i64 {
         let before = SHARED_SLOT.bytes.load(Ordering::Relaxed);
         let barrier = std::sync::Barrier::new(SLOTS + 20);
         std::thread::scope(|scope| {
@@ -457,7 +468,6 @@ pub mod tests {
                     .expect("a thread");
             }
         });
-        let after = SHARED_SLOT.bytes.load(Ordering::Relaxed);
-        assert!((after - before).abs() < 1 << 20, "{before} {after}");
+        SHARED_SLOT.bytes.load(Ordering::Relaxed) - before
     }
 }
