@@ -11,6 +11,7 @@ mod cluster;
 pub mod commands;
 pub mod config;
 pub mod control;
+mod group;
 pub mod journal;
 pub mod keyspace;
 mod net;

@@ -21,9 +21,10 @@ use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
 use crate::control;
-use crate::control::ControlExecutor;
 use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
+use crate::control::group::GroupSide;
 use crate::control::persistence::{self as data, StartupFiles};
+use crate::control::{ControlExecutor, Opened};
 use crate::observe::daemon::{self, ParentPipe, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
@@ -127,6 +128,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         .pidfile_path(in_background)
         .and_then(|path| PidFile::create(&path).inspect_err(|error| warn!("Failed to write PID file: {error}")).ok());
     let watcher = sentinel::driver::load(&config)?;
+    let group = GroupSide::open(&mut config)?;
     let cluster = ClusterSide::open(&mut config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let id = random_hex();
@@ -141,12 +143,13 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let (starter, requests) = mpsc::channel();
     let mut shared = Shared::new(shards, id, starter);
     shared.choose_initial_shards(&config, restores);
+    group.iter().for_each(|group| group.prepare(&config, &shared));
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
     // All executor threads share this list, and each shard removes its own listeners from it.
     let listeners = Arc::new(Mutex::new(listeners));
-    let control_state = Arc::new(Mutex::new(Some((signals, watcher, found, cluster))));
+    let control_state = Arc::new(Mutex::new(Some((watcher, Opened { signals, found, cluster, group }))));
     let seed = random_u64();
     let serve = {
         let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
@@ -154,14 +157,13 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
             let id = seat.id();
             let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());
             if id == CONTROL {
-                let (signals, watcher, found, cluster) =
+                let (watcher, opened) =
                     with_locked(&control_state, Option::take).expect("there is only one control executor");
                 if let Some((machine, store)) = watcher {
-                    let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, signals);
+                    let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, opened.signals);
                     return seat.serve(make, sentinel::driver::start);
                 }
-                let make =
-                    |io: &mut ShardIo| ControlExecutor::new(io, signals, shared, config, commands, found, cluster);
+                let make = |io: &mut ShardIo| ControlExecutor::new(io, opened, shared, config, commands);
                 return seat.serve(make, control::start);
             }
             let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));

@@ -14,6 +14,11 @@ pub fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
+/// Milliseconds on a clock for leases: it never jumps, and it keeps running while the machine is suspended.
+pub(crate) fn lease_ms() -> u64 {
+    super::sys::boot_time().as_millis() as u64
+}
+
 /// Reads a monotonic counter in a few nanoseconds. Uses the CPU's time stamp counter where one exists.
 #[inline]
 pub fn ticks() -> u64 {

@@ -27,6 +27,8 @@ pub(crate) struct ReplicaCapabilities {
     pub rdb_only: bool,
     /// Whether the replica asked for a snapshot without keys (`rdb-filter-only`).
     pub filtered: bool,
+    /// If the replica is a member of a group: the start of the replication ID of the epoch that it follows, and its ID.
+    pub group_member: Option<(String, u64)>,
 }
 
 /// FAILOVER [TO host port [FORCE]] [TIMEOUT milliseconds]
@@ -126,6 +128,10 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
         } else if args.is(i, "rdb-filter-only") {
             check_filter(value)?;
             capabilities.filtered = true;
+        } else if args.is(i, "group-member") {
+            let parts = std::str::from_utf8(value).ok().and_then(|value| value.split_once(':'));
+            let member = parts.and_then(|(epoch, id)| Some((epoch.to_owned(), id.parse().ok()?)));
+            capabilities.group_member = Some(member.ok_or(Error::Syntax)?);
         } else if args.is(i, "ack") || args.is(i, "getack") {
             return Ok(ReplconfReply::Nothing);
         } else {
@@ -228,6 +234,7 @@ mod tests {
         assert_eq!(said(&format!("replconf ip-address {long}")), Err(too_long));
         assert!(said("replconf ip-address 1,port=2").is_err());
         let expected = ReplicaCapabilities {
+            group_member: None,
             listening_port: 6380,
             ip_address: "10.0.0.9".to_owned(),
             eof: true,

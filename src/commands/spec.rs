@@ -238,6 +238,7 @@ pub enum Server {
     Config,
     Debug,
     Failover,
+    Group,
     HotKeys,
     Info,
     LastSave,

@@ -11,10 +11,11 @@ use std::path::PathBuf;
 
 use super::events::KeyspaceEvents;
 use super::fields::{
-    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, Field, IoDriver, LogLevel,
-    MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints, Secret,
-    ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
+    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Field, IoDriver,
+    LogLevel, MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints,
+    Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
 };
+use super::group::GroupLine;
 use super::names::Name;
 use super::parse::{SentinelLine, UserLine};
 use super::table::Change::{Protected, Runtime, Start};
@@ -34,6 +35,7 @@ pub(super) const MIN_BACKLOG_BYTES: u64 = 16 << 10;
 pub const MAX_SHARDS: i64 = 1024;
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
 pub const BUS_PORT_OFFSET: u16 = 10_000;
+const GROUP_SENTINEL_PORT_OFFSET: u16 = 20_000;
 const MIN_BUFFER_LIMIT: u64 = 1 << 20;
 /// The maximum number of databases. Cross-shard messages and the journal store database numbers in 16 bits.
 const MAX_DATABASES: i64 = u16::MAX as i64;
@@ -71,6 +73,9 @@ macro_rules! directives {
             /// The loaded certificates and keys, if TLS is enabled. Call [`Config::load_tls`] after changing a TLS
             /// directive.
             pub tls: Option<tls::Context>,
+            /// In a group, the outside primary that `replicaof` named at the start. The `replicaof` field then holds
+            /// whichever primary the member follows.
+            pub imports_from: Option<PrimaryAddress>,
             /// [`Config::has_tls_core_endpoints`] before the last CONFIG SET.
             pub(super) had_tls_core_endpoints: bool,
             /// Whether a `save` line has been read. Later `save` lines add to it instead of replacing it.
@@ -106,6 +111,7 @@ macro_rules! directives {
                     rewritten_users: None,
                     sentinel: None,
                     tls: None,
+                    imports_from: None,
                     had_tls_core_endpoints: false,
                     has_save_points: false,
                     kept: BTreeMap::new(),
@@ -459,6 +465,20 @@ directives! {
     min_replicas_max_lag: u32 =
         ("min-replicas-max-lag", ["min-slaves-max-lag"], INT, "10", Runtime, Replication),
 
+    /// Makes this node a member of a group, which elects its primary by itself. Give the same name and the same three
+    /// or five client addresses to all members. Once the group has formed, its members are those in `group.state`.
+    group: Option<GroupLine> = ("group", [], Kind::Group, "", Start, Group),
+    /// Whether a group's primary acknowledges a write only once a majority has it. With async it does not wait, and a
+    /// failover can lose the latest writes. All members need the same value.
+    durability: Durability = ("durability", [], Kind::Choice(Durability::NAMES), "quorum", Start, Group),
+    /// Milliseconds for which a silent primary keeps its role. A refused connection ends it sooner.
+    group_timeout: u64 = ("group-timeout", [], Kind::Number { min: 200, max: 3_600_000 }, "1000", Runtime, Group),
+    /// Port on which a member answers the Sentinel protocol. -1 means `port` + 20000, and 0 disables it.
+    group_sentinel_port: i64 =
+        ("group-sentinel-port", [], Kind::Number { min: -1, max: u16::MAX as i64 }, "-1", Start, Group),
+    /// Port on which any member leads to the current primary. Its connections close at a failover. 0 disables it.
+    group_primary_port: u16 = ("group-primary-port", [], PORT, "0", Start, Group),
+
     /// Port for TLS connections. 0 disables it. Set `port 0` to allow only TLS.
     tls_port: u16 = ("tls-port", [], PORT, "0", Runtime, Tls),
     /// PEM file with the certificate of this server, followed by any intermediate certificates.
@@ -641,6 +661,14 @@ impl Config {
         match self.cluster_port {
             0 => if self.tls_cluster { self.tls_port } else { self.port }.checked_add(BUS_PORT_OFFSET),
             port => Some(port),
+        }
+    }
+
+    /// Returns a member's Sentinel port, or `None` if it is disabled or would exceed 65535.
+    pub fn sentinel_port_of_group(&self) -> Option<u16> {
+        match self.group_sentinel_port {
+            -1 => self.main_port().checked_add(GROUP_SENTINEL_PORT_OFFSET),
+            port => u16::try_from(port).ok().filter(|port| *port != 0),
         }
     }
 

@@ -484,3 +484,11 @@ choice_enum! {
         Shuffle = "shuffle",
     }
 }
+
+choice_enum! {
+    /// Whether a group's primary waits for a majority before it acknowledges a write.
+    Durability {
+        Quorum = "quorum",
+        Async = "async",
+    }
+}

@@ -49,6 +49,10 @@ pub fn set<S: AsRef<[u8]>>(
         assign(directive, &mut new, value.as_ref())
             .map_err(|reason| config_set_error(known.unwrap_or(directive.name), &reason))?;
     }
+    // The state file says what the data files beside it hold.
+    if config.group.is_some() && new.dir != config.dir {
+        return Err(config_set_error("dir", "a member of a group keeps its files beside its group.state"));
+    }
     let changed = table::all().filter(|directive| directive.value(config) != directive.value(&new));
     let changed = changed.map(|directive| Changed { directive }).collect();
     Ok((new, changed))

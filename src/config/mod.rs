@@ -22,6 +22,7 @@ pub mod document;
 mod events;
 mod fields;
 mod get_set;
+mod group;
 mod names;
 mod parse;
 mod paths;
@@ -38,11 +39,12 @@ mod values;
 pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
 pub use events::KeyspaceEvents;
 pub use fields::{
-    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, EndpointType, IoDriver, LogLevel,
+    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, IoDriver, LogLevel,
     MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint,
     SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
 };
 pub use get_set::{Changed, get, set};
+pub use group::GroupLine;
 pub use names::Name;
 pub use parse::{ConfigError, LineError, Origin as LineOrigin, Reader, SentinelLine, UserLine};
 pub use replace::replace;

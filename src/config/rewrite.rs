@@ -226,7 +226,7 @@ fn format_directive_lines(directive: &Directive, value: &Setting) -> VecDeque<St
 /// Returns whether a default value should be omitted even if the file has a line for it.
 fn is_default_always_omitted(kind: Kind, default: &Setting) -> bool {
     match (kind, default) {
-        (Kind::Addresses | Kind::Master, _) => true,
+        (Kind::Addresses | Kind::Master | Kind::Group, _) => true,
         (Kind::Text | Kind::IpAddress | Kind::Name(_), Setting::Text(text)) => text.is_empty(),
         (Kind::Secret, _) => true,
         _ => false,

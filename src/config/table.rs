@@ -37,6 +37,7 @@ pub enum Feature {
     Scripting,
     Persistence,
     Replication,
+    Group,
     Cluster,
     Notifications,
     Acl,
@@ -48,7 +49,7 @@ pub enum Feature {
 
 impl Feature {
     /// All features, in documentation order.
-    pub const ALL: [Feature; 19] = [
+    pub const ALL: [Feature; 20] = [
         Feature::Files,
         Feature::Threads,
         Feature::Network,
@@ -61,6 +62,7 @@ impl Feature {
         Feature::Process,
         Feature::Persistence,
         Feature::Replication,
+        Feature::Group,
         Feature::Cluster,
         Feature::Sentinel,
         Feature::Notifications,
@@ -84,6 +86,7 @@ impl Feature {
             Feature::Scripting => "Scripting",
             Feature::Persistence => "Persistence",
             Feature::Replication => "Replication",
+            Feature::Group => "Groups",
             Feature::Cluster => "Cluster",
             Feature::Notifications => "Keyspace notifications and client-side caching",
             Feature::Acl => "Access control lists",

@@ -66,6 +66,8 @@ pub enum Kind {
     KeyspaceEvents,
     /// `host port`, or `no one`.
     Master,
+    /// A group's name and its members' addresses.
+    Group,
     /// A configuration line that stores no value. Holds the line's syntax.
     Line(&'static str),
 }
@@ -94,6 +96,7 @@ impl Kind {
                 | Kind::OomScores
                 | Kind::SavePoints
                 | Kind::Master
+                | Kind::Group
         )
     }
 
@@ -138,7 +141,8 @@ impl Kind {
             | Kind::Percentiles
             | Kind::OomScores
             | Kind::SavePoints
-            | Kind::Master => Err("wrong number of arguments".into()),
+            | Kind::Master
+            | Kind::Group => Err("wrong number of arguments".into()),
         }
     }
 
@@ -151,6 +155,7 @@ impl Kind {
             Kind::OomScores => read_oom_scores(words),
             Kind::SavePoints => read_save_points(words),
             Kind::Master => read_master(words),
+            Kind::Group => super::group::read_group(words),
             _ => Err("wrong number of arguments".into()),
         }
     }
@@ -226,6 +231,7 @@ impl Kind {
             Kind::SavePoints => "one or more pairs of SECONDS CHANGES, or \"\" for none".to_owned(),
             Kind::KeyspaceEvents => format!("letters of {KEYSPACE_EVENT_CLASSES}, or \"\" for none"),
             Kind::Master => "HOST PORT, or no one".to_owned(),
+            Kind::Group => "NAME and three or five HOST:PORT, or \"\" for none".to_owned(),
             Kind::Line(syntax) => (*syntax).to_owned(),
         }
     }

@@ -10,6 +10,7 @@
 //! - [`replication`] has the links to replicas and to a primary.
 //! - [`persistence`] saves and loads `dump.rdb` and the append-only file.
 //! - [`cluster`] has the bus and slot migration.
+//! - `group` has the links to the other members, and lets the group choose the role.
 //! - `shutdown` ends the process.
 //!
 //! A part owns its state and borrows the few other parts that it needs. A step that can start work in any other part,
@@ -20,6 +21,7 @@
 mod barriers;
 pub mod cluster;
 mod cut;
+pub(crate) mod group;
 pub(crate) mod persistence;
 pub mod replication;
 mod requests;
@@ -39,9 +41,10 @@ use crate::config::Config;
 use crate::observe::daemon::Signals;
 use crate::runtime::{Core, Event, ExecutorId, Service};
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo, Shared};
+use crate::shard::{HandoverPeer, Message, ShardIo, Shared};
 use barriers::Barriers;
 use cluster::{ClusterSide, Migrations};
+use group::GroupSide;
 use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
 use replication::primary::io::{PrimarySide, SPOOL_THREADS_TOKEN};
@@ -65,6 +68,14 @@ pub(crate) struct Env {
     commands: Arc<Commands>,
 }
 
+/// The descriptors and files that are opened for the control executor before any executor starts.
+pub(crate) struct Opened {
+    pub signals: Signals,
+    pub found: StartupFiles,
+    pub cluster: Option<Box<ClusterSide>>,
+    pub group: Option<Box<GroupSide>>,
+}
+
 pub(crate) struct ControlExecutor {
     env: Env,
     barriers: Barriers,
@@ -76,6 +87,7 @@ pub(crate) struct ControlExecutor {
     files: Files,
     cluster: Option<Box<ClusterSide>>,
     migrations: Migrations,
+    group: Option<Box<GroupSide>>,
     shutdown: ShutdownState,
     signals: Signals,
     /// Whether the signal descriptor has become readable during this tick.
@@ -98,13 +110,13 @@ async fn run_timer(core: Rc<Core<ControlExecutor>>) {
 impl ControlExecutor {
     pub(crate) fn new(
         io: &mut ShardIo,
-        signals: Signals,
+        opened: Opened,
         shared: Arc<Shared>,
         config: Arc<Config>,
         commands: Arc<Commands>,
-        found: StartupFiles,
-        cluster: Option<Box<ClusterSide>>,
     ) -> ControlExecutor {
+        let Opened { signals, found, cluster, group } = opened;
+        group.iter().for_each(|group| group.start(io));
         io.watch(SIGNALS_TOKEN, signals.fd());
         let primary = PrimarySide::new(&config, shared.replication_id.clone());
         let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.initial_slots.copy()), cluster.is_some());
@@ -119,6 +131,7 @@ impl ControlExecutor {
             files: Files::default(),
             migrations: Migrations::new(cluster.is_some()),
             cluster,
+            group,
             shutdown: ShutdownState::default(),
             signals,
             signalled: false,
@@ -142,6 +155,7 @@ impl ControlExecutor {
         if let Some(cluster) = &mut self.cluster {
             cluster.configure(&config);
         }
+        self.group.iter_mut().for_each(|group| group.configure(&config));
         self.env.config = config;
         self.replica.configure(&self.env.config);
         self.configure_files(io);
@@ -162,6 +176,7 @@ impl ControlExecutor {
         if let Some(cluster) = &mut self.cluster {
             cluster.on_timer(io);
         }
+        self.on_group_timer(io);
         self.flush_primary(io);
     }
 }
@@ -181,7 +196,11 @@ impl Service for ControlExecutor {
         if event.socket().is_some_and(|socket| self.replica.owns_socket(socket)) {
             return self.on_primary_event(io, event);
         }
-        let Some(event) = self.migrations.on_event(io, event) else { return };
+        let event = match &mut self.group {
+            Some(group) => group.on_event(io, event),
+            None => Some(event),
+        };
+        let Some(event) = event.and_then(|event| self.migrations.on_event(io, event)) else { return };
         let event = match self.updated_cluster() {
             Some(cluster) => cluster.on_event(io, event),
             None => Some(event),
@@ -207,11 +226,18 @@ impl Service for ControlExecutor {
                 self.migrations.on_log(&batch);
                 self.drive_primary(io, PrimaryEvent::Log(batch));
             }
-            Message::Handover(handover) if handover.imports_slots => {
-                self.drive_migrations(io);
-                self.migrations.accept_import(io, &self.env, *handover);
-            }
-            Message::Handover(handover) => self.on_handover(io, *handover),
+            Message::Handover(handover) => match handover.peer {
+                HandoverPeer::Replica => self.on_handover(io, *handover),
+                HandoverPeer::SlotSource => {
+                    self.drive_migrations(io);
+                    self.migrations.accept_import(io, &self.env, *handover);
+                }
+                HandoverPeer::Member => {
+                    if let Some(group) = &mut self.group {
+                        group.accept_link(io, &self.env, *handover);
+                    }
+                }
+            },
             Message::Chunk(chunk) if self.files.is_saving_snapshot(chunk.id) => {
                 self.files.save_chunk(io, &mut self.primary, *chunk)
             }
@@ -253,12 +279,16 @@ impl Service for ControlExecutor {
         self.end_cluster_tick(io);
         self.drive_migrations(io);
         self.pump_aof(io);
+        self.end_group_tick(io);
         self.flush_primary(io);
         self.late_reads.release(io);
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.cluster.as_ref()?.deadline()
+        match &self.group {
+            Some(group) => group.deadline(),
+            None => self.cluster.as_ref()?.deadline(),
+        }
     }
 
     fn stopping(&self) -> bool {
@@ -269,4 +299,9 @@ impl Service for ControlExecutor {
 /// Posts an order to every shard.
 fn order_all(io: &mut ShardIo, order: impl Fn() -> Order) {
     (0..io.shards()).for_each(|shard| io.post(shard, Message::order(order())));
+}
+
+/// Notifies the shards whose replies wait that more writes are durable, or that the lease has grown.
+fn release_replies(io: &mut ShardIo, shared: &Shared) {
+    shared.take_waiting_shards(io.shards()).for_each(|shard| io.post(shard, Message::order(Order::RepliesMayLeave)));
 }

@@ -15,6 +15,12 @@ use crate::shard::{Message, ShardIo};
 impl ControlExecutor {
     pub(super) fn on_control(&mut self, io: &mut ShardIo, control: ControlRequest) {
         match control {
+            ControlRequest::Group { request, answer } => {
+                if let Some(group) = &mut self.group {
+                    group.on_request(io, request, answer);
+                }
+            }
+            ControlRequest::Sleep(duration) => std::thread::sleep(duration),
             ControlRequest::Cluster(control) => self.on_cluster_control(io, control),
             ControlRequest::Migration(report) => self.on_migration_report(io, report),
             ControlRequest::Status(answer) => answer.send(io, self.status()),
@@ -84,6 +90,7 @@ impl ControlExecutor {
                 self.end_change(io);
                 answer.send(io, ());
             }
+            ControlRequest::RoleChanged if self.group.is_some() => self.on_group_role_changed(),
             ControlRequest::RoleChanged => match &mut self.cluster {
                 Some(cluster) => cluster.role_changed(),
                 None => self.primary.resume_writes_after_failover(io, &mut self.barriers),

@@ -45,6 +45,11 @@ impl Roles {
         self.queued.is_some()
     }
 
+    /// Whether the node has become a replica, but some of its own writes are not in its stream yet.
+    pub(super) fn awaits_demotion(&self) -> bool {
+        self.next_target.is_some()
+    }
+
     /// Makes role changes wait until [`ControlExecutor::end_change`].
     pub(super) fn defer_changes(&mut self) {
         self.queued = Some(VecDeque::new());

@@ -64,7 +64,7 @@ impl ShutdownState {
         }
     }
 
-    /// Ends the wait for the node's slots to be handed over. Returns whether a shutdown was waiting for that.
+    /// Ends the wait for the node's slots, or its role in a group, to be handed over. Returns whether a shutdown was waiting for that.
     pub(super) fn end_hand_over(&mut self) -> bool {
         self.pending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over))
     }
@@ -136,7 +136,8 @@ impl ControlExecutor {
             }
             return;
         }
-        let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave());
+        let fails_over = how.fails_over && self.cluster.as_mut().is_some_and(|cluster| cluster.leave())
+            || self.group.as_mut().is_some_and(|group| group.begin_exit(!how.now));
         self.shutdown.register(Shutdown { fails_over, ..how }, answer);
         if !fails_over {
             self.stop_writers(io);
@@ -262,6 +263,7 @@ impl ControlExecutor {
 
     /// Exits without any further waiting.
     pub(super) fn end_process(&mut self, io: &mut ShardIo) {
+        self.close_group();
         self.files.unschedule_saves();
         self.shutdown.set_awaits_final_snapshot(false);
         self.cancel_save(io, "the node is shutting down");
@@ -291,6 +293,7 @@ impl ControlExecutor {
         if let Some(cluster) = &mut self.cluster {
             cluster.cancel_leave();
         }
+        self.group.iter_mut().for_each(|group| group.cancel_exit());
         self.barriers.resume_writes(io, WritePauseReason::Shutdown);
         answers.into_iter().for_each(|answer| answer.send(io, false));
         warn!("Shutdown manually aborted.");

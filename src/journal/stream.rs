@@ -288,7 +288,12 @@ impl Stream {
 
     /// Starts a new history because the node has become a primary.
     pub fn promote(&mut self) {
-        self.history.shift(random_hex());
+        self.promote_as(random_hex());
+    }
+
+    /// Starts a new history with the replication ID `id`, because the node has become a primary.
+    pub(crate) fn promote_as(&mut self, id: String) {
+        self.history.shift(id);
         self.selected = None;
         if self.backlog.is_none() {
             self.start_backlog();

@@ -253,6 +253,7 @@ pub(crate) enum Section {
     Persistence,
     Stats,
     Replication,
+    Group,
     Cpu,
     Modules,
     Commandstats,
@@ -265,7 +266,7 @@ pub(crate) enum Section {
 }
 
 impl Section {
-    pub(crate) const ALL: [Section; 16] = [
+    pub(crate) const ALL: [Section; 17] = [
         Section::Server,
         Section::Tls,
         Section::Clients,
@@ -273,6 +274,7 @@ impl Section {
         Section::Persistence,
         Section::Stats,
         Section::Replication,
+        Section::Group,
         Section::Cpu,
         Section::Modules,
         Section::Commandstats,
@@ -293,6 +295,7 @@ impl Section {
             Section::Persistence => &["persistence"],
             Section::Stats => &["stats"],
             Section::Replication => &["replication"],
+            Section::Group => &["group"],
             Section::Cpu => &["cpu"],
             Section::Modules => &["modules", "module_list"],
             Section::Commandstats => &["commandstats"],
@@ -310,6 +313,7 @@ impl Section {
         use Section::{Clients, Cpu, Sentinel, Server, Stats};
         match node.sentinel {
             _ if self == Section::Tls => node.server.certificates.is_some(),
+            _ if self == Section::Group => node.replication.status.group.is_some(),
             Some(_) => matches!(self, Server | Clients | Stats | Cpu | Sentinel),
             None => self != Sentinel,
         }

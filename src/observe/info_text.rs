@@ -23,6 +23,7 @@ pub(super) fn section(text: &mut String, node: &NodeInfo, section: Section) {
         Section::Persistence => persistence(text, node),
         Section::Stats => stats(text, node),
         Section::Replication => replication_text::section(text, &node.replication),
+        Section::Group => node.replication.status.group.iter().for_each(|group| group.write_info(text)),
         Section::Cpu => cpu(text, node),
         Section::Modules => text.push_str("# Modules\r\n"),
         Section::Commandstats => commandstats(text, node),

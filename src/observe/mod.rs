@@ -11,6 +11,7 @@ pub(crate) mod cluster_view;
 pub(crate) mod commandlog;
 pub(crate) mod daemon;
 pub mod digest;
+pub(crate) mod group;
 pub(crate) mod histogram;
 pub mod hotkeys;
 pub(crate) mod info;

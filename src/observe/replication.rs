@@ -33,6 +33,8 @@ pub(crate) struct Status {
     pub files: super::persistence::PersistenceStatus,
     /// The time left while a shutdown waits for replicas.
     pub shutdown_in: Option<Duration>,
+    /// The state of the group, if this node has a `group` directive.
+    pub group: Option<super::group::GroupStatus>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -15,6 +15,7 @@ use crate::keyspace::KeyHash;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Mark, Out, Proto, Span};
 use crate::runtime::SocketId;
+use crate::session::hold::Hold;
 use crate::transaction::watch::Watched;
 
 /// The client and session settings that a command runs with.
@@ -70,7 +71,7 @@ pub(crate) struct Response {
     /// Whether the request is waiting for a lock, so that its reply comes in a later batch.
     pub deferred: bool,
     /// Whether the reply depends on writes that are not on disk yet. Such a reply is sent only after the next fsync.
-    pub reply_needs_fsync: bool,
+    pub hold: Hold,
 }
 
 /// Marks a batch as one MULTI block, which runs completely or not at all.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::batch::Origin;
+use super::hold::{Hold, Withheld};
 use super::limits::{MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES};
 use super::multi::{Multi, Running};
 use super::placement::Placement;
@@ -195,10 +196,9 @@ pub(crate) struct Output {
     pub replies: Replies,
     /// Replies to be sent next.
     pub ready: Out,
-    /// Whether the replies in `ready` must wait for an fsync, because they depend on writes that are not on disk yet.
-    pub reply_needs_fsync: bool,
-    /// A write log position, and the replies that may be sent only once the log is on disk up to that position.
-    pub awaiting_fsync: Option<Box<(u64, Out)>>,
+    /// What the replies that have been produced since the last flush must wait for.
+    pub hold: Hold,
+    pub withheld: Option<Box<Withheld>>,
     /// Push messages that are delayed until the client's running command has replied.
     pub held: Option<Box<Out>>,
     /// Whether the reply to the running command is suppressed.
@@ -280,8 +280,8 @@ impl Client {
         let output = Output {
             replies: Replies::default(),
             ready: Out::default(),
-            reply_needs_fsync: false,
-            awaiting_fsync: None,
+            hold: Hold::NONE,
+            withheld: None,
             held: None,
             muted: false,
             sending_bytes: 0,
@@ -394,8 +394,8 @@ impl Client {
     pub(crate) fn output_bytes(&self) -> usize {
         let deferred = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
-        let unsaved = self.output.awaiting_fsync.as_ref().map_or(0, |unsaved| unsaved.1.len());
-        self.buffered_output_bytes() + unsaved + held + self.output.sending_bytes + deferred
+        let withheld = self.output.withheld.as_ref().map_or(0, |withheld| withheld.out.len());
+        self.buffered_output_bytes() + withheld + held + self.output.sending_bytes + deferred
     }
 
     /// Returns the number of bytes written for the client but not yet passed to its socket.

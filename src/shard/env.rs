@@ -55,6 +55,12 @@ impl Env {
         self.slots.shard_count()
     }
 
+    /// Whether this node is the primary of a group.
+    #[inline]
+    pub(crate) fn leads_group(&self) -> bool {
+        self.role == Role::Primary && self.config.group.is_some()
+    }
+
     /// Describes a command for a permission check.
     pub(crate) fn acl_request<'a>(&'a self, id: CommandId, args: &Args<'a>, database: usize) -> acl::Request<'a> {
         acl::Request { commands: &self.commands, id, args: *args, database }

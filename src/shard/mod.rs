@@ -51,7 +51,7 @@ pub(crate) use cluster::migration;
 pub(crate) use data::loading;
 pub(crate) use env::Env;
 pub(crate) use mesh::message::{
-    Arrival, Handover, Message, Notice, post_notice, post_notice_to_others, send_to_control,
+    Arrival, Handover, HandoverPeer, Message, Notice, post_notice, post_notice_to_others, send_to_control,
 };
 pub(crate) use pipeline::call::Route;
 pub(crate) use replication::{barrier, control, orders, replay, role};

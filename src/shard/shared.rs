@@ -65,6 +65,12 @@ pub(crate) struct Shared {
     /// All write-log batches below this number are on disk in the append-only file. `u64::MAX` while replies need not
     /// wait for an fsync.
     pub(super) on_disk: AtomicU64,
+    /// On a group's primary: all write-log batches below this number are on a majority of the members.
+    pub(super) committed: AtomicU64,
+    /// On a group's primary: the end of its lease, by [`clock::lease_ms`].
+    pub(super) lease_until_ms: AtomicU64,
+    /// The group's [`Access`](crate::group::Access).
+    pub(super) group_access: AtomicU8,
     /// The [`DiskTrouble`] that blocks writes, or 0.
     pub disk_trouble: AtomicU8,
     /// The source code of scripts and functions. A shard reads it only on its first use of a script.
@@ -92,8 +98,8 @@ pub(super) struct PerShard {
     pub evictable: AtomicUsize,
     /// Number of changes to the shard's data. May be slightly stale.
     pub changes: AtomicU64,
-    /// Whether the shard has replies waiting for an fsync.
-    pub awaits_disk: AtomicBool,
+    /// Whether the shard has replies that wait in its reply gate.
+    pub has_withheld_replies: AtomicBool,
     /// Tracking invalidations waiting for delivery to the shard's clients.
     pub inbox: Inbox,
 }
@@ -124,6 +130,9 @@ impl Shared {
             last_save_s: AtomicU64::new(clock::unix_ms() / 1000),
             saved_changes: AtomicU64::new(0),
             on_disk: AtomicU64::new(0),
+            committed: AtomicU64::new(0),
+            lease_until_ms: AtomicU64::new(0),
+            group_access: AtomicU8::new(0),
             disk_trouble: AtomicU8::new(0),
             starter,
             routes: Routes::default(),

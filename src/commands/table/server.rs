@@ -51,6 +51,10 @@ const fn commandlog(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::CommandLog).flags(LOADING_STALE.or(Flags::ADMIN).or(Flags::BARRIER))
 }
 
+const fn group(name: &'static str, arity: i16) -> Command {
+    command(name, arity, Server::Group).flags(ADMIN.or(Flags::NO_MULTI).or(Flags::BARRIER))
+}
+
 const fn hotkeys(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::HotKeys)
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::BARRIER))
@@ -133,6 +137,9 @@ pub(super) const COMMANDS: &[Command] = &[
         "O(N) where N is the number of keys in the database.",
         "Deletes the keys of the database.",
     ),
+    container("group")
+        .about("8.8.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands about the group that this node is a member of.")
+        .subcommands(GROUP),
     container("hotkeys")
         .about(
             "8.6.0",
@@ -296,6 +303,26 @@ const CONFIG: &[Command] = &[
         .syntax("parameter value [parameter value ...]")
         .tips(&[TIP_ALL_NODES, TIP_ALL_SUCCEEDED]),
     help(Group::Server, Handler::Server(Server::Config), "5.0.0"),
+];
+
+const GROUP: &[Command] = &[
+    group("add", 3)
+        .about("8.8.0", COMPLEXITY_O1, "Adds a member, which votes once it has caught up.")
+        .syntax("host:port"),
+    group("form", 2).about("8.8.0", COMPLEXITY_O1, "Forms the group from replicas of an outside primary."),
+    group("recover", -2)
+        .about(
+            "8.8.0",
+            COMPLEXITY_O1,
+            "Says what a group without a majority may lose, or continues with this member's data.",
+        )
+        .syntax("[FORCE]"),
+    group("remove", 3).about("8.8.0", COMPLEXITY_O1, "Removes a member.").syntax("host:port"),
+    group("replace", 4)
+        .about("8.8.0", COMPLEXITY_O1, "Adds a member, and removes another once the new one has caught up.")
+        .syntax("old-host:port new-host:port"),
+    group("status", 2).about("8.8.0", COMPLEXITY_O1, "Returns the state of the group and of each member."),
+    help(Group::Server, Handler::Server(Server::Group), "8.8.0"),
 ];
 
 const HOTKEYS: &[Command] = &[

@@ -444,7 +444,6 @@ impl ControlExecutor {
             ClusterControl::AwaitTopology(answer) => cluster.awaiting_topology.push(answer),
             ClusterControl::TopologyApplied => cluster.unconfirmed -= 1,
             ClusterControl::UsedSlots(slots) => cluster.on_used_slots(io, &slots),
-            ClusterControl::Sleep(duration) => std::thread::sleep(duration),
             ClusterControl::Publish(publications) => {
                 publications.into_iter().for_each(|publication| cluster.send_event(Event::Publish(publication)));
             }

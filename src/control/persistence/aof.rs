@@ -10,12 +10,12 @@ use super::{Failure, Files, Purpose, aof_names, observe_latency};
 use crate::base::clock;
 use crate::config::AppendFsync;
 use crate::control::replication::primary::io::PrimarySide;
-use crate::control::{ControlExecutor, Env, order_all};
+use crate::control::{ControlExecutor, Env, order_all, release_replies};
 use crate::persistence::AofWriter;
 use crate::persistence::aof_threads::Outcome;
 use crate::persistence::schedule::Retry;
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo, Shared};
+use crate::shard::{ShardIo, Shared};
 
 /// The conditions elsewhere in the node that decide when the append-only file is synced or closed.
 struct AofConditions {
@@ -100,9 +100,8 @@ impl Files {
     fn release_replies(&self, io: &mut ShardIo, env: &Env) {
         let synced = self.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
         let below = synced.or(self.moving).filter(|_| env.config.syncs_always()).unwrap_or(u64::MAX);
-        for shard in env.shared.set_on_disk(below, io.shards()) {
-            io.post(shard, Message::order(Order::MoreIsOnDisk));
-        }
+        env.shared.set_on_disk(below);
+        release_replies(io, &env.shared);
     }
 
     /// Pauses client writes and the primary's stream while the append-only file lags too far behind. Returns true if

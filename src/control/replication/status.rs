@@ -4,7 +4,7 @@
 //! makes the counters relative to CONFIG RESETSTAT and derives rates.
 
 use crate::control::ControlExecutor;
-use crate::observe::replication::{Counters, Status};
+use crate::observe::replication::{Counters, Failover, Status};
 use crate::observe::stats::Rate;
 
 /// The baseline and the rate samples of the replication counters.
@@ -54,6 +54,10 @@ impl ControlExecutor {
             cluster.describe(&mut status);
             status.slot_import_bytes = self.migrations.received_bytes();
             status.slot_export_bytes = self.migrations.buffered_bytes();
+        }
+        status.group = self.group.as_ref().map(|group| group.status());
+        if status.group.as_ref().is_some_and(|group| group.is_handing_over) {
+            status.failover = Failover::WaitingForSync;
         }
         self.stats.adjust_counters_for_info(&mut status.counters);
         status

@@ -23,7 +23,7 @@ use super::connection::{Endpoints, endpoints, prepare_tcp};
 use super::resolver::{self, Lookup, Resolver};
 use super::tls;
 use crate::resp::Out;
-use crate::runtime::{Event, Io, SocketId};
+use crate::runtime::{Detached, Event, Io, SocketId};
 
 /// The time limit for name resolution. It matches the system resolver's total timeout for three servers.
 pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,6 +125,16 @@ impl Links {
         }
         self.links.insert(id, link);
         Ok(id)
+    }
+
+    /// Adopts an established connection from another executor, using the options of `target` but not its address.
+    pub(crate) fn adopt<M>(&mut self, io: &mut Io<M>, connection: Detached, target: Target) -> SocketId {
+        let (stage, endpoints) = (Stage::Connected, Endpoints { peer: None, local: None });
+        let mut link = Link { target, stage, endpoints, unsent: Vec::new(), sending_bytes: 0 };
+        let id = io.attach(connection);
+        link.mark_connected(io, id);
+        self.links.insert(id, link);
+        id
     }
 
     /// Closes a link in any state. Unsent bytes are dropped.

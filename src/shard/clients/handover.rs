@@ -1,4 +1,5 @@
-//! Hands connections over to the control executor when they become replicas or import migrating slots.
+//! Hands connections over to the control executor when they become replicas or links between members, or import
+//! migrating slots.
 //!
 //! A connection is handed over once nothing is in flight: all its replies are sent and its receive has ended. Any input
 //! after the PSYNC is passed along. `ClientTable::hand_over` starts the handover.
@@ -6,7 +7,7 @@
 use crate::commands::{Handler, Server};
 use crate::runtime::CONTROL;
 use crate::session::client::{Client, Connection};
-use crate::shard::{Env, Handover, Message, ShardIo};
+use crate::shard::{Env, Handover, HandoverPeer, Message, ShardIo};
 
 /// Returns whether a client awaiting handover has no I/O in flight.
 #[inline]
@@ -21,7 +22,11 @@ pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) {
     let (request, capabilities) = *pending;
     let handler = env.commands.lookup(&request.args()).map(|id| env.commands.get(id).handler);
     let handover = Handover {
-        imports_slots: matches!(handler, Some(Handler::Server(Server::SlotMigration))),
+        peer: match handler {
+            Some(Handler::Server(Server::SlotMigration)) => HandoverPeer::SlotSource,
+            Some(Handler::Server(Server::ReplConf)) => HandoverPeer::Member,
+            _ => HandoverPeer::Replica,
+        },
         connection,
         ends: client.identity.ends,
         client_id: client.id,

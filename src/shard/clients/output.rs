@@ -71,7 +71,7 @@ impl Shard {
         }
         // Send only after the output limit check above. Output that overflowed the limit is truncated and must not be
         // sent.
-        let has_output = (!client.output.ready.is_empty() || client.output.awaiting_fsync.is_some())
+        let has_output = (!client.output.ready.is_empty() || client.output.withheld.is_some())
             && !(client.session.modes.in_block && holds_tentative_reply(client));
         if has_output
             && (awaits_rest_of_pipeline(&self.fairness, self.env.now_ms, client)
@@ -135,8 +135,8 @@ fn awaits_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) ->
 /// Takes the output that may be sent now.
 #[inline]
 fn take_output(env: &Env, gates: &Gates, data: &mut Data, client: &mut Client) -> Option<Out> {
-    if gates.unsaved || client.output.awaiting_fsync.is_some() {
-        return data.unsaved_mut().take_saved_output(env, client);
+    if gates.holds_replies || client.output.withheld.is_some() {
+        return data.reply_gate_mut().take_output(env, client);
     }
     Some(std::mem::take(&mut client.output.ready))
 }

@@ -9,11 +9,11 @@
 
 pub(super) mod background;
 pub(super) mod eviction;
-pub(super) mod fsync_gate;
 mod importing;
 pub(super) mod key_changes;
 pub(crate) mod loading;
 pub(super) mod own_expiries;
+pub(super) mod reply_gate;
 mod slots;
 pub(crate) mod snapshot;
 mod write_log;
@@ -67,7 +67,7 @@ pub(super) struct Data {
     max_bulk_bytes: u64,
 
     // Background work
-    unsaved: fsync_gate::Unsaved,
+    reply_gate: reply_gate::ReplyGate,
     snapshots: snapshot::Snapshots,
     load: Option<Box<loading::Load>>,
     own_expiries: own_expiries::OwnExpiries,
@@ -93,7 +93,7 @@ impl Data {
             encodings: encodings(config),
             compression: Compression::from_directive(config.rdbcompression),
             max_bulk_bytes: config.max_bulk_bytes(),
-            unsaved: Default::default(),
+            reply_gate: Default::default(),
             snapshots: Default::default(),
             load: None,
             own_expiries: Default::default(),
@@ -315,13 +315,13 @@ impl Data {
     }
 
     #[inline]
-    pub(super) fn unsaved(&self) -> &fsync_gate::Unsaved {
-        &self.unsaved
+    pub(super) fn reply_gate(&self) -> &reply_gate::ReplyGate {
+        &self.reply_gate
     }
 
     #[inline]
-    pub(super) fn unsaved_mut(&mut self) -> &mut fsync_gate::Unsaved {
-        &mut self.unsaved
+    pub(super) fn reply_gate_mut(&mut self) -> &mut reply_gate::ReplyGate {
+        &mut self.reply_gate
     }
 
     #[inline]

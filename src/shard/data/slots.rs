@@ -71,7 +71,7 @@ impl Data {
             for (db, key) in keys {
                 self.log.enter(1, |batch| batch.words(*db, &[b"DEL".as_slice(), key]));
             }
-            self.unsaved.note_write_to_any_key(gates);
+            self.reply_gate.note_write_to_any_key(gates);
         }
     }
 }

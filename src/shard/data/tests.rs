@@ -47,14 +47,15 @@ fn the_log_stays_on_while_the_stream_or_an_export_needs_it() {
 
 #[test]
 fn a_write_is_unsaved_until_its_batch_is_on_disk() {
-    let (env, mut unsaved) = (Env::for_tests(), fsync_gate::Unsaved::default());
-    let (gates, claims) = (Gates { unsaved: true, ..Gates::default() }, Claims::all(Mode::Shared));
-    assert!(!unsaved.may_have_unsynced_writes(&env, &claims));
+    let (env, mut unsaved) = (Env::for_tests(), reply_gate::ReplyGate::default());
+    let (gates, claims) = (Gates { holds_replies: true, ..Gates::default() }, Claims::all(Mode::Shared));
+    assert!(!unsaved.may_have_recent_writes(&env, &claims));
     unsaved.note_write_to_any_key(gates);
-    unsaved.note_closed(gates, 4);
+    unsaved.note_closed(&env, gates, 4);
     for (below, is_unsaved) in [(4, true), (5, false)] {
-        assert_eq!(env.shared.set_on_disk(below, 1).count(), 0, "no reply waits");
-        assert_eq!(unsaved.may_have_unsynced_writes(&env, &claims), is_unsaved);
+        env.shared.set_on_disk(below);
+        assert_eq!(env.shared.take_waiting_shards(1).count(), 0, "no reply waits");
+        assert_eq!(unsaved.may_have_recent_writes(&env, &claims), is_unsaved);
     }
 }
 

@@ -7,8 +7,7 @@
 use super::Data;
 use crate::cluster::migration::Note;
 use crate::commands::propagation::Propagated;
-use crate::journal::log::LogBlock;
-use crate::observe::stats::Counters;
+use crate::journal::log::{LogBatch, LogBlock};
 use crate::resp::Args;
 use crate::runtime::CONTROL;
 use crate::session::table::ClientTable;
@@ -75,7 +74,7 @@ impl Data {
             // Log removals first: after a SWAPDB they would refer to another database.
             self.log_removals();
             self.log.enter(1, |batch| batch.command(database, args));
-            self.unsaved.note_write_to_any_key(gates);
+            self.reply_gate.note_write_to_any_key(gates);
         }
     }
 
@@ -109,19 +108,12 @@ impl Data {
         }
     }
 
-    /// Closes the open batch, if it has entries, and sends it to the control executor.
-    fn send_log(&mut self, env: &Env, gates: &mut Gates, counters: &mut Counters, io: &mut ShardIo) {
+    /// Closes the open batch, if it has entries, and gives it its number.
+    fn close_batch(&mut self, env: &Env, gates: Gates) -> Option<Box<LogBatch>> {
         self.log_removals();
-        let Some(batch) = self.log.close(&env.shared.sequencer) else { return };
-        self.unsaved.note_closed(*gates, batch.number);
-        counters.journal_batches += 1;
-        counters.journal_bytes += batch.bytes.len() as u64;
-        io.post(CONTROL, Message::Log(batch));
-        // Send the batch before the replies, so that replicas get the write before its client can read from them.
-        io.flush_messages();
-        if env.shared.sequencer.must_pause_writers() {
-            gates.log_backpressure = true;
-        }
+        let batch = self.log.close(&env.shared.sequencer)?;
+        self.reply_gate.note_closed(env, gates, batch.number);
+        Some(batch)
     }
 
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
@@ -135,6 +127,9 @@ impl Data {
 
     /// Logs the keys and hash fields that expired or were evicted.
     fn log_removals(&mut self) {
+        if self.reply_gate.is_on {
+            self.note_removals();
+        }
         let borrowed = self.borrowed.as_mut().map(|borrowed| &mut borrowed.removals);
         for removals in std::iter::once(&mut self.keyspace.removals).chain(borrowed) {
             removals.for_each_command(|db, words| self.log.enter(1, |batch| batch.words(db, words)));
@@ -148,9 +143,18 @@ impl Shard {
     /// other message or reply that reveals a write.
     #[inline]
     pub(crate) fn close_log(&mut self, io: &mut ShardIo) {
+        // Number the batch first: the shard that delivers an invalidation holds it until the numbered batches commit.
+        let batch = if self.data.log.is_on() { self.data.close_batch(&self.env, self.gates) } else { None };
         self.invalidator().post(io);
-        if self.data.log.is_on() {
-            self.data.send_log(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
+        let Some(batch) = batch else { return };
+        let counters = &mut self.metrics.stats.counters;
+        counters.journal_batches += 1;
+        counters.journal_bytes += batch.bytes.len() as u64;
+        io.post(CONTROL, Message::Log(batch));
+        // Send the batch before the replies, so that replicas get the write before its client can read from them.
+        io.flush_messages();
+        if self.env.shared.sequencer.must_pause_writers() {
+            self.gates.log_backpressure = true;
         }
     }
 }

@@ -183,6 +183,16 @@ pub(crate) enum Notice {
     ReleaseMemory,
 }
 
+/// What is at the other end of a [`Handover`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HandoverPeer {
+    Replica,
+    /// The source of a slot migration.
+    SlotSource,
+    /// A member of the group.
+    Member,
+}
+
 /// A connection in transit from a shard to the control executor. It has no receive or send in flight.
 pub(crate) struct Handover {
     pub connection: Detached,
@@ -194,9 +204,8 @@ pub(crate) struct Handover {
     pub connected_ms: u64,
     /// The capabilities that the peer announced with REPLCONF.
     pub capabilities: ReplicaCapabilities,
-    /// Whether the peer is the source of a slot migration rather than a replica.
-    pub imports_slots: bool,
-    /// The command that caused the handover: PSYNC, SYNC or CLUSTER SYNCSLOTS ESTABLISH.
+    pub peer: HandoverPeer,
+    /// The command that caused the handover: PSYNC, SYNC, CLUSTER SYNCSLOTS ESTABLISH or REPLCONF group-link.
     pub request: OwnedArgs,
     /// The input that followed the request.
     pub rest: Vec<u8>,

@@ -7,6 +7,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Writer};
 use crate::session::batch::Response;
 use crate::session::client::Client;
+use crate::session::hold::Hold;
 use crate::shard::mesh::backpressure;
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::Reader;
@@ -41,7 +42,7 @@ impl Shard {
             client.output.replies.stash(|out| self.run_handler(call, args, out))
         };
         client.output.overflowed |= response.too_large && !client.output.muted;
-        client.output.reply_needs_fsync |= response.reply_needs_fsync;
+        client.output.hold |= response.hold;
         if call.visiting {
             self.invalidate_borrowed(Some((self.env.id, client.socket)));
         }
@@ -102,10 +103,12 @@ impl Shard {
         if too_large {
             out.truncate(start);
         }
-        let reply_needs_fsync = self.gates.unsaved
-            && !applied
-            && self.data.reply_needs_fsync(&self.env, self.dispatch.route(call.id), call, args, changed);
+        let hold = if self.gates.holds_replies && !applied {
+            self.data.hold_for_reply(&self.env, self.dispatch.route(call.id), call, args, changed)
+        } else {
+            Hold::NONE
+        };
         let nanoseconds = self.metrics.lap();
-        Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, reply_needs_fsync }
+        Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, hold }
     }
 }

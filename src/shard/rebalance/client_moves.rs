@@ -19,6 +19,7 @@ use std::time::Instant;
 use crate::base::random::random_u64;
 use crate::runtime::{Core, Detached, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection, HeldBackOn, Identity, Input, PauseReason, Traffic};
+use crate::session::hold::Hold;
 use crate::session::placement::{self, Candidate, Placement, ShardLoad};
 use crate::session::table::ClientTable;
 use crate::session::{Routing, Session};
@@ -160,7 +161,7 @@ pub(crate) struct MovedClient {
     routing: Routing,
     placement: Placement,
     wrote: bool,
-    reply_needs_fsync: bool,
+    hold: Hold,
     _in_transit: CountGuard,
 }
 
@@ -272,7 +273,7 @@ impl Shard {
             routing,
             placement,
             wrote,
-            reply_needs_fsync: output.reply_needs_fsync,
+            hold: output.hold,
             _in_transit: in_transit,
         };
         self.env.shared.move_client(self.env.id, to);
@@ -281,14 +282,16 @@ impl Shard {
 
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
         let MovedClient { id, identity, traffic, routing, placement, wrote, .. } = moved;
-        // If the client's user was deleted, close the connection.
-        let Some(session) = moved.session.attach(&self.access.users) else {
+        // If the client's user was deleted, or the group's primary has closed its clients meanwhile, close the connection.
+        let Some(session) =
+            moved.session.attach(&self.access.users).filter(|_| id >= self.replication.first_current_client)
+        else {
             return self.env.shared.remove_client(self.env.id);
         };
         let socket = io.attach(moved.connection);
         let fresh = Client::new(id, socket, identity.ends.clone(), None, session, self.env.now_ms);
         let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
-        client.output.reply_needs_fsync = moved.reply_needs_fsync;
+        client.output.hold = moved.hold;
         self.clients.insert(Box::new(Connection { input: moved.input, client }));
         self.metrics.stats.counters.connections_moved_in += 1;
         self.resume_input(io, socket);

@@ -10,6 +10,7 @@ use crate::cluster::{Publication, Viewer};
 use crate::commands::Error;
 use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, PrimaryAddress};
+use crate::group::Change;
 use crate::observe::replication::Status;
 use crate::resp::{Out, OwnedArgs, Proto};
 use crate::runtime::Links;
@@ -93,13 +94,26 @@ pub(crate) enum ClusterControl {
     TopologyApplied,
     /// The slots in which the sender has keys.
     UsedSlots(SlotSet),
-    /// DEBUG SLEEP: the cluster bus stalls like the rest of the node.
-    Sleep(Duration),
     /// Messages published by the sender's clients, for the other nodes.
     Publish(Vec<Publication>),
 }
 
+/// An operator's request to the group.
+pub(crate) enum GroupRequest {
+    Change(Change),
+    /// FAILOVER, or FAILOVER ABORT if `None`.
+    FailOver(Option<FailoverRequest>),
+    Form,
+    Recover {
+        is_forced: bool,
+    },
+}
+
 pub(crate) enum ControlRequest {
+    /// Only in a group. The error is the reply.
+    Group { request: GroupRequest, answer: Answer<Result<(), String>> },
+    /// DEBUG SLEEP in a cluster or a group: the links to the other nodes stall like the rest of the node.
+    Sleep(Duration),
     /// Only in cluster mode.
     Cluster(ClusterControl),
     /// A report about an atomic slot migration.

@@ -17,6 +17,9 @@ use crate::config::PrimaryAddress;
 pub(super) struct Replication {
     /// The primary chosen by the last role change, if any. The configuration is updated only afterwards.
     pub primary: Option<PrimaryAddress>,
+    /// Clients with a lower ID have been closed by a group's primary. One that was between two shards is closed when
+    /// it arrives.
+    pub first_current_client: u64,
     pub applier: apply::Applier,
     pub late_reads: late_reads::LateReads,
     /// The error of the first unsupported call in the script being replayed. One script is replayed at a time.

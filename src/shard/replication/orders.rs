@@ -30,8 +30,11 @@ pub(crate) enum Order {
     LinkIsUp(bool),
     /// Resume the reads that waited for the primary's stream.
     ReleaseLateReads,
-    /// More of the append-only file is on disk, and replies are waiting for it.
-    MoreIsOnDisk,
+    /// More writes are durable or the lease has grown, and replies are waiting for that.
+    RepliesMayLeave,
+    /// The data commands that the group allows have changed. If `closes_clients` is true, the primary has lost its
+    /// quorum or its epoch.
+    GroupAccessChanged { closes_clients: bool },
     /// A disk failure has started or stopped blocking writes.
     DiskTroubleChanged,
     /// A sample for the latency monitor.
@@ -122,10 +125,16 @@ impl Shard {
             Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.release_late_reads(io),
-            Order::MoreIsOnDisk => {
-                if self.data.unsaved_mut().release_saved(&self.env, &mut self.clients) {
+            Order::RepliesMayLeave => {
+                if self.data.reply_gate_mut().release(&self.env, &mut self.clients) {
                     self.set_gates();
                 }
+            }
+            Order::GroupAccessChanged { closes_clients } => {
+                if closes_clients && self.env.leads_group() {
+                    self.close_clients_of_primary(io);
+                }
+                self.set_gates();
             }
             Order::DiskTroubleChanged => self.set_gates(),
             Order::ObserveLatency { event, latency_ms } => {

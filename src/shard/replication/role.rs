@@ -3,10 +3,13 @@
 //! The control executor decides the role. All shards change at the same moment (see
 //! [`barrier`](crate::shard::barrier)), so no command sees two roles.
 
+use std::sync::atomic::Ordering;
+
 use crate::config::Config;
 use crate::observe::logging;
 use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
+use crate::session::client::Client;
 use crate::shard::{Shard, ShardIo};
 
 /// The role of the node.
@@ -47,12 +50,28 @@ pub(crate) enum Loading {
 impl Shard {
     /// Makes this shard a replica. Blocked clients are redirected, or get an error and are closed.
     pub(crate) fn become_replica(&mut self, io: &mut ShardIo) {
+        if self.env.leads_group() {
+            self.close_clients_of_primary(io);
+        }
         if !self.env.role.is_replica() {
             self.unblock_all(io);
         }
         self.data.log_for_export(false);
         self.data.log_for_stream(false);
         self.set_role(Role::Replica { link_up: false });
+    }
+
+    /// Closes the clients of a group's primary that no longer serves. An error reply would not do: a write that has run
+    /// may still commit, and clients retry after an error. Idle clients must look for the primary too, or they would
+    /// read stale data.
+    pub(crate) fn close_clients_of_primary(&mut self, io: &mut ShardIo) {
+        self.replication.first_current_client = self.env.shared.next_client_id.load(Ordering::Relaxed);
+        let clients = self.clients.iter().map(|connection| &connection.client);
+        let stays = |client: &&Client| client.session.modes.from_primary || client.replica_handover.is_some();
+        for socket in clients.filter(|client| !stays(client)).map(|client| client.socket).collect::<Vec<_>>() {
+            self.close(io, socket);
+        }
+        self.data.reply_gate_mut().forget_waiting_clients();
     }
 
     /// Makes this shard a primary. `logs` is true if writes must be logged from now on, for a replication backlog and

@@ -186,7 +186,7 @@ impl Shard {
         self.metrics.record(data.id, &response);
         self.metrics.stats.counters.nested_commands += 1;
         self.metrics.stats.counters.nested_nanos += response.nanoseconds;
-        footprint.reply_needs_fsync |= response.reply_needs_fsync;
+        footprint.hold |= response.hold;
         // Queue the changes to keys borrowed from other shards first, so that their invalidations precede the keyspace
         // events of local keys.
         if let Some(changes) = self.data.take_borrowed_changes() {

@@ -55,6 +55,7 @@ use crate::runtime::ExecutorId;
 use crate::script::{Engine, Libraries, Registry, Run};
 use crate::session::batch::{Batch, Origin, Response};
 use crate::session::client::{Client, PauseReason};
+use crate::session::hold::Hold;
 use footprint::Footprint;
 use invocation::{Caller, Invocation, shard_of_script};
 use rules::Rules;
@@ -169,11 +170,11 @@ enum Progress {
 }
 
 enum Ending {
-    /// The script ran, and `run` holds its reply. `reply_needs_fsync` is true if the reply depends on writes that are
+    /// The script ran, and `run` holds its reply. `hold` is true if the reply depends on writes that are
     /// not on disk yet.
     Ran {
         run: Run,
-        reply_needs_fsync: bool,
+        hold: Hold,
         denials: Vec<Denial>,
     },
     NotRun(Error, CallResult),
@@ -190,8 +191,8 @@ impl Ending {
         out: &mut Out,
     ) -> Response {
         let before = out.len();
-        let (result, reply_needs_fsync) = match self {
-            Ending::Ran { mut run, reply_needs_fsync, .. } => {
+        let (result, hold) = match self {
+            Ending::Ran { mut run, hold, .. } => {
                 let is_counted = run.failed_in_call();
                 let reply = run.reply();
                 replication.check_replayed_script(env, reply);
@@ -200,12 +201,12 @@ impl Ending {
                     metrics.stats.record_error(error.trim_ascii_end());
                 }
                 out.append(reply);
-                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, reply_needs_fsync)
+                (if error.is_some() { CallResult::Failed } else { CallResult::Ok }, hold)
             }
             Ending::NotRun(error, result) => {
                 metrics.stats.record_error(error.message());
                 Writer::new(out, Default::default()).error(error.message());
-                (result, false)
+                (result, Hold::NONE)
             }
         };
         let nanoseconds = metrics.lap_since(started);
@@ -214,7 +215,7 @@ impl Ending {
             reply_bytes: u32::try_from(out.len() - before).unwrap_or(u32::MAX),
             nanoseconds,
             result,
-            reply_needs_fsync,
+            hold,
             ..Response::default()
         }
     }
@@ -269,7 +270,7 @@ impl Shard {
         self.clients.ensure_output_buffer(client);
         let response =
             ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut client.output.ready);
-        client.output.reply_needs_fsync |= response.reply_needs_fsync;
+        client.output.hold |= response.hold;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.pubsub.flush_deferred(&mut self.clients, client);
         backpressure::apply(&self.env, &mut self.clients, io, client);
@@ -349,8 +350,8 @@ impl Shard {
             Ok(()) => {
                 let delivers =
                     attempt.footprint.has_receivers && self.env.slots.shard_count() > 1 && !invocation.in_block;
-                let reply_needs_fsync = self.commit(io, invocation, attempt.footprint);
-                let ending = Ending::Ran { run: attempt.run, reply_needs_fsync, denials: attempt.denials };
+                let hold = self.commit(io, invocation, attempt.footprint);
+                let ending = Ending::Ran { run: attempt.run, hold, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }
             }
             Err(Need::WholeNode) => self.restart(io, attempt),

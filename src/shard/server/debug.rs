@@ -14,7 +14,7 @@ use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, Proto};
 use crate::shard::Env;
-use crate::shard::control::{ClusterControl, ControlRequest};
+use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask, ask_control, build_reply};
 use crate::shard::rebalance::coordinator::slot_moves::{MoveUrgency, move_slots};
@@ -129,8 +129,8 @@ async fn sleep(call: &TaskCall) -> Result<Out, Error> {
     let others = (0..call.shards()).filter(|shard| *shard != own);
     let others: Vec<_> = others.map(|shard| ask(&call.core, shard, move |_, _| std::thread::sleep(pause))).collect();
     call.here(|shard, io| {
-        if shard.env.config.cluster_enabled {
-            send_to_control(io, ControlRequest::Cluster(ClusterControl::Sleep(pause)));
+        if shard.env.config.cluster_enabled || shard.env.config.group.is_some() {
+            send_to_control(io, ControlRequest::Sleep(pause));
         }
     });
     // Messages are sent at the end of a tick, so yield before this executor sleeps.

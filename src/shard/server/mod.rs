@@ -11,6 +11,7 @@ mod cluster;
 mod cluster_scan;
 mod config;
 mod debug;
+mod group;
 mod hotkeys;
 mod info;
 mod keys;
@@ -167,6 +168,10 @@ impl Shard {
             Server::Memory => self.start_call(client, id, args, move |call| info::memory(call, id)),
             Server::Psync => replication::psync(&mut self.clients, client, args),
             Server::Failover => self.start_call(client, id, args, replication::failover),
+            Server::Group => self.start_call(client, id, args, move |call| group::group(call, id)),
+            Server::ReplConf if group::is_link_request(&self.env.config, client, args) => {
+                self.clients.hand_over(client, args, Default::default());
+            }
             Server::ReplConf => {
                 self.answer(client, id, args, |_, client, out| replication::replconf(client, args, out))
             }

@@ -138,8 +138,9 @@ pub(crate) async fn rewrite(core: &Rc<Core<Shard>>) -> Result<(), String> {
 pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
     let mut config = current.clone();
     config.rewritten_users = Some(acl::file::directives_for_rewrite(users, &config));
-    // In a cluster, the node table records the primary, so leave `replicaof` out of the configuration file.
-    config.replicaof.take_if(|_| config.cluster_enabled);
+    // A cluster or a group records the primary itself, so leave `replicaof` out of the configuration file.
+    let is_member = |primary: &PrimaryAddress| config.group.is_some() && config.imports_from.as_ref() != Some(primary);
+    config.replicaof.take_if(|primary| config.cluster_enabled || is_member(primary));
     config
 }
 

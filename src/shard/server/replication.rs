@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use tracing::info;
 
+use super::group;
 use crate::commands::blocking::{TimeoutReply, deadline_from_millis};
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
@@ -17,7 +18,7 @@ use crate::observe::replication::{Failover, LinkState, LinkStatus, ReplicaState,
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::control::{ControlRequest, Durability, WaitFor};
+use crate::shard::control::{ControlRequest, Durability, GroupRequest, WaitFor};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::replication::role_change;
 use crate::shard::transactions::blocking::AOF_DISABLED_ERROR;
@@ -55,6 +56,9 @@ pub(super) async fn status(call: &TaskCall) -> Result<Status, Error> {
 pub(super) async fn replica_of(call: Rc<TaskCall>) -> Result<Out, Error> {
     let target = primary_address(&call.args())?;
     let now = status(&call).await?;
+    if now.group.is_some() {
+        return Err(group::REPLICAOF_IN_GROUP);
+    }
     if now.failover != Failover::None {
         return Err(Error::text("ERR REPLICAOF not allowed while failing over."));
     }
@@ -92,6 +96,9 @@ fn describe_caller(clients: &ClientTable, call: &TaskCall) -> String {
 /// FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]
 pub(super) async fn failover(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = commands::replication::failover(&call.args())?;
+    if call.here(|shard, _| shard.env.config.group.is_some()) {
+        return group::ask(&call, GroupRequest::FailOver(request)).await;
+    }
     let done = ask_control(&call.core, |answer| ControlRequest::FailOver { request, answer });
     done.await.ok_or(SHUTTING_DOWN)?.map_err(Error::text)?;
     call.ok()

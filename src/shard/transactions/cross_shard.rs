@@ -92,8 +92,8 @@ impl Shard {
         if !checkout.granted {
             self.metrics.stats.counters.transactions_refused += 1;
         }
-        if checkout.needs_fsync {
-            self.data.unsaved_mut().note_written_elsewhere(&self.env, self.gates);
+        if checkout.has_recent_writes {
+            self.data.reply_gate_mut().note_written_elsewhere(&self.env, self.gates);
         }
         let actions = self.transactions.in_progress.on_answer(from, checkout);
         self.execute_actions(io, number, actions);
@@ -186,8 +186,8 @@ impl Shard {
         checkout.ticket = ticket;
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.env.id {
-            checkout.needs_fsync =
-                self.gates.unsaved && self.data.unsaved_mut().may_have_unsynced_writes(&self.env, &checkout.claims);
+            checkout.has_recent_writes = self.gates.holds_replies
+                && self.data.reply_gate_mut().may_have_recent_writes(&self.env, &checkout.claims);
             self.lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout);
@@ -212,7 +212,7 @@ impl Shard {
 
     pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, mut checkout: Box<CheckOut>) {
         checkout.put_back(self.data.keyspace_mut());
-        self.data.unsaved_mut().note_returned(&self.env, self.gates, &checkout.claims);
+        self.data.reply_gate_mut().note_returned(&self.env, self.gates, &checkout.claims);
         if !checkout.changes.is_empty() {
             self.process_returned_changes(io, &checkout);
         }

@@ -432,7 +432,7 @@ impl Shard {
                 begin_reply(&mut shard.metrics.stats, client, verdict, batch.requests.len());
                 client.output.ready.append(&batch.replies);
                 client.output.overflowed |= batch.responses.iter().any(|response| response.too_large);
-                client.output.reply_needs_fsync |= batch.responses.iter().any(|response| response.reply_needs_fsync);
+                batch.responses.iter().for_each(|response| client.output.hold |= response.hold);
             }
             for (request, response) in batch.requests.iter().zip(&batch.responses) {
                 let args = batch.args(request);

@@ -68,7 +68,7 @@ pub struct CheckOut {
     /// Whether a watched key has changed.
     pub watch_failed: bool,
     /// Whether a key may have a write that is not on disk yet (`appendfsync always`).
-    pub needs_fsync: bool,
+    pub has_recent_writes: bool,
     /// The changes that the transaction made to the keys. The shard that owns the keys uses them to run its key-change
     /// hooks, such as WATCH and keyspace notifications.
     pub changes: Changes,
@@ -95,7 +95,7 @@ impl CheckOut {
             refusal: None,
             ticket: None,
             watch_failed: false,
-            needs_fsync: false,
+            has_recent_writes: false,
             changes: Changes::default(),
             readers: HashMap::new(),
             resumes: None,

@@ -389,6 +389,7 @@ impl ControlExecutor {
             return;
         }
         let Some(restore) = &self.files.restore else { return };
+        self.replica.has_loaded_data |= self.replica.stream.offset() > 0;
         let (whole, is_placed) = (restore.read - self.replica.stream.pending_file_bytes(), restore.has_position);
         if whole < restore.part.len {
             self.files.on_incomplete_end(&self.env.config, whole, end);
@@ -438,6 +439,7 @@ impl ControlExecutor {
         } = *restore;
         let took = began.elapsed().as_secs_f64();
         self.files.stats.keys_loaded = keys;
+        self.replica.has_loaded_data |= keys > 0 || !self.env.shared.library_codes().is_empty();
         if let Some(answer) = reloads {
             info!("DB reloaded: {keys} keys, in {took:.3} seconds");
             self.end_reloading(io);

@@ -34,6 +34,11 @@ use crate::transaction::waiters::Waiter;
 /// The token of the descriptor that signals completions from the threads that read and write temporary snapshot files.
 pub(crate) const SPOOL_THREADS_TOKEN: u32 = 16;
 
+/// The least backlog of a group's member, unless that is more than `maxmemory` divided by the second number. It covers
+/// what the socket buffers hold of a busy stream when the primary dies.
+const GROUP_BACKLOG_BYTES: u64 = 16 << 20;
+const GROUP_BACKLOG_MEMORY_DIVISOR: u64 = 16;
+
 /// The party that waits for replica acknowledgements and receives the result.
 pub(crate) enum WaitRequester {
     /// A slot import, identified by its task.
@@ -310,13 +315,19 @@ impl PrimarySide {
 }
 
 fn settings(config: &Config) -> Settings {
+    // A group takes no writes while a majority waits for a full sync. It therefore keeps a larger backlog, never frees
+    // it, which would also change the replication ID, and starts a full sync at once.
+    let is_member = config.group.is_some();
+    let affordable_bytes =
+        if config.maxmemory == 0 { u64::MAX } else { config.maxmemory / GROUP_BACKLOG_MEMORY_DIVISOR };
+    let min_backlog_bytes = if is_member { GROUP_BACKLOG_BYTES.min(affordable_bytes) } else { 0 };
     Settings {
-        backlog_bytes: config.repl_backlog_size,
-        backlog_ttl_s: config.repl_backlog_ttl,
+        backlog_bytes: config.repl_backlog_size.max(min_backlog_bytes),
+        backlog_ttl_s: if is_member { 0 } else { config.repl_backlog_ttl },
         ping_period_s: config.repl_ping_replica_period.into(),
         timeout_s: config.repl_timeout.into(),
         diskless: config.repl_diskless_sync,
-        diskless_delay_s: config.repl_diskless_sync_delay.into(),
+        diskless_delay_s: if is_member { 0 } else { config.repl_diskless_sync_delay.into() },
         diskless_max_replicas: config.repl_diskless_sync_max_replicas as usize,
         min_replicas_max_lag_s: config.min_replicas_max_lag.into(),
         output_limit: config.client_output_buffer_limit.replica,
@@ -454,7 +465,11 @@ impl ControlExecutor {
                 self.primary.fails_over = false;
                 begin_role_change(io, None, true);
             }
-            Action::PromoteSelf => begin_role_change(io, None, false),
+            Action::PromoteSelf => match self.group.as_mut().map(|group| group.take_over()) {
+                Some(Ok(())) => {}
+                Some(Err(error)) => self.primary.machine.refuse_takeover(&error),
+                None => begin_role_change(io, None, false),
+            },
             Action::SavedAt { offset } => self.on_save_cut_offset(io, offset),
             Action::MaySave => self.start_scheduled_save(io),
         }

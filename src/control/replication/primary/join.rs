@@ -32,6 +32,9 @@ impl Primary {
             Some(Err(error)) => Err(error.to_owned()),
             _ => self.read_request(&handshake),
         };
+        if request.is_ok() {
+            self.close_earlier_links(&handshake, now_ms);
+        }
         let old = matches!(request, Ok(Request::Sync));
         // Free the parsed request, which would otherwise live as long as the link.
         let handshake = ReplicaHandshake { request: OwnedArgs::default(), ..handshake };
@@ -52,6 +55,9 @@ impl Primary {
         let args = handshake.request.args();
         if self.failover != Failover::None {
             return Err("NOMASTERLINK Can't SYNC while failing over".into());
+        }
+        if self.is_for_other_epoch(handshake) {
+            return Err("NOMASTERLINK This node is not the primary of that epoch".into());
         }
         match self.role {
             Role::Primary | Role::Replica { up: true } => {}

@@ -68,6 +68,10 @@ pub(super) enum ReplicaCommand {
         offset: u64,
         fsynced: Option<u64>,
     },
+    /// A member of the group has the stream up to `offset`, applied or not.
+    GroupAck {
+        offset: u64,
+    },
     /// A command that is ignored.
     Nothing,
     /// The name of a command that a replica must not send.
@@ -87,6 +91,7 @@ pub(super) struct Link {
     pub position: Option<u64>,
     pub ack: u64,
     pub fsynced: u64,
+    pub group_ack: u64,
     /// The time of the last acknowledgement or newline.
     pub ack_ms: u64,
     /// The time when snapshot bytes were last sent.
@@ -115,6 +120,7 @@ impl Link {
             position: None,
             ack: 0,
             fsynced: 0,
+            group_ack: 0,
             ack_ms: now_ms,
             progress_ms: now_ms,
             soft_since_ms: None,
@@ -357,10 +363,13 @@ fn classify(args: &Args<'_>) -> ReplicaCommand {
     if args.is(1, "getack") {
         return ReplicaCommand::Nothing;
     }
+    let offset = |i: usize| args.opt(i).and_then(parse_i64).and_then(|offset| u64::try_from(offset).ok());
+    if args.is(1, "group-ack") {
+        return offset(2).map_or(ReplicaCommand::Nothing, |offset| ReplicaCommand::GroupAck { offset });
+    }
     if !args.is(1, "ack") {
         return rogue();
     }
-    let offset = |i: usize| args.opt(i).and_then(parse_i64).and_then(|offset| u64::try_from(offset).ok());
     let Some(acknowledged) = offset(2) else { return ReplicaCommand::Nothing };
     let fsynced = if args.len() > 4 && args.is(3, "fack") { offset(4) } else { None };
     ReplicaCommand::Ack { offset: acknowledged, fsynced }

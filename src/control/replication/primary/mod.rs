@@ -22,6 +22,7 @@ mod full_sync;
 pub(crate) mod io;
 mod join;
 mod link;
+mod members;
 mod output_limit;
 mod saving;
 mod spool;
@@ -39,6 +40,7 @@ use link::{Link, Phase, ReplicaCommand};
 use wait::Waits;
 
 use crate::commands::replication::FailoverRequest;
+use crate::group::Epoch;
 use crate::journal::log::LogBatch;
 use crate::journal::stream::{Follower, Stream};
 use crate::observe::replication::{BacklogStatus, Counters, ReplicaStatus};
@@ -104,9 +106,11 @@ pub(crate) struct Primary {
     sendable: u64,
     /// Whether the node is shutting down. If so, no PING or GETACK is added to the replication stream.
     is_shutting_down: bool,
-    /// Whether a cluster failover has paused writes. If so, no PING or GETACK is added to the replication stream, so
+    /// Whether a failover of a cluster or a group has paused writes. If so, no PING or GETACK is added to the replication stream, so
     /// that a replica can reach its end.
     pub is_paused: bool,
+    /// In a group: the epoch that the next promotion begins.
+    pub next_epoch: Option<Epoch>,
     failover: Failover,
     successor: Option<Successor>,
     spare: Vec<Out>,
@@ -140,6 +144,7 @@ impl Primary {
             sendable: u64::MAX,
             is_shutting_down: false,
             is_paused: false,
+            next_epoch: None,
             failover: Failover::None,
             successor: None,
             spare: Vec::new(),
@@ -317,7 +322,10 @@ impl Primary {
 
     fn on_promoted(&mut self, now_ms: u64) {
         self.role = Role::Primary;
-        self.stream.promote();
+        match self.next_epoch.take() {
+            Some(epoch) => self.begin_epoch(epoch),
+            None => self.stream.promote(),
+        }
         let history = self.stream.history();
         if let Some((second, valid_to)) = history.second() {
             info!(
@@ -352,6 +360,10 @@ impl Primary {
                 true
             }
             ReplicaCommand::Nothing => true,
+            ReplicaCommand::GroupAck { offset } => {
+                link.group_ack = offset;
+                true
+            }
             ReplicaCommand::Ack { offset, fsynced } => {
                 link.ack = link.ack.max(offset);
                 link.fsynced = link.fsynced.max(fsynced.unwrap_or(0));

@@ -24,7 +24,8 @@ impl ControlExecutor {
         if self.replica.drop_link(io, &self.env.config, &self.primary, &mut self.barriers) {
             self.note_link_state(io);
         }
-        self.replica.confirm_close(io, self.primary.has_backlog());
+        // A group's primary logs its writes from the start, because it commits nothing that its members lack.
+        self.replica.confirm_close(io, self.primary.has_backlog() || self.group.is_some());
     }
 
     /// Passes an event to the link and carries out the resulting actions.

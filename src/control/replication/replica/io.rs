@@ -26,6 +26,7 @@ use crate::control::replication::primary::io::PrimarySide;
 use crate::control::{ControlExecutor, Env, order_all};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
+use crate::resp::write_command;
 use crate::runtime::SocketId;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
@@ -71,6 +72,10 @@ pub(crate) struct ReplicaSide {
     pub(super) guard: Guard,
     /// Whether the node is in a cluster. The cluster then monitors it, so there is no need to look for Sentinels.
     pub(super) is_in_cluster: bool,
+    /// In a group: what the next link announces with `REPLCONF group-member`.
+    pub(in crate::control) group_member: Option<String>,
+    /// Whether the node has got any keys or functions from its files or from a full sync.
+    pub(in crate::control) has_loaded_data: bool,
     /// Whether shard 0 has been asked if Sentinels are connected, and has not answered yet.
     pub(super) looks_for_sentinels: bool,
     /// Whether commands from the primary are buffered because the shards cannot take them yet.
@@ -83,7 +88,7 @@ pub(crate) struct ReplicaSide {
     /// The pending reply to a role change that waits for the link to close. The reply says whether the node has a
     /// backlog.
     when_closed: Option<Answer<Option<bool>>>,
-    /// A buffer for file reads.
+    /// A buffer for file reads and acknowledgements.
     pub(in crate::control) scratch: Vec<u8>,
     pub(super) actions: Vec<Action>,
     input_bytes: u64,
@@ -110,6 +115,8 @@ impl ReplicaSide {
             position_state: PositionState::default(),
             guard: Guard::default(),
             is_in_cluster,
+            group_member: None,
+            has_loaded_data: false,
             looks_for_sentinels: false,
             has_pending_units: false,
             holds: 0,
@@ -183,6 +190,32 @@ impl ReplicaSide {
         !self.position_state.is_known() && self.sync.as_ref().is_some_and(Sync::is_whole_and_loading)
     }
 
+    /// Whether the data matches the end of the node's own stream.
+    pub(crate) fn has_position(&self) -> bool {
+        self.position_state.is_known()
+    }
+
+    /// Whether the link has waited this long for an answer or for the stream. A full sync has its own timeout.
+    pub(crate) fn has_been_silent_for(&self, duration_ms: u64) -> bool {
+        let waits = |link: &&Link| !matches!(link.state(), LinkState::Connect | LinkState::Sync);
+        self.link.as_ref().filter(waits).is_some_and(|link| self.now_ms() >= link.last_io_ms() + duration_ms)
+    }
+
+    /// Tells the group's primary that this member has the stream up to `offset`. Returns false if it cannot now.
+    pub(crate) fn acknowledge_to_group(&mut self, io: &mut ShardIo, offset: u64) -> bool {
+        let Some(connection) = self.connection.as_ref().filter(|_| self.position_state.is_known()) else {
+            return false;
+        };
+        let mut digits = itoa::Buffer::new();
+        self.scratch.clear();
+        write_command(
+            &mut self.scratch,
+            3,
+            [b"REPLCONF", &b"GROUP-ACK"[..], digits.format(offset).as_bytes()].into_iter(),
+        );
+        self.links.send(io, connection.socket, &self.scratch)
+    }
+
     pub(super) fn note_in_sync(&mut self) {
         self.guard.mark_in_sync(self.now_ms());
     }
@@ -224,6 +257,10 @@ impl ReplicaSide {
         let mut link = Link::new(target.host.clone(), target.port, settings(config), None, now_ms);
         link.failover = primary.fails_over();
         link.is_synced = primary.machine.is_successor_synced();
+        link.group_member.clone_from(&self.group_member);
+        if target.is_unknown() {
+            link.never_connect();
+        }
         self.target = Some(target);
         self.link = Some(link);
         self.guard.on_link_created(now_ms);

@@ -483,7 +483,7 @@ impl ControlExecutor {
         self.migrations.forget_inherited(&mut self.replica);
         self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.replica.reset_stream_to(&self.env.config, offset, database);
-        self.replica.sync = None;
+        (self.replica.sync, self.replica.has_loaded_data) = (None, true);
         self.replica.take_early_stream();
         self.replica.note_in_sync();
         self.drive_link(io, Event::Installed);

@@ -118,7 +118,7 @@ impl Shard {
                     &mut client.output.ready,
                 );
                 client.output.overflowed |= response.too_large && wanted;
-                client.output.reply_needs_fsync |= response.reply_needs_fsync;
+                client.output.hold |= response.hold;
                 shard.clients.on_remote_reply(&shard.env.commands, client);
             });
         }

@@ -23,6 +23,7 @@ use crate::runtime::{Core, SocketId};
 use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
+use crate::session::hold::Hold;
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::key_changes::Author;
 use crate::shard::pipeline::metrics::Metrics;
@@ -360,7 +361,9 @@ impl Shard {
                 shard.metrics.observe(&shard.env, client, id, &call.args(), nanoseconds, reply_bytes);
             }
             let in_block = client.session.modes.in_block;
-            client.output.reply_needs_fsync |= shard.gates.unsaved && shard.env.commands.get(id).may_reveal_data();
+            if shard.gates.holds_replies && shard.env.commands.get(id).may_reveal_data() {
+                client.output.hold |= Hold::WRITES;
+            }
             if !client.output.muted {
                 shard.clients.ensure_output_buffer(client);
                 match &outcome {

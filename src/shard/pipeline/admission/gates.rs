@@ -25,8 +25,8 @@ pub(crate) struct Gates {
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
     pub cluster: bool,
-    /// Replies must wait until the writes that they depend on are fsynced. The commands themselves run without delay.
-    pub unsaved: bool,
+    /// Replies must wait until the writes that they reveal are durable. The commands themselves run without delay.
+    pub holds_replies: bool,
 }
 
 impl Gates {
@@ -64,8 +64,11 @@ impl Shard {
             log_backpressure: self.gates.log_backpressure,
             moving: self.slot_moves.is_on(),
             cluster: self.env.config.cluster_enabled,
-            unsaved: self.env.config.syncs_always() || self.data.unsaved().has_waiting_clients(),
+            holds_replies: self.env.config.syncs_always()
+                || self.env.leads_group()
+                || self.data.reply_gate().has_waiting_clients(),
         };
+        self.data.reply_gate_mut().is_on = self.gates.holds_replies;
         let watches = self.has_key_change_hooks();
         self.data.keyspace_mut().changes.set_recording(watches);
     }

@@ -15,6 +15,7 @@
 //! | the cluster role is changing, or the bus lags | waits | `cluster/checks.rs` |
 //! | slots are about to move between shards | waits | this file |
 //! | a replica, for a client with CAPA redirect | REDIRECT; waits during FAILOVER | `redirect.rs` |
+//! | a member without a quorum, or that has not caught up | NOQUORUM, MASTERDOWN | `node_state.rs` |
 //! | a write that the disk cannot take | MISCONF | `node_state.rs` |
 //! | a write while Sentinels may be replacing a busy primary | BUSY | `node_state.rs` |
 //! | a write with too few replicas, or on a replica | NOREPLICAS, READONLY | `node_state.rs` |

@@ -1,6 +1,6 @@
 //! Refuses commands because of the node's role, data state or replicas: MISCONF (a failed save or append-only file),
 //! BUSY, NOREPLICAS (`min-replicas-to-write`), READONLY (`replica-read-only`), MASTERDOWN (`replica-serve-stale-data`)
-//! and LOADING.
+//! and LOADING; in a group also NOQUORUM.
 //!
 //! A command is checked twice: on arrival, so that it fails fast, and when it runs, on the executing shard and under
 //! its locks. In between it may have waited for a lock, another shard or a key, while the node changed role or began
@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Flags, Outcome};
 use crate::config::Config;
+use crate::group::Access;
 use crate::session::batch::Request;
 use crate::shard::role::{Loading, Role};
 use crate::shard::{Env, Shared};
@@ -22,6 +23,9 @@ const NO_REPLICAS: Error = Error::text("NOREPLICAS Not enough good replicas to w
 const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
 const PRIMARY_DOWN: Error =
     Error::text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
+const NO_QUORUM: Error =
+    Error::text("NOQUORUM The group has no primary with a majority of its members. GROUP STATUS says why.");
+const NOT_CAUGHT_UP: Error = Error::text("MASTERDOWN This member has not caught up with the group's primary.");
 const LOADING: Error = Error::text("LOADING Redis is loading the dataset in memory");
 
 const SNAPSHOT_FAILED_ERROR: Error = Error::text(
@@ -50,6 +54,17 @@ impl DiskTrouble {
     }
 }
 
+impl Shared {
+    fn group_access(&self) -> Access {
+        Access::ALL[usize::from(self.group_access.load(Ordering::Relaxed))]
+    }
+
+    /// Publishes which data commands the group allows. The shards must then recompute their gates.
+    pub(crate) fn set_group_access(&self, access: Access) {
+        self.group_access.store(access as u8, Ordering::Relaxed);
+    }
+}
+
 /// Returns whether a primary accepts writes only while it has enough replicas.
 fn requires_replicas(config: &Config) -> bool {
     config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0
@@ -60,6 +75,7 @@ impl Env {
     pub(crate) fn may_refuse_commands(&self) -> bool {
         self.role.is_replica()
             || self.loading != Loading::No
+            || self.shared.group_access() != Access::Open
             || requires_replicas(&self.config)
             || DiskTrouble::of(&self.shared).is_some()
             || self.shared.long_scripts.busy_kind().is_some()
@@ -71,6 +87,9 @@ impl Env {
     pub(crate) fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.missing_flags());
         let writes = has.has(Flags::WRITE);
+        if self.config.group.is_some() && self.loading == Loading::No {
+            self.check_group(writes, has.has(Flags::READONLY))?;
+        }
         if writes && self.role == Role::Primary {
             self.check_can_persist()?;
             // Skip this BUSY check for a script's commands. `Rules::check_call` does it for them, and exempts the busy
@@ -91,6 +110,19 @@ impl Env {
             Loading::Blocking if lacks.has(Flags::LOADING) => Err(LOADING),
             Loading::Async if has.has(Flags::NO_ASYNC_LOADING) => Err(LOADING),
             Loading::No | Loading::Blocking | Loading::Async => Ok(()),
+        }
+    }
+
+    /// Checks that the group allows reads or writes on this member. A member never takes writes as a replica, whatever
+    /// `replica-read-only` says, because it may become the primary.
+    fn check_group(&self, writes: bool, reads: bool) -> Outcome {
+        match self.shared.group_access() {
+            _ if !writes && !reads => Ok(()),
+            Access::NoQuorum => Err(NO_QUORUM),
+            Access::NoQuorumForWrites if writes => Err(NO_QUORUM),
+            Access::NotCaughtUp => Err(if writes { READ_ONLY } else { NOT_CAUGHT_UP }),
+            Access::Open if writes && self.role.is_replica() => Err(READ_ONLY),
+            Access::Open | Access::NoQuorumForWrites => Ok(()),
         }
     }
 

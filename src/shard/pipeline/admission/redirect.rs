@@ -18,6 +18,6 @@ pub(crate) fn redirect_error(
     if !client.identity.follows_redirects || !needs_primary || env.config.cluster_enabled {
         return None;
     }
-    let primary = primary.or(env.config.replicaof.as_ref())?;
+    let primary = primary.or(env.config.replicaof.as_ref()).filter(|primary| !primary.is_unknown())?;
     Some(Error::with(format!("REDIRECT {}:{}", primary.host, primary.port)))
 }

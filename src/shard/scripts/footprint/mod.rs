@@ -18,6 +18,7 @@ use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
+use crate::session::hold::Hold;
 use crate::shard::cluster::ScriptSlots;
 use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_DEFERRED_BYTES, SCRIPT_FETCHES, SCRIPT_KEYS};
@@ -49,7 +50,7 @@ pub(super) struct Footprint {
     pub is_out_of_memory: bool,
     /// Whether the script has called a write command.
     pub wrote: bool,
-    pub reply_needs_fsync: bool,
+    pub hold: Hold,
     /// Whether a message that the script published has subscribers.
     pub has_receivers: bool,
     pub log: LogBlock,
@@ -221,7 +222,7 @@ impl Scripts {
         let mut footprint = self.spare.take().unwrap_or_default();
         let database = usize::from(invocation.origin.database);
         (footprint.database, footprint.now_ms, footprint.transaction) = (database, env.now_ms, transaction);
-        (footprint.wrote, footprint.reply_needs_fsync, footprint.was_suspended) = (false, false, false);
+        (footprint.wrote, footprint.hold, footprint.was_suspended) = (false, Hold::NONE, false);
         (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
         footprint.holds_whole_node = scope == Scope::WholeNode;
         footprint.log = invocation.take_block_log(data);
@@ -274,8 +275,8 @@ impl Shard {
         }
     }
 
-    /// Commits a script's writes and deferred effects. Returns whether its reply must wait for an fsync.
-    pub(super) fn commit(&mut self, io: &mut ShardIo, invocation: &Invocation, mut footprint: Box<Footprint>) -> bool {
+    /// Commits a script's writes and deferred effects. Returns what its reply must wait for.
+    pub(super) fn commit(&mut self, io: &mut ShardIo, invocation: &Invocation, mut footprint: Box<Footprint>) -> Hold {
         let log = std::mem::take(&mut footprint.log);
         if invocation.in_block {
             self.data.begin_block(log);
@@ -285,16 +286,16 @@ impl Shard {
         // A suspended script's keys were marked as unsynced under log batches that have since been closed without its
         // writes. Those marks may clear too early, so treat every key as unsynced.
         if footprint.was_suspended && footprint.wrote {
-            self.data.unsaved_mut().note_write_to_any_key(self.gates);
+            self.data.reply_gate_mut().note_write_to_any_key(self.gates);
         }
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);
         }
         self.apply_deferred_effects(io, invocation, &mut footprint);
         let has_asked_others = footprint.was_suspended || footprint.transaction.is_some();
-        let reply_needs_fsync = self.gates.unsaved && (footprint.reply_needs_fsync || has_asked_others);
+        let hold = if self.gates.holds_replies && has_asked_others { Hold::WRITES } else { footprint.hold };
         self.release_footprint(io, footprint);
-        reply_needs_fsync
+        hold
     }
 
     fn apply_deferred_effects(&mut self, io: &mut ShardIo, invocation: &Invocation, footprint: &mut Footprint) {

@@ -24,6 +24,8 @@ use crate::resp::write_command;
 
 /// The delay before the next attempt after a failure.
 pub(crate) const RETRY_MS: u64 = 1000;
+/// The delay before the next attempt of a member of a group, whose primary may need it for a majority.
+const MEMBER_RETRY_MS: u64 = 100;
 /// The delay before requesting a full sync after the primary's stream could not be applied. It is long because a full
 /// sync is expensive for the primary.
 pub(crate) const REFUSED_PAUSE_MS: u64 = 60_000;
@@ -169,6 +171,8 @@ pub(crate) struct Link {
     /// the argument `SYNCED`, and the target refuses to take over if it has lost writes since. Redis and Valkey ignore
     /// that argument.
     pub is_synced: bool,
+    /// The epoch and the member ID to announce, if the primary leads this node's group.
+    pub group_member: Option<String>,
     /// When the link went down after it had been up.
     pub down_since_ms: Option<u64>,
     state: State,
@@ -198,6 +202,7 @@ impl Link {
             incoming: None,
             failover: false,
             is_synced: false,
+            group_member: None,
             down_since_ms: None,
             state: State::Waiting { retry_ms: now_ms },
             last_io_ms: now_ms,
@@ -279,6 +284,11 @@ impl Link {
             Event::Connected | Event::ConnectFailed(_) | Event::Acknowledge { .. } => {}
         }
         0
+    }
+
+    /// Makes the link wait for ever, because there is no primary to connect to.
+    pub(crate) fn never_connect(&mut self) {
+        self.state = State::Waiting { retry_ms: u64::MAX };
     }
 
     /// Cuts the pause before the next attempt short.
@@ -410,7 +420,8 @@ impl Link {
             self.refuse_failover(actions);
         }
         actions.push(Action::Close);
-        self.enter(State::Waiting { retry_ms: now_ms + RETRY_MS }, now_ms);
+        let pause_ms = if self.group_member.is_some() { MEMBER_RETRY_MS } else { RETRY_MS };
+        self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
     }
 
     /// Closes a stream that cannot be applied and schedules a full sync.
@@ -520,6 +531,10 @@ impl Link {
                 self.fail_attempt(now_ms, actions);
             }
             Step::Auth => {}
+            Step::Replconf("group-member") if line[0] == b'-' => {
+                warn!("The node at the primary's address is not a member of a group: {text}");
+                self.fail_attempt(now_ms, actions);
+            }
             Step::Replconf(name) => {
                 if line[0] == b'-' {
                     info!("(Non critical) Master does not understand REPLCONF {name}: {text}");
@@ -554,6 +569,9 @@ impl Link {
         let capabilities: [&[u8]; 7] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", b"basalt-frames"];
         enqueue(Step::Replconf("capa"), &capabilities[..if settings.frames { 7 } else { 5 }]);
         enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
+        if let Some(member) = &self.group_member {
+            enqueue(Step::Replconf("group-member"), &[b"REPLCONF", b"group-member", member.as_bytes()]);
+        }
         actions.push(Action::Send(out));
         steps.reverse();
         self.enter(State::Handshake(steps), now_ms);
@@ -601,7 +619,8 @@ impl Link {
         if accepted {
             return;
         }
-        if text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {
+        // SYNC would give a member no position in the group's history.
+        if self.group_member.is_some() || text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {
             info!("Master is currently unable to PSYNC but should be in the future: {text}");
             return self.fail_attempt(now_ms, actions);
         }

@@ -1,0 +1,292 @@
+//! The connections between members. Each member dials every other one on its client port, logs in as a replica would,
+//! and sends `REPLCONF group-link`. After the reply, both sides send lines of [`Message`].
+//!
+//! Invariants
+//! - A member sends on the link that it has dialled. Only a node that it does not dial, such as one that wants to join,
+//!   is answered on that node's own link.
+//! - Messages are dropped while a link is down or full. Beacons repeat everything.
+//! - A link that has not worked for `group-timeout` is dialled again, which also looks the name up again.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+
+use crate::config::{Config, PrimaryAddress};
+use crate::group::{Group, Message};
+use crate::net::{Links, Target};
+use crate::resp::write_command;
+use crate::runtime::{Event, SocketId};
+use crate::shard::{Handover, ShardIo};
+
+/// The token of the descriptor that signals resolved host names.
+const DNS_RESOLVED_TOKEN: u32 = 26;
+/// The longest line, and the most unsent bytes. A beacon of seven members with the longest names takes 4 KiB.
+const MAX_BUFFER_BYTES: usize = 256 << 10;
+/// The most links from other nodes. A further one displaces the one that has been silent longest.
+const MAX_INCOMING: usize = 64;
+/// The delay before the next attempt, and the longer one after [`QUICK_ATTEMPTS`] failures in a row.
+const RETRY_MS: u64 = 100;
+const SLOW_RETRY_MS: u64 = 500;
+const QUICK_ATTEMPTS: u32 = 20;
+/// The least time that a link gets to start working.
+const MIN_PATIENCE_MS: u64 = 1000;
+
+enum Stage {
+    Waiting,
+    /// Connecting and logging in. `replies` are still to come.
+    Greeting {
+        socket: SocketId,
+        replies: usize,
+    },
+    Open(SocketId),
+}
+
+struct Outgoing {
+    stage: Stage,
+    /// When the stage began or the link last worked. While waiting, the time of the next attempt.
+    time_ms: u64,
+    failures: u32,
+}
+
+impl Outgoing {
+    fn socket(&self) -> Option<SocketId> {
+        match self.stage {
+            Stage::Waiting => None,
+            Stage::Greeting { socket, .. } | Stage::Open(socket) => Some(socket),
+        }
+    }
+}
+
+struct Incoming {
+    /// The address under which the caller has reached this node. `None` if its greeting was refused.
+    dialled_as: Option<String>,
+    /// The caller's own address, once a beacon has named it.
+    caller: Option<String>,
+    heard_ms: u64,
+}
+
+pub(super) struct MemberLinks {
+    links: Links,
+    outgoing: BTreeMap<String, Outgoing>,
+    incoming: HashMap<SocketId, Incoming>,
+    /// The incomplete line of each open socket.
+    input: HashMap<SocketId, Vec<u8>>,
+}
+
+fn target(config: &Config, address: PrimaryAddress) -> Target {
+    Target {
+        host: address.host,
+        port: address.port,
+        from: config.bind_source_addr.parse().ok(),
+        keepalive: Duration::ZERO,
+        max_unsent_bytes: MAX_BUFFER_BYTES,
+        tls: config.replication_tls(),
+    }
+}
+
+impl MemberLinks {
+    pub(super) fn new() -> MemberLinks {
+        let links = Links::new(DNS_RESOLVED_TOKEN);
+        MemberLinks { links, outgoing: BTreeMap::new(), incoming: HashMap::new(), input: HashMap::new() }
+    }
+
+    #[inline]
+    pub(super) fn owns(&self, event: &Event<'_>) -> bool {
+        matches!(event, Event::Readable { token: DNS_RESOLVED_TOKEN })
+            || event.socket().is_some_and(|socket| self.input.contains_key(&socket))
+    }
+
+    /// Dials the addresses that `machine` wants a link to, and ends the links that it does not want or that do not work.
+    pub(super) fn maintain(&mut self, io: &mut ShardIo, config: &Config, machine: &mut Group, now_ms: u64) {
+        self.links.check_timeouts(io, Instant::now());
+        let patience_ms = config.group_timeout.max(MIN_PATIENCE_MS);
+        let wanted = machine.addresses();
+        let mut ended: Vec<SocketId> = Vec::new();
+        ended.extend(
+            self.outgoing
+                .extract_if(.., |address, _| !wanted.contains(&**address))
+                .filter_map(|(_, link)| link.socket()),
+        );
+        ended.extend(
+            self.incoming.extract_if(|_, link| now_ms > link.heard_ms + 3 * patience_ms).map(|(socket, _)| socket),
+        );
+        for address in wanted {
+            let new = Outgoing { stage: Stage::Waiting, time_ms: now_ms, failures: 0 };
+            let link = self.outgoing.entry(address.to_owned()).or_insert(new);
+            let is_resolving = |socket| self.links.endpoints(socket).is_some_and(|ends| ends.peer.is_none());
+            let is_due = match link.stage {
+                Stage::Waiting => now_ms >= link.time_ms,
+                Stage::Greeting { socket, .. } | Stage::Open(socket) => {
+                    if is_resolving(socket) || matches!(link.stage, Stage::Open(_)) && machine.is_up(address) {
+                        (link.time_ms, link.failures) = (now_ms, 0);
+                    }
+                    now_ms >= link.time_ms + patience_ms
+                }
+            };
+            if is_due && let Some(to) = PrimaryAddress::of_member(address) {
+                ended.extend(link.socket());
+                let socket = self.links.open(io, target(config, to));
+                let (greeting, replies) = greeting(config, address);
+                self.links.send(io, socket, &greeting);
+                self.input.insert(socket, Vec::new());
+                (link.stage, link.time_ms) = (Stage::Greeting { socket, replies }, now_ms);
+            }
+        }
+        ended.into_iter().for_each(|socket| self.close(io, socket));
+        machine.set_dialled_as(self.incoming.values().filter_map(|link| link.dialled_as.as_deref()));
+    }
+
+    /// Takes over a connection that has sent `REPLCONF group-link NAME to ADDRESS`, and answers that.
+    pub(super) fn accept(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        machine: &Group,
+        handover: Handover,
+        now_ms: u64,
+    ) {
+        if self.incoming.len() >= MAX_INCOMING
+            && let Some((&oldest, _)) = self.incoming.iter().min_by_key(|(_, link)| link.heard_ms)
+        {
+            self.close(io, oldest);
+        }
+        let word = |index| handover.request.args().get(index).escape_ascii().to_string();
+        let (name, address) = (word(2), word(4));
+        let verdict = machine.check_greeting(&name, &address);
+        let socket = self.links.adopt(io, handover.connection, target(config, PrimaryAddress::unknown()));
+        let reply = verdict.as_ref().map_or_else(|reason| format!("-ERR {reason}\r\n"), |()| "+OK\r\n".to_owned());
+        self.links.send(io, socket, reply.as_bytes());
+        io.start_receiving(socket);
+        self.input.insert(socket, Vec::new());
+        self.incoming
+            .insert(socket, Incoming { dialled_as: verdict.ok().map(|()| address), caller: None, heard_ms: now_ms });
+    }
+
+    pub(super) fn send(&mut self, io: &mut ShardIo, address: &str, message: &Message) {
+        let socket = match self.outgoing.get(address) {
+            Some(link) => link.socket().filter(|_| matches!(link.stage, Stage::Open(_))),
+            None => {
+                let calls = self.incoming.iter().filter(|(_, link)| link.caller.as_deref() == Some(address));
+                calls.max_by_key(|(_, link)| link.heard_ms).map(|(socket, _)| *socket)
+            }
+        };
+        if let Some(socket) = socket {
+            self.links.send(io, socket, message.encode().as_bytes());
+        }
+    }
+
+    /// Handles an event for which [`MemberLinks::owns`] is true. Returns whether `machine` has got new input.
+    pub(super) fn on_event(&mut self, io: &mut ShardIo, machine: &mut Group, event: Event<'_>, now_ms: u64) -> bool {
+        let (socket, result) = match self.links.on_event(io, event) {
+            Some(Event::Connected { socket, error: None }) => {
+                io.start_receiving(socket);
+                return false;
+            }
+            Some(Event::Received { socket, data }) => (socket, self.on_received(machine, socket, data, now_ms)),
+            Some(Event::Ended { socket, error: None }) => (socket, Err("it has closed the connection".to_owned())),
+            Some(
+                Event::Connected { socket, error: Some(error) }
+                | Event::Ended { socket, error: Some(error) }
+                | Event::SendFailed { socket, error },
+            ) => (socket, Err(error.to_string())),
+            _ => return false,
+        };
+        let Err(reason) = result else { return true };
+        self.close(io, socket);
+        if let Some((address, link)) = self.outgoing.iter_mut().find(|(_, link)| link.socket() == Some(socket)) {
+            // A closed link is dialled again at once. If that is refused, the member is known to be down.
+            let pause_ms = [0, RETRY_MS, SLOW_RETRY_MS]
+                [usize::from(link.failures > 0) + usize::from(link.failures > QUICK_ATTEMPTS)];
+            if matches!(link.stage, Stage::Greeting { .. }) {
+                machine.on_dialled(address, Err(reason));
+            }
+            *link = Outgoing {
+                stage: Stage::Waiting,
+                time_ms: now_ms + pause_ms,
+                failures: link.failures.saturating_add(1),
+            };
+        }
+        true
+    }
+
+    /// Handles the complete lines among the received bytes. The error is the reason for closing the link.
+    fn on_received(&mut self, machine: &mut Group, socket: SocketId, data: &[u8], now_ms: u64) -> Result<(), String> {
+        let Some(input) = self.input.get_mut(&socket) else { return Ok(()) };
+        input.extend_from_slice(data);
+        let whole = input.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        if input.len() - whole > MAX_BUFFER_BYTES {
+            return Err("it sends a line that is too long".into());
+        }
+        let lines: Vec<u8> = input.drain(..whole).collect();
+        String::from_utf8_lossy(&lines).lines().try_for_each(|line| self.on_line(machine, socket, line, now_ms))
+    }
+
+    fn on_line(&mut self, machine: &mut Group, socket: SocketId, line: &str, now_ms: u64) -> Result<(), String> {
+        if let Some((address, link)) = self.outgoing.iter_mut().find(|(_, link)| link.socket() == Some(socket))
+            && let Stage::Greeting { replies, .. } = &mut link.stage
+        {
+            if line != "+OK" {
+                return Err(describe_refusal(line));
+            }
+            *replies -= 1;
+            if *replies == 0 {
+                (link.stage, link.time_ms) = (Stage::Open(socket), now_ms);
+                machine.on_dialled(address, Ok(()));
+            }
+            return Ok(());
+        }
+        let Some(message) = Message::decode(line) else {
+            warn!("Group: a link is closed, because it has delivered a line that is no message.");
+            return Err("it sends lines that are no messages".into());
+        };
+        if let Some(link) = self.incoming.get_mut(&socket) {
+            link.dialled_as.as_ref().ok_or("its greeting was refused")?;
+            link.heard_ms = now_ms;
+            if let Message::Beacon { state, .. } = &message
+                && link.caller.replace(state.address.clone()).is_none()
+                && let Some(back @ Outgoing { stage: Stage::Waiting, .. }) = self.outgoing.get_mut(&state.address)
+            {
+                // The caller has just started, so do not wait for the next attempt.
+                back.time_ms = now_ms;
+            }
+        }
+        machine.on_message(message, now_ms);
+        Ok(())
+    }
+
+    fn close(&mut self, io: &mut ShardIo, socket: SocketId) {
+        self.input.remove(&socket);
+        self.incoming.remove(&socket);
+        self.links.close(io, socket);
+    }
+}
+
+/// Returns the commands that open a link to `address`, and their number.
+fn greeting(config: &Config, address: &str) -> (Vec<u8>, usize) {
+    let name = config.group.as_ref().map_or("", |group| &group.name);
+    let (user, password) = (config.masteruser.as_encoded_bytes(), config.masterauth.expose());
+    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
+    if config.masterauth.is_set() {
+        commands.push([b"AUTH", user, password].into_iter().filter(|word| !word.is_empty()).collect());
+    }
+    commands.push(vec![b"REPLCONF", b"group-link", name.as_bytes(), b"to", address.as_bytes()]);
+    let mut bytes = Vec::new();
+    commands.iter().for_each(|words| write_command(&mut bytes, words.len(), words.iter().copied()));
+    (bytes, commands.len())
+}
+
+/// Turns the error reply to a greeting into a clause for the operator.
+fn describe_refusal(line: &str) -> String {
+    const MAX_QUOTED_CHARS: usize = 160;
+    let quoted: String = line.trim_start_matches('-').chars().take(MAX_QUOTED_CHARS).collect();
+    if line.contains("Unrecognized REPLCONF option") {
+        "it has no 'group' directive".to_owned()
+    } else if line.starts_with("-DENIED") {
+        "it runs in protected mode; set 'requirepass' and 'masterauth' on all members".to_owned()
+    } else if ["-NOAUTH", "-WRONGPASS", "-NOPERM", "-ERR AUTH"].iter().any(|code| line.starts_with(code)) {
+        format!("it answers '{quoted}'; check 'masteruser' and 'masterauth'")
+    } else {
+        format!("it answers '{quoted}'")
+    }
+}

@@ -1,0 +1,295 @@
+//! Drives a member's state machine ([`crate::group`]) on the control executor.
+//!
+//! - `links` carries the messages between members.
+//! - `state_file` stores what must survive a restart.
+//! - `data_plane` turns the machine's orders into role changes, acknowledgements and limits for the shards.
+//! - `commit` tells the shards which writes a majority has.
+//!
+//! The machine runs on the executor that also acknowledges and commits, so both stop in the same step that fences them.
+
+mod commit;
+mod data_plane;
+mod links;
+mod state_file;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+
+use super::replication::replica::link::Event as LinkEvent;
+use super::{ControlExecutor, Env};
+use crate::base::clock;
+use crate::base::random::random_u64;
+use crate::commands::replication::FailoverRequest;
+use crate::config::{Config, Durability, GroupLine, PrimaryAddress};
+use crate::group::{Access, Group, Rule, Settings};
+use crate::observe::group::GroupStatus;
+use crate::runtime::Event;
+use crate::shard::control::GroupRequest;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::{Handover, ShardIo, Shared};
+use data_plane::DataPlane;
+use links::MemberLinks;
+use state_file::StateFile;
+
+/// The token of the descriptor that signals a finished write of the state file.
+const STATE_SAVED_TOKEN: u32 = 25;
+/// How long a problem must last before it is logged. Most pass within an election.
+const PROBLEM_LOG_DELAY_MS: u64 = 1000;
+
+pub(crate) struct GroupSide {
+    machine: Group,
+    links: MemberLinks,
+    file: StateFile,
+    plane: DataPlane,
+    /// Whether the machine has input that it has not acted on.
+    needs_step: bool,
+    next_step: Instant,
+    /// Whether the process is about to end. The machine then makes no further step.
+    is_closed: bool,
+    /// The reply to the pending change of the members.
+    change_answer: Option<Answer<Result<(), String>>>,
+    /// The current problem, and when to log it.
+    problem: (String, Option<u64>),
+}
+
+impl GroupSide {
+    /// Reads the state file, and makes the node start as a replica without a primary. The error is a message for the
+    /// operator.
+    pub(crate) fn open(config: &mut Config) -> Result<Option<Box<GroupSide>>, String> {
+        let Some(line) = config.group.clone() else {
+            if config.sentinel.is_none() && Path::new(state_file::FILE_NAME).exists() {
+                warn!(
+                    "'dir' has a {}, but there is no 'group' directive. This node runs outside its group.",
+                    state_file::FILE_NAME
+                );
+            }
+            return Ok(None);
+        };
+        if config.cluster_enabled || config.sentinel.is_some() {
+            return Err("The 'group' directive is not allowed in cluster or Sentinel mode.".into());
+        }
+        let (file, saved) = StateFile::open(&line)?;
+        let is_outside =
+            |primary: &PrimaryAddress| saved.raft.is_none() && !line.addresses.contains(&primary.to_member());
+        let configured = config.replicaof.replace(PrimaryAddress::unknown());
+        config.imports_from = configured.clone().filter(is_outside);
+        if configured != config.imports_from {
+            info!("Group: 'replicaof' is ignored, because the group chooses the primary.");
+        }
+        let machine = Group::new(settings(config, &line), saved, random_u64(), clock::lease_ms());
+        if machine.is_member() && !machine.addresses().iter().all(|address| line.addresses.iter().any(|a| a == address))
+        {
+            warn!(
+                "Group: the members in {} differ from the 'group' directive, and count instead.",
+                state_file::FILE_NAME
+            );
+        }
+        Ok(Some(Box::new(GroupSide {
+            machine,
+            links: MemberLinks::new(),
+            file,
+            plane: DataPlane::default(),
+            needs_step: true,
+            next_step: Instant::now(),
+            is_closed: false,
+            change_answer: None,
+            problem: Default::default(),
+        })))
+    }
+
+    /// Sets the state that the shards start with.
+    pub(crate) fn prepare(&self, config: &Config, shared: &Shared) {
+        shared.set_group_access(Access::default());
+        if config.durability == Durability::Async {
+            shared.set_committed(u64::MAX);
+        }
+    }
+
+    pub(super) fn start(&self, io: &mut ShardIo) {
+        self.file.watch(io, STATE_SAVED_TOKEN);
+    }
+
+    pub(super) fn configure(&mut self, config: &Config) {
+        if let Some(line) = &config.group {
+            self.machine.configure(settings(config, line));
+            self.needs_step = true;
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        (!self.is_closed).then_some(self.next_step)
+    }
+
+    pub(super) fn status(&self) -> GroupStatus {
+        let commit_lag_ms = self.plane.commit_point.as_ref().map_or(0, |point| point.lag_ms());
+        GroupStatus { commit_lag_ms, ..self.machine.status() }
+    }
+
+    /// Handles an event if it concerns the group, and returns it otherwise.
+    #[inline]
+    pub(super) fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
+        if self.links.owns(&event) {
+            self.needs_step |= self.links.on_event(io, &mut self.machine, event, clock::lease_ms());
+        } else if matches!(event, Event::Readable { token: STATE_SAVED_TOKEN }) {
+            self.file.take_result().into_iter().for_each(|result| self.machine.on_saved(result));
+            self.needs_step = true;
+        } else {
+            return Some(event);
+        }
+        None
+    }
+
+    pub(super) fn accept_link(&mut self, io: &mut ShardIo, env: &Env, handover: Handover) {
+        self.links.accept(io, &env.config, &self.machine, handover, clock::lease_ms());
+        self.needs_step = true;
+    }
+
+    pub(super) fn on_request(&mut self, io: &mut ShardIo, request: GroupRequest, answer: Answer<Result<(), String>>) {
+        self.needs_step = true;
+        let result = match request {
+            GroupRequest::Change(change) => match self.machine.request_change(change) {
+                Ok(()) => return self.change_answer = Some(answer),
+                refused => refused,
+            },
+            GroupRequest::FailOver(Some(request)) => self.fail_over(request),
+            GroupRequest::FailOver(None) => self.machine.abort_hand_over().map_err(|reason| format!("ERR {reason}")),
+            GroupRequest::Form => self.machine.cut_over(),
+            GroupRequest::Recover { is_forced } => self.machine.recover(is_forced),
+        };
+        answer.send(io, result);
+    }
+
+    fn fail_over(&mut self, request: FailoverRequest) -> Result<(), String> {
+        if request.force {
+            return Err("ERR FAILOVER FORCE not allowed in a group, because it can lose writes.".into());
+        }
+        let to = request.to.map(|(host, port)| PrimaryAddress { host, port: port.try_into().unwrap_or(0) }.to_member());
+        self.machine.fail_over(to.as_deref(), request.timeout_ms)
+    }
+
+    /// Handles an outside primary's request that this node take over. The error is the reply.
+    pub(super) fn take_over(&mut self) -> Result<(), String> {
+        self.needs_step = true;
+        self.machine.cut_over()
+    }
+
+    /// Announces a shutdown. Returns whether it must wait for a hand-over.
+    pub(super) fn begin_exit(&mut self, hands_over: bool) -> bool {
+        self.needs_step = true;
+        self.machine.begin_exit(hands_over);
+        !self.machine.may_exit()
+    }
+
+    pub(super) fn cancel_exit(&mut self) {
+        self.machine.cancel_exit();
+    }
+
+    /// Logs a problem once it has lasted.
+    fn log_problem(&mut self, problem: &str, now_ms: u64) {
+        if self.problem.0 != problem {
+            self.problem = (problem.to_owned(), (!problem.is_empty()).then_some(now_ms + PROBLEM_LOG_DELAY_MS));
+        } else if self.problem.1.take_if(|due_ms| now_ms >= *due_ms).is_some() {
+            warn!("Group: {problem}");
+        }
+    }
+}
+
+fn settings(config: &Config, line: &GroupLine) -> Settings {
+    // Only a debug build can be made unsafe, so that tests can show that their checks notice.
+    let omitted = match std::env::var("BASALT_GROUP_OMIT").as_deref() {
+        _ if !cfg!(debug_assertions) => None,
+        Ok("fencing") => Some(Rule::Fencing),
+        Ok("lease") => Some(Rule::Lease),
+        Ok("empty-restart") => Some(Rule::EmptyRestart),
+        _ => None,
+    };
+    Settings {
+        name: line.name.clone(),
+        listed: line.addresses.clone(),
+        timeout_ms: config.group_timeout,
+        is_async: config.durability == Durability::Async,
+        priority: config.replica_priority.into(),
+        sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
+        syncs_always: config.syncs_always(),
+        import_from: config.imports_from.clone(),
+        omitted,
+    }
+}
+
+impl ControlExecutor {
+    /// Acknowledges or commits the tick's writes, and steps the state machine if it has input or is due.
+    #[inline]
+    pub(super) fn end_group_tick(&mut self, io: &mut ShardIo) {
+        let Some(group) = self.group.as_deref_mut().filter(|group| !group.is_closed) else { return };
+        let has_advanced =
+            group.plane.advance(io, &self.env, group.machine.orders(), &self.primary.machine, &mut self.replica);
+        if group.needs_step || has_advanced && !group.machine.is_steady() || Instant::now() >= group.next_step {
+            self.step_group(io);
+        }
+    }
+
+    fn step_group(&mut self, io: &mut ShardIo) {
+        let (data, now_ms) = (self.group_data(), clock::lease_ms());
+        let Some(group) = self.group.as_deref_mut() else { return };
+        let GroupSide { machine, links, file, plane, .. } = group;
+        links.maintain(io, &self.env.config, machine, now_ms);
+        machine.step(data, now_ms);
+        let orders = machine.orders();
+        plane.update_shards(io, &self.env, orders);
+        plane.update_pause(io, &mut self.barriers, orders);
+        plane.update_role(io, orders, machine.id(), &mut self.primary.machine, &mut self.replica);
+        // New orders may allow an acknowledgement that was waiting, and there may be no further event.
+        group.needs_step =
+            plane.advance(io, &self.env, orders, &self.primary.machine, &mut self.replica) && !orders.pauses_writes;
+        // A ping that no member receives would be an uncommitted tail, and cost a full sync after the failover.
+        self.primary.machine.is_paused = orders.pauses_writes || orders.lease_until_ms <= now_ms;
+        machine.take_messages().iter().for_each(|(address, message)| links.send(io, address, message));
+        machine.take_save().inspect(|saved| file.write(saved));
+        let wait_ms = if group.needs_step { 0 } else { machine.deadline_ms().saturating_sub(now_ms).max(1) };
+        group.next_step = Instant::now() + Duration::from_millis(wait_ms);
+        if let Some(outcome) = machine.take_change_outcome()
+            && let Some(answer) = group.change_answer.take()
+        {
+            answer.send(io, outcome);
+        }
+        if self.shutdown.is_pending() && machine.may_exit() && self.shutdown.end_hand_over() {
+            self.stop_writers(io);
+        }
+    }
+
+    /// Runs the group's periodic work, ten times per second.
+    pub(super) fn on_group_timer(&mut self, io: &mut ShardIo) {
+        let Some(group) = self.group.as_deref_mut() else { return };
+        let (status, now_ms) = (group.status(), clock::lease_ms());
+        group.log_problem(&status.problem, now_ms);
+        let offset = self.primary.machine.stream().offset();
+        let primary = status.members.iter().find(|member| member.is_primary && member.is_up);
+        let is_behind = primary.is_some_and(|primary| primary.offset > offset || !self.replica.is_streaming());
+        if group.plane.has_stalled(&self.replica, offset, is_behind, status.timeout_ms, now_ms) {
+            self.drive_link(io, LinkEvent::Ended(Some("no progress")));
+        }
+    }
+
+    /// Continues after the role change that the group has ordered.
+    pub(super) fn on_group_role_changed(&mut self) {
+        if let Some(group) = &mut self.group {
+            group.plane.on_role_changed(&self.primary.machine);
+            group.needs_step = true;
+        }
+    }
+
+    /// Ends all acknowledgements, and records what the data files must hold for this member to count after a restart.
+    pub(super) fn close_group(&mut self) {
+        let data = self.group_data();
+        let Some(group) = self.group.as_deref_mut().filter(|group| !group.is_closed) else { return };
+        group.is_closed = true;
+        if let Err(error) = group.file.close(&group.machine.close(data)) {
+            warn!(
+                "Group: {} cannot be written: {error}. After a restart this member must catch up first.",
+                state_file::FILE_NAME
+            );
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Replicates the [`Record`] with the `noraft` crate, which decides every vote, append and commit. This module gives it
+//! timers, storage and the records' content.
+//!
+//! Invariants
+//! - No Raft message leaves, and no commit counts, before the state that it depends on is saved.
+//! - The log holds only entries after the latest known commit. A member that lacks earlier ones gets the [`Committed`]
+//!   record from a beacon, as its snapshot.
+//! - The leader has at most one proposal in flight, so each proposal is based on the committed record.
+
+use std::collections::BTreeMap;
+
+use noraft::{Action, ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, Node, NodeId, Term};
+use tracing::error;
+
+use super::record::{Committed, MemberId, Record};
+use super::wire::{wire_enum, wire_struct};
+
+/// A Raft log entry with its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Term { term: Term },
+    Config { config: ClusterConfig },
+    Record { record: Record },
+}
+wire_enum!(Entry { "term" => Term { term }, "config" => Config { config }, "record" => Record { record } });
+
+/// A [`noraft::Message`] with the content of its entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RaftMessage {
+    AskVote { term: Term, last: LogPosition },
+    Vote { term: Term, is_granted: bool },
+    Append { term: Term, commit: LogIndex, after: LogPosition, entries: Vec<Entry> },
+    Appended { term: Term, last: LogPosition },
+}
+wire_enum!(RaftMessage {
+    "ask-vote" => AskVote { term, last },
+    "vote" => Vote { term, is_granted },
+    "append" => Append { term, commit, after, entries },
+    "appended" => Appended { term, last },
+});
+
+/// Raft's persistent state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RaftState {
+    pub known: Committed,
+    term: Term,
+    voted_for: Option<NodeId>,
+    base: LogPosition,
+    base_config: ClusterConfig,
+    entries: Vec<Entry>,
+}
+wire_struct!(RaftState { known, term, voted_for, base, base_config, entries });
+
+type Proposals = BTreeMap<LogPosition, Record>;
+
+#[derive(Clone, Debug)]
+pub(super) struct Consensus {
+    node: Node,
+    known: Committed,
+    /// The content of the log's commands.
+    proposals: Proposals,
+}
+
+impl Consensus {
+    /// Starts from a committed record, as a member that has never voted in its generation.
+    pub(super) fn join(id: MemberId, known: Committed) -> Consensus {
+        let (base, base_config) = (known.position, known.config.clone());
+        let state = RaftState { known, term: base.term, voted_for: None, base, base_config, entries: Vec::new() };
+        Consensus::restore(id, state)
+    }
+
+    pub(super) fn restore(id: MemberId, state: RaftState) -> Consensus {
+        let mut proposals = Proposals::new();
+        let log = Log::new(state.base_config, split(state.base, state.entries, &mut proposals));
+        Consensus { node: Node::restart(id.into(), state.term, state.voted_for, log), known: state.known, proposals }
+    }
+
+    pub(super) fn state(&self) -> RaftState {
+        let log = self.node.log();
+        RaftState {
+            known: self.known.clone(),
+            term: self.node.current_term(),
+            voted_for: self.node.voted_for(),
+            base: log.snapshot_position(),
+            base_config: log.snapshot_config().clone(),
+            entries: self.with_content(log.entries()).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn known(&self) -> &Committed {
+        &self.known
+    }
+
+    pub(super) fn config(&self) -> &ClusterConfig {
+        self.node.config()
+    }
+
+    pub(super) fn last_position(&self) -> LogPosition {
+        self.node.log().last_position()
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        self.node.role().is_leader()
+    }
+
+    /// Whether this is the leader, and `known` reflects its whole log.
+    pub(super) fn may_propose(&self) -> bool {
+        self.is_leader() && self.known.position == self.last_position()
+    }
+
+    pub(super) fn propose(&mut self, record: Record) {
+        self.proposals.insert(self.node.propose_command(), record);
+    }
+
+    /// Proposes the next step towards the configuration that the record calls for. Returns false if none is needed.
+    pub(super) fn propose_config(&mut self) -> bool {
+        let (current, mut next) = (self.node.config(), self.known.record.raft_config());
+        if *current == next {
+            return false;
+        }
+        if current.voters != next.voters {
+            next.new_voters = std::mem::replace(&mut next.voters, current.voters.clone());
+        }
+        !self.node.propose_config(next).is_invalid()
+    }
+
+    /// Sends a heartbeat if this is the leader, and campaigns otherwise.
+    pub(super) fn on_timeout(&mut self) {
+        self.node.handle_election_timeout();
+    }
+
+    /// Handles a message. Returns whether it came from the current leader, or won this member's vote.
+    pub(super) fn on_message(&mut self, from: MemberId, message: RaftMessage) -> bool {
+        let from = NodeId::new(from);
+        let mut proposals = Proposals::new();
+        let message = match message {
+            RaftMessage::AskVote { term, last } => Message::RequestVoteCall { from, term, last_position: last },
+            RaftMessage::Vote { term, is_granted } => {
+                Message::RequestVoteReply { from, term, vote_granted: is_granted }
+            }
+            RaftMessage::Append { term, commit, after, entries } => {
+                let entries = split(after, entries, &mut proposals);
+                Message::AppendEntriesCall { from, term, commit_index: commit, entries }
+            }
+            RaftMessage::Appended { term, last } => Message::AppendEntriesReply { from, term, last_position: last },
+        };
+        if let Err(error) = self.node.handle_message(&message) {
+            error!("A Raft message contradicts this member's state file: {error}");
+        }
+        self.proposals.append(&mut proposals);
+        self.forget_unused_proposals();
+        message.term() == self.node.current_term() && self.node.voted_for() == Some(from)
+    }
+
+    /// Adopts a later record of the same generation.
+    pub(super) fn learn(&mut self, known: Committed) {
+        if known.position.term > self.node.current_term() {
+            self.node = Node::restart(self.node.id(), known.position.term, None, self.node.log().clone());
+        }
+        // A leader declines if it has not committed that far itself. Its log has the entries, and is compacted later.
+        self.node.handle_snapshot_installed(known.position, known.config.clone());
+        self.known = known;
+        self.forget_unused_proposals();
+    }
+
+    /// Returns the latest record that Raft has committed, if it is later than `known`. The state must be saved.
+    pub(super) fn newly_committed(&self) -> Option<Committed> {
+        let index = Some(self.node.commit_index()).filter(|index| *index > self.known.position.index)?;
+        let (position, config) = self.node.log().get_position_and_config(index)?;
+        let is_new = |at: &LogPosition| self.known.position.index < at.index && at.index <= index;
+        let record = self.proposals.iter().rfind(|(at, _)| is_new(at)).map_or(&self.known.record, |(_, record)| record);
+        Some(Committed { position, config: config.clone(), record: record.clone() })
+    }
+
+    /// Takes the pending messages with their recipients. The state must be saved. Until then `noraft` merges the
+    /// messages, so at most two per member wait.
+    pub(super) fn take_messages(&mut self) -> Vec<(MemberId, RaftMessage)> {
+        let mut messages = Vec::new();
+        while let Some(action) = self.node.actions_mut().next() {
+            match action {
+                Action::BroadcastMessage(message) => messages.extend(self.node.peers().map(|to| (to, message.clone()))),
+                Action::SendMessage(to, message) => messages.push((to, message)),
+                // The state is saved as a whole, beacons carry the snapshot, and `leadership` has the timers.
+                Action::SaveCurrentTerm
+                | Action::SaveVotedFor
+                | Action::AppendLogEntries(_)
+                | Action::InstallSnapshot(_)
+                | Action::SetElectionTimeout => {}
+            }
+        }
+        messages.into_iter().filter_map(|(to, message)| Some((to.get(), self.to_wire(message)?))).collect()
+    }
+
+    fn to_wire(&self, message: Message) -> Option<RaftMessage> {
+        Some(match message {
+            Message::RequestVoteCall { term, last_position: last, .. } => RaftMessage::AskVote { term, last },
+            Message::RequestVoteReply { term, vote_granted: is_granted, .. } => RaftMessage::Vote { term, is_granted },
+            Message::AppendEntriesCall { term, commit_index: commit, entries, .. } => RaftMessage::Append {
+                term,
+                commit,
+                after: entries.prev_position(),
+                entries: self.with_content(&entries)?,
+            },
+            Message::AppendEntriesReply { term, last_position: last, .. } => RaftMessage::Appended { term, last },
+        })
+    }
+
+    /// Adds the records to `entries`. Returns `None` if an entry is no longer in the log.
+    fn with_content(&self, entries: &LogEntries) -> Option<Vec<Entry>> {
+        let entry = |(at, entry)| match entry {
+            LogEntry::Term(term) => Some(Entry::Term { term }),
+            LogEntry::ClusterConfig(config) => Some(Entry::Config { config }),
+            LogEntry::Command => Some(Entry::Record { record: self.proposals.get(&at)?.clone() }),
+        };
+        entries.iter_with_positions().map(entry).collect()
+    }
+
+    fn forget_unused_proposals(&mut self) {
+        let entries = self.node.log().entries();
+        self.proposals.retain(|at, _| at.index > entries.prev_position().index && entries.contains(*at));
+    }
+}
+
+/// Separates `entries`, which follow position `after`, into Raft's part and the records.
+fn split(after: LogPosition, entries: Vec<Entry>, proposals: &mut Proposals) -> LogEntries {
+    let mut log = LogEntries::new(after);
+    for entry in entries {
+        match entry {
+            Entry::Term { term } => log.push(LogEntry::Term(term)),
+            Entry::Config { config } => log.push(LogEntry::ClusterConfig(config)),
+            Entry::Record { record } => {
+                log.push(LogEntry::Command);
+                proposals.insert(log.last_position(), record);
+            }
+        }
+    }
+    log
+}

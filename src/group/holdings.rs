@@ -1,0 +1,153 @@
+//! What a member knows about its own data: its position, and whether it still has every write that it has acknowledged.
+//!
+//! A member is *intact* if it has them all. A restart can lose them, so the state file says in advance which data files
+//! would be good enough ([`Saved::files_cover`]). A member that is not intact becomes so by catching up with a primary.
+
+use tracing::{info, warn};
+
+use super::message::{Beacon, Leading};
+use super::position::Position;
+use super::{Duty, Group, Rule, Saved};
+
+#[derive(Clone, Debug)]
+pub(super) struct Holdings {
+    /// Whether the member is intact. `None` until its files are loaded.
+    intact: Option<bool>,
+    pub files_cover: Option<Position>,
+    pub data_epoch: u64,
+    /// Whether the data has been complete and free of an uncommitted tail at some time since it was last in doubt.
+    pub has_caught_up: bool,
+    /// A position that the primary has had during this run of the member. It covers all earlier acknowledgements.
+    target: Option<Position>,
+    /// Whether the member grants leases, and whether the primary has yet to learn that.
+    pub grants: bool,
+    pub has_begun_granting: bool,
+}
+
+impl Holdings {
+    /// Returns the state of a member that has acknowledged nothing.
+    pub(super) fn new() -> Holdings {
+        Holdings {
+            intact: Some(true),
+            files_cover: Some(Position::default()),
+            data_epoch: 0,
+            has_caught_up: false,
+            target: None,
+            grants: false,
+            has_begun_granting: false,
+        }
+    }
+
+    pub(super) fn restore(saved: &Saved) -> Holdings {
+        Holdings { intact: None, files_cover: saved.files_cover, data_epoch: saved.data_epoch, ..Holdings::new() }
+    }
+
+    pub(super) fn is_intact(&self) -> bool {
+        self.intact == Some(true)
+    }
+}
+
+impl Group {
+    /// Returns the position of the data in memory.
+    pub(super) fn position(&self) -> Option<Position> {
+        self.position_at(self.data.history.as_ref()?.offset)
+    }
+
+    fn position_at(&self, offset: u64) -> Option<Position> {
+        let tag = self.record().map_or(0, |record| record.generation.tag);
+        Some(self.data.history.as_ref()?.position_at(offset, tag, self.holdings.data_epoch))
+    }
+
+    /// Returns the position that the member may acknowledge.
+    pub(super) fn acknowledgeable_position(&self) -> Option<Position> {
+        let offset = self.data.history.as_ref()?.offset;
+        self.position_at(if self.needs_disk() { offset.min(self.data.synced_offset?) } else { offset })
+    }
+
+    /// Whether the state file says, or is about to say, that the files cover all acknowledgements.
+    pub(super) fn needs_disk(&self) -> bool {
+        let mut states = [Some(&self.saved), self.saving.as_ref()].into_iter().flatten();
+        self.settings.syncs_always
+            || self.holdings.files_cover.is_some()
+            || states.any(|state| state.files_cover.is_some())
+    }
+
+    /// Takes the position to catch up with from a beacon that was sent during this run.
+    pub(super) fn note_primary_offset(&mut self, beacon: &Beacon) {
+        let is_current = self.record().is_some_and(|record| beacon.agrees_with(record));
+        if is_current
+            && matches!(beacon.leading, Some(Leading::Active { .. }))
+            && let Some(position) = beacon.position
+            && self.holdings.target.is_none_or(|target| target.epoch < position.epoch)
+        {
+            self.holdings.target = Some(position);
+        }
+    }
+
+    pub(super) fn step_holdings(&mut self) {
+        if self.holdings.intact.is_none() {
+            if self.data.duty.is_none() {
+                return;
+            }
+            self.judge_files();
+        }
+        if let Some(position) = self.acknowledgeable_position() {
+            self.holdings.data_epoch = self.holdings.data_epoch.max(position.epoch);
+            let has_reached = |target: Position| target.epoch == position.epoch && target.offset <= position.offset;
+            let is_current = self.record().is_some_and(|record| record.epoch == position.epoch);
+            let is_complete = match self.data.duty {
+                Some(Duty::Follow { .. }) => self.data.is_streaming && self.holdings.target.is_some_and(has_reached),
+                Some(Duty::Lead(_)) => self.orders.acknowledges,
+                Some(Duty::Idle | Duty::Import(_)) | None => false,
+            };
+            if is_complete && is_current {
+                if !self.holdings.is_intact() {
+                    info!("Group: this member has caught up, and counts in elections again.");
+                }
+                (self.holdings.intact, self.holdings.has_caught_up) = (Some(true), true);
+            }
+        }
+        self.holdings.has_caught_up &= self.data.history.is_some();
+        self.holdings.files_cover = self.next_files_cover();
+    }
+
+    /// Decides whether the files that were loaded at the start hold every acknowledged write.
+    fn judge_files(&mut self) {
+        let are_enough = self.holdings.files_cover.is_some_and(|needed| self.position() >= Some(needed));
+        self.holdings.intact = Some(are_enough || self.omits(Rule::EmptyRestart));
+        if !self.holdings.is_intact() {
+            warn!("Group: this member may have lost writes in its restart. It does not count until it has caught up.");
+        }
+    }
+
+    fn next_files_cover(&self) -> Option<Position> {
+        let Holdings { files_cover, data_epoch, .. } = self.holdings;
+        if !self.holdings.is_intact() {
+            None
+        } else if self.settings.syncs_always {
+            // From now on only synced writes are acknowledged. Earlier acknowledgements end at the current position.
+            files_cover.or(self.position()).map(|needed| needed.max(Position { epoch: data_epoch, offset: 0 }))
+        } else {
+            files_cover.filter(|_| matches!(self.orders.duty, Duty::Idle | Duty::Import(_)))
+        }
+    }
+
+    /// Records that the member has acknowledged nothing beyond its current position.
+    pub(super) fn close_holdings(&mut self) {
+        if self.holdings.is_intact() && self.holdings.files_cover.is_none() {
+            self.holdings.files_cover = self.position();
+            self.holdings.data_epoch = self.holdings.data_epoch.max(self.position().unwrap_or_default().epoch);
+        }
+    }
+
+    /// Whether this member is the primary, or follows it and has caught up.
+    pub(super) fn is_caught_up(&self) -> bool {
+        let is_current = self.record().is_some_and(|record| record.epoch == self.holdings.data_epoch);
+        let is_linked = match self.orders.duty {
+            Duty::Follow { .. } => self.holdings.grants && self.data.is_streaming,
+            Duty::Lead(_) => true,
+            Duty::Idle | Duty::Import(_) => false,
+        };
+        self.holdings.has_caught_up && is_current && is_linked
+    }
+}

@@ -1,0 +1,119 @@
+//! What the state machine and its driver exchange, apart from messages and the state file.
+//!
+//! Both directions are levels, not events: the driver describes the [`Data`] plane, and makes it follow the [`Orders`].
+
+use super::commit::Commits;
+use super::position::History;
+use super::record::MemberId;
+use crate::config::PrimaryAddress;
+
+/// The directives that the state machine uses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Settings {
+    pub name: String,
+    /// The addresses of the `group` directive.
+    pub listed: Vec<String>,
+    pub timeout_ms: u64,
+    pub is_async: bool,
+    pub priority: u64,
+    pub sentinel_port: u16,
+    /// Whether `appendfsync always` is in effect.
+    pub syncs_always: bool,
+    /// The primary outside the group that this node copies until the group forms.
+    pub import_from: Option<PrimaryAddress>,
+    pub omitted: Option<Rule>,
+}
+
+/// A safety rule that a test can take out, to show that its checks notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rule {
+    /// A primary stops once a later epoch exists, and members follow only the latest one.
+    Fencing,
+    /// A primary answers only under a lease.
+    Lease,
+    /// A member that may have lost acknowledged writes does not report.
+    EmptyRestart,
+}
+
+/// The role of the data plane.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Duty {
+    /// A replica without a primary. Its data does not change. Every change of duty passes through this one.
+    #[default]
+    Idle,
+    /// An ordinary replica of a primary outside the group.
+    Import(PrimaryAddress),
+    Follow {
+        epoch: Epoch,
+        address: String,
+    },
+    Lead(Epoch),
+}
+
+/// Names an epoch, also across generations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Epoch {
+    pub tag: u64,
+    pub number: u64,
+}
+
+/// The state of the data plane.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Data {
+    /// The duty that is in effect. `None` while files are loading or the role is changing.
+    pub duty: Option<Duty>,
+    /// `None` while files are loading, or the data matches no replication offset.
+    pub history: Option<History>,
+    /// The offset up to which the append-only file is synced, if there is a complete one.
+    pub synced_offset: Option<u64>,
+    /// Whether the link to the primary is up.
+    pub is_streaming: bool,
+    /// On the primary: the members' acknowledgements.
+    pub commits: Commits,
+    /// On the primary: the end of the stream, once [`Orders::pauses_writes`] has taken effect.
+    pub paused_at: Option<u64>,
+}
+
+/// Which data commands clients may use, beyond the rules of the node's role.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Access {
+    Open,
+    /// A replica that may serve stale reads, in a group that takes no writes.
+    NoQuorumForWrites,
+    /// The member's data may be incomplete or have an uncommitted tail.
+    NotCaughtUp,
+    #[default]
+    NoQuorum,
+}
+
+impl Access {
+    /// All values, indexed by their number.
+    pub(crate) const ALL: [Access; 4] =
+        [Access::Open, Access::NoQuorumForWrites, Access::NotCaughtUp, Access::NoQuorum];
+}
+
+/// What the data plane must do. The driver applies it before it sends the messages of the same step.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Orders {
+    pub duty: Duty,
+    /// Whether a follower may acknowledge, and a primary may commit. False fences the member at once, while its role
+    /// changes later.
+    pub acknowledges: bool,
+    /// Whether only synced writes may be acknowledged.
+    pub needs_disk: bool,
+    /// The other voters, whose acknowledgements count. Empty with `durability async`.
+    pub voters: Vec<MemberId>,
+    /// The primary may reveal data that it has read before this time.
+    pub lease_until_ms: u64,
+    pub pauses_writes: bool,
+    pub access: Access,
+}
+
+impl Orders {
+    /// Returns the offset that the member may acknowledge, given the end of its stream and of its synced file.
+    #[inline]
+    pub(crate) fn acknowledgeable(&self, offset: u64, synced_offset: Option<u64>) -> Option<u64> {
+        let offset = if self.needs_disk { offset.min(synced_offset?) } else { offset };
+        self.acknowledges.then_some(offset)
+    }
+}

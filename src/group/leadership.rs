@@ -1,0 +1,128 @@
+//! Raft's timers and messages: when to send heartbeats, and when to campaign. Any member may be Raft's leader, whether
+//! or not it is the primary.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use noraft::NodeId;
+
+use super::consensus::RaftMessage;
+use super::message::{Beacon, RaftSummary};
+use super::record::{Member, MemberId};
+use super::{BEACON_MS, Group, Message};
+
+/// The head start of a member with a better log. Members lose their leader at the same moment, and would split the vote.
+const RANK_DELAY_MS: u64 = 60;
+/// The time for a first campaign. It doubles with each failure, up to [`MAX_DOUBLINGS`] times, for slow disks.
+const CAMPAIGN_MS: u64 = 150;
+const MAX_DOUBLINGS: u32 = 4;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leadership {
+    /// Raft's leader, unless it is this member, and the time of its latest message.
+    leader: Option<(MemberId, u64)>,
+    campaign_at_ms: Option<u64>,
+    campaigns: u32,
+    heartbeat_ms: u64,
+    /// Since when a majority has reported in the sealed epoch.
+    pub has_reports_since_ms: Option<u64>,
+}
+
+impl Leadership {
+    pub(super) fn on_beacon(&mut self, beacon: &Beacon) {
+        self.leader.take_if(|(leader, _)| *leader == beacon.id && !beacon.raft.is_leader);
+    }
+}
+
+impl Group {
+    pub(super) fn on_raft_message(&mut self, from: MemberId, message: RaftMessage) {
+        let is_append = matches!(message, RaftMessage::Append { .. });
+        if !self.consensus.as_mut().is_some_and(|consensus| consensus.on_message(from, message)) {
+            return;
+        }
+        if is_append {
+            self.leadership.leader = Some((from, self.now_ms));
+        } else {
+            self.postpone_campaign();
+        }
+    }
+
+    /// Whether the Raft voters for which `holds` is true are a majority, in both halves of a joint configuration.
+    fn is_raft_majority(&self, holds: impl Fn(&Member) -> bool) -> bool {
+        let Some(consensus) = &self.consensus else { return false };
+        let (record, config) = (&consensus.known().record, consensus.config());
+        let is_majority = |voters: &BTreeSet<NodeId>| {
+            voters.is_empty()
+                || voters.iter().filter(|id| record.member(id.get()).is_some_and(&holds)).count() > voters.len() / 2
+        };
+        is_majority(&config.voters) && is_majority(&config.new_voters)
+    }
+
+    pub(super) fn raft_summary(&self) -> RaftSummary {
+        let Some(consensus) = &self.consensus else { return RaftSummary::default() };
+        // A leader that cannot commit must not keep the others from electing one that can.
+        let is_leader = consensus.is_leader()
+            && self.save_failure.is_none()
+            && self.is_raft_majority(|member| !self.is_lost(member));
+        let follows = !consensus.is_leader()
+            && self.leadership.leader.is_some_and(|(leader, heard_ms)| {
+                self.now_ms < heard_ms.max(self.peers.awake_ms) + self.settings.timeout_ms
+                    && consensus.known().record.member(leader).is_some_and(|leader| !self.is_lost(leader))
+            });
+        let last = consensus.last_position();
+        let (last_term, last_index) = (last.term.get(), last.index.get());
+        RaftSummary { is_leader, has_leader: is_leader || follows, last_term, last_index }
+    }
+
+    pub(super) fn step_leadership(&mut self) {
+        let summary = self.raft_summary();
+        let is_leaderless = |member: &Member| {
+            member.id == self.id || self.peers.up(member).is_some_and(|b| b.known.is_some() && !b.raft.has_leader)
+        };
+        let is_due = if summary.has_leader {
+            (self.leadership.campaign_at_ms, self.leadership.campaigns) = (None, 0);
+            summary.is_leader && self.now_ms >= self.leadership.heartbeat_ms + BEACON_MS
+        } else if self.is_raft_majority(is_leaderless) {
+            let first_ms = self.now_ms + self.rank(summary) * RANK_DELAY_MS;
+            self.now_ms >= *self.leadership.campaign_at_ms.get_or_insert(first_ms) && self.is_raft_saved()
+        } else {
+            self.leadership.campaign_at_ms.take_if(|at_ms| *at_ms <= self.now_ms);
+            false
+        };
+        let Some(consensus) = self.consensus.as_mut().filter(|_| is_due) else { return };
+        consensus.on_timeout();
+        self.leadership.heartbeat_ms = self.now_ms;
+        if !summary.has_leader {
+            self.postpone_campaign();
+            self.leadership.campaigns += 1;
+        }
+    }
+
+    /// Returns the number of members that should campaign before this one.
+    fn rank(&self, own: RaftSummary) -> u64 {
+        let order = |raft: RaftSummary, id: MemberId| (raft.last_term, raft.last_index, Reverse(id));
+        let voters = self.record().into_iter().flat_map(|record| record.voters());
+        let beacons = voters.filter_map(|member| self.peers.up(member));
+        beacons.filter(|beacon| order(beacon.raft, beacon.id) > order(own, self.id)).count() as u64
+    }
+
+    fn postpone_campaign(&mut self) {
+        let period_ms = CAMPAIGN_MS << self.leadership.campaigns.min(MAX_DOUBLINGS);
+        self.leadership.campaign_at_ms = Some(self.now_ms + period_ms + self.rng.next_u64() % period_ms);
+    }
+
+    pub(super) fn send_raft_messages(&mut self) {
+        let is_saved = self.is_raft_saved();
+        let Some(consensus) = self.consensus.as_mut().filter(|_| is_saved) else { return };
+        let messages = consensus.take_messages();
+        let record = &consensus.known().record;
+        for (to, message) in messages {
+            // An address may by now belong to a node with another ID, which must not answer in the old one's place.
+            let has_id = |address: &str| self.peers.get(address)?.beacon.as_ref().map(|beacon| beacon.id == to);
+            if let Some(member) = record.member(to).filter(|member| has_id(&member.address) == Some(true)) {
+                let message = Message::Raft { generation: record.generation, from: self.id, message };
+                self.outbox.push((member.address.clone(), message));
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Describes the group as this member sees it, for INFO, GROUP STATUS and the Sentinel port.
+
+use super::Group;
+use super::forming::has_foreign_data;
+use super::message::Leading;
+use super::record::{Member, Record, Standing, VACANT};
+use crate::observe::group::{GroupState, GroupStatus, MemberStatus};
+
+pub(super) fn standing_name(standing: Standing) -> &'static str {
+    match standing {
+        Standing::Learner => "joining",
+        Standing::Voter => "voter",
+        Standing::Retiring | Standing::Leaving => "leaving",
+    }
+}
+
+impl Group {
+    pub(crate) fn status(&self) -> GroupStatus {
+        let primary = self.serving_primary();
+        let committed = match self.primary_state() {
+            Some(Leading::Active { committed, .. }) => committed,
+            Some(Leading::Resigned { .. }) | None => 0,
+        };
+        let own_offset = self.data.history.as_ref().map_or(0, |history| history.offset);
+        let members = self.record().map_or_else(|| self.listed_nodes(), |record| self.member_statuses(record));
+        let (state, problem) = self.diagnose();
+        GroupStatus {
+            name: self.settings.name.clone(),
+            state,
+            problem,
+            address: self.address.clone(),
+            is_primary: self.tenure.is_some() && self.leading().is_some(),
+            epoch: self.record().map_or(0, |record| record.epoch),
+            primary: primary.map(|primary| primary.address.clone()),
+            is_caught_up: self.is_caught_up(),
+            is_async: self.settings.is_async,
+            is_handing_over: self.tenure.as_ref().is_some_and(|tenure| tenure.pauses_writes()),
+            timeout_ms: self.settings.timeout_ms,
+            commit_offset: committed,
+            commit_lag_bytes: match self.tenure {
+                Some(_) => own_offset.saturating_sub(committed),
+                None => committed.saturating_sub(own_offset),
+            },
+            commit_lag_ms: 0,
+            members,
+        }
+    }
+
+    fn listed_nodes(&self) -> Vec<MemberStatus> {
+        let node = |address: &String| {
+            let beacon = if *address == self.address { Some(&self.beacon) } else { self.peers.up_at(address) };
+            let id = beacon.map_or(VACANT, |beacon| beacon.id);
+            self.member_status(&Member { id, address: address.clone(), standing: Standing::Learner, replaces: None })
+        };
+        self.settings.listed.iter().map(node).collect()
+    }
+
+    /// Describes each address once. A member that has lost its state is shown under its new ID.
+    fn member_statuses(&self, record: &Record) -> Vec<MemberStatus> {
+        let is_last = |member: &&Member| record.members.iter().rfind(|m| m.address == member.address) == Some(member);
+        record.members.iter().filter(is_last).map(|member| self.member_status(member)).collect()
+    }
+
+    fn member_status(&self, member: &Member) -> MemberStatus {
+        let up = self.beacon_of(member);
+        let peer = self.peers.get(&member.address);
+        let last = up.or(peer.and_then(|peer| peer.beacon.as_deref()));
+        MemberStatus {
+            address: member.address.clone(),
+            id: member.id,
+            is_primary: self.appointed() == Some(member),
+            vote: standing_name(member.standing),
+            votes: member.votes(),
+            is_up: up.is_some(),
+            is_caught_up: up.is_some_and(|beacon| beacon.is_caught_up),
+            epoch: last.and_then(|beacon| beacon.position).map_or(0, |position| position.epoch),
+            offset: last.and_then(|beacon| beacon.history.as_ref()).map_or(0, |history| history.offset),
+            priority: last.map_or(0, |beacon| beacon.priority),
+            sentinel_port: last.map_or(0, |beacon| beacon.sentinel_port),
+        }
+    }
+
+    /// Returns a clause that says why `address` is not up.
+    pub(super) fn describe_silence(&self, address: &str) -> String {
+        match self.peers.get(address).and_then(|peer| peer.refusal.as_ref()) {
+            Some(refusal) => format!("{address} cannot be reached: {}", refusal.trim_end_matches('.')),
+            None => format!("{address} does not answer"),
+        }
+    }
+
+    /// Returns the state of the group, and the most urgent thing that the operator should know.
+    fn diagnose(&self) -> (GroupState, String) {
+        let disk = self.save_failure.as_ref().map(|(error, _)| {
+            format!("The state file cannot be written: {error}. This member takes part in no election until it can.")
+        });
+        let Some(record) = self.record() else {
+            let importing = |founders: Vec<&super::Beacon>| match founders.iter().find(|beacon| beacon.is_importing) {
+                Some(importer) => format!(
+                    "{} is still a replica of a primary outside the group. Send that primary FAILOVER TO a member, or \
+                     stop its writers and send GROUP FORM.",
+                    importer.address
+                ),
+                None => String::new(),
+            };
+            return (GroupState::Forming, disk.unwrap_or_else(|| self.founders().map_or_else(|why| why, importing)));
+        };
+        if !self.is_listed_in_record() {
+            return (
+                GroupState::Removed,
+                "This node has been removed from the group. Stop it, or add it again.".into(),
+            );
+        }
+        let absences: Vec<String> = record.members.iter().filter_map(|member| self.absence(member, record)).collect();
+        let absences = if absences.is_empty() { String::new() } else { absences.join("; ") + "." };
+        let (state, problem) = if self.serving_primary().is_some() {
+            (GroupState::Ok, absences)
+        } else if self.can_elect(record) {
+            (GroupState::Electing, absences)
+        } else if record.is_majority(|member| self.beacon_of(member).is_some()) {
+            let problem = format!(
+                "Too few members are sure to have all acknowledged writes: {absences} Start the missing members, or see \
+                 GROUP RECOVER."
+            );
+            (GroupState::NoQuorum, problem)
+        } else {
+            (GroupState::NoQuorum, format!("No majority of the members is up: {absences}"))
+        };
+        (state, disk.unwrap_or(problem))
+    }
+
+    /// Returns a clause that says why `member` does not count, if it does not.
+    fn absence(&self, member: &Member, record: &Record) -> Option<String> {
+        let address = &member.address;
+        let beacon = if member.id == self.id { Some(&self.beacon) } else { self.peers.up_at(address) };
+        let Some(beacon) = beacon else {
+            return (member.standing != Standing::Leaving).then(|| self.describe_silence(address));
+        };
+        let group = beacon.known.as_ref().map(|known| known.record.generation.group);
+        let what = match group {
+            Some(group) if group != record.generation.group => "belongs to another group of the same name",
+            None if has_foreign_data(beacon, record) == Some(true) => "has data that does not come from this group",
+            _ if member.id == VACANT => return None,
+            _ if beacon.id != member.id => "has lost its group state",
+            _ if beacon.history.is_none() => "is loading data",
+            _ if !beacon.is_intact => "has restarted and may have lost writes",
+            _ if beacon.is_async != self.settings.is_async => "has another 'durability'",
+            _ if record.primary.is_none() && beacon.position < Some(record.floor) && !beacon.is_async => {
+                "lacks the data that the group began with"
+            }
+            _ => return None,
+        };
+        Some(format!("{address} {what}"))
+    }
+}

@@ -1,0 +1,177 @@
+//! The state of a group as one member sees it: the `group` section of INFO, and the reply to GROUP STATUS.
+
+use std::fmt::Write;
+
+use crate::resp::Writer;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum GroupState {
+    /// This node is not a member yet.
+    #[default]
+    Forming,
+    /// There is no serving primary, but enough members are up to get one.
+    Electing,
+    Ok,
+    NoQuorum,
+    Removed,
+}
+
+impl GroupState {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            GroupState::Forming => "forming",
+            GroupState::Electing => "electing",
+            GroupState::Ok => "ok",
+            GroupState::NoQuorum => "no-quorum",
+            GroupState::Removed => "removed",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupStatus {
+    pub name: String,
+    pub state: GroupState,
+    /// Sentences for the operator, or empty.
+    pub problem: String,
+    /// This member's address, or empty.
+    pub address: String,
+    pub is_primary: bool,
+    pub epoch: u64,
+    /// The address of the primary, if it answers clients.
+    pub primary: Option<String>,
+    pub is_caught_up: bool,
+    pub is_async: bool,
+    /// Whether this is the primary, and has paused writes for its successor.
+    pub is_handing_over: bool,
+    pub timeout_ms: u64,
+    pub commit_offset: u64,
+    /// On the primary, the bytes that are written but not committed. On a replica, those committed but not received.
+    pub commit_lag_bytes: u64,
+    /// On the primary, the age of the oldest uncommitted write.
+    pub commit_lag_ms: u64,
+    /// All members, this one included.
+    pub members: Vec<MemberStatus>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberStatus {
+    pub address: String,
+    pub id: u64,
+    /// Whether the member is appointed, even if it does not serve.
+    pub is_primary: bool,
+    /// `voter`, `joining` or `leaving`.
+    pub vote: &'static str,
+    pub votes: bool,
+    pub is_up: bool,
+    pub is_caught_up: bool,
+    /// The epoch and the replication offset of the member's data.
+    pub epoch: u64,
+    pub offset: u64,
+    pub priority: u64,
+    /// 0 if the member has no Sentinel port, or has not been heard from.
+    pub sentinel_port: u16,
+}
+
+enum Value {
+    Number(u64),
+    Text(String),
+}
+
+impl Value {
+    fn text(text: &str) -> Value {
+        Value::Text(text.to_owned())
+    }
+
+    fn write(&self, out: &mut Writer<'_>) {
+        match self {
+            Value::Number(number) => out.int(*number as i64),
+            Value::Text(text) => out.bulk_str(text),
+        }
+    }
+}
+
+impl std::fmt::Display for Value {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Value::Number(number) => number.fmt(f),
+            Value::Text(text) => text.fmt(f),
+        }
+    }
+}
+
+fn role(is_primary: bool) -> Value {
+    Value::text(if is_primary { "primary" } else { "replica" })
+}
+
+impl MemberStatus {
+    fn fields(&self) -> [(&'static str, Value); 9] {
+        [
+            ("address", Value::text(&self.address)),
+            ("id", Value::Text(format!("{:016x}", self.id))),
+            ("role", role(self.is_primary)),
+            ("vote", Value::text(self.vote)),
+            ("link", Value::text(if self.is_up { "up" } else { "down" })),
+            ("caught_up", Value::Number(self.is_caught_up.into())),
+            ("epoch", Value::Number(self.epoch)),
+            ("offset", Value::Number(self.offset)),
+            ("priority", Value::Number(self.priority)),
+        ]
+    }
+}
+
+impl GroupStatus {
+    fn fields(&self) -> [(&'static str, Value); 15] {
+        let voters = || self.members.iter().filter(|member| member.votes);
+        [
+            ("name", Value::text(&self.name)),
+            ("state", Value::text(self.state.name())),
+            ("problem", Value::Text(self.problem.replace(char::is_control, " "))),
+            ("address", Value::text(&self.address)),
+            ("role", role(self.is_primary)),
+            ("epoch", Value::Number(self.epoch)),
+            ("primary", Value::text(self.primary.as_deref().unwrap_or_default())),
+            ("has_quorum", Value::Number((self.state == GroupState::Ok).into())),
+            ("caught_up", Value::Number(self.is_caught_up.into())),
+            ("durability", Value::text(if self.is_async { "async" } else { "quorum" })),
+            ("voters", Value::Number(voters().count() as u64)),
+            ("voters_up", Value::Number(voters().filter(|member| member.is_caught_up).count() as u64)),
+            ("commit_offset", Value::Number(self.commit_offset)),
+            ("commit_lag_bytes", Value::Number(self.commit_lag_bytes)),
+            ("commit_lag_ms", Value::Number(self.commit_lag_ms)),
+        ]
+    }
+
+    /// Appends the INFO section.
+    pub(crate) fn write_info(&self, text: &mut String) {
+        text.push_str("# Group\r\n");
+        // Writing to a `String` cannot fail.
+        for (name, value) in self.fields() {
+            let _ = write!(text, "group_{name}:{value}\r\n");
+        }
+        let _ = write!(text, "group_members:{}\r\n", self.members.len());
+        for (index, member) in self.members.iter().enumerate() {
+            let fields = member.fields().map(|(name, value)| format!("{name}={value}"));
+            let _ = write!(text, "group_member{index}:{}\r\n", fields.join(","));
+        }
+    }
+
+    /// Writes the reply to GROUP STATUS.
+    pub(crate) fn write_reply(&self, out: &mut Writer<'_>) {
+        let write_all = |out: &mut Writer<'_>, fields: &[(&str, Value)]| {
+            for (name, value) in fields {
+                out.bulk_str(name);
+                value.write(out);
+            }
+        };
+        let fields = self.fields();
+        out.map(fields.len() + 1);
+        write_all(out, &fields);
+        out.bulk_str("members");
+        out.array(self.members.len());
+        for fields in self.members.iter().map(MemberStatus::fields) {
+            out.map(fields.len());
+            write_all(out, &fields);
+        }
+    }
+}
