@@ -1,0 +1,6 @@
+//! Black-box tests of groups: real members on loopback, with faults in their processes, files, clocks and network.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod support;
