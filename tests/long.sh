@@ -4,6 +4,7 @@
 # Usage: tests/long.sh [CHECK...]    Without arguments, all checks run.
 #
 #   simulators  The simulators and fuzzers, with many more histories than by default.
+#   group       Groups of real processes under random faults, until 500 failovers.
 #   epoll       The suites that start a server, with the epoll driver.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the differential and atomicity suites.
 #   miri        Miri on the unsafe leaf modules. Skipped unless the nightly toolchain has Miri.
@@ -13,7 +14,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(simulators epoll asan miri)
+all_checks=(simulators group epoll asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: types::member:: types::zset::element::)
 
@@ -53,6 +54,11 @@ check_simulators() {
     unit_step "simulators: cluster moves" BASALT_CLUSTER_ROUNDS 50 cluster::simulator::operations
     unit_step "simulators: append-only" BASALT_FILE_HISTORIES 300000 append_only
     unit_step "simulators: damaged input" BASALT_FUZZ_ITERATIONS 1000000 rdb:: resp::
+}
+
+check_group() {
+    step "group: random faults" env "BASALT_GROUP_FAILOVERS=${BASALT_GROUP_FAILOVERS:-500}" \
+        cargo test --test group -- --nocapture faults::random
 }
 
 check_epoll() {

@@ -87,7 +87,7 @@ alone="after_churn_the_node_is_at_rest ten_thousand_connections a_value_of_512_m
     a_reply_behind_one_that_waits_for_its_reader debug_sleep_stops_all_cores_at_once idle_clients_time_out a_second_interrupt_waits_for_nobody
     one_client_too_many one_replica_too_many clients_that_take_nothing_time_out no_accepted_number_breaks_the_node"
 
-# The suites `replication` and `cluster` mostly wait, so they run beside those that compute, and their output is printed afterwards. With arguments, tests run one at a time.
+# The suites `replication`, `cluster` and `group` mostly wait, so they run beside those that compute, and their output is printed afterwards. With arguments, tests run one at a time.
 suites() {
     threads=$1
     shift
@@ -102,14 +102,14 @@ suites() {
         for file in tests/*/main.rs; do
             suite=$(basename "$(dirname "$file")")
             case $suite in
-            cluster | replication | server) ;;
+            cluster | group | replication | server) ;;
             *) compute="$compute --test $suite" ;;
             esac
         done
         tests/deploy/schemas.sh 2>&1 || status=$?
         suites "$(nproc)" --lib || status=$?
         cargo_test --doc 2>&1 || status=$?
-        suites 3 --test replication --test cluster >"$beside" &
+        suites 3 --test replication --test cluster --test group >"$beside" &
         # shellcheck disable=SC2086 # a list of options
         suites 2 $compute || status=$?
         wait $! || status=$?

@@ -1,0 +1,123 @@
+//! The random clients. All use the same few objects, so that an old and a new primary are asked about the same keys.
+
+use super::history::History;
+use super::model::{Action, Kind, NIL, Object, TRIPLE_KEYS};
+use super::requests::{Outcome, Session};
+use crate::common::Rng;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+/// Short, so that a paused member does not delay the search for the primary.
+const ROLE_TIMEOUT: Duration = Duration::from_millis(100);
+/// The longest pause between two operations of a client.
+const MAX_THINK_MS: i64 = 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Habit {
+    /// Leaves a member that is slow or refuses, and so finds a new primary early.
+    Roaming,
+    /// Stays on a member for as long as it claims to be the primary.
+    Loyal,
+    /// Stays like `Loyal`, and only reads, so that no uncommitted write of its own blocks it on an old primary.
+    LoyalReader,
+}
+
+impl Habit {
+    fn reply_timeout(self) -> Duration {
+        match self {
+            Habit::Roaming => Duration::from_millis(250),
+            Habit::Loyal | Habit::LoyalReader => Duration::from_secs(3),
+        }
+    }
+}
+
+/// What the clients of one group share.
+pub(super) struct Workload {
+    pub history: History,
+    ports: Mutex<Vec<u16>>,
+    /// The objects in use, one of each kind.
+    objects: Mutex<[Object; Kind::ALL.len()]>,
+    /// Every written value is unique, so a read names the write that it has seen.
+    next_value: AtomicI64,
+    is_stopped: AtomicBool,
+}
+
+impl Workload {
+    pub(super) fn new() -> Workload {
+        Workload {
+            history: History::new(),
+            ports: Mutex::default(),
+            objects: Mutex::new(Kind::ALL.map(|kind| Object { kind, number: 0 })),
+            next_value: AtomicI64::new(NIL + 1),
+            is_stopped: AtomicBool::new(false),
+        }
+    }
+
+    /// Sets the ports on which clients look for a primary.
+    pub(super) fn set_ports(&self, ports: Vec<u16>) {
+        *self.ports.lock().unwrap() = ports;
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs one client until `stop`.
+    pub(super) fn run_client(&self, habit: Habit, mut rng: Rng) {
+        let mut session: Option<Session> = None;
+        let mut last_port = None;
+        let mut register_value = NIL;
+        while !self.is_stopped.load(Ordering::Relaxed) {
+            thread::sleep(Duration::from_millis(rng.between(0, MAX_THINK_MS) as u64));
+            let Some(open) = &mut session else {
+                let port = last_port.take().unwrap_or_else(|| rng.pick(&self.ports.lock().unwrap()));
+                session = Session::open(port, ROLE_TIMEOUT).inspect(|open| open.set_timeout(habit.reply_timeout()));
+                continue;
+            };
+            last_port = (habit != Habit::Roaming).then_some(open.port);
+            let object = self.pick_object(&mut rng);
+            let action = if habit == Habit::LoyalReader || rng.chance(3) {
+                random_read(object.kind, &mut rng)
+            } else {
+                random_write(object.kind, self.next_value.fetch_add(1, Ordering::Relaxed), register_value, &mut rng)
+            };
+            match self.history.run(open, object, action) {
+                Outcome::Done(output) if object.kind == Kind::Register => {
+                    register_value = output.first().copied().unwrap_or(register_value);
+                }
+                Outcome::Done(_) => {}
+                Outcome::Refused if habit != Habit::Roaming => {}
+                Outcome::Refused | Outcome::Unknown => session = None,
+            }
+        }
+    }
+
+    fn pick_object(&self, rng: &mut Rng) -> Object {
+        let object = &mut self.objects.lock().unwrap()[rng.below(Kind::ALL.len())];
+        if self.history.is_full(*object) {
+            object.number += 1;
+        }
+        *object
+    }
+}
+
+fn random_read(kind: Kind, rng: &mut Rng) -> Action {
+    if kind != Kind::Triple {
+        return kind.full_read();
+    }
+    let key = rng.below(TRIPLE_KEYS);
+    rng.pick(&[Action::Get { key }, Action::MultiRead, Action::ScriptRead, Action::Mget])
+}
+
+/// `expected` is the value that the client last saw in the register.
+fn random_write(kind: Kind, value: i64, expected: i64, rng: &mut Rng) -> Action {
+    let key = rng.below(TRIPLE_KEYS);
+    rng.pick(&match kind {
+        Kind::Register => [Action::Set { value }, Action::CompareAndSet { expected, value }],
+        Kind::Counter => [Action::Increment; 2],
+        Kind::Queue => [Action::Push { value }, Action::Pop],
+        Kind::Triple => [Action::MultiWrite { key, value }, Action::ScriptShift { value }],
+    })
+}

@@ -1,0 +1,116 @@
+//! Random clients under random faults: every history is linearisable, and writes resume after the faults have healed.
+//!
+//! `BASALT_GROUP_FAILOVERS=N` runs until N failovers, half in each test. `BASALT_TEST_SEED` repeats the random choices,
+//! but not the timing of the processes. `--nocapture` shows the faults and the totals.
+
+use super::clients::{Habit, Workload};
+use super::history::{Counts, History};
+use super::nemesis::{Abilities, Nemesis, Tally};
+use super::requests::{Outcome, Session};
+use crate::common::{Rng, WAIT_TIMEOUT, seed, skip_part};
+use crate::support::{DURABLE, Group, faketime_library, poll};
+use std::thread;
+
+const DEFAULT_FAILOVERS: u64 = 4;
+/// A round has one group and one history. The upper limit lets a long run try many configurations, and fail early.
+const MIN_FAULTS_PER_ROUND: usize = 6;
+const MAX_FAULTS_PER_ROUND: usize = 32;
+const CLIENTS: [Habit; 6] =
+    [Habit::Roaming, Habit::Roaming, Habit::Roaming, Habit::Loyal, Habit::LoyalReader, Habit::LoyalReader];
+
+#[test]
+fn histories_are_linearisable_on_one_shard() {
+    run(1);
+}
+
+#[test]
+fn histories_are_linearisable_on_three_shards() {
+    run(3);
+}
+
+fn run(shards: u64) {
+    let failovers = std::env::var("BASALT_GROUP_FAILOVERS")
+        .map_or(DEFAULT_FAILOVERS, |text| text.parse().expect("BASALT_GROUP_FAILOVERS must be a number"))
+        .div_ceil(2);
+    if faketime_library().is_none() {
+        skip_part("clock jumps need libfaketime");
+    }
+    let mut rng = Rng::new(seed() ^ shards);
+    let (mut tally, mut total) = (Tally::default(), Counts::default());
+    while tally.failovers < failovers {
+        let before = tally.failovers;
+        let counts = run_round(shards, failovers, &mut tally, Rng::new(rng.next()));
+        assert!(tally.failovers > before, "no fault of a whole round has caused a failover");
+        total.reads += counts.reads;
+        total.writes += counts.writes;
+        total.unknown += counts.unknown;
+        total.refused += counts.refused;
+        println!("shards {shards}: {} failovers; operations: {total:?}; faults: {:?}", tally.failovers, tally.faults);
+    }
+}
+
+/// Runs a new group until the tally has `failovers` or the round is over, and checks its history.
+fn run_round(shards: u64, failovers: u64, tally: &mut Tally, mut rng: Rng) -> Counts {
+    let abilities = Abilities { is_durable: rng.chance(2), faketime: faketime_library() };
+    let mut group = start_group(rng.pick(&[3, 3, 5]), shards, &abilities);
+    let workload = &Workload::new();
+    workload.set_ports(group.current().into_iter().map(|member| group[member].port).collect());
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(workload);
+        let clients = CLIENTS.map(|habit| {
+            let rng = Rng::new(rng.next());
+            scope.spawn(move || workload.run_client(habit, rng))
+        });
+        let mut nemesis = Nemesis::new(&mut group, workload, tally, abilities, rng);
+        for faults in 1..=MAX_FAULTS_PER_ROUND {
+            nemesis.strike();
+            assert!(!clients.iter().any(|client| client.is_finished()), "a client has failed");
+            if faults >= MIN_FAULTS_PER_ROUND && nemesis.failovers() >= failovers {
+                break;
+            }
+        }
+        nemesis.await_recovery();
+    });
+    read_all_objects(&group, &workload.history);
+    if let Some(violation) = workload.history.find_violation() {
+        panic!("{violation}");
+    }
+    workload.history.counts()
+}
+
+fn start_group(size: usize, shards: u64, abilities: &Abilities) -> Group {
+    println!("a group of {size} members with {shards} shards; appendfsync always: {}", abilities.is_durable);
+    let shards = shards.to_string();
+    let mut directives = vec![("shards", shards.as_str())];
+    if abilities.is_durable {
+        directives.extend(DURABLE);
+    }
+    let mut group = Group::prepare_proxied(size, &directives);
+    if let Some(library) = &abilities.faketime {
+        (0..size).for_each(|member| group[member].fake_clock(library));
+    }
+    group.started()
+}
+
+/// Ends the clients also when the nemesis panics.
+struct StopOnDrop<'a>(&'a Workload);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+/// Reads every object once more, which reveals lost writes to objects that the clients have left.
+pub(super) fn read_all_objects(group: &Group, history: &History) {
+    let mut unread = history.objects();
+    let finished = poll(WAIT_TIMEOUT, || {
+        let mut session = Session::open(group[group.primary()].port, WAIT_TIMEOUT)?;
+        while let Some(&object) = unread.last() {
+            let Outcome::Done(_) = history.run(&mut session, object, object.kind.full_read()) else { return None };
+            unread.pop();
+        }
+        Some(())
+    });
+    assert!(finished.is_some(), "gave up reading {unread:?}");
+}
