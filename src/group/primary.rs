@@ -19,6 +19,8 @@ pub(super) const HAND_OVER_MS: u64 = 5000;
 const PRIORITY_WINDOW_MS: u64 = 60_000;
 /// The pause after a hand-over that the primary began by itself, and that timed out.
 const HAND_OVER_RETRY_MS: u64 = 30_000;
+/// The pause if such a hand-over ended early, because the successor or the quorum was missing for a moment.
+const INTERRUPTED_HAND_OVER_RETRY_MS: u64 = 1000;
 
 #[derive(Clone, Debug)]
 enum Stage {
@@ -230,6 +232,9 @@ impl Group {
         let successors = self.successors(record, to);
         let Some(best) = successors.first().filter(|_| self.now_ms < deadline_ms && tenure.has_quorum) else {
             warn!("Group: the hand-over is called off, because no member has caught up in time.");
+            if self.now_ms < deadline_ms {
+                tenure.next_own_hand_over_ms = self.now_ms + INTERRUPTED_HAND_OVER_RETRY_MS;
+            }
             return tenure.stage = Stage::Leading;
         };
         let commits = &self.data.commits;

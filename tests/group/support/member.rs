@@ -283,7 +283,7 @@ impl Member {
         log.and_then(|mut log| log.write_all(format!("[test] {text}\n").as_bytes())).expect("writing the log");
     }
 
-    /// Prints the member's view of the group and the end of its log.
+    /// Prints the member's view of the group, the group's events in its log, and the end of its log.
     pub(super) fn print_diagnosis(&self) {
         eprintln!("--- member {}, port {}, address {}", self.index, self.port, self.address);
         match self.impatient_conn().and_then(|mut conn| conn.send(&["INFO", "group"]).and_then(|()| conn.read())) {
@@ -291,8 +291,11 @@ impl Member {
             Err(e) => eprintln!("no INFO: {e}"),
         }
         let log = self.log();
-        let skipped = log.lines().count().saturating_sub(LOG_LINES_ON_FAILURE);
-        log.lines().skip(skipped).for_each(|line| eprintln!("{line}"));
+        let lines: Vec<&str> = log.lines().collect();
+        let (earlier, last) = lines.split_at(lines.len().saturating_sub(LOG_LINES_ON_FAILURE));
+        let events: Vec<&&str> = earlier.iter().filter(|l| l.contains("Group: ") || l.starts_with("[test]")).collect();
+        events.iter().skip(events.len().saturating_sub(LOG_LINES_ON_FAILURE)).for_each(|line| eprintln!("{line}"));
+        eprintln!("--- the end of the log:\n{}", last.join("\n"));
     }
 }
 

@@ -224,7 +224,8 @@ impl IndexMut<usize> for Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.current.iter().for_each(|&member| self[member].print_diagnosis());
+            let is_involved = |&member: &usize| self.current.contains(&member) || self[member].is_up();
+            (0..self.members.len()).filter(is_involved).for_each(|member| self[member].print_diagnosis());
         }
     }
 }
