@@ -51,8 +51,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} gets writes faster than its replication thread takes them"}
+      # alerts-group.yml covers members, except those that still copy a primary outside their group.
       - alert: BasaltReplicaDisconnected
-        expr: redis_master_link_up == 0
+        expr: (redis_master_link_up{master_host!="?"} unless on (job, instance) basalt_group_state{state="forming"} == 0) == 0
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} has no link to its primary"}

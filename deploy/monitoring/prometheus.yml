@@ -3,7 +3,7 @@ global:
   evaluation_interval: 15s
 
 rule_files:
-  - alerts.yml
+  - alerts*.yml
 
 scrape_configs:
   # The alert BasaltDown relies on this name.

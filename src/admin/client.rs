@@ -101,6 +101,12 @@ impl Client {
     }
 }
 
+/// Whether `error` means that the node has closed the connection. A group's primary closes all its clients when it loses
+/// its quorum or its role, and accepts new ones at once.
+pub(crate) fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
+}
+
 /// Returns the elements of an array reply, or an empty slice for any other type.
 pub(crate) fn items(reply: &Reply) -> &[Reply] {
     if let Reply::Array(items) = reply { items } else { &[] }

@@ -5,10 +5,12 @@ use std::io::{self, Write};
 use clap::{Arg, ArgMatches, Command};
 
 use super::client::{Client, Info, Options};
+use super::sample::group_headline;
 use crate::resp::reply::Reply;
 
 const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
+  A member of a group also needs a quorum, and must have caught up.
 primary: it is ready and is not a replica.";
 
 pub(super) fn command() -> Command {
@@ -25,14 +27,26 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let options = Options::of(matches)?;
     if level == "alive" {
         check_alive(options)?;
-    } else {
-        let info = check_ready(&mut options.connect()?)?;
-        require(level != "primary" || info.get("role") == Some("master"), "it is not a primary")?;
+        return writeln!(io::stdout(), "{level}");
     }
-    writeln!(io::stdout(), "{level}")
+    let mut client = options.connect()?;
+    let info = read_info(&mut client)?;
+    let outcome = check_ready(&mut client, &info)
+        .and_then(|()| require(level != "primary" || is_primary(&info), "it is not a primary"));
+    let group = describe_group(&info);
+    outcome.map_err(|reason| io::Error::other(format!("{reason}{group}")))?;
+    writeln!(io::stdout(), "{level}{group}")
+}
+
+/// Returns the lines that follow the verdict on a member of a group. Each starts with a line break.
+fn describe_group(info: &Info) -> String {
+    let lines = group_headline(info).into_iter().flat_map(|headline| [headline.text, headline.problem]);
+    lines.filter(|line| !line.is_empty()).flat_map(|line| ["\n".to_owned(), line]).collect()
 }
 
 /// Checks that the node responds. Makes up to two attempts, which share the timeout.
+///
+/// The state of a group is ignored on purpose: restarting the members of a group without a quorum could lose its data.
 fn check_alive(mut options: Options) -> io::Result<()> {
     options.timeout /= 2;
     match options.connect().and_then(|mut client| client.request(&["PING"])) {
@@ -45,14 +59,18 @@ fn check_alive(mut options: Options) -> io::Result<()> {
     }
 }
 
-fn check_ready(client: &mut Client) -> io::Result<Info> {
-    let info = match client.request(&["INFO", "persistence", "replication", "cluster"])? {
+fn read_info(client: &mut Client) -> io::Result<Info> {
+    match client.request(&["INFO", "persistence", "replication", "group", "cluster"])? {
         Reply::Error(text) if text.starts_with("NOAUTH") => {
             Err(io::Error::other("it wants a password: use --pass-file or REDISCLI_AUTH"))
         }
         reply => Info::of(reply),
-    }?;
+    }
+}
+
+fn check_ready(client: &mut Client, info: &Info) -> io::Result<()> {
     require(info.get("loading") != Some("1"), "it is loading its data")?;
+    check_member(info)?;
     require(info.get("master_link_status") != Some("down"), "it is not synchronised with its primary")?;
     let is_busy = matches!(client.request(&["PING"])?, Reply::Error(text) if text.starts_with("BUSY"));
     require(!is_busy, "it is busy running a script")?;
@@ -60,9 +78,54 @@ fn check_ready(client: &mut Client) -> io::Result<Info> {
         let cluster = Info::of(client.request(&["CLUSTER", "INFO"])?)?;
         require(cluster.get("cluster_state") == Some("ok"), "its cluster is down")?;
     }
-    Ok(info)
+    Ok(())
+}
+
+/// Checks that a member of a group has a quorum and has caught up. Any other node passes.
+fn check_member(info: &Info) -> io::Result<()> {
+    let Some(state) = info.get("group_state") else { return Ok(()) };
+    let reason = match state {
+        "forming" => "it has not formed or joined its group",
+        "electing" => "its group is electing a primary",
+        "removed" => "it has been removed from its group",
+        _ => "it has no quorum",
+    };
+    require(info.get("group_has_quorum") == Some("1"), reason)?;
+    require(info.get("group_caught_up") == Some("1"), "it has not caught up with its group")
+}
+
+/// Whether the node is a primary. A member must also be the group's serving primary, because `role` changes a moment
+/// after the group has decided.
+fn is_primary(info: &Info) -> bool {
+    info.get("role") == Some("master") && info.get("group_primary") == info.get("group_address")
 }
 
 fn require(holds: bool, otherwise: &'static str) -> io::Result<()> {
     if holds { Ok(()) } else { Err(io::Error::other(otherwise)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::group::tests::{degraded, info_text};
+    use crate::observe::group::{GroupState, GroupStatus};
+
+    fn info(status: &GroupStatus) -> Info {
+        Info::of(Reply::Bulk(format!("role:master\r\n{}", info_text(status)).as_bytes().into())).unwrap()
+    }
+
+    #[test]
+    fn a_member_is_ready_only_with_a_quorum_and_the_data() {
+        for state in GroupState::ALL {
+            assert_eq!(check_member(&info(&GroupStatus { state, ..degraded() })).is_ok(), state == GroupState::Ok);
+        }
+        let behind = check_member(&info(&GroupStatus { is_caught_up: false, ..degraded() }));
+        assert_eq!(behind.unwrap_err().to_string(), "it has not caught up with its group");
+    }
+
+    #[test]
+    fn a_deposed_member_is_no_primary_whatever_its_role() {
+        assert!(is_primary(&info(&degraded())));
+        assert!(!is_primary(&info(&GroupStatus { primary: Some("b:1".into()), ..degraded() })));
+    }
 }

@@ -17,6 +17,9 @@ pub(crate) enum GroupState {
 }
 
 impl GroupState {
+    pub(crate) const ALL: [GroupState; 5] =
+        [GroupState::Forming, GroupState::Electing, GroupState::Ok, GroupState::NoQuorum, GroupState::Removed];
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             GroupState::Forming => "forming",
@@ -104,6 +107,11 @@ fn role(is_primary: bool) -> Value {
     Value::text(if is_primary { "primary" } else { "replica" })
 }
 
+/// Removes commas and equals signs, at which clients such as redis-py split an INFO value into a list or a map.
+fn without_separators(sentences: &str) -> String {
+    sentences.replace(", ", " ").replace([',', '='], " ")
+}
+
 impl MemberStatus {
     fn fields(&self) -> [(&'static str, Value); 9] {
         [
@@ -147,6 +155,7 @@ impl GroupStatus {
         text.push_str("# Group\r\n");
         // Writing to a `String` cannot fail.
         for (name, value) in self.fields() {
+            let value = if name == "problem" { without_separators(&value.to_string()) } else { value.to_string() };
             let _ = write!(text, "group_{name}:{value}\r\n");
         }
         let _ = write!(text, "group_members:{}\r\n", self.members.len());
@@ -173,5 +182,56 @@ impl GroupStatus {
             out.map(fields.len());
             write_all(out, &fields);
         }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// Returns the view of a primary with one healthy voter, one that is down, and a member that is joining.
+    pub(crate) fn degraded() -> GroupStatus {
+        let voter = |address: &str| MemberStatus {
+            address: address.into(),
+            vote: "voter",
+            votes: true,
+            is_up: true,
+            is_caught_up: true,
+            epoch: 3,
+            offset: 1000,
+            ..MemberStatus::default()
+        };
+        GroupStatus {
+            name: "g".into(),
+            state: GroupState::Ok,
+            problem: "c:1 does not answer.".into(),
+            address: "a:1".into(),
+            is_primary: true,
+            epoch: 3,
+            primary: Some("a:1".into()),
+            is_caught_up: true,
+            commit_offset: 1000,
+            commit_lag_bytes: 24,
+            commit_lag_ms: 7,
+            members: vec![
+                MemberStatus { is_primary: true, offset: 1024, ..voter("a:1") },
+                voter("b:1"),
+                MemberStatus { is_up: false, is_caught_up: false, epoch: 2, ..voter("c:1") },
+                MemberStatus { vote: "joining", votes: false, is_caught_up: false, offset: 400, ..voter("d:1") },
+            ],
+            ..GroupStatus::default()
+        }
+    }
+
+    pub(crate) fn info_text(status: &GroupStatus) -> String {
+        let mut text = String::new();
+        status.write_info(&mut text);
+        text
+    }
+
+    #[test]
+    fn the_problem_is_one_plain_value_in_info() {
+        let text = info_text(&GroupStatus { problem: "Stop it, or set a=b,c.\nThen add it.".into(), ..degraded() });
+        assert!(text.contains("\r\ngroup_problem:Stop it or set a b c. Then add it.\r\n"), "{text}");
     }
 }

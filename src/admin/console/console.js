@@ -112,9 +112,24 @@ function figure({ label, value, detail }) {
   return element("div", "", element("dt", "", label), element("dd", "value", value), element("dd", "detail", detail));
 }
 
+// Screen readers announce every assignment.
+function setText(target, text) {
+  if (target.textContent !== text) target.textContent = text;
+}
+
+function drawGroup(group) {
+  find("#group").hidden = !group;
+  find("#group").className = group?.alarming ? "alarming" : "";
+  setText(find("#group h2"), group?.text ?? "");
+  setText(find("#group p"), group?.problem ?? "");
+  // The node may have restarted outside its group.
+  if (!group) find("#members")?.remove();
+}
+
 function draw() {
   find("#facts").textContent = frame.facts.join(" · ");
   find("main").hidden = !frame.panels.length;
+  drawGroup(frame.group);
   find("#figures").replaceChildren(...frame.figures.map(figure));
   // Keep an unchanged panel in the DOM, so that a text selection in it survives.
   for (const fresh of frame.panels.map(panel)) {
@@ -128,10 +143,8 @@ function draw() {
 function showState(state, problem = "") {
   document.body.className = state.toLowerCase();
   find("#problem").hidden = !problem;
-  // Screen readers announce every assignment.
-  for (const [target, text] of [[find("#status"), state], [find("#problem"), problem]]) {
-    if (target.textContent !== text) target.textContent = text;
-  }
+  setText(find("#status"), state);
+  setText(find("#problem"), problem);
 }
 
 function setPaused(value) {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::Client;
 use super::sample::Sampler;
-use super::sample::frame::{Frame, Panel, Point, Row, Stat, Topic};
+use super::sample::frame::{Frame, Headline, Panel, Point, Row, Stat, Topic};
 
 /// The page's Content-Security-Policy.
 pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
@@ -67,8 +67,10 @@ fn to_json(frame: &Frame) -> Value {
         let rows: Value = panel.rows.iter().map(row).collect();
         json!({"title": topic.title(), "columns": topic.columns(), "note": panel.note, "rows": rows})
     };
+    let group = |group: &Headline| json!({"text": group.text, "problem": group.problem, "alarming": group.is_alarming});
     json!({
         "facts": frame.summary,
+        "group": frame.group.as_ref().map(group),
         "figures": frame.stats.iter().map(figure).collect::<Value>(),
         "history": frame.history.iter().map(point).collect::<Value>(),
         "latencyProblem": frame.latency_problem,

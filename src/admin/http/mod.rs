@@ -13,12 +13,12 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use socket2::Socket;
 use tracing::{debug, warn};
 
-use super::client::Client;
+use super::client::{Client, is_closed};
 use super::console::{self, Console};
 use super::metrics;
 use crate::config::{Config, TlsAuthClients};
@@ -110,24 +110,31 @@ impl Exchange {
             Ok(request) => request,
             Err(refusal) => return refusal.send(stream, "GET"),
         };
-        let response = match self.log_in(&request) {
-            Ok(Some(mut client)) => {
-                self.slot.set_authenticated();
-                self.respond(&request, &mut client)
-            }
-            Ok(None) => Response::without_body(UNAUTHORIZED),
-            Err(error) => {
-                debug!("The node did not answer an HTTP request: {error}");
-                Response::without_body(UNAVAILABLE)
-            }
-        };
-        response.send(stream, &request.method)
+        self.answer(&request).send(stream, &request.method)
     }
 
-    /// Connects to the node with the request's credentials. Returns `None` if the node rejects the peer or the
-    /// credentials.
-    fn log_in(&self, request: &Request) -> io::Result<Option<Client>> {
-        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    /// A member of a group gets a second attempt if it closes the connection, so that a failover is not reported as a
+    /// failed scrape or a rejected login.
+    fn answer(&self, request: &Request) -> Response {
+        let started = Instant::now();
+        let mut outcome = self.attempt(request, NODE_TIMEOUT);
+        if self.config.group.is_some() && outcome.as_ref().is_err_and(Failure::is_closed) {
+            outcome = self.attempt(request, NODE_TIMEOUT.saturating_sub(started.elapsed()));
+        }
+        outcome.unwrap_or_else(Failure::into_response)
+    }
+
+    fn attempt(&self, request: &Request, timeout: Duration) -> Result<Response, Failure> {
+        let Some(mut client) = self.log_in(request, timeout).map_err(Failure::LogIn)? else {
+            return Ok(Response::without_body(UNAUTHORIZED));
+        };
+        self.slot.set_authenticated();
+        self.respond(request, &mut client).map_err(Failure::Query)
+    }
+
+    /// Connects to the node with the request's credentials. Returns `None` if the node rejects the credentials. If it
+    /// rejects the peer, it closes the connection.
+    fn log_in(&self, request: &Request, timeout: Duration) -> io::Result<Option<Client>> {
         // Requests that use a DNS name are restricted, to prevent DNS rebinding. `/metrics` is exempt if protected mode
         // is off, because scrapers use DNS names and metrics contain no user data.
         let is_public = !self.config.protected_mode && request.path == METRICS_PATH;
@@ -141,40 +148,55 @@ impl Exchange {
             PasswordlessAccess::Allowed
         };
         let stream = self.node.connect(self.ends.clone(), open_node)?;
-        let mut client = Client::from_stream(DeadlineSocket::new(Arc::new(stream.into()), NODE_TIMEOUT));
+        let mut client = Client::from_stream(DeadlineSocket::new(Arc::new(stream.into()), timeout));
         // AUTH and HELLO need no permission, and work while the node is loading or a script is busy.
         let reply = match &request.credentials {
             Some(Credentials { password, .. }) => client.request(&[b"AUTH".as_slice(), request.user(), password]),
             None => client.request(&["HELLO"]),
         };
-        match reply {
-            Ok(Reply::Error(_)) => Ok(None),
-            Ok(_) => Ok(Some(client)),
-            Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {
-                debug!("HTTP request refused: without a password, protected mode, 'Host' and 'port 0' restrict access");
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+        Ok((!matches!(reply?, Reply::Error(_))).then_some(client))
     }
 
-    fn respond(&self, request: &Request, client: &mut Client) -> Response {
+    fn respond(&self, request: &Request, client: &mut Client) -> io::Result<Response> {
         if !matches!(request.method.as_str(), "GET" | "HEAD") {
-            return Response::without_body(METHOD_NOT_ALLOWED);
+            return Ok(Response::without_body(METHOD_NOT_ALLOWED));
         }
-        let (content_type, body) = match request.path.as_str() {
-            METRICS_PATH => (metrics::CONTENT_TYPE, metrics::scrape(client)),
-            _ if !self.config.metrics_console => return Response::without_body(NOT_FOUND),
-            "/console.json" => ("application/json", self.console.json(request.user(), client)),
-            path => {
-                let Some((content_type, body)) = console::asset(path) else { return Response::without_body(NOT_FOUND) };
-                return Response::new(OK, content_type, body)
-                    .with_header("Content-Security-Policy", console::CONTENT_SECURITY_POLICY);
+        Ok(match request.path.as_str() {
+            METRICS_PATH => Response::new(OK, metrics::CONTENT_TYPE, metrics::scrape(client)?),
+            _ if !self.config.metrics_console => Response::without_body(NOT_FOUND),
+            "/console.json" => Response::new(OK, "application/json", self.console.json(request.user(), client)?),
+            path => match console::asset(path) {
+                Some((content_type, body)) => Response::new(OK, content_type, body)
+                    .with_header("Content-Security-Policy", console::CONTENT_SECURITY_POLICY),
+                None => Response::without_body(NOT_FOUND),
+            },
+        })
+    }
+}
+
+/// A failure of the connection to the node.
+enum Failure {
+    LogIn(io::Error),
+    Query(io::Error),
+}
+
+impl Failure {
+    fn is_closed(&self) -> bool {
+        let (Failure::LogIn(error) | Failure::Query(error)) = self;
+        is_closed(error)
+    }
+
+    fn into_response(self) -> Response {
+        match self {
+            Failure::LogIn(error) if is_closed(&error) => {
+                debug!("HTTP request refused: without a password, protected mode, 'Host' and 'port 0' restrict access");
+                Response::without_body(UNAUTHORIZED)
             }
-        };
-        match body {
-            Ok(body) => Response::new(OK, content_type, body),
-            Err(error) => Response::new(UNAVAILABLE, "text/plain; charset=utf-8", format!("{error}\n")),
+            Failure::LogIn(error) => {
+                debug!("The node did not answer an HTTP request: {error}");
+                Response::without_body(UNAVAILABLE)
+            }
+            Failure::Query(error) => Response::new(UNAVAILABLE, "text/plain; charset=utf-8", format!("{error}\n")),
         }
     }
 }

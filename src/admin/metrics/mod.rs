@@ -4,6 +4,7 @@
 //! - a command that is denied or renamed loses only its own metrics, and `basalt_scrape_command_success` names it
 //! - no metric contains a key, a value or a secret
 
+mod group;
 mod table;
 mod text;
 
@@ -31,6 +32,7 @@ pub(super) fn scrape(client: &mut Client) -> io::Result<String> {
     let info = scrape.query("info", &["everything"])?.map(Info::of).transpose()?.unwrap_or_default();
     let fields: Fields<'_> = info.fields().collect();
     scrape.info(&fields);
+    group::add_metrics(&mut scrape.out, &fields);
     for (name, line) in info.fields().filter(|(_, line)| line.contains('=')) {
         scrape.add_info_line_metrics(name, line, &fields);
     }
@@ -73,18 +75,9 @@ impl Scrape<'_> {
         Ok(success.then_some(reply))
     }
 
-    /// Adds each metric whose field is present in `fields`.
-    fn add(&mut self, source: &str, metrics: &[Metric], fields: &Fields<'_>, labels: &Labels<'_>) {
-        for Metric { field, name, kind, divisor } in metrics {
-            if let Some(value) = number(fields, field) {
-                self.out.family(*kind, name, &format!("From {field} of {source}.")).sample("", labels, value / divisor);
-            }
-        }
-    }
-
     fn info(&mut self, info: &Fields<'_>) {
-        self.add("INFO", table::INFO, info, &[]);
-        self.add("INFO", table::PRIMARY_LINK_METRICS, info, &labels(table::PRIMARY_ADDRESS_LABELS, info));
+        add(&mut self.out, "INFO", table::INFO, info, &[]);
+        add(&mut self.out, "INFO", table::PRIMARY_LINK_METRICS, info, &labels(table::PRIMARY_ADDRESS_LABELS, info));
         for (name, fields) in table::LABEL_ONLY_METRICS {
             if fields.first().is_some_and(|(_, field)| info.contains_key(field)) {
                 self.out.gauge(name, "Fields of INFO, as labels.", &labels(fields, info), 1.0);
@@ -115,7 +108,7 @@ impl Scrape<'_> {
                 Key::WithoutPrefix(label) => labels.push((label, key)),
                 Key::WithPrefix(label) => labels.push((label, name)),
             }
-            self.add(&format!("the {}* lines of INFO", lines.prefix), lines.metrics, &fields, &labels);
+            add(&mut self.out, &format!("the {}* lines of INFO", lines.prefix), lines.metrics, &fields, &labels);
         }
         if let Some(command) = name.strip_prefix("latency_percentiles_usec_") {
             let family = self.out.family(Kind::Summary, "redis_latency_percentiles_usec", "From INFO latencystats.");
@@ -189,7 +182,7 @@ impl Scrape<'_> {
     fn add_cluster_metrics(&mut self) -> io::Result<()> {
         let Some(info) = self.query("cluster|info", &[])?.map(Info::of).transpose()? else { return Ok(()) };
         let fields: Fields<'_> = info.fields().filter(|(field, _)| field.starts_with("cluster_")).collect();
-        self.add("CLUSTER INFO", table::CLUSTER_METRICS, &fields, &[]);
+        add(&mut self.out, "CLUSTER INFO", table::CLUSTER_METRICS, &fields, &[]);
         for field in fields.keys().filter(|field| table::CLUSTER_METRICS.iter().all(|metric| metric.field != **field)) {
             if let Some(value) = number(&fields, field) {
                 let name = format!("redis_{}", field.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
@@ -207,7 +200,7 @@ impl Scrape<'_> {
             };
             let address = format!("{ip}:{port}");
             let labels = [("master_name", name), ("master_address", &address)];
-            self.add("SENTINEL MASTERS", table::SENTINEL_METRICS, &primary, &labels);
+            add(&mut self.out, "SENTINEL MASTERS", table::SENTINEL_METRICS, &primary, &labels);
             for (command, metric, itself) in [
                 ("sentinel|sentinels", "redis_sentinel_master_ok_sentinels", 1),
                 ("sentinel|replicas", "redis_sentinel_master_ok_slaves", 0),
@@ -231,6 +224,15 @@ impl Scrape<'_> {
             );
         }
         Ok(())
+    }
+}
+
+/// Adds each metric whose field is present in `fields`.
+fn add(out: &mut Exposition, source: &str, metrics: &[Metric], fields: &Fields<'_>, labels: &Labels<'_>) {
+    for Metric { field, name, kind, divisor } in metrics {
+        if let Some(value) = number(fields, field) {
+            out.family(*kind, name, &format!("From {field} of {source}.")).sample("", labels, value / divisor);
+        }
     }
 }
 

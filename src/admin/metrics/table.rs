@@ -340,6 +340,34 @@ pub(super) const INFO_LINE_METRICS: &[InfoLineMetrics] = &[
     },
 ];
 
+/// Numeric fields of INFO group.
+pub(super) const GROUP_METRICS: &[Metric] = &[
+    gauge("group_has_quorum", "basalt_group_has_quorum"),
+    gauge("group_caught_up", "basalt_group_caught_up"),
+    gauge("group_epoch", "basalt_group_epoch"),
+    gauge("group_members", "basalt_group_members"),
+    gauge("group_voters", "basalt_group_voters"),
+    gauge("group_voters_up", "basalt_group_voters_up"),
+    gauge("group_commit_offset", "basalt_group_commit_offset_bytes"),
+    gauge("group_commit_lag_bytes", "basalt_group_commit_lag_bytes"),
+    gauge("group_commit_lag_ms", "basalt_group_commit_lag_seconds").in_millis(),
+];
+pub(super) const GROUP_LABELS: LabelFields = &[
+    ("group_name", "group_name"),
+    ("address", "group_address"),
+    ("primary", "group_primary"),
+    ("durability", "group_durability"),
+];
+
+/// Fields of the `group_member*` lines of INFO.
+pub(super) const GROUP_MEMBER_METRICS: &[Metric] = &[
+    gauge("link", "basalt_group_member_up"),
+    gauge("caught_up", "basalt_group_member_caught_up"),
+    gauge("epoch", "basalt_group_member_epoch"),
+    gauge("offset", "basalt_group_member_offset_bytes"),
+    gauge("priority", "basalt_group_member_priority"),
+];
+
 /// CLUSTER INFO fields with special metric names. Any other `cluster_*` field becomes the gauge `redis_cluster_*`.
 pub(super) const CLUSTER_METRICS: &[Metric] = &[
     counter("cluster_stats_messages_sent", "redis_cluster_messages_sent_total"),

@@ -10,12 +10,22 @@ const MAX_TEXT_BYTES: usize = 120;
 pub(crate) struct Frame {
     /// The node's role, port, version and uptime, as texts for the header line.
     pub summary: Vec<String>,
+    /// The state of the group, if the node is a member.
+    pub group: Option<Headline>,
     pub stats: Vec<Stat>,
     /// The chart points, oldest first.
     pub history: Vec<Point>,
     /// The reason why percentiles are unavailable, or empty.
     pub latency_problem: String,
     pub panels: Vec<(Topic, Panel)>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Headline {
+    pub text: String,
+    /// Sentences for the operator, or empty.
+    pub problem: String,
+    pub is_alarming: bool,
 }
 
 #[derive(Clone)]
@@ -36,6 +46,7 @@ pub(crate) struct Point {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Topic {
+    Members,
     Shards,
     Replication,
     HotKeys,
@@ -48,6 +59,7 @@ pub(crate) enum Topic {
 impl Topic {
     pub(crate) fn title(self) -> &'static str {
         match self {
+            Topic::Members => "Members",
             Topic::Shards => "Cores",
             Topic::Replication => "Replication",
             Topic::HotKeys => "Hot keys",
@@ -61,6 +73,7 @@ impl Topic {
     /// Returns the column headings. The first column holds a name of any length; the others are short.
     pub(crate) fn columns(self) -> &'static [&'static str] {
         match self {
+            Topic::Members => &["Member", "Vote", "Epoch", "Lag", "Role", "State"],
             Topic::Shards => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
             Topic::Replication => &["Node", "State", "Lag", "Last seen"],
             Topic::HotKeys => &["Key", "Core", "Share"],
@@ -112,10 +125,15 @@ pub(crate) fn share(part: f64, whole: f64) -> f64 {
 /// Escapes every byte that is not printable ASCII as `\xNN`. The result has no terminal escape sequences or
 /// bidirectional controls, and each character is one column wide.
 pub(crate) fn printable(text: impl AsRef<[u8]>) -> String {
+    printable_up_to(text, MAX_TEXT_BYTES)
+}
+
+/// Escapes `text` like [`printable`], and truncates the result after `max_bytes`.
+pub(crate) fn printable_up_to(text: impl AsRef<[u8]>, max_bytes: usize) -> String {
     let mut shown = String::new();
     for &byte in text.as_ref() {
         match byte {
-            _ if shown.len() >= MAX_TEXT_BYTES => return shown + "…",
+            _ if shown.len() >= max_bytes => return shown + "…",
             b' '..=b'~' => shown.push(byte.into()),
             _ => write!(shown, "\\x{byte:02x}").expect("a String accepts all text"),
         }

@@ -8,6 +8,7 @@
 
 mod clients;
 pub(super) mod frame;
+mod group;
 mod hot;
 mod latency;
 mod memory;
@@ -16,7 +17,7 @@ mod node;
 use std::io;
 use std::time::{Duration, Instant};
 
-use self::frame::{Frame, Panel, Point, Row, Topic, printable};
+use self::frame::{Frame, Headline, Panel, Point, Row, Topic, printable};
 use self::node::InfoSnapshot;
 use super::client::{Client, Info, entry, items, pairs};
 use crate::resp::reply::Reply;
@@ -33,6 +34,13 @@ const SHARDS_PER_INTERVAL_SECOND: usize = 4;
 const MAX_MISSED_SAMPLES: u32 = 15;
 /// The number of samples between refreshes of the client and memory panels.
 const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
+const INFO_COMMAND: [&str; 9] =
+    ["INFO", "server", "clients", "memory", "stats", "replication", "group", "keyspace", "shards"];
+
+/// Summarises the `group` section of `info`, if it has one.
+pub(super) fn group_headline(info: &Info) -> Option<Headline> {
+    group::headline(&InfoSnapshot::of(info))
+}
 
 #[derive(Default)]
 pub(super) struct Sampler {
@@ -64,9 +72,7 @@ impl Sampler {
             Some(age) if age > self.interval() * MAX_MISSED_SAMPLES => *self = Sampler::default(),
             Some(_) | None => {}
         }
-        let info =
-            query(client, &["INFO", "server", "clients", "memory", "stats", "replication", "keyspace", "shards"]);
-        match split_failure(info)? {
+        match split_failure(query(client, &INFO_COMMAND))? {
             Ok(info) => self.update(client, InfoSnapshot::of(&Info::of(info)?))?,
             Err(reason) => {
                 *self = Sampler::default();
@@ -104,8 +110,10 @@ impl Sampler {
             frame.history.drain(..frame.history.len().saturating_sub(MAX_POINTS));
         }
         frame.summary = node::summary(&now);
+        frame.group = group::headline(&now);
         frame.stats = node::stats(&now, before, latency_us);
-        frame.panels = vec![
+        frame.panels = group::members(&now).map(|members| (Topic::Members, members)).into_iter().collect();
+        frame.panels.extend([
             (Topic::Shards, node::shards(&now, before)),
             (Topic::Replication, node::replication(&now)),
             (Topic::HotKeys, keys),
@@ -113,7 +121,7 @@ impl Sampler {
             (Topic::Memory, self.memory_panel.clone()),
             (Topic::Clients, self.clients_panel.clone()),
             (Topic::Slow, slow),
-        ];
+        ]);
         self.before = Some(now);
         Ok(())
     }

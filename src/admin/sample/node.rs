@@ -65,7 +65,7 @@ impl InfoSnapshot {
         self.0.get(&format!("{prefix}{index}")).map(|line| Fields(line, ','))
     }
 
-    fn numbered_lines(&self, prefix: &'static str) -> impl Iterator<Item = Fields<'_>> {
+    pub(super) fn numbered_lines(&self, prefix: &'static str) -> impl Iterator<Item = Fields<'_>> {
         (0..).map_while(move |index| self.line(prefix, index))
     }
 
@@ -156,7 +156,12 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
             _ => "link down",
         };
         let last_io = format_or_dash(is_up.then(|| now.number("master_last_io_seconds_ago")), age);
-        let cells = [address(now.text("master_host"), now.text("master_port")), state.into(), String::new(), last_io];
+        let primary = match (now.text("master_host"), now.text("master_port")) {
+            // A member of a group that follows no primary.
+            ("?", "0") => "no primary".into(),
+            (host, port) => address(host, port),
+        };
+        let cells = [primary, state.into(), String::new(), last_io];
         rows.push(Row { is_alarming: !is_up, ..Row::new(cells) });
         unapplied = format_or_dash(
             is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use self::screen::{Line, Style};
-use super::client::{Client, Options};
+use super::client::{Client, Options, is_closed};
 use super::sample::Sampler;
 use super::sample::frame::{Frame, printable};
 use crate::base::sys::{self, RawTerminal, SignalFd};
@@ -55,19 +55,30 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
 /// Connects and takes the first sample. Fails if the node rejects INFO, because there would be nothing to show.
 fn first_sample(options: &Options) -> io::Result<(Client, Sampler)> {
     let (mut client, mut sampler) = (options.connect()?, Sampler::default());
-    let frame = sampler.sample(&mut client)?;
+    let frame = sample_or_reconnect(options, &mut client, &mut sampler)?;
     if frame.panels.is_empty() {
         return Err(io::Error::other(frame.summary.concat()));
     }
     Ok((client, sampler))
 }
 
+/// Takes a sample. Reconnects once if the node has closed the connection, as a group's primary does at a failover.
+fn sample_or_reconnect(options: &Options, client: &mut Client, sampler: &mut Sampler) -> io::Result<Frame> {
+    match sampler.sample(client).cloned() {
+        Err(error) if is_closed(&error) => {
+            *client = options.connect()?;
+            sampler.sample(client).cloned()
+        }
+        result => result,
+    }
+}
+
 fn print_once(options: &Options) -> io::Result<()> {
     let (mut client, mut sampler) = first_sample(options)?;
     thread::sleep(sampler.interval());
     let (width, _) = sys::terminal_size().unwrap_or(DEFAULT_SIZE);
-    let frame = sampler.sample(&mut client)?;
-    let lines = screen::draw(frame, Line::default(), width, usize::MAX);
+    let frame = sample_or_reconnect(options, &mut client, &mut sampler)?;
+    let lines = screen::draw(&frame, Line::default(), width, usize::MAX);
     write_to_stdout(&lines.iter().map(|line| line.plain() + "\n").collect::<String>())
 }
 

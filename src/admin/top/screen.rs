@@ -1,6 +1,6 @@
 //! Lays out a frame (one sample of console data) as lines of text. Every character is one column wide.
 
-use crate::admin::sample::frame::{Frame, Panel, Row, Stat, Topic, count, microseconds, share};
+use crate::admin::sample::frame::{Frame, Headline, Panel, Row, Stat, Topic, count, microseconds, share};
 
 const PANEL_GAP_COLUMNS: usize = 3;
 /// The minimum width per panel for a side-by-side layout.
@@ -58,7 +58,7 @@ impl Line {
 /// The space available to the tables.
 #[derive(Clone, Copy)]
 struct Layout {
-    /// The maximum number of rows in the shard and replication tables.
+    /// The maximum number of rows in the member, shard and replication tables.
     nodes: usize,
     /// The maximum number of rows in the other tables.
     ranks: usize,
@@ -67,10 +67,11 @@ struct Layout {
 }
 
 /// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the ranked tables (hot keys,
-/// clients and so on) shrink first, then the shard and replication tables.
+/// clients and so on) shrink first, then the member, shard and replication tables.
 pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < MIN_HEIGHT_FOR_FULL_LAYOUT;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
+    lines.extend(frame.group.iter().flat_map(|group| headline(group, width)));
     lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
     for row in CHARTS.chunks(panels_per_row(width)) {
@@ -87,6 +88,23 @@ pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> 
         }
     }
     lines.into_iter().chain(body).take(height).map(|line| line.fit_to_width(width)).collect()
+}
+
+fn headline(headline: &Headline, width: usize) -> impl Iterator<Item = Line> {
+    let style = if headline.is_alarming { Style::Alarm } else { Style::Bold };
+    wrap(style, &headline.text, width).into_iter().chain(wrap(Style::Alarm, &headline.problem, width))
+}
+
+/// Breaks `text` into lines at spaces. A word that is longer than `width` gets its own line.
+fn wrap(style: Style, text: &str, width: usize) -> Vec<Line> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < width => line.extend([" ", word]),
+            Some(_) | None => lines.push(word.to_owned()),
+        }
+    }
+    lines.into_iter().map(|line| Line::of(style, line)).collect()
 }
 
 fn panels_per_row(width: usize) -> usize {
@@ -145,7 +163,8 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
         let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
         return [title].into_iter().chain(parts).collect();
     }
-    let max_rows = if matches!(topic, Topic::Shards | Topic::Replication) { layout.nodes } else { layout.ranks };
+    let lists_nodes = matches!(topic, Topic::Members | Topic::Shards | Topic::Replication);
+    let max_rows = if lists_nodes { layout.nodes } else { layout.ranks };
     let rows = &panel.rows[..panel.rows.len().min(max_rows)];
     let hidden =
         if rows.len() < panel.rows.len() { format!("{}/{} ", rows.len(), panel.rows.len()) } else { String::new() };

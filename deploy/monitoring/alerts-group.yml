@@ -1,0 +1,51 @@
+groups:
+  - name: basalt-group
+    rules:
+      - alert: BasaltGroupNoQuorum
+        expr: sum without (state) (basalt_group_state{state=~"electing|no-quorum"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has no quorum or no primary in {{ $labels.group_name }}"}
+      # Only the primary reports other members, so that each raises one alert.
+      - alert: BasaltGroupMemberDown
+        expr: (basalt_group_member_up and on (job, instance) basalt_group_is_primary == 1) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot reach {{ $labels.member }} of {{ $labels.group_name }}"}
+      - alert: BasaltGroupMemberNotCaughtUp
+        expr: (basalt_group_member_caught_up and basalt_group_member_up == 1 and on (job, instance) basalt_group_is_primary == 1) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} reaches {{ $labels.member }} of {{ $labels.group_name }}, which has not caught up"}
+      - alert: BasaltGroupCommitsSlowly
+        expr: (basalt_group_commit_lag_seconds and basalt_group_has_quorum == 1) > 0.1
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} waits over 100 ms for a majority of {{ $labels.group_name }}"}
+      - alert: BasaltGroupReplicaLags
+        expr: (basalt_group_commit_lag_bytes and basalt_group_is_primary == 0 and basalt_group_caught_up == 1) > 8e6
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} lacks over 8 MB of the committed writes of {{ $labels.group_name }}"}
+      # A rolling restart of five members can take five hand-overs.
+      - alert: BasaltGroupFailsOverOften
+        expr: changes(basalt_group_epoch[1h]) > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has seen over 5 failovers of {{ $labels.group_name }} in an hour"}
+      - alert: BasaltGroupForming
+        expr: basalt_group_state{state="forming"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has not formed or joined {{ $labels.group_name }}"}
+      - alert: BasaltGroupMemberRemoved
+        expr: basalt_group_state{state="removed"} > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} still runs after its removal from {{ $labels.group_name }}"}
+      # Problems that no other rule covers, such as a state file that cannot be written.
+      - alert: BasaltGroupProblem
+        expr: (basalt_group_has_problem and basalt_group_voters_up == basalt_group_members) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has a problem in {{ $labels.group_name }}; see GROUP STATUS"}

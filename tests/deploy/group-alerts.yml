@@ -1,0 +1,78 @@
+# When the alerts fire on the members of a group: promtool test rules tests/deploy/group-alerts.yml
+rule_files:
+  - ../../deploy/monitoring/alerts.yml
+  - ../../deploy/monitoring/alerts-group.yml
+
+tests:
+  - name: only ordinary replicas and importing members report a lost link
+    input_series:
+      - {series: 'redis_master_link_up{instance="plain", master_host="a"}', values: 0x9}
+      - {series: 'redis_master_link_up{instance="importing", master_host="a"}', values: 0x9}
+      - {series: 'basalt_group_state{instance="importing", state="forming"}', values: 1x9}
+      - {series: 'redis_master_link_up{instance="forming", master_host="?"}', values: 0x9}
+      - {series: 'basalt_group_state{instance="forming", state="forming"}', values: 1x9}
+      - {series: 'redis_master_link_up{instance="member", master_host="a"}', values: 0x9}
+      - {series: 'basalt_group_state{instance="member", state="forming"}', values: 0x9}
+    promql_expr_test:
+      - expr: &firing count by (alertname, instance, member) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="BasaltReplicaDisconnected", instance="plain"}', value: 1}
+          - {labels: '{alertname="BasaltReplicaDisconnected", instance="importing"}', value: 1}
+
+  - name: a lasting state fires, and a short election does not
+    input_series:
+      - {series: 'basalt_group_state{instance="stuck", state="electing"}', values: 0x38 1 0}
+      - {series: 'basalt_group_state{instance="stuck", state="no-quorum"}', values: 0x38 0 1}
+      - {series: 'basalt_group_state{instance="short", state="electing"}', values: 0x38 0 1}
+      - {series: 'basalt_group_state{instance="new", state="forming"}', values: 1x40}
+      - {series: 'basalt_group_state{instance="old", state="removed"}', values: 1x40}
+      - {series: 'basalt_group_epoch{instance="rolling"}', values: 1+1x5 6x34}
+      - {series: 'basalt_group_epoch{instance="flapping"}', values: 1+1x6 7x33}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="BasaltGroupNoQuorum", instance="stuck"}', value: 1}
+          - {labels: '{alertname="BasaltGroupForming", instance="new"}', value: 1}
+          - {labels: '{alertname="BasaltGroupMemberRemoved", instance="old"}', value: 1}
+          - {labels: '{alertname="BasaltGroupFailsOverOften", instance="flapping"}', value: 1}
+
+  - name: only the primary reports other members, each once
+    input_series:
+      - {series: 'basalt_group_is_primary{instance="a"}', values: 1x15}
+      - {series: 'basalt_group_member_up{instance="a", member="c"}', values: 0x15}
+      - {series: 'basalt_group_member_caught_up{instance="a", member="c"}', values: 0x15}
+      - {series: 'basalt_group_member_up{instance="a", member="d"}', values: 1x15}
+      - {series: 'basalt_group_member_caught_up{instance="a", member="d"}', values: 0x15}
+      - {series: 'basalt_group_has_problem{instance="a"}', values: 1x15}
+      - {series: 'basalt_group_members{instance="a"}', values: 5x15}
+      - {series: 'basalt_group_voters_up{instance="a"}', values: 3x15}
+      - {series: 'basalt_group_is_primary{instance="b"}', values: 0x15}
+      - {series: 'basalt_group_member_up{instance="b", member="c"}', values: 0x15}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="BasaltGroupMemberDown", instance="a", member="c"}', value: 1}
+          - {labels: '{alertname="BasaltGroupMemberNotCaughtUp", instance="a", member="d"}', value: 1}
+
+  - name: lag and problems fire in a group that otherwise works
+    input_series:
+      - {series: 'basalt_group_commit_lag_seconds{instance="slow"}', values: 0.2x9}
+      - {series: 'basalt_group_has_quorum{instance="slow"}', values: 1x9}
+      - {series: 'basalt_group_commit_lag_seconds{instance="cut-off"}', values: 60x9}
+      - {series: 'basalt_group_has_quorum{instance="cut-off"}', values: 0x9}
+      - {series: 'basalt_group_commit_lag_bytes{instance="behind"}', values: 9000000x9}
+      - {series: 'basalt_group_is_primary{instance="behind"}', values: 0x9}
+      - {series: 'basalt_group_caught_up{instance="behind"}', values: 1x9}
+      - {series: 'basalt_group_has_problem{instance="full-disk"}', values: 1x9}
+      - {series: 'basalt_group_members{instance="full-disk"}', values: 3x9}
+      - {series: 'basalt_group_voters_up{instance="full-disk"}', values: 3x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="BasaltGroupCommitsSlowly", instance="slow"}', value: 1}
+          - {labels: '{alertname="BasaltGroupReplicaLags", instance="behind"}', value: 1}
+          - {labels: '{alertname="BasaltGroupProblem", instance="full-disk"}', value: 1}
