@@ -5,6 +5,7 @@ rule_files:
 
 tests:
   - name: only ordinary replicas and importing members report a lost link
+    interval: 1m
     input_series:
       - {series: 'redis_master_link_up{instance="plain", master_host="a"}', values: 0x9}
       - {series: 'redis_master_link_up{instance="importing", master_host="a"}', values: 0x9}
@@ -21,6 +22,7 @@ tests:
           - {labels: '{alertname="BasaltReplicaDisconnected", instance="importing"}', value: 1}
 
   - name: a lasting state fires, and a short election does not
+    interval: 1m
     input_series:
       - {series: 'basalt_group_state{instance="stuck", state="electing"}', values: 0x38 1 0}
       - {series: 'basalt_group_state{instance="stuck", state="no-quorum"}', values: 0x38 0 1}
@@ -39,6 +41,7 @@ tests:
           - {labels: '{alertname="BasaltGroupFailsOverOften", instance="flapping"}', value: 1}
 
   - name: only the primary reports other members, each once
+    interval: 1m
     input_series:
       - {series: 'basalt_group_is_primary{instance="a"}', values: 1x15}
       - {series: 'basalt_group_member_up{instance="a", member="c"}', values: 0x15}
@@ -58,6 +61,7 @@ tests:
           - {labels: '{alertname="BasaltGroupMemberNotCaughtUp", instance="a", member="d"}', value: 1}
 
   - name: lag and problems fire in a group that otherwise works
+    interval: 1m
     input_series:
       - {series: 'basalt_group_commit_lag_seconds{instance="slow"}', values: 0.2x9}
       - {series: 'basalt_group_has_quorum{instance="slow"}', values: 1x9}
