@@ -28,6 +28,7 @@ use crate::control::{ControlExecutor, Opened};
 use crate::observe::daemon::{self, ParentPipe, PidFile, Signals, Supervisor};
 use crate::observe::logging;
 use crate::persistence::check;
+use crate::ports::OpenPorts;
 use crate::runtime;
 use crate::runtime::{CONTROL, Cpus, DriverKind, Executors, Members, Seat, executor_bytes, file_limit};
 use crate::sentinel;
@@ -128,7 +129,8 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         .pidfile_path(in_background)
         .and_then(|path| PidFile::create(&path).inspect_err(|error| warn!("Failed to write PID file: {error}")).ok());
     let watcher = sentinel::driver::load(&config)?;
-    let group = GroupSide::open(&mut config)?;
+    let mut group = GroupSide::open(&mut config)?;
+    let ports = OpenPorts::open(&config)?;
     let cluster = ClusterSide::open(&mut config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let id = random_hex();
@@ -143,7 +145,8 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let (starter, requests) = mpsc::channel();
     let mut shared = Shared::new(shards, id, starter);
     shared.choose_initial_shards(&config, restores);
-    group.iter().for_each(|group| group.prepare(&config, &shared));
+    shared.group_ports = ports.as_ref().map(|ports| ports.exchange.clone());
+    group.iter_mut().for_each(|group| group.prepare(&config, &shared));
     shared.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
@@ -172,6 +175,9 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
                 if let Some(in_process) = shared.in_process.as_ref().filter(|_| id == 0) {
                     in_process.listen(io);
                 }
+                if let Some(ports) = shared.group_ports.as_ref().filter(|_| id == 0) {
+                    ports.listen(io);
+                }
                 let mut shard = Shard::new(id, shared.initial_slots.copy(), shared.clone(), config, commands, seed);
                 shard.set_initial_role(restores);
                 shard.change_users(io, &users, None);
@@ -189,6 +195,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         }
     };
     let executors = runtime::start(driver, &placement, serve).map_err(|error| error.to_string())?;
+    ports.map_or(Ok(()), |ports| ports.start(config.clone(), commands.clone()))?;
     shared.startup_memory.store(memory::used_bytes(), Ordering::Relaxed);
     info!("Server initialized");
     for (kind, port) in config.ports() {
@@ -287,8 +294,9 @@ fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<
             "{shards} shards would take {mib} MiB more than the {first} at the start, which is over 1/{GROWTH_MEMORY_DIVISOR} of {name}"
         ));
     }
-    file_limit::check_limit(config.maxclients, new.end).map_err(|_| {
-        let wanted = u64::from(config.maxclients) + file_limit::reserved_descriptors(new.end);
+    let per_client = config.descriptors_per_client();
+    file_limit::check_limit(config.maxclients, per_client, new.end).map_err(|_| {
+        let wanted = u64::from(config.maxclients) * per_client + file_limit::reserved_descriptors(new.end);
         format!("{} shards need a limit of {wanted} open files. Raise it, or lower 'maxclients'", new.end)
     })?;
     listeners::check_shard_ports(config, new.clone())
@@ -363,7 +371,8 @@ fn placement(config: &Config, cpus: &[usize]) -> Cpus {
 /// limit.
 fn raise_file_limit_or_lower_maxclients(config: &mut Config, shards: usize) -> Result<(), String> {
     let reserved = file_limit::reserved_descriptors(shards);
-    let wanted = u64::from(config.maxclients) + reserved;
+    let per_client = config.descriptors_per_client();
+    let wanted = u64::from(config.maxclients) * per_client + reserved;
     // Also request descriptors for the maximum number of cluster bus links. Few clusters need that many, so
     // `maxclients` is not lowered if this part of the request is refused.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
@@ -372,13 +381,13 @@ fn raise_file_limit_or_lower_maxclients(config: &mut Config, shards: usize) -> R
     if limit >= wanted {
         return Ok(());
     }
-    if limit <= reserved {
+    if limit < reserved + per_client {
         return Err(format!(
             "The limit of open files is {limit}, too low for {shards} shards. Raise it to at least {wanted}: \
              'ulimit -n {wanted}', or LimitNOFILE={wanted} in a systemd unit."
         ));
     }
-    let served = limit - reserved;
+    let served = (limit - reserved) / per_client;
     warn!(
         "maxclients {} needs {wanted} open files, but the limit is {limit}: maxclients is now {served}. Raise the limit with 'ulimit -n'.",
         config.maxclients

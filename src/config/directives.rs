@@ -672,6 +672,14 @@ impl Config {
         }
     }
 
+    /// Returns the descriptors that each of `maxclients` may need. A member's Sentinel port and primary port each take
+    /// as many connections again, and the primary port may dial the primary for each.
+    pub(crate) fn descriptors_per_client(&self) -> u64 {
+        let for_ports =
+            u64::from(self.sentinel_port_of_group().is_some()) + 2 * u64::from(self.group_primary_port != 0);
+        if self.group.is_some() { 1 + for_ports } else { 1 }
+    }
+
     /// Returns the path of the PID file, if there is one. `in_background` is set if the process has daemonized.
     pub fn pidfile_path(&self, in_background: bool) -> Option<PathBuf> {
         match (self.pidfile.is_empty(), in_background) {

@@ -3,11 +3,11 @@
 /// Descriptors reserved for listeners, files and temporary use by libraries. The number is the same as in Redis.
 const RESERVED_FILES: u64 = 32;
 
-/// Raises the open-file limit to what `maxclients` clients and `shards` shards need. The error message is meant for the
-/// user.
-pub(crate) fn check_limit(maxclients: u32, shards: usize) -> Result<(), String> {
+/// Raises the open-file limit to what `maxclients` clients and `shards` shards need, at `per_client` descriptors each.
+/// The error message is meant for the user.
+pub(crate) fn check_limit(maxclients: u32, per_client: u64, shards: usize) -> Result<(), String> {
     let reserved = reserved_descriptors(shards);
-    let served = raise_limit(u64::from(maxclients) + reserved).saturating_sub(reserved);
+    let served = raise_limit(u64::from(maxclients) * per_client + reserved).saturating_sub(reserved) / per_client;
     if served >= maxclients.into() {
         return Ok(());
     }

@@ -40,7 +40,9 @@ pub use io::{DriverKind, Event, Io, IoCounters, SocketId};
 pub use mailbox::{Links, Members};
 pub use reactor::{Core, Service};
 pub use signal::Signal;
-pub use start::{Choice, Cpus, Executors, FILES_PER_EXECUTOR, Seat, StartError, available_cpus, executor_bytes, start};
+pub use start::{
+    Choice, Cpus, Executors, FILES_PER_EXECUTOR, Seat, StartError, available_cpus, executor_bytes, start, start_alone,
+};
 pub use threads::bind_to;
 pub use transport::{Detached, Progress, Transport};
 pub use worker::Worker;

@@ -263,6 +263,23 @@ pub fn start<M: Send + 'static>(
     Ok(executors)
 }
 
+/// Runs a service on an executor that exchanges no messages with the others, until the process exits. It uses epoll,
+/// which needs no locked memory.
+pub fn start_alone<S: Service<Message = ()>>(
+    name: &str,
+    make: impl FnOnce(&mut Io<()>) -> S + Send + 'static,
+) -> io::Result<()> {
+    let mailboxes = Members::default().extend(0)?.ends.remove(0);
+    let ((ready, driver), (signal, go)) = (mpsc::channel(), mpsc::channel());
+    let report = move |made| drop(ready.send(made));
+    let run = move |seat: Seat<'_, ()>| seat.serve(make, |_| ());
+    let serve = move || serve(DriverKind::Epoll, mailboxes, run, report, go, &Barrier::new(1));
+    thread::Builder::new().name(name.to_owned()).spawn(serve)?;
+    // The send fails only if the driver could not be created, which the next line reports.
+    let _ = signal.send(());
+    driver.recv().unwrap_or_else(|_| Err(io::Error::other("the executor exited during start-up")))
+}
+
 fn start_with<M: Send + 'static>(
     kind: DriverKind,
     members: Members<M>,
@@ -322,7 +339,7 @@ fn start_with<M: Send + 'static>(
 fn serve<M: Send + 'static>(
     kind: DriverKind,
     mailboxes: Mailboxes<M>,
-    run: impl Fn(Seat<'_, M>) -> io::Result<()>,
+    run: impl FnOnce(Seat<'_, M>) -> io::Result<()>,
     report: impl FnOnce(io::Result<()>),
     go: mpsc::Receiver<()>,
     all_made: &Barrier,

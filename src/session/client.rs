@@ -114,6 +114,8 @@ pub(crate) struct Identity {
     pub ends: Endpoints,
     /// The path of the Unix socket that the client connected through.
     pub unix_path: Option<String>,
+    /// Whether the client came through another member's primary port. Its peer address is then that member's claim.
+    pub is_forwarded: bool,
     pub name: String,
     pub lib_name: String,
     pub lib_version: String,
@@ -270,6 +272,7 @@ impl Client {
         let identity = Identity {
             ends,
             unix_path,
+            is_forwarded: false,
             name: String::new(),
             lib_name: String::new(),
             lib_version: String::new(),

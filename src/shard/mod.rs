@@ -44,26 +44,34 @@ use std::sync::Arc;
 
 use tracing::{error, warn};
 
+pub(crate) use clients::accepting::{
+    MAX_CLIENTS_ERROR_REPLY, PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode,
+};
+pub(crate) use clients::group_ports::GroupPorts;
 pub(crate) use clients::in_process::{InProcess, PasswordlessAccess};
 pub(crate) use clients::listeners;
 pub(crate) use clients::pauses::{Pause, WritePauseReason};
+pub(crate) use clients::tls::user_named_by;
 pub(crate) use cluster::migration;
 pub(crate) use data::loading;
 pub(crate) use env::Env;
 pub(crate) use mesh::message::{
     Arrival, Handover, HandoverPeer, Message, Notice, post_notice, post_notice_to_others, send_to_control,
 };
+pub(crate) use pipeline::admission::acl::{NOAUTH, subscriber_mode_error};
+pub(crate) use pipeline::admission::is_http;
 pub(crate) use pipeline::call::Route;
 pub(crate) use replication::{barrier, control, orders, replay, role};
+pub(crate) use server::{NO_PASSWORD, NOT_THE_PRIMARY, WRONGPASS, is_allowed_in_subscriber_mode};
 pub(crate) use shared::Shared;
 
-use self::clients::{accepting, in_process, output};
+use self::clients::{group_ports, in_process, output};
 use self::mesh::backpressure;
 use self::transactions::ready_keys::Serving;
 use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
-use crate::net::tls;
+use crate::net::{self, tls};
 use crate::runtime::{Core, Event, ExecutorId, Io, Service, SocketId};
 use crate::session::client::{Connection, PauseReason};
 use crate::session::table::ClientTable;
@@ -162,12 +170,7 @@ impl Service for Shard {
                 self.run_last_turn(io, socket);
                 self.close(io, socket);
             }
-            Event::Accepted { listener, fd } => {
-                let (users, counters) = (&self.access.users, &mut self.metrics.stats.counters);
-                if let Some(arrival) = accepting::accept(&self.env, users, counters, io, listener, fd) {
-                    self.on_arrival(io, arrival);
-                }
-            }
+            Event::Accepted { listener, fd } => self.accept(io, Arrival { ends: net::endpoints(&fd), fd, listener }),
             Event::AcceptFailed { error, .. } => {
                 warn!("Accepting a connection failed: {error}. Raise the limit of open files if there are too many.");
             }
@@ -178,6 +181,7 @@ impl Service for Shard {
                     self.on_arrival(io, arrival);
                 }
             }
+            Event::Readable { token: group_ports::SIGNAL_TOKEN } => self.on_group_ports_signal(io),
             Event::Readable { .. } => self.migrate_pool.on_event(io, event),
         }
     }
@@ -338,6 +342,12 @@ impl Shard {
         self.access.configure(&mut self.clients, &self.env.config, &config);
         if let Some(in_process) = &self.env.shared.in_process {
             in_process.set_config(config.clone());
+        }
+        if let Some(ports) = self.group_ports() {
+            ports.publish(|news| news.config = Some(config.clone()));
+            if config.requirepass != self.env.config.requirepass {
+                ports.publish_users(&self.access.users);
+            }
         }
         self.env.config = config;
         self.set_gates();

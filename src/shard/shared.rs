@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::InProcess;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
 use super::rebalance::coordinator::cpu_gauge::Processors;
 use super::scripts::LongScripts;
+use super::{GroupPorts, InProcess};
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::{Config, MAX_SHARDS};
@@ -82,6 +82,8 @@ pub(crate) struct Shared {
     pub(super) routes: Routes,
     /// The endpoint for the HTTP server's connections, if there is an HTTP server.
     pub in_process: Option<Arc<InProcess>>,
+    /// The link to the thread of the Sentinel port and the primary port, on a member that has either.
+    pub group_ports: Option<Arc<GroupPorts>>,
     /// The channel to the main thread, which starts executors.
     pub starter: mpsc::Sender<Request>,
 }
@@ -137,6 +139,7 @@ impl Shared {
             starter,
             routes: Routes::default(),
             in_process: None,
+            group_ports: None,
             scripts: Arc::default(),
             busy_scripts: AtomicUsize::new(0),
             long_scripts: LongScripts::default(),

@@ -127,7 +127,7 @@ impl MemberLinks {
             if is_due && let Some(to) = PrimaryAddress::of_member(address) {
                 ended.extend(link.socket());
                 let socket = self.links.open(io, target(config, to));
-                let (greeting, replies) = greeting(config, address);
+                let (greeting, replies) = greeting(config, "group-link", "to", address);
                 self.links.send(io, socket, &greeting);
                 self.input.insert(socket, Vec::new());
                 (link.stage, link.time_ms) = (Stage::Greeting { socket, replies }, now_ms);
@@ -262,22 +262,22 @@ impl MemberLinks {
     }
 }
 
-/// Returns the commands that open a link to `address`, and their number.
-fn greeting(config: &Config, address: &str) -> (Vec<u8>, usize) {
+/// Returns the commands that log in and send `REPLCONF option NAME preposition address`, and their number.
+pub(crate) fn greeting(config: &Config, option: &str, preposition: &str, address: &str) -> (Vec<u8>, usize) {
     let name = config.group.as_ref().map_or("", |group| &group.name);
     let (user, password) = (config.masteruser.as_encoded_bytes(), config.masterauth.expose());
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     if config.masterauth.is_set() {
         commands.push([b"AUTH", user, password].into_iter().filter(|word| !word.is_empty()).collect());
     }
-    commands.push(vec![b"REPLCONF", b"group-link", name.as_bytes(), b"to", address.as_bytes()]);
+    commands.push(["REPLCONF", option, name, preposition, address].map(str::as_bytes).to_vec());
     let mut bytes = Vec::new();
     commands.iter().for_each(|words| write_command(&mut bytes, words.len(), words.iter().copied()));
     (bytes, commands.len())
 }
 
 /// Turns the error reply to a greeting into a clause for the operator.
-fn describe_refusal(line: &str) -> String {
+pub(crate) fn describe_refusal(line: &str) -> String {
     const MAX_QUOTED_CHARS: usize = 160;
     let quoted: String = line.trim_start_matches('-').chars().take(MAX_QUOTED_CHARS).collect();
     if line.contains("Unrecognized REPLCONF option") {

@@ -3,6 +3,7 @@
 //! - `links` carries the messages between members.
 //! - `state_file` stores what must survive a restart.
 //! - `data_plane` turns the machine's orders into role changes, acknowledgements and limits for the shards.
+//! - `ports` publishes the status for the Sentinel port and the primary port.
 //! - `commit` tells the shards which writes a majority has.
 //!
 //! The machine runs on the executor that also acknowledges and commits, so both stop in the same step that fences them.
@@ -10,6 +11,7 @@
 mod commit;
 mod data_plane;
 mod links;
+mod ports;
 mod state_file;
 
 use std::path::Path;
@@ -31,6 +33,8 @@ use crate::shard::mesh::tasks::Answer;
 use crate::shard::{Handover, ShardIo, Shared};
 use data_plane::DataPlane;
 use links::MemberLinks;
+pub(crate) use links::{describe_refusal, greeting};
+use ports::PortFeed;
 use state_file::StateFile;
 
 /// The token of the descriptor that signals a finished write of the state file.
@@ -43,6 +47,9 @@ pub(crate) struct GroupSide {
     links: MemberLinks,
     file: StateFile,
     plane: DataPlane,
+    ports: Option<PortFeed>,
+    /// The Sentinel port that is open. It does not follow a change of `port`.
+    sentinel_port: u16,
     /// Whether the machine has input that it has not acted on.
     needs_step: bool,
     next_step: Instant,
@@ -91,6 +98,8 @@ impl GroupSide {
             links: MemberLinks::new(),
             file,
             plane: DataPlane::default(),
+            ports: None,
+            sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
             needs_step: true,
             next_step: Instant::now(),
             is_closed: false,
@@ -100,7 +109,8 @@ impl GroupSide {
     }
 
     /// Sets the state that the shards start with.
-    pub(crate) fn prepare(&self, config: &Config, shared: &Shared) {
+    pub(crate) fn prepare(&mut self, config: &Config, shared: &Shared) {
+        self.ports = shared.group_ports.clone().map(PortFeed::new);
         shared.set_group_access(Access::default());
         if config.durability == Durability::Async {
             shared.set_committed(u64::MAX);
@@ -109,11 +119,12 @@ impl GroupSide {
 
     pub(super) fn start(&self, io: &mut ShardIo) {
         self.file.watch(io, STATE_SAVED_TOKEN);
+        self.ports.iter().for_each(|ports| ports.watch(io));
     }
 
     pub(super) fn configure(&mut self, config: &Config) {
         if let Some(line) = &config.group {
-            self.machine.configure(settings(config, line));
+            self.machine.configure(Settings { sentinel_port: self.sentinel_port, ..settings(config, line) });
             self.needs_step = true;
         }
     }
@@ -134,6 +145,9 @@ impl GroupSide {
             self.needs_step |= self.links.on_event(io, &mut self.machine, event, clock::lease_ms());
         } else if matches!(event, Event::Readable { token: STATE_SAVED_TOKEN }) {
             self.file.take_result().into_iter().for_each(|result| self.machine.on_saved(result));
+            self.needs_step = true;
+        } else if matches!(event, Event::Readable { token: ports::REQUEST_TOKEN }) {
+            self.ports.iter_mut().for_each(|ports| ports.on_request(&mut self.machine));
             self.needs_step = true;
         } else {
             return Some(event);
@@ -247,6 +261,7 @@ impl ControlExecutor {
         self.primary.machine.is_paused = orders.pauses_writes || orders.lease_until_ms <= now_ms;
         machine.take_messages().iter().for_each(|(address, message)| links.send(io, address, message));
         machine.take_save().inspect(|saved| file.write(saved));
+        group.ports.iter_mut().for_each(|ports| ports.publish(machine.status(), now_ms));
         let wait_ms = if group.needs_step { 0 } else { machine.deadline_ms().saturating_sub(now_ms).max(1) };
         group.next_step = Instant::now() + Duration::from_millis(wait_ms);
         if let Some(outcome) = machine.take_change_outcome()

@@ -170,6 +170,24 @@ pub struct Detached {
     pub(super) layer: Option<Box<Layer>>,
 }
 
+impl Detached {
+    /// Sends a short message without waiting. Returns whether the kernel has taken all of it.
+    pub fn send_now(&mut self, message: &[u8]) -> bool {
+        let mut wire = Vec::new();
+        match &mut self.layer {
+            Some(layer) => layer.encode_output(&[IoSlice::new(message)], &mut wire),
+            None => wire.extend_from_slice(message),
+        }
+        descriptor::send_now(self.fd.as_raw_fd(), &wire) == wire.len()
+    }
+
+    /// Returns the connection without its transport, which sends no close notification. The peer must drop its own
+    /// transport at the same place in the stream.
+    pub fn into_bare(self) -> OwnedFd {
+        self.fd
+    }
+}
+
 /// Wraps a connected descriptor that has no transport.
 impl<T: Into<OwnedFd>> From<T> for Detached {
     fn from(fd: T) -> Detached {

@@ -2,10 +2,11 @@
 //! client. `shard/rebalance/client_moves.rs` may move the client later.
 
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 
-use super::listeners::{self, LISTENER_IN_PROCESS, LISTENER_SHARD, LISTENER_UNIX};
+use super::listeners::{
+    self, LISTENER_FORWARDED, LISTENER_IN_PROCESS, LISTENER_PRIMARY, LISTENER_SHARD, LISTENER_UNIX,
+};
 use super::tls::begin_handshake;
 use crate::acl::Users;
 use crate::config::Config;
@@ -15,19 +16,12 @@ use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::{Arrival, Env, Message, Shard, ShardIo};
 
-const MAX_CLIENTS_ERROR_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
-pub(super) const PROTECTED_MODE_ERROR_REPLY: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
+pub(crate) const MAX_CLIENTS_ERROR_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(crate) const PROTECTED_MODE_ERROR_REPLY: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for the default user. In this mode connections are only accepted from the loopback interface. If you want to connect from external computers to Redis you may adopt one of the following solutions: 1) Just disable protected mode sending the command 'CONFIG SET protected-mode no' from the loopback interface by connecting to Redis from the same host the server is running, however MAKE SURE Redis is not publicly accessible from internet if you do so. Use CONFIG REWRITE to make this change permanent. 2) Alternatively you can just disable the protected mode by editing the Redis configuration file, and setting the protected mode option to 'no', and then restarting the server. 3) If you started the server manually just for testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\r\n";
 
 /// Refuses a new connection or assigns it to a shard. Returns the connection if this shard was chosen to serve it.
-pub(in crate::shard) fn accept(
-    env: &Env,
-    users: &Users,
-    counters: &mut Counters,
-    io: &mut ShardIo,
-    listener: u32,
-    fd: OwnedFd,
-) -> Option<Arrival> {
-    let ends = net::endpoints(&fd);
+fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
+    let Arrival { fd, ends, listener } = arrival;
     let is_plain = !listeners::uses_tls(listener, &env.config);
     if env.shared.client_count() >= env.config.maxclients as usize {
         counters.connections_rejected += 1;
@@ -60,7 +54,7 @@ pub(super) fn assign_to_shard(env: &Env, io: &mut ShardIo, arrival: Arrival) -> 
 }
 
 /// Returns whether protected mode refuses a connection.
-pub(super) fn is_refused_by_protected_mode(config: &Config, users: &Users, ends: &Endpoints) -> bool {
+pub(crate) fn is_refused_by_protected_mode(config: &Config, users: &Users, ends: &Endpoints) -> bool {
     let is_remote = |ip: IpAddr| !ip.to_canonical().is_loopback();
     config.protected_mode
         && users.default_user().takes_any_password()
@@ -75,14 +69,26 @@ fn shard_with_fewest_clients(env: &Env) -> usize {
 }
 
 impl Shard {
+    /// Refuses a new connection, or starts serving it on this shard or another.
+    pub(in crate::shard) fn accept(&mut self, io: &mut ShardIo, arrival: Arrival) {
+        if let Some(arrival) = accept(&self.env, &self.access.users, &mut self.metrics.stats.counters, io, arrival) {
+            self.on_arrival(io, arrival);
+        }
+    }
+
     /// Starts serving a connection that is already included in this shard's client count.
     pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener } = arrival;
+        // A client of the primary port must not stay on a member that has lost the role while it was on its way.
+        if matches!(listener, LISTENER_PRIMARY | LISTENER_FORWARDED) && !self.env.leads_group() {
+            return self.env.shared.remove_client(self.env.id);
+        }
         self.metrics.stats.counters.connections_received += 1;
         let socket = listeners::attach(io, fd, listener, &self.env.config);
         let id = self.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
-        let client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
+        let mut client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
+        client.identity.is_forwarded = listener == LISTENER_FORWARDED;
         client.placement.pinned.set(matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         if !listeners::uses_tls(listener, &self.env.config) {

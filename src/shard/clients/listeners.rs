@@ -27,6 +27,9 @@ pub(crate) const LISTENER_SHARD: u32 = 2;
 pub(crate) const LISTENER_TLS: u32 = 3;
 /// Pseudo-listener for in-process connections (`in_process.rs`).
 pub(crate) const LISTENER_IN_PROCESS: u32 = 4;
+/// Pseudo-listeners for the clients of `group-primary-port`: on this member, and on another member.
+pub(crate) const LISTENER_PRIMARY: u32 = 5;
+pub(crate) const LISTENER_FORWARDED: u32 = 6;
 
 /// How long start-up waits for a previous process to release an address.
 const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,7 +112,11 @@ pub(crate) fn attach(io: &mut ShardIo, fd: OwnedFd, listener: u32, config: &Conf
 
 /// Whether connections to this kind of listener (a `LISTENER_*` token) begin with a TLS handshake.
 pub(crate) fn uses_tls(listener: u32, config: &Config) -> bool {
-    listener == LISTENER_TLS || (listener == LISTENER_SHARD && config.has_tls_core_endpoints())
+    match listener {
+        LISTENER_SHARD => config.has_tls_core_endpoints(),
+        LISTENER_PRIMARY | LISTENER_FORWARDED => config.replication_tls().is_some(),
+        _ => listener == LISTENER_TLS,
+    }
 }
 
 /// Starts accepting on `opened`, and closes TCP listeners that are not in `wanted`. Existing connections stay open.

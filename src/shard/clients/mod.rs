@@ -1,6 +1,7 @@
 //! Client connections on one shard, in the order of their life. Per-client state is in [`crate::session`].
 //!
 //! - `listeners.rs` opens the listening sockets, and `in_process.rs` is the HTTP server's way in.
+//!   `group_ports.rs` is that of a group's primary port.
 //! - `accepting.rs` refuses a connection or assigns it to a shard. `tls.rs` handles its handshake.
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
@@ -8,13 +9,14 @@
 
 pub(super) mod accepting;
 mod closing;
+pub(super) mod group_ports;
 mod handover;
 pub(super) mod in_process;
 mod input;
 pub(crate) mod listeners;
 pub(super) mod output;
 pub(super) mod pauses;
-mod tls;
+pub(super) mod tls;
 
 /// What happens to a client after its input or output has been handled.
 #[derive(Clone, Copy, PartialEq, Eq)]

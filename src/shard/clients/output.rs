@@ -39,8 +39,10 @@ impl Shard {
             match disposition {
                 Some(Disposition::Close) => self.close(io, socket),
                 Some(Disposition::HandOver) => {
-                    if let Some(connection) = self.remove_connection(io, socket) {
-                        handover::finish(&self.env, io, *connection);
+                    if let Some(connection) = self.remove_connection(io, socket)
+                        && let Some(forwarded) = handover::finish(&self.env, io, *connection)
+                    {
+                        self.accept(io, forwarded);
                     }
                 }
                 Some(Disposition::Keep) | None => {}

@@ -25,7 +25,7 @@ pub(super) fn begin_handshake(config: &Config, io: &mut ShardIo, socket: SocketI
 
 /// Returns the user name that `tls-auth-clients-user` selects from a certificate. Among several URIs, prefers the
 /// first that names an enabled user.
-fn user_named_by(config: &Config, users: &Users, certificate: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn user_named_by(config: &Config, users: &Users, certificate: &[u8]) -> Option<Vec<u8>> {
     match config.tls_auth_clients_user {
         TlsUserField::Off => None,
         TlsUserField::CommonName => tls::common_name(certificate),

@@ -87,6 +87,6 @@ pub(crate) fn may_debug(config: &Config, client: &Client) -> bool {
 }
 
 fn is_local(client: &Client) -> bool {
-    client.identity.unix_path.is_some()
-        || client.identity.ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback())
+    let has_local_address = client.identity.ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
+    client.identity.unix_path.is_some() || has_local_address && !client.identity.is_forwarded
 }

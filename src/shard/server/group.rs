@@ -1,17 +1,21 @@
-//! GROUP, and the start of a link between members. `control/group/` does the work.
+//! GROUP, and the start of a link between members or of a forwarded client. `control/group/` does the work.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 
-use crate::commands::Error;
 use crate::commands::lookup::CommandId;
+use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::Change;
 use crate::resp::{Args, Out};
+use crate::session::Routing;
 use crate::session::client::Client;
+use crate::shard::Env;
 use crate::shard::control::{ControlRequest, GroupRequest};
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 
 const NO_GROUP: Error = Error::text("ERR This node has no 'group' directive.");
+pub(crate) const NOT_THE_PRIMARY: &str = "TRYAGAIN This member is not the primary.";
 pub(super) const REPLICAOF_IN_GROUP: Error = Error::text(
     "ERR REPLICAOF not allowed in a group, which elects its primary itself. Use FAILOVER to move the role, or GROUP \
      REMOVE to take this node out.",
@@ -20,8 +24,35 @@ pub(super) const REPLICAOF_IN_GROUP: Error = Error::text(
 /// Whether the command is `REPLCONF group-link NAME to ADDRESS`, which turns the connection into a link between members.
 /// It belongs to REPLCONF so that a user with the rights of a replica needs no others.
 pub(super) fn is_link_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
-    let is_plain_client = !client.session.modes.in_block && !client.monitor && !client.subscribed;
-    config.group.is_some() && is_plain_client && args.len() == 5 && args.is(1, "group-link") && args.is(3, "to")
+    may_change_purpose(config, client) && args.len() == 5 && args.is(1, "group-link") && args.is(3, "to")
+}
+
+fn may_change_purpose(config: &Config, client: &Client) -> bool {
+    config.group.is_some() && !client.session.modes.in_block && !client.monitor && !client.subscribed
+}
+
+/// Returns the address in `REPLCONF group-client NAME from ADDRESS`, with which another member turns its connection into
+/// that of a client of its primary port.
+pub(in crate::shard) fn forwarded_peer(args: &Args<'_>) -> Option<SocketAddr> {
+    let is_request = args.len() == 5 && args.is(1, "group-client") && args.is(3, "from");
+    std::str::from_utf8(args.opt(4).filter(|_| is_request)?).ok()?.parse().ok()
+}
+
+pub(super) fn is_forward_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
+    may_change_purpose(config, client) && forwarded_peer(args).is_some()
+}
+
+/// Checks that this node can take the client that another member forwards.
+pub(super) fn check_forward_request(env: &Env, client: &Client, args: &Args<'_>) -> Outcome {
+    if env.config.group.as_ref().is_none_or(|line| line.name.as_bytes() != args.get(2)) {
+        Err(Error::text("ERR This node belongs to another group."))
+    } else if client.routing.has(Routing::TLS) != env.config.replication_tls().is_some() {
+        Err(Error::text("ERR The members differ in 'tls-replication'."))
+    } else if !env.leads_group() {
+        Err(Error::text(NOT_THE_PRIMARY))
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) async fn group(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {

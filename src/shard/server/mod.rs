@@ -30,8 +30,11 @@ mod tracking;
 
 pub(super) use client_info::describe;
 pub(super) use config::may_debug;
+pub(crate) use group::NOT_THE_PRIMARY;
+pub(super) use group::forwarded_peer;
 pub(super) use migrate::MigratePool;
-pub(super) use pubsub::is_allowed_in_subscriber_mode;
+pub(crate) use pubsub::is_allowed_in_subscriber_mode;
+pub(crate) use session::{NO_PASSWORD, WRONGPASS};
 pub(super) use session::{log_in_as, write_time};
 
 use std::rc::Rc;
@@ -171,6 +174,12 @@ impl Shard {
             Server::Group => self.start_call(client, id, args, move |call| group::group(call, id)),
             Server::ReplConf if group::is_link_request(&self.env.config, client, args) => {
                 self.clients.hand_over(client, args, Default::default());
+            }
+            Server::ReplConf if group::is_forward_request(&self.env.config, client, args) => {
+                match group::check_forward_request(&self.env, client, args) {
+                    Ok(()) => self.clients.hand_over(client, args, Default::default()),
+                    refused => self.answer(client, id, args, |_, _, _| refused),
+                }
             }
             Server::ReplConf => {
                 self.answer(client, id, args, |_, client, out| replication::replconf(client, args, out))

@@ -41,7 +41,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
         let is_changed = |name: &str| changed.iter().any(|change| change.directive.name == name);
         if is_changed("maxclients") {
             let shards = core.with(|shard, _| shard.coordinator.planned_shards().unwrap_or(shard.env.shards()));
-            file_limit::check_limit(new.maxclients, shards)
+            file_limit::check_limit(new.maxclients, new.descriptors_per_client(), shards)
                 .map_err(|reason| config_set_error_text("maxclients", &reason))?;
         }
         // If any TLS directive is named, reload the certificates even if its value is unchanged: the files may have

@@ -16,8 +16,8 @@ use crate::shard::pipeline::admission::acl::Authorizer;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Shard, ShardIo};
 
-const WRONGPASS: Error = Error::text("WRONGPASS invalid username-password pair or user is disabled.");
-const NO_PASSWORD: Error = Error::text(
+pub(crate) const WRONGPASS: Error = Error::text("WRONGPASS invalid username-password pair or user is disabled.");
+pub(crate) const NO_PASSWORD: Error = Error::text(
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
 );
 

@@ -25,7 +25,7 @@ use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::server::{describe, is_allowed_in_subscriber_mode};
 use crate::shard::{Env, Shard, ShardIo};
 
-const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
+pub(crate) const NOAUTH: Error = Error::text("NOAUTH Authentication required.");
 const SUBSCRIBER_MODE_ERROR_TEXT: &[u8] =
     b"': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
 const SELECT_DENIED_ERROR: Error = Error::text("NOPERM The SELECT before this command in the transaction was denied");
@@ -79,6 +79,11 @@ impl Access {
     }
 }
 
+/// Returns the error for a command that a RESP2 subscriber may not use.
+pub(crate) fn subscriber_mode_error(command: &str) -> Error {
+    Error::concat(&[b"ERR Can't execute '", command.as_bytes(), SUBSCRIBER_MODE_ERROR_TEXT])
+}
+
 /// Returns whether all commands of a MULTI block are still allowed.
 pub(crate) fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
     batch.requests.iter().all(|queued| {
@@ -127,8 +132,7 @@ impl Authorizer<'_> {
         }
         self.authorize(io, client, id, args)?;
         if client.subscribed && client.session.proto == Proto::Resp2 && !is_allowed_in_subscriber_mode(command) {
-            let name = self.env.commands.full_name(id).as_bytes();
-            return Err(Error::concat(&[b"ERR Can't execute '", name, SUBSCRIBER_MODE_ERROR_TEXT]));
+            return Err(subscriber_mode_error(self.env.commands.full_name(id)));
         }
         Ok(())
     }
@@ -193,6 +197,12 @@ impl Authorizer<'_> {
         let client = client_line(self.env, self.registry, io, client);
         self.access.log_denial(&self.env.config, denial, context, client);
     }
+
+    /// Counts and logs an ACL denial of a client that no shard serves. `client` describes it.
+    pub(crate) fn deny_outside(&mut self, denial: Denial, client: String) {
+        self.metrics.count_denial(denial.reason);
+        self.access.log_denial(&self.env.config, denial, Context::TopLevel, client);
+    }
 }
 
 impl Shard {
@@ -206,6 +216,7 @@ impl Shard {
     /// The client with ID `asking`, which made the change, gets its reply before it is closed.
     pub(crate) fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
         self.access.users.apply(change);
+        self.group_ports().inspect(|ports| ports.publish_users(&self.access.users));
         let clients = self.clients.iter().map(|connection| &connection.client);
         let revoked: Vec<_> = clients
             .filter(|client| self.access.is_revoked(self.pubsub.registry(), client))

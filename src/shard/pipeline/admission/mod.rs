@@ -238,6 +238,6 @@ fn may_skip_barrier(client: &Client, command: &Command) -> bool {
 
 /// Returns whether a line starts an HTTP POST request or is a `Host:` header. A web page can make a browser
 /// send such a request with commands in its body, and none of them may run.
-fn is_http(args: &Args<'_>) -> bool {
+pub(crate) fn is_http(args: &Args<'_>) -> bool {
     args.is(0, "post") || args.is(0, "host:")
 }

@@ -1,0 +1,254 @@
+//! The primary port: leads each new connection to the serving primary, or makes it wait for one.
+//!
+//! On the primary, the socket goes to a shard. Another member dials the primary's client port, logs in as a replica
+//! would, and sends `REPLCONF group-client NAME from ADDRESS`. After the reply, the primary treats the connection as a
+//! new one from that address, and `relay.rs` copies its bytes.
+//!
+//! Invariants
+//! - Nothing is read from a client before the primary has accepted it, so a failed attempt can be repeated.
+//! - The member's own TLS session ends with the greeting. The client's runs from end to end, so the primary itself
+//!   verifies the client's certificate, and a member cannot claim one.
+//! - A relay ends when its primary no longer serves.
+
+mod relay;
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+
+use super::limits::{MAX_GREETING_REPLY_BYTES, PRIMARY_WAIT_MARGIN, RETRY_PAUSE, WARNING_INTERVAL};
+use super::{DNS_RESOLVED_TOKEN, Env, PortIo};
+use crate::config::PrimaryAddress;
+use crate::control::group::{describe_refusal, greeting};
+use crate::net::{self, Links, Target};
+use crate::runtime::{Event, SocketId};
+use crate::shard::{
+    MAX_CLIENTS_ERROR_REPLY, NOT_THE_PRIMARY, PROTECTED_MODE_ERROR_REPLY, is_refused_by_protected_mode,
+};
+use relay::Relays;
+
+const NO_QUORUM_REPLY: &[u8] =
+    b"-NOQUORUM This member cannot reach a primary with a majority of the group. GROUP STATUS says why.\r\n";
+const MEMBER_REFUSED_REPLY: &[u8] =
+    b"-ERR The primary refuses this member's connections. The member's log says why.\r\n";
+
+/// A client that has not reached the primary yet.
+struct Caller {
+    fd: OwnedFd,
+    peer: SocketAddr,
+    gives_up: Instant,
+}
+
+/// A connection to the primary that has not been accepted yet.
+struct Attempt {
+    caller: Caller,
+    /// The number of replies to the greeting that are still to come.
+    replies: usize,
+    input: Vec<u8>,
+}
+
+enum Failure {
+    /// Another attempt may succeed.
+    Transient,
+    /// The reply for the client.
+    Refused(&'static [u8]),
+}
+
+pub(super) struct PrimaryPort {
+    /// The serving primary, and its epoch.
+    primary: Option<(String, u64)>,
+    /// The address at which the primary has accepted the last client. It saves a name lookup per connection.
+    primary_ip: Option<IpAddr>,
+    waiting: Vec<Caller>,
+    next_retry: Instant,
+    links: Links,
+    attempts: HashMap<SocketId, Attempt>,
+    relays: Relays,
+    warned: Option<Instant>,
+}
+
+impl PrimaryPort {
+    pub(super) fn new() -> PrimaryPort {
+        PrimaryPort {
+            primary: None,
+            primary_ip: None,
+            waiting: Vec::new(),
+            next_retry: Instant::now(),
+            links: Links::new(DNS_RESOLVED_TOKEN),
+            attempts: HashMap::new(),
+            relays: Relays::default(),
+            warned: None,
+        }
+    }
+
+    pub(super) fn accept(&mut self, io: &mut PortIo, env: &mut Env, fd: OwnedFd) {
+        let ends = net::endpoints(&fd);
+        // A connection without an address has been reset.
+        let Some(peer) = ends.peer else { return };
+        let count = self.waiting.len() + self.attempts.len() + self.relays.count() + env.exchange.passed_connections();
+        if count >= env.config.maxclients as usize {
+            // As on `tls-port`, no handshake is made just to report the error.
+            return net::refuse(fd, if env.config.replication_tls().is_none() { MAX_CLIENTS_ERROR_REPLY } else { b"" });
+        }
+        if is_refused_by_protected_mode(&env.config, &env.users, &ends) {
+            return self.relays.refuse(io, env, fd, PROTECTED_MODE_ERROR_REPLY);
+        }
+        let gives_up = env.now + Duration::from_millis(env.config.group_timeout) + PRIMARY_WAIT_MARGIN;
+        self.lead_to_primary(io, env, Caller { fd, peer, gives_up });
+    }
+
+    /// Passes a client to a shard or starts an attempt, or else lets the client wait.
+    fn lead_to_primary(&mut self, io: &mut PortIo, env: &mut Env, caller: Caller) {
+        if env.now >= caller.gives_up {
+            return self.relays.refuse(io, env, caller.fd, NO_QUORUM_REPLY);
+        }
+        // A primary that hands over would close the connection at once. It may also be waiting for a successor for
+        // longer than the client can wait, so the wait ends early.
+        let awaits_successor = env.status.is_handing_over && env.now + PRIMARY_WAIT_MARGIN < caller.gives_up;
+        let address = self.primary.as_ref().map(|(address, _)| address).filter(|_| !awaits_successor);
+        if address == Some(&env.status.address) {
+            if let Err(fd) = env.exchange.pass_connection(caller.fd) {
+                self.wait(env, Caller { fd, ..caller });
+            }
+        } else if let Some(address) = address.and_then(|address| PrimaryAddress::of_member(address)) {
+            self.dial(io, env, address, caller);
+        } else {
+            self.wait(env, caller);
+        }
+    }
+
+    fn wait(&mut self, env: &mut Env, caller: Caller) {
+        if self.waiting.is_empty() {
+            self.next_retry = env.wake_after(RETRY_PAUSE);
+        }
+        self.waiting.push(caller);
+    }
+
+    fn retry_waiting(&mut self, io: &mut PortIo, env: &mut Env) {
+        for caller in std::mem::take(&mut self.waiting) {
+            self.lead_to_primary(io, env, caller);
+        }
+    }
+
+    fn dial(&mut self, io: &mut PortIo, env: &Env, address: PrimaryAddress, caller: Caller) {
+        let (greeting, replies) = greeting(&env.config, "group-client", "from", &caller.peer.to_string());
+        let target = Target {
+            host: self.primary_ip.map_or(address.host, |ip| ip.to_string()),
+            port: address.port,
+            from: env.config.bind_source_addr.parse().ok(),
+            keepalive: env.keepalive(),
+            max_unsent_bytes: greeting.len(),
+            tls: env.config.replication_tls(),
+        };
+        let socket = self.links.open(io, target);
+        self.links.send(io, socket, &greeting);
+        self.attempts.insert(socket, Attempt { caller, replies, input: Vec::new() });
+    }
+
+    pub(super) fn on_event(&mut self, io: &mut PortIo, env: &mut Env, event: Event<'_>) {
+        let Some(event) = self.links.on_event(io, event) else { return };
+        let Some(socket) = event.socket() else { return };
+        let Some(attempt) = self.attempts.get_mut(&socket) else { return self.relays.on_event(io, env, socket, event) };
+        let progress = match event {
+            Event::Connected { error: None, .. } => return io.start_receiving(socket),
+            Event::Received { data, .. } => attempt.on_received(data).map_err(|line| self.classify(env, &line)),
+            Event::Connected { .. } | Event::Ended { .. } | Event::SendFailed { .. } => Err(Failure::Transient),
+            _ => return,
+        };
+        match progress {
+            Ok(false) => {}
+            Ok(true) => self.begin_relay(io, env, socket),
+            Err(failure) => self.end_attempt(io, env, socket, failure),
+        }
+    }
+
+    /// Decides what an error reply to the greeting means.
+    fn classify(&mut self, env: &Env, line: &str) -> Failure {
+        if line.strip_prefix('-') == Some(NOT_THE_PRIMARY) {
+            return Failure::Transient;
+        }
+        if line.as_bytes() == MAX_CLIENTS_ERROR_REPLY.trim_ascii_end() {
+            return Failure::Refused(MAX_CLIENTS_ERROR_REPLY);
+        }
+        if self.warned.is_none_or(|warned| env.now >= warned + WARNING_INTERVAL) {
+            self.warned = Some(env.now);
+            warn!("Group: clients of 'group-primary-port' cannot reach the primary: {}.", describe_refusal(line));
+        }
+        Failure::Refused(MEMBER_REFUSED_REPLY)
+    }
+
+    fn begin_relay(&mut self, io: &mut PortIo, env: &mut Env, socket: SocketId) {
+        let ip = self.links.endpoints(socket).and_then(|ends| ends.peer).map(|peer| peer.ip());
+        io.stop_receiving(socket);
+        let Some(connection) = io.detach(socket) else { return self.end_attempt(io, env, socket, Failure::Transient) };
+        // The link no longer has a socket, so this only forgets it.
+        self.links.close(io, socket);
+        let Some(Attempt { caller, input, .. }) = self.attempts.remove(&socket) else { return };
+        self.primary_ip = ip;
+        net::prepare_tcp(&caller.fd, env.keepalive());
+        self.relays.join(io, env, caller.fd, connection.into_bare(), input);
+    }
+
+    fn end_attempt(&mut self, io: &mut PortIo, env: &mut Env, socket: SocketId, failure: Failure) {
+        self.links.close(io, socket);
+        self.primary_ip = None;
+        let Some(Attempt { caller, .. }) = self.attempts.remove(&socket) else { return };
+        match failure {
+            Failure::Transient => self.wait(env, caller),
+            Failure::Refused(reply) => self.relays.refuse(io, env, caller.fd, reply),
+        }
+    }
+
+    /// Ends the attempts for which `is_over` returns true, and lets their clients wait.
+    fn cancel_attempts(&mut self, io: &mut PortIo, env: &mut Env, is_over: impl Fn(&Caller) -> bool) {
+        let over = self.attempts.iter().filter(|(_, attempt)| is_over(&attempt.caller));
+        for socket in over.map(|(socket, _)| *socket).collect::<Vec<_>>() {
+            self.end_attempt(io, env, socket, Failure::Transient);
+        }
+    }
+
+    pub(super) fn on_status(&mut self, io: &mut PortIo, env: &mut Env) {
+        let primary = env.status.primary.clone().map(|address| (address, env.status.epoch));
+        if primary != self.primary {
+            (self.primary, self.primary_ip) = (primary, None);
+            self.relays.end_all(env);
+            self.cancel_attempts(io, env, |_| true);
+            self.retry_waiting(io, env);
+        }
+    }
+
+    pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
+        let now = env.now;
+        self.cancel_attempts(io, env, |caller| now >= caller.gives_up);
+        if now >= self.next_retry {
+            self.retry_waiting(io, env);
+        } else {
+            env.wake_at(self.next_retry);
+        }
+        self.relays.sweep(io, env);
+    }
+}
+
+impl Attempt {
+    /// Reads the replies to the greeting, and returns whether the last one has arrived. Any bytes after it remain in
+    /// `input`, and are for the client. The error is the line that refuses the greeting.
+    fn on_received(&mut self, data: &[u8]) -> Result<bool, String> {
+        self.input.extend_from_slice(data);
+        while self.replies > 0 {
+            let end = match self.input.iter().position(|byte| *byte == b'\n') {
+                Some(last) => last + 1,
+                None if self.input.len() > MAX_GREETING_REPLY_BYTES => self.input.len(),
+                None => return Ok(false),
+            };
+            let line: Vec<u8> = self.input.drain(..end).collect();
+            if line != b"+OK\r\n" {
+                return Err(String::from_utf8_lossy(line.trim_ascii_end()).replace(char::is_control, "?"));
+            }
+            self.replies -= 1;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,177 @@
+//! Copies bytes between clients and the primary without looking at them, and delivers refusals.
+//!
+//! Invariants
+//! - A side is read only while the other has less than [`RELAY_PAUSE_BYTES`] queued.
+//! - The end of one side's input reaches the other side after all earlier bytes.
+//! - Whatever the primary has sent is delivered, even if the client is still sending.
+
+use std::collections::HashMap;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+use slab::Slab;
+use socket2::SockRef;
+
+use crate::net::tls;
+use crate::ports::limits::{DRAIN_TIMEOUT, FAILOVER_GRACE, LINGER, RELAY_PAUSE_BYTES};
+use crate::ports::{Env, PortIo};
+use crate::resp::Out;
+use crate::runtime::{Event, SocketId};
+use crate::shard::limits::HANDSHAKE_TIMEOUT_MS;
+
+/// One of a relay's connections.
+struct Side {
+    socket: SocketId,
+    unsent: Vec<u8>,
+    has_input_ended: bool,
+    /// Whether nothing more can be sent.
+    is_shut: bool,
+}
+
+impl Side {
+    fn attach(io: &mut PortIo, fd: OwnedFd, unsent: Vec<u8>) -> Side {
+        Side { socket: io.attach(fd.into()), unsent, has_input_ended: false, is_shut: false }
+    }
+
+    /// Sends the queued bytes. If `are_last`, ends the output after them.
+    fn flush(&mut self, io: &mut PortIo, are_last: bool) {
+        if self.is_shut || io.is_sending(self.socket) {
+            return;
+        }
+        if !self.unsent.is_empty() {
+            io.send(self.socket, Out::from(std::mem::take(&mut self.unsent)));
+        } else if are_last && let Some(fd) = io.borrow_fd(self.socket) {
+            // This fails only if the connection is broken, which the next receive reports.
+            let _ = SockRef::from(&fd).shutdown(Shutdown::Write);
+            self.is_shut = true;
+        }
+    }
+
+    /// Receives or pauses, depending on the bytes that are queued for the other side.
+    fn regulate(&self, io: &mut PortIo, queued_bytes: usize) {
+        if queued_bytes >= RELAY_PAUSE_BYTES {
+            io.stop_receiving(self.socket);
+        } else if !self.has_input_ended {
+            io.start_receiving(self.socket);
+        }
+    }
+}
+
+struct Relay {
+    client: Side,
+    /// `None` once the primary has closed its side, or if the client is refused.
+    primary: Option<Side>,
+    deadline: Option<Instant>,
+}
+
+impl Relay {
+    /// Moves bytes on after an event. Returns false if the relay is finished.
+    fn advance(&mut self, io: &mut PortIo, env: &mut Env) -> bool {
+        let was_shut = self.client.is_shut;
+        self.client.flush(io, self.primary.is_none());
+        if let Some(primary) = &mut self.primary {
+            primary.flush(io, self.client.has_input_ended);
+            primary.regulate(io, self.client.unsent.len());
+        }
+        self.client.regulate(io, self.primary.as_ref().map_or(0, |primary| primary.unsent.len()));
+        if self.client.is_shut && !was_shut {
+            self.end_within(env, LINGER);
+        }
+        !(self.client.is_shut && self.client.has_input_ended)
+    }
+
+    fn end_within(&mut self, env: &mut Env, delay: Duration) {
+        let deadline = env.wake_after(delay);
+        self.deadline = Some(self.deadline.map_or(deadline, |earlier| earlier.min(deadline)));
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Relays {
+    relays: Slab<Relay>,
+    /// The relay of each socket.
+    keys: HashMap<SocketId, usize>,
+}
+
+impl Relays {
+    pub(super) fn count(&self) -> usize {
+        self.relays.len()
+    }
+
+    /// Starts a relay. `first` are bytes that the primary has already sent.
+    pub(super) fn join(&mut self, io: &mut PortIo, env: &mut Env, client: OwnedFd, primary: OwnedFd, first: Vec<u8>) {
+        let (client, primary) = (Side::attach(io, client, first), Side::attach(io, primary, Vec::new()));
+        let sockets = [client.socket, primary.socket];
+        let key = self.relays.insert(Relay { client, primary: Some(primary), deadline: None });
+        self.keys.extend(sockets.map(|socket| (socket, key)));
+        self.relays[key].advance(io, env);
+    }
+
+    /// Sends a client one reply, after a TLS handshake if the port has TLS, and closes it.
+    pub(super) fn refuse(&mut self, io: &mut PortIo, env: &mut Env, fd: OwnedFd, reply: &[u8]) {
+        let Ok(transport) = env.config.replication_tls().as_ref().map(tls::Context::accept).transpose() else { return };
+        let mut relay = Relay { client: Side::attach(io, fd, reply.to_vec()), primary: None, deadline: None };
+        let socket = relay.client.socket;
+        relay.end_within(env, Duration::from_millis(HANDSHAKE_TIMEOUT_MS));
+        match transport {
+            Some(transport) => io.accept_handshake(socket, transport),
+            None => drop(relay.advance(io, env)),
+        }
+        self.keys.insert(socket, self.relays.insert(relay));
+    }
+
+    pub(super) fn on_event(&mut self, io: &mut PortIo, env: &mut Env, socket: SocketId, event: Event<'_>) {
+        let Some(&key) = self.keys.get(&socket) else { return };
+        let relay = &mut self.relays[key];
+        let is_client = socket == relay.client.socket;
+        match (event, &mut relay.primary) {
+            (Event::Received { data, .. }, _) if !is_client => relay.client.unsent.extend_from_slice(data),
+            (Event::Received { data, .. }, Some(primary)) if !primary.is_shut => primary.unsent.extend_from_slice(data),
+            (Event::Ended { error: None, .. }, _) if is_client => relay.client.has_input_ended = true,
+            (Event::Ended { .. } | Event::SendFailed { .. } | Event::Connected { error: Some(_), .. }, _)
+                if is_client =>
+            {
+                return self.close(io, key);
+            }
+            (Event::Ended { .. }, _) => {
+                relay.primary = None;
+                relay.end_within(env, DRAIN_TIMEOUT);
+                self.keys.remove(&socket);
+                io.close(socket);
+            }
+            // The primary has closed the connection, but its last reply may still be unread.
+            (Event::SendFailed { .. }, Some(primary)) => (primary.is_shut, primary.unsent) = (true, Vec::new()),
+            _ => {}
+        }
+        if !relay.advance(io, env) {
+            self.close(io, key);
+        }
+    }
+
+    fn close(&mut self, io: &mut PortIo, key: usize) {
+        let Relay { client, primary, .. } = self.relays.remove(key);
+        for side in std::iter::once(client).chain(primary) {
+            self.keys.remove(&side.socket);
+            io.close(side.socket);
+        }
+    }
+
+    /// Ends the relays to a primary that no longer serves.
+    pub(super) fn end_all(&mut self, env: &mut Env) {
+        for (_, relay) in self.relays.iter_mut().filter(|(_, relay)| relay.primary.is_some()) {
+            relay.end_within(env, FAILOVER_GRACE);
+        }
+    }
+
+    pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {
+        let deadlines = self.relays.iter().filter_map(|(key, relay)| Some((key, relay.deadline?)));
+        for (key, deadline) in deadlines.collect::<Vec<_>>() {
+            if env.now >= deadline {
+                self.close(io, key);
+            } else {
+                env.wake_at(deadline);
+            }
+        }
+    }
+}
