@@ -59,6 +59,12 @@ impl Topology {
             && !primary.is_empty()
             && (self.is_primary_lost || is_gone || status.state != GroupState::Electing);
         let old = std::mem::replace(self, Topology { status: status.clone(), primary, is_primary_lost });
+        if self.is_changing() {
+            // No replica counts as caught up between two primaries, but each still has its data.
+            for member in self.status.members.iter_mut().filter(|member| member.is_up) {
+                member.is_caught_up |= old.member(&member.address).is_some_and(|known| known.is_caught_up);
+            }
+        }
         let mut events = self.primary_events(&old);
         if !self.primary.is_empty() {
             self.add_member_events(&old, &mut events);
