@@ -21,7 +21,7 @@
 mod barriers;
 pub mod cluster;
 mod cut;
-pub(crate) mod group;
+pub mod group;
 pub(crate) mod persistence;
 pub mod replication;
 mod requests;

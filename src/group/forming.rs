@@ -28,7 +28,7 @@ impl Group {
         if name != self.settings.name {
             Err(format!("this node belongs to group '{}', not '{name}'", self.settings.name))
         } else if self.is_member() && address != self.address {
-            Err(format!("this node is member {}, not {address}", self.address))
+            Err(format!("this node has the state file of member {}, not of {address}", self.address))
         } else {
             Ok(())
         }
@@ -86,13 +86,17 @@ impl Group {
         let listed = &self.settings.listed;
         if self.dialled_as.len() > 1 {
             let addresses: Vec<&str> = self.dialled_as.iter().map(String::as_str).collect();
-            return Err(format!("{} all lead to this node. Correct the 'group' directive.", addresses.join(" and ")));
+            return Err(format!("{} lead to this one node. Correct the 'group' directive.", addresses.join(" and ")));
         }
         if let Some((other, known)) = self.peers.all_up().find_map(|beacon| Some((beacon, beacon.known.as_ref()?))) {
             return Err(self.reason_for_waiting(other, &known.record));
         }
         if self.address.is_empty() {
-            return Err("No address of the 'group' directive has led to this node yet.".into());
+            let has_failed = |address: &&String| self.peers.get(address).is_some_and(|peer| peer.refusal.is_some());
+            let failures =
+                listed.iter().filter(has_failed).map(|address| format!("; {}", self.describe_silence(address)));
+            let failures: String = failures.collect();
+            return Err(format!("No address of the 'group' directive has led to this node yet{failures}."));
         }
         let beacon_at = |address: &String| match self.peers.up_at(address) {
             _ if *address == self.beacon.address => Ok(&self.beacon),

@@ -70,6 +70,8 @@ pub(crate) struct Beacon {
     pub sentinel_port: u16,
     pub is_async: bool,
     pub is_exiting: bool,
+    /// Whether the last write of the sender's state file has failed.
+    pub cannot_save: bool,
     /// Whether the sender has not lost contact with a majority.
     pub has_majority: bool,
     pub raft: RaftSummary,
@@ -102,6 +104,7 @@ wire_struct!(Beacon {
     sentinel_port,
     is_async,
     is_exiting,
+    cannot_save,
     has_majority,
     raft,
     history,

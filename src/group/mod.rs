@@ -40,6 +40,8 @@ pub(crate) use commit::Commits;
 pub(crate) use interface::{Access, Data, Duty, Epoch, Orders, Rule, Settings};
 pub(crate) use message::Message;
 pub(crate) use position::{EpochId, History};
+pub use primary::HAND_OVER_MS;
+pub use record::MAX_MEMBERS;
 pub(crate) use record::{Change, MemberId};
 pub(crate) use saved::Saved;
 
@@ -57,7 +59,7 @@ use requests::Requests;
 pub(crate) const BEACON_MS: u64 = 50;
 /// How long a confirmed beacon lets the primary answer reads. Every unplanned failover waits this long. It is a constant
 /// because all members must agree on it. A slower round trip only delays reads.
-pub(crate) const LEASE_MS: u64 = 250;
+pub const LEASE_MS: u64 = 250;
 /// How long a member honours a lease that it has granted. The margin covers clocks that run at different rates.
 const PROMISE_MS: u64 = LEASE_MS + LEASE_MS / 10;
 /// The delay before a failed write of the state file is retried.
@@ -373,6 +375,7 @@ impl Group {
             sentinel_port: self.settings.sentinel_port,
             is_async: self.settings.is_async,
             is_exiting: self.requests.is_exiting,
+            cannot_save: self.save_failure.is_some(),
             has_majority: self.has_majority(),
             raft: self.raft_summary(),
             history: self.data.history.clone(),

@@ -47,8 +47,12 @@ impl Peers {
     }
 
     /// Stores a beacon. `confirmed_ms` is the time of the own beacon that it echoes. Returns false if a later beacon
-    /// has overtaken it.
+    /// has overtaken it, or if it may come from a node with a copy of another member's state file.
     pub(super) fn record(&mut self, beacon: Box<Beacon>, sent_ms: u64, confirmed_ms: Option<u64>) -> bool {
+        // Only the node that really is at the address receives this member's beacons, and can confirm one.
+        if confirmed_ms.is_none() && self.up_at(&beacon.address).is_some_and(|known| known.run != beacon.run) {
+            return false;
+        }
         let now_ms = self.now_ms;
         let peer = self.entry(&beacon.address);
         let is_same_run = peer.beacon.as_ref().is_some_and(|known| known.run == beacon.run);

@@ -14,7 +14,7 @@ use super::record::{Appointment, Member, MemberId, Record, Standing};
 use super::{Duty, Epoch, Group, LEASE_MS, Rule};
 
 /// How long writes may be paused for a hand-over, unless FAILOVER says otherwise.
-pub(super) const HAND_OVER_MS: u64 = 5000;
+pub const HAND_OVER_MS: u64 = 5000;
 /// For how long after an unplanned failover the primary hands over to a member with a better `replica-priority`.
 const PRIORITY_WINDOW_MS: u64 = 60_000;
 /// The pause after a hand-over that the primary began by itself, and that timed out.
@@ -84,6 +84,9 @@ impl Group {
             && self.position().unwrap_or_default() < tenure.appointment.position
         {
             warn!("Group: this member no longer has the data for which it was appointed, and declines.");
+            tenure.resign(None, self.now_ms);
+        } else if self.save_failure.is_some() && self.orders.duty != Duty::Lead(tenure.epoch) {
+            warn!("Group: this member cannot save its appointment, and declines.");
             tenure.resign(None, self.now_ms);
         }
         self.tenure = Some(tenure);

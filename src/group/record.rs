@@ -17,7 +17,7 @@ pub(crate) type MemberId = u64;
 pub(crate) const VACANT: MemberId = 0;
 
 /// The most members that GROUP ADD accepts. Every member exchanges beacons with every other.
-pub(crate) const MAX_MEMBERS: usize = 7;
+pub const MAX_MEMBERS: usize = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Standing {

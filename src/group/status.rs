@@ -131,22 +131,25 @@ impl Group {
     /// Returns a clause that says why `member` does not count, if it does not.
     fn absence(&self, member: &Member, record: &Record) -> Option<String> {
         let address = &member.address;
-        let beacon = if member.id == self.id { Some(&self.beacon) } else { self.peers.up_at(address) };
+        let beacon = if *address == self.address { Some(&self.beacon) } else { self.peers.up_at(address) };
         let Some(beacon) = beacon else {
             return (member.standing != Standing::Leaving).then(|| self.describe_silence(address));
         };
         let group = beacon.known.as_ref().map(|known| known.record.generation.group);
+        let lacks_followers = matches!(self.primary_state(), Some(Leading::Active { is_serving: false, .. }));
         let what = match group {
             Some(group) if group != record.generation.group => "belongs to another group of the same name",
             None if has_foreign_data(beacon, record) == Some(true) => "has data that does not come from this group",
             _ if member.id == VACANT => return None,
             _ if beacon.id != member.id => "has lost its group state",
+            _ if beacon.cannot_save => "cannot write its state file",
             _ if beacon.history.is_none() => "is loading data",
             _ if !beacon.is_intact => "has restarted and may have lost writes",
             _ if beacon.is_async != self.settings.is_async => "has another 'durability'",
             _ if record.primary.is_none() && beacon.position < Some(record.floor) && !beacon.is_async => {
                 "lacks the data that the group began with"
             }
+            _ if lacks_followers && !beacon.is_caught_up => "does not follow the new primary yet; its log says why",
             _ => return None,
         };
         Some(format!("{address} {what}"))

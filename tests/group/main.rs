@@ -4,4 +4,5 @@
 mod common;
 
 mod faults;
+mod operation;
 mod support;

@@ -305,6 +305,7 @@ const CONFIG: &[Command] = &[
     help(Group::Server, Handler::Server(Server::Config), "5.0.0"),
 ];
 
+/// GROUP is Basalt's own. Clients read `since` as a Redis version, so it names the latest one that Basalt follows.
 const GROUP: &[Command] = &[
     group("add", 3)
         .about("8.8.0", COMPLEXITY_O1, "Adds a member, which votes once it has caught up.")

@@ -22,9 +22,9 @@ use crate::shard::{Handover, ShardIo};
 /// The token of the descriptor that signals resolved host names.
 const DNS_RESOLVED_TOKEN: u32 = 26;
 /// The longest line, and the most unsent bytes. A beacon of seven members with the longest names takes 4 KiB.
-const MAX_BUFFER_BYTES: usize = 256 << 10;
+pub const MAX_BUFFER_BYTES: usize = 256 << 10;
 /// The most links from other nodes. A further one displaces the one that has been silent longest.
-const MAX_INCOMING: usize = 64;
+pub const MAX_INCOMING: usize = 64;
 /// The delay before the next attempt, and the longer one after [`QUICK_ATTEMPTS`] failures in a row.
 const RETRY_MS: u64 = 100;
 const SLOW_RETRY_MS: u64 = 500;

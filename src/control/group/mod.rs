@@ -14,7 +14,6 @@ mod links;
 mod ports;
 mod state_file;
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
@@ -36,6 +35,9 @@ use links::MemberLinks;
 pub(crate) use links::{describe_refusal, greeting};
 use ports::PortFeed;
 use state_file::StateFile;
+
+pub use crate::group::{HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
+pub use links::{MAX_BUFFER_BYTES, MAX_INCOMING};
 
 /// The token of the descriptor that signals a finished write of the state file.
 const STATE_SAVED_TOKEN: u32 = 25;
@@ -66,11 +68,8 @@ impl GroupSide {
     /// operator.
     pub(crate) fn open(config: &mut Config) -> Result<Option<Box<GroupSide>>, String> {
         let Some(line) = config.group.clone() else {
-            if config.sentinel.is_none() && Path::new(state_file::FILE_NAME).exists() {
-                warn!(
-                    "'dir' has a {}, but there is no 'group' directive. This node runs outside its group.",
-                    state_file::FILE_NAME
-                );
+            if config.sentinel.is_none() {
+                state_file::set_aside();
             }
             return Ok(None);
         };

@@ -5,9 +5,11 @@
 //! - The file is replaced atomically, and synced before a write is reported as done.
 //! - A file that is damaged or belongs to another node is left as it is, and the node does not start.
 
-use std::path::{self, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
+
+use tracing::warn;
 
 use crate::base::random::random_u64;
 use crate::config::{self, GroupLine};
@@ -17,6 +19,7 @@ use crate::runtime::{Signal, Worker};
 use crate::shard::ShardIo;
 
 pub(super) const FILE_NAME: &str = "group.state";
+const SET_ASIDE_NAME: &str = "group.state.old";
 
 pub(super) struct StateFile {
     path: PathBuf,
@@ -76,6 +79,21 @@ impl StateFile {
         let _ = self.writer.take().map(|writer| writer.end().join());
         config::replace(&self.path, saved.encode().as_bytes())
     }
+}
+
+/// Renames the file of a node that starts without the `group` directive. That node may take writes of its own. If it
+/// returned as the member that it was, the group would overwrite them; as a new node with other data it is refused.
+pub(super) fn set_aside() {
+    let path = Path::new(FILE_NAME);
+    if !path.exists() {
+        return;
+    }
+    let outcome = match Lock::take(path).map(|_lock| fs::rename(path, SET_ASIDE_NAME)) {
+        Ok(Ok(())) => format!("This node has left its group, and the file is now {SET_ASIDE_NAME}."),
+        Ok(Err(error)) => format!("Remove it before this node returns to a group. It cannot be renamed: {error}"),
+        Err(error) => format!("It is left as it is: {error}"),
+    };
+    warn!("'dir' has a {FILE_NAME}, but there is no 'group' directive. {outcome}");
 }
 
 /// Checks that the file belongs to this node. The error completes the sentence "The file ...".

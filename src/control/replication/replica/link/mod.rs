@@ -24,8 +24,10 @@ use crate::resp::write_command;
 
 /// The delay before the next attempt after a failure.
 pub(crate) const RETRY_MS: u64 = 1000;
-/// The delay before the next attempt of a member of a group, whose primary may need it for a majority.
+/// The delay before the next attempt of a member of a group, whose primary may need it for a majority. After
+/// [`MEMBER_QUICK_RETRIES`] failures in a row the cause is a lasting one, and quick attempts would only flood the log.
 const MEMBER_RETRY_MS: u64 = 100;
+const MEMBER_QUICK_RETRIES: u32 = 20;
 /// The delay before requesting a full sync after the primary's stream could not be applied. It is long because a full
 /// sync is expensive for the primary.
 pub(crate) const REFUSED_PAUSE_MS: u64 = 60_000;
@@ -175,6 +177,8 @@ pub(crate) struct Link {
     pub group_member: Option<String>,
     /// When the link went down after it had been up.
     pub down_since_ms: Option<u64>,
+    /// The number of failed attempts since the link was last up.
+    failures: u32,
     state: State,
     /// The time of the last input or state change.
     last_io_ms: u64,
@@ -204,6 +208,7 @@ impl Link {
             is_synced: false,
             group_member: None,
             down_since_ms: None,
+            failures: 0,
             state: State::Waiting { retry_ms: now_ms },
             last_io_ms: now_ms,
             saved_to: None,
@@ -414,13 +419,15 @@ impl Link {
             return;
         }
         if self.is_streaming() {
-            self.down_since_ms = Some(now_ms);
+            (self.down_since_ms, self.failures) = (Some(now_ms), 0);
         }
         if matches!(&self.state, State::Handshake(steps) if steps.contains(&Step::Psync)) {
             self.refuse_failover(actions);
         }
         actions.push(Action::Close);
-        let pause_ms = if self.group_member.is_some() { MEMBER_RETRY_MS } else { RETRY_MS };
+        self.failures = self.failures.saturating_add(1);
+        let is_urgent = self.group_member.is_some() && self.failures <= MEMBER_QUICK_RETRIES;
+        let pause_ms = if is_urgent { MEMBER_RETRY_MS } else { RETRY_MS };
         self.enter(State::Waiting { retry_ms: now_ms + pause_ms }, now_ms);
     }
 
@@ -455,7 +462,7 @@ impl Link {
     fn on_link_lost(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         warn!("Connection with master lost.");
         info!("Caching the disconnected master state.");
-        self.down_since_ms = Some(now_ms);
+        (self.down_since_ms, self.failures) = (Some(now_ms), 0);
         actions.push(Action::Close);
         self.connect(now_ms, actions);
     }

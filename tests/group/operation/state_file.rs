@@ -1,0 +1,94 @@
+//! A state file that is damaged, belongs to another node, or cannot be written.
+
+use super::{SAVES, make_primary, on_primary, start, wait_for_problem};
+use crate::common::{Reply, wait_until};
+use crate::support::{Member, STATE_FILE};
+use std::fs;
+
+/// Makes every write of the member to a file fail, or lets them succeed again.
+fn set_disk_full(member: &Member, is_full: bool) {
+    let limit = libc::rlimit { rlim_cur: if is_full { 0 } else { libc::RLIM_INFINITY }, rlim_max: libc::RLIM_INFINITY };
+    let pid = member.server().pid() as libc::pid_t;
+    // SAFETY: `limit` is read during the call; nothing is written.
+    let done = unsafe { libc::prlimit(pid, libc::RLIMIT_FSIZE, &limit, std::ptr::null_mut()) };
+    assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
+}
+
+#[test]
+fn an_unusable_state_file_stops_the_start_and_nothing_is_changed() {
+    let mut group = start(&[SAVES]);
+    on_primary(&group, "SET key 1");
+    group[2].stop();
+    let (file, snapshot) = (group[2].dir().join(STATE_FILE), group[2].dir().join("dump.rdb"));
+    let (state, data) = (fs::read_to_string(&file).unwrap(), fs::read(&snapshot).unwrap());
+    let assert_start_fails = |member: &Member, text: &str, reason: &str| {
+        fs::write(&file, text).unwrap();
+        let (status, log) = member.launch().run();
+        assert!(status.code() == Some(1) && log.lines().last().is_some_and(|line| line.contains(reason)), "{log}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+        assert_eq!(fs::read(&snapshot).unwrap(), data);
+    };
+    assert_start_fails(&group[2], "", "is empty");
+    assert_start_fails(&group[2], "port 6379\n", "is not a group's state file");
+    assert_start_fails(&group[2], &state[..state.len() / 2], "is damaged");
+    assert_start_fails(&group[2], &state.replacen("voter", "learner", 1), "is damaged");
+    assert_start_fails(&group[2], &state.replacen(" 1\n", " 99\n", 1), "format version 99");
+    let [a, b, c] = [0, 1, 2].map(|member| group[member].address.clone());
+    group[2].configure("group", &format!("other {a} {b} {c}"));
+    assert_start_fails(&group[2], &state, "belongs to group 'g'");
+    let spare = group[2].spare_port;
+    group[2].configure("group", &format!("g {a} {b} 127.0.0.1:{spare}"));
+    assert_start_fails(&group[2], &state, &format!("belongs to member {c}"));
+
+    // The remedy that the errors name.
+    fs::remove_file(&file).unwrap();
+    group.configure_group_lines();
+    group[2].start();
+    group.settle();
+}
+
+#[test]
+fn a_copy_of_another_members_state_file_does_not_disturb_the_group() {
+    let mut group = start(&[]);
+    let primary = group.primary();
+    let [original, copy] = group.others(primary)[..] else { panic!("two replicas") };
+    group[copy].kill();
+    fs::copy(group[original].dir().join(STATE_FILE), group[copy].dir().join(STATE_FILE)).unwrap();
+    let mut client = group[primary].conn();
+    group[copy].start();
+    let problem = format!("has the state file of member {}", group[original].address);
+    wait_for_problem(&group[copy], &problem);
+    // The problem is logged after a second, in which the primary must keep its quorum and so its client.
+    wait_until("the problem is logged", || {
+        assert!(matches!(client.cmd("INCR counter"), Reply::Int(_)));
+        group[primary].log().contains(&problem)
+    });
+}
+
+#[test]
+fn a_successor_with_a_full_disk_declines() {
+    let group = start(&[]);
+    let full = group.others(group.primary())[0];
+    on_primary(&group, "SET key 1");
+    set_disk_full(&group[full], true);
+    on_primary(&group, &format!("FAILOVER TO 127.0.0.1 {}", group[full].port));
+    wait_for_problem(&group[full], "The state file cannot be written");
+    wait_until("another member is elected", || group.find_primary(&group.others(full)).is_some_and(|(_, e)| e > 2));
+    assert_eq!(on_primary(&group, "GET key").text(), "1");
+    set_disk_full(&group[full], false);
+    make_primary(&group, full);
+}
+
+#[test]
+fn an_election_that_needs_a_member_with_a_full_disk_waits_for_room() {
+    let mut group = start(&[]);
+    let old = group.primary();
+    let [full, other] = group.others(old)[..] else { panic!("two replicas") };
+    on_primary(&group, "SET key 1");
+    set_disk_full(&group[full], true);
+    group[old].kill();
+    wait_for_problem(&group[other], &format!("{} cannot write its state file", group[full].address));
+    assert_eq!(group.find_primary(&[full, other]), None);
+    set_disk_full(&group[full], false);
+    assert_eq!(on_primary(&group, "GET key").text(), "1");
+}
