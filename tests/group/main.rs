@@ -4,5 +4,6 @@
 mod common;
 
 mod faults;
+mod monitoring;
 mod operation;
 mod support;
