@@ -8,7 +8,8 @@ x-container: &container
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true", seccomp=seccomp.json]
   # The rings of io_uring are locked memory, which the kernel counts per user across all containers.
-  ulimits: {memlock: -1}
+  # An engine that may not raise this limit needs BASALT_MEMLOCK: see README.md.
+  ulimits: {memlock: "${BASALT_MEMLOCK:--1}"}
 
 services:
   node: &node
