@@ -1,4 +1,4 @@
-# For the Prometheus Operator: scrapes the nodes of both topologies as the user "metrics".
+# For the Prometheus Operator: scrapes the nodes of all topologies as the user "metrics".
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -6,7 +6,7 @@ metadata:
 spec:
   selector:
     matchExpressions:
-      - {key: app, operator: In, values: [basalt, basalt-cluster]}
+      - {key: app, operator: In, values: [basalt, basalt-cluster, basalt-group]}
   endpoints:
     - port: metrics
       path: /metrics
