@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Short, so that a paused member does not delay the search for the primary.
 const ROLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The longest pause between two operations of a client.
-const MAX_THINK_MS: i64 = 30;
+const MAX_THINK_MS: i64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Habit {
@@ -28,7 +28,7 @@ impl Habit {
     fn reply_timeout(self) -> Duration {
         match self {
             Habit::Roaming => Duration::from_millis(250),
-            Habit::Loyal | Habit::LoyalReader => Duration::from_secs(3),
+            Habit::Loyal | Habit::LoyalReader => Duration::from_secs(2),
         }
     }
 }

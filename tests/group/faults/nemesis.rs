@@ -10,10 +10,12 @@ use crate::support::{Group, Route, poll};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const MIN_MEMBERS: usize = 3;
 const MAX_MEMBERS: usize = 5;
+/// The writes that a recovered group must acknowledge. Meanwhile most clients find the primary, and meet the next fault.
+const WRITES_AFTER_RECOVERY: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -147,8 +149,8 @@ impl<'a> Nemesis<'a> {
     pub(super) fn await_recovery(&mut self) {
         self.group.settle();
         let writes = || self.workload.history.counts().writes;
-        let before = writes();
-        poll(WAIT_TIMEOUT, || (writes() > before).then_some(())).expect("writes resume after the faults have healed");
+        let goal = writes() + WRITES_AFTER_RECOVERY;
+        poll(WAIT_TIMEOUT, || (writes() >= goal).then_some(())).expect("writes resume after the faults have healed");
         self.observe();
     }
 
@@ -210,12 +212,22 @@ impl<'a> Nemesis<'a> {
         victims.iter().for_each(|&victim| self.group[victim].resume());
     }
 
-    /// The offsets stay, and take effect during the following faults.
+    /// The clocks jump within two seconds, often during a partition, and keep their offsets.
     fn jump_clocks(&mut self) {
-        for member in self.group.current() {
-            let seconds = self.rng.pick(&[0, 2, 60, 3600, 400 * 86_400]) * self.rng.pick(&[-1, 1]);
-            self.log(&format!("the clock of {member} is off by {seconds} s"));
-            self.group[member].set_clock_offset(seconds);
+        let mut random_offset = || self.rng.pick(&[0, 5, 60, 3600, 400 * 86_400]) * self.rng.pick(&[-1, 1]);
+        let offsets: Vec<_> = self.group.current().into_iter().map(|member| (member, random_offset())).collect();
+        self.log(&format!("clock offsets in seconds: {offsets:?}"));
+        offsets.iter().for_each(|&(member, seconds)| self.group[member].set_clock_offset(seconds));
+        if self.rng.chance(2) {
+            self.partition(Fault::Partition);
+        }
+        let has_jumped = |&(member, seconds): &(usize, i64)| {
+            let expected = UNIX_EPOCH.elapsed().expect("a time after 1970").as_secs() as i64 + seconds;
+            let info = self.group[member].try_info();
+            info.is_ok_and(|info| (info.number("server_time_usec") / 1_000_000 - expected).abs() <= 1)
+        };
+        for offset in &offsets {
+            poll(WAIT_TIMEOUT, || has_jumped(offset).then_some(())).expect("libfaketime moves the member's clock");
         }
     }
 
