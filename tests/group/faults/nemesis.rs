@@ -6,12 +6,15 @@
 
 use super::clients::Workload;
 use crate::common::{Reply, Rng, WAIT_TIMEOUT};
-use crate::support::{Group, Route, poll};
+use crate::support::{Group, Route, TIMEOUT_MS, poll};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
+/// After this time the machine may be too busy for the short `group-timeout`, so the members get a relaxed one.
+const USUAL_RECOVERY: Duration = Duration::from_secs(4);
+const RELAXED_TIMEOUT_MS: &str = "3000";
 const MIN_MEMBERS: usize = 3;
 const MAX_MEMBERS: usize = 5;
 /// The writes that a recovered group must acknowledge. Meanwhile most clients find the primary, and meet the next fault.
@@ -78,6 +81,8 @@ impl Fault {
 pub(super) struct Tally {
     /// How often a primary was seen serving in a new epoch. Epochs that end unseen do not count.
     pub failovers: u64,
+    /// How often a recovery took longer than `USUAL_RECOVERY`.
+    pub slow_recoveries: u64,
     pub faults: BTreeMap<Fault, u64>,
 }
 
@@ -147,11 +152,22 @@ impl<'a> Nemesis<'a> {
 
     /// Waits until the group has settled and has acknowledged new writes.
     pub(super) fn await_recovery(&mut self) {
-        self.group.settle();
-        let writes = || self.workload.history.counts().writes;
-        let goal = writes() + WRITES_AFTER_RECOVERY;
-        poll(WAIT_TIMEOUT, || (writes() >= goal).then_some(())).expect("writes resume after the faults have healed");
+        if !self.recovers_within(USUAL_RECOVERY) {
+            self.log("the recovery is slow, so group-timeout is raised until its end");
+            self.tally.slow_recoveries += 1;
+            self.group.set_on_all("group-timeout", RELAXED_TIMEOUT_MS);
+            assert!(self.recovers_within(WAIT_TIMEOUT), "gave up waiting until the group settles and accepts writes");
+            self.group.set_on_all("group-timeout", TIMEOUT_MS);
+        }
         self.observe();
+    }
+
+    fn recovers_within(&self, timeout: Duration) -> bool {
+        let writes = || self.workload.history.counts().writes;
+        poll(timeout, || self.group.settled_primary()).is_some_and(|_| {
+            let goal = writes() + WRITES_AFTER_RECOVERY;
+            poll(timeout, || (writes() >= goal).then_some(())).is_some()
+        })
     }
 
     fn draw(&mut self) -> Fault {

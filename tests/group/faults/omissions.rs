@@ -8,12 +8,11 @@ use super::model::{Action, Kind, Object};
 use super::random::read_all_objects;
 use super::requests::{Outcome, Session};
 use crate::common::{WAIT_TIMEOUT, skip};
-use crate::support::{Group, Route, poll};
+use crate::support::{Group, Route, TIMEOUT_MS, poll};
 use std::time::Duration;
 
 const REGISTER: Object = Object { kind: Kind::Register, number: 0 };
 const PATIENT_MS: &str = "60000";
-const IMPATIENT_MS: &str = "300";
 /// How long a schedule waits for something that an intact group must never do.
 const OBSERVATION: Duration = Duration::from_secs(1);
 
@@ -110,7 +109,7 @@ struct Run {
 
 impl Run {
     fn start(weakness: Option<Weakness>) -> Run {
-        let mut group = Group::prepare_proxied(3, &[]);
+        let mut group = Group::prepare_proxied(3, &[("group-timeout", PATIENT_MS)]);
         for member in group.current() {
             match weakness {
                 Some(Weakness::AsyncDurability) => group[member].configure("durability", "async"),
@@ -119,7 +118,6 @@ impl Run {
             }
         }
         let group = group.started();
-        group.current().into_iter().for_each(|member| group[member].set("group-timeout", PATIENT_MS));
         let patience = if weakness.is_some() { WAIT_TIMEOUT } else { OBSERVATION };
         let run = Run { old: group.settle(), group, history: History::new(), patience };
         run.write(run.old, 1);
@@ -127,10 +125,9 @@ impl Run {
     }
 
     fn suspect_old_primary(&self) {
-        self.group
-            .others(self.old)
-            .into_iter()
-            .for_each(|member| self.group[member].set("group-timeout", IMPATIENT_MS));
+        for member in self.group.others(self.old) {
+            self.group[member].set("group-timeout", TIMEOUT_MS);
+        }
     }
 
     /// Lets the other members replace the first primary, which stays patient. Returns the new primary.

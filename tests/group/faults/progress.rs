@@ -5,8 +5,7 @@ use crate::support::Group;
 
 #[test]
 fn an_interrupted_hand_over_is_tried_again() {
-    let group = Group::start_proxied(3, &[]);
-    group.current().into_iter().for_each(|member| group[member].set("group-timeout", "60000"));
+    let group = Group::start_proxied(3, &[("group-timeout", "60000")]);
     let old = group.settle();
     // An uncommitted write keeps the hand-over from finishing.
     group.isolate(old);

@@ -45,7 +45,7 @@ fn run(shards: u64) {
         total.writes += counts.writes;
         total.unknown += counts.unknown;
         total.refused += counts.refused;
-        println!("shards {shards}: {} failovers; operations: {total:?}; faults: {:?}", tally.failovers, tally.faults);
+        println!("shards {shards}, so far: {tally:?}; operations: {total:?}");
     }
 }
 

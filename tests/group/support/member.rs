@@ -24,7 +24,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("shards", "1"),
     ("enable-debug-command", "yes"),
     ("repl-diskless-sync-delay", "0"),
-    ("group-timeout", "300"),
+    ("group-timeout", super::TIMEOUT_MS),
 ];
 
 /// Returns the path of libfaketime, if it is installed.
@@ -238,14 +238,19 @@ impl Member {
 
     #[track_caller]
     pub(crate) fn info(&self) -> Info {
-        // A member closes its clients when it loses its role or its quorum, so retry.
+        self.retry("INFO", || self.try_info())
+    }
+
+    /// Repeats a request whose connection the member closes, as it does when it loses its role or its quorum.
+    #[track_caller]
+    fn retry<T>(&self, what: &str, request: impl Fn() -> io::Result<T>) -> T {
         for _ in 0..10 {
-            match self.try_info() {
-                Err(e) if is_gone(&e) => {}
-                other => return other.unwrap_or_else(|e| panic!("INFO of member {}: {e}", self.index)),
+            match request() {
+                Ok(result) => return result,
+                Err(e) => assert!(is_gone(&e), "{what} on member {}: {e}", self.index),
             }
         }
-        panic!("member {} closes every connection that asks for INFO", self.index);
+        panic!("member {} closes every connection that sends {what}", self.index);
     }
 
     /// Returns INFO, or an error if the member is down, is paused, or does not answer within five seconds.
@@ -265,7 +270,11 @@ impl Member {
     /// Runs CONFIG SET. The value lasts until the next start.
     #[track_caller]
     pub(crate) fn set(&self, directive: &str, value: &str) {
-        assert_eq!(self.conn().argv(&["CONFIG", "SET", directive, value]).text(), "OK", "CONFIG SET {directive}");
+        let reply = self.retry("CONFIG SET", || {
+            let mut conn = self.try_conn()?;
+            conn.send(&["CONFIG", "SET", directive, value]).and_then(|()| conn.read())
+        });
+        assert_eq!(reply.text(), "OK", "CONFIG SET {directive} {value}");
     }
 
     pub(crate) fn dir(&self) -> &Path {

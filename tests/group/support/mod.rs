@@ -30,6 +30,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) const GROUP_NAME: &str = "g";
+/// The members' `group-timeout`, unless a test sets another.
+pub(crate) const TIMEOUT_MS: &str = "300";
 /// The directives with which a member keeps its acknowledged writes through kill -9.
 pub(crate) const DURABLE: [(&str, &str); 2] = [("appendonly", "yes"), ("appendfsync", "always")];
 /// Longer than the interval of `wait_until`, because each poll asks every member for INFO.
@@ -163,7 +165,8 @@ impl Group {
         poll(WAIT_TIMEOUT, || self.settled_primary()).expect("gave up waiting until the group has settled")
     }
 
-    fn settled_primary(&self) -> Option<usize> {
+    /// Returns the primary if the group has settled, without waiting.
+    pub(crate) fn settled_primary(&self) -> Option<usize> {
         let size = self.current.len() as i64;
         let is_complete = |info: &Info| {
             info.text("group_state") == "ok"
@@ -178,6 +181,14 @@ impl Group {
                 && (is_serving_primary(info) || info.link_up())
         };
         infos.iter().all(agrees).then(|| self.current[position])
+    }
+
+    /// Runs CONFIG SET on all members that are up, also retired ones.
+    #[track_caller]
+    pub(crate) fn set_on_all(&self, directive: &str, value: &str) {
+        for member in self.members.iter().filter(|member| member.is_up()) {
+            member.set(directive, value);
+        }
     }
 
     /// Waits until an INFO field of a member has a value.
