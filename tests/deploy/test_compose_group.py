@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-from group_clients import WAIT_SECONDS, Connection, ErrorReply, Writer, wait
+from group_writers import WAIT_SECONDS, Connection, ErrorReply, Writer, wait
 
 HERE = Path(__file__).resolve().parent
 FILES = HERE.parents[1] / "deploy/container"
@@ -251,8 +251,8 @@ def test():
         writer.stop()
 
 
-def clean_up():
-    Path("members.log").write_text(compose("logs", "--no-color"))
+def clean_up(log):
+    log.write_text(compose("logs", "--no-color"))
     for leftover in run("docker", "ps", "--all", "--quiet", f"--filter=name=^{PROJECT}-").split():
         # A writer's container may be removing itself.
         subprocess.run(["docker", "rm", "--force", "--volumes", leftover], capture_output=True, check=False)
@@ -264,14 +264,15 @@ def main():
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     binary, work = os.path.abspath(sys.argv[1]), tempfile.mkdtemp(prefix="basalt-compose-")
-    print(f"After a failure, members.log stays in {work}")
+    log = Path(f"{work}.log")
+    print(f"The logs of the members' last containers go to {log}")
     os.chdir(work)
     prepare(binary)
     try:
         test()
     finally:
-        clean_up()
-    shutil.rmtree(work)
+        clean_up(log)
+        shutil.rmtree(work)
     print("passed")
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 import engine
-from group_clients import Connection, Writer, wait
+from group_writers import Connection, Writer, wait
 
 
 def password():
