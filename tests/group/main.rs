@@ -6,4 +6,6 @@ mod common;
 mod faults;
 mod monitoring;
 mod operation;
+mod primary_port;
+mod sentinel_port;
 mod support;

@@ -1,0 +1,223 @@
+//! `group-primary-port`: any member leads any client to the primary.
+
+use crate::common::conn::encode;
+use crate::common::server::TempDir;
+use crate::common::{Conn, Launch, Reply, Rng, info_field, line_field, ok, pong, wait_until};
+use crate::support::Group;
+use std::io::{ErrorKind, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::Duration;
+
+fn port_of(group: &Group, member: usize) -> u16 {
+    group[member].spare_port + 1
+}
+
+fn with_ports(mut group: Group) -> Group {
+    for member in group.current() {
+        let port = port_of(&group, member).to_string();
+        group[member].configure("group-primary-port", &port);
+    }
+    group
+}
+
+fn start(directives: &[(&str, &str)]) -> Group {
+    with_ports(Group::prepare(3, directives)).started()
+}
+
+fn through(group: &Group, member: usize) -> Conn {
+    Conn::open(port_of(group, member))
+}
+
+/// Returns the client port of the node that answers.
+fn served_by(conn: &mut Conn) -> u16 {
+    info_field(conn, "tcp_port").unwrap().parse().unwrap()
+}
+
+#[track_caller]
+fn assert_error(reply: Reply, part: &str) {
+    assert!(reply.is_error() && reply.text().contains(part), "no '{part}' in {reply:?}");
+}
+
+#[test]
+fn every_kind_of_client_reaches_the_primary() {
+    let group = start(&[("shards", "2"), ("group-timeout", "2000")]);
+    let primary = group.settle();
+    let value = Rng::new(1).bytes(3 << 20);
+    for member in [primary, group.others(primary)[0]] {
+        let (mut conn, mut other) = (through(&group, member), through(&group, member));
+        assert_eq!(served_by(&mut conn), group[primary].port);
+        assert_eq!(conn.argv(&[b"SET", &b"large"[..], &value]), ok());
+        assert!(conn.ok("GET large").bytes() == value);
+
+        other.send(&["BLPOP", "jobs", "0"]).unwrap();
+        conn.ok("RPUSH jobs a");
+        assert_eq!(other.read().unwrap().items()[1].text(), "a");
+        other.ok("SUBSCRIBE news");
+        conn.ok("PUBLISH news b");
+        assert_eq!(other.read().unwrap().items()[2].text(), "b");
+        other.reset();
+        wait_until("the subscriber is gone", || conn.ok("PUBLISH news c").int() == 0);
+
+        conn.send_raw(&[encode(&["SET", "n", "0"]), encode(&["INCR", "n"]).repeat(2000)].concat()).unwrap();
+        conn.finish_writing();
+        assert!(conn.read_to_end().unwrap().ends_with(b":1999\r\n:2000\r\n"));
+        let mut quitter = through(&group, member);
+        assert!(quitter.cmd("QUIT") == ok() && quitter.closed());
+    }
+}
+
+#[test]
+fn a_client_that_does_not_read_is_not_read() {
+    let group = start(&[("group-timeout", "2000")]);
+    let member = group.others(group.settle())[0];
+    let text = vec![b'x'; 8000];
+    let request = encode(&[b"ECHO", &text[..]]);
+    let mut stream = TcpStream::connect(("127.0.0.1", port_of(&group, member))).unwrap();
+    stream.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
+    // Far more than the kernel's buffers of two connections hold.
+    let limit = (256 << 20) / request.len();
+    let is_stalled = |error: std::io::Error| error.kind() == ErrorKind::WouldBlock;
+    let sent = (0..limit).position(|_| stream.write_all(&request).is_err_and(is_stalled)).expect("backpressure");
+    assert_eq!(through(&group, member).cmd("PING"), pong());
+    let mut conn = Conn::over(stream).unwrap();
+    (0..sent).for_each(|_| assert!(conn.read().unwrap().bytes() == text));
+}
+
+#[test]
+fn a_failover_closes_the_connections_and_new_ones_reach_the_successor() {
+    let mut group = start(&[("group-timeout", "1000")]);
+    let old = group.settle();
+    let replica = Launch::basalt().args(&["--repl-diskless-sync-delay", "0"]).start();
+    replica.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", port_of(&group, old)));
+    let conns: Vec<Conn> = (0..3).map(|member| through(&group, member)).collect();
+    let conns: Vec<Conn> = conns.into_iter().map(|mut conn| (conn.ok("INCR n"), conn).1).collect();
+    group[old].conn().ok("FAILOVER");
+    conns.into_iter().for_each(|mut conn| assert!(conn.closed()));
+    let new = group.primary_among(&group.others(old));
+    group.settle();
+    (0..3).for_each(|member| assert_eq!(served_by(&mut through(&group, member)), group[new].port));
+
+    // This connection arrives while there is no primary, and waits for one.
+    group[new].kill();
+    assert_eq!(through(&group, old).ok("INCR n").int(), 4);
+    wait_until("an ordinary replica has followed", || replica.conn().cmd("GET n").text_or_nil() == "4");
+}
+
+#[test]
+fn a_member_that_loses_sight_of_the_primary_closes_and_refuses() {
+    let group = with_ports(Group::prepare_proxied(3, &[])).started();
+    let member = group.others(group.settle())[0];
+    let mut conn = through(&group, member);
+    assert_eq!(conn.cmd("PING"), pong());
+    group.isolate(member);
+    assert!(conn.closed());
+    let mut conn = through(&group, member);
+    assert_error(conn.cmd("SET a 1"), "NOQUORUM");
+    assert!(conn.closed());
+}
+
+#[test]
+fn the_primary_judges_the_real_client() {
+    let group = start(&[
+        ("requirepass", "secret"),
+        ("user", "member on >pw +psync +replconf +ping"),
+        ("masteruser", "member"),
+        ("masterauth", "pw"),
+        ("enable-debug-command", "local"),
+    ]);
+    let primary = group.settle();
+    let member = group.others(primary)[0];
+    let mut conn = through(&group, member);
+    assert_error(conn.cmd("PING"), "NOAUTH");
+    assert_error(conn.cmd("REPLCONF group-client g from 127.0.0.1:1"), "NOAUTH");
+    assert_error(conn.cmd("AUTH wrong"), "WRONGPASS");
+    conn.ok("AUTH secret");
+    let logged = conn.ok("ACL LOG").items()[0].get("client-info").unwrap().text();
+    for line in [logged, conn.ok("CLIENT INFO").text()] {
+        assert_eq!(line_field(&line, "addr"), Some(&*conn.local_address()));
+        assert_eq!(line_field(&line, "user"), Some("default"));
+    }
+    assert_error(conn.cmd("DEBUG SLEEP 0"), "DEBUG command not allowed");
+    group[primary].conn().ok("DEBUG SLEEP 0");
+
+    conn.ok("ACL SETUSER app on >pw ~* +@all -@admin");
+    conn.ok("AUTH app pw");
+    assert_error(conn.cmd("REPLCONF group-client g from 127.0.0.1:1"), "NOPERM");
+    assert_error(group[primary].conn().cmd("REPLCONF group-client other from 127.0.0.1:1"), "another group");
+    assert_error(group[member].conn().cmd("REPLCONF group-client g from 127.0.0.1:1"), "not the primary");
+
+    group[member].set("masterauth", "wrong");
+    assert_error(through(&group, member).cmd("PING"), "refuses this member");
+    assert!(group[member].log().contains("check 'masteruser' and 'masterauth'"));
+}
+
+#[test]
+fn protected_mode_and_maxclients_apply() {
+    let group = start(&[]);
+    let primary = group.settle();
+    let mut forwarder = group[primary].conn();
+    forwarder.ok("REPLCONF group-client g from 203.0.113.7:1");
+    assert_error(forwarder.read().unwrap(), "DENIED");
+
+    let member = group.others(primary)[0];
+    let mut admin = group[member].conn();
+    admin.ok("CONFIG SET maxclients 2");
+    let mut conns = [through(&group, member), through(&group, member)];
+    conns.iter_mut().for_each(|conn| assert_eq!(conn.cmd("PING"), pong()));
+    assert_error(through(&group, member).read().unwrap(), "max number of clients");
+    admin.ok("CONFIG SET maxclients 100");
+    conns[0].ok("CONFIG SET maxclients 2");
+    assert_error(through(&group, member).cmd("PING"), "max number of clients");
+}
+
+#[test]
+fn both_ports_speak_tls_and_check_client_certificates() {
+    let pki = TempDir::new();
+    let run = |line: &str| {
+        let mut words = line.split_whitespace();
+        let output = Command::new(words.next().unwrap()).args(words).current_dir(pki.path()).output().expect(line);
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let new_key = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    run(&format!("{new_key} -subj /CN=authority -keyout ca.key -out ca.crt"));
+    for name in ["member", "alice"] {
+        let leaf = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE";
+        run(&format!("{new_key} {leaf} -subj /CN={name} -keyout {name}.key -out {name}.crt"));
+    }
+    let [cert, key, ca] =
+        ["member.crt", "member.key", "ca.crt"].map(|name| pki.path().join(name).display().to_string());
+    let mut group = with_ports(Group::prepare(
+        3,
+        &[
+            ("tls-cert-file", &cert),
+            ("tls-key-file", &key),
+            ("tls-ca-cert-file", &ca),
+            ("tls-replication", "yes"),
+            ("tls-auth-clients-user", "CN"),
+            ("user", "alice on ~* +@all -failover"),
+        ],
+    ));
+    for member in group.current() {
+        let port = group[member].spare_port;
+        group[member].configure("tls-port", &port.to_string());
+        group[member].address = format!("127.0.0.1:{port}");
+    }
+    group.configure_group_lines();
+    let mut group = group.started();
+    let primary = group.settle();
+    let cli = |port: u16, words: &str| run(&format!("redis-cli --tls --cacert ca.crt -p {port} {words}"));
+    let as_alice = |port: u16, words: &str| cli(port, &format!("--cert alice.crt --key alice.key {words}"));
+    for member in group.current() {
+        let (port, sentinel) = (port_of(&group, member), group[member].sentinel_port);
+        assert_eq!(as_alice(port, "ACL WHOAMI"), "alice\n");
+        assert_eq!(as_alice(port, "SET a 1"), "OK\n");
+        assert!(!cli(port, "PING").contains("PONG") && !cli(sentinel, "PING").contains("PONG"));
+        let address = as_alice(sentinel, "SENTINEL get-master-addr-by-name g");
+        assert_eq!(address, format!("127.0.0.1\n{}\n", group[primary].spare_port));
+        assert!(as_alice(sentinel, "SENTINEL FAILOVER g").starts_with("NOPERM User alice"));
+    }
+    group.others(0).into_iter().for_each(|member| group[member].kill());
+    group.wait_for_field(0, "group_state", "no-quorum");
+    assert!(as_alice(port_of(&group, 0), "PING").starts_with("NOQUORUM"));
+}
