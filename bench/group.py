@@ -162,12 +162,13 @@ def writes(binary: str, rounds: int) -> None:
         redis = stack.enter_context(replicated(os.environ.get("REDIS_SERVER", "redis-server"), 3, 2))
         for depth in 1, 16:
             plain = ["--ratio=1:0", f"--pipeline={depth}"]
-            # The WAIT travels with its pipeline, which saves Redis a round trip.
-            waits = ["--ratio=1:0", f"--pipeline={depth + 1}", f"--wait-ratio={depth}:1", "--num-slaves=1:1"]
+            # The WAIT travels with its pipeline, which saves Redis a round trip. memtier sends one once the
+            # number of SETs exceeds the ratio, so the ratio is a half less than the depth.
+            waits = ["--ratio=1:0", f"--pipeline={depth + 1}", f"--wait-ratio={2 * depth - 1}:2", "--num-slaves=1-1"]
             contenders = [
                 Contender("durability quorum", quorum, plain),
                 Contender("durability async", unconfirmed, plain),
-                Contender("Redis with WAIT 1", redis, [*waits, "--wait-timeout=1000:1000"]),
+                Contender("Redis with WAIT 1", redis, [*waits, "--wait-timeout=1000-1000"]),
             ]
             compare(f"SET, pipeline {depth}", "Sets", contenders, rounds)
 
