@@ -162,14 +162,16 @@ def writes(binary: str, rounds: int) -> None:
         redis = stack.enter_context(replicated(os.environ.get("REDIS_SERVER", "redis-server"), 3, 2))
         for depth in 1, 16:
             plain = ["--ratio=1:0", f"--pipeline={depth}"]
-            # The WAIT travels with its pipeline, which saves Redis a round trip. memtier sends one once the
-            # number of SETs exceeds the ratio, so the ratio is a half less than the depth.
-            waits = ["--ratio=1:0", f"--pipeline={depth + 1}", f"--wait-ratio={2 * depth - 1}:2", "--num-slaves=1-1"]
+            # memtier sends a WAIT once the number of SETs exceeds the ratio, so that is a half less than the depth.
+            waits = ["--ratio=1:0", f"--wait-ratio={2 * depth - 1}:2", "--num-slaves=1-1", "--wait-timeout=1000-1000"]
             contenders = [
                 Contender("durability quorum", quorum, plain),
                 Contender("durability async", unconfirmed, plain),
-                Contender("Redis with WAIT 1", redis, [*waits, "--wait-timeout=1000-1000"]),
+                Contender("Redis, WAIT in it", redis, [*waits, f"--pipeline={depth + 1}"]),
             ]
+            if depth == 1:
+                # Only at this depth can memtier wait for all replies of a pipeline before it sends the WAIT.
+                contenders.append(Contender("Redis, WAIT after", redis, [*waits, "--pipeline=1"]))
             compare(f"SET, pipeline {depth}", "Sets", contenders, rounds)
 
 
