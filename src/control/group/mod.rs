@@ -55,6 +55,8 @@ pub(crate) struct GroupSide {
     /// Whether the machine has input that it has not acted on.
     needs_step: bool,
     next_step: Instant,
+    /// When a member is due to get the writes that have been held back for it.
+    next_send: Option<Instant>,
     /// Whether the process is about to end. The machine then makes no further step.
     is_closed: bool,
     /// The reply to the pending change of the members.
@@ -101,6 +103,7 @@ impl GroupSide {
             sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
             needs_step: true,
             next_step: Instant::now(),
+            next_send: None,
             is_closed: false,
             change_answer: None,
             problem: Default::default(),
@@ -129,7 +132,7 @@ impl GroupSide {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        (!self.is_closed).then_some(self.next_step)
+        (!self.is_closed).then(|| self.next_step.min(self.next_send.unwrap_or(self.next_step)))
     }
 
     pub(super) fn status(&self) -> GroupStatus {
@@ -238,7 +241,10 @@ impl ControlExecutor {
         let Some(group) = self.group.as_deref_mut().filter(|group| !group.is_closed) else { return };
         let has_advanced =
             group.plane.advance(io, &self.env, group.machine.orders(), &self.primary.machine, &mut self.replica);
-        if group.needs_step || has_advanced && !group.machine.is_steady() || Instant::now() >= group.next_step {
+        let (orders, now) = (group.machine.orders(), Instant::now());
+        let paces = !orders.voters.is_empty() && !orders.pauses_writes;
+        group.next_send = if paces { self.primary.machine.pace_members(&orders.voters, now) } else { None };
+        if group.needs_step || has_advanced && !group.machine.is_steady() || now >= group.next_step {
             self.step_group(io);
         }
     }

@@ -7,6 +7,8 @@
 //! - An online replica sends only REPLCONF ACK and newlines. A command that would need a reply closes the link, as in
 //!   Redis.
 
+use std::time::Instant;
+
 use super::{LinkId, ReplicaHandshake};
 use crate::journal::stream::Stream;
 use crate::observe::replication::{ReplicaState, ReplicaStatus};
@@ -91,7 +93,10 @@ pub(super) struct Link {
     pub position: Option<u64>,
     pub ack: u64,
     pub fsynced: u64,
+    /// For a member of the group: its acknowledgement, whether the next flush leaves it out, and when one last did not.
     pub group_ack: u64,
+    pub is_held: bool,
+    pub paced_at: Option<Instant>,
     /// The time of the last acknowledgement or newline.
     pub ack_ms: u64,
     /// The time when snapshot bytes were last sent.
@@ -121,6 +126,8 @@ impl Link {
             ack: 0,
             fsynced: 0,
             group_ack: 0,
+            is_held: false,
+            paced_at: None,
             ack_ms: now_ms,
             progress_ms: now_ms,
             soft_since_ms: None,

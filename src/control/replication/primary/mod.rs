@@ -24,6 +24,7 @@ mod join;
 mod link;
 mod members;
 mod output_limit;
+mod pacing;
 mod saving;
 mod spool;
 #[cfg(test)]
@@ -273,6 +274,9 @@ impl Primary {
     fn send_all(&mut self) {
         let mut out = self.spare.pop().unwrap_or_default();
         for link in self.links.values_mut() {
+            if std::mem::take(&mut link.is_held) {
+                continue;
+            }
             link.take(&self.stream, self.sendable, self.snapshot.as_ref(), &mut out);
             if !out.is_empty() {
                 let next = self.spare.pop().unwrap_or_default();
