@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// After this time the machine may be too busy for the short `group-timeout`, so the members get a relaxed one.
 const USUAL_RECOVERY: Duration = Duration::from_secs(4);
-const RELAXED_TIMEOUT_MS: &str = "3000";
+pub(super) const RELAXED_TIMEOUT_MS: &str = "3000";
 const MIN_MEMBERS: usize = 3;
 const MAX_MEMBERS: usize = 5;
 /// The writes that a recovered group must acknowledge. Meanwhile most clients find the primary, and meet the next fault.

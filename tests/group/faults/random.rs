@@ -5,10 +5,10 @@
 
 use super::clients::{Habit, Workload};
 use super::history::{Counts, History};
-use super::nemesis::{Abilities, Nemesis, Tally};
+use super::nemesis::{Abilities, Nemesis, RELAXED_TIMEOUT_MS, Tally};
 use super::requests::{Outcome, Session};
 use crate::common::{Rng, WAIT_TIMEOUT, seed, skip_part};
-use crate::support::{DURABLE, Group, faketime_library, poll};
+use crate::support::{DURABLE, Group, TIMEOUT_MS, faketime_library, poll};
 use std::thread;
 
 const DEFAULT_FAILOVERS: u64 = 4;
@@ -89,7 +89,12 @@ fn start_group(size: usize, shards: u64, abilities: &Abilities) -> Group {
     if let Some(library) = &abilities.faketime {
         (0..size).for_each(|member| group[member].fake_clock(library));
     }
-    group.started()
+    // A busy machine may need the longer timeout to form the group.
+    (0..size).for_each(|member| group[member].configure("group-timeout", RELAXED_TIMEOUT_MS));
+    let mut group = group.started();
+    (0..size).for_each(|member| group[member].configure("group-timeout", TIMEOUT_MS));
+    group.set_on_all("group-timeout", TIMEOUT_MS);
+    group
 }
 
 /// Ends the clients also when the nemesis panics.
