@@ -144,8 +144,14 @@ impl Consensus {
             }
             RaftMessage::Appended { term, last } => Message::AppendEntriesReply { from, term, last_position: last },
         };
+        // The state is saved as a whole. `noraft` expects the last append to be taken before one that overwrites it.
+        self.node.actions_mut().append_log_entries = None;
         if let Err(error) = self.node.handle_message(&message) {
             error!("A Raft message contradicts this member's state file: {error}");
+        }
+        if self.node.log().snapshot_position().index < self.known.position.index {
+            // It was declined while this member was the leader. No other member may have the entries any more.
+            self.node.handle_snapshot_installed(self.known.position, self.known.config.clone());
         }
         self.proposals.append(&mut proposals);
         self.forget_unused_proposals();
@@ -157,7 +163,7 @@ impl Consensus {
         if known.position.term > self.node.current_term() {
             self.node = Node::restart(self.node.id(), known.position.term, None, self.node.log().clone());
         }
-        // A leader declines if it has not committed that far itself. Its log has the entries, and is compacted later.
+        // A leader declines if it has not committed that far itself. `on_message` tries again.
         self.node.handle_snapshot_installed(known.position, known.config.clone());
         self.known = known;
         self.forget_unused_proposals();
@@ -235,4 +241,42 @@ fn split(after: LogPosition, entries: Vec<Entry>, proposals: &mut Proposals) -> 
         }
     }
     log
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::record::tests::committed;
+
+    fn at(term: u64, index: u64) -> LogPosition {
+        LogPosition::new(Term::new(term), LogIndex::new(index))
+    }
+
+    /// Returns a leader's message that appends the first entry of its term, or else a record.
+    fn append(term: u64, after: LogPosition) -> RaftMessage {
+        let term = Term::new(term);
+        let entry = if after.term < term { Entry::Term { term } } else { Entry::Record { record: committed().record } };
+        RaftMessage::Append { term, commit: LogIndex::ZERO, after, entries: vec![entry] }
+    }
+
+    #[test]
+    fn a_new_leader_may_overwrite_entries_that_are_not_saved_yet() {
+        let mut follower = Consensus::join(1, committed());
+        follower.on_message(2, append(1, at(0, 0)));
+        follower.take_messages();
+        follower.on_message(2, append(1, at(1, 1)));
+        follower.on_message(3, append(2, at(0, 0)));
+        assert_eq!(follower.last_position(), at(2, 1));
+    }
+
+    #[test]
+    fn a_deposed_leader_installs_the_record_that_it_had_to_decline() {
+        let mut member = Consensus::join(1, committed());
+        (0..3).for_each(|_| member.on_timeout());
+        member.on_message(2, RaftMessage::Vote { term: Term::new(3), is_granted: true });
+        member.learn(Committed { position: at(2, 2), ..committed() });
+        assert!(member.is_leader());
+        (0..2).for_each(|_| _ = member.on_message(3, append(5, at(2, 2))));
+        assert_eq!(member.last_position(), at(5, 3));
+    }
 }

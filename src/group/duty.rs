@@ -7,7 +7,7 @@ use super::{Access, Duty, Epoch, Group, Orders, PROMISE_MS, Rule};
 impl Group {
     pub(super) fn next_orders(&mut self) -> Orders {
         let duty = self.next_duty();
-        let acknowledges = match duty {
+        let is_active = match duty {
             Duty::Follow { .. } => true,
             Duty::Lead(_) => self.tenure.as_ref().is_some_and(|tenure| !tenure.has_resigned()),
             Duty::Idle | Duty::Import(_) => false,
@@ -24,7 +24,7 @@ impl Group {
         Orders {
             access: self.access(&duty),
             duty,
-            acknowledges,
+            acknowledges: is_active && self.may_acknowledge(),
             needs_disk: self.needs_disk(),
             voters: voters.filter(|id| *id != self.id && !self.settings.is_async).collect(),
             lease_until_ms,
@@ -98,12 +98,13 @@ impl Group {
             && self.now_ms >= self.promised_until_ms
     }
 
-    /// Whether this member supports its primary. With `durability quorum` it must be able to acknowledge writes, so that
-    /// a primary with a lease can also commit.
+    /// Whether this member supports its primary. With `durability quorum` it must be able to acknowledge writes, so
+    /// that a primary with a lease can also commit.
     fn may_grant(&self, duty: &Duty) -> bool {
         let Duty::Follow { epoch, .. } = duty else { return false };
         let has_marker = self.acknowledgeable_position().is_some_and(|position| position.epoch == epoch.number);
-        self.settings.is_async || self.data.duty.as_ref() == Some(duty) && self.data.is_streaming && has_marker
+        let is_following = self.data.duty.as_ref() == Some(duty) && self.data.is_streaming;
+        self.settings.is_async || is_following && has_marker && self.may_acknowledge()
     }
 
     /// Grants a lease for the latest beacon from `address`, if that is this member's primary.
@@ -139,7 +140,10 @@ impl Group {
 
     /// Whether the group has a primary, or can elect one.
     pub(super) fn may_get_primary(&self) -> bool {
-        let has_data = |beacon: &Beacon| beacon.is_intact || self.settings.is_async;
+        // A member that has dropped its data for a full sync gets new data only from a primary.
+        let has_source = matches!(self.primary_state(), Some(Leading::Active { .. }));
+        let has_data =
+            |beacon: &Beacon| self.settings.is_async || beacon.is_intact && (beacon.position.is_some() || has_source);
         let counts = |member: &Member| self.beacon_of(member).is_some_and(has_data);
         self.is_listed_in_record()
             && (self.serving_primary().is_some() || self.record().is_some_and(|record| record.is_majority(counts)))

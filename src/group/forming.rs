@@ -6,6 +6,8 @@
 //!   looks like a first start.
 //! - A node whose data the group would overwrite does not become a member, unless that data is part of the group's.
 
+use std::collections::BTreeSet;
+
 use noraft::LogPosition;
 use tracing::info;
 
@@ -51,9 +53,8 @@ impl Group {
 
     /// Becomes a member if `theirs` names this node.
     pub(super) fn join(&mut self, theirs: &Committed) {
-        if let Some(own) = theirs.record.member(self.id) {
+        if let Some(own) = theirs.record.member(self.id).filter(|own| own.address == self.address) {
             info!("Group: this node is member {} ({:016x}) of group '{}'.", own.address, self.id, self.settings.name);
-            self.address.clone_from(&own.address);
             self.enter_generation(theirs.clone());
         }
     }
@@ -68,6 +69,10 @@ impl Group {
             self.requests.cuts_over &= self.holdings.data_epoch == 0;
             return;
         }
+        if self.has_twin() {
+            info!("Group: another node has a copy of this node's state file. This node takes a new ID.");
+            self.id = random_id(&mut self.rng);
+        }
         let cuts_over = self.requests.cuts_over || self.peers.all_up().any(|beacon| beacon.cuts_over);
         self.has_cut_over |= cuts_over;
         let is_founder = self.settings.listed.iter().min() == Some(&self.address);
@@ -78,6 +83,15 @@ impl Group {
             let first = first_record(&founders);
             self.join(&first);
         }
+    }
+
+    /// Whether a node at another address has this node's ID, as after cloning a volume. Both would count as each other.
+    fn has_twin(&self) -> bool {
+        let is_elsewhere = |address: &String| !self.address.is_empty() && *address != self.address;
+        self.peers.all_up().any(|beacon| {
+            let member = beacon.known.as_ref().and_then(|known| known.record.member(self.id));
+            beacon.id == self.id && is_elsewhere(&beacon.address) || member.is_some_and(|m| is_elsewhere(&m.address))
+        })
     }
 
     /// Returns the beacons of all listed nodes if they can found the group, once they have stopped importing. The error
@@ -105,6 +119,9 @@ impl Group {
         };
         let founders: Vec<&Beacon> = listed.iter().map(beacon_at).collect::<Result<_, _>>()?;
         founders.iter().try_for_each(|beacon| self.check_settings(beacon))?;
+        if founders.iter().map(|beacon| beacon.id).collect::<BTreeSet<_>>().len() < founders.len() {
+            return Err("Two nodes have copies of one group.state, and are about to choose new IDs.".into());
+        }
         check_data(&founders)?;
         Ok(founders)
     }

@@ -14,6 +14,7 @@ pub(super) struct Holdings {
     /// Whether the member is intact. `None` until its files are loaded.
     intact: Option<bool>,
     pub files_cover: Option<Position>,
+    pub relies_on_log: bool,
     pub data_epoch: u64,
     /// Whether the data has been complete and free of an uncommitted tail at some time since it was last in doubt.
     pub has_caught_up: bool,
@@ -30,6 +31,7 @@ impl Holdings {
         Holdings {
             intact: Some(true),
             files_cover: Some(Position::default()),
+            relies_on_log: false,
             data_epoch: 0,
             has_caught_up: false,
             target: None,
@@ -39,7 +41,8 @@ impl Holdings {
     }
 
     pub(super) fn restore(saved: &Saved) -> Holdings {
-        Holdings { intact: None, files_cover: saved.files_cover, data_epoch: saved.data_epoch, ..Holdings::new() }
+        let Saved { files_cover, relies_on_log, data_epoch, .. } = *saved;
+        Holdings { intact: None, files_cover, relies_on_log, data_epoch, ..Holdings::new() }
     }
 
     pub(super) fn is_intact(&self) -> bool {
@@ -70,6 +73,14 @@ impl Group {
         self.settings.syncs_always
             || self.holdings.files_cover.is_some()
             || states.any(|state| state.files_cover.is_some())
+    }
+
+    /// Whether a restart would notice the loss of a write that the member acknowledges now. It would not while the
+    /// state file accepts any files that reach a fixed position.
+    pub(super) fn may_acknowledge(&self) -> bool {
+        let mut states = [Some(&self.saved), self.saving.as_ref()].into_iter().flatten();
+        (self.holdings.files_cover.is_none() || self.holdings.relies_on_log)
+            && states.all(|state| state.files_cover.is_none() || state.relies_on_log)
     }
 
     /// Takes the position to catch up with from a beacon that was sent during this run.
@@ -109,6 +120,9 @@ impl Group {
         }
         self.holdings.has_caught_up &= self.data.history.is_some();
         self.holdings.files_cover = self.next_files_cover();
+        // An empty append-only file reaches every position of epoch 0.
+        self.holdings.relies_on_log = (self.holdings.relies_on_log || self.settings.syncs_always)
+            && self.holdings.files_cover.is_some_and(|needed| needed.epoch > 0);
     }
 
     /// Decides whether the files that were loaded at the start hold every acknowledged write.
@@ -116,6 +130,8 @@ impl Group {
         let are_enough = self.holdings.files_cover.is_some_and(|needed| self.position() >= Some(needed));
         self.holdings.intact = Some(are_enough || self.omits(Rule::EmptyRestart));
         if !self.holdings.is_intact() {
+            // The files may be older than the last marker, so only they can say which epoch they belong to.
+            self.holdings.data_epoch = 0;
             warn!("Group: this member may have lost writes in its restart. It does not count until it has caught up.");
         }
     }
@@ -137,6 +153,13 @@ impl Group {
         if self.holdings.is_intact() && self.holdings.files_cover.is_none() {
             self.holdings.files_cover = self.position();
             self.holdings.data_epoch = self.holdings.data_epoch.max(self.position().unwrap_or_default().epoch);
+        } else if self.holdings.is_intact()
+            && self.holdings.relies_on_log
+            && let Some(synced) = self.acknowledgeable_position()
+        {
+            // The last acknowledgement is known now, so a snapshot that has it will do as well.
+            self.holdings.files_cover = self.holdings.files_cover.max(Some(synced));
+            self.holdings.relies_on_log = false;
         }
     }
 

@@ -12,8 +12,8 @@ use super::record::{Appointment, Member, Record, Standing};
 /// would need a full sync, or a better priority.
 const LATE_REPORT_MS: u64 = 100;
 
-/// Whether a member at `position` has every committed write: it has at least the data of a majority of the voters. Every
-/// committed write is on a majority too, and the two majorities share a member.
+/// Whether a member at `position` has every committed write: it has at least the data of a majority of the voters.
+/// Every committed write is on a majority too, and the two majorities share a member.
 pub(super) fn is_electable(position: Position, reports: &[Position], majority: usize) -> bool {
     reports.iter().filter(|report| **report <= position).count() >= majority
 }
@@ -36,6 +36,14 @@ impl Group {
         if let Some((consensus, next)) = self.consensus.as_mut().zip(next) {
             consensus.propose(next);
         }
+    }
+
+    /// Whether this member, if it were Raft's leader, would end the epoch or appoint a primary.
+    pub(super) fn sees_decision(&self) -> bool {
+        self.record().filter(|_| self.serving_primary().is_none()).is_some_and(|record| match record.primary {
+            Some(_) => self.end_epoch(record).is_some(),
+            None => self.best_report(record).is_some(),
+        })
     }
 
     /// Returns the beacon of a member that is up and speaks about the same primary or election as `record`.
@@ -75,20 +83,23 @@ impl Group {
         let is_async = self.settings.is_async && up().all(|(_, beacon)| beacon.is_async);
         let report = |beacon: &Beacon| match beacon.reports && beacon.agrees_with(record) {
             true if is_async => Some(beacon.position.unwrap_or_default()),
-            true => beacon.position.filter(|_| beacon.is_intact),
+            true => beacon.position,
             false => None,
         };
-        let reports: Vec<Position> = up().filter_map(|(_, beacon)| report(beacon)).collect();
-        let floor = if is_async && record.epoch > 0 { Position::default() } else { record.floor };
+        // A member that is not intact vouches for nobody. It may still be the only one that reaches the floor.
+        let counts = |beacon: &Beacon| beacon.is_intact || is_async;
+        let reports: Vec<Position> = up().filter_map(|(_, beacon)| report(beacon).filter(|_| counts(beacon))).collect();
+        let floor = record.floor_with(is_async);
         let candidates = up().enumerate().filter_map(|(place, (member, beacon))| {
             let position =
                 report(beacon).filter(|at| *at >= floor && is_electable(*at, &reports, record.majority()))?;
             let (stays, priority) = (member.standing == Standing::Voter, beacon.priority);
-            let order = (position, beacon.cuts_over, stays, priority > 0, Reverse(priority), Reverse(place));
+            let preference = (beacon.cuts_over, stays, priority > 0, Reverse(priority), Reverse(place));
+            let order = (counts(beacon), position, preference);
             (beacon.has_majority && !beacon.is_exiting).then_some((order, beacon))
         });
-        let ((position, ..), best) = candidates.max_by_key(|(order, _)| *order)?;
-        let waits = up().any(|(_, beacon)| !beacon.reports && (beacon.is_intact || is_async));
+        let ((_, position, _), best) = candidates.max_by_key(|(order, _)| *order)?;
+        let waits = up().any(|(_, beacon)| !beacon.reports && counts(beacon));
         let appointment = Appointment { member: best.id, run: best.run, position, is_planned: best.cuts_over };
         // The outside primary that has asked a member to take over will follow only that member.
         let awaits_heir = up().any(|(_, beacon)| beacon.cuts_over && !beacon.reports);
@@ -122,7 +133,11 @@ impl Group {
         }
         let is_caught_up = |member: &Member| self.current_beacon(member, record).is_some_and(|b| b.is_caught_up);
         let mut steps = record.members.iter().filter_map(|member| match member.standing {
-            Standing::Learner if is_caught_up(member) => Some(record.with_standing(member.id, Standing::Voter)),
+            Standing::Learner if is_caught_up(member) => Some(match member.replaces.and_then(|id| record.member(id)) {
+                // A further voter beside a dead one would raise the majority, and make the newcomer indispensable.
+                Some(old) if old.votes() && self.is_lost(old) => record.with_standing(old.id, Standing::Leaving),
+                _ => record.with_standing(member.id, Standing::Voter),
+            }),
             Standing::Retiring if Some(member) != self.appointed() => {
                 Some(record.with_standing(member.id, Standing::Leaving))
             }

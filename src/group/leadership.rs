@@ -11,11 +11,14 @@ use super::message::{Beacon, RaftSummary};
 use super::record::{Member, MemberId};
 use super::{BEACON_MS, Group, Message};
 
-/// The head start of a member with a better log. Members lose their leader at the same moment, and would split the vote.
+/// The head start of a member with a better log. Members lose their leader at the same moment, and would split the
+/// vote.
 const RANK_DELAY_MS: u64 = 60;
 /// The time for a first campaign. It doubles with each failure, up to [`MAX_DOUBLINGS`] times, for slow disks.
 const CAMPAIGN_MS: u64 = 150;
 const MAX_DOUBLINGS: u32 = 4;
+/// How long a member lets Raft's leader neglect a decision, before it campaigns to make that itself. It doubles too.
+const NEGLECT_MS: u64 = 1000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leadership {
@@ -24,8 +27,18 @@ pub(super) struct Leadership {
     campaign_at_ms: Option<u64>,
     campaigns: u32,
     heartbeat_ms: u64,
+    neglect: Option<Neglect>,
     /// Since when a majority has reported in the sealed epoch.
     pub has_reports_since_ms: Option<u64>,
+}
+
+/// A decision about the primary that this member could make, and that Raft's leader has not made.
+#[derive(Clone, Copy, Debug)]
+struct Neglect {
+    /// The epoch, and whether it is sealed.
+    subject: (u64, bool),
+    campaign_at_ms: u64,
+    campaigns: u32,
 }
 
 impl Leadership {
@@ -48,7 +61,7 @@ impl Group {
     }
 
     /// Whether the Raft voters for which `holds` is true are a majority, in both halves of a joint configuration.
-    fn is_raft_majority(&self, holds: impl Fn(&Member) -> bool) -> bool {
+    pub(super) fn is_raft_majority(&self, holds: impl Fn(&Member) -> bool) -> bool {
         let Some(consensus) = &self.consensus else { return false };
         let (record, config) = (&consensus.known().record, consensus.config());
         let is_majority = |voters: &BTreeSet<NodeId>| {
@@ -79,10 +92,13 @@ impl Group {
         let is_leaderless = |member: &Member| {
             member.id == self.id || self.peers.up(member).is_some_and(|b| b.known.is_some() && !b.raft.has_leader)
         };
-        let is_due = if summary.has_leader {
+        let is_wanted = !summary.has_leader && self.is_raft_majority(is_leaderless);
+        let is_due = if !summary.is_leader && self.is_decision_overdue() {
+            true
+        } else if summary.has_leader {
             (self.leadership.campaign_at_ms, self.leadership.campaigns) = (None, 0);
             summary.is_leader && self.now_ms >= self.leadership.heartbeat_ms + BEACON_MS
-        } else if self.is_raft_majority(is_leaderless) {
+        } else if is_wanted {
             let first_ms = self.now_ms + self.rank(summary) * RANK_DELAY_MS;
             self.now_ms >= *self.leadership.campaign_at_ms.get_or_insert(first_ms) && self.is_raft_saved()
         } else {
@@ -96,6 +112,24 @@ impl Group {
             self.postpone_campaign();
             self.leadership.campaigns += 1;
         }
+    }
+
+    /// Whether to campaign although a majority may have a leader. In a partial partition, that leader can reach a
+    /// majority and still miss the reports, the suspicions or the resignation that this member sees.
+    fn is_decision_overdue(&mut self) -> bool {
+        let can_decide = self.sees_decision() && self.is_raft_majority(|member| self.beacon_of(member).is_some());
+        let subject = self.record().filter(|_| can_decide).map(|record| (record.epoch, record.primary.is_none()));
+        let known = self.leadership.neglect.take().filter(|neglect| Some(neglect.subject) == subject);
+        let Some(subject) = subject else { return false };
+        if known.is_some_and(|neglect| self.now_ms < neglect.campaign_at_ms || !self.is_raft_saved()) {
+            self.leadership.neglect = known;
+            return false;
+        }
+        let campaigns = known.map_or(0, |neglect| neglect.campaigns + 1);
+        let period_ms = NEGLECT_MS << campaigns.min(MAX_DOUBLINGS);
+        let campaign_at_ms = self.now_ms + period_ms + self.rng.next_u64() % (period_ms / 2);
+        self.leadership.neglect = Some(Neglect { subject, campaign_at_ms, campaigns });
+        known.is_some()
     }
 
     /// Returns the number of members that should campaign before this one.

@@ -78,6 +78,8 @@ pub(crate) struct Beacon {
     /// The sender's data. `None` while it is loading, or matches no replication offset.
     pub history: Option<History>,
     pub position: Option<Position>,
+    /// Whether the sender has no history because it is busy, as opposed to a full sync that has been cut short.
+    pub is_loading: bool,
     /// Whether the sender has every write that it has ever acknowledged.
     pub is_intact: bool,
     /// Whether the sender is the primary, or follows it and has caught up.
@@ -109,6 +111,7 @@ wire_struct!(Beacon {
     raft,
     history,
     position,
+    is_loading,
     is_intact,
     is_caught_up,
     reports,

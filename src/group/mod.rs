@@ -57,8 +57,8 @@ use requests::Requests;
 
 /// The interval between beacons, and between Raft's heartbeats.
 pub(crate) const BEACON_MS: u64 = 50;
-/// How long a confirmed beacon lets the primary answer reads. Every unplanned failover waits this long. It is a constant
-/// because all members must agree on it. A slower round trip only delays reads.
+/// How long a confirmed beacon lets the primary answer reads. Every unplanned failover waits this long. It is a
+/// constant because all members must agree on it. A slower round trip only delays reads.
 pub const LEASE_MS: u64 = 250;
 /// How long a member honours a lease that it has granted. The margin covers clocks that run at different rates.
 const PROMISE_MS: u64 = LEASE_MS + LEASE_MS / 10;
@@ -108,7 +108,8 @@ impl Group {
     /// Returns the content of a new node's state file.
     pub(crate) fn first_state(name: &str, seed: u64) -> Saved {
         let (id, files_cover) = (random_id(&mut Rng::new(seed)), Some(Default::default()));
-        Saved { name: name.to_owned(), id, address: String::new(), files_cover, data_epoch: 0, raft: None }
+        let (name, address) = (name.to_owned(), String::new());
+        Saved { name, id, address, files_cover, relies_on_log: false, data_epoch: 0, raft: None }
     }
 
     /// Starts a member from the content of its state file.
@@ -267,6 +268,7 @@ impl Group {
             id: self.id,
             address: if self.is_member() { self.address.clone() } else { String::new() },
             files_cover: self.holdings.files_cover,
+            relies_on_log: self.holdings.relies_on_log,
             data_epoch: self.holdings.data_epoch,
             raft: self.consensus.as_ref().map(Consensus::state),
         }
@@ -380,6 +382,7 @@ impl Group {
             raft: self.raft_summary(),
             history: self.data.history.clone(),
             position: self.position(),
+            is_loading: self.data.history.is_none() && self.data.duty.is_none(),
             is_intact: self.holdings.is_intact(),
             is_caught_up: self.is_caught_up(),
             reports: self.reports(),

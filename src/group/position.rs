@@ -64,8 +64,11 @@ impl History {
     /// A replica takes a new primary's ID as soon as it reconnects, but belongs to the new epoch only once it has the
     /// marker. Until then it may lack committed writes that members of `earlier_epoch` have.
     pub(crate) fn position_at(&self, offset: u64, tag: u64, earlier_epoch: u64) -> Position {
-        let epoch =
-            EpochId::parse(&self.id, tag).map_or(0, |id| if offset > id.start { id.epoch } else { earlier_epoch });
+        let epoch = EpochId::parse(&self.id, tag).map_or(0, |id| match offset > id.start {
+            true => id.epoch,
+            // After a restart from an old file, `earlier_epoch` may be later than the data.
+            false => earlier_epoch.min(id.epoch.saturating_sub(1)),
+        });
         match epoch {
             0 => Position { epoch, offset: if self.has_data { offset + 1 } else { 0 } },
             _ => Position { epoch, offset },
@@ -90,6 +93,7 @@ mod tests {
         assert_eq!((id.to_id().len(), EpochId::parse(&id.to_id(), 7)), (40, Some(id)));
         let history = History { id: id.to_id(), has_data: true, ..History::default() };
         assert_eq!(history.position_at(100, 7, 3), Position { epoch: 3, offset: 100 });
+        assert_eq!(history.position_at(100, 7, 6).epoch, 4, "a file from before the member's last marker");
         assert_eq!(history.position_at(101, 7, 3), Position { epoch: 5, offset: 101 });
         assert_eq!(history.position_at(101, 8, 3).epoch, 0, "the ID of another generation");
     }

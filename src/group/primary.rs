@@ -21,6 +21,8 @@ const PRIORITY_WINDOW_MS: u64 = 60_000;
 const HAND_OVER_RETRY_MS: u64 = 30_000;
 /// The pause if such a hand-over ended early, because the successor or the quorum was missing for a moment.
 const INTERRUPTED_HAND_OVER_RETRY_MS: u64 = 1000;
+/// How long an appointed member waits for its state file, before it leaves the role to a member with a working disk.
+const SAVE_PATIENCE_MS: u64 = 5000;
 
 #[derive(Clone, Debug)]
 enum Stage {
@@ -34,6 +36,7 @@ pub(super) struct Tenure {
     pub epoch: Epoch,
     appointment: Appointment,
     stage: Stage,
+    appointed_ms: u64,
     /// When the data plane took the role.
     began_ms: Option<u64>,
     /// For each member, the time of the latest beacon for which it has granted a lease.
@@ -85,7 +88,10 @@ impl Group {
         {
             warn!("Group: this member no longer has the data for which it was appointed, and declines.");
             tenure.resign(None, self.now_ms);
-        } else if self.save_failure.is_some() && self.orders.duty != Duty::Lead(tenure.epoch) {
+        }
+        let is_blocked = if is_in_role { !self.may_acknowledge() } else { !self.is_epoch_saved() };
+        let is_late = tenure.lease_until_ms == 0 && self.now_ms >= tenure.appointed_ms + SAVE_PATIENCE_MS;
+        if is_blocked && (self.save_failure.is_some() || is_late) && !tenure.has_resigned() {
             warn!("Group: this member cannot save its appointment, and declines.");
             tenure.resign(None, self.now_ms);
         }
@@ -109,6 +115,7 @@ impl Group {
             epoch,
             appointment,
             stage: Stage::Leading,
+            appointed_ms: self.now_ms,
             began_ms: None,
             grants: BTreeMap::new(),
             lease_until_ms: 0,

@@ -29,7 +29,12 @@ pub(crate) enum Standing {
     /// No longer votes. It is deleted once Raft's configuration lacks it.
     Leaving,
 }
-wire_enum!(Standing { "learner" => Learner {}, "voter" => Voter {}, "retiring" => Retiring {}, "leaving" => Leaving {} });
+wire_enum!(Standing {
+    "learner" => Learner {},
+    "voter" => Voter {},
+    "retiring" => Retiring {},
+    "leaving" => Leaving {},
+});
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
@@ -134,6 +139,11 @@ impl Record {
         self.voters().filter(|member| holds(member)).count() >= self.majority()
     }
 
+    /// Returns the least position of a new primary. With `durability async`, only the first one must reach the floor.
+    pub(crate) fn floor_with(&self, is_async: bool) -> Position {
+        if is_async && self.epoch > 0 { Position::default() } else { self.floor }
+    }
+
     /// Whether both records are about the same epoch, and agree on whether it is sealed.
     pub(crate) fn has_same_primary(&self, other: &Record) -> bool {
         (self.generation, self.epoch, self.primary) == (other.generation, other.epoch, other.primary)
@@ -230,5 +240,102 @@ impl Record {
             non_voters: self.members.iter().filter(learns).map(|member| member.id.into()).collect(),
             ..ClusterConfig::default()
         }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Returns the first record of the voters 1, 2 and 3, at the addresses `a`, `b` and `c`.
+    pub(in crate::group) fn committed() -> Committed {
+        let voter = |(id, address): (u64, &str)| Member {
+            id,
+            address: address.to_owned(),
+            standing: Standing::Voter,
+            replaces: None,
+        };
+        let record = Record {
+            generation: Generation { group: 7, recoveries: 0, tag: 7 },
+            epoch: 0,
+            primary: None,
+            floor: Position::default(),
+            members: [(1, "a"), (2, "b"), (3, "c")].map(voter).into(),
+            revision: 0,
+        };
+        Committed { position: LogPosition::ZERO, config: record.raft_config(), record }
+    }
+
+    fn add(address: &str) -> Change {
+        Change::Add { address: address.to_owned() }
+    }
+
+    fn remove(address: &str) -> Change {
+        Change::Remove { address: address.to_owned() }
+    }
+
+    fn replace(old: &str, new: &str) -> Change {
+        Change::Replace { old: old.to_owned(), new: new.to_owned() }
+    }
+
+    fn after(changes: &[Change]) -> Result<Record, String> {
+        changes.iter().try_fold(committed().record, |record, change| record.changed(change))
+    }
+
+    fn voters(record: &Record) -> Vec<MemberId> {
+        record.voters().map(|member| member.id).collect()
+    }
+
+    #[test]
+    fn a_request_is_recorded_without_changing_the_voters() {
+        for change in [add("d"), remove("c"), replace("c", "d")] {
+            let before = committed().record;
+            let next = before.changed(&change).expect("a valid change");
+            assert!(!before.reflects(&change) && next.reflects(&change), "{change:?}");
+            assert_eq!((voters(&next), next.revision, next.raft_config()), (vec![1, 2, 3], 0, before.raft_config()));
+        }
+    }
+
+    #[test]
+    fn an_impossible_change_is_refused_with_its_cause() {
+        for (changes, cause) in [
+            (vec![add("a")], "already a member"),
+            (vec![remove("d")], "not a member"),
+            (vec![replace("d", "e")], "not a member"),
+            (vec![replace("a", "b")], "already a member"),
+            (vec![replace("a", "d"), replace("a", "e")], "already being replaced"),
+            (vec![remove("a"), add("a")], "still leaving"),
+            (vec![remove("a"), remove("b")], "fewer than two voters"),
+            (["d", "e", "f", "g", "h"].map(add).into(), "at most 7 members"),
+        ] {
+            assert!(after(&changes[..changes.len() - 1]).is_ok(), "{changes:?}");
+            assert!(after(&changes).is_err_and(|reason| reason.contains(cause)), "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_member_retires_when_its_successor_votes() {
+        let joined = after(&[replace("c", "d")]).expect("a valid change").with_newcomer(4, "d").expect("a vacancy");
+        assert_eq!((voters(&joined), joined.raft_config().non_voters.len()), (vec![1, 2, 3], 1));
+        let promoted = joined.with_standing(4, Standing::Voter);
+        assert_eq!((voters(&promoted), promoted.majority(), promoted.revision), (vec![1, 2, 3, 4], 3, 1));
+        assert_eq!(promoted.member(3).map(|member| member.standing), Some(Standing::Retiring));
+    }
+
+    #[test]
+    fn a_node_without_state_takes_the_place_at_its_address_however_often_it_loses_that() {
+        let record = committed().record;
+        assert_eq!((record.with_newcomer(4, "d"), record.with_newcomer(3, "c")), (None, None));
+        let twice = record.with_newcomer(4, "c").and_then(|next| next.with_newcomer(5, "c")).expect("a place");
+        let standings: Vec<_> = twice.members[2..].iter().map(|member| (member.standing, member.replaces)).collect();
+        assert_eq!(standings, [(Standing::Voter, None), (Standing::Leaving, Some(3)), (Standing::Learner, Some(3))]);
+    }
+
+    #[test]
+    fn a_recovery_supersedes_every_record_before_it() {
+        let late = Committed { position: LogPosition::new(9.into(), 99.into()), ..committed() };
+        let mut recovered = committed();
+        recovered.record.generation = Generation { recoveries: 1, tag: 1, ..late.record.generation };
+        assert!(committed().version() < late.version() && late.version() < recovered.version());
     }
 }

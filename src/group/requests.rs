@@ -7,12 +7,14 @@ use tracing::warn;
 use super::message::Beacon;
 use super::primary::HAND_OVER_MS;
 use super::record::{Committed, Generation, Member, Record, Standing};
-use super::{Change, Duty, Group, Message, random_id};
+use super::{Change, Duty, Group, History, Message, random_id};
 
 /// How long a change of the members may take to be recorded.
 const CHANGE_TIMEOUT_MS: u64 = 5000;
 
 const NOT_A_MEMBER: &str = "ERR This node is not a member of a group yet. GROUP STATUS says why.";
+const LACKS_DATA: &str = "ERR This member has dropped its data for a full sync that has not finished. Recover on \
+                          another member, or restart this one to load its files.";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requests {
@@ -129,24 +131,17 @@ impl Group {
         if self.serving_primary().is_some() || is_starting || self.can_elect(record) {
             return Err("ERR The group needs no recovery: it has a primary, or may still elect one.".into());
         }
-        let (Some(own), Some(history)) = (self.position().filter(|_| self.data.duty.is_some()), &self.data.history)
-        else {
+        if self.data.duty.is_none() {
             return Err("ERR This member is loading data. Try again later, or on another member.".into());
-        };
+        }
+        let (own, history) = self.position().zip(self.data.history.as_ref()).ok_or(LACKS_DATA)?;
         let is_related =
             |beacon: &&Beacon| beacon.known.as_ref().is_none_or(|k| k.record.generation == record.generation);
-        let others = record.members.iter().filter_map(|member| self.peers.up_at(&member.address)).filter(is_related);
-        let position = |beacon: &Beacon| match (&beacon.known, &beacon.history) {
-            (None, Some(history)) => Some(history.position_at(history.offset, record.generation.tag, 0)),
-            _ => beacon.position,
-        };
-        for other in others {
-            match position(other) {
-                None => return Err(format!("ERR {} is loading data. Try again later.", other.address)),
-                Some(theirs) if theirs > own && other.known.is_some() => {
-                    return Err(format!("ERR {} has newer data. Run GROUP RECOVER there, or stop it.", other.address));
-                }
-                Some(_) => {}
+        for other in record.members.iter().filter_map(|member| self.peers.up_at(&member.address)).filter(is_related) {
+            if other.is_loading {
+                return Err(format!("ERR {} is loading data. Try again later.", other.address));
+            } else if other.position > Some(own) && other.known.is_some() {
+                return Err(format!("ERR {} has newer data. Run GROUP RECOVER there, or stop it.", other.address));
             }
         }
         let unheard: Vec<&str> =
@@ -175,8 +170,10 @@ impl Group {
 
     /// Whether the members that are up have enough data for an election.
     pub(super) fn can_elect(&self, record: &Record) -> bool {
-        let reaches_floor = |beacon: &Beacon| beacon.is_async || beacon.position >= Some(record.floor);
-        self.may_get_primary() && record.voters().filter_map(|member| self.beacon_of(member)).any(reaches_floor)
+        let reaches_floor = |beacon: &Beacon| beacon.position.unwrap_or_default() >= record.floor_with(beacon.is_async);
+        self.may_get_primary()
+            && self.is_raft_majority(|member| self.beacon_of(member).is_some())
+            && record.voters().filter_map(|member| self.beacon_of(member)).any(reaches_floor)
     }
 
     fn recovered(&mut self, record: &Record) -> Record {
@@ -190,10 +187,14 @@ impl Group {
         let members = record.members.iter().filter(stays).map(restart).collect();
         let recoveries = record.generation.recoveries + 1;
         let generation = Generation { recoveries, tag: random_id(&mut self.rng), ..record.generation };
-        Record { generation, primary: None, floor: Default::default(), members, revision: 0, ..record.clone() }
+        // If this member restarts without its data before the others have copied it, it must not overwrite theirs.
+        let position = |history: &History| history.position_at(history.offset, generation.tag, 0);
+        let floor = self.data.history.as_ref().map(position).unwrap_or_default();
+        Record { generation, primary: None, floor, members, revision: 0, ..record.clone() }
     }
 
-    /// Announces that the process is about to exit. If `hands_over` is true and this is the primary, it first hands over.
+    /// Announces that the process is about to exit. If `hands_over` is true and this is the primary, it first hands
+    /// over.
     pub(crate) fn begin_exit(&mut self, hands_over: bool) {
         self.requests.is_exiting = true;
         let is_under_way = self.tenure.as_ref().is_some_and(|tenure| tenure.pauses_writes());

@@ -17,14 +17,22 @@ pub(crate) struct Saved {
     /// If the data files reach this position at the next start, they hold every write that the member has acknowledged.
     /// `None` if the member acknowledges writes that are only in memory.
     pub files_cover: Option<Position>,
+    /// Whether the member acknowledges synced writes beyond `files_cover`, so that only its append-only file will do.
+    pub relies_on_log: bool,
     /// The last epoch whose marker the member has received.
     pub data_epoch: u64,
     /// `None` until the node is a member.
     pub raft: Option<RaftState>,
 }
-wire_struct!(Saved { name, id, address, files_cover, data_epoch, raft });
+wire_struct!(Saved { name, id, address, files_cover, relies_on_log, data_epoch, raft });
 
 impl Saved {
+    /// Returns the state for a start that finds no append-only file. It must be written before a new append-only file
+    /// is made from a snapshot, which may be much older.
+    pub(crate) fn without_log(self) -> Saved {
+        Saved { files_cover: self.files_cover.filter(|_| !self.relies_on_log), relies_on_log: false, ..self }
+    }
+
     pub(crate) fn encode(&self) -> String {
         let mut line = String::new();
         self.write(&mut line);
@@ -53,4 +61,52 @@ fn checksum(line: &str) -> String {
     let mut digest = crc64fast::Digest::new();
     digest.write(line.as_bytes());
     format!("{:016x}", digest.sum64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::Group;
+    use crate::group::consensus::Consensus;
+    use crate::group::record::tests::committed;
+
+    fn saved() -> Saved {
+        let mut consensus = Consensus::join(1, committed());
+        consensus.on_timeout();
+        Saved { address: "a".into(), data_epoch: 3, raft: Some(consensus.state()), ..Group::first_state("g", 1) }
+    }
+
+    #[test]
+    fn the_file_survives_an_editor_and_an_overwrite_in_place() {
+        let text = saved().encode();
+        for text in [text.clone(), format!("\u{feff}{}", text.replace('\n', "\r\n")), text + "\n\n"] {
+            assert_eq!(Saved::decode(&text), Ok(saved()), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn damage_at_any_byte_is_noticed() {
+        let (saved, text) = (saved(), saved().encode());
+        // Nothing depends on the last line end.
+        for at in 0..text.len() - 1 {
+            let (head, byte, tail) = (&text.as_bytes()[..at], text.as_bytes()[at], &text.as_bytes()[at + 1..]);
+            let flips = (0..8).map(|bit| [head, &[byte ^ 1 << bit], tail].concat());
+            for damaged in flips.chain([head.to_vec(), [head, tail].concat()]) {
+                assert!(Saved::decode(&String::from_utf8_lossy(&damaged)).is_err(), "byte {at} of {saved:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_unusable_file_is_refused_with_its_cause() {
+        for (text, cause) in [
+            (String::new(), "is empty"),
+            ("REDIS0011".into(), "is not a group's state file"),
+            (saved().encode().replace("state 1", "state 2"), "format version 2"),
+            (saved().encode().replace("'g", "'h"), "checksum"),
+            (format!("{FORMAT} {VERSION}\n'g\n{}\n", checksum("'g")), "fields"),
+        ] {
+            assert!(Saved::decode(&text).is_err_and(|fault| fault.contains(cause)), "{text:?}");
+        }
+    }
 }

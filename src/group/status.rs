@@ -118,8 +118,8 @@ impl Group {
             (GroupState::Electing, absences)
         } else if record.is_majority(|member| self.beacon_of(member).is_some()) {
             let problem = format!(
-                "Too few members are sure to have all acknowledged writes: {absences} Start the missing members, or see \
-                 GROUP RECOVER."
+                "Too few members are sure to have all acknowledged writes: {absences} Start the missing members, or \
+                 see GROUP RECOVER."
             );
             (GroupState::NoQuorum, problem)
         } else {
@@ -143,10 +143,13 @@ impl Group {
             _ if member.id == VACANT => return None,
             _ if beacon.id != member.id => "has lost its group state",
             _ if beacon.cannot_save => "cannot write its state file",
+            _ if beacon.history.is_none() && !beacon.is_loading && self.primary_state().is_none() => {
+                "has dropped its data for a full sync that did not finish"
+            }
             _ if beacon.history.is_none() => "is loading data",
             _ if !beacon.is_intact => "has restarted and may have lost writes",
             _ if beacon.is_async != self.settings.is_async => "has another 'durability'",
-            _ if record.primary.is_none() && beacon.position < Some(record.floor) && !beacon.is_async => {
+            _ if record.primary.is_none() && beacon.position < Some(record.floor_with(beacon.is_async)) => {
                 "lacks the data that the group began with"
             }
             _ if lacks_followers && !beacon.is_caught_up => "does not follow the new primary yet; its log says why",

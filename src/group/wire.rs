@@ -165,4 +165,64 @@ macro_rules! wire_number {
 
 wire_number!(NodeId, Term, LogIndex);
 wire_struct!(LogPosition { term, index });
-wire_struct!(ClusterConfig { voters, new_voters, non_voters });
+
+impl Wire for ClusterConfig {
+    fn write(&self, out: &mut String) {
+        [&self.voters, &self.new_voters, &self.non_voters].iter().for_each(|ids| ids.write(out));
+    }
+
+    /// Refuses a voter that is also a non-voter, as `noraft` asserts that there is none.
+    fn read(words: &mut Words<'_>) -> Option<ClusterConfig> {
+        let (voters, new_voters, non_voters) = (Wire::read(words)?, Wire::read(words)?, Wire::read(words)?);
+        let config = ClusterConfig { voters, new_voters, non_voters };
+        (config.non_voters.is_disjoint(&config.voters) && config.non_voters.is_disjoint(&config.new_voters))
+            .then_some(config)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(value: &impl Wire) -> String {
+        let mut out = String::new();
+        value.write(&mut out);
+        out
+    }
+
+    fn read<T: Wire>(text: &str) -> Option<T> {
+        T::read(&mut text.split_ascii_whitespace())
+    }
+
+    #[test]
+    fn values_return_as_they_were_written_and_further_words_are_ignored() {
+        let value = vec![Some(String::new()), None, Some("[::1]:6379".to_owned()), Some("'".to_owned())];
+        assert_eq!(text(&value), "4 1 ' 0 1 '[::1]:6379 1 '' ");
+        assert_eq!(read(&(text(&value) + "later 1")), Some(value));
+        assert_eq!(read(&text(&MAX_NUMBER)), Some(MAX_NUMBER));
+    }
+
+    #[test]
+    fn a_string_stays_one_word() {
+        assert_eq!(read::<String>(&text(&"a b\r\nü".to_owned())).as_deref(), Some("a?b???"));
+    }
+
+    #[test]
+    fn values_out_of_range_are_refused() {
+        for word in ["", "-1", "x", &(MAX_NUMBER + 1).to_string()] {
+            assert_eq!(read::<u64>(word), None, "{word}");
+        }
+        assert_eq!((read::<u16>("65536"), read::<bool>("2"), read::<Option<u64>>("1")), (None, None, None));
+        assert_eq!((read::<String>("unquoted"), read::<String>("'\u{1b}")), (None, None));
+        let configs = ["1 7 1 8 1 9", "1 7 1 8 1 8", "1 7 0 1 7"].map(|text| read::<ClusterConfig>(text).is_some());
+        assert_eq!(configs, [true, false, false]);
+    }
+
+    #[test]
+    fn a_list_is_complete_and_has_a_limit() {
+        let longest = vec![true; MAX_ITEMS as usize];
+        assert_eq!(read::<Vec<bool>>(&text(&[&longest[..], &[true]].concat())), None);
+        assert_eq!(read(&text(&longest)), Some(longest));
+        assert_eq!(read::<Vec<bool>>("2 1"), None);
+    }
+}

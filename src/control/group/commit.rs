@@ -1,7 +1,7 @@
 //! The primary's bookkeeping for the reply gate: which write-log batches a majority has.
 //!
-//! Members acknowledge offsets of the replication stream, and shards wait for batch numbers. This module remembers where
-//! the batches end.
+//! Members acknowledge offsets of the replication stream, and shards wait for batch numbers. This module remembers
+//! where the batches end.
 
 use std::collections::VecDeque;
 

@@ -44,7 +44,8 @@ pub(super) struct DataPlane {
 }
 
 impl DataPlane {
-    /// Sends the acknowledgement or publishes the commit that is due. Returns whether there was one. Runs in every tick.
+    /// Sends the acknowledgement or publishes the commit that is due. Returns whether there was one. Runs in every
+    /// tick.
     #[inline]
     pub(super) fn advance(
         &mut self,

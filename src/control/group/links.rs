@@ -97,7 +97,8 @@ impl MemberLinks {
             || event.socket().is_some_and(|socket| self.input.contains_key(&socket))
     }
 
-    /// Dials the addresses that `machine` wants a link to, and ends the links that it does not want or that do not work.
+    /// Dials the addresses that `machine` wants a link to, and ends the links that it does not want or that do not
+    /// work.
     pub(super) fn maintain(&mut self, io: &mut ShardIo, config: &Config, machine: &mut Group, now_ms: u64) {
         self.links.check_timeouts(io, Instant::now());
         let patience_ms = config.group_timeout.max(MIN_PATIENCE_MS);

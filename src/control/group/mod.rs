@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
+use super::persistence::startup;
 use super::replication::replica::link::Event as LinkEvent;
 use super::{ControlExecutor, Env};
 use crate::base::clock;
@@ -78,7 +79,7 @@ impl GroupSide {
         if config.cluster_enabled || config.sentinel.is_some() {
             return Err("The 'group' directive is not allowed in cluster or Sentinel mode.".into());
         }
-        let (file, saved) = StateFile::open(&line)?;
+        let (file, saved) = StateFile::open(&line, startup::finds_log(config))?;
         let is_outside =
             |primary: &PrimaryAddress| saved.raft.is_none() && !line.addresses.contains(&primary.to_member());
         let configured = config.replicaof.replace(PrimaryAddress::unknown());

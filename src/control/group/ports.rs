@@ -12,7 +12,8 @@ pub(super) const REQUEST_TOKEN: u32 = 27;
 pub(super) struct PortFeed {
     ports: Arc<GroupPorts>,
     published: GroupStatus,
-    /// The reply to SENTINEL FAILOVER. It is sent with the next status, so that the client's next query sees its effect.
+    /// The reply to SENTINEL FAILOVER. It is sent with the next status, so that the client's next query sees its
+    /// effect.
     verdict: Option<Result<(), String>>,
 }
 

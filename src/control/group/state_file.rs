@@ -30,13 +30,14 @@ pub(super) struct StateFile {
 }
 
 impl StateFile {
-    /// Locks and reads the file, or creates that of a new node. The error is a message for the operator.
-    pub(super) fn open(line: &GroupLine) -> Result<(StateFile, Saved), String> {
+    /// Locks and reads the file, or creates that of a new node. `has_log` says whether the start will load an existing
+    /// append-only file. The error is a message for the operator.
+    pub(super) fn open(line: &GroupLine, has_log: bool) -> Result<(StateFile, Saved), String> {
         let unusable = |error: io::Error| format!("{FILE_NAME} in 'dir' cannot be used: {error}");
         let path = path::absolute(FILE_NAME).map_err(unusable)?;
         let lock =
             Lock::take(&path).map_err(|error| format!("{error} (Each member needs a writable 'dir' of its own.)"))?;
-        let saved = match fs::read(&path) {
+        let mut saved = match fs::read(&path) {
             Ok(bytes) => Saved::decode(&String::from_utf8_lossy(&bytes)).and_then(|saved| check(saved, line)).map_err(
                 |fault| {
                     format!(
@@ -52,6 +53,10 @@ impl StateFile {
             }
             Err(error) => return Err(unusable(error)),
         };
+        if saved.relies_on_log && !has_log {
+            saved = saved.without_log();
+            config::replace(&path, saved.encode().as_bytes()).map_err(unusable)?;
+        }
         let signal = Arc::new(Signal::new().map_err(unusable)?);
         let target = path.clone();
         let write = move |text: String| config::replace(&target, text.as_bytes());

@@ -52,6 +52,11 @@ impl StartupFiles {
     }
 }
 
+/// Whether [`find`] will load an append-only file that already exists.
+pub(crate) fn finds_log(config: &Config) -> bool {
+    config.appendonly && aof_modification_time(&aof_names(config)).is_some()
+}
+
 /// Finds and locks the node's files in its working directory. `id` is the initial replication ID. The error is a
 /// message for the operator.
 pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {

@@ -47,6 +47,24 @@ fn killing_all_members_loses_nothing_with_appendfsync_always() {
 }
 
 #[test]
+fn an_old_snapshot_does_not_stand_in_for_a_lost_append_only_file() {
+    let mut group = start(&DURABLE);
+    let member = group.others(group.settle())[0];
+    group[member].conn().ok("SAVE");
+    on_primary(&group, "SET key 1");
+    kill_all(&mut group);
+    std::fs::remove_dir_all(group[member].dir().join("appendonlydir")).expect("an append-only file");
+    // The second start finds the append-only file that the first has made from the snapshot.
+    for _ in 0..2 {
+        group[member].start();
+        wait_for_problem(&group[member], "may have lost writes");
+        group[member].kill();
+    }
+    start_all(&mut group);
+    assert_eq!(group[group.settle()].conn().ok("GET key").text(), "1");
+}
+
+#[test]
 fn an_orderly_restart_of_all_members_loses_nothing() {
     for files in [SAVES, ("appendonly", "yes")] {
         let mut group = start(&[files]);
