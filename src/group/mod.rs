@@ -434,3 +434,8 @@ fn log_changes(old: &Record, new: &Record) {
         info!("Group: member {} ({:016x}) is {}.", member.address, member.id, status::standing_name(member.standing));
     }
 }
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod simulator;

@@ -1,0 +1,181 @@
+//! A running member: the production state machine, and a model of its driver (`control/group/mod.rs` and `links.rs`).
+
+use super::data_plane::DataPlane;
+use super::disk::{Disk, Persistence};
+use super::network::Link;
+use super::world::Env;
+use super::{address, host_at};
+use crate::group::{Group, Message, Saved, Settings};
+
+const RETRY_MS: u64 = 100;
+/// How long a link may be silent before it is dialled again.
+const PATIENCE_MS: u64 = 1000;
+
+/// A host's clock, which has its own start and rate.
+#[derive(Clone, Copy)]
+pub(super) struct Clock {
+    pub start_ms: u64,
+    pub per_mille: u64,
+}
+
+pub(super) struct Process {
+    host: usize,
+    clock: Clock,
+    pub machine: Group,
+    pub plane: DataPlane,
+    pub needs_step: bool,
+    /// Until when the control executor does not run.
+    pub stalled_until_ms: u64,
+    pub is_exiting: bool,
+    /// The hosts that the machine wants a link to, as bits.
+    dials: u32,
+    /// The write of the state file that is in progress, and its end.
+    saving: Option<(u64, Saved)>,
+}
+
+impl Process {
+    pub(super) fn start(env: &mut Env, host: usize, clock: Clock, settings: Settings, disk: &mut Disk) -> Process {
+        let text = disk.state.get_or_insert_with(|| Group::first_state(&settings.name, env.dice.next()).encode());
+        let mut saved = Saved::decode(text).expect("a readable state file");
+        if disk.log.is_none() || !disk.persistence.has_log() {
+            saved = saved.without_log();
+            *text = saved.encode();
+        }
+        let settings = Settings { syncs_always: disk.persistence == Persistence::Always, ..settings };
+        let mut machine = Group::new(settings, saved, env.dice.next(), clock.read(env));
+        machine.set_dialled_as([address(host)].into_iter());
+        env.runs[host] = Some(machine.run);
+        (0..env.hosts).for_each(|to| env.network.path(host, to).link = Link::Waiting { until_ms: 0 });
+        let plane = DataPlane::start(env, host, disk);
+        let (needs_step, is_exiting) = (true, false);
+        Process { host, clock, machine, plane, needs_step, stalled_until_ms: 0, is_exiting, dials: 0, saving: None }
+    }
+
+    pub(super) fn tick(&mut self, env: &mut Env, disk: &mut Disk) {
+        let clock_ms = self.clock.read(env);
+        self.plane.serve(env, self.machine.orders(), clock_ms);
+        if let Some((_, saved)) = self.saving.take_if(|(done_ms, _)| *done_ms <= env.now_ms) {
+            if !disk.is_full {
+                disk.state = Some(saved.encode());
+            }
+            self.machine.on_saved(if disk.is_full { Err("No space left on device".into()) } else { Ok(()) });
+            self.needs_step = true;
+        }
+        if env.now_ms < self.stalled_until_ms {
+            return;
+        }
+        for other in 0..env.hosts {
+            self.maintain_link(env, other);
+            self.receive(env, other, clock_ms);
+        }
+        self.needs_step |= self.plane.work(env, disk, self.machine.id());
+        let has_advanced = self.plane.advance(env, self.machine.orders());
+        if self.needs_step || has_advanced && !self.machine.is_steady() || clock_ms >= self.machine.deadline_ms() {
+            self.step(env, disk, clock_ms);
+        }
+    }
+
+    fn step(&mut self, env: &mut Env, disk: &Disk, clock_ms: u64) {
+        self.machine.set_dialled_as([address(self.host)].into_iter());
+        self.machine.step(self.plane.describe(env.now_ms), clock_ms);
+        self.plane.obey(env, self.machine.orders());
+        self.needs_step = self.plane.advance(env, self.machine.orders());
+        self.dials = self.machine.addresses().into_iter().fold(0, |bits, address| bits | 1 << host_at(address));
+        for (address, message) in self.machine.take_messages() {
+            self.send(env, host_at(&address), message);
+        }
+        if let Some(saved) = self.machine.take_save() {
+            self.saving = Some((env.now_ms + env.dice.between(1, disk.max_delay_ms), saved));
+        }
+        self.machine.take_change_outcome();
+    }
+
+    fn maintain_link(&mut self, env: &mut Env, to: usize) {
+        if to == self.host {
+            return;
+        }
+        let now_ms = env.now_ms;
+        let link = env.network.path(self.host, to).link;
+        let link = match link {
+            _ if self.dials & 1 << to == 0 => Link::Waiting { until_ms: 0 },
+            Link::Waiting { until_ms } if now_ms < until_ms => return,
+            Link::Waiting { .. } => self.dial(env, to),
+            Link::Open { run, .. } if env.is_reset(self.host, to, run) => self.dial(env, to),
+            Link::Open { worked_ms, .. } if now_ms < worked_ms + PATIENCE_MS => return,
+            Link::Open { run, .. } if self.machine.is_up(address(to)) => Link::Open { run, worked_ms: now_ms },
+            Link::Open { .. } => self.dial(env, to),
+        };
+        env.network.path(self.host, to).link = link;
+    }
+
+    fn dial(&mut self, env: &mut Env, to: usize) -> Link {
+        env.network.path(self.host, to).messages.clear();
+        let is_rejected = env.network.rejects(self.host, to);
+        if !is_rejected && (!env.network.connects(self.host, to) || env.is_off[to]) {
+            return Link::Waiting { until_ms: env.now_ms + env.dice.between(RETRY_MS, PATIENCE_MS) };
+        }
+        self.needs_step = true;
+        let run = env.runs[to].filter(|_| !is_rejected);
+        self.machine.on_dialled(address(to), run.map(|_| ()).ok_or("Connection refused".into()));
+        let refused = Link::Waiting { until_ms: env.now_ms + RETRY_MS };
+        run.map_or(refused, |run| Link::Open { run, worked_ms: env.now_ms })
+    }
+
+    /// Sends on the link that this member has dialled, or else answers on the recipient's.
+    fn send(&mut self, env: &mut Env, to: usize, message: Message) {
+        let run = match (self.dials & 1 << to != 0, env.network.path(self.host, to).link) {
+            (true, Link::Open { run, .. }) => Some(run),
+            (true, Link::Waiting { .. }) => None,
+            (false, _) => env.runs[to].filter(|_| matches!(env.network.path(to, self.host).link, Link::Open { .. })),
+        };
+        let Some(run) = run else { return };
+        if env.dice.percent(2) {
+            let line = message.encode();
+            assert_eq!(Message::decode(&line).as_ref(), Some(&message), "{line}");
+        }
+        if let Some(tapped) = &mut env.tapped {
+            tapped.push((to, message.clone()));
+        }
+        let arrival_ms = env.network.arrival_ms(&mut env.dice, env.now_ms);
+        env.network.send_message(self.host, to, arrival_ms, run, message);
+    }
+
+    fn receive(&mut self, env: &mut Env, from: usize, clock_ms: u64) {
+        while let Some((run, message)) = env.network.receive_message(from, self.host, env.now_ms) {
+            if run == self.machine.run {
+                self.machine.on_message(message, clock_ms);
+                self.needs_step = true;
+            }
+        }
+    }
+
+    /// Writes the files of an orderly exit.
+    pub(super) fn close(&mut self, env: &Env, disk: &mut Disk) {
+        let saved = self.machine.close(self.plane.describe(env.now_ms));
+        self.plane.flush(disk);
+        if !disk.is_full {
+            disk.state = Some(saved.encode());
+        }
+        self.save_snapshot(disk);
+    }
+
+    pub(super) fn save_snapshot(&self, disk: &mut Disk) {
+        if !disk.is_full && disk.persistence != Persistence::Nothing && self.plane.data.is_some() {
+            disk.snapshot.clone_from(&self.plane.data);
+        }
+    }
+
+    /// Completes the writes that are in progress, which a kill may or may not do.
+    pub(super) fn finish_writes(&self, disk: &mut Disk) {
+        self.plane.flush(disk);
+        if let Some((_, saved)) = self.saving.as_ref().filter(|_| !disk.is_full) {
+            disk.state = Some(saved.encode());
+        }
+    }
+}
+
+impl Clock {
+    fn read(self, env: &Env) -> u64 {
+        self.start_ms + env.now_ms * self.per_mille / 1000
+    }
+}
