@@ -13,7 +13,7 @@ use tracing::info;
 
 use super::message::Beacon;
 use super::position::{EpochId, History};
-use super::record::{Committed, Generation, Member, Record, Standing, VACANT};
+use super::record::{Committed, Generation, Member, Record, Standing};
 use super::wire::MAX_NUMBER;
 use super::{Group, random_id};
 
@@ -61,7 +61,8 @@ impl Group {
 
     pub(super) fn step_forming(&mut self) {
         if let Some(record) = self.record() {
-            let is_invited = |member: &Member| member.id == VACANT && member.address == self.address;
+            // The place is vacant after GROUP ADD. After a recovery from an old record, it may have an earlier ID.
+            let is_invited = |member: &Member| member.standing == Standing::Learner && member.address == self.address;
             if record.member(self.id).is_none() && record.members.iter().any(is_invited) {
                 info!("Group: this node has been added again, and joins as a new member.");
                 (self.id, self.consensus, self.has_cut_over) = (random_id(&mut self.rng), None, true);

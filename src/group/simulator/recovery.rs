@@ -98,7 +98,13 @@ impl World {
         let Some(record) = self.record() else { return false };
         let is_ready = |machine: &Group| {
             let is_informed = machine.record() == Some(record) && machine.serving_primary().is_some();
-            is_informed && machine.is_caught_up() && machine.beacon.raft.has_leader && !machine.orders.pauses_writes
+            // A seal that was proposed during the faults may still be on its way.
+            let is_decided = machine.consensus.iter().all(|raft| raft.known().position == raft.last_position());
+            is_informed
+                && is_decided
+                && machine.is_caught_up()
+                && machine.beacon.raft.has_leader
+                && !machine.orders.pauses_writes
         };
         // A primary that is being removed stays until a member with a `replica-priority` can take over.
         let has_heir = self.machines().any(|machine| {

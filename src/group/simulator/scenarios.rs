@@ -257,6 +257,19 @@ fn a_recovered_member_that_restarts_empty_does_not_overwrite_the_others() {
 }
 
 #[test]
+fn a_member_rejoins_after_a_recovery_that_knows_only_its_earlier_id() {
+    let mut world = settled(World::new(1, 5, Persistence::Nothing));
+    world.env.network.isolate(0);
+    world.wipe(1, true);
+    world.start(1);
+    world.await_that(|world| world.machine(1).is_member());
+    world.run_for(500);
+    world.recover(0).expect("a member without a majority");
+    world.check_recovery_of_all();
+    world.check(world.is_settled());
+}
+
+#[test]
 fn a_group_whose_full_sync_has_lost_its_source_says_so_and_can_be_recovered() {
     let mut world = three(Persistence::Nothing);
     let [primary, current, copying] = world.roles();
