@@ -104,11 +104,11 @@ impl MemberLinks {
         let patience_ms = config.group_timeout.max(MIN_PATIENCE_MS);
         let wanted = machine.addresses();
         let mut ended: Vec<SocketId> = Vec::new();
-        ended.extend(
-            self.outgoing
-                .extract_if(.., |address, _| !wanted.contains(&**address))
-                .filter_map(|(_, link)| link.socket()),
-        );
+        self.outgoing.retain(|address, link| {
+            let is_wanted = wanted.contains(&**address);
+            ended.extend(link.socket().filter(|_| !is_wanted));
+            is_wanted
+        });
         ended.extend(
             self.incoming.extract_if(|_, link| now_ms > link.heard_ms + 3 * patience_ms).map(|(socket, _)| socket),
         );
