@@ -71,6 +71,16 @@ impl Group {
         is_majority(&config.voters) && is_majority(&config.new_voters)
     }
 
+    /// Whether so many of Raft's voters have lost their state that the record can never change again. During a change
+    /// of the voters, the primary may still have its own majority.
+    pub(super) fn has_lost_raft_majority(&self) -> bool {
+        let may_exist = |member: &Member| match self.peers.up_at(&member.address) {
+            _ if member.address == self.address => member.id == self.id,
+            beacon => beacon.is_none_or(|beacon| beacon.id == member.id),
+        };
+        self.is_member() && !self.is_raft_majority(may_exist)
+    }
+
     pub(super) fn raft_summary(&self) -> RaftSummary {
         let Some(consensus) = &self.consensus else { return RaftSummary::default() };
         // A leader that cannot commit must not keep the others from electing one that can.

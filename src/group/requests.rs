@@ -128,7 +128,9 @@ impl Group {
     pub(crate) fn recover(&mut self, is_forced: bool) -> Result<(), String> {
         let record = self.record().filter(|_| self.is_listed_in_record()).ok_or(NOT_A_MEMBER)?;
         let is_starting = record.voters().any(|member| self.beacon_of(member).is_none() && !self.is_lost(member));
-        if self.serving_primary().is_some() || is_starting || self.can_elect(record) {
+        let works =
+            self.serving_primary().is_some_and(|primary| primary.id != self.id || !self.has_lost_raft_majority());
+        if works || is_starting || self.can_elect(record) {
             return Err("ERR The group needs no recovery: it has a primary, or may still elect one.".into());
         }
         if self.data.duty.is_none() {

@@ -112,7 +112,9 @@ impl Group {
         }
         let absences: Vec<String> = record.members.iter().filter_map(|member| self.absence(member, record)).collect();
         let absences = if absences.is_empty() { String::new() } else { absences.join("; ") + "." };
-        let (state, problem) = if self.serving_primary().is_some() {
+        let (state, problem) = if self.serving_primary().is_some() && self.has_lost_raft_majority() {
+            (GroupState::Ok, format!("No failover is possible: {absences} Run GROUP RECOVER on the primary."))
+        } else if self.serving_primary().is_some() {
             (GroupState::Ok, absences)
         } else if self.can_elect(record) {
             (GroupState::Electing, absences)

@@ -80,6 +80,8 @@ impl World {
                 self.recover_somewhere();
             } else if self.run_until(500, World::is_settled) {
                 return;
+            } else if self.machines().any(|machine| machine.status().problem.starts_with("No failover")) {
+                self.recover_somewhere();
             }
         }
         self.env.oracle.fail("no recovery: the members do not all become voters".into());

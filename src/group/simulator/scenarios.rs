@@ -7,7 +7,7 @@ use super::disk::Persistence;
 use super::recovery::RECOVERY_MS;
 use super::world::World;
 use crate::group::record::Standing;
-use crate::group::{Duty, Group, Rule, Saved};
+use crate::group::{Change, Duty, Group, Rule, Saved};
 
 /// Long enough for an election, and for the first retries of everything.
 const A_WHILE_MS: u64 = 1500;
@@ -267,6 +267,24 @@ fn a_member_rejoins_after_a_recovery_that_knows_only_its_earlier_id() {
     world.recover(0).expect("a member without a majority");
     world.check_recovery_of_all();
     world.check(world.is_settled());
+}
+
+#[test]
+fn a_serving_primary_can_be_recovered_if_raft_has_lost_its_majority() {
+    let mut world = three(Persistence::Nothing);
+    let [primary, lost, moved] = world.roles();
+    let address = address(moved).to_owned();
+    for (change, voters) in [(Change::Remove { address: address.clone() }, 2), (Change::Add { address }, 3)] {
+        world.run_for(500);
+        world.command(primary, "a change", |machine| machine.request_change(change)).expect("a working group");
+        world.await_that(|world| world.machine(primary).record().is_some_and(|r| r.voters().count() == voters));
+    }
+    world.wipe(lost, true);
+    world.start(lost);
+    world.await_that(|world| world.machine(primary).status().problem.starts_with("No failover"));
+    world.assert_writes();
+    world.recover(primary).expect("a group that cannot fail over");
+    world.assert_settles();
 }
 
 #[test]
