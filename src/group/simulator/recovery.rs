@@ -21,7 +21,10 @@ impl World {
         for host in &mut self.hosts {
             (host.disk.is_full, host.disk.max_delay_ms) = (false, host.disk.max_delay_ms.min(40));
         }
-        self.run_until(RECOVERY_MS, |world| world.hosts.iter().flat_map(|host| &host.process).all(|p| !p.is_exiting));
+        self.run_until(RECOVERY_MS, |world| {
+            let mut processes = world.hosts.iter().flat_map(|host| &host.process);
+            processes.all(|process| !process.is_exiting && process.stalled_until_ms <= world.env.now_ms)
+        });
     }
 
     /// Gets the group going again for further faults, without waiting for every member.
