@@ -35,7 +35,7 @@ deadline=$(($(date +%s) + 60))
 for port in "$client" $((client + 1)) $((client + 2)); do
     until reason=$("$binary" --healthcheck ready -p "$port" 2>&1); do
         if [ "$(date +%s)" -ge $deadline ]; then
-            echo "The member on port $port is not ready after 60 seconds: $reason. See $dir/$port.log." >&2
+            echo "The member on port $port is not ready after 60 seconds (see $dir/$port.log): $reason" >&2
             exit 1
         fi
         sleep 0.1
