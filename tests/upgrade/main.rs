@@ -3,6 +3,7 @@
 //! | folder | format version | written by commit |
 //! |---|---|---|
 //! | `v1` | 1 | 87393bf |
+//! | `v1-group` | 1 of `group.state` | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commit and runs the tests that need its binary.
@@ -19,6 +20,7 @@ mod generator;
 mod support;
 
 mod files;
+mod group;
 mod library_paths;
 mod replication;
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER
+"""Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
+The parts are data, config, cluster, sentinels and group. The default is all of them.
 Run it with the first build of a new format version. The folders of earlier versions never change.
 """
 
@@ -51,8 +52,8 @@ class Node:
         (self.folder / "users.acl").touch()
         (self.folder / "node.conf").write_text(f"port {self.port}\nbind 127.0.0.1\n{config}\n")
         command = [str(Path(sys.argv[1]).resolve()), "node.conf", *options]
-        process = stack.enter_context(subprocess.Popen(command, cwd=self.folder, stdout=subprocess.DEVNULL))
-        stack.callback(process.kill)
+        self.process = stack.enter_context(subprocess.Popen(command, cwd=self.folder, stdout=subprocess.DEVNULL))
+        stack.callback(self.process.kill)
         wait_until(lambda: is_listening(self.port))
         self.stream = socket.create_connection(("127.0.0.1", self.port), 30).makefile("rwb")
 
@@ -238,14 +239,41 @@ def record_sentinels(stack: ExitStack, out: Path) -> None:
     separate.copy("sentinel.state", out / "sentinel.state")
 
 
+def record_group(stack: ExitStack, out: Path) -> None:
+    """Records the files of three members that were shut down in order, after a hand-over."""
+    addresses = " ".join(f"127.0.0.1:{FIRST_PORT + number}" for number in range(3))
+    members = [Node(stack, number, f"group cache {addresses}\ngroup-sentinel-port 0") for number in range(3)]
+    for member in members:
+        member.wait_for("INFO group", "group_voters_up:3")
+    old = next(member for member in members if "group_role:primary" in str(member.call("INFO", "group")))
+    old.wait_for("INFO group", "group_state:ok")
+    old.run("SET key acknowledged\nFAILOVER")
+    others = [member for member in members if member is not old]
+    for member in others:
+        member.wait_for("INFO group", "group_epoch:2")
+        member.wait_for("INFO group", "group_voters_up:3")
+    for number, member in enumerate(members):
+        member.process.terminate()
+        member.process.wait(30)
+        for name in ("group.state", "dump.rdb"):
+            shutil.copy(member.folder / name, out / f"member-{number}.{name}")
+
+
 def main() -> None:
-    if len(sys.argv) != 3:
+    parts = {
+        "data": record_data,
+        "config": record_config,
+        "cluster": record_cluster,
+        "sentinels": record_sentinels,
+        "group": record_group,
+    }
+    if len(sys.argv) < 3 or not set(sys.argv[3:]) <= set(parts):
         sys.exit(__doc__)
     out = Path(sys.argv[2])
     out.mkdir()
-    for record in (record_data, record_config, record_cluster, record_sentinels):
+    for part in sys.argv[3:] or parts:
         with ExitStack() as stack:
-            record(stack, out)
+            parts[part](stack, out)
 
 
 if __name__ == "__main__":
