@@ -2,7 +2,7 @@
 
 use super::writers::Writers;
 use super::{SAVES, assert_refused, end_all, make_primary, on_primary, prepare, start, start_all, wait_for_problem};
-use crate::common::{Kind, Node, wait_until};
+use crate::common::{Kind, Node, sentinels, wait_until};
 use crate::support::{Group, STATE_FILE};
 use std::fs;
 
@@ -50,11 +50,14 @@ fn ordinary_replicas_follow_through_failovers_and_do_not_vote() {
 }
 
 #[test]
-fn a_primary_hands_over_to_a_group_and_takes_over_again() {
+fn a_watched_primary_hands_over_to_a_group_and_takes_over_again() {
     for kind in KINDS {
         let (old, mut group) = (Node::start(kind, &[]), prepare(&[]));
         let writers = Writers::on_ports(ports(&old, &group));
         import_from(&old, &mut group);
+        let mut sentinel = Node::start_sentinel(kind, &format!("sentinel monitor group 127.0.0.1 {} 2", old.port));
+        wait_until("the Sentinel takes the members for replicas", || sentinels::number(&sentinel, "num-slaves") == 3);
+        sentinel.stop();
         old.conn().ok(&format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 10000", group[1].port));
         assert_eq!(group.settle(), 1);
         writers.wait_for_progress();
