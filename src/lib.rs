@@ -18,7 +18,7 @@ mod net;
 pub mod node;
 pub mod observe;
 pub mod persistence;
-mod ports;
+pub mod ports;
 mod pubsub;
 pub mod rdb;
 pub mod resp;

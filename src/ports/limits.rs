@@ -12,7 +12,7 @@ pub(super) const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a query waits for the end of a failover. Clients often give a Sentinel half a second.
 pub(super) const QUERY_HOLD: Duration = Duration::from_millis(250);
 /// The longest request, and the unexecuted input at which receiving stops.
-pub(super) const MAX_REQUEST_BYTES: usize = 16 << 10;
+pub const MAX_REQUEST_BYTES: usize = 16 << 10;
 /// The longest argument. It is too short for the parser to receive it separately.
 pub(super) const MAX_ARGUMENT_BYTES: u64 = 8 << 10;
 const _: () = assert!((MAX_ARGUMENT_BYTES as usize) < crate::resp::parser::LARGE_MIN_BYTES);
@@ -20,24 +20,24 @@ pub(super) const MAX_ARGUMENTS: i64 = 256;
 /// The unsent output at which a client's commands wait.
 pub(super) const OUTPUT_PAUSE_BYTES: usize = 16 << 10;
 /// The unsent output at which a subscriber is closed.
-pub(super) const MAX_OUTPUT_BYTES: usize = 64 << 10;
+pub const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// The most channels and patterns of a client. Redis's Sentinel has some 40 kinds of events.
-pub(super) const MAX_SUBSCRIPTIONS: usize = 128;
+pub const MAX_SUBSCRIPTIONS: usize = 128;
 /// The longest channel, pattern or client name.
 pub(super) const MAX_NAME_BYTES: usize = 256;
 /// How long a client that is not a subscriber may be idle.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 // The primary port
 
 /// How much longer than `group-timeout` a new connection waits for a primary. That covers a whole unplanned failover.
-pub(super) const PRIMARY_WAIT_MARGIN: Duration = Duration::from_secs(2);
+pub const PRIMARY_WAIT_MARGIN: Duration = Duration::from_secs(2);
 /// The pause before a waiting connection tries the same primary again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The most bytes that the primary may send in reply to a greeting. Its longest reply is that of protected mode.
 pub(super) const MAX_GREETING_REPLY_BYTES: usize = 4 << 10;
 /// The bytes queued for one side of a relay at which the other side is not read. As many again may be in flight.
-pub(super) const RELAY_PAUSE_BYTES: usize = 64 << 10;
+pub const RELAY_PAUSE_BYTES: usize = 64 << 10;
 /// How long relays stay open after their primary has stopped serving, so that its last replies arrive.
 pub(super) const FAILOVER_GRACE: Duration = Duration::from_millis(100);
 /// How long a client may take to read the last bytes after the primary has closed its side.

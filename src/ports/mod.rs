@@ -11,7 +11,7 @@
 //!
 //! Knows nothing about keys, or about how the group decides.
 
-mod limits;
+pub mod limits;
 mod primary;
 mod sentinel;
 

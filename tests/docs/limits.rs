@@ -4,11 +4,13 @@ use std::fmt::Display;
 
 use basalt::acl::limits as acl;
 use basalt::config::table;
+use basalt::control::group;
 use basalt::control::replication::replica::{apply, load};
 use basalt::journal::log;
 use basalt::keyspace::BACKLOG_BYTES;
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
+use basalt::ports::limits as ports;
 use basalt::resp::parser;
 use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;
@@ -51,6 +53,7 @@ pub(crate) fn of_a_node() -> String {
         ("Clients", clients()),
         ("Commands and scripts", commands_and_scripts()),
         ("Replication and persistence", replication_and_persistence()),
+        ("Groups", groups()),
         ("The cluster bus", cluster_bus()),
         ("Users and logs", users_and_logs()),
     ];
@@ -231,6 +234,54 @@ fn replication_and_persistence() -> Table {
             "keys with an expiry that clients wrote to a writable replica, per shard",
             shard::MAX_OWN_EXPIRIES,
             "Further keys are not removed when they expire, but only when a client writes to them.",
+        )
+}
+
+fn groups() -> Table {
+    Table::new()
+        .row("members", group::MAX_MEMBERS, "`GROUP ADD` fails and changes nothing.")
+        .row(
+            "time that the primary is without a majority",
+            directive("group-timeout"),
+            "It closes its clients, and answers `NOQUORUM` until a majority follows it again.",
+        )
+        .row(
+            "age of the primary's lease",
+            format!("{} ms", group::LEASE_MS),
+            "Replies wait until a majority has renewed the lease.",
+        )
+        .row(
+            "time that a hand-over pauses writes",
+            format!("`TIMEOUT` of `FAILOVER`, or {} s", group::HAND_OVER_MS / 1000),
+            "The hand-over is called off, and writes resume.",
+        )
+        .row("links from other nodes", group::MAX_INCOMING, "The link that has been silent longest is closed.")
+        .row("a message between members", bytes(group::MAX_BUFFER_BYTES), "The link is closed.")
+        .row(
+            "connections to the Sentinel port; to the primary port",
+            "`maxclients` each",
+            "A further connection is closed. A relayed one also counts towards the primary's `maxclients`.",
+        )
+        .row(
+            "Sentinel port: a request; unread events; idle time without a subscription",
+            format!(
+                "{}; {}; {} s",
+                bytes(ports::MAX_REQUEST_BYTES),
+                bytes(ports::MAX_OUTPUT_BYTES),
+                ports::IDLE_TIMEOUT.as_secs()
+            ),
+            "The connection is closed.",
+        )
+        .row("Sentinel port: subscriptions of one client", ports::MAX_SUBSCRIPTIONS, "The command fails.")
+        .row(
+            "primary port: time that a new connection waits for a primary",
+            format!("`group-timeout` plus {} s", ports::PRIMARY_WAIT_MARGIN.as_secs()),
+            "It gets `NOQUORUM`, and is closed.",
+        )
+        .row(
+            "primary port: relayed bytes that one side has not read",
+            bytes(ports::RELAY_PAUSE_BYTES),
+            "The other side is not read, so TCP holds it back.",
         )
 }
 
