@@ -19,6 +19,11 @@ pub(crate) fn lease_ms() -> u64 {
     super::sys::boot_time().as_millis() as u64
 }
 
+/// Microseconds on the clock of [`lease_ms`].
+pub(crate) fn lease_us() -> u64 {
+    super::sys::boot_time().as_micros() as u64
+}
+
 /// Reads a monotonic counter in a few nanoseconds. Uses the CPU's time stamp counter where one exists.
 #[inline]
 pub fn ticks() -> u64 {

@@ -69,9 +69,9 @@ impl Command {
         self
     }
 
-    /// Returns whether the reply may reveal keyspace data to a client. This includes EXEC.
+    /// Returns whether the reply may reveal keyspace data to a client.
     pub fn may_reveal_data(&self) -> bool {
-        self.flags.has(Flags::READONLY) || self.flags.has(Flags::WRITE) || self.group == Group::Transactions
+        self.flags.has(Flags::READONLY) || self.flags.has(Flags::WRITE)
     }
 
     /// Adds `flags` to those set before.

@@ -196,6 +196,10 @@ impl Log {
         self.held = false;
     }
 
+    pub fn is_held(&self) -> bool {
+        self.held
+    }
+
     /// Logs `count` commands in one database, which `write` appends. Several commands are wrapped in MULTI and EXEC.
     /// The log must be on.
     #[inline]

@@ -1,5 +1,5 @@
 //! Decides when the append-only file is written and synced (`appendfsync`). It follows the journal's stream and submits
-//! jobs to the I/O threads. `control/persistence/aof.rs` drives the writer, and `shard/data/fsync_gate.rs` holds
+//! jobs to the I/O threads. `control/persistence/aof.rs` drives the writer, and `shard/data/reply_gate/` holds
 //! replies back under `always`.
 //!
 //! Invariants

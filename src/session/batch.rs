@@ -70,7 +70,7 @@ pub(crate) struct Response {
     pub too_large: bool,
     /// Whether the request is waiting for a lock, so that its reply comes in a later batch.
     pub deferred: bool,
-    /// Whether the reply depends on writes that are not on disk yet. Such a reply is sent only after the next fsync.
+    /// What the reply must wait for in the reply gate.
     pub hold: Hold,
 }
 

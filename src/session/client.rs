@@ -198,8 +198,9 @@ pub(crate) struct Output {
     pub replies: Replies,
     /// Replies to be sent next.
     pub ready: Out,
-    /// What the replies that have been produced since the last flush must wait for.
+    /// What the output that has been produced since the last flush must wait for in the reply gate.
     pub hold: Hold,
+    /// Earlier output that is in the reply gate.
     pub withheld: Option<Box<Withheld>>,
     /// Push messages that are delayed until the client's running command has replied.
     pub held: Option<Box<Out>>,
@@ -227,6 +228,19 @@ pub(crate) struct Output {
     pub overflowed: bool,
 }
 
+impl Output {
+    /// Returns whether more output may be sent once the send in flight has completed.
+    #[inline]
+    pub(crate) fn has_more_to_send(&self) -> bool {
+        !self.ready.is_empty() || self.withheld.as_ref().is_some_and(|withheld| !withheld.released.is_empty())
+    }
+
+    #[inline]
+    pub(crate) fn withheld_bytes(&self) -> usize {
+        self.withheld.as_ref().map_or(0, |withheld| withheld.bytes())
+    }
+}
+
 /// The state of a connection on its shard, excluding its input.
 pub(crate) struct Client {
     pub id: u64,
@@ -252,7 +266,7 @@ pub(crate) struct Client {
     pub routing: Routing,
     /// Whether the client has sent a write command. WAIT uses this flag.
     pub wrote: bool,
-    /// Whether the client has disconnected and is kept only until its MULTI block finishes.
+    /// Whether the client is closed at its next flush, or, if its MULTI block is running, when that has finished.
     pub disconnected: bool,
     /// Set when the client has sent PSYNC and its connection is about to move to the control executor. Holds the PSYNC
     /// arguments and the replica's capabilities.
@@ -397,8 +411,7 @@ impl Client {
     pub(crate) fn output_bytes(&self) -> usize {
         let deferred = self.block.running.as_ref().map_or(0, |running| running.deferred_pushes.len());
         let held = self.output.held.as_ref().map_or(0, |held| held.len());
-        let withheld = self.output.withheld.as_ref().map_or(0, |withheld| withheld.out.len());
-        self.buffered_output_bytes() + withheld + held + self.output.sending_bytes + deferred
+        self.buffered_output_bytes() + self.output.withheld_bytes() + held + self.output.sending_bytes + deferred
     }
 
     /// Returns the number of bytes written for the client but not yet passed to its socket.
@@ -413,6 +426,7 @@ impl Client {
         if self.output.overflowed || self.paused_by.has(PauseReason::ENDING) {
             return false;
         }
+        self.output.hold |= Hold::PUSH;
         match &mut self.block.running {
             // The EXEC reply is only partly written, so the message must wait.
             Some(running) if self.session.modes.in_block => running.deferred_pushes.append(message),

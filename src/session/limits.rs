@@ -16,3 +16,7 @@ pub const SPARE_BUFFERS: usize = 128;
 
 /// The number of periodic sweeps that it takes to check every client once. There are ten sweeps per second.
 pub(crate) const SWEEPS_PER_FULL_PASS: usize = 10;
+
+/// The maximum number of parts of a client's output that wait separately in the reply gate. Further output joins the
+/// last part, which then waits for both.
+pub(crate) const MAX_WITHHELD_PARTS: usize = 4;

@@ -2,6 +2,7 @@
 
 use super::batch::Batch;
 use super::client::ReplyStart;
+use super::hold::UnloggedWrite;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Handler, Server};
@@ -94,6 +95,8 @@ pub(crate) struct Running {
     pub deferred_pushes: Out,
     /// The MULTI block's writes, collected for replication and the append-only file.
     pub log: LogBlock,
+    /// Set once the MULTI block has been suspended while the reply gate is on.
+    pub unlogged: Option<UnloggedWrite>,
     /// The reply that must be withdrawn if the node loses the MULTI block's cluster slot. Set in cluster mode when a
     /// block that may write is suspended.
     pub tentative: Option<TentativeReply>,

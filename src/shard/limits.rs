@@ -207,3 +207,13 @@ pub const COMMANDS_A_TURN: usize = COMMANDS_PER_TURN;
 /// Former name of [`OUTPUT_PER_TURN_BYTES`].
 #[deprecated(note = "use `OUTPUT_PER_TURN_BYTES`")]
 pub const OUTPUT_A_TURN_BYTES: usize = OUTPUT_PER_TURN_BYTES;
+
+/// Maximum number of empty queues that the reply gate keeps for reuse. Each client with waiting output needs one.
+pub(crate) const SPARE_WITHHELD: usize = 1024;
+
+/// How long a group's former primary keeps a closed client's socket open, so that the last replies arrive.
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A socket whose last reply left longer ago than this does not linger.
+pub(crate) const LINGER_AFTER_REPLY_MS: u64 = 1000;
+/// The longest interval between two checks of lingering sockets. The interval starts at 1 ms and doubles.
+pub(crate) const MAX_LINGER_POLL: Duration = Duration::from_millis(50);

@@ -240,12 +240,15 @@ impl Service for Shard {
         if self.pubsub.has_deferred() {
             self.pubsub.flush_all_deferred(&self.env, &mut self.clients);
         }
+        // Nothing below writes data. Number the batch before any invalidation reaches another shard's inbox, because
+        // that shard's reply gate waits only for numbered batches.
+        let batch = self.data.close_batch(&self.env);
         self.invalidator().end_tick(io);
         backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
         self.pubsub.flush_subscribers(&mut self.clients, io);
-        // Nothing below writes data. A send can leave as soon as it is queued, because a full submission queue is
-        // submitted at once.
-        self.close_log(io);
+        // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
+        self.send_batch(io, batch);
+        self.announce_logged_writes(io);
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);

@@ -67,8 +67,10 @@ pub(crate) struct Shared {
     pub(super) on_disk: AtomicU64,
     /// On a group's primary: all write-log batches below this number are on a majority of the members.
     pub(super) committed: AtomicU64,
-    /// On a group's primary: the end of its lease, by [`clock::lease_ms`].
-    pub(super) lease_until_ms: AtomicU64,
+    /// On a group's primary: the end of its lease, by [`clock::lease_us`].
+    pub(super) lease_until_us: AtomicU64,
+    /// Number of [`UnloggedWrite`](crate::session::hold::UnloggedWrite)s that have begun.
+    pub(super) unlogged_writes: AtomicU64,
     /// The group's [`Access`](crate::group::Access).
     pub(super) group_access: AtomicU8,
     /// The [`DiskTrouble`] that blocks writes, or 0.
@@ -102,6 +104,8 @@ pub(super) struct PerShard {
     pub changes: AtomicU64,
     /// Whether the shard has replies that wait in its reply gate.
     pub has_withheld_replies: AtomicBool,
+    /// The serial number of the shard's oldest write that is not logged yet, or 0.
+    pub oldest_unlogged_write: AtomicU64,
     /// Tracking invalidations waiting for delivery to the shard's clients.
     pub inbox: Inbox,
 }
@@ -133,7 +137,8 @@ impl Shared {
             saved_changes: AtomicU64::new(0),
             on_disk: AtomicU64::new(0),
             committed: AtomicU64::new(0),
-            lease_until_ms: AtomicU64::new(0),
+            lease_until_us: AtomicU64::new(0),
+            unlogged_writes: AtomicU64::new(0),
             group_access: AtomicU8::new(0),
             disk_trouble: AtomicU8::new(0),
             starter,

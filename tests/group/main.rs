@@ -9,3 +9,4 @@ mod operation;
 mod primary_port;
 mod sentinel_port;
 mod support;
+mod uncommitted;

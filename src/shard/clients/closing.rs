@@ -64,8 +64,11 @@ impl Shard {
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {
             let silent_ms = now_ms.saturating_sub(client.traffic.active_ms);
-            let exempt =
-                client.monitor || client.subscribed || client.paused_by.any() || client.session.modes.from_primary;
+            let exempt = client.monitor
+                || client.subscribed
+                || client.paused_by.any()
+                || client.output.withheld.is_some()
+                || client.session.modes.from_primary;
             let stuck = client.output.sending_bytes > 0 && now_ms.saturating_sub(client.output.sent_ms) > timeout_ms;
             if timeout_ms > 0 && (stuck || (silent_ms > timeout_ms && !exempt)) {
                 idle.push(client.socket);

@@ -5,7 +5,8 @@
 //! - `accepting.rs` refuses a connection or assigns it to a shard. `tls.rs` handles its handshake.
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
-//! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica.
+//! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica. `lingering.rs` closes
+//!   the clients of a group's former primary.
 
 pub(super) mod accepting;
 mod closing;
@@ -13,6 +14,7 @@ pub(super) mod group_ports;
 mod handover;
 pub(super) mod in_process;
 mod input;
+mod lingering;
 pub(crate) mod listeners;
 pub(super) mod output;
 pub(super) mod pauses;

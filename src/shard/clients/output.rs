@@ -13,14 +13,12 @@ use crate::resp::Out;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::data::Data;
 use crate::shard::limits::{COALESCE_BYTES, COALESCE_MS, OUTPUT_PAUSE_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use crate::shard::mesh::backpressure;
-use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::fairness::Fairness;
 use crate::shard::push::tracking::send_missed_invalidations;
 use crate::shard::transactions::multi::holds_tentative_reply;
-use crate::shard::{Env, Shard, ShardIo};
+use crate::shard::{Shard, ShardIo};
 
 impl Shard {
     /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
@@ -78,13 +76,12 @@ impl Shard {
         if has_output
             && (awaits_rest_of_pipeline(&self.fairness, self.env.now_ms, client)
                 || self.fairness.gathers_replies(client))
+            // A write pause may end in a hand-over, and the lease covers only replies that have entered the gate.
+            && !(self.gates.paused && self.gates.holds_replies)
         {
             self.clients.mark_for_flush(client);
             io.poll_soon();
-        } else if has_output
-            && client.output.sending_bytes == 0
-            && let Some(mut out) = take_output(&self.env, &self.gates, &mut self.data, client)
-        {
+        } else if has_output && let Some(mut out) = self.take_output(io, client) {
             debug_assert!(self.data.is_log_closed(), "a reply would be sent before its tick's log batch is numbered");
             if !client.output.uncounted.is_empty() {
                 out.uncounted = client.output.uncounted.take(memory::good_size(out.buf.capacity()));
@@ -113,11 +110,25 @@ impl Shard {
         // Ask for the send's completion only if something waits for it: a paused client, a soft limit, or more output.
         // The send may have started several ticks ago, with more output queued since.
         let waits =
-            client.paused_by.any() || client.output.over_soft_limit.is_some() || !client.output.ready.is_empty();
+            client.paused_by.any() || client.output.over_soft_limit.is_some() || client.output.has_more_to_send();
         if client.output.sending_bytes > 0 && waits {
             io.await_sent(client.socket);
         }
         Disposition::Keep
+    }
+
+    /// Takes the output that may be sent now.
+    #[inline]
+    fn take_output(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Out> {
+        if !self.gates.holds_replies && client.output.withheld.is_none() {
+            return (client.output.sending_bytes == 0).then(|| std::mem::take(&mut client.output.ready));
+        }
+        let out = self.data.reply_gate_mut().take_output(&self.env, &mut self.clients, client);
+        if client.disconnected {
+            self.clients.mark_for_flush(client);
+            io.tick_again();
+        }
+        out
     }
 }
 
@@ -132,15 +143,6 @@ fn awaits_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) ->
     is_more_coming
         && output.ready.len() <= COALESCE_BYTES
         && output.pipeline_began_ms.is_some_and(|began| now_ms.abs_diff(began) < COALESCE_MS)
-}
-
-/// Takes the output that may be sent now.
-#[inline]
-fn take_output(env: &Env, gates: &Gates, data: &mut Data, client: &mut Client) -> Option<Out> {
-    if gates.holds_replies || client.output.withheld.is_some() {
-        return data.reply_gate_mut().take_output(env, client);
-    }
-    Some(std::mem::take(&mut client.output.ready))
 }
 
 /// Returns whether a client with `pending` bytes of output must be closed, and logs the reason.
@@ -211,7 +213,7 @@ pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: 
     }
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
-    let needs_flush = !client.output.ready.is_empty() || client.paused_by.any();
+    let needs_flush = client.output.has_more_to_send() || client.paused_by.any();
     if needs_flush {
         clients.mark_socket_for_flush(socket);
     }

@@ -29,7 +29,6 @@ use crate::shard::clients::pauses::Pauses;
 use crate::shard::data::Data;
 use crate::shard::limits::KEYS_REMOVED_PER_STEP;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_task};
-use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
 use crate::shard::transactions::Waiter;
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason};
@@ -116,7 +115,7 @@ impl Removal {
 
     /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds
     /// the lock.
-    fn step(&mut self, env: &Env, gates: Gates, view: &View, data: &mut Data) {
+    fn step(&mut self, env: &Env, view: &View, data: &mut Data) {
         // Keep only the slots that this shard owns. This is safe because slots do not move between shards until the
         // removal ends.
         let own = self.pending.intersection(data.keyspace().slots());
@@ -125,7 +124,7 @@ impl Removal {
         let mut budget = KEYS_REMOVED_PER_STEP;
         for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
             let keys = data.remove_from_slot(slot, budget, env.now_ms);
-            data.log_deletions(gates, &keys);
+            data.log_deletions(&keys);
             self.removed_keys += keys.len();
             budget -= keys.len();
             if budget == 0 {
@@ -206,9 +205,7 @@ pub(super) async fn flush(call: &TaskCall, slot: u16) -> Result<Out, Error> {
     };
     let outcome = loop {
         let Some(keys) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
-        call.here(|shard, _| {
-            shard.data.log_for_call(&mut shard.clients, call, |data| data.log_deletions(shard.gates, &keys))
-        });
+        call.here(|shard, _| shard.data.log_for_call(&mut shard.clients, call, |data| data.log_deletions(&keys)));
         if keys.len() < KEYS_REMOVED_PER_STEP {
             break call.ok();
         }
@@ -271,7 +268,7 @@ impl Shard {
         }
         if let State::Locked(ticket) = self.cluster.removal.state {
             if may_remove(&self.env, &self.pauses) && !self.gates.log_backpressure {
-                self.cluster.removal.step(&self.env, self.gates, &self.cluster.view, &mut self.data);
+                self.cluster.removal.step(&self.env, &self.cluster.view, &mut self.data);
                 self.process_key_changes(io, None);
                 io.tick_again();
             }
@@ -303,7 +300,7 @@ mod tests {
         }
         let mut removal = Removal { pending: [slot_of(b"a")].into_iter().collect(), ..Removal::default() };
         for (keys_left, is_done) in [(2, false), (1, true)] {
-            removal.step(&env, Gates::default(), &View::default(), &mut data);
+            removal.step(&env, &View::default(), &mut data);
             assert_eq!((data.key_count(), removal.pending.is_empty()), (keys_left, is_done));
         }
     }

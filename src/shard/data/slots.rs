@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::Data;
 use super::own_expiries::MovedExpiries;
 use crate::keyspace::MovedKeys;
-use crate::shard::pipeline::admission::Gates;
+
 use crate::slots::SlotSet;
 
 /// Keys with their databases.
@@ -66,12 +66,12 @@ impl Data {
     }
 
     /// Logs one DEL for each key.
-    pub(crate) fn log_deletions(&mut self, gates: Gates, keys: &Keys) {
+    pub(crate) fn log_deletions(&mut self, keys: &Keys) {
         if self.log.is_on() && !keys.is_empty() {
             for (db, key) in keys {
                 self.log.enter(1, |batch| batch.words(*db, &[b"DEL".as_slice(), key]));
             }
-            self.reply_gate.note_write_to_any_key(gates);
+            self.reply_gate.note_write_to_any_key();
         }
     }
 }

@@ -1,8 +1,6 @@
 use super::*;
 use crate::keyspace::{Expiry, NewStr};
-use crate::shard::pipeline::admission::Gates;
 use crate::slots::{SLOTS, slot_of};
-use crate::transaction::locks::{Claims, Mode};
 
 fn data_with(keys: &[&str]) -> Data {
     let mut data = Data::new(0..SLOTS, &Config::default(), 7);
@@ -43,20 +41,6 @@ fn the_log_stays_on_while_the_stream_or_an_export_needs_it() {
     assert!(data.log.is_on() && joined.log.is_on());
     joined.log_for_export(false);
     assert!(!joined.log.is_on());
-}
-
-#[test]
-fn a_write_is_unsaved_until_its_batch_is_on_disk() {
-    let (env, mut unsaved) = (Env::for_tests(), reply_gate::ReplyGate::default());
-    let (gates, claims) = (Gates { holds_replies: true, ..Gates::default() }, Claims::all(Mode::Shared));
-    assert!(!unsaved.may_have_recent_writes(&env, &claims));
-    unsaved.note_write_to_any_key(gates);
-    unsaved.note_closed(&env, gates, 4);
-    for (below, is_unsaved) in [(4, true), (5, false)] {
-        env.shared.set_on_disk(below);
-        assert_eq!(env.shared.take_waiting_shards(1).count(), 0, "no reply waits");
-        assert_eq!(unsaved.may_have_recent_writes(&env, &claims), is_unsaved);
-    }
 }
 
 #[test]

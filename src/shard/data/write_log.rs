@@ -68,19 +68,18 @@ impl Data {
         self.keyspace.log_removals(on);
     }
 
-    /// Logs a keyless command on behalf of a client of this shard.
-    pub(crate) fn log_command(&mut self, gates: Gates, database: usize, args: &Args<'_>) {
+    /// Logs a command on behalf of a client of this shard. If it has changed data, the caller must hold the locks.
+    pub(crate) fn log_command(&mut self, database: usize, args: &Args<'_>) {
         if self.log.is_on() && !self.is_unlogged {
             // Log removals first: after a SWAPDB they would refer to another database.
             self.log_removals();
             self.log.enter(1, |batch| batch.command(database, args));
-            self.reply_gate.note_write_to_any_key(gates);
         }
     }
 
     /// Logs a command that a task has executed.
-    pub(crate) fn log_call(&mut self, gates: Gates, clients: &mut ClientTable, call: &TaskCall) {
-        self.log_for_call(clients, call, |data| data.log_command(gates, call.database, &call.args()));
+    pub(crate) fn log_call(&mut self, clients: &mut ClientTable, call: &TaskCall) {
+        self.log_for_call(clients, call, |data| data.log_command(call.database, &call.args()));
     }
 
     /// Runs `enter` to log what a task propagates, as part of the enclosing MULTI block or script if there is one.
@@ -108,12 +107,17 @@ impl Data {
         }
     }
 
-    /// Closes the open batch, if it has entries, and gives it its number.
-    fn close_batch(&mut self, env: &Env, gates: Gates) -> Option<Box<LogBatch>> {
-        self.log_removals();
-        let batch = self.log.close(&env.shared.sequencer)?;
-        self.reply_gate.note_closed(env, gates, batch.number);
-        Some(batch)
+    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Shard::send_batch`].
+    #[inline]
+    pub(in crate::shard) fn close_batch(&mut self, env: &Env) -> Option<Box<LogBatch>> {
+        let batch = if self.log.is_on() {
+            self.log_removals();
+            self.log.close(&env.shared.sequencer)
+        } else {
+            None
+        };
+        self.reply_gate.note_log_closed(env, self.log.is_held());
+        batch
     }
 
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
@@ -144,7 +148,13 @@ impl Shard {
     #[inline]
     pub(crate) fn close_log(&mut self, io: &mut ShardIo) {
         // Number the batch first: the shard that delivers an invalidation holds it until the numbered batches commit.
-        let batch = if self.data.log.is_on() { self.data.close_batch(&self.env, self.gates) } else { None };
+        let batch = self.data.close_batch(&self.env);
+        self.send_batch(io, batch);
+    }
+
+    /// Sends the pending tracking invalidations, and then a closed log batch to the control executor.
+    #[inline]
+    pub(in crate::shard) fn send_batch(&mut self, io: &mut ShardIo, batch: Option<Box<LogBatch>>) {
         self.invalidator().post(io);
         let Some(batch) = batch else { return };
         let counters = &mut self.metrics.stats.counters;

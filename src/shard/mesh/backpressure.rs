@@ -68,7 +68,7 @@ pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &S
 /// Asks other shards to hold or resume a client's commands, depending on its unread output.
 #[cold]
 pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
-    let unread = client.output.ready.len() + client.output.sending_bytes;
+    let unread = client.output.ready.len() + client.output.withheld_bytes() + client.output.sending_bytes;
     let held = if !client.paused_by.has(PauseReason::OUTPUT) || client.output.replies.is_empty() {
         HeldBackOn::Nowhere
     } else if unread > OUTPUT_PER_TURN_BYTES {

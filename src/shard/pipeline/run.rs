@@ -103,11 +103,13 @@ impl Shard {
         if too_large {
             out.truncate(start);
         }
-        let hold = if self.gates.holds_replies && !applied {
-            self.data.hold_for_reply(&self.env, self.dispatch.route(call.id), call, args, changed)
-        } else {
-            Hold::NONE
-        };
+        // A refusal by a group's primary must not wait for the lease, whose absence may be its reason.
+        let hold =
+            if self.gates.holds_replies && !applied && !(result == CallResult::Rejected && self.env.leads_group()) {
+                self.data.hold_for_reply(&self.env, self.dispatch.route(call.id), call, args, changed)
+            } else {
+                Hold::NONE
+            };
         let nanoseconds = self.metrics.lap();
         Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, hold }
     }

@@ -30,7 +30,7 @@ pub(crate) enum Order {
     LinkIsUp(bool),
     /// Resume the reads that waited for the primary's stream.
     ReleaseLateReads,
-    /// More writes are durable or the lease has grown, and replies are waiting for that.
+    /// More writes are logged or durable, or the lease has grown, and output is waiting for that.
     RepliesMayLeave,
     /// The data commands that the group allows have changed. If `closes_clients` is true, the primary has lost its
     /// quorum or its epoch.
@@ -125,11 +125,7 @@ impl Shard {
             Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.release_late_reads(io),
-            Order::RepliesMayLeave => {
-                if self.data.reply_gate_mut().release(&self.env, &mut self.clients) {
-                    self.set_gates();
-                }
-            }
+            Order::RepliesMayLeave => self.on_gate_progress(),
             Order::GroupAccessChanged { closes_clients } => {
                 if closes_clients && self.env.leads_group() {
                     self.close_clients_of_primary(io);

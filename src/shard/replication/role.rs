@@ -10,6 +10,7 @@ use crate::observe::logging;
 use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
 use crate::session::client::Client;
+use crate::session::hold::Hold;
 use crate::shard::{Shard, ShardIo};
 
 /// The role of the node.
@@ -67,10 +68,10 @@ impl Shard {
     pub(crate) fn close_clients_of_primary(&mut self, io: &mut ShardIo) {
         self.replication.first_current_client = self.env.shared.next_client_id.load(Ordering::Relaxed);
         let clients = self.clients.iter().map(|connection| &connection.client);
-        let stays = |client: &&Client| client.session.modes.from_primary || client.replica_handover.is_some();
-        for socket in clients.filter(|client| !stays(client)).map(|client| client.socket).collect::<Vec<_>>() {
-            self.close(io, socket);
-        }
+        let is_ungated = |client: &Client| client.output.withheld.is_none() && client.output.hold == Hold::NONE;
+        let closed = clients.filter(|client| !(client.replica_handover.is_some() && is_ungated(client)));
+        let sockets = closed.map(|client| client.socket).collect();
+        self.close_after_released_output(io, sockets);
         self.data.reply_gate_mut().forget_waiting_clients();
     }
 

@@ -36,7 +36,10 @@ impl Shard {
                 self.start_call(client, id, args, move |call| change_libraries(call, id))
             }
             _ => self.answer(client, id, args, |shard, client, out| {
-                shard.scripts.engine.function_command(args, &mut Writer::new(out, client.session.proto))
+                shard.env.check_quorum()?;
+                let outcome = shard.scripts.engine.function_command(args, &mut Writer::new(out, client.session.proto));
+                client.output.hold |= shard.hold_for_libraries();
+                outcome
             }),
         }
     }
@@ -47,10 +50,12 @@ impl Shard {
 async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     call.make_room(id)?;
     let lock = call.lock_all(Mode::Exclusive).await?;
+    // Other shards see the new libraries at once.
+    let _unlogged = call.begin_unlogged_write();
     let reply = call.here(|shard, _| {
         let reply = build_reply(call.proto, |out| shard.scripts.engine.function_command(&call.args(), out))?;
         shard.data.add_changes(1);
-        shard.data.log_call(shard.gates, &mut shard.clients, &call);
+        shard.data.log_call(&mut shard.clients, &call);
         Ok(reply)
     });
     call.unlock(lock);

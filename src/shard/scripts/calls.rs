@@ -21,6 +21,7 @@ use crate::script::{Event, ScriptCall};
 use crate::session::Session;
 use crate::session::batch::Origin;
 use crate::session::client::Client;
+use crate::session::hold::Hold;
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
 use crate::shard::limits::SCRIPT_SLICE;
@@ -239,8 +240,9 @@ fn publish_later(
     let (database, channel) = (footprint.database, call.args.get(1));
     if !gates.cluster {
         footprint.enter_log(data, call.replicates);
-        data.log_command(gates, database, &call.args);
+        data.log_command(database, &call.args);
         footprint.leave_log(data);
+        footprint.hold |= Hold::PUSH;
     }
     let receivers = pubsub.receivers(kind, channel);
     footprint.has_receivers |= receivers > 0;
@@ -324,6 +326,9 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
         footprint.log.extend(&log);
     }
     core.with(|shard, _| {
+        if shard.gates.holds_replies && shard.env.commands.get(id).may_reveal_data() {
+            footprint.hold |= Hold::WRITES;
+        }
         task.record(&mut shard.slot_moves, &mut shard.metrics, id, &outcome, started);
         match outcome {
             Ok(out) if out.len() as u64 > shard.env.config.script_max_memory => {

@@ -47,7 +47,7 @@ use super::replication::Replication;
 use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
-use crate::commands::{Error, Flags};
+use crate::commands::{Error, Flags, Handler, Server};
 use crate::config::Config;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Writer};
@@ -170,8 +170,7 @@ enum Progress {
 }
 
 enum Ending {
-    /// The script ran, and `run` holds its reply. `hold` is true if the reply depends on writes that are
-    /// not on disk yet.
+    /// The script ran, and `run` holds its reply. `hold` is what the reply must wait for in the reply gate.
     Ran {
         run: Run,
         hold: Hold,
@@ -268,8 +267,9 @@ impl Shard {
             self.access.log_script_denials(&self.env.config, denials, &line);
         }
         self.clients.ensure_output_buffer(client);
-        let response =
+        let mut response =
             ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut client.output.ready);
+        self.hold_function_reply(id, &mut response);
         client.output.hold |= response.hold;
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.pubsub.flush_deferred(&mut self.clients, client);
@@ -381,10 +381,22 @@ impl Shard {
         if let Some(denials) = ending.take_denials() {
             self.notify(io, shard, Notice::ScriptDenials(batch.requests[0].origin.socket, denials));
         }
-        let response =
+        let mut response =
             ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut batch.replies);
+        self.hold_function_reply(batch.requests[0].command, &mut response);
         batch.responses.push(response);
         self.answer_batch(io, shard, batch);
+    }
+
+    /// Makes the reply to FCALL wait for changes to the libraries, which it reveals even if the function is missing.
+    #[inline]
+    fn hold_function_reply(&mut self, id: CommandId, response: &mut Response) {
+        if self.gates.holds_replies
+            && response.result != CallResult::Rejected
+            && matches!(self.env.commands.get(id).handler, Handler::Server(Server::Fcall))
+        {
+            response.hold |= self.hold_for_libraries();
+        }
     }
 }
 

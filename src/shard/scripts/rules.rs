@@ -58,7 +58,8 @@ impl<'a> Rules<'a> {
                 return Err((NO_CLUSTER_FLAG_ERROR, CallResult::Failed));
             }
         }
-        if self.gates.guarded {
+        if self.gates.guarded && !self.outlasts_quorum() {
+            self.env.check_quorum().map_err(rejected)?;
             self.env.check_node_state(traits, data.in_script()).map_err(rejected)?;
         }
         if is_out_of_memory && traits.flags().has(Flags::DENYOOM) && !in_block {
@@ -68,6 +69,12 @@ impl<'a> Rules<'a> {
             return Err((WRITE_SCRIPT_IN_RO_COMMAND_ERROR, CallResult::Failed));
         }
         Ok(())
+    }
+
+    /// Returns whether the script may write, and the quorum was lost after its MULTI block began. Refusing it would
+    /// leave a partial block in the log, which may still commit.
+    fn outlasts_quorum(&self) -> bool {
+        self.invocation.in_block && self.invocation.traits.may_propagate() && self.env.check_quorum().is_err()
     }
 
     /// Checks that a script may call a command, in the same order as Redis. Once a script has written, the node's state
@@ -112,7 +119,7 @@ impl<'a> Rules<'a> {
         if traits.may_propagate() && footprint.log.bytes() as u64 > self.env.config.script_max_memory {
             return Err(WRITES_TOO_LARGE);
         }
-        if !footprint.wrote && self.gates.guarded {
+        if !footprint.wrote && self.gates.guarded && !self.outlasts_quorum() {
             let in_script = true;
             self.env.check_node_state(traits, in_script)?;
             if command.flags.has(Flags::WRITE) && !footprint.is_busy {

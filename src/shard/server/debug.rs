@@ -37,10 +37,10 @@ pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
             call.ok()
         }
         (b"sleep", 3) => sleep(&call).await,
-        (b"object", 3) => object(&call).await,
+        (b"object", 3) => object(call.revealing_data()?).await,
         (b"core-slots", 2..) => core_slots(&call).await,
-        (b"digest", 2) => whole_digest(&call).await,
-        (b"digest-value", 2..) => value_digests(&call).await,
+        (b"digest", 2) => whole_digest(call.revealing_data()?).await,
+        (b"digest-value", 2..) => value_digests(call.revealing_data()?).await,
         (b"jmap", 2) => jmap(&call).await,
         (b"populate", 3..=5) => populate(&call).await,
         (b"protocol", 3) => protocol(&call),

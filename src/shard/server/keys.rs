@@ -85,6 +85,7 @@ pub(super) async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
 /// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
 async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
     let id = call.here(|shard, _| shard.tracking.begin_flush(&shard.env));
+    let _unlogged = call.begin_unlogged_write();
     let parts = call
         .on_all(move |shard, io| {
             shard.flush(databases.clone());
@@ -93,7 +94,7 @@ async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
             (shard.data.changes(), shard.tracking.client_count() > 0)
         })
         .await;
-    call.here(|shard, _| shard.data.log_call(shard.gates, &mut shard.clients, call));
+    call.here(|shard, _| shard.data.log_call(&mut shard.clients, call));
     // Tracking clients must get their invalidation before the flush is answered, and so before anything that the
     // flushing client does next.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);

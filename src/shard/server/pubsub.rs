@@ -16,6 +16,7 @@ use crate::observe::stats::CallResult;
 use crate::pubsub::{Change, Kind, Registry};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
+use crate::session::hold::Hold;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::pipeline::metrics::Metrics;
@@ -93,7 +94,8 @@ impl Shard {
         let started = clock::ticks();
         let channel = args.get(1);
         if !self.gates.cluster {
-            self.data.log_command(self.gates, client.session.database, args);
+            self.data.log_command(client.session.database, args);
+            client.output.hold |= Hold::PUSH;
         } else if !client.session.modes.from_primary {
             let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
             self.cluster.publish_on_bus(io, kind, channel, message);

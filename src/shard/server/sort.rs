@@ -109,6 +109,7 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let destination = args.get(at).to_vec();
     let result = query.result(&elements, &order, &values);
     let stored = result.len();
+    let _unlogged = call.begin_unlogged_write();
     // The slot may have been lost since the elements were read.
     let check = call.slot_check(id);
     let done = call.on(slots.shard_of_key(&destination), move |shard, io| {

@@ -23,6 +23,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::Args;
 use crate::runtime::Core;
 use crate::session::client::{Blocked, Client, PauseReason, ReplyStart};
+use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
 use crate::shard::control::{Acknowledged, ControlRequest};
 use crate::shard::pipeline::admission::redirect::redirect_error;
@@ -256,6 +257,10 @@ impl Shard {
         let start = client.reply_start();
         let at_timeout = blocked.at_timeout;
         let failed = error.is_some();
+        if self.gates.holds_replies && !failed && !blocked.keys.is_empty() {
+            // The timeout reply says that the keys are still empty.
+            client.output.hold |= Hold::LEASE;
+        }
         self.clients.reply(&mut self.metrics.stats, client, |out| match error {
             Some(error) => Err(error),
             None => {

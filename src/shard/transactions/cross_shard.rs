@@ -92,9 +92,7 @@ impl Shard {
         if !checkout.granted {
             self.metrics.stats.counters.transactions_refused += 1;
         }
-        if checkout.has_recent_writes {
-            self.data.reply_gate_mut().note_written_elsewhere(&self.env, self.gates);
-        }
+        self.data.reply_gate_mut().note_borrowed(&checkout);
         let actions = self.transactions.in_progress.on_answer(from, checkout);
         self.execute_actions(io, number, actions);
     }
@@ -186,8 +184,6 @@ impl Shard {
         checkout.ticket = ticket;
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.env.id {
-            checkout.has_recent_writes = self.gates.holds_replies
-                && self.data.reply_gate_mut().may_have_recent_writes(&self.env, &checkout.claims);
             self.lend(io, &mut checkout);
         }
         self.answer_check_out(io, from, checkout);
@@ -197,6 +193,7 @@ impl Shard {
     /// have read them.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         checkout.collect(self.data.keyspace_mut(), self.env.now_ms);
+        checkout.has_recent_writes = self.data.may_have_recent_writes(&self.env, &checkout.claims);
         if !self.tracking.table().is_empty() {
             self.lend_readers(io, checkout);
         }
@@ -212,7 +209,7 @@ impl Shard {
 
     pub(in crate::shard) fn on_check_in(&mut self, io: &mut ShardIo, mut checkout: Box<CheckOut>) {
         checkout.put_back(self.data.keyspace_mut());
-        self.data.reply_gate_mut().note_returned(&self.env, self.gates, &checkout.claims);
+        self.data.reply_gate_mut().note_returned(&checkout);
         if !checkout.changes.is_empty() {
             self.process_returned_changes(io, &checkout);
         }

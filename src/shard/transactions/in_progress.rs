@@ -205,6 +205,12 @@ impl InProgress {
         self.slab[number].parts.iter().filter_map(|(shard, part)| Some((*shard, part.as_ref()?.ticket?)))
     }
 
+    /// Records that a finished transaction has written nothing, so that later reads of its keys need not wait.
+    pub(crate) fn mark_unchanged(&mut self, number: usize) {
+        let parts = self.slab[number].parts.iter_mut().filter_map(|(_, part)| part.as_mut());
+        parts.for_each(|part| part.is_unchanged = true);
+    }
+
     /// Returns the client on whose behalf a transaction runs, with its shard.
     pub(super) fn author(&self, env: &Env, number: usize) -> Option<(usize, SocketId)> {
         let part = self.slab[number].parts.iter().find_map(|(_, part)| part.as_ref())?;

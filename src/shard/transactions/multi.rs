@@ -24,6 +24,7 @@ use crate::observe::stats::{CallResult, Counters, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
+use crate::session::hold::Hold;
 use crate::session::multi::{Multi, Needs, Running, TentativeReply};
 use crate::shard::cluster::ClusterPart;
 use crate::shard::data::Data;
@@ -157,10 +158,15 @@ impl Shard {
             started,
             deferred_pushes: Out::default(),
             log,
+            unlogged: None,
             tentative: None,
         };
         client.block.running = Some(Box::new(running));
         self.metrics.stats.counters.coordinated_commands += 1;
+        if self.gates.holds_replies && !watched.is_empty() {
+            // Even a block without keys reveals that the watched keys are unchanged.
+            client.output.hold |= Hold::LEASE;
+        }
         self.place_block(io, client, watched, needs);
         Ok(())
     }
@@ -276,16 +282,22 @@ impl Shard {
                 && let Some(plan) = plan_fetch(&self.env, self.data.keyspace(), client, &mut running)
             {
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
-                client.block.running = Some(running);
-                return;
+                return self.suspend_block(client, running);
             }
             self.run_next(io, client, &mut running);
             if client.paused_by.has(PauseReason::TASK) {
-                client.block.running = Some(running);
-                return;
+                return self.suspend_block(client, running);
             }
         }
         self.finish_block(io, client, *running);
+    }
+
+    /// Leaves a MULTI block to continue in a later tick. Its writes are logged only when it ends.
+    fn suspend_block(&mut self, client: &mut Client, mut running: Box<Running>) {
+        if running.unlogged.is_none() {
+            running.unlogged = self.data.reply_gate_mut().begin_unlogged_write(&self.env);
+        }
+        client.block.running = Some(running);
     }
 
     /// Runs the MULTI block's commands whose keys the transaction `step` has borrowed. Then returns the keys and
@@ -432,8 +444,8 @@ impl Shard {
                 begin_reply(&mut shard.metrics.stats, client, verdict, batch.requests.len());
                 client.output.ready.append(&batch.replies);
                 client.output.overflowed |= batch.responses.iter().any(|response| response.too_large);
-                batch.responses.iter().for_each(|response| client.output.hold |= response.hold);
             }
+            batch.responses.iter().for_each(|response| client.output.hold |= response.hold);
             for (request, response) in batch.requests.iter().zip(&batch.responses) {
                 let args = batch.args(request);
                 client.traffic.usage.add(response.nanoseconds);
@@ -543,7 +555,10 @@ fn begin_reply(stats: &mut ShardStats, client: &mut Client, verdict: &Verdict, c
     let mut writer = Writer::new(&mut client.output.ready, client.session.proto);
     match verdict {
         Verdict::Runs => writer.array(commands),
-        Verdict::WatchFailed => writer.null_array(),
+        Verdict::WatchFailed => {
+            writer.null_array();
+            client.output.hold |= Hold::WRITES;
+        }
         Verdict::Refused(error) => {
             writer.error(error.message());
             stats.record_error(error.message());

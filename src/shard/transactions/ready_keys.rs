@@ -150,6 +150,7 @@ impl Shard {
             let borrowed = self.data.borrowed();
             visitors.iter_mut().for_each(|checkout| checkout.visit(borrowed));
             visitors.iter_mut().for_each(|checkout| self.tracking.borrow_readers(checkout));
+            visitors.iter().for_each(|checkout| self.data.reply_gate_mut().note_borrowed(checkout));
         }
         self.serve_waiter(io, serving.turn);
         readers.into_iter().for_each(|reader| self.serve_waiter(io, reader));
@@ -188,6 +189,7 @@ impl Shard {
     /// the wait queues.
     pub(in crate::shard) fn on_ready_key_back(&mut self, io: &mut ShardIo, mut offer: ReadyKey) {
         offer.checkout.put_back(self.data.keyspace_mut());
+        self.data.reply_gate_mut().note_returned(&offer.checkout);
         self.process_returned_changes(io, &offer.checkout);
         if offer.postponed {
             return self.end_round(offer.name);

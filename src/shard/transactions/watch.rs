@@ -192,7 +192,7 @@ pub(crate) async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     }
     call.here(|shard, _| {
         shard.data.add_changes(1);
-        shard.data.log_call(shard.gates, &mut shard.clients, &call);
+        shard.data.log_call(&mut shard.clients, &call);
     });
     call.unlock(lock);
     call.ok()

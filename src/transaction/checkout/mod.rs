@@ -67,8 +67,10 @@ pub struct CheckOut {
     pub ticket: Option<Ticket>,
     /// Whether a watched key has changed.
     pub watch_failed: bool,
-    /// Whether a key may have a write that is not on disk yet (`appendfsync always`).
+    /// Whether a key may have a write that is not durable yet, which the reply gate must wait for.
     pub has_recent_writes: bool,
+    /// Whether the transaction is known to have written nothing, although it may hold exclusive locks.
+    pub is_unchanged: bool,
     /// The changes that the transaction made to the keys. The shard that owns the keys uses them to run its key-change
     /// hooks, such as WATCH and keyspace notifications.
     pub changes: Changes,
@@ -96,6 +98,7 @@ impl CheckOut {
             ticket: None,
             watch_failed: false,
             has_recent_writes: false,
+            is_unchanged: false,
             changes: Changes::default(),
             readers: HashMap::new(),
             resumes: None,

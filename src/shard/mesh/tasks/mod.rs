@@ -23,7 +23,7 @@ use crate::runtime::{Core, SocketId};
 use crate::session::Routing;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
-use crate::session::hold::Hold;
+use crate::session::hold::{Hold, UnloggedWrite};
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::key_changes::Author;
 use crate::shard::pipeline::metrics::Metrics;
@@ -57,6 +57,8 @@ pub(crate) struct TaskCall {
     traits: CombinedFlags,
     /// Whether the command depends on the map from slots to shards.
     is_routed: Cell<bool>,
+    /// Whether the reply reveals data, although the command's flags do not say so.
+    reveals_data: Cell<bool>,
     /// The time used for key expiry, if a script called the command.
     script_now_ms: Option<u64>,
     /// The buffer that collects the command's writes for replication, if a script called the command.
@@ -85,6 +87,7 @@ impl TaskCall {
             locked: true,
             traits: CombinedFlags::default(),
             is_routed: Cell::new(false),
+            reveals_data: Cell::new(false),
             script_now_ms: Some(now_ms),
             script_log: Cell::new(Some(LogBlock::default())),
         }
@@ -126,6 +129,18 @@ impl TaskCall {
     /// Runs `f` on this shard.
     pub(crate) fn here<R>(&self, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         self.core.with(f)
+    }
+
+    /// Makes the reply pass the reply gate like that of a read. Fails on a group's primary without a quorum.
+    pub(crate) fn revealing_data(&self) -> Result<&TaskCall, Error> {
+        self.here(|shard, _| shard.env.check_quorum())?;
+        self.reveals_data.set(true);
+        Ok(self)
+    }
+
+    /// Announces that the task will change data before it logs the change. Keep the result until then.
+    pub(crate) fn begin_unlogged_write(&self) -> Option<UnloggedWrite> {
+        self.here(|shard, _| shard.data.reply_gate_mut().begin_unlogged_write(&shard.env))
     }
 
     /// Returns the number of shards.
@@ -333,6 +348,7 @@ impl Shard {
                 CombinedFlags::of(self.env.commands.get(id))
             },
             is_routed: Cell::new(false),
+            reveals_data: Cell::new(false),
             script_now_ms: None,
             script_log: Cell::new(None),
         });
@@ -361,7 +377,7 @@ impl Shard {
                 shard.metrics.observe(&shard.env, client, id, &call.args(), nanoseconds, reply_bytes);
             }
             let in_block = client.session.modes.in_block;
-            if shard.gates.holds_replies && shard.env.commands.get(id).may_reveal_data() {
+            if shard.gates.holds_replies && (call.reveals_data.get() || shard.env.commands.get(id).may_reveal_data()) {
                 client.output.hold |= Hold::WRITES;
             }
             if !client.output.muted {

@@ -25,7 +25,8 @@ pub(crate) struct Gates {
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
     pub cluster: bool,
-    /// Replies must wait until the writes that they reveal are durable. The commands themselves run without delay.
+    /// The reply gate is on: output waits until the writes that it reveals are durable, and on a group's primary for
+    /// the lease. The commands themselves run without delay.
     pub holds_replies: bool,
 }
 

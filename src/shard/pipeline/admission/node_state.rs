@@ -89,6 +89,9 @@ impl Env {
         let writes = has.has(Flags::WRITE);
         if self.config.group.is_some() && self.loading == Loading::No {
             self.check_group(writes, has.has(Flags::READONLY))?;
+            if traits.may_propagate() {
+                self.check_quorum()?;
+            }
         }
         if writes && self.role == Role::Primary {
             self.check_can_persist()?;
@@ -124,6 +127,11 @@ impl Env {
             Access::Open if writes && self.role.is_replica() => Err(READ_ONLY),
             Access::Open | Access::NoQuorumForWrites => Ok(()),
         }
+    }
+
+    /// Fails with NOQUORUM on a group's primary that has lost its quorum.
+    pub(crate) fn check_quorum(&self) -> Outcome {
+        if self.leads_group() && self.shared.group_access() == Access::NoQuorum { Err(NO_QUORUM) } else { Ok(()) }
     }
 
     /// Returns whether this is a disconnected replica that must not serve stale data.

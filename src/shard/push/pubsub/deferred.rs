@@ -4,6 +4,7 @@ use super::{PubSub, index, push_message};
 use crate::resp::Out;
 use crate::runtime::SocketId;
 use crate::session::client::Client;
+use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
 use crate::shard::Env;
 
@@ -53,6 +54,7 @@ impl PubSub {
     #[cold]
     fn write_deferred(&mut self, clients: &mut ClientTable, client: &mut Client) {
         let Some(messages) = self.take_deferred(client) else { return };
+        client.output.hold |= Hold::PUSH;
         clients.write(client, |output| output.append(&messages));
     }
 

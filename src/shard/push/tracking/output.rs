@@ -3,6 +3,7 @@
 use crate::base::memory::{self, Uncounted};
 use crate::resp::{Out, Proto, Writer};
 use crate::session::client::{Client, PauseReason};
+use crate::session::hold::Hold;
 use crate::session::table::ClientTable;
 use crate::shard::Env;
 use crate::shard::limits::OUTPUT_PAUSE_BYTES;
@@ -84,6 +85,7 @@ fn push(env: &Env, clients: &mut ClientTable, client: &mut Client, place: Place,
     if client.output.overflowed || client.paused_by.has(PauseReason::ENDING) {
         return;
     }
+    client.output.hold |= Hold::PUSH;
     let proto = client.session.proto;
     let write = |out: &mut Out| write(&mut Writer::new(out, proto));
     let half_answered = client.block.running.as_mut().filter(|_| client.session.modes.in_block);

@@ -18,7 +18,7 @@ use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
-use crate::session::hold::Hold;
+use crate::session::hold::{Hold, UnloggedWrite};
 use crate::shard::cluster::ScriptSlots;
 use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_DEFERRED_BYTES, SCRIPT_FETCHES, SCRIPT_KEYS};
@@ -50,7 +50,10 @@ pub(super) struct Footprint {
     pub is_out_of_memory: bool,
     /// Whether the script has called a write command.
     pub wrote: bool,
+    /// What the script's reply must wait for in the reply gate.
     pub hold: Hold,
+    /// Set if the script's effects were applied before its end, while the reply gate is on.
+    unlogged: Option<UnloggedWrite>,
     /// Whether a message that the script published has subscribers.
     pub has_receivers: bool,
     pub log: LogBlock,
@@ -268,6 +271,9 @@ impl Shard {
         // shard that owns it.
         let is_task = matches!(need, Need::Task(_));
         if footprint.holds_whole_node && (is_task || footprint.is_too_large()) {
+            if footprint.unlogged.is_none() && (footprint.wrote || !footprint.deferred_effects.is_empty()) {
+                footprint.unlogged = self.data.reply_gate_mut().begin_unlogged_write(&self.env);
+            }
             self.apply_deferred_effects(io, invocation, footprint);
             footprint.keys.clear();
             footprint.deferred_bytes = 0;
@@ -278,22 +284,27 @@ impl Shard {
     /// Commits a script's writes and deferred effects. Returns what its reply must wait for.
     pub(super) fn commit(&mut self, io: &mut ShardIo, invocation: &Invocation, mut footprint: Box<Footprint>) -> Hold {
         let log = std::mem::take(&mut footprint.log);
+        if self.gates.holds_replies && log.bytes() == 0 {
+            footprint.locks().1.for_each(|transaction| self.transactions.in_progress.mark_unchanged(transaction));
+        } else if footprint.was_suspended {
+            // The keys were marked as written in earlier ticks, whose log batches lack the script's writes.
+            let gate = self.data.reply_gate_mut();
+            if footprint.holds_whole_node {
+                gate.note_write_to_any_key();
+            }
+            gate.note_writes(footprint.keys.keys().map(|(_, hash)| *hash));
+        }
         if invocation.in_block {
             self.data.begin_block(log);
         } else {
             self.data.log_mut().enter_block(log);
         }
-        // A suspended script's keys were marked as unsynced under log batches that have since been closed without its
-        // writes. Those marks may clear too early, so treat every key as unsynced.
-        if footprint.was_suspended && footprint.wrote {
-            self.data.reply_gate_mut().note_write_to_any_key(self.gates);
-        }
+        footprint.unlogged = None;
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);
         }
         self.apply_deferred_effects(io, invocation, &mut footprint);
-        let has_asked_others = footprint.was_suspended || footprint.transaction.is_some();
-        let hold = if self.gates.holds_replies && has_asked_others { Hold::WRITES } else { footprint.hold };
+        let hold = footprint.hold;
         self.release_footprint(io, footprint);
         hold
     }

@@ -190,6 +190,7 @@ async fn delete(call: &TaskCall, keys: &[Key]) -> Outcome {
         return Ok(());
     }
     let (database, author) = (call.database, call.sender);
+    let _unlogged = call.begin_unlogged_write();
     let keys = keys.iter().map(Vec::as_slice);
     for (owner, keys) in group_by_shard(call, keys.clone()) {
         let deleted = call.on(owner, move |shard, io| {
@@ -200,9 +201,7 @@ async fn delete(call: &TaskCall, keys: &[Key]) -> Outcome {
     }
     let command: OwnedArgs = [&b"DEL"[..]].into_iter().chain(keys).collect();
     call.here(|shard, _| {
-        shard
-            .data
-            .log_for_call(&mut shard.clients, call, |data| data.log_command(shard.gates, database, &command.args()))
+        shard.data.log_for_call(&mut shard.clients, call, |data| data.log_command(database, &command.args()))
     });
     Ok(())
 }

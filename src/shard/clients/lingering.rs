@@ -1,0 +1,96 @@
+//! Closes the clients of a group's primary that no longer serves, without losing the replies that the gate has released.
+//!
+//! A client is removed at once, so nothing is added to its output. Its socket lingers if replies may still be on their
+//! way, because closing a socket with unread input resets the connection and discards them. A lingering socket sends
+//! its last output, then the end of the stream, and discards input until the peer closes or [`LINGER_TIMEOUT`] passes.
+
+use std::net::Shutdown;
+use std::os::fd::RawFd;
+use std::time::{Duration, Instant};
+
+use socket2::SockRef;
+
+use crate::net;
+use crate::resp::Out;
+use crate::runtime::SocketId;
+use crate::shard::limits::{LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
+use crate::shard::{Shard, ShardIo};
+
+struct Lingering {
+    socket: SocketId,
+    /// The output that follows the send in flight. `None` once the end of the stream has been sent.
+    unsent: Option<Out>,
+}
+
+impl Shard {
+    /// Closes clients after the output that has passed the reply gate. The rest of their output is dropped.
+    pub(in crate::shard) fn close_after_released_output(&mut self, io: &mut ShardIo, sockets: Vec<SocketId>) {
+        self.close_log(io);
+        let mut lingering = Vec::new();
+        for socket in sockets {
+            match self.take_output_to_linger_for(socket) {
+                Some(out) => {
+                    self.remove_connection(io, socket);
+                    lingering.push(Lingering { socket, unsent: Some(out) });
+                }
+                None => self.close(io, socket),
+            }
+        }
+        advance(io, &mut lingering);
+        let Some((core, tasks)) = self.env.executor() else { return };
+        let (deadline, mut interval) = (Instant::now() + LINGER_TIMEOUT, Duration::from_millis(1));
+        tasks.spawn(async move {
+            while !lingering.is_empty() && Instant::now() < deadline {
+                core.tasks.sleep(interval).await;
+                interval = MAX_LINGER_POLL.min(2 * interval);
+                core.with(|_, io| advance(io, &mut lingering));
+            }
+            core.with(|_, io| lingering.iter().for_each(|lingering| io.close(lingering.socket)));
+        });
+    }
+
+    /// Takes a client's last output, which may be empty. Returns `None` if closing at once loses no reply that may be
+    /// sent.
+    fn take_output_to_linger_for(&mut self, socket: SocketId) -> Option<Out> {
+        let (env, gate) = (&self.env, self.data.reply_gate_mut());
+        self.clients.with_client(socket, |clients, client| {
+            if client.session.modes.in_block || client.disconnected || client.output.overflowed {
+                return None;
+            }
+            let out = gate.take_last_output(env, clients, client);
+            let has_just_sent = client.traffic.sent_bytes > 0
+                && env.now_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
+            (!out.is_empty() || client.output.sending_bytes > 0 || has_just_sent).then_some(out)
+        })?
+    }
+}
+
+/// Continues sending on each socket, and closes those that are finished.
+fn advance(io: &mut ShardIo, lingering: &mut Vec<Lingering>) {
+    let fds: Vec<RawFd> = lingering.iter().map(|lingering| io.fd(lingering.socket).unwrap_or(-1)).collect();
+    let mut hang_ups = net::detect_hang_ups(&fds).into_iter();
+    lingering.retain_mut(|Lingering { socket, unsent }| {
+        let has_input_ended = hang_ups.next() == Some(true) && io.unread_bytes(*socket) == 0;
+        if !has_input_ended {
+            // The shard ignores input from a socket without a client.
+            io.start_receiving(*socket);
+        }
+        if io.is_sending(*socket) {
+            return true;
+        }
+        match unsent.take() {
+            Some(out) if !out.is_empty() => {
+                io.send(*socket, out);
+                *unsent = Some(Out::default());
+            }
+            _ if has_input_ended => {
+                io.close(*socket);
+                return false;
+            }
+            // This fails only if the connection is gone.
+            Some(_) => drop(io.borrow_fd(*socket).map(|fd| SockRef::from(&fd).shutdown(Shutdown::Write))),
+            None => {}
+        }
+        true
+    });
+}
