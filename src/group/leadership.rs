@@ -14,14 +14,19 @@ use super::{BEACON_MS, Group, Message};
 /// The head start of a member with a better log. Members lose their leader at the same moment, and would split the
 /// vote.
 const RANK_DELAY_MS: u64 = 60;
-/// The time for a first campaign. It doubles with each failure, up to [`MAX_DOUBLINGS`] times, for slow disks.
+/// The time for a first campaign. It doubles with each failure, up to [`MAX_DOUBLINGS`] times.
 const CAMPAIGN_MS: u64 = 150;
 const MAX_DOUBLINGS: u32 = 4;
 /// How long a member lets Raft's leader neglect a decision, before it campaigns to make that itself. It doubles too.
 const NEGLECT_MS: u64 = 1000;
+/// The saves that can lie between two messages from a candidate or a leader: the voter's, and two of its own. Raft's
+/// timers are that much longer, or no election would finish on slow disks.
+const SAVES_PER_ROUND: u64 = 3;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leadership {
+    /// How long the last write of the state file took.
+    save_ms: u64,
     /// Raft's leader, unless it is this member, and the time of its latest message.
     leader: Option<(MemberId, u64)>,
     campaign_at_ms: Option<u64>,
@@ -42,6 +47,13 @@ struct Neglect {
 }
 
 impl Leadership {
+    /// Extends the running timers after a save, on the assumption that the other members' disks are no faster.
+    pub(super) fn on_saved(&mut self, save_ms: u64) {
+        self.save_ms = save_ms;
+        let timers = [self.campaign_at_ms.as_mut(), self.neglect.as_mut().map(|neglect| &mut neglect.campaign_at_ms)];
+        timers.into_iter().flatten().for_each(|at_ms| *at_ms += SAVES_PER_ROUND * save_ms);
+    }
+
     pub(super) fn on_beacon(&mut self, beacon: &Beacon) {
         self.leader.take_if(|(leader, _)| *leader == beacon.id && !beacon.raft.is_leader);
     }
@@ -89,7 +101,7 @@ impl Group {
             && self.is_raft_majority(|member| !self.is_lost(member));
         let follows = !consensus.is_leader()
             && self.leadership.leader.is_some_and(|(leader, heard_ms)| {
-                self.now_ms < heard_ms.max(self.peers.awake_ms) + self.settings.timeout_ms
+                self.now_ms < heard_ms.max(self.peers.awake_ms) + self.settings.timeout_ms + self.saves_ms()
                     && consensus.known().record.member(leader).is_some_and(|leader| !self.is_lost(leader))
             });
         let last = consensus.last_position();
@@ -109,7 +121,7 @@ impl Group {
             (self.leadership.campaign_at_ms, self.leadership.campaigns) = (None, 0);
             summary.is_leader && self.now_ms >= self.leadership.heartbeat_ms + BEACON_MS
         } else if is_wanted {
-            let first_ms = self.now_ms + self.rank(summary) * RANK_DELAY_MS;
+            let first_ms = self.now_ms + self.rank(summary) * (RANK_DELAY_MS + self.saves_ms());
             self.now_ms >= *self.leadership.campaign_at_ms.get_or_insert(first_ms) && self.is_raft_saved()
         } else {
             self.leadership.campaign_at_ms.take_if(|at_ms| *at_ms <= self.now_ms);
@@ -136,7 +148,7 @@ impl Group {
             return false;
         }
         let campaigns = known.map_or(0, |neglect| neglect.campaigns + 1);
-        let period_ms = NEGLECT_MS << campaigns.min(MAX_DOUBLINGS);
+        let period_ms = (NEGLECT_MS << campaigns.min(MAX_DOUBLINGS)) + self.saves_ms();
         let campaign_at_ms = self.now_ms + period_ms + self.rng.next_u64() % (period_ms / 2);
         self.leadership.neglect = Some(Neglect { subject, campaign_at_ms, campaigns });
         known.is_some()
@@ -150,8 +162,14 @@ impl Group {
         beacons.filter(|beacon| order(beacon.raft, beacon.id) > order(own, self.id)).count() as u64
     }
 
+    /// Returns how long the saves of one round take, judging by this member's last or current one.
+    pub(super) fn saves_ms(&self) -> u64 {
+        let running_ms = if self.saving.is_some() { self.now_ms - self.save_began_ms } else { 0 };
+        SAVES_PER_ROUND * self.leadership.save_ms.max(running_ms)
+    }
+
     fn postpone_campaign(&mut self) {
-        let period_ms = CAMPAIGN_MS << self.leadership.campaigns.min(MAX_DOUBLINGS);
+        let period_ms = (CAMPAIGN_MS << self.leadership.campaigns.min(MAX_DOUBLINGS)) + self.leadership.save_ms;
         self.leadership.campaign_at_ms = Some(self.now_ms + period_ms + self.rng.next_u64() % period_ms);
     }
 

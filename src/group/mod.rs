@@ -96,6 +96,7 @@ pub(crate) struct Group {
     /// The content of the state file, and of the write in progress.
     saved: Saved,
     saving: Option<Saved>,
+    save_began_ms: u64,
     /// Why the last write of the state file failed, and when.
     save_failure: Option<(String, u64)>,
     /// The latest beacon, and when it was sent.
@@ -137,6 +138,7 @@ impl Group {
             dialled_as: BTreeSet::new(),
             saved,
             saving: None,
+            save_began_ms: now_ms,
             save_failure: None,
             beacon: Beacon::default(),
             beacon_ms: 0,
@@ -199,6 +201,7 @@ impl Group {
     /// Reports the result of the write that [`Group::take_save`] has requested.
     pub(crate) fn on_saved(&mut self, result: Result<(), String>) {
         let Some(saving) = self.saving.take() else { return };
+        self.leadership.on_saved(self.now_ms - self.save_began_ms);
         match result {
             Ok(()) => (self.saved, self.save_failure) = (saving, None),
             Err(error) => self.save_failure = Some((error, self.now_ms)),
@@ -250,6 +253,7 @@ impl Group {
         if self.saving.is_some() || waits {
             return None;
         }
+        self.save_began_ms = self.now_ms;
         self.saving = Some(self.state()).filter(|state| *state != self.saved || self.save_failure.is_some());
         self.saving.clone()
     }

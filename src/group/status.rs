@@ -93,6 +93,8 @@ impl Group {
         let disk = self.save_failure.as_ref().map(|(error, _)| {
             format!("The state file cannot be written: {error}. This member takes part in no election until it can.")
         });
+        let is_slow = self.saves_ms() > self.settings.timeout_ms && self.serving_primary().is_none();
+        let slowness = "Writing the state file is slow, and each step of an election waits for it.";
         let Some(record) = self.record() else {
             let importing = |founders: Vec<&super::Beacon>| match founders.iter().find(|beacon| beacon.is_importing) {
                 Some(importer) => format!(
@@ -117,7 +119,7 @@ impl Group {
         } else if self.serving_primary().is_some() {
             (GroupState::Ok, absences)
         } else if self.can_elect(record) {
-            (GroupState::Electing, absences)
+            (GroupState::Electing, if is_slow { format!("{slowness} {absences}").trim().to_owned() } else { absences })
         } else if record.is_majority(|member| self.beacon_of(member).is_some()) {
             let problem = format!(
                 "Too few members are sure to have all acknowledged writes: {absences} Start the missing members, or \

@@ -91,7 +91,7 @@ fn run_interactively(options: Options) -> io::Result<()> {
     thread::Builder::new().spawn(move || keep_sampling(&options, client, sampler, &samples))?;
     thread::Builder::new().spawn(move || {
         io::stdin().lock().bytes().map_while(Result::ok).find(|key| QUIT_KEYS.contains(key));
-        keys.send(Event::Quit)
+        keys.send(Event::Quit).is_ok()
     })?;
     write_to_stdout(ENTER_ALTERNATE_SCREEN)?;
     let outcome = keep_drawing(&events, &signals);

@@ -26,7 +26,8 @@ pub(super) struct Disk {
     pub snapshot: Option<Dataset>,
     /// The synced part of the append-only file.
     pub log: Option<Dataset>,
-    /// The longest time that a write takes.
+    /// The shortest and the longest time that a write of the state file takes.
+    pub min_delay_ms: u64,
     pub max_delay_ms: u64,
     /// Whether writes of the state file and of snapshots fail.
     pub is_full: bool,

@@ -85,7 +85,7 @@ impl Process {
             self.send(env, host_at(&address), message);
         }
         if let Some(saved) = self.machine.take_save() {
-            self.saving = Some((env.now_ms + env.dice.between(1, disk.max_delay_ms), saved));
+            self.saving = Some((env.now_ms + env.dice.between(disk.min_delay_ms.max(1), disk.max_delay_ms), saved));
         }
         self.machine.take_change_outcome();
     }

@@ -379,3 +379,16 @@ fn the_only_founder_with_data_may_be_killed_before_the_others_have_copied_it() {
     world.env.network.heal();
     world.assert_settles();
 }
+
+#[test]
+fn an_election_finishes_although_every_save_takes_seconds() {
+    const SAVE_MS: u64 = 2500;
+    let mut world = three(Persistence::Snapshot);
+    let [primary, ..] = world.roles();
+    for host in &mut world.hosts {
+        (host.disk.min_delay_ms, host.disk.max_delay_ms) = (SAVE_MS, SAVE_MS + 100);
+    }
+    world.kill(primary);
+    let writes = world.writes_within(30 * SAVE_MS);
+    world.check(writes);
+}
