@@ -47,6 +47,11 @@ struct Neglect {
 }
 
 impl Leadership {
+    /// Returns how long the saves of one round take on a disk that is as fast as it last was.
+    pub(super) fn usual_saves_ms(&self) -> u64 {
+        SAVES_PER_ROUND * self.save_ms
+    }
+
     /// Extends the running timers after a save, on the assumption that the other members' disks are no faster.
     pub(super) fn on_saved(&mut self, save_ms: u64) {
         self.save_ms = save_ms;

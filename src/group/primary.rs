@@ -90,7 +90,8 @@ impl Group {
             tenure.resign(None, self.now_ms);
         }
         let is_blocked = if is_in_role { !self.may_acknowledge() } else { !self.is_epoch_saved() };
-        let is_late = tenure.lease_until_ms == 0 && self.now_ms >= tenure.appointed_ms + SAVE_PATIENCE_MS;
+        let patience_ms = SAVE_PATIENCE_MS + self.leadership.usual_saves_ms();
+        let is_late = tenure.lease_until_ms == 0 && self.now_ms >= tenure.appointed_ms + patience_ms;
         if is_blocked && (self.save_failure.is_some() || is_late) && !tenure.has_resigned() {
             warn!("Group: this member cannot save its appointment, and declines.");
             tenure.resign(None, self.now_ms);
