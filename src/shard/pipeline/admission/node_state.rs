@@ -87,7 +87,8 @@ impl Env {
     pub(crate) fn check_node_state(&self, traits: CombinedFlags, in_script: bool) -> Outcome {
         let (has, lacks) = (traits.flags(), traits.missing_flags());
         let writes = has.has(Flags::WRITE);
-        if self.config.group.is_some() && self.loading == Loading::No {
+        // A blocking load refuses data commands with LOADING. The old data of any other load is still in use.
+        if self.config.group.is_some() && self.loading != Loading::Blocking {
             self.check_group(writes, has.has(Flags::READONLY))?;
             if traits.may_propagate() {
                 self.check_quorum()?;
@@ -159,4 +160,29 @@ pub(crate) fn traits_of(env: &Env, requests: &[Request]) -> CombinedFlags {
     let requests = requests.iter().filter(|request| !request.origin.from_primary);
     requests
         .fold(CombinedFlags::default(), |all, request| all.and(CombinedFlags::of(env.commands.get(request.command))))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::config::GroupLine;
+
+    #[test]
+    fn the_rules_of_a_group_apply_while_a_member_loads_beside_its_old_data() {
+        let mut config = Config::default();
+        config.group = Some(GroupLine { name: "g".to_owned(), addresses: Vec::new() });
+        config.replica_read_only = false;
+        let mut env = Env::for_tests();
+        (env.config, env.role, env.loading) = (Arc::new(config), Role::Replica { link_up: false }, Loading::Async);
+        let refusal = |name: &str| {
+            let command = env.commands.get(env.commands.find(name.as_bytes()).expect("a command"));
+            env.check_node_state(CombinedFlags::of(command), false).err().map(|error| error.message().to_vec())
+        };
+        env.shared.set_group_access(Access::Open);
+        assert_eq!((refusal("set"), refusal("get")), (Some(READ_ONLY.message().to_vec()), None));
+        env.shared.set_group_access(Access::NotCaughtUp);
+        assert_eq!(refusal("get"), Some(NOT_CAUGHT_UP.message().to_vec()));
+    }
 }
