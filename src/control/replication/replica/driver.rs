@@ -232,9 +232,9 @@ impl ControlExecutor {
         }
         self.replica.check_propagation_errors(&self.env.config);
         // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
-        // stream continues.
+        // stream continues. A member of a group is never writable.
         if let Some(failure) = self.replica.applier.take_failure()
-            && (self.env.config.replica_read_only || !failure.may_depend_on_data())
+            && (self.env.config.replica_read_only || self.group.is_some() || !failure.may_depend_on_data())
             // While files are being loaded, each failure was already handled when it was reported.
             && !self.files.is_restoring()
         {
