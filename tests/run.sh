@@ -87,7 +87,8 @@ alone="after_churn_the_node_is_at_rest ten_thousand_connections a_value_of_512_m
     a_reply_behind_one_that_waits_for_its_reader debug_sleep_stops_all_cores_at_once idle_clients_time_out a_second_interrupt_waits_for_nobody
     one_client_too_many one_replica_too_many clients_that_take_nothing_time_out no_accepted_number_breaks_the_node"
 
-# The suites `replication`, `cluster` and `group` mostly wait, so they run beside those that compute, and their output is printed afterwards. With arguments, tests run one at a time.
+# The suites `replication`, `cluster` and `group` mostly wait, so they run beside those that compute, and their
+# output is printed afterwards. With arguments, tests run one at a time.
 suites() {
     threads=$1
     shift

@@ -4,7 +4,7 @@
 #     deploy/group/start.sh [DIRECTORY]
 #
 # Run again with the same directory, it starts the members that are not running, with their data.
-# BASALT names the binary, PORT the first of nine ports to use in place of 6379 to 6381, 26379 to 26381 and 7379 to 7381.
+# BASALT names the binary. PORT is the first of nine ports that replace 6379 to 6381, 26379 to 26381 and 7379 to 7381.
 set -eu
 
 files=$(cd "$(dirname "$0")" && pwd)

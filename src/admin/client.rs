@@ -101,8 +101,8 @@ impl Client {
     }
 }
 
-/// Whether `error` means that the node has closed the connection. A group's primary closes all its clients when it loses
-/// its quorum or its role, and accepts new ones at once.
+/// Whether `error` means that the node has closed the connection. A group's primary closes all its clients when it
+/// loses its quorum or its role, and accepts new ones at once.
 pub(crate) fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
 }

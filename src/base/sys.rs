@@ -105,7 +105,7 @@ pub(crate) fn thread_cpu_time() -> io::Result<Duration> {
 /// Returns the time since the machine started, including any time that it was suspended.
 pub(crate) fn boot_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes only to `time`, a valid `timespec`. It cannot fail: Linux has had this clock since 2.6.39.
+    // SAFETY: the call writes only to `time`, a valid `timespec`. It cannot fail: this clock dates from Linux 2.6.39.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &mut time) };
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

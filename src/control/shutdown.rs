@@ -64,7 +64,8 @@ impl ShutdownState {
         }
     }
 
-    /// Ends the wait for the node's slots, or its role in a group, to be handed over. Returns whether a shutdown was waiting for that.
+    /// Ends the wait for the node's slots, or its role in a group, to be handed over. Returns whether a shutdown was
+    /// waiting for that.
     pub(super) fn end_hand_over(&mut self) -> bool {
         self.pending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.how.fails_over))
     }

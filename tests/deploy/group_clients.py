@@ -3,12 +3,13 @@
 
     tests/deploy/group_clients.py target/release/basalt [path/to/memtier_benchmark]
 
-redis-py, redis-rb with Sidekiq, and Celery use the Sentinel ports. redis-cli and memtier_benchmark use the primary ports.
-The group goes through FAILOVER, SENTINEL FAILOVER, SIGTERM and kill -9, and every client must work again after each.
+redis-py, redis-rb with Sidekiq, and Celery use the Sentinel ports. redis-cli and memtier_benchmark use the primary
+ports. The group goes through FAILOVER, SENTINEL FAILOVER, SIGTERM and kill -9, and every client must work again after
+each.
 
 Sidekiq and Celery take a job off its queue before they run it, so they lose a job whose reply a closed connection
-swallows, with any server. Their jobs therefore queue up during the failovers, and must all run afterwards. A worker of each
-also runs throughout on a second queue, and must keep taking jobs.
+swallows, with any server. Their jobs therefore queue up during the failovers, and must all run afterwards. A worker of
+each also runs throughout on a second queue, and must keep taking jobs.
 
 Needs redis-py, Celery, ruby-redis, Sidekiq and redis-cli, and the ports from 7511 to 7533.
 """

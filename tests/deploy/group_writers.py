@@ -1,4 +1,4 @@
-"""Clients that write to a group and count the writes it has lost. For test_compose_group.py and test_kubernetes_group.py.
+"""Clients that write to a group and count the writes it has lost, for the Compose and Kubernetes tests.
 
 Run as `group_writers.py sentinel|primary HOST:PORT...`, it is one writer. It appends 1, 2, 3 and so on to a list, sends
 each number once, and prints the outcome. The password is in REDISCLI_AUTH. It ends when its standard input closes.

@@ -4,8 +4,8 @@
 One writer uses the Sentinel port and one the primary port. Each step fails if an acknowledged write is missing.
 
 Needs a local Docker Engine whose containers this machine can reach, Compose 2.20 or newer, and the ports 7379 to 7381.
-COMPOSE names the Compose command, by default `docker compose`. Nothing is pulled or compiled: the image is imported from
-BINARY, and the writers' containers mount this machine's Python. See deploy/container/README.md for BASALT_MEMLOCK.
+COMPOSE names the Compose command, by default `docker compose`. Nothing is pulled or compiled: the image is imported
+from BINARY, and the writers' containers mount this machine's Python. See deploy/container/README.md for BASALT_MEMLOCK.
 """
 
 import json

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""test_kubernetes_group.py BINARY: runs the pods of deploy/kubernetes/quorum-group.yaml, and updates them under writers.
+"""test_kubernetes_group.py BINARY: runs the pods of deploy/kubernetes/quorum-group.yaml and updates them under writers.
 
 Needs root, runc, iproute2 and PyYAML. engine.py says what stands in for Kubernetes; the Services are not part of it.
 """

@@ -1,4 +1,4 @@
-//! What a primary's clients receive while a write is uncommitted, while there is no lease or quorum, and in a hand-over.
+//! What a primary's clients get while a write is uncommitted, while there is no lease or quorum, and in a hand-over.
 //!
 //! Stopping both followers keeps a write uncommitted, and the lease lasts for up to 250 ms more. On a slow machine it
 //! may end before a check. A check that output is withheld then passes for the wrong reason, and a check that output

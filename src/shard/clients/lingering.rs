@@ -1,4 +1,4 @@
-//! Closes the clients of a group's primary that no longer serves, without losing the replies that the gate has released.
+//! Closes the clients of a group's primary that no longer serves, without losing replies that the gate has released.
 //!
 //! A client is removed at once, so nothing is added to its output. Its socket lingers if replies may still be on their
 //! way, because closing a socket with unread input resets the connection and discards them. A lingering socket sends

@@ -282,7 +282,8 @@ impl Shard {
 
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
         let MovedClient { id, identity, traffic, routing, placement, wrote, .. } = moved;
-        // If the client's user was deleted, or the group's primary has closed its clients meanwhile, close the connection.
+        // If the client's user was deleted, or the group's primary has closed its clients meanwhile, close the
+        // connection.
         let Some(session) =
             moved.session.attach(&self.access.users).filter(|_| id >= self.replication.first_current_client)
         else {

@@ -21,8 +21,8 @@ pub(super) const REPLICAOF_IN_GROUP: Error = Error::text(
      REMOVE to take this node out.",
 );
 
-/// Whether the command is `REPLCONF group-link NAME to ADDRESS`, which turns the connection into a link between members.
-/// It belongs to REPLCONF so that a user with the rights of a replica needs no others.
+/// Whether the command is `REPLCONF group-link NAME to ADDRESS`, which turns the connection into a link between
+/// members. It belongs to REPLCONF so that a user with the rights of a replica needs no others.
 pub(super) fn is_link_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
     may_change_purpose(config, client) && args.len() == 5 && args.is(1, "group-link") && args.is(3, "to")
 }
@@ -31,8 +31,8 @@ fn may_change_purpose(config: &Config, client: &Client) -> bool {
     config.group.is_some() && !client.session.modes.in_block && !client.monitor && !client.subscribed
 }
 
-/// Returns the address in `REPLCONF group-client NAME from ADDRESS`, with which another member turns its connection into
-/// that of a client of its primary port.
+/// Returns the address in `REPLCONF group-client NAME from ADDRESS`, with which another member turns its connection
+/// into that of a client of its primary port.
 pub(in crate::shard) fn forwarded_peer(args: &Args<'_>) -> Option<SocketAddr> {
     let is_request = args.len() == 5 && args.is(1, "group-client") && args.is(3, "from");
     std::str::from_utf8(args.opt(4).filter(|_| is_request)?).ok()?.parse().ok()

@@ -17,7 +17,7 @@ const USUAL_RECOVERY: Duration = Duration::from_secs(4);
 pub(super) const RELAXED_TIMEOUT_MS: &str = "3000";
 const MIN_MEMBERS: usize = 3;
 const MAX_MEMBERS: usize = 5;
-/// The writes that a recovered group must acknowledge. Meanwhile most clients find the primary, and meet the next fault.
+/// The writes that a recovered group must acknowledge. Meanwhile most clients find the primary and meet the next fault.
 const WRITES_AFTER_RECOVERY: u64 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

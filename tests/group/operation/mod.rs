@@ -16,7 +16,8 @@ use crate::support::{Group, Member};
 /// The directive with which an orderly shutdown saves a snapshot.
 const SAVES: (&str, &str) = ("save", "3600 1");
 
-/// Creates three members whose timeout is so long that a busy machine causes no failover. A kill is still noticed at once.
+/// Creates three members whose timeout is so long that a busy machine causes no failover. A kill is still noticed at
+/// once.
 fn prepare(directives: &[(&str, &str)]) -> Group {
     Group::prepare(3, &[&[("group-timeout", "5000")], directives].concat())
 }

@@ -107,8 +107,8 @@ pub(crate) struct Primary {
     sendable: u64,
     /// Whether the node is shutting down. If so, no PING or GETACK is added to the replication stream.
     is_shutting_down: bool,
-    /// Whether a failover of a cluster or a group has paused writes. If so, no PING or GETACK is added to the replication stream, so
-    /// that a replica can reach its end.
+    /// Whether a failover of a cluster or a group has paused writes. If so, no PING or GETACK is added to the
+    /// replication stream, so that a replica can reach its end.
     pub is_paused: bool,
     /// In a group: the epoch that the next promotion begins.
     pub next_epoch: Option<Epoch>,

@@ -4,8 +4,9 @@
 //!
 //! Invariants
 //! - A mark lasts until every batch that was numbered by the end of its tick is durable.
-//! - Work that writes under a lock may log its writes in a later tick or on another shard. Its keys are therefore marked
-//!   again when the lock is returned. The whole-node lock marks all keys, which also covers slots that move under it.
+//! - Work that writes under a lock may log its writes in a later tick or on another shard. Its keys are therefore
+//!   marked again when the lock is returned. The whole-node lock marks all keys, which also covers slots that move
+//!   under it.
 //! - A lent key takes its mark to the shard that borrows it.
 
 use super::ReplyGate;
