@@ -10,7 +10,7 @@ use crate::resp::reply::Reply;
 
 const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
-  A member of a group also needs a quorum, and must have caught up.
+  A member of a group also needs a quorum, and must have caught up and got its vote.
 primary: it is ready and is not a replica.";
 
 pub(super) fn command() -> Command {
@@ -81,7 +81,7 @@ fn check_ready(client: &mut Client, info: &Info) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that a member of a group has a quorum and has caught up. Any other node passes.
+/// Checks that a member of a group has a quorum, has caught up and votes. Any other node passes.
 fn check_member(info: &Info) -> io::Result<()> {
     let Some(state) = info.get("group_state") else { return Ok(()) };
     let reason = match state {
@@ -91,7 +91,11 @@ fn check_member(info: &Info) -> io::Result<()> {
         _ => "it has no quorum",
     };
     require(info.get("group_has_quorum") == Some("1"), reason)?;
-    require(info.get("group_caught_up") == Some("1"), "it has not caught up with its group")
+    require(info.get("group_caught_up") == Some("1"), "it has not caught up with its group")?;
+    // Until a replica that has lost its state votes again, a group of three cannot spare another member.
+    let own = format!("address={},", info.get("group_address").unwrap_or_default());
+    let is_joining = info.fields().any(|(_, member)| member.starts_with(&own) && member.contains(",vote=joining,"));
+    require(!is_joining || is_primary(info), "it does not vote in its group yet")
 }
 
 /// Whether the node is a primary. A member must also be the group's serving primary, because `role` changes a moment
@@ -121,6 +125,12 @@ mod tests {
         }
         let behind = check_member(&info(&GroupStatus { is_caught_up: false, ..degraded() }));
         assert_eq!(behind.unwrap_err().to_string(), "it has not caught up with its group");
+    }
+
+    #[test]
+    fn a_member_that_has_caught_up_is_not_ready_until_it_votes() {
+        let joining = check_member(&info(&GroupStatus { address: "d:1".into(), ..degraded() }));
+        assert_eq!(joining.unwrap_err().to_string(), "it does not vote in its group yet");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Describes the group as this member sees it, for INFO, GROUP STATUS and the Sentinel port.
 
+use noraft::NodeId;
+
 use super::Group;
 use super::forming::has_foreign_data;
 use super::message::Leading;
@@ -65,11 +67,15 @@ impl Group {
         let up = self.beacon_of(member);
         let peer = self.peers.get(&member.address);
         let last = up.or(peer.and_then(|peer| peer.beacon.as_deref()));
+        // Raft's configuration follows the record, and until then the group depends on all earlier voters.
+        let id = NodeId::from(member.id);
+        let is_in_raft = self.consensus.as_ref().is_some_and(|c| c.known().config.voters.contains(&id));
+        let is_joining = member.standing == Standing::Voter && !is_in_raft;
         MemberStatus {
             address: member.address.clone(),
             id: member.id,
             is_primary: self.appointed() == Some(member),
-            vote: standing_name(member.standing),
+            vote: standing_name(if is_joining { Standing::Learner } else { member.standing }),
             votes: member.votes(),
             is_up: up.is_some(),
             is_caught_up: up.is_some_and(|beacon| beacon.is_caught_up),
