@@ -148,7 +148,10 @@ impl Group {
         } else if record.members.iter().any(|member| member.address == *address) {
             "This node has no group state, and waits for a majority of the members to admit it.".into()
         } else {
-            format!("The group of {} exists without this node. Send it GROUP ADD {address}.", other.address)
+            format!(
+                "The group of {} exists without this node. Send it GROUP ADD {address} or GROUP REPLACE.",
+                other.address
+            )
         }
     }
 }
