@@ -174,8 +174,11 @@ impl Group {
     }
 
     fn postpone_campaign(&mut self) {
-        let period_ms = (CAMPAIGN_MS << self.leadership.campaigns.min(MAX_DOUBLINGS)) + self.leadership.save_ms;
-        self.leadership.campaign_at_ms = Some(self.now_ms + period_ms + self.rng.next_u64() % period_ms);
+        let period_ms = CAMPAIGN_MS << self.leadership.campaigns.min(MAX_DOUBLINGS);
+        // Chance alone would rarely put a whole save between two campaigns.
+        let head_start_ms = self.rank(self.raft_summary()) * self.leadership.usual_saves_ms();
+        let wait_ms = head_start_ms + period_ms + self.rng.next_u64() % period_ms;
+        self.leadership.campaign_at_ms = Some(self.now_ms + wait_ms);
     }
 
     pub(super) fn send_raft_messages(&mut self) {

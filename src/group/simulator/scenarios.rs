@@ -389,6 +389,6 @@ fn an_election_finishes_although_every_save_takes_seconds() {
         (host.disk.min_delay_ms, host.disk.max_delay_ms) = (SAVE_MS, SAVE_MS + 100);
     }
     world.kill(primary);
-    let writes = world.writes_within(30 * SAVE_MS);
+    let writes = world.writes_within(40 * SAVE_MS);
     world.check(writes);
 }
