@@ -328,7 +328,8 @@ fn writes_that_are_running_when_their_slot_is_lost_are_not_acknowledged() {
             (Ok(reply), Some(start)) => assert!(reply.is_error() && reply.text().starts_with(start), "{reply:?}"),
             (reply, _) => assert!(reply.is_err() && expected.is_none(), "{before:?}"),
         }
-        wait_until("the keys are gone", || tagged_keys(loser) == 0);
+        // The script's locks outlast its reply for a moment, and commands get BUSY meanwhile.
+        wait_until("the keys are gone", || loser.conn().argv(&["CLUSTER", "COUNTKEYSINSLOT", "3300"]) == Reply::Int(0));
         seize(&cluster, 0);
     }
 }
