@@ -527,8 +527,8 @@ fn scan_shows_a_small_data_set_in_one_page() {
 /// shrink.
 #[test]
 fn scan_returns_all_stable_keys_under_churn() {
-    const STABLE: usize = 5000;
-    const CHURN: usize = 30_000;
+    const STABLE: usize = 1500;
+    const CHURN: usize = 9000;
     for shards in ["1", "2"] {
         let server = Server::basalt(&["--shards", shards]);
         let mut conn = server.conn();

@@ -38,7 +38,8 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
         wait_link_up(replica);
     }
     let sentinels = Sentinels::over(&first, &[&second, &third], NEVER_DOWN_MS);
-    let load = Load::start(first.port, seed, Mix::ALL);
+    // The load also runs while the Sentinels take their time, so it is a light one.
+    let load = Load::start(first.port, seed, Mix { pause: std::time::Duration::from_millis(10), ..Mix::ALL });
     load.wait_for(3000);
 
     let before = first.info().text("master_replid").to_owned();

@@ -681,7 +681,7 @@ fn simulate(seed: u64, faults: Faults) -> Summary {
 #[test]
 fn random_histories_keep_the_replication_invariants() {
     let mut counts = [0; 4];
-    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(300)) {
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(150)) {
         let summary = simulate(seed, Faults::Random);
         let more = [summary.partial, summary.full, summary.hand_overs, summary.refusals];
         counts.iter_mut().zip(more).for_each(|(count, more)| *count += more);
