@@ -146,8 +146,11 @@ impl Group {
                 return Err(format!("ERR {} has newer data. Run GROUP RECOVER there, or stop it.", other.address));
             }
         }
-        let unheard: Vec<&str> =
-            record.voters().filter(|member| self.beacon_of(member).is_none()).map(|member| &*member.address).collect();
+        let unheard: Vec<&str> = record
+            .voters()
+            .map(|member| &*member.address)
+            .filter(|at| *at != self.address && !self.is_up(at))
+            .collect();
         let data = match own.epoch {
             0 if !history.has_data => "This member has NO DATA, so the group would continue empty.".to_owned(),
             _ => format!("This member has the writes up to offset {} of epoch {}.", history.offset, own.epoch),

@@ -71,6 +71,9 @@ impl GroupSide {
     /// operator.
     pub(crate) fn open(config: &mut Config) -> Result<Option<Box<GroupSide>>, String> {
         let Some(line) = config.group.clone() else {
+            if config.group_primary_port != 0 || config.group_sentinel_port > 0 {
+                warn!("'group-primary-port' and 'group-sentinel-port' have no effect without a 'group' directive.");
+            }
             if config.sentinel.is_none() {
                 state_file::set_aside();
             }
