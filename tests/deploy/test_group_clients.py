@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Real clients work through a group's failovers, and no acknowledged job is lost.
 
-    tests/deploy/group_clients.py target/release/basalt [path/to/memtier_benchmark]
+    tests/deploy/test_group_clients.py target/release/basalt [path/to/memtier_benchmark]
 
 redis-py, redis-rb with Sidekiq, and Celery use the Sentinel ports. redis-cli and memtier_benchmark use the primary
 ports. The group goes through FAILOVER, SENTINEL FAILOVER, SIGTERM and kill -9, and every client must work again after
