@@ -600,14 +600,13 @@ fn a_slow_subscriber_is_closed() {
             let mut reader = server.conn();
             subscribe(&mut reader, "SUBSCRIBE", "flood");
             let mut publisher = server.conn();
-            let start = Instant::now();
             let mut sent = 0;
-            // Until only the reader is left.
+            // Until only the reader is left. The limit and the kernel's buffers hold far less than 64 MiB.
             while publisher.argv(&["PUBLISH", "flood", &payload]).int() > 1 {
                 sent += 1;
                 let items = reader.read().unwrap().items();
                 assert_eq!(items[2].bytes().len(), payload.len());
-                assert!(start.elapsed() < WAIT_TIMEOUT, "slow subscribers are still there after {sent} messages");
+                assert!(sent * payload.len() < 64 << 20, "slow subscribers are still there after {sent} messages");
             }
             assert_eq!(reader.read().unwrap().items()[2].bytes().len(), payload.len());
             assert!(sent * payload.len() > 4_000_000, "closed after {sent} messages, large: {large}");

@@ -139,6 +139,7 @@ fn nodes_with_different_data_do_not_form_a_group() {
         }
         start_all(&mut group);
         wait_for_problem(&group[0], "have different data");
+        wait_for_problem(&group[1], "have different data");
         assert_refused(&group[1], "GROUP FORM", "have different data");
     }
 }
