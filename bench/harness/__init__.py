@@ -1,0 +1,1 @@
+"""The parts of bench/scaling.py. bench/README.md has the method."""

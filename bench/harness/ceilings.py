@@ -1,0 +1,102 @@
+"""The scenario that measures the work that more shards cannot divide, and the ceilings that follow from it."""
+
+import re
+from collections import Counter
+from dataclasses import replace
+from statistics import linear_regression
+
+from .loads import DBSIZE, MSET_8, MULTI, PUBLISH, SET, Load
+from .servers import Setup
+from .tables import print_table
+from .turns import Bench, Figure, Series, Turn
+
+CORE_COUNTS = 16, 64
+# The fewest shards whose logs need merging, and whose replica has commands that span shards.
+SHARDS = 2
+
+# Patterns for the names of threads.
+CONTROL = "basalt-repl"
+SHARD = r"basalt-\d+"
+HELPER = f"(?!{CONTROL}|{SHARD})"
+
+
+def busiest_replica_shard_us(turn: Turn) -> float:
+    cpu_ns: Counter[str] = Counter()
+    for thread in turn.replica_usage.threads.values() if turn.replica_usage else ():
+        if re.match(SHARD, thread.name):
+            cpu_ns[thread.name] += thread.cpu_ns
+    return max(cpu_ns.values()) / 1000 / turn.requests
+
+
+REPLICATION: dict[str, Figure] = {
+    "primary: merge and sending": lambda turn: turn.cpu_us(CONTROL),
+    "replica: stream parser": lambda turn: turn.replica_cpu_us(CONTROL),
+}
+APPLIER: dict[str, Figure] = {
+    "replica: busiest shard": busiest_replica_shard_us,
+    "replica: all shards": lambda turn: turn.replica_cpu_us(SHARD),
+}
+FILE: dict[str, Figure] = {
+    "merge and appending": lambda turn: turn.cpu_us(CONTROL),
+    "file threads": lambda turn: turn.cpu_us(HELPER),
+}
+
+
+def serial(bench: Bench) -> None:
+    """the cost of what is serial, and the ceilings that follow for 16 and 64 cores"""
+    options = bench.options
+    replicated = [Setup(build, SHARDS, has_replica=True) for build in options.builds]
+    for load, stages in (SET, REPLICATION), (MSET_8, REPLICATION | APPLIER), (MULTI, REPLICATION | APPLIER):
+        measure_stages(bench, replace(load, name=f"{load.name} with one replica"), replicated, stages)
+    appending = [Setup(build, SHARDS, appendfsync="everysec") for build in options.builds]
+    measure_stages(bench, replace(SET, name="SET with appendfsync everysec"), appending, FILE)
+    subscribers = max(options.shard_counts)
+    for load in DBSIZE, replace(PUBLISH, name=f"PUBLISH to {subscribers} subscribers", subscribers=subscribers):
+        measure_visits(bench, load)
+
+
+def measure_stages(bench: Bench, load: Load, setups: list[Setup], stages: dict[str, Figure]) -> None:
+    results = bench.measure(load, setups)
+    rows = [stage_row(series, name, figure) for name, figure in stages.items() for series in results]
+    print_table(f"Serial stages of {load.title}", rows)
+
+
+def stage_row(series: Series, name: str, figure: Figure) -> dict[str, str]:
+    """A stage on one thread serves at most one request per its CPU time, however many shards feed it."""
+    stage_us, shards_us = series.median(figure), series.median(lambda turn: turn.cpu_us(SHARD))
+    row = {
+        "server": series.name,
+        "stage": name,
+        "CPU µs": f"{stage_us:.3f}",
+        "ceiling, million/s": f"{1 / stage_us:.2f}" if stage_us else "none",
+        "shards' CPU µs": f"{shards_us:.2f}",
+        "shards fed": f"{shards_us / stage_us:.1f}" if stage_us else "any",
+    }
+    return row | {f"{cores} cores, million/s": f"{1 / max(stage_us, shards_us / cores):.2f}" for cores in CORE_COUNTS}
+
+
+def measure_visits(bench: Bench, load: Load) -> None:
+    """Measures a command that visits every shard, and extends the line through its costs to larger machines."""
+    options = bench.options
+    results = bench.measure(load, [Setup(build, shards) for build in options.builds for shards in options.shard_counts])
+    rows = []
+    for build in options.builds:
+        own = [series for series in results if series.setup.program == build]
+        costs = {series.setup.threads: series.median(Turn.cpu_us) for series in own}
+        rows += [visit_row(series.name, series.setup.threads, costs[series.setup.threads]) for series in own]
+        if len(costs) > 1:
+            per_shard, fixed = linear_regression(list(costs), list(costs.values()))
+            for cores in CORE_COUNTS:
+                if cores not in costs and per_shard > 0:
+                    name = f"{build.name}, {cores} shards, extrapolated"
+                    rows.append(visit_row(name, cores, fixed + per_shard * cores))
+    print_table(f"{load.title}, by shards", rows)
+
+
+def visit_row(name: str, shards: int, cpu_us: float) -> dict[str, str]:
+    return {
+        "server": name,
+        "CPU µs": f"{cpu_us:.2f}",
+        "per shard": f"{cpu_us / shards:.3f}",
+        "ceiling with a core per shard, million/s": f"{shards / cpu_us:.2f}",
+    }

@@ -1,0 +1,147 @@
+"""The scenarios that compare Basalt with its peers."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from .loads import EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, SINGLE_SET, Load
+from .programs import Kind
+from .servers import Setup
+from .tables import print_table
+from .turns import Bench, Figure, Options, Series, Turn
+
+REDIS_AND_VALKEY = Kind.REDIS, Kind.VALKEY
+
+
+def builds(options: Options, *shard_counts: int) -> list[Setup]:
+    return [Setup(build, shards) for shards in shard_counts for build in options.builds]
+
+
+def peers(options: Options, *kinds: Kind, threads: int = 0) -> list[Setup]:
+    return [Setup(peer, threads) for peer in options.peers if peer.kind in kinds]
+
+
+def of_kind(results: Sequence[Series], *kinds: Kind) -> list[Series]:
+    return [series for series in results if series.setup.program.kind in kinds]
+
+
+def cheapest(results: Sequence[Series]) -> Series | None:
+    return min(results, key=lambda series: series.median(Turn.cpu_us), default=None)
+
+
+def fastest(results: Sequence[Series]) -> Series | None:
+    return max(results, key=lambda series: series.median(Turn.rate), default=None)
+
+
+def ratio(series: Series, reference: Series | None, figure: Figure) -> str:
+    return f"{series.ratio(reference, figure):.2f}" if reference else ""
+
+
+def compare(bench: Bench, load: Load, setups: Sequence[Setup]) -> None:
+    results = bench.measure(load, setups)
+    references, pogocache = of_kind(results, *REDIS_AND_VALKEY), fastest(of_kind(results, Kind.POGOCACHE))
+    rows = [
+        {
+            "server": series.name,
+            "CPU µs": f"{series.median(Turn.cpu_us):.2f}",
+            "CPU ratio": ratio(series, cheapest(references), Turn.cpu_us),
+            "replica's CPU µs": f"{series.median(Turn.replica_cpu_us):.2f}" if series.setup.has_replica else "",
+            "thousand/s": f"{series.median(Turn.rate) / 1000:.1f}",
+            "rate ratio": ratio(series, fastest(references), Turn.rate),
+            "rate to pogocache": ratio(series, pogocache, Turn.rate),
+        }
+        for series in results
+    ]
+    print_table(f"{load.title}, {load.connections} connections", rows)
+
+
+def loads(bench: Bench) -> None:
+    """CPU time per request of seven common loads, by default and with two shards"""
+    setups = builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY)
+    for load in GET, MGET_8, MGET_100, MSET_8, EVAL, MULTI:
+        compare(bench, load, setups + peers(bench.options, Kind.POGOCACHE))
+    replicated = [replace(setup, has_replica=True) for setup in setups]
+    compare(bench, replace(SINGLE_SET, name="SET with one replica"), replicated)
+
+
+def always(bench: Bench) -> None:
+    """throughput with `appendfsync always`"""
+    setups = builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY)
+    synced = [replace(setup, appendfsync="always") for setup in setups]
+    compare(bench, replace(SINGLE_SET, name="SET with appendfsync always"), synced)
+
+
+def defaults(bench: Bench) -> None:
+    """every server as it starts, under memtier's default threads and connections"""
+    for pipeline in 1, 16:
+        compare(bench, replace(MIXED, pipeline=pipeline), builds(bench.options, 0) + peers(bench.options, *Kind))
+
+
+def latency(bench: Bench) -> None:
+    """p50 and p99 of one client's GETs beside each multi-key load"""
+
+    def percentile_ms(series: Series, percent: int) -> float:
+        probes = sorted(seconds for turn in series.turns for seconds in turn.probe_seconds)
+        return probes[len(probes) * percent // 100] * 1000
+
+    setups = builds(bench.options, 0, 2) + peers(bench.options, Kind.REDIS)
+    for load in MGET_8, MGET_100, MSET_8, EVAL, MULTI:
+        results = bench.measure(load, setups, with_probe=True)
+        redis = next(iter(of_kind(results, Kind.REDIS)), None)
+        rows = [
+            {
+                "server": series.name,
+                "GETs": str(sum(len(turn.probe_seconds) for turn in series.turns)),
+                "p50 ms": f"{percentile_ms(series, 50):.2f}",
+                "p99 ms": f"{percentile_ms(series, 99):.2f}",
+                "p99 to Redis": f"{percentile_ms(series, 99) / percentile_ms(redis, 99):.2f}" if redis else "",
+                "load, thousand/s": f"{series.median(Turn.rate) / 1000:.1f}",
+            }
+            for series in results
+        ]
+        print_table(f"One client's GET beside {load.title}", rows)
+
+
+def shards(bench: Bench) -> None:
+    """the scaling table: cost and throughput by the number of shards"""
+    options, placement = bench.options, bench.options.placement
+    setups = builds(options, *options.shard_counts)
+    # Threads that spin while they wait would take shared CPUs from the load, so there the peers keep their defaults.
+    for threads in [0] if placement.is_shared else options.shard_counts:
+        setups += peers(options, *Kind, threads=threads)
+    load_threads = MIXED.threads if placement.is_shared else max(MIXED.threads, len(placement.load))
+    for load, base_shards in (MIXED.with_memtier(load_threads), 1), (MGET_8.with_memtier(load_threads), 2):
+        results = bench.measure(load, setups)
+        rows = [scaling_row(series, results, base_shards) for series in results]
+        print_table(f"{load.title}, {load.connections} connections, by shards", rows)
+
+
+def scaling_row(series: Series, results: Sequence[Series], base_shards: int) -> dict[str, str]:
+    def per_request(counter: str) -> str:
+        if series.setup.program.kind is not Kind.BASALT:
+            return ""
+        return f"{series.median(lambda turn: turn.counted[counter] / turn.requests):.3f}"
+
+    def switches(turn: Turn) -> float:
+        return sum(thread.context_switches for thread in turn.usage.threads.values()) / turn.requests
+
+    base = next((other for other in results if other.setup == replace(series.setup, threads=base_shards)), None)
+    references = [peer for peer in of_kind(results, *REDIS_AND_VALKEY) if peer.setup.threads <= series.setup.threads]
+    cpu_us = series.median(Turn.cpu_us)
+    # The kernel only samples whether a thread is in user mode, so one turn has too few samples.
+    user_ticks = sum(turn.usage.user_ticks for turn in series.turns)
+    user_share = user_ticks / max(1, user_ticks + sum(turn.usage.system_ticks for turn in series.turns))
+    return {
+        "server": series.name,
+        "thousand/s": f"{series.median(Turn.rate) / 1000:.0f}",
+        "rate ratio": ratio(series, fastest(references), Turn.rate),
+        "CPUs busy": f"{series.median(lambda turn: turn.usage.cpu_ns() / 1e9 / turn.seconds):.1f}",
+        "CPU µs": f"{cpu_us:.2f}",
+        f"to {base_shards} shard{'s' * (base_shards > 1)}": ratio(series, base, Turn.cpu_us),
+        "user": f"{cpu_us * user_share:.2f}",
+        "system": f"{cpu_us * (1 - user_share):.2f}",
+        "messages": per_request("shard_messages_sent"),
+        "wake-ups": per_request("shard_wakeups_sent"),
+        "ticks": per_request("shard_ticks"),
+        "ring enters": per_request("shard_ring_enters"),
+        "switches": f"{series.median(switches):.3f}",
+    }

@@ -1,0 +1,242 @@
+"""Starts and fills servers, and reads their counters from INFO and /proc."""
+
+import re
+import socket
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from group import KEYS, ReplyError, until
+
+from .programs import BenchError, Kind, Program, running
+
+HOST = "127.0.0.1"
+VALUE = "x" * 64
+# redis-benchmark pads a key's number to 12 digits and memtier does not. With a leading 1, both name the same keys.
+KEY_PREFIX = "key"
+FIRST_KEY = 10**12
+KEYS_PER_WRITE = 2000
+REPLY_TIMEOUT_SECONDS = 30
+# Far more than a server needs for the requests that are in flight when a generator stops.
+MAX_IDLE_WAIT_SECONDS = 2
+IDLE_POLL_SECONDS = 0.0005
+
+
+class Connection:
+    def __init__(self, port: int) -> None:
+        self.socket = socket.create_connection((HOST, port), REPLY_TIMEOUT_SECONDS)
+        self.replies = self.socket.makefile("rb")
+
+    def close(self) -> None:
+        self.replies.close()
+        self.socket.close()
+
+    def ask(self, *words: object) -> list[str]:
+        """Sends one command, and returns the strings and numbers of its reply as a flat list."""
+        self.socket.sendall(encode(*words))
+        return self.read_reply()
+
+    def read_reply(self) -> list[str]:
+        line = self.replies.readline().decode().rstrip()
+        if line[:1] in ("", "-") or line[1:] == "-1":
+            raise ReplyError(line or "the connection was closed")
+        if line[0] == "*":
+            return [word for _ in range(int(line[1:])) for word in self.read_reply()]
+        return [self.replies.read(int(line[1:]) + 2)[:-2].decode() if line[0] == "$" else line[1:]]
+
+
+def encode(*words: object) -> bytes:
+    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in map(str, words))).encode()
+
+
+@cache
+def preload_writes() -> list[bytes]:
+    template = encode("SET", f"{KEY_PREFIX}{FIRST_KEY}", VALUE).replace(b"%d" % FIRST_KEY, b"%d")
+    firsts = range(FIRST_KEY, FIRST_KEY + KEYS, KEYS_PER_WRITE)
+    return [b"".join(template % key for key in range(first, first + KEYS_PER_WRITE)) for first in firsts]
+
+
+@dataclass(frozen=True)
+class Setup:
+    """How a server is started."""
+
+    program: Program
+    # Basalt's active shards, the io-threads of Redis and Valkey, or pogocache's threads. 0 is the program's default.
+    threads: int = 0
+    has_replica: bool = False
+    # None means that there is no append-only file.
+    appendfsync: str | None = None
+
+    @property
+    def name(self) -> str:
+        if not self.threads:
+            return self.program.name
+        unit = "shard" if self.program.kind is Kind.BASALT else "thread"
+        return f"{self.program.name}, {self.threads} {unit}{'s' * (self.threads > 1)}"
+
+    def command(self, port: int, folder: str) -> list[str]:
+        program, threads = self.program, str(self.threads)
+        if program.kind is Kind.POGOCACHE:
+            options = ["-h", HOST, "-p", str(port), "--maxconns", "10000"]
+            return [program.path, *options, *(["--threads", threads] if self.threads else [])]
+        options = ["--bind", HOST, "--port", str(port), "--dir", folder, "--save", ""]
+        if self.threads and program.kind is Kind.BASALT:
+            options += ["--shards", threads, "--shards-active", threads]
+        elif self.threads:
+            options += ["--io-threads", threads]
+        if self.has_replica:
+            options += ["--repl-diskless-sync-delay", "0"]
+        if self.appendfsync:
+            options += ["--appendonly", "yes", "--appendfsync", self.appendfsync, "--auto-aof-rewrite-percentage", "0"]
+        return ["env", *program.variables, program.path, *options, *program.options]
+
+
+@dataclass(frozen=True)
+class Thread:
+    name: str
+    cpu_ns: int
+    context_switches: int
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What the kernel has accounted to a process."""
+
+    threads: dict[str, Thread]
+    user_ticks: int
+    system_ticks: int
+
+    def since(self, before: "Usage") -> "Usage":
+        threads = {}
+        for tid, now in self.threads.items():
+            then = before.threads.get(tid, Thread(now.name, 0, 0))
+            threads[tid] = Thread(now.name, now.cpu_ns - then.cpu_ns, now.context_switches - then.context_switches)
+        return Usage(threads, self.user_ticks - before.user_ticks, self.system_ticks - before.system_ticks)
+
+    def cpu_ns(self, name_pattern: str = "") -> int:
+        return sum(thread.cpu_ns for thread in self.threads.values() if re.match(name_pattern, thread.name))
+
+
+def stat_fields(folder: Path) -> list[str]:
+    """Returns the fields of a /proc stat file, starting with the state."""
+    return (folder / "stat").read_text().rpartition(")")[2].split()
+
+
+class Server:
+    def __init__(self, setup: Setup, pid: int, port: int) -> None:
+        self.setup, self.port = setup, port
+        self.proc = Path(f"/proc/{pid}")
+        self.connection = Connection(port)
+        self.replica: Server | None = None
+
+    def counters(self) -> Counter[str]:
+        """Returns INFO's integers, each command's calls as `cmdstat_NAME`, and sums over shards as `shard_FIELD`."""
+        if self.setup.program.kind is Kind.POGOCACHE:
+            words = self.connection.ask("STATS")
+            stats = Counter({key: int(value) for key, value in zip(words[::2], words[1::2]) if value.isdigit()})
+            return Counter(
+                connected_clients=stats["curr_connections"],
+                keyspace_hits=stats["get_hits"],
+                keyspace_misses=stats["get_misses"],
+                cmdstat_set=stats["cmd_set"],
+            )
+        counters: Counter[str] = Counter()
+        text = self.connection.ask("INFO", "clients", "stats", "commandstats", "replication", "shards")[0]
+        for name, _, value in (line.partition(":") for line in text.splitlines()):
+            if value.isdigit():
+                counters[name] = int(value)
+            elif name.startswith("cmdstat_"):
+                counters[name] = int(value.removeprefix("calls=").partition(",")[0])
+            elif re.fullmatch(r"shard\d+", name):
+                counters.update({f"shard_{key}": int(count) for key, count in re.findall(r"(\w+)=(\d+)", value)})
+        return counters
+
+    def usage(self) -> Usage:
+        threads = {}
+        for task in (self.proc / "task").iterdir():
+            # A thread may end while the list is read.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                cpu_ns, _, switches = map(int, (task / "schedstat").read_text().split())
+                threads[task.name] = Thread((task / "comm").read_text().strip(), cpu_ns, switches)
+        user, system = stat_fields(self.proc)[11:13]
+        return Usage(threads, int(user), int(system))
+
+    def is_runnable(self) -> bool:
+        for task in (self.proc / "task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                if stat_fields(task)[0] == "R":
+                    return True
+        return False
+
+    def await_idle(self) -> float:
+        """Waits until no thread has work, and returns the monotonic time at which that was first seen."""
+        now = time.monotonic()
+        if self.setup.threads > 1 and self.setup.program.kind in (Kind.REDIS, Kind.VALKEY):
+            # io-threads may spin without work. The main thread runs all commands, so its last reply has to suffice.
+            return now
+        deadline = now + MAX_IDLE_WAIT_SECONDS
+        # One pass over the threads can miss work that moves between them.
+        while now < deadline and (self.is_runnable() or self.is_runnable()):
+            time.sleep(IDLE_POLL_SECONDS)
+            now = time.monotonic()
+        return now
+
+    def preload(self) -> None:
+        expected = b"+OK\r\n" * KEYS_PER_WRITE
+        for requests in preload_writes():
+            self.connection.socket.sendall(requests)
+            if self.connection.replies.read(len(expected)) != expected:
+                raise BenchError(f"{self.setup.name} has refused a SET")
+
+    def await_replica(self) -> None:
+        """Waits until the replica, if there is one, has applied all writes so far."""
+        if replica := self.replica:
+            offset = self.counters()["master_repl_offset"]
+            until("the replica catches up", lambda: replica.counters()["slave_repl_offset"] >= offset)
+
+
+def free_port() -> int:
+    with socket.create_server((HOST, 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+@contextmanager
+def start_empty(setup: Setup, cpus: Sequence[int], *options: str) -> Iterator[Server]:
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-scaling-"))
+        log_path, port = Path(folder, "log"), free_port()
+        log = stack.enter_context(log_path.open("wb")).fileno()
+        process = stack.enter_context(running([*setup.command(port, folder), *options], cpus, stdout=log, stderr=log))
+
+        def is_listening() -> bool:
+            if process.poll() is not None:
+                raise BenchError(f"{setup.name} has ended. Its log:\n{log_path.read_text()}")
+            Connection(port).close()
+            return True
+
+        until(f"{setup.name} listens", is_listening)
+        server = Server(setup, process.pid, port)
+        stack.callback(server.connection.close)
+        until(f"{setup.name} answers", lambda: server.connection.ask("PING") == ["PONG"])
+        yield server
+
+
+@contextmanager
+def start(setup: Setup, cpus: Sequence[int]) -> Iterator[Server]:
+    """Runs a server that holds all keys, with its replica in sync."""
+    with ExitStack() as stack:
+        server = stack.enter_context(start_empty(setup, cpus))
+        server.preload()
+        if setup.has_replica:
+            replica = stack.enter_context(start_empty(setup, cpus, "--replicaof", HOST, str(server.port)))
+            until("the replica is in sync", lambda: "link_status:up" in replica.connection.ask("INFO")[0])
+            # Redis starts the stream only after the replica's first acknowledgement.
+            server.connection.ask("SET", f"{KEY_PREFIX}{FIRST_KEY}", VALUE)
+            server.replica = replica
+            server.await_replica()
+        yield server

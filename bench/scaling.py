@@ -1,0 +1,129 @@
+#!/usr/bin/env python3
+"""Measures how Basalt's cost and throughput change with its shards, beside Redis, Valkey and pogocache.
+
+It prints Markdown tables; bench/README.md has the method. The peers and the generators are taken from REDIS_SERVER,
+VALKEY_SERVER, POGOCACHE, REDIS_BENCHMARK, VALKEY_BENCHMARK and MEMTIER, or else from the path.
+
+A BUILD is a binary of Basalt, or one quoted argument such as 'VARIABLE=1 target/release/basalt --pin yes'.
+"""
+
+import argparse
+import os
+import platform
+import resource
+import signal
+import sys
+from contextlib import ExitStack
+from dataclasses import replace
+
+from harness.ceilings import serial
+from harness.comparisons import always, defaults, latency, loads, shards
+from harness.programs import BenchError, Placement, divide_cpus, find_peers, parse_build
+from harness.turns import Bench, Options
+
+from group import ReplyError
+
+SCENARIOS = {scenario.__name__: scenario for scenario in (shards, loads, always, defaults, latency, serial)}
+# From this many CPUs on, the load gets half of them.
+LARGE_MACHINE_CPUS = 8
+SHARED_SHARD_COUNTS = [1, 2, 4, 8, 16]
+# A small virtual machine changes its speed within seconds. On a large machine, many threads need longer to start.
+SHARED_TURN_SECONDS = 0.12
+SEPARATE_TURN_SECONDS = 1.0
+# A p99 needs more samples than a mean.
+MIN_LATENCY_TURN_SECONDS = 0.4
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise ValueError(text)
+    return int(text)
+
+
+def counts(text: str) -> list[int]:
+    return sorted(set(map(positive, text.split(","))))
+
+
+def parse_arguments() -> argparse.Namespace:
+    epilog = "scenarios:\n" + "\n".join(f"  {name:10}{scenario.__doc__}" for name, scenario in SCENARIOS.items())
+    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
+    add = parser.add_argument
+    add("build", metavar="BUILD")
+    add("scenarios", metavar="SCENARIO", nargs="*", default=["shards"], help="default: shards")
+    add("--also", metavar="BUILD", action="append", default=[], help="another build to measure; repeatable")
+    add("--only", metavar="TEXT", action="append", default=[], help="only loads with TEXT in their title; repeatable")
+    add("--skip", metavar="TEXT", action="append", default=[], help="no servers with TEXT in their name; repeatable")
+    add("--rounds", type=positive, default=7, help="turns for each server and load (default: %(default)s)")
+    add("--seconds", type=float, help="the length of a turn")
+    add("--settle", type=float, default=2, help="seconds for the balancer to choose; 0 leaves it on (default: 2)")
+    add("--shards", metavar="N,N", type=counts, help="the shard counts of the scenarios shards and serial")
+    add("--load-cpus", metavar="N", type=int, help="CPUs reserved for the load; with 0 all CPUs are shared")
+    arguments = parser.parse_intermixed_args()
+    for name in arguments.scenarios:
+        if name not in SCENARIOS:
+            parser.error(f"there is no scenario '{name}'; choose from {', '.join(SCENARIOS)}")
+    if arguments.settle < 0 or (arguments.seconds is not None and arguments.seconds <= 0):
+        parser.error("--seconds must be positive, and --settle must not be negative")
+    return arguments
+
+
+def default_shard_counts(placement: Placement) -> list[int]:
+    cpus = len(placement.servers)
+    if placement.is_shared and cpus <= max(SHARED_SHARD_COUNTS):
+        return SHARED_SHARD_COUNTS
+    return sorted({cpus, *(2**power for power in range(cpus.bit_length()))})
+
+
+def choose_options(arguments: argparse.Namespace) -> Options:
+    cpus = len(os.sched_getaffinity(0))
+    load_cpus = cpus // 2 if cpus >= LARGE_MACHINE_CPUS else 0
+    placement = divide_cpus(load_cpus if arguments.load_cpus is None else arguments.load_cpus)
+    builds = [parse_build("Basalt", arguments.build)]
+    builds += [parse_build(f"Basalt #{number}", text) for number, text in enumerate(arguments.also, 2)]
+    return Options(
+        builds=builds,
+        peers=find_peers(),
+        placement=placement,
+        shard_counts=arguments.shards or default_shard_counts(placement),
+        rounds=arguments.rounds,
+        turn_seconds=arguments.seconds or (SHARED_TURN_SECONDS if placement.is_shared else SEPARATE_TURN_SECONDS),
+        settle_seconds=arguments.settle,
+        only=arguments.only,
+        skip=arguments.skip,
+    )
+
+
+def print_conditions(options: Options) -> None:
+    for program in options.builds + options.peers:
+        print("-", program.describe())
+    placement = options.placement
+    load = "shared with the load" if placement.is_shared else f"and {len(placement.load)} for the load"
+    print(f"- Linux {platform.release()}; CPUs: {len(placement.servers)} for the servers, {load}")
+    print(f"- Medians of {options.rounds} rounds. CPU times and counts are per request.")
+    print("- A plain ratio is to the better of Redis and Valkey.\n", flush=True)
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+    options = choose_options(arguments)
+    os.sched_setaffinity(0, options.placement.load)
+    print_conditions(options)
+    for name in arguments.scenarios:
+        seconds = options.turn_seconds
+        if name == "latency" and not arguments.seconds:
+            seconds = max(seconds, MIN_LATENCY_TURN_SECONDS)
+        print(f"## {name}, in turns of {seconds} s\n", flush=True)
+        with ExitStack() as stack:
+            SCENARIOS[name](Bench(replace(options, turn_seconds=seconds), stack))
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except TimeoutError as error:
+        sys.exit(f"error: timed out waiting until: {error}")
+    except (BenchError, ReplyError, ConnectionError) as error:
+        sys.exit(f"error: {error}")
