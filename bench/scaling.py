@@ -5,11 +5,13 @@ It prints Markdown tables; bench/README.md has the method. The peers and the gen
 VALKEY_SERVER, POGOCACHE, REDIS_BENCHMARK, VALKEY_BENCHMARK and MEMTIER, or else from the path.
 
 A BUILD is a binary of Basalt, or one quoted argument such as 'VARIABLE=1 target/release/basalt --pin yes'.
+--only and --skip take regular expressions and ignore case.
 """
 
 import argparse
 import os
 import platform
+import re
 import resource
 import signal
 import sys
@@ -44,6 +46,13 @@ def counts(text: str) -> list[int]:
     return sorted(set(map(positive, text.split(","))))
 
 
+def pattern(text: str) -> re.Pattern[str]:
+    try:
+        return re.compile(text, re.IGNORECASE)
+    except re.error as error:
+        raise ValueError(text) from error
+
+
 def parse_arguments() -> argparse.Namespace:
     epilog = "scenarios:\n" + "\n".join(f"  {name:10}{scenario.__doc__}" for name, scenario in SCENARIOS.items())
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
@@ -51,8 +60,8 @@ def parse_arguments() -> argparse.Namespace:
     add("build", metavar="BUILD")
     add("scenarios", metavar="SCENARIO", nargs="*", default=["shards"], help="default: shards")
     add("--also", metavar="BUILD", action="append", default=[], help="another build to measure; repeatable")
-    add("--only", metavar="TEXT", action="append", default=[], help="only loads with TEXT in their title; repeatable")
-    add("--skip", metavar="TEXT", action="append", default=[], help="no servers with TEXT in their name; repeatable")
+    add("--only", type=pattern, action="append", default=[], help="only loads whose title contains this; repeatable")
+    add("--skip", type=pattern, action="append", default=[], help="no servers whose name contains this; repeatable")
     add("--rounds", type=positive, default=7, help="turns for each server and load (default: %(default)s)")
     add("--seconds", type=float, help="the length of a turn")
     add("--settle", type=float, default=2, help="seconds for the balancer to choose; 0 leaves it on (default: 2)")
@@ -117,7 +126,10 @@ def main() -> None:
             seconds = max(seconds, MIN_LATENCY_TURN_SECONDS)
         print(f"## {name}, in turns of {seconds} s\n", flush=True)
         with ExitStack() as stack:
-            SCENARIOS[name](Bench(replace(options, turn_seconds=seconds), stack))
+            bench = Bench(replace(options, turn_seconds=seconds), stack)
+            SCENARIOS[name](bench)
+            if not bench.servers:
+                print("Nothing was measured. Check --only and --skip.\n")
 
 
 if __name__ == "__main__":

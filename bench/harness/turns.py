@@ -6,6 +6,7 @@ only while the generator is stopped and the server is idle, so the requests and 
 
 import os
 import random
+import re
 import signal
 import subprocess
 import tempfile
@@ -135,8 +136,8 @@ class Options:
     rounds: int
     turn_seconds: float
     settle_seconds: float
-    only: list[str]
-    skip: list[str]
+    only: list[re.Pattern[str]]
+    skip: list[re.Pattern[str]]
 
 
 class Bench:
@@ -149,13 +150,13 @@ class Bench:
     def measure(self, load: Load, setups: Sequence[Setup], with_probe: bool = False) -> list[Series]:
         """Returns a series for each server that is selected and can run the load, or none if the load is left out."""
         options = self.options
-        if options.only and not any(part.lower() in load.title.lower() for part in options.only):
+        if options.only and not any(pattern.search(load.title) for pattern in options.only):
             return []
         if not (generator := load.generator.path()):
             variable, file, _ = load.generator.value
             print(f"Not measured: {load.title} ({file} is not on the path and {variable} is not set)\n")
             return []
-        setups = [setup for setup in setups if not any(part.lower() in setup.name.lower() for part in options.skip)]
+        setups = [setup for setup in setups if not any(pattern.search(setup.name) for pattern in options.skip)]
         servers = [self.server(setup) for setup in setups if load.runs_on(setup.program.kind)]
         with ExitStack() as stack:
             pairs = []
