@@ -9,7 +9,8 @@
 //! - With io_uring, the receives, sends and wake-ups of a tick are submitted together, normally in one
 //!   `io_uring_enter`. If that call carries sends, a sleep needs a second call.
 //! - This module owns any memory that the kernel reads or writes until the kernel is done with it.
-//! - Messages between two executors are never lost or reordered, and a message wakes a sleeping executor.
+//! - Messages between two executors are never lost or reordered, and a message wakes a sleeping executor. Only a
+//!   lazy message may wait, until its receiver's nap ends ([`Io::nap_until`]).
 //! - A full mailbox never blocks. Further messages wait in the sender's outbox, whose length the service can see.
 //!
 //! This is the only folder that uses glommio or io_uring. It knows nothing of commands, keys or protocols, except that

@@ -97,11 +97,12 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let mut io = core.io.borrow_mut();
     let has_events = io.hand_over();
     let busy = io.take_tick_request() || core.tasks.want_tick() || has_events;
-    if busy || !io.park() {
+    let nap = io.take_nap();
+    if busy || !io.park(nap.is_some()) {
         return io.enter(Wait::No);
     }
     let now = Instant::now();
-    let deadline = core.tasks.next_deadline().into_iter().chain(core.service.borrow().deadline()).min();
+    let deadline = core.tasks.next_deadline().into_iter().chain(core.service.borrow().deadline()).chain(nap).min();
     let until_deadline = deadline.map(|deadline| deadline.saturating_duration_since(now));
     let until_poll = io.take_poll_soon().then_some(POLL_INTERVAL);
     let wait = match until_deadline.into_iter().chain(until_poll).min() {

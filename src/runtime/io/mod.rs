@@ -185,6 +185,8 @@ pub struct Io<M> {
     again: bool,
     /// Whether [`Io::poll_soon`] was called, so that the next sleep must be short.
     polls_soon: bool,
+    /// The end of the nap that [`Io::nap_until`] has requested in this tick.
+    nap: Option<Instant>,
     pub counters: IoCounters,
 }
 
@@ -218,6 +220,7 @@ impl<M> Io<M> {
             mailboxes,
             again: false,
             polls_soon: false,
+            nap: None,
             counters: IoCounters::default(),
         };
         Ok((io, buffers))
@@ -481,6 +484,19 @@ impl<M> Io<M> {
         self.mailboxes.post(to, message);
     }
 
+    /// Queues a message that may wait for the end of its receiver's [nap](Io::nap_until). It keeps its order among the
+    /// other messages, and wakes a receiver that sleeps in the ordinary way.
+    pub fn post_lazily(&mut self, to: ExecutorId, message: M) {
+        self.counters.messages_sent += 1;
+        self.mailboxes.post_lazily(to, message);
+    }
+
+    /// Makes the sleep after this tick a *nap*: it lasts until `end` at most, and [lazy messages](Io::post_lazily) do
+    /// not end it. Events and other messages do. To continue the nap after those, call this again in their tick.
+    pub fn nap_until(&mut self, end: Instant) {
+        self.nap = Some(end);
+    }
+
     /// Returns the number of messages for `to` that were posted in this tick or did not fit into its mailbox.
     pub fn outbox_len(&self, to: ExecutorId) -> usize {
         self.mailboxes.outbox_len(to)
@@ -637,8 +653,12 @@ impl<M> Io<M> {
 
     /// Sets the flag that tells message senders to wake this executor. Returns false if a message has already arrived,
     /// in which case the executor must not sleep.
-    pub(super) fn park(&mut self) -> bool {
-        self.mailboxes.park()
+    pub(super) fn park(&mut self, is_nap: bool) -> bool {
+        if is_nap { self.mailboxes.park_for_nap() } else { self.mailboxes.park() }
+    }
+
+    pub(super) fn take_nap(&mut self) -> Option<Instant> {
+        self.nap.take()
     }
 
     pub(super) fn unpark(&mut self) {

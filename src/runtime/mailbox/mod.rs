@@ -5,6 +5,7 @@
 //! - Each queue has one producer and one consumer, so no lock is needed.
 //! - Before sleeping, an executor sets its `parked` flag and then checks its mailboxes again. A sender pushes its
 //!   message and then checks the flag. Both sequences are sequentially consistent, so at least one side sees the other.
+//! - A lazy message wakes a sleeping executor, but not a napping one, which finds it when the nap ends.
 //! - Shards can be added. Each executor installs its links to the new shards when it is ready, and messages from those
 //!   shards wait until then.
 //! - The number of pairs is quadratic in the shard count, so a queue is allocated by its first message and replaced by
@@ -13,7 +14,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rtrb::{Consumer, Producer, RingBuffer};
@@ -26,7 +27,8 @@ use super::{CONTROL, ExecutorId};
 /// to avoid false sharing, because `parked` is written before every sleep.
 #[repr(align(128))]
 struct WakeupState<M> {
-    parked: AtomicBool,
+    /// [`AWAKE`], [`NAPPING`] or [`ASLEEP`].
+    parked: AtomicU8,
     /// The descriptor of the executor's io_uring ring, to which wake-ups are posted, or [`NO_RING`].
     ring_fd: AtomicI32,
     /// The eventfd that wakes the executor if it has no io_uring ring, or if the kernel cannot post to its ring.
@@ -38,6 +40,10 @@ struct WakeupState<M> {
     has_new_queues: AtomicBool,
 }
 
+const AWAKE: u8 = 0;
+const NAPPING: u8 = 1;
+const ASLEEP: u8 = 2;
+
 struct NewQueue<M> {
     sender: ExecutorId,
     consumer: Consumer<M>,
@@ -46,7 +52,7 @@ struct NewQueue<M> {
 impl<M> WakeupState<M> {
     fn new() -> io::Result<WakeupState<M>> {
         Ok(WakeupState {
-            parked: AtomicBool::new(false),
+            parked: AtomicU8::new(AWAKE),
             ring_fd: AtomicI32::new(NO_RING),
             signal: Signal::new()?,
             new_queues: Mutex::new(Some(Vec::new())),
@@ -70,6 +76,8 @@ struct Link<M> {
     is_used: bool,
     /// Messages waiting to enter the outgoing queue `to`, oldest first.
     outbox: VecDeque<M>,
+    /// Whether the outbox has a message that ends a nap.
+    is_urgent: bool,
     from: Option<Consumer<M>>,
     /// Unread messages from this sender's earlier, smaller queues. They are delivered before the messages in `from`.
     leftover_messages: VecDeque<M>,
@@ -77,8 +85,15 @@ struct Link<M> {
 
 impl<M> Link<M> {
     fn new(sleeper: &Arc<WakeupState<M>>) -> Link<M> {
-        let (outbox, earlier) = (VecDeque::new(), VecDeque::new());
-        Link { sleeper: sleeper.clone(), to: None, is_used: false, outbox, from: None, leftover_messages: earlier }
+        Link {
+            sleeper: sleeper.clone(),
+            to: None,
+            is_used: false,
+            outbox: VecDeque::new(),
+            is_urgent: false,
+            from: None,
+            leftover_messages: VecDeque::new(),
+        }
     }
 
     fn capacity(&self) -> usize {
@@ -258,6 +273,13 @@ impl<M> Mailboxes<M> {
     /// Queues a message. It is sent at the end of the tick.
     #[inline]
     pub(super) fn post(&mut self, to: ExecutorId, message: M) {
+        self.post_lazily(to, message);
+        self.links[position(to)].is_urgent = true;
+    }
+
+    /// Queues a message that does not end a nap of its receiver.
+    #[inline]
+    pub(super) fn post_lazily(&mut self, to: ExecutorId, message: M) {
         debug_assert_ne!(to, self.id, "a message to oneself is a function call");
         self.links[position(to)].outbox.push_back(message);
     }
@@ -289,11 +311,16 @@ impl<M> Mailboxes<M> {
             if !link.outbox.is_empty() {
                 moved |= link.fill_larger_queue(self.id);
             }
-            if moved {
+            // A full mailbox ends a nap too.
+            let is_full = !link.outbox.is_empty();
+            let is_urgent = std::mem::replace(&mut link.is_urgent, is_full) || is_full;
+            if moved || is_full {
                 let sleeper = &link.sleeper;
                 fence(Ordering::SeqCst);
                 // The first sender to see `parked` set clears it, so a sleeping executor gets only one wake-up.
-                if sleeper.parked.load(Ordering::Relaxed) && sleeper.parked.swap(false, Ordering::Acquire) {
+                let parked = sleeper.parked.load(Ordering::Relaxed);
+                let must_wake = parked == ASLEEP || parked == NAPPING && is_urgent;
+                if must_wake && sleeper.parked.swap(AWAKE, Ordering::Acquire) != AWAKE {
                     let ring = sleeper.ring_fd.load(Ordering::Acquire);
                     wake(sleeper.signal.fd(), (ring != NO_RING).then_some(ring));
                 }
@@ -368,7 +395,18 @@ impl<M> Mailboxes<M> {
     /// already arrived, in which case the executor must not sleep.
     #[inline]
     pub(super) fn park(&self) -> bool {
-        self.own_wakeup_state().parked.store(true, Ordering::Relaxed);
+        self.park_as(ASLEEP)
+    }
+
+    /// Sets the `parked` flag before a nap, so that only senders of messages that are not lazy wake this executor.
+    /// Returns false if any message has already arrived.
+    pub(super) fn park_for_nap(&self) -> bool {
+        self.park_as(NAPPING)
+    }
+
+    #[inline]
+    fn park_as(&self, state: u8) -> bool {
+        self.own_wakeup_state().parked.store(state, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.waiting() {
             self.unpark();
@@ -379,11 +417,11 @@ impl<M> Mailboxes<M> {
 
     /// Returns whether an executor is asleep or about to sleep.
     pub(super) fn is_parked(&self, executor: ExecutorId) -> bool {
-        self.link(executor).sleeper.parked.load(Ordering::Relaxed)
+        self.link(executor).sleeper.parked.load(Ordering::Relaxed) != AWAKE
     }
 
     pub(super) fn unpark(&self) {
-        self.own_wakeup_state().parked.store(false, Ordering::Relaxed);
+        self.own_wakeup_state().parked.store(AWAKE, Ordering::Relaxed);
     }
 }
 

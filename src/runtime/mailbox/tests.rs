@@ -107,3 +107,39 @@ fn queues_grow_and_are_freed_while_another_thread_takes_messages() {
     }
     sending.join().expect("the sender ends");
 }
+
+/// Flushes `sender`, and returns whether that wakes an executor.
+fn wakes(sender: &mut Mailboxes<usize>) -> bool {
+    let mut wakes = false;
+    sender.flush(|_, _| wakes = true);
+    wakes
+}
+
+#[test]
+fn a_lazy_message_ends_a_sleep_but_not_a_nap() {
+    let (mut sender, mut receiver) = pair();
+    assert!(receiver.park_for_nap());
+    sender.post_lazily(0, 1);
+    assert!(!wakes(&mut sender));
+    sender.post(0, 2);
+    sender.post_lazily(0, 3);
+    assert!(wakes(&mut sender));
+    assert_eq!(take_all(&mut receiver, CONTROL), [1, 2, 3]);
+    assert!(receiver.park_for_nap());
+    sender.post_lazily(0, 4);
+    assert!(!wakes(&mut sender), "the earlier urgent message counts only once");
+    assert_eq!(take_all(&mut receiver, CONTROL), [4]);
+    assert!(receiver.park());
+    sender.post_lazily(0, 5);
+    assert!(wakes(&mut sender));
+}
+
+#[test]
+fn a_full_mailbox_ends_a_nap() {
+    let (mut sender, receiver) = pair();
+    assert!(receiver.park_for_nap());
+    (0..MAILBOX_MESSAGES).for_each(|message| sender.post_lazily(0, message));
+    assert!(!wakes(&mut sender));
+    sender.post_lazily(0, 0);
+    assert!(wakes(&mut sender));
+}
