@@ -33,6 +33,7 @@ pub(crate) mod scratch;
 pub(crate) mod set;
 pub(crate) mod sort;
 mod spec;
+pub(crate) mod split;
 pub(crate) mod stream;
 pub(crate) mod string;
 pub(crate) mod syntax;

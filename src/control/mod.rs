@@ -251,6 +251,8 @@ impl Service for ControlExecutor {
             }
             Message::Apply { .. }
             | Message::Requests(_)
+            | Message::BundlesPending
+            | Message::BundleFinished(_)
             | Message::CheckOut(_)
             | Message::CheckedOut(_)
             | Message::CheckIn(_)

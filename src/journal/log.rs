@@ -9,6 +9,7 @@
 //!
 //! Knows nothing about offsets, which are assigned when batches are merged.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::resp::{Args, write_command};
@@ -67,6 +68,25 @@ impl LogBatch {
         }
     }
 
+    /// Appends the writes of a MULTI block or script. Several commands are wrapped in MULTI and EXEC.
+    #[inline]
+    pub fn append_block(&mut self, LogBlock { writes, count }: &LogBlock) {
+        let (Some(first), Some(last)) = (writes.runs.first(), writes.runs.last()) else { return };
+        if *count > 1 {
+            self.words(first.db.into(), &[b"MULTI"]);
+        }
+        self.extend(writes);
+        if *count > 1 {
+            self.words(last.db.into(), &[b"EXEC"]);
+        }
+    }
+
+    /// Removes all commands.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.runs.clear();
+    }
+
     /// Iterates over the groups of consecutive commands in the same database. Yields each group's database and bytes.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let mut from = 0;
@@ -89,6 +109,13 @@ pub struct LogBlock {
     count: usize,
 }
 
+/// A position between two commands of a [`LogBlock`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogMark {
+    bytes: usize,
+    count: usize,
+}
+
 impl LogBlock {
     pub fn bytes(&self) -> usize {
         self.writes.bytes.len()
@@ -97,6 +124,35 @@ impl LogBlock {
     pub fn extend(&mut self, other: &LogBlock) {
         self.writes.extend(&other.writes);
         self.count += other.count;
+    }
+
+    /// Appends the commands between two marks of another block.
+    pub fn extend_range(&mut self, other: &LogBlock, Range { start, end }: Range<LogMark>) {
+        let LogBatch { bytes, runs, .. } = &other.writes;
+        let mut from = start.bytes;
+        for run in &runs[runs.partition_point(|run| run.end <= start.bytes)..] {
+            let to = run.end.min(end.bytes);
+            if from == to {
+                break;
+            }
+            self.writes.append(run.db.into(), &bytes[std::mem::replace(&mut from, to)..to]);
+        }
+        self.count += end.count - start.count;
+    }
+
+    /// Adds `count` commands, which `write` appends.
+    #[inline]
+    pub fn enter(&mut self, count: usize, write: impl FnOnce(&mut LogBatch)) {
+        self.count += count;
+        write(&mut self.writes);
+    }
+
+    /// Removes all commands, and frees the buffer if it has grown large.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.writes.clear();
+        self.writes.bytes.shrink_to(MAX_PREALLOCATED_BYTES);
+        self.count = 0;
     }
 }
 
@@ -125,6 +181,21 @@ impl Sequencer {
     /// their shards.
     pub fn next(&self) -> u64 {
         self.next.load(Ordering::SeqCst)
+    }
+
+    /// Takes the next batch number. The caller must send a batch with that number, even an empty one.
+    pub fn reserve(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::SeqCst)
+    }
+
+    /// Counts the bytes of a batch that is about to be sent.
+    pub fn submit(&self, batch: &LogBatch) {
+        self.unmerged_bytes.fetch_add(batch.bytes.len(), Ordering::Relaxed);
+    }
+
+    /// Reverses [`Sequencer::submit`] for a batch whose commands move to another batch.
+    pub fn withdraw(&self, batch: &LogBatch) {
+        self.unmerged_bytes.fetch_sub(batch.bytes.len(), Ordering::Relaxed);
     }
 
     /// Records that the control executor has merged `bytes`. Returns whether waiting shards must be notified.
@@ -206,10 +277,7 @@ impl Log {
     pub fn enter(&mut self, count: usize, write: impl FnOnce(&mut LogBatch)) {
         debug_assert!(self.on);
         match &mut self.block {
-            Some(block) => {
-                block.count += count;
-                write(&mut block.writes);
-            }
+            Some(block) => block.enter(count, write),
             None if count == 1 => write(&mut self.open),
             None => {
                 let mut block = LogBlock { count, ..LogBlock::default() };
@@ -230,6 +298,18 @@ impl Log {
         self.block.is_some()
     }
 
+    /// Returns the end of the writes that are being collected.
+    #[inline]
+    pub fn block_end(&self) -> LogMark {
+        self.block.as_ref().map_or_else(LogMark::default, |block| LogMark { bytes: block.bytes(), count: block.count })
+    }
+
+    /// Moves the commands of the batch that is being filled to the end of `batch`.
+    pub fn move_open_to(&mut self, batch: &mut LogBatch) {
+        batch.extend(&self.open);
+        self.open.clear();
+    }
+
     /// Stops collecting the writes of a MULTI block or script, and returns them.
     pub fn leave_block(&mut self) -> LogBlock {
         self.block.take().unwrap_or_default()
@@ -237,17 +317,8 @@ impl Log {
 
     /// Logs the collected writes of a MULTI block or script, unless the log has been turned off meanwhile.
     pub fn enter_block(&mut self, block: LogBlock) {
-        if !self.on {
-            return;
-        }
-        let LogBlock { writes, count } = block;
-        let (Some(first), Some(last)) = (writes.runs.first(), writes.runs.last()) else { return };
-        if count > 1 {
-            self.open.words(first.db.into(), &[b"MULTI"]);
-        }
-        self.open.extend(&writes);
-        if count > 1 {
-            self.open.words(last.db.into(), &[b"EXEC"]);
+        if self.on {
+            self.open.append_block(&block);
         }
     }
 
@@ -267,8 +338,8 @@ impl Log {
         let mut batch = Box::new(std::mem::take(&mut self.open));
         // Preallocate the next batch, because a busy shard usually writes about as much as in the previous tick.
         self.open.bytes.reserve(keep.min(batch.bytes.len()));
-        sequencer.unmerged_bytes.fetch_add(batch.bytes.len(), Ordering::Relaxed);
-        batch.number = sequencer.next.fetch_add(1, Ordering::SeqCst);
+        sequencer.submit(&batch);
+        batch.number = sequencer.reserve();
         Some(batch)
     }
 }

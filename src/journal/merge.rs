@@ -4,7 +4,8 @@
 //! - Batches come out in ascending order without a gap: an early batch waits for its predecessors.
 //! - Every number arrives exactly once. A duplicate means that two shards got the same position in the order. Nothing
 //!   after it could be trusted, so the process exits.
-//! - The waiting batches are bounded by `log::BACKPRESSURE_BYTES`, because each batch has at least one command.
+//! - The waiting batches are bounded by `log::BACKPRESSURE_BYTES`, because each batch has at least one command,
+//!   apart from a shard's empty batches while a bundle is on its way to it (`shard/sequenced/`).
 //!
 //! Knows nothing about offsets or replicas.
 

@@ -50,6 +50,7 @@ pub use eviction::{Evicted, Policy, PolicyKind};
 pub use expiry::{ExpireProgress, ExpiryMode};
 pub use hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 pub use loading::{Duplicate, Incoming};
+pub(crate) use prefetch::PREFETCH_BATCH;
 pub use removals::Removals;
 pub use scan::{Next, ScannedKey, cursor_of, position_of};
 pub use slots::MovedKeys;

@@ -9,7 +9,7 @@ pub(super) use crate::base::prefetch::line;
 
 /// Number of keys prefetched per batch. This is about the number of loads that a CPU can have in flight, and the cache
 /// lines of one batch fit in the L1 cache.
-pub(super) const PREFETCH_BATCH: usize = 16;
+pub(crate) const PREFETCH_BATCH: usize = 16;
 
 impl Keyspace {
     /// Hashes a key of a known slot, for use with [`Keyspace::prefetch`] and `KeyView::hint_hash`.

@@ -420,7 +420,8 @@ fn shards(text: &mut String, node: &NodeInfo) {
              ticks={},ring_enters={},parks={},wakeups_sent={},transactions={},transactions_refused={},\
              transactions_waited={},lock_waits={},locks={},watched_keys={},net_input_bytes={},net_output_bytes={},\
              snapshot_walked_segments={},snapshot_forced_keys={},snapshot_bytes={},\
-             slot_moves={},keys_moved_in={},journal_batches={},journal_bytes={},cpu_usec={}\r\n",
+             slot_moves={},keys_moved_in={},journal_batches={},journal_bytes={},cpu_usec={},\
+             sequenced_commands={},sequenced_keys={},bundles={},bundles_diverted={}\r\n",
             shard.slots,
             shard.keys,
             shard.expires,
@@ -455,6 +456,10 @@ fn shards(text: &mut String, node: &NodeInfo) {
             counters.journal_batches,
             counters.journal_bytes,
             shard.cpu_us,
+            counters.sequenced_commands,
+            counters.sequenced_keys,
+            counters.bundles,
+            counters.bundles_diverted,
         );
     }
 }

@@ -105,6 +105,12 @@ counters! {
     /// Cross-shard messages of any kind. `batches_sent` counts the batches that carried them.
     messages_sent,
     batches_sent,
+    /// Commands of this shard's clients that were sequenced, their keys, and the bundles that carried them.
+    sequenced_commands,
+    sequenced_keys,
+    bundles,
+    /// The number of times that a client's sequenced commands had to wait for locks or a pause after all.
+    bundles_diverted,
     /// Transactions started by this shard's clients: multi-shard commands, MULTI blocks, and other commands that took
     /// key locks.
     transactions,

@@ -46,7 +46,7 @@ pub(crate) struct Request {
     pub command: CommandId,
     /// The slot of the command's key, if it has a key and the sender knew the slot.
     pub slot: Option<u16>,
-    /// The hash of the command's key, once the executing shard has computed it.
+    /// The hash of the command's key, once it has been computed.
     pub hash: Option<KeyHash>,
     /// Whether the stored bytes are the original RESP frame from the client.
     framed: bool,
@@ -209,6 +209,11 @@ impl Batch {
         if self.data.capacity() + self.replies.buf.capacity() > MAX_REUSED_BYTES {
             return None;
         }
+        self.clear();
+        Some(self)
+    }
+
+    pub(crate) fn clear(&mut self) {
         self.data.clear();
         self.spans.clear();
         self.large_args.clear();
@@ -217,7 +222,6 @@ impl Batch {
         self.responses.clear();
         self.block = None;
         self.user = None;
-        Some(self)
     }
 }
 

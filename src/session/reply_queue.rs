@@ -38,6 +38,8 @@ pub(crate) struct Replies {
     awaits_key_command: bool,
     /// The total size of the commands whose replies are pending.
     awaited_bytes: usize,
+    /// The weight of the sequenced commands since the queue was last empty.
+    sequenced_weight: usize,
 }
 
 impl Replies {
@@ -87,6 +89,24 @@ impl Replies {
     pub(crate) fn wait(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.awaits_key_command = true;
         self.wait_for_publish(on, muted)
+    }
+
+    /// Reserves the next place in the queue for the reply to a sequenced command or block, and returns its sequence
+    /// number. `weight` is a positive measure of its size.
+    #[inline]
+    pub(crate) fn wait_in_sequence(&mut self, on: ExecutorId, muted: bool, weight: usize) -> u32 {
+        self.sequenced_weight += weight;
+        self.wait(on, muted)
+    }
+
+    /// Returns whether the pending replies are those of sequenced commands, which later commands must follow.
+    #[inline]
+    pub(crate) fn is_sequenced(&self) -> bool {
+        self.sequenced_weight > 0
+    }
+
+    pub(crate) fn sequenced_weight(&self) -> usize {
+        self.sequenced_weight
     }
 
     /// Reserves the next place in the queue for the reply to a PUBLISH, and returns its sequence number.
@@ -143,25 +163,32 @@ impl Replies {
     /// Accepts the reply with number `sequence`, which occupies `range` in the buffer `from`. Then moves every reply
     /// that has no pending predecessor to `out`. Returns false if the reply was suppressed and therefore discarded.
     pub(crate) fn answer(&mut self, sequence: u32, from: &Out, range: Range<Mark>, out: &mut Out) -> bool {
+        self.answer_with(sequence, out, |out| out.append_range(from, range))
+    }
+
+    /// Accepts the reply with number `sequence`, which `write` appends to the buffer that it is given. Then moves every
+    /// reply that has no pending predecessor to `out`. Returns false if the reply was suppressed and therefore discarded.
+    #[inline]
+    pub(crate) fn answer_with(&mut self, sequence: u32, out: &mut Out, write: impl FnOnce(&mut Out)) -> bool {
         let index = sequence.wrapping_sub(self.head) as usize;
-        let Some(Slot::Waiting { muted, bytes, .. }) = self.slots.get(index) else {
+        let Some(&Slot::Waiting { muted, bytes, .. }) = self.slots.get(index) else {
             debug_assert!(false, "no slot is waiting for this reply");
+            write(&mut Out::default());
             return false;
         };
-        let muted = *muted;
         self.awaited_bytes -= bytes;
-        let range = if muted { range.end..range.end } else { range };
+        let start = self.stash_end();
+        let target = if index == 0 { &mut *out } else { &mut self.stash };
+        let before = target.end();
+        write(target);
+        if muted {
+            target.truncate(before);
+        }
         if index == 0 {
-            out.append_range(from, range);
             self.pop(out);
             self.release(out);
-            return !muted;
-        }
-        let start = self.stash_end();
-        self.stash.append_range(from, range);
-        let end = self.stash_end();
-        if let Some(slot) = self.slots.get_mut(index) {
-            *slot = Slot::Ready { start, end };
+        } else {
+            self.slots[index] = Slot::Ready { start, end: self.stash_end() };
         }
         !muted
     }
@@ -195,7 +222,7 @@ impl Replies {
         if self.slots.is_empty() {
             self.stash.clear();
             self.dropped = Mark::default();
-            self.awaits_key_command = false;
+            (self.awaits_key_command, self.sequenced_weight) = (false, 0);
         } else if self.stash.buf.len() > STASH_COMPACTION_THRESHOLD_BYTES {
             self.compact();
         }

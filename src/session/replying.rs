@@ -80,8 +80,9 @@ impl ClientTable {
     #[inline]
     pub(crate) fn on_remote_reply(&mut self, commands: &Commands, client: &mut Client) {
         self.mark_for_flush(client);
-        if client.output.replies.is_empty() {
-            self.resume(commands, client, PauseReason::BARRIER);
+        if client.output.replies.is_empty() && client.paused_by.has(PauseReason::BARRIER) {
+            client.paused_by.remove(PauseReason::BARRIER);
+            self.continue_pipeline(client.socket);
         }
         if client.output.replies.len() < MAX_PENDING_REPLIES / 2
             && client.output.replies.awaited_bytes() < MAX_IN_FLIGHT_BYTES / 2

@@ -19,6 +19,8 @@ pub(crate) struct ClientTable {
     to_flush: Vec<SocketId>,
     /// The clients that resume processing input in the next tick.
     runnable: Vec<SocketId>,
+    /// The clients whose earlier commands have just been answered, and that continue their pipelines in this tick.
+    continuing: Vec<SocketId>,
     /// The clients waiting for space in the outbox to another shard.
     throttled: Vec<SocketId>,
     /// The index in `connections` at which the next periodic check of clients starts.
@@ -142,7 +144,17 @@ impl ClientTable {
     }
 
     pub(crate) fn has_runnable(&self) -> bool {
-        !self.runnable.is_empty()
+        !self.runnable.is_empty() || !self.continuing.is_empty()
+    }
+
+    /// Schedules the client to resume processing input before the replies of this tick are sent.
+    pub(super) fn continue_pipeline(&mut self, socket: SocketId) {
+        self.continuing.push(socket);
+    }
+
+    #[inline]
+    pub(crate) fn next_continuing(&mut self) -> Option<SocketId> {
+        self.continuing.pop()
     }
 
     pub(crate) fn take_runnable(&mut self) -> Vec<SocketId> {

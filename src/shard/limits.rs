@@ -36,6 +36,22 @@ pub const BATCH_COMMANDS: usize = 1024;
 /// Argument bytes per batch to another shard. A full batch is sent before the end of the tick.
 pub const BATCH_BYTES: usize = 1024 * 1024;
 
+/// Keys per bundle of sequenced commands. A tick that gathers more, or [`BATCH_BYTES`] of arguments, begins another.
+pub const BUNDLE_KEYS: usize = 2048;
+/// Maximum bundles of one shard that have not returned. Beyond it, multi-shard commands take locks.
+pub const BUNDLES_IN_FLIGHT: usize = 256;
+/// Number of keys in a client's sequenced commands at which its next command waits for their replies. Each command
+/// counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys, because its reply may be larger than a string.
+pub const SEQUENCED_KEYS_PER_CLIENT: usize = 2048;
+pub(crate) const SEQUENCED_COMMAND_WEIGHT: usize = 8;
+/// Maximum keys of a split command that an owner prefetches and runs in one step. They fit in the L1 cache.
+pub(crate) const FRAGMENT_KEYS: usize = 64;
+/// Number of times that a bundle is offered while its keys keep getting locked. Its commands then take locks.
+pub(crate) const BUNDLE_OFFERS: usize = 3;
+/// Maximum bundles kept for reuse, and the size beyond which a buffer of theirs is freed.
+pub(crate) const SPARE_BUNDLES: usize = 16;
+pub(crate) const REUSED_BUNDLE_BYTES: usize = 256 * 1024;
+
 /// How long a pipeline's first replies wait for those from other shards or the next slice, so that they share one send.
 pub const COALESCE_MS: u64 = 2;
 /// Maximum reply bytes that wait for [`COALESCE_MS`]. Larger output is sent at once.

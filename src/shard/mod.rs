@@ -5,7 +5,8 @@
 //!
 //! One tick (`impl Service for Shard`, below):
 //! 1. `begin_tick` reads the clock, and resumes the clients and batches that waited for this tick.
-//! 2. `on_event` and `on_message` handle socket events and messages from other executors. Most commands run here.
+//! 2. `on_event` and `on_message` handle socket events and messages from other executors. Most commands run here. Each
+//!    first catches up with the [`sequenced`] commands that have taken effect.
 //! 3. `end_tick` gives heavy clients their slice, finishes deferred work and closes the tick's log batch. Only then
 //!    does it send replies, publications and batches.
 //! 4. `after_tasks` closes the log batch of any writes that tasks have made.
@@ -32,6 +33,7 @@ pub(crate) mod push;
 pub(crate) mod rebalance;
 mod replication;
 mod scripts;
+mod sequenced;
 mod server;
 mod shared;
 #[cfg(test)]
@@ -114,6 +116,8 @@ pub(crate) struct Shard {
     // Work in progress with other shards
     /// Commands on their way to or from other shards.
     batches: mesh::batches::Batches,
+    /// Multi-shard commands and blocks that run without locks.
+    sequenced: sequenced::Sequenced,
     questions: mesh::tasks::Questions,
     slot_moves: rebalance::slot_moves::SlotMoves,
     load_meter: rebalance::load_meter::LoadMeter,
@@ -147,6 +151,7 @@ impl Service for Shard {
     }
 
     fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
+        self.catch_up(io);
         self.invalidator().receive(io);
         match event {
             _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
@@ -187,10 +192,13 @@ impl Service for Shard {
     }
 
     fn on_message(&mut self, io: &mut ShardIo, from: ExecutorId, message: Message) {
+        self.catch_up(io);
         self.invalidator().receive(io);
         match message {
             Message::Requests(batch) => self.on_requests(io, from, batch),
             Message::Replies(batch) => self.deliver_replies(io, batch),
+            Message::BundlesPending => self.on_bundles_pending(),
+            Message::BundleFinished(bundle) => self.on_bundle_finished(io, bundle),
             Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
             Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
             Message::CheckIn(checkout) => self.on_check_in(io, checkout),
@@ -216,6 +224,8 @@ impl Service for Shard {
 
     /// Ends the tick: finishes deferred work, closes the log batch, and sends replies and batches.
     fn end_tick(&mut self, io: &mut ShardIo) {
+        self.run_bundles(io);
+        self.continue_pipelines(io);
         if self.fairness.has_heavy_work(&self.batches) {
             self.run_heavy_work(io);
         }
@@ -242,13 +252,16 @@ impl Service for Shard {
         }
         // Nothing below writes data. Number the batch before any invalidation reaches another shard's inbox, because
         // that shard's reply gate waits only for numbered batches.
-        let batch = self.data.close_batch(&self.env);
+        let batch = self.close_batch();
         self.invalidator().end_tick(io);
         backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
         self.pubsub.flush_subscribers(&mut self.clients, io);
         // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
         self.send_batch(io, batch);
         self.announce_logged_writes(io);
+        self.transactions.lock_table().summary().set_has_tracked_keys(self.tracking.watches_keys());
+        self.finish_parts(io);
+        self.place_bundles(io);
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
@@ -288,7 +301,7 @@ impl Shard {
             stop: false,
             dispatch: pipeline::Dispatch::new(&commands, &config),
             data: data::Data::new(slots.range_of(id), &config, seed),
-            transactions: Default::default(),
+            transactions: transactions::Transactions::new(id, &shared),
             scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
             clients: Default::default(),
             access: pipeline::admission::acl::Access::new(&config),
@@ -303,6 +316,7 @@ impl Shard {
             cluster: Default::default(),
             metrics: pipeline::metrics::Metrics::new(&shared, &config, commands.count()),
             batches: Default::default(),
+            sequenced: Default::default(),
             questions: Default::default(),
             slot_moves: Default::default(),
             load_meter: Default::default(),
@@ -330,6 +344,7 @@ impl Shard {
     fn resize_per_shard_state(&mut self) {
         let shards = self.env.shards();
         self.batches.set_shards(shards);
+        self.sequenced.set_shards(&self.env);
         self.pubsub.set_shards(shards);
         self.tracking.set_shards(shards);
         self.monitors.set_shards(shards);
@@ -380,7 +395,16 @@ impl Shard {
                 self.resume_input(io, socket);
             }
         }
+        self.continue_pipelines(io);
         self.replication.late_reads.set_check(is_stream_check_due);
+    }
+
+    /// Resumes the clients whose next command has waited for their earlier ones.
+    #[inline]
+    fn continue_pipelines(&mut self, io: &mut ShardIo) {
+        while let Some(socket) = self.clients.next_continuing() {
+            self.resume_input(io, socket);
+        }
     }
 
     /// Sets the time that the following commands see, and starts timing the tick.

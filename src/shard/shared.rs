@@ -10,6 +10,7 @@ use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
 use super::rebalance::coordinator::cpu_gauge::Processors;
 use super::scripts::LongScripts;
+use super::sequenced::{self, Tickets};
 use super::{GroupPorts, InProcess};
 use crate::base::clock;
 use crate::base::random::random_hex;
@@ -19,6 +20,7 @@ use crate::observe::commandlog;
 use crate::script::Registry;
 use crate::slots::SlotMap;
 use crate::tracking::{Inbox, Routes};
+use crate::transaction::summary::LockSummary;
 
 /// State readable by all executors: the node's identity and a few rarely written counters.
 pub(crate) struct Shared {
@@ -43,6 +45,8 @@ pub(crate) struct Shared {
     pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
     /// Orders the writes of all shards.
     pub sequencer: Sequencer,
+    /// Orders the bundles of sequenced commands that are not logged.
+    pub(super) tickets: Tickets,
     /// Number of connections handed over as replicas.
     pub replicas: AtomicUsize,
     /// Number of replicas whose lag is within `min-replicas-max-lag`.
@@ -108,6 +112,9 @@ pub(super) struct PerShard {
     pub oldest_unlogged_write: AtomicU64,
     /// Tracking invalidations waiting for delivery to the shard's clients.
     pub inbox: Inbox,
+    /// The bundles of sequenced commands that have been offered to the shard.
+    pub bundles: Arc<sequenced::Inbox>,
+    pub lock_summary: Arc<LockSummary>,
 }
 
 impl Shared {
@@ -126,6 +133,7 @@ impl Shared {
             next_client_id: AtomicU64::new(1),
             next_log_ids: Default::default(),
             sequencer: Sequencer::default(),
+            tickets: Tickets::default(),
             replicas: AtomicUsize::new(0),
             good_replicas: AtomicUsize::new(0),
             upstream_fd: AtomicI32::new(-1),

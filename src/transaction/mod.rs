@@ -9,5 +9,6 @@
 pub(crate) mod checkout;
 pub(crate) mod coordinator;
 pub(crate) mod locks;
+pub(crate) mod summary;
 pub(crate) mod waiters;
 pub(crate) mod watch;

@@ -13,6 +13,7 @@ pub(crate) use expire::{expire, expireat, expiretime, persist, pexpire, pexpirea
 pub(crate) use transfer::{copy, copy_destination_db, dump, restore};
 
 use super::options::{database, int};
+use super::split::Split;
 use super::{Ctx, Error, Outcome, introspect, table};
 use crate::keyspace::{EventClass, Meta};
 use crate::resp::Args;
@@ -22,16 +23,18 @@ const SAME_OBJECT_ERROR: Error = Error::text("ERR source and destination objects
 
 /// DEL key [key ...]
 pub(crate) fn del(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let mut removed = 0;
-    for key in args.iter_from(1) {
-        if ctx.keys.remove(key) {
-            ctx.event(key, "del");
-            removed += 1;
-        }
+    Split::DEL.run(ctx, args)
+}
+
+#[inline]
+pub(super) fn delete_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
+    let key = args.get(index);
+    let existed = ctx.keys.remove(key);
+    if existed {
+        ctx.event(key, "del");
+        ctx.changed(1);
     }
-    ctx.changed(removed);
-    ctx.out.int(removed as i64);
-    Ok(())
+    existed
 }
 
 /// UNLINK key [key ...]
@@ -41,16 +44,22 @@ pub(crate) fn unlink(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// EXISTS key [key ...]
 pub(crate) fn exists(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let found = args.iter_from(1).filter(|key| ctx.keys.exists(key)).count();
-    ctx.out.int(found as i64);
-    Ok(())
+    Split::EXISTS.run(ctx, args)
+}
+
+#[inline]
+pub(super) fn find_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
+    ctx.keys.exists(args.get(index))
 }
 
 /// TOUCH key [key ...]
 pub(crate) fn touch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let found = args.iter_from(1).filter(|key| ctx.keys.touch(key)).count();
-    ctx.out.int(found as i64);
-    Ok(())
+    Split::TOUCH.run(ctx, args)
+}
+
+#[inline]
+pub(super) fn touch_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
+    ctx.keys.touch(args.get(index))
 }
 
 /// TYPE key

@@ -27,6 +27,7 @@ pub(crate) use range::{append, getrange, setrange, strlen, substr};
 pub(crate) use set::{msetex, psetex, set, setex, setnx};
 
 use super::options::Lifetime;
+use super::split::Split;
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::{Expiry, NewStr, StrRef};
 use crate::resp::{Args, Writer};
@@ -170,23 +171,23 @@ fn getex_lifetime<'a>(args: &Args<'a>) -> Result<Lifetime<'a>, Error> {
 
 /// MGET key [key ...]
 pub(crate) fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    ctx.out.array(args.len() - 1);
-    for key in args.iter_from(1) {
-        match ctx.keys.string(key) {
-            Ok(Some(value)) => write_string(&mut ctx.out, value),
-            // A key of another type counts as missing, so that the other keys can still be read.
-            Ok(None) | Err(_) => ctx.out.null(),
-        }
+    Split::MGET.run(ctx, args)
+}
+
+#[inline]
+pub(super) fn get_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
+    match ctx.keys.string(args.get(index)) {
+        Ok(Some(value)) => write_string(&mut ctx.out, value),
+        // A key of another type counts as missing, so that the other keys can still be read.
+        Ok(None) | Err(_) => ctx.out.null(),
     }
-    Ok(())
+    true
 }
 
 /// MSET key value [key value ...]
 pub(crate) fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     check_pairs(args, "mset")?;
-    set_pairs(ctx, args);
-    ctx.out.ok();
-    Ok(())
+    Split::MSET.run(ctx, args)
 }
 
 /// MSETNX key value [key value ...]
@@ -194,7 +195,7 @@ pub(crate) fn msetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     check_pairs(args, "msetnx")?;
     let free = args.iter_from(1).step_by(2).all(|key| ctx.keys.kind(key).is_none());
     if free {
-        set_pairs(ctx, args);
+        Split::MSET.run_keys(ctx, args);
     }
     ctx.out.int(free as i64);
     Ok(())
@@ -204,13 +205,13 @@ fn check_pairs(args: &Args<'_>, command: &str) -> Outcome {
     if args.len().is_multiple_of(2) { Err(Error::arity(command)) } else { Ok(()) }
 }
 
-fn set_pairs(ctx: &mut Ctx<'_>, args: &Args<'_>) {
-    for i in (1..args.len()).step_by(2) {
-        let key = args.get(i);
-        ctx.keys.set_string(key, new_string(args, i + 1), Expiry::None);
-        ctx.string_event(key, "set");
-    }
-    ctx.changed((args.len() as u64 - 1) / 2);
+#[inline]
+pub(super) fn set_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
+    let key = args.get(index);
+    ctx.keys.set_string(key, new_string(args, index + 1), Expiry::None);
+    ctx.string_event(key, "set");
+    ctx.changed(1);
+    true
 }
 
 #[cfg(test)]

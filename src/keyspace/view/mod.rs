@@ -149,6 +149,20 @@ impl KeyView<'_> {
         self.known = Some((key.as_ptr(), key.len(), hash));
     }
 
+    /// Hashes a key, for [`KeyView::prefetch`] and [`KeyView::hint_hash`].
+    #[inline]
+    pub fn hash_of(&self, key: &[u8]) -> KeyHash {
+        self.space.hasher.hash(key)
+    }
+
+    /// Prefetches the entries of several keys, unless some belong to other shards.
+    #[inline]
+    pub fn prefetch(&self, keys: &[KeyHash]) {
+        if keys.len() > 1 && keys.iter().all(|hash| self.space.slots.contains(hash.slot)) {
+            self.space.prefetch(self.db, keys);
+        }
+    }
+
     #[inline]
     fn hash_and_cache(&mut self, key: &[u8], words: impl Fn(&[u8]) -> [u64; 4], slot: u16) -> KeyHash {
         let hash = self.space.hasher.hash_in_slot(key, slot);

@@ -138,8 +138,9 @@ impl Shard {
 #[inline]
 fn awaits_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> bool {
     let output = &client.output;
+    let awaits_replies = !client.paused_by.any() || client.paused_by == PauseReason::BARRIER;
     let is_more_coming =
-        if client.paused_by.any() { fairness.is_next(client.socket) } else { output.replies.awaits_key_command() };
+        if awaits_replies { output.replies.awaits_key_command() } else { fairness.is_next(client.socket) };
     is_more_coming
         && output.ready.len() <= COALESCE_BYTES
         && output.pipeline_began_ms.is_some_and(|began| now_ms.abs_diff(began) < COALESCE_MS)

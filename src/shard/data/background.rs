@@ -205,6 +205,7 @@ impl Shard {
         // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
         self.clients.trim_spare_buffers();
         self.batches.trim_spare_batches();
+        self.sequenced.trim();
         io.free_idle_mailboxes();
         self.data.upkeep.give_back_memory(&self.env);
         self.sweep_clients(io);

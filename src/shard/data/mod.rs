@@ -155,6 +155,28 @@ impl Data {
         (outcome, changed)
     }
 
+    /// Calls `run` for some keys of a command that is split among shards. Logs only the keys that expire, because the
+    /// client's shard logs the command. Returns whether it changed data.
+    #[inline(always)]
+    pub(super) fn run_for_keys(
+        &mut self,
+        call: &Call,
+        out: Writer<'_>,
+        now_ms: u64,
+        run: impl FnOnce(&mut Ctx<'_>),
+    ) -> bool {
+        self.policy.touches = call.touches;
+        let keys = self.keyspace.view(call.database, now_ms, &self.policy);
+        let mut ctx = Ctx::new(keys, out, self.max_bulk_bytes, &self.encodings);
+        run(&mut ctx);
+        let changes = ctx.dirty;
+        self.changes += changes;
+        if self.log.is_on() {
+            self.log_removals();
+        }
+        changes > 0
+    }
+
     /// Fails a command that touched keys it had not locked. The changes to those keys are already undone. The command's
     /// other changes are not propagated.
     #[cold]

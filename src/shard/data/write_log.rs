@@ -107,9 +107,8 @@ impl Data {
         }
     }
 
-    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Shard::send_batch`].
     #[inline]
-    pub(in crate::shard) fn close_batch(&mut self, env: &Env) -> Option<Box<LogBatch>> {
+    fn close_batch(&mut self, env: &Env) -> Option<Box<LogBatch>> {
         let batch = if self.log.is_on() {
             self.log_removals();
             self.log.close(&env.shared.sequencer)
@@ -130,7 +129,7 @@ impl Data {
     }
 
     /// Logs the keys and hash fields that expired or were evicted.
-    fn log_removals(&mut self) {
+    pub(super) fn log_removals(&mut self) {
         if self.reply_gate.is_on {
             self.note_removals();
         }
@@ -148,8 +147,16 @@ impl Shard {
     #[inline]
     pub(crate) fn close_log(&mut self, io: &mut ShardIo) {
         // Number the batch first: the shard that delivers an invalidation holds it until the numbered batches commit.
-        let batch = self.data.close_batch(&self.env);
+        let batch = self.close_batch();
         self.send_batch(io, batch);
+    }
+
+    /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Shard::send_batch`].
+    #[inline]
+    pub(in crate::shard) fn close_batch(&mut self) -> Option<Box<LogBatch>> {
+        let mut batch = self.data.close_batch(&self.env)?;
+        self.keep_writes_before_bundles(&mut batch);
+        Some(batch)
     }
 
     /// Sends the pending tracking invalidations, and then a closed log batch to the control executor.

@@ -28,6 +28,7 @@ use crate::shard::pipeline::admission::acl::client_line;
 use crate::shard::push::pubsub::Publications;
 use crate::shard::push::tracking::FlushId;
 use crate::shard::rebalance::client_moves::MovedClient;
+use crate::shard::sequenced::Bundle;
 use crate::shard::transactions::blocking::WaitRequest;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::transactions::ready_keys::{ReadyKey, Serving};
@@ -48,6 +49,10 @@ pub(crate) enum Message {
     Requests(Box<Batch>),
     /// The batch with its replies.
     Replies(Box<Batch>),
+    /// Wakes the receiver, as there are bundles of [sequenced](crate::shard::sequenced) commands in its inbox.
+    BundlesPending,
+    /// A bundle of the receiving shard, whose owners have all run it.
+    BundleFinished(Arc<Bundle>),
     /// A request to lock these keys and lend their entries to the sender.
     CheckOut(Box<CheckOut>),
     /// The locked keys with their entries, or a refusal.

@@ -13,6 +13,7 @@ use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::shard::Env;
+use crate::shard::scripts::first_script_key;
 use crate::slots;
 
 /// The maximum number of commands parsed ahead: enough to overlap the cache misses on their keys, and few enough that
@@ -27,6 +28,23 @@ struct ParsedCommand {
     start: usize,
     end: usize,
     known: LookaheadHints,
+}
+
+impl ParsedCommand {
+    /// Parses the command that starts at offset `start`. Returns whether it is complete.
+    #[inline]
+    fn parse(&mut self, bytes: &[u8], start: usize, limits: &Limits) -> bool {
+        match self.parser.parse(&bytes[start..], limits) {
+            Ok(Parsed::Command { consumed }) => {
+                (self.start, self.end, self.known) = (start, start + consumed, LookaheadHints::default());
+                true
+            }
+            Ok(Parsed::Nothing { .. } | Parsed::Incomplete | Parsed::Large { .. }) | Err(_) => {
+                self.parser.reset();
+                false
+            }
+        }
+    }
 }
 
 /// Facts about a command that lookahead has already computed.
@@ -60,9 +78,12 @@ impl Lookahead {
         limits: &Limits,
     ) {
         self.clear();
-        self.parse(bytes, limits);
         self.hashes.clear();
-        for command in &mut self.commands[..self.count] {
+        let mut at = 0;
+        while let Some(command) = self.commands.get_mut(self.count)
+            && command.parse(bytes, at, limits)
+        {
+            (at, self.count) = (command.end, self.count + 1);
             let args = command.parser.args(&bytes[command.start..]);
             let Some(id) = env.commands.lookup(&args) else { continue };
             command.known.command = Some(id);
@@ -76,6 +97,13 @@ impl Lookahead {
                     command.known.hash = Some(hash);
                     self.hashes.push(hash);
                 }
+            } else if let Some(key) = first_script_key(env.commands.get(id), &args) {
+                let hash = keyspace.hasher().hash(key);
+                if !keyspace.slots().contains(hash.slot) {
+                    // The next command will wait for this script's reply, and would be parsed again.
+                    break;
+                }
+                self.hashes.push(hash);
             }
         }
         if self.count > 1 {
@@ -107,26 +135,5 @@ impl Lookahead {
             ahead.parser.reset();
         }
         self.count = 0;
-    }
-
-    /// Parses whole commands from the front of `bytes`.
-    fn parse(&mut self, bytes: &[u8], limits: &Limits) {
-        let mut at = 0;
-        while self.count < MAX_LOOKAHEAD_COMMANDS {
-            let ahead = &mut self.commands[self.count];
-            match ahead.parser.parse(&bytes[at..], limits) {
-                Ok(Parsed::Command { consumed }) => {
-                    ahead.start = at;
-                    at += consumed;
-                    ahead.end = at;
-                    ahead.known = LookaheadHints::default();
-                    self.count += 1;
-                }
-                Ok(Parsed::Nothing { .. } | Parsed::Incomplete | Parsed::Large { .. }) | Err(_) => {
-                    ahead.parser.reset();
-                    return;
-                }
-            }
-        }
     }
 }

@@ -9,7 +9,8 @@
 //! | reply | `reply.rs` | Drops muted replies, and writes the replies of refused commands. |
 //!
 //! `fairness.rs` decides when a heavy client gets its turn, and `metrics.rs` records finished commands. A command for
-//! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`.
+//! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`. A command for
+//! several shards continues in `sequenced/` or `transactions/`.
 
 pub(crate) mod admission;
 pub(crate) mod call;
@@ -27,10 +28,11 @@ use lookahead::{Lookahead, LookaheadHints};
 use super::scripts::Scripts;
 use crate::commands::Command;
 use crate::commands::lookup::{CommandId, Commands};
+use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
 use crate::config::Config;
 use crate::resp::{Args, Out};
-use crate::session::client::Client;
+use crate::session::client::{Client, PauseReason};
 
 /// A client's command that has been looked up and has the right number of arguments.
 #[derive(Clone, Copy)]
@@ -62,10 +64,20 @@ pub(in crate::shard) enum Step {
     Wait,
 }
 
+impl Step {
+    /// Makes a client's command wait until its earlier commands have been answered.
+    pub(super) fn after_earlier_commands(client: &mut Client) -> Step {
+        client.paused_by.add(PauseReason::BARRIER);
+        Step::Wait
+    }
+}
+
 /// Per-shard dispatch state.
 pub(in crate::shard) struct Dispatch {
     /// The route of each command, indexed by id.
     routes: Vec<Route>,
+    /// How each command can be split among shards, indexed by id.
+    splits: Vec<Option<Split>>,
     pub exec_id: CommandId,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
     pub max_reply_bytes: usize,
@@ -79,6 +91,7 @@ impl Dispatch {
     pub(super) fn new(commands: &Commands, config: &Config) -> Dispatch {
         Dispatch {
             routes: Route::table(commands),
+            splits: (0..commands.count()).map(|id| Split::of(commands.get(CommandId(id as u16)))).collect(),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
@@ -99,6 +112,11 @@ impl Dispatch {
     #[inline]
     pub(super) fn route(&self, id: CommandId) -> Route {
         self.routes[id.index()]
+    }
+
+    #[inline]
+    pub(super) fn split(&self, id: CommandId) -> Option<Split> {
+        self.splits[id.index()]
     }
 }
 

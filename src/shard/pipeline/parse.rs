@@ -37,8 +37,14 @@ impl Shard {
         if connection.client.paused_by.has(PauseReason::ENDING) {
             return;
         }
-        if !data.is_empty() && !connection.client.paused_by.any() {
-            self.fairness.schedule_input(&self.batches, self.env.now_ms, &mut connection.client);
+        if !data.is_empty() {
+            let client = &mut connection.client;
+            if !client.paused_by.any() {
+                self.fairness.schedule_input(&self.batches, self.env.now_ms, client);
+            }
+            if !client.is_heavy() {
+                client.output.pipeline_began_ms = None;
+            }
         }
         if let Some(large) = connection.input.parser.large()
             && !large.is_full()
@@ -87,8 +93,6 @@ impl Shard {
         let (began, is_heavy) = (self.metrics.command_began(), client.is_heavy());
         if client.output.replies.is_empty() && client.output.ready.is_empty() {
             client.output.pipeline_began_ms = Some(self.env.now_ms);
-        } else if !is_heavy {
-            client.output.pipeline_began_ms = None;
         }
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
         let turn = Turn { enough_bytes: client.buffered_output_bytes() + OUTPUT_PER_TURN_BYTES, slice_end };

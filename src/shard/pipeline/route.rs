@@ -59,15 +59,16 @@ impl Shard {
         }
     }
 
-    /// Queues a command until EXEC if the client is in MULTI. Returns `None` if the command should run now.
-    #[cold]
+    /// Queues a command until EXEC if the client is in MULTI, or sequences the block. Returns `None` if the command
+    /// should run now.
+    #[inline(never)]
     fn queue_in_multi(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Option<Step> {
-        let Request { id, command, args, .. } = *request;
+        let Request { id, command, .. } = *request;
         if client.session.modes.in_multi && !bypasses_multi_queue(command) {
             let outcome = if command.flags.has(Flags::NO_MULTI) {
                 Err(NOT_ALLOWED_IN_MULTI_ERROR)
             } else {
-                self.enqueue(client, id, command, args)
+                self.enqueue(client, request)
             };
             if let Err(error) = outcome {
                 return Some(self.reject(io, client, id, &error));
@@ -77,6 +78,13 @@ impl Shard {
                 Ok(())
             });
             return Some(Step::Queued);
+        }
+        if id == self.dispatch.exec_id {
+            if self.sequence_block(io, client) {
+                return Some(Step::Done);
+            } else if !client.output.replies.is_empty() {
+                return Some(Step::after_earlier_commands(client));
+            }
         }
         None
     }
@@ -91,6 +99,10 @@ impl Shard {
         args: &Args<'_>,
         slot: Option<u16>,
     ) -> Step {
+        if client.output.replies.is_sequenced() {
+            let is_sequenced = self.sequence_command(io, client, call, args);
+            return if is_sequenced { Step::Done } else { Step::after_earlier_commands(client) };
+        }
         let is_locked =
             || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace().hasher());
         match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
@@ -146,7 +158,7 @@ fn locate(
             let (mut several, mut first_slot, mut several_slots) = (false, None, false);
             let has_all = slots.owns_all_slots(env.id);
             let found = keys::for_each_key(env.commands.get(id), args, |index| {
-                if has_all && several_slots {
+                if several || has_all && several_slots {
                     return;
                 }
                 let slot = slots::slot_of(args.get(index));

@@ -68,15 +68,7 @@ impl Shard {
         let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
-        // Replicas and paused nodes normally do not delete expired keys. Override that in two cases. For a command from
-        // the primary, even a read that caches state in a value, keys never count as expired. A client's write deletes
-        // expired keys as usual, both on a writable replica and if it was admitted just before the pause.
-        let expiry_suspended = self.env.role.is_replica() || self.gates.paused;
-        let overrides_expiry_mode = expiry_suspended && (applied || self.env.commands.get(id).flags.has(Flags::WRITE));
-        if overrides_expiry_mode {
-            let mode = if applied { ExpiryMode::Ignored } else { ExpiryMode::Own };
-            self.data.keyspace_mut().set_expiry_mode(mode);
-        }
+        let overrides_expiry_mode = self.override_expiry_mode(call);
         let (outcome, changed) = match refused {
             Ok(()) => {
                 let route = self.dispatch.route(id);
@@ -112,5 +104,20 @@ impl Shard {
             };
         let nanoseconds = self.metrics.lap();
         Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, hold }
+    }
+
+    /// Sets the expiry mode for one command, if it differs from the shard's. Returns whether it does.
+    ///
+    /// Replicas and paused nodes normally do not delete expired keys. For a command from the primary, even a read that
+    /// caches state in a value, keys never count as expired. A client's write deletes expired keys as usual, both on a
+    /// writable replica and if it was admitted just before the pause.
+    #[inline]
+    pub(in crate::shard) fn override_expiry_mode(&mut self, call: &Call) -> bool {
+        let is_suspended = self.env.role.is_replica() || self.gates.paused;
+        let overrides = is_suspended && (call.applied || self.env.commands.get(call.id).flags.has(Flags::WRITE));
+        if overrides {
+            self.data.keyspace_mut().set_expiry_mode(if call.applied { ExpiryMode::Ignored } else { ExpiryMode::Own });
+        }
+        overrides
     }
 }

@@ -158,6 +158,7 @@ impl Shard {
         let is_idle = self.transactions.lock_table().len() == usize::from(holder.is_some())
             && self.transactions.is_idle_except(usize::from(holder == Some(self.env.id)))
             && self.batches.is_idle()
+            && self.sequenced.is_idle()
             && self.scripts.is_idle()
             && !self.cluster.removal.is_running()
             && self.data.own_expiries().are_all_updates_sent()

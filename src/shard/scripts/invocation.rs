@@ -12,7 +12,7 @@ use crate::journal::log::LogBlock;
 use crate::resp::Args;
 use crate::runtime::ExecutorId;
 use crate::script::{Program, Source};
-use crate::session::batch::{Batch, Origin};
+use crate::session::batch::Origin;
 use crate::shard::Env;
 use crate::shard::cluster::{ClusterPart, ScriptSlots};
 use crate::shard::data::Data;
@@ -107,10 +107,16 @@ impl Scripts {
     }
 }
 
-/// Returns whether a batch holds a script. A script is always the only command in its batch.
+/// Returns whether a command runs a script.
 #[inline]
-pub(crate) fn is_script(env: &Env, batch: &Batch) -> bool {
-    matches!(&batch.requests[..], [only] if source_of(env.commands.get(only.command)).is_some())
+pub(crate) fn is_script(command: &Command) -> bool {
+    source_of(command).is_some()
+}
+
+/// Returns the first key that a script declares, without validating the key count.
+#[inline]
+pub(crate) fn first_script_key<'a>(command: &Command, args: &Args<'a>) -> Option<&'a [u8]> {
+    args.opt(FIRST_KEY).filter(|_| is_script(command) && args.get(FIRST_KEY - 1) != b"0")
 }
 
 /// Returns the shard that owns all the declared keys, if there is one.

@@ -35,12 +35,12 @@ mod suspended;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use invocation::is_script;
+pub(super) use invocation::{first_script_key, is_script};
 pub(super) use long::{LongScripts, check_no_busy_locks};
 pub(super) use suspended::Job;
 
 use super::mesh::backpressure;
-use super::mesh::batches::Batches;
+use super::mesh::batches::{BatchFill, Batches};
 use super::pipeline::admission::acl::client_line;
 use super::pipeline::metrics::Metrics;
 use super::replication::Replication;
@@ -53,7 +53,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::ExecutorId;
 use crate::script::{Engine, Libraries, Registry, Run};
-use crate::session::batch::{Batch, Origin, Response};
+use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, PauseReason};
 use crate::session::hold::Hold;
 use footprint::Footprint;
@@ -243,10 +243,7 @@ impl Shard {
             self.feed_monitors(io, client, id, args);
         }
         if !in_block && let Some(shard) = shard_of_script(&self.env, id, args).filter(|shard| *shard != self.env.id) {
-            let mut batch = await_script(&mut self.batches, client, shard, id, args);
-            batch.user = client.session.restricted_user().map(|user| user.name().into());
-            self.metrics.stats.counters.remote_commands_sent += 1;
-            return io.post(shard, Message::Requests(batch));
+            return self.send_script(io, client, shard, id, args);
         }
         let user = client.session.restricted_user().cloned();
         let caller = Caller { client_shard: self.env.id, origin: client.origin(), user, in_block };
@@ -276,24 +273,58 @@ impl Shard {
         backpressure::apply(&self.env, &mut self.clients, io, client);
     }
 
-    /// Runs a script sent by a client of another shard. This shard owns all of the script's declared keys.
-    pub(super) fn on_script(&mut self, io: &mut ShardIo, from: ExecutorId, batch: Box<Batch>) {
-        self.metrics.begin_command();
-        let (started, request) = (self.metrics.command_began(), batch.requests[0]);
-        let args = batch.args(&request);
-        let user = batch.user.as_ref().map(|name| self.access.user_of_script(name));
+    /// Sends a script to the shard that owns its declared keys. It shares a batch with other clients' commands, unless
+    /// its user is restricted.
+    fn send_script(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        shard: ExecutorId,
+        id: CommandId,
+        args: &Args<'_>,
+    ) {
+        let counters = &mut self.metrics.stats.counters;
+        counters.remote_commands_sent += 1;
+        if let Some(user) = client.session.restricted_user().map(|user| user.name().into()) {
+            let mut batch = await_script(&mut self.batches, client, shard, id, args);
+            batch.user = Some(user);
+            return io.post(shard, Message::Requests(batch));
+        }
+        client.paused_by.add(PauseReason::BARRIER);
+        let origin = client.origin();
+        if self.batches.gather_from(shard, client, origin, id, args, None) == BatchFill::Full {
+            self.batches.post(counters, io, shard);
+        }
+    }
+
+    /// Runs a script sent by a client of another shard. This shard owns all of the script's declared keys. Returns
+    /// `None` if the script has to wait, in which case a later batch carries its reply.
+    pub(super) fn run_remote_script(
+        &mut self,
+        io: &mut ShardIo,
+        from: ExecutorId,
+        user: Option<&str>,
+        (request, args): (&Request, &Args<'_>),
+        out: &mut Out,
+    ) -> Option<Response> {
+        let started = self.metrics.command_began();
+        let user = user.map(|name| self.access.user_of_script(name));
         let caller = Caller { client_shard: from, origin: request.origin, user, in_block: false };
-        let ending = match self.scripts.invoke(&self.env, caller, request.command, &args) {
-            Ok(invocation) => match self.begin_script(io, &invocation, &args) {
+        let ending = match self.scripts.invoke(&self.env, caller, request.command, args) {
+            Ok(invocation) => match self.begin_script(io, &invocation, args) {
                 Progress::Ended(ending) => ending,
                 progress => {
+                    let mut batch = self.batches.take();
+                    batch.push(request.origin, request.command, args, None);
                     let job = self.scripts.register_pending_script(&self.env, invocation, batch, started);
-                    return self.continue_script(io, job, progress);
+                    self.continue_script(io, job, progress);
+                    self.metrics.begin_command();
+                    return None;
                 }
             },
             Err(error) => Ending::NotRun(error, CallResult::Failed),
         };
-        self.answer_script(io, from, batch, started, ending);
+        Some(self.write_script_reply(io, (from, request), started, ending, out))
     }
 
     /// Runs a script as far as it can get without waiting.
@@ -354,38 +385,40 @@ impl Shard {
                 let ending = Ending::Ran { run: attempt.run, hold, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }
             }
-            Err(Need::WholeNode) => self.restart(io, attempt),
-            Err(need) => {
-                self.suspend(io, invocation, &mut attempt.footprint, &need);
+            Err(Need::WholeNode) => self.restart(io, attempt, Scope::WholeNode),
+            Err(need) if self.suspend(io, invocation, &mut attempt.footprint, &need) => {
                 Progress::Suspended(attempt, need)
+            }
+            Err(_) => {
+                let scope = attempt.footprint.wider_scope();
+                self.restart(io, attempt, scope)
             }
         }
     }
 
-    /// Rolls back a script's writes, so that it can restart with all keys of the node locked.
-    fn restart(&mut self, io: &mut ShardIo, mut attempt: Attempt) -> Progress {
+    /// Rolls back a script's writes, so that it can restart with the locks of `scope`.
+    fn restart(&mut self, io: &mut ShardIo, mut attempt: Attempt, scope: Scope) -> Progress {
         self.metrics.stats.counters.scripts_restarted += 1;
         attempt.footprint.roll_back(&mut self.data);
         self.release_footprint(io, attempt.footprint);
-        Progress::Waits(Scope::WholeNode)
+        Progress::Waits(scope)
     }
 
-    fn answer_script(
+    /// Writes the reply to a request that `shard` has sent.
+    fn write_script_reply(
         &mut self,
         io: &mut ShardIo,
-        shard: ExecutorId,
-        mut batch: Box<Batch>,
+        (shard, request): (ExecutorId, &Request),
         started: u64,
         mut ending: Ending,
-    ) {
+        out: &mut Out,
+    ) -> Response {
         if let Some(denials) = ending.take_denials() {
-            self.notify(io, shard, Notice::ScriptDenials(batch.requests[0].origin.socket, denials));
+            self.notify(io, shard, Notice::ScriptDenials(request.origin.socket, denials));
         }
-        let mut response =
-            ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, &mut batch.replies);
-        self.hold_function_reply(batch.requests[0].command, &mut response);
-        batch.responses.push(response);
-        self.answer_batch(io, shard, batch);
+        let mut response = ending.write_reply(&self.env, &mut self.replication, &mut self.metrics, started, out);
+        self.hold_function_reply(request.command, &mut response);
+        response
     }
 
     /// Makes the reply to FCALL wait for changes to the libraries, which it reveals even if the function is missing.

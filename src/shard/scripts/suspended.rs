@@ -141,7 +141,7 @@ impl Shard {
             (Some(Awaited::Keys(attempt, _)), Err(_)) if self.scripts.pending[job.status].is_killed => {
                 self.resume_script(io, &job, attempt)
             }
-            (Some(Awaited::Keys(attempt, _)), Err(_)) => self.restart(io, attempt),
+            (Some(Awaited::Keys(attempt, _)), Err(_)) => self.restart(io, attempt, Scope::WholeNode),
             (None, _) => unreachable!("a waiting script records the purpose of its transaction"),
         };
         self.continue_script(io, job, progress);
@@ -189,7 +189,7 @@ impl Shard {
         let footprint = &attempt.footprint;
         let loss = footprint.slots.as_ref().and_then(|slots| self.cluster.check_script_writes(&self.env, slots).err());
         if loss.is_some() && footprint.can_roll_back() {
-            return self.restart(io, attempt);
+            return self.restart(io, attempt, Scope::WholeNode);
         }
         self.metrics.begin_command();
         match (self.advance(io, &job.invocation, attempt), loss) {
@@ -260,10 +260,13 @@ impl Shard {
     }
 
     fn finish_script(&mut self, io: &mut ShardIo, job: Job, ending: Ending) {
-        let Job { invocation, batch, started, status, .. } = job;
+        let Job { invocation, mut batch, started, status, .. } = job;
         self.scripts.pending.remove(status);
         let log = invocation.take_block_log(&mut self.data);
-        self.answer_script(io, invocation.client_shard, batch, started, ending);
+        let (shard, request) = (invocation.client_shard, batch.requests[0]);
+        let response = self.write_script_reply(io, (shard, &request), started, ending, &mut batch.replies);
+        batch.responses.push(response);
+        self.answer_batch(io, shard, batch);
         if invocation.in_block {
             self.with_connection(invocation.origin.socket, |shard, connection| {
                 let client = &mut connection.client;

@@ -126,6 +126,7 @@ impl World {
     /// Sends commands from a client, one per line.
     pub(super) fn send(&self, peer: Peer, lines: &str) {
         self.with(peer.core, |shard, io| {
+            shard.catch_up(io);
             shard.serve(io, peer.socket, |shard, io, connection| {
                 let bytes = lines.lines().map(|line| format!("{}\r\n", line.trim())).collect::<String>();
                 shard.receive(io, connection, bytes.as_bytes());

@@ -155,6 +155,7 @@ impl Shard {
             }
             Some(Work::Task { sender, .. }) => sender.send(Ok(number)),
             Some(Work::Script(job)) => self.on_script_transaction(io, job, Ok(number)),
+            Some(Work::Sequenced { bundles, .. }) => self.on_bundle_locked(*bundles, Ok(number)),
             None => unreachable!("a transaction runs once"),
         }
     }

@@ -14,6 +14,7 @@ use crate::session::batch::Batch;
 use crate::shard::data::Data;
 use crate::shard::push::tracking::Tracking;
 use crate::shard::replication::Replication;
+use crate::shard::sequenced::Bundle;
 use crate::shard::{Env, scripts};
 use crate::transaction::checkout::{CheckOut, Parts};
 use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
@@ -39,15 +40,19 @@ pub(crate) enum Work {
     Task { socket: SocketId, sender: Sender<Result<usize, Error>>, traits: CombinedFlags },
     /// A script, which ends the transaction itself.
     Script(Box<scripts::Job>),
+    /// A sequenced command or block that found a key locked, and the client's later ones. The transaction ends when the
+    /// first bundle has returned.
+    Sequenced { socket: SocketId, bundles: Box<[Bundle; 2]> },
 }
 
 impl Work {
     /// Returns whether this work may fail with BUSY instead of waiting for a script.
     pub(super) fn can_be_refused(&self, replication: &Replication) -> bool {
         match self {
-            Work::Command { socket, .. } | Work::Block { socket } | Work::Task { socket, .. } => {
-                !replication.is_applier(*socket)
-            }
+            Work::Command { socket, .. }
+            | Work::Block { socket }
+            | Work::Task { socket, .. }
+            | Work::Sequenced { socket, .. } => !replication.is_applier(*socket),
             Work::Script(job) => !job.is_from_primary(),
             Work::Step { .. } | Work::Serve { .. } => false,
         }
@@ -57,7 +62,9 @@ impl Work {
     pub(super) fn client(&self) -> Option<SocketId> {
         match self {
             Work::Command { socket, .. } | Work::Block { socket } => Some(*socket),
-            Work::Step { .. } | Work::Serve { .. } | Work::Task { .. } | Work::Script(_) => None,
+            Work::Step { .. } | Work::Serve { .. } | Work::Task { .. } | Work::Script(_) | Work::Sequenced { .. } => {
+                None
+            }
         }
     }
 }

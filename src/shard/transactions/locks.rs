@@ -1,7 +1,9 @@
 //! The locks of one shard: the lock table, the waiters that were granted their locks, and the locks of busy scripts.
 //! `transaction/locks/mod.rs` decides which request is granted.
 //!
-//! Invariant: `Gates::locks` is set whenever a command can run while the table is not idle.
+//! Invariants
+//! - `Gates::locks` is set whenever a command can run while the table is not idle.
+//! - No lock is granted on a key that a bundle of sequenced commands has yet to use (`shard/sequenced/`).
 
 use hashbrown::HashMap;
 
@@ -13,6 +15,7 @@ use crate::resp::Args;
 use crate::session::batch::Batch;
 use crate::shard::limits::BUSY_LOCKS;
 use crate::shard::pipeline::admission::Gates;
+use crate::shard::sequenced::Incoming;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::{CheckOut, for_each_lock};
 use crate::transaction::locks::{AcquireResult, Claims, LockTable, Ticket};
@@ -64,9 +67,17 @@ pub(crate) struct Locks {
     /// Jobs that need all keys of this shard and wait for a long script to end. They stay outside the lock table, so
     /// that other commands do not queue after them. See [`whole_node`](super::whole_node).
     deferred: Vec<(Claims, Job)>,
+    /// The bundles that have not run on this shard yet.
+    pub(in crate::shard) incoming: Incoming,
+    /// The requests that wait for bundles, each with the arrival number of its last one.
+    delayed: Vec<(Ticket, u64)>,
 }
 
 impl Locks {
+    pub(super) fn new(table: LockTable<Waiter>, incoming: Incoming) -> Locks {
+        Locks { table, incoming, ..Locks::default() }
+    }
+
     #[inline]
     pub(crate) fn table(&self) -> &LockTable<Waiter> {
         &self.table
@@ -88,7 +99,10 @@ impl Locks {
         claims: &Claims,
         waiter: Waiter,
     ) -> Option<Ticket> {
-        let waits = match self.table.acquire(claims, waiter) {
+        let must_delay = |ticket, summary: &_| {
+            self.incoming.last_conflict(summary).map(|arrival| self.delayed.push((ticket, arrival))).is_some()
+        };
+        let waits = match self.table.acquire_or_delay(claims, waiter, must_delay) {
             AcquireResult::Now(ticket, waiter) => {
                 self.granted.push((ticket, waiter));
                 None
@@ -105,7 +119,19 @@ impl Locks {
     /// Acquires locks only if they are free now. The caller must call `update_gate` before another command can run.
     #[inline]
     pub(crate) fn try_acquire(&mut self, claims: &Claims) -> Option<Ticket> {
-        self.table.try_acquire(claims)
+        let ticket = self.table.try_acquire(claims)?;
+        if self.incoming.last_conflict(self.table.summary()).is_some() {
+            self.table.release(ticket, &mut self.granted);
+            return None;
+        }
+        Some(ticket)
+    }
+
+    /// Lets the requests proceed whose bundles have run.
+    pub(in crate::shard) fn resume_after_bundles(&mut self) {
+        for (ticket, _) in self.delayed.extract_if(.., |(_, arrival)| self.incoming.has_passed(*arrival)) {
+            self.table.end_delay(ticket, &mut self.granted);
+        }
     }
 
     /// Releases a lock at once. Unlike `Rounds::release_lock`, does not first serve the clients blocked on its keys.

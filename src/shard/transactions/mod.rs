@@ -38,10 +38,12 @@ pub(super) use in_progress::Work;
 pub(super) use locks::Waiter;
 pub(super) use rounds::Rounds;
 
-use super::Shard;
 use super::pipeline::admission::Gates;
+use super::sequenced::Incoming;
+use super::{Shard, Shared};
 use crate::keyspace::{KeyHash, Keyspace};
 use crate::observe::stats::Counters;
+use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
 use crate::transaction::locks::LockTable;
 use crate::transaction::waiters::{MovedQueue, WaiterTable};
@@ -65,6 +67,16 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
+    pub(super) fn new(shard: ExecutorId, shared: &Shared) -> Transactions {
+        let own = shared.of(shard);
+        let table = LockTable::with_summary(own.lock_summary.clone());
+        Transactions {
+            locks: locks::Locks::new(table, Incoming::new(shard, own.bundles.clone())),
+            waiters: WaiterTable::with_summary(own.lock_summary.clone()),
+            ..Transactions::default()
+        }
+    }
+
     /// Returns the lock table, for queries.
     #[inline]
     pub(super) fn lock_table(&self) -> &LockTable<Waiter> {

@@ -2,8 +2,9 @@
 //! a queueing error, and with a null reply if a watched key has changed (`transaction/watch.rs`). `session/multi.rs`
 //! stores the queue.
 //!
-//! A block runs in one of three ways: immediately, if all its keys are on the client's shard and unlocked; as one
-//! message, if they are all on one other shard; otherwise as a cross-shard transaction.
+//! A block runs immediately if all its keys are on the client's shard and unlocked. Most other blocks are sequenced
+//! (`shard/sequenced/`) and never get here. The rest travel as one message if all their keys are on one other shard, and
+//! otherwise run as a cross-shard transaction.
 //!
 //! Server commands run only on the client's shard, through the same functions as outside a block. If one needs a task,
 //! the block waits for it with all locks held. A block with whole-keyspace commands, such as KEYS, locks everything. It
@@ -17,12 +18,12 @@ use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Error, Handler, Outcome, Server};
+use crate::commands::{Error, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
 use crate::observe::stats::{CallResult, Counters, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
-use crate::session::batch::{Batch, Block, Origin, Verdict};
+use crate::session::batch::{self, Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::hold::Hold;
 use crate::session::multi::{Multi, Needs, Running, TentativeReply};
@@ -30,6 +31,7 @@ use crate::shard::cluster::ClusterPart;
 use crate::shard::data::Data;
 use crate::shard::limits::TENTATIVE_REPLY_BYTES;
 use crate::shard::mesh::batches::Batches;
+use crate::shard::pipeline::Request;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::admission::node_state::traits_of;
@@ -96,21 +98,18 @@ impl Shard {
     }
 
     /// Queues a command of a client that is in MULTI.
-    #[cold]
-    pub(in crate::shard) fn enqueue(
-        &mut self,
-        client: &mut Client,
-        id: CommandId,
-        command: &Command,
-        args: &Args<'_>,
-    ) -> Outcome {
+    pub(in crate::shard) fn enqueue(&mut self, client: &mut Client, request: &Request<'_>) -> Outcome {
+        let Request { id, command, args, known } = *request;
         let traits = self.scripts.traits(command, args);
         if self.gates.memory_limit {
             self.evictor().make_room_for(traits.flags())?;
         }
         let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };
         let Some(multi) = &mut client.block.queued else { return Err(EXEC_WITHOUT_MULTI_ERROR) };
-        multi.batch.push(Origin { database: multi.database as u16, ..origin }, id, args, None);
+        multi.batch.push(Origin { database: multi.database as u16, ..origin }, id, args, known.slot);
+        if let Some(queued) = multi.batch.requests.last_mut() {
+            queued.hash = known.hash;
+        }
         multi.traits = multi.traits.and(traits);
         multi.needs = multi.needs.max(Needs::of(command, args));
         if let Handler::Server(Server::Select) = command.handler
@@ -332,11 +331,11 @@ impl Shard {
         let Some(request) = running.batch.requests.get(running.next) else { return };
         running.next += 1;
         let start = client.reply_start();
-        let (visiting, touches) = (running.transaction.is_some(), request.origin.touches);
+        let visiting = running.transaction.is_some();
         self.data.begin_block(std::mem::take(&mut running.log));
         let (id, args) = (request.command, running.batch.args(request));
         match self.authorizer().authorize_in_block(io, client, id, &args, request.origin.database.into()) {
-            Ok(()) => self.execute_in_block(io, client, id, touches, visiting, &args),
+            Ok(()) => self.execute_in_block(io, client, request, visiting, &args),
             Err(error) => {
                 self.metrics.stats.record_rejected(id.index());
                 self.clients.reply_error(&mut self.metrics.stats, client, &error);
@@ -358,11 +357,11 @@ impl Shard {
         &mut self,
         io: &mut ShardIo,
         client: &mut Client,
-        id: CommandId,
-        touches: bool,
+        request: &batch::Request,
         visiting: bool,
         args: &Args<'_>,
     ) {
+        let id = request.command;
         let command = self.env.commands.get(id);
         client.traffic.last_command = Some(id);
         match command.handler {
@@ -370,7 +369,8 @@ impl Shard {
                 self.sort_across_shards(client, id, args);
             }
             Handler::Data(handler) => {
-                let call = Call { visiting, ..Call::of(client, id, handler, touches) };
+                let call =
+                    Call { visiting, hash: request.hash, ..Call::of(client, id, handler, request.origin.touches) };
                 self.execute_here(io, client, &call, args);
             }
             Handler::Server(server) => self.execute_server(io, client, id, server, args),

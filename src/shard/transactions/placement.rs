@@ -23,7 +23,7 @@ pub(super) fn single_shard_for_block(env: &Env, client: &Client, watched: &[Watc
         let locks_nothing = needs == Needs::RemoteReplies && watched.is_empty() && !block_has_keys(env, client);
         return locks_nothing.then_some(env.id);
     }
-    if slots.shard_count() == 1 {
+    if slots.owns_all_slots(env.id) {
         return Some(env.id);
     }
     let batch = &client.block.running.as_ref()?.batch;

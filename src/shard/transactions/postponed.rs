@@ -126,6 +126,8 @@ fn traits_of_work(env: &Env, clients: &ClientTable, work: &Work) -> CombinedFlag
         // These commands belong to a MULTI block that has begun and must run to its end. Empty flags keep them from
         // being postponed.
         Work::Step { .. } => CombinedFlags::default(),
+        // A bundle is checked when it takes its place.
+        Work::Sequenced { .. } => CombinedFlags::default(),
         Work::Script(job) => job.traits(),
         Work::Task { traits, .. } => *traits,
     }

@@ -129,6 +129,8 @@ impl<'a> Rounds<'a> {
         }
         match self.locks.try_acquire(&claims(name)) {
             Some(ticket) => self.begin_round(name, ticket),
+            // A bundle holds no lock that could pass to the blocked clients.
+            None if self.locks.incoming.is_running_unlocked() => self.queue_round(name),
             // The writer still holds the lock, which passes to the blocked clients when the writer releases it.
             None if self.locks.table().is_exclusive(lock_key(name.key_hash())) => self.ready_keys.unclaimed.add(name),
             // The key expired under shared locks. Those cannot pass to the blocked clients, so request a new lock.

@@ -245,7 +245,12 @@ impl Plan {
 
     /// Adds an exclusive lock on a key without borrowing the key's entry from the shard that owns it.
     pub fn lock(&mut self, hash: KeyHash) {
-        self.part(self.slots.shard_of(hash.slot)).claims.add(lock_key(hash), Mode::Exclusive);
+        self.lock_in_mode(hash, Mode::Exclusive);
+    }
+
+    /// Adds a lock on a key without borrowing the key's entry from the shard that owns it.
+    pub fn lock_in_mode(&mut self, hash: KeyHash, mode: Mode) {
+        self.part(self.slots.shard_of(hash.slot)).claims.add(lock_key(hash), mode);
     }
 
     /// Adds a lock on the whole of one shard.

@@ -6,7 +6,7 @@
 //! - A request claims everything that it needs on this shard in one step, and is granted once all earlier conflicting
 //!   requests have left. It waits only for earlier requests, so there is no deadlock or starvation within a shard.
 //! - No request overtakes a conflicting waiter: a reader that arrives after a waiting writer also waits.
-//! - A key is in the table only while a request holds it or waits for it.
+//! - A key is in the table, and marked in its [`LockSummary`], only while a request holds it or waits for it.
 //!
 //! The [`coordinator`](crate::transaction::coordinator) decides the order of locking across shards.
 //!
@@ -17,9 +17,12 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
+
+use super::summary::LockSummary;
 
 #[cfg(test)]
 mod model;
@@ -224,7 +227,8 @@ struct Request<W> {
     keys: Vec<(LockKey, Mode)>,
     scope: Scope,
     /// The number of conflicts that block this request, which is granted when the number reaches zero. Each key that it
-    /// waits for counts once. So does each earlier request that conflicts with it because of a whole-shard lock.
+    /// waits for counts once. So does each earlier request that conflicts with it because of a whole-shard lock, and so
+    /// does a delay.
     missing: usize,
     /// The caller's context, while the request waits.
     waiter: Option<W>,
@@ -244,6 +248,7 @@ pub(crate) struct LockTable<W> {
     waiting: usize,
     /// The indexes of the requests that lock the whole shard.
     whole: Vec<u32>,
+    summary: Arc<LockSummary>,
 }
 
 impl<W> Default for LockTable<W> {
@@ -254,6 +259,10 @@ impl<W> Default for LockTable<W> {
 
 impl<W> LockTable<W> {
     pub(crate) fn new() -> LockTable<W> {
+        LockTable::with_summary(Arc::default())
+    }
+
+    pub(crate) fn with_summary(summary: Arc<LockSummary>) -> LockTable<W> {
         LockTable {
             keys: HashMap::default(),
             requests: Vec::new(),
@@ -262,7 +271,12 @@ impl<W> LockTable<W> {
             active: 0,
             waiting: 0,
             whole: Vec::new(),
+            summary,
         }
+    }
+
+    pub(crate) fn summary(&self) -> &LockSummary {
+        &self.summary
     }
 
     /// Returns whether no request holds or waits for a lock.
@@ -360,15 +374,35 @@ impl<W> LockTable<W> {
     }
 
     /// Acquires all locks immediately, or queues for them. `waiter` is returned with the grant.
+    #[cfg(test)]
     pub(crate) fn acquire(&mut self, claims: &Claims, waiter: W) -> AcquireResult<W> {
+        self.acquire_or_delay(claims, waiter, |_, _| false)
+    }
+
+    /// Acquires all locks immediately, or queues for them. `waiter` is returned with the grant. `must_delay` is called
+    /// once the keys are marked in the summary. If it returns true, the grant also waits for [`LockTable::end_delay`].
+    pub(crate) fn acquire_or_delay(
+        &mut self,
+        claims: &Claims,
+        waiter: W,
+        must_delay: impl FnOnce(Ticket, &LockSummary) -> bool,
+    ) -> AcquireResult<W> {
         let ticket = self.enter(claims);
         let request = &mut self.requests[ticket.index as usize];
+        request.missing += usize::from(must_delay(ticket, &self.summary));
         if request.missing == 0 {
             return AcquireResult::Now(ticket, waiter);
         }
         request.waiter = Some(waiter);
         self.waiting += 1;
         AcquireResult::Later(ticket)
+    }
+
+    /// Ends the delay of a request, unless it has been cancelled. If that grants it, it is appended to `granted`.
+    pub(crate) fn end_delay(&mut self, ticket: Ticket, granted: &mut Vec<(Ticket, W)>) {
+        if self.contains(ticket) {
+            resolve_conflict(&mut self.requests[ticket.index as usize], ticket.index, &mut self.waiting, granted);
+        }
     }
 
     /// Releases a granted request's locks. Requests that are granted as a result are appended to `granted` in arrival
@@ -416,8 +450,10 @@ impl<W> LockTable<W> {
         for (key, mode) in &keys {
             let held = self.keys.entry(*key).or_default().enter(index, *mode);
             missing += usize::from(!held);
+            self.summary.mark_key(key.hash, *mode, 1);
         }
-        if reach.whole.is_some() {
+        if let Some(mode) = reach.whole {
+            self.summary.mark_shard(mode, 1);
             self.whole.push(index);
         }
         self.active += 1;
@@ -445,6 +481,10 @@ impl<W> LockTable<W> {
         let mut keys = std::mem::take(&mut request.keys);
         for (key, mode) in &keys {
             self.remove_request_from_key(*key, ticket.index, *mode, waited, granted);
+            self.summary.mark_key(key.hash, *mode, -1);
+        }
+        if let Some(mode) = reach.whole {
+            self.summary.mark_shard(mode, -1);
         }
         self.resolve_whole_shard_conflicts(ticket, reach, granted);
         granted[first..].sort_unstable_by_key(|(ticket, _)| ticket.arrival);

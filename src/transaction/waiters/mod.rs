@@ -17,9 +17,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 
+use super::locks::Mode;
+use super::summary::LockSummary;
 use crate::commands::blocking::{ValueView, WakeCondition};
 use crate::keyspace::{KeyHash, Kind};
 use crate::runtime::SocketId;
@@ -124,9 +127,15 @@ pub(crate) struct WaiterTable {
     /// For each waiter, the queues that it is in and its arrival number in each.
     positions: HashMap<Waiter, Vec<(KeyId, u64)>>,
     arrivals: u64,
+    /// Has a shared mark for each queue, so that the key is written only by commands that can serve its waiters at once.
+    summary: Arc<LockSummary>,
 }
 
 impl WaiterTable {
+    pub(crate) fn with_summary(summary: Arc<LockSummary>) -> WaiterTable {
+        WaiterTable { summary, ..WaiterTable::default() }
+    }
+
     /// Returns whether no command is blocked and no key is in the middle of serving its waiters.
     pub(crate) fn is_empty(&self) -> bool {
         self.queues.is_empty()
@@ -146,7 +155,10 @@ impl WaiterTable {
     /// Queues a command for a key. All keys of one command must be added consecutively. If several arguments name the
     /// same key, the first one counts.
     pub(crate) fn wait(&mut self, name: KeyId, key: &[u8], turn: Turn, want: WaitCondition) {
-        let fresh = || Queue { key: key.into(), waiting: BTreeMap::new(), round: None };
+        let fresh = || {
+            self.summary.mark_key(name.hash, Mode::Shared, 1);
+            Queue { key: key.into(), waiting: BTreeMap::new(), round: None }
+        };
         let queue = self.queues.entry(name).or_insert_with(fresh);
         // If the waiter is already in this queue, it is the last entry.
         if queue.waiting.last_key_value().is_some_and(|(_, last)| last.turn.waiter == turn.waiter) {
@@ -234,6 +246,7 @@ impl WaiterTable {
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
+        taken.iter().for_each(|moved| self.summary.mark_key(moved.name.hash, Mode::Shared, -1));
         if !taken.is_empty() {
             self.positions.retain(|_, places| {
                 places.retain(|(name, _)| !slots.contains(&name.slot));
@@ -255,6 +268,7 @@ impl WaiterTable {
     fn remove_if_unused(&mut self, name: KeyId) {
         if self.queues.get(&name).is_some_and(|queue| queue.waiting.is_empty() && queue.round.is_none()) {
             self.queues.remove(&name);
+            self.summary.mark_key(name.hash, Mode::Shared, -1);
         }
     }
 }

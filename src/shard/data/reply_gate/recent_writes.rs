@@ -12,6 +12,7 @@
 use super::ReplyGate;
 use crate::commands::keys;
 use crate::commands::sort::uses_pattern_keys;
+use crate::keyspace::KeyHash;
 use crate::resp::Args;
 use crate::session::hold::Hold;
 use crate::shard::Env;
@@ -162,6 +163,21 @@ impl Data {
             }
         }
         if waits { Hold::WRITES } else { Hold::LEASE }
+    }
+
+    /// Records a finished fragment's writes to `keys`, and returns what its command's reply must wait for.
+    #[inline(never)]
+    pub(crate) fn hold_for_keys(&mut self, env: &Env, keys: &[KeyHash], changed: bool) -> Hold {
+        let (recent, durable_below) = (&mut self.reply_gate.recent, env.durable_below());
+        if changed {
+            keys.iter().for_each(|key| recent.mark(key.hash));
+        }
+        let is_recent = |key: &KeyHash| recent.includes(key.hash, durable_below);
+        if changed || !self.keyspace.removals.is_empty() || keys.iter().any(is_recent) {
+            Hold::WRITES
+        } else {
+            Hold::LEASE
+        }
     }
 
     /// Records the keys that have expired or been evicted, just before their removal is logged.

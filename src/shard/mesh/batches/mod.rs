@@ -8,6 +8,7 @@ mod serving;
 
 use super::backpressure;
 use super::held_back::{HeldBack, Queue, StalledClients};
+use crate::commands::lookup::CommandId;
 use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::batch::{Batch, Origin};
@@ -84,11 +85,25 @@ impl Batches {
         args: &Args<'_>,
         slot: Option<u16>,
     ) -> BatchFill {
-        let sequence = client.output.replies.wait(shard, client.output.muted);
-        let origin = origin_of(client, call, sequence);
+        let origin = origin_of(client, call, client.output.replies.next_sequence());
+        self.gather_from(shard, client, origin, call.id, args, slot)
+    }
+
+    /// Adds a command with a given origin to the outgoing batch for `shard`, and reserves the place of its reply.
+    #[inline]
+    pub(crate) fn gather_from(
+        &mut self,
+        shard: usize,
+        client: &mut Client,
+        origin: Origin,
+        id: CommandId,
+        args: &Args<'_>,
+        slot: Option<u16>,
+    ) -> BatchFill {
+        client.output.replies.wait(shard, client.output.muted);
         let outgoing = &mut self.outgoing[shard][usize::from(origin.heavy)];
         let batch = outgoing.get_or_insert_with(|| self.spare.pop().unwrap_or_default());
-        client.output.replies.add_request_bytes(batch.push(origin, call.id, args, slot));
+        client.output.replies.add_request_bytes(batch.push(origin, id, args, slot));
         let is_full = batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES;
         if is_full { BatchFill::Full } else { BatchFill::HasRoom }
     }

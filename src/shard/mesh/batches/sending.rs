@@ -12,7 +12,8 @@ use crate::transaction::checkout::{Plan, for_each_lock, lock_key};
 use crate::transaction::locks::{Claims, Mode};
 
 impl Shard {
-    /// Runs a command with keys on several shards, by locking the keys and borrowing them from their owners.
+    /// Runs a command with keys on several shards: sequences it, or else locks the keys and borrows them from their
+    /// owners.
     pub(in crate::shard) fn execute_cross_shard(
         &mut self,
         io: &mut ShardIo,
@@ -21,8 +22,10 @@ impl Shard {
         args: &Args<'_>,
     ) -> Step {
         if !client.output.replies.is_empty() {
-            client.paused_by.add(PauseReason::BARRIER);
-            return Step::Wait;
+            return Step::after_earlier_commands(client);
+        }
+        if self.sequence_command(io, client, call, args) {
+            return Step::Done;
         }
         let mut plan = Plan::new(&self.env.slots, client.socket);
         plan.command(self.data.keyspace(), self.env.commands.get(call.id), args, call.database);

@@ -11,19 +11,18 @@ use crate::shard::mesh::backpressure;
 use crate::shard::mesh::held_back::Queue;
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::pipeline::{Dispatch, lookahead};
-use crate::shard::scripts::is_script;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::scripts::{first_script_key, is_script};
+use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
 
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        // Full memory holds the batch back only if it contains a script or other batches are already held back. Data
-        // commands check for full memory themselves when they run.
-        let may_wait = self.batches.has_held_back() || is_script(&self.env, &batch);
+        // Full memory holds the batch back only if other batches are already held back. Commands check for full memory
+        // themselves when they run.
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
-            && !(may_wait && is_memory_full(&self.env, &mut self.gates));
+            && !(self.batches.has_held_back() && is_memory_full(&self.env, &mut self.gates));
         let may_run = is_free && (!batch.is_heavy() || self.fairness.may_run_heavy(&self.batches, self.env.now_ms));
         match self.batches.held_back.arrive(from, batch, may_run) {
             Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
@@ -79,10 +78,6 @@ impl Shard {
             self.run_as_unit(io, from, batch);
             return true;
         }
-        if is_script(&self.env, &batch) {
-            self.on_script(io, from, batch);
-            return true;
-        }
         let is_done = self.run_or_defer(io, from, &mut batch, slice_end);
         if !batch.is_executed() {
             self.batches.held_back.put_back(from, batch);
@@ -129,21 +124,31 @@ impl Shard {
         self.metrics.begin_command();
         let slice_end = slice_end.max(self.metrics.command_began());
         let mut rest: Option<Box<Batch>> = None;
+        // Only a batch of one script has a user, so it never ends with its time slice.
+        let user = batch.user.take();
         self.run_each(batch, |shard, request, args, out| {
+            let is_script = is_script(shard.env.commands.get(request.command));
             let is_enough = out.len() > OUTPUT_PER_TURN_BYTES
+                || shard.gates.full && is_script && is_memory_full(&shard.env, &mut shard.gates)
                 || shard.gates.full && shard.evictor().must_delay_remote_command(request.command);
             if rest.is_some() || is_enough {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
                 rest.push(request.origin, request.command, args, request.slot);
             } else if shard.metrics.command_began() > slice_end {
                 return None;
+            } else if is_script {
+                // A script waits for locks and pauses by itself. Its client has no other command in flight.
+                if let Some(response) = shard.run_remote_script(io, from, user.as_deref(), (request, args), out) {
+                    return Some(response);
+                }
             } else if !shard.defer_if_needed(from, request, args) {
                 return Some(shard.run_request(io, from, request, args, out));
             }
             Some(Response { end: out.end(), deferred: true, ..Response::default() })
         });
         let is_done = rest.is_none();
-        if let Some(rest) = rest {
+        if let Some(mut rest) = rest {
+            rest.user = user;
             self.batches.held_back.put_back(from, rest);
         }
         is_done
@@ -181,7 +186,7 @@ impl Shard {
     ) {
         let mut done = batch.responses.len();
         while done < batch.requests.len() && done == batch.responses.len() {
-            let next = prefetch_keys(&self.dispatch, self.data.keyspace(), batch, done);
+            let next = prefetch_keys(&self.env, &self.dispatch, self.data.keyspace(), batch, done);
             batch.execute_while(done..next, |request, args, out| run(self, request, args, out));
             done = next;
         }
@@ -230,19 +235,22 @@ impl Shard {
 
 /// Prefetches the keys of the next requests, so that the cache misses overlap. Returns the end of the prefetched
 /// range.
-fn prefetch_keys(dispatch: &Dispatch, keyspace: &Keyspace, batch: &mut Batch, from: usize) -> usize {
+fn prefetch_keys(env: &Env, dispatch: &Dispatch, keyspace: &Keyspace, batch: &mut Batch, from: usize) -> usize {
     let next = batch.requests.len().min(from + lookahead::MAX_LOOKAHEAD_COMMANDS);
     let database = batch.requests[from].origin.database;
     let mut hashes = [KeyHash::default(); lookahead::MAX_LOOKAHEAD_COMMANDS];
     let mut count = 0;
     for at in from..next {
         let request = batch.requests[at];
-        let Route::One(index) = dispatch.route(request.command) else { continue };
         let args = batch.args(&request);
-        let Some(key) = args.opt(index.into()) else { continue };
+        let key = match dispatch.route(request.command) {
+            Route::One(index) => args.opt(index.into()),
+            _ => first_script_key(env.commands.get(request.command), &args),
+        };
+        let Some(key) = key else { continue };
         let hash = keyspace.hash(key, request.slot.unwrap_or_else(|| slots::slot_of(key)));
         batch.requests[at].hash = Some(hash);
-        if request.origin.database == database {
+        if request.origin.database == database && keyspace.slots().contains(hash.slot) {
             hashes[count] = hash;
             count += 1;
         }

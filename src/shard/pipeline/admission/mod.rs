@@ -107,8 +107,7 @@ impl Shard {
         }
         if command.flags.has(Flags::BARRIER) {
             if !client.output.replies.is_empty() && !may_skip_barrier(client, command) {
-                client.paused_by.add(PauseReason::BARRIER);
-                return Step::Wait;
+                return Step::after_earlier_commands(client);
             }
             if command.flags.has(Flags::SYSCMD) && !may_debug(&self.env.config, client) {
                 return self.reject(io, client, id, &DEBUG_NOT_ALLOWED);
@@ -229,11 +228,17 @@ impl Dispatch {
     }
 }
 
-/// Returns whether the command is a publish that need not wait for the client's pending replies. It may follow other
-/// publishes that are still in flight, because each shard receives them in order.
+/// Returns whether a command need not wait for the client's pending replies.
 fn may_skip_barrier(client: &Client, command: &Command) -> bool {
-    matches!(command.handler, Handler::Server(Server::Publish | Server::Spublish))
-        && !client.output.replies.awaits_key_command()
+    let replies = &client.output.replies;
+    match command.handler {
+        // A publish may follow other publishes that are still in flight, because each shard receives them in order.
+        Handler::Server(Server::Publish | Server::Spublish) => !replies.awaits_key_command(),
+        Handler::Server(Server::Multi) => replies.is_sequenced(),
+        // Routing makes EXEC wait if its block cannot join the sequence.
+        Handler::Server(Server::Exec) => replies.is_sequenced() && client.session.modes.in_multi,
+        _ => false,
+    }
 }
 
 /// Returns whether a line starts an HTTP POST request or is a `Host:` header. A web page can make a browser

@@ -172,6 +172,11 @@ impl Footprint {
         !self.holds_whole_node
     }
 
+    /// Returns the locks that the script takes for its next attempt, after a conflict with a sequenced command.
+    pub(super) fn wider_scope(&self) -> Scope {
+        if self.transaction.is_none() { Scope::DeclaredKeys } else { Scope::WholeNode }
+    }
+
     pub(super) fn holds_anything(&self) -> bool {
         self.holds_whole_node || !self.keys.is_empty()
     }
@@ -250,19 +255,18 @@ impl Shard {
         KeyClaims { env: &self.env, gates: &self.gates, locks: self.transactions.lock_table(), data: &mut self.data }
     }
 
-    /// Locks the keys that the script has touched, because other commands are about to run.
+    /// Locks the keys that the script has touched, because other commands are about to run. Returns false if a
+    /// sequenced command on one of them has taken effect meanwhile, in which case the script must be rolled back.
     pub(super) fn suspend(
         &mut self,
         io: &mut ShardIo,
         invocation: &Invocation,
         footprint: &mut Footprint,
         need: &Need,
-    ) {
+    ) -> bool {
         footprint.was_suspended = true;
         if !footprint.unlocked.is_empty() {
-            let Some(ticket) = self.transactions.locks.try_acquire(&footprint.unlocked) else {
-                unreachable!("no lock is taken on a shard while a script runs there");
-            };
+            let Some(ticket) = self.transactions.locks.try_acquire(&footprint.unlocked) else { return false };
             self.transactions.locks.update_gate(&mut self.gates);
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
@@ -279,6 +283,7 @@ impl Shard {
             footprint.deferred_bytes = 0;
             footprint.fetches.drain(..).for_each(|fetch| self.end_transaction(io, fetch));
         }
+        true
     }
 
     /// Commits a script's writes and deferred effects. Returns what its reply must wait for.

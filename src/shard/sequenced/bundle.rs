@@ -1,0 +1,247 @@
+//! A bundle: the sequenced commands of one shard's tick, cut into one part per owner.
+//!
+//! The sender fills a bundle and then shares it. From then on only its place and each part's [`Output`] change. An
+//! output is used by the part's owner and later by the sender, so its mutex is never contended.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::draft::{Draft, DraftKey};
+use super::order::Placement;
+use crate::commands::lookup::CommandId;
+use crate::commands::split::Split;
+use crate::commands::traits::CombinedFlags;
+use crate::journal::log::{LogBatch, LogBlock, LogMark};
+use crate::keyspace::KeyHash;
+use crate::observe::stats::CallResult;
+use crate::resp::{Args, Mark, Out};
+use crate::runtime::{ExecutorId, SocketId};
+use crate::session::batch::{Batch, Origin, Request};
+use crate::session::hold::Hold;
+use crate::shard::limits::{BATCH_BYTES, BUNDLE_KEYS, FRAGMENT_KEYS, REUSED_BUNDLE_BYTES};
+use crate::transaction::locks::Mode;
+use crate::transaction::summary::LockSummary;
+
+/// A command or a MULTI block: the work behind one reply.
+#[derive(Clone)]
+pub(super) struct Unit {
+    pub socket: SocketId,
+    /// The reply's number in the client's reply queue.
+    pub sequence: u32,
+    pub is_block: bool,
+    /// The flags that decide whether the unit may run. They are empty for a unit from this node's primary.
+    pub traits: CombinedFlags,
+    pub commands: Range<usize>,
+}
+
+/// How one command was cut.
+pub(super) struct Cut {
+    pub split: Option<Split>,
+    /// The command's range in [`Bundle::owners`]: one entry per key if it is split, and otherwise one in all.
+    pub owners: Range<usize>,
+}
+
+/// The keys of one command that one owner handles in one step.
+#[derive(Clone, Copy)]
+pub(super) struct Fragment {
+    pub unit: u32,
+    pub command: u32,
+    /// The end of the fragment's keys in its part. They start where those of the previous fragment end.
+    pub keys_end: u32,
+    pub mode: Mode,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct FragmentResult {
+    pub nanoseconds: u64,
+    pub log_end: LogMark,
+    /// For a split command, the number of keys that counted.
+    pub count: u32,
+    /// For a split command, whether data changed.
+    pub changed: bool,
+    pub result: CallResult,
+    pub too_large: bool,
+    pub hold: Hold,
+}
+
+/// The results of one part.
+#[derive(Default)]
+pub(super) struct Output {
+    pub replies: Out,
+    /// The end of each piece in `replies`: a whole command's reply, or one key's value.
+    pub ends: Vec<Mark>,
+    pub results: Vec<FragmentResult>,
+    /// The owner's earlier writes that the log must show before the bundle.
+    pub prelude: LogBatch,
+    /// The fragments' writes. For a split command they are only the removals of expired keys.
+    pub log: LogBlock,
+}
+
+impl Output {
+    /// Empties the output, and frees its buffers if they have grown large.
+    pub(super) fn clear(&mut self) {
+        if self.replies.buf.capacity().max(self.log.bytes()) > REUSED_BUNDLE_BYTES {
+            return *self = Output::default();
+        }
+        self.replies.clear();
+        self.ends.clear();
+        self.results.clear();
+        self.prelude = LogBatch::default();
+        self.log.clear();
+    }
+}
+
+/// One owner's share of a bundle.
+#[derive(Default)]
+pub(super) struct Part {
+    pub fragments: Vec<Fragment>,
+    pub hashes: Vec<KeyHash>,
+    /// For each key, its index among its command's arguments.
+    pub arguments: Vec<u32>,
+    output: Mutex<Output>,
+}
+
+impl Part {
+    pub(super) fn output(&self) -> MutexGuard<'_, Output> {
+        self.output.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Iterates over the fragments, each with the range of its keys.
+    pub(super) fn fragments(&self) -> impl Iterator<Item = (&Fragment, Range<usize>)> {
+        let mut start = 0;
+        self.fragments.iter().map(move |fragment| {
+            let end = fragment.keys_end as usize;
+            (fragment, std::mem::replace(&mut start, end)..end)
+        })
+    }
+
+    /// Returns whether no key conflicts with a mark in its owner's summary.
+    pub(super) fn is_free(&self, summary: &LockSummary) -> bool {
+        summary.is_all_free(Mode::Exclusive)
+            || self
+                .fragments()
+                .all(|(fragment, keys)| self.hashes[keys].iter().all(|hash| summary.is_free(hash.hash, fragment.mode)))
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Bundle {
+    batch: Batch,
+    pub(super) units: Vec<Unit>,
+    /// For each request in `batch`, how it was cut.
+    pub(super) cuts: Vec<Cut>,
+    pub(super) owners: Vec<u16>,
+    /// The parts, indexed by shard.
+    pub(super) parts: Vec<Part>,
+    /// The shards whose parts are not empty.
+    pub(super) participants: Vec<ExecutorId>,
+    pub(super) keys: usize,
+    /// The combined [`Unit::traits`].
+    pub(super) traits: CombinedFlags,
+    /// Whether any command may write, including those from this node's primary.
+    pub(super) writes: bool,
+    /// The sender's transaction that holds the locks of all keys, if they were not free.
+    pub(super) transaction: Option<usize>,
+
+    // Set when the bundle is offered
+    pub(super) sender: ExecutorId,
+    /// The time that all fragments see.
+    pub(super) now_ms: u64,
+    /// Whether the bundle is a log batch.
+    pub(super) is_logged: bool,
+    pub(super) placement: Placement,
+    /// The number of parts that have finished.
+    finished: AtomicUsize,
+}
+
+impl Bundle {
+    pub(super) fn is_full(&self) -> bool {
+        self.keys >= BUNDLE_KEYS || self.batch.bytes() >= BATCH_BYTES
+    }
+
+    pub(super) fn requests(&self, unit: &Unit) -> &[Request] {
+        &self.batch.requests[unit.commands.clone()]
+    }
+
+    pub(super) fn batch(&self) -> &Batch {
+        &self.batch
+    }
+
+    /// Appends a command or block that `draft` describes. `unit.commands` is ignored. Returns the size of its arguments.
+    pub(super) fn add<'a>(
+        &mut self,
+        unit: Unit,
+        draft: &Draft,
+        commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
+    ) -> usize {
+        let (first, mut bytes) = (self.cuts.len(), 0);
+        for ((origin, id, args), (keys, split)) in commands.zip(draft.commands()) {
+            bytes += self.batch.push(origin, id, &args, None);
+            let start = self.owners.len();
+            self.add_keys(keys, split.is_some());
+            let named = if split.is_some() { keys } else { &keys[..1] };
+            self.owners.extend(named.iter().map(|key| key.owner));
+            self.cuts.push(Cut { split, owners: start..self.owners.len() });
+        }
+        self.keys += draft.keys().len();
+        self.traits = self.traits.and(unit.traits);
+        self.writes |= draft.traits().may_propagate();
+        self.units.push(Unit { commands: first..self.cuts.len(), ..unit });
+        bytes
+    }
+
+    /// Appends a unit of another bundle, which `draft` describes.
+    pub(super) fn copy_unit(&mut self, from: &Bundle, unit: &Unit, draft: &Draft) {
+        let commands =
+            from.requests(unit).iter().map(|request| (request.origin, request.command, from.batch.args(request)));
+        self.add(unit.clone(), draft, commands);
+    }
+
+    /// Adds the keys of the next command to their owners' parts.
+    #[inline]
+    fn add_keys(&mut self, keys: &[DraftKey], is_split: bool) {
+        let (unit, command) = (self.units.len() as u32, self.cuts.len() as u32);
+        for key in keys {
+            let owner = usize::from(key.owner);
+            if self.parts.len() <= owner {
+                self.parts.resize_with(owner + 1, Part::default);
+            }
+            let part = &mut self.parts[owner];
+            let begins_step = is_split && part.hashes.len().is_multiple_of(FRAGMENT_KEYS);
+            part.hashes.push(key.hash);
+            part.arguments.push(key.argument);
+            match part.fragments.last_mut() {
+                Some(last) if last.command == command && !begins_step => last.keys_end += 1,
+                last => {
+                    self.participants.extend(last.is_none().then_some(owner));
+                    part.fragments.push(Fragment { unit, command, keys_end: part.hashes.len() as u32, mode: key.mode });
+                }
+            }
+        }
+    }
+
+    /// Records that a part has finished. Returns whether it was the last one.
+    pub(super) fn finish_part(&self) -> bool {
+        self.finished.fetch_add(1, Ordering::AcqRel) + 1 == self.participants.len()
+    }
+
+    /// Empties the bundle for reuse. Returns `None` if it has grown too large to keep.
+    pub(super) fn recycle(mut self) -> Option<Bundle> {
+        if self.batch.bytes() > REUSED_BUNDLE_BYTES {
+            return None;
+        }
+        for owner in self.participants.drain(..) {
+            let part = &mut self.parts[owner];
+            part.fragments.clear();
+            part.hashes.clear();
+            part.arguments.clear();
+        }
+        self.batch.clear();
+        self.units.clear();
+        self.cuts.clear();
+        self.owners.clear();
+        (self.keys, self.traits, self.writes, self.transaction, self.placement, self.finished) = Default::default();
+        Some(self)
+    }
+}

@@ -1,0 +1,131 @@
+//! A draft: the keys and owners of one command or MULTI block, found before it joins a bundle.
+
+use std::sync::Arc;
+
+use super::omission::Rule;
+use crate::commands::lookup::CommandId;
+use crate::commands::sort::uses_pattern_keys;
+use crate::commands::split::Split;
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Flags, Handler, keys};
+use crate::keyspace::{Hasher, KeyHash};
+use crate::resp::Args;
+use crate::session::batch::{Batch, Request};
+use crate::shard::Env;
+use crate::shard::pipeline::Dispatch;
+use crate::transaction::locks::Mode;
+use crate::transaction::summary::LockSummary;
+
+/// The parts of a shard that a draft is made from.
+#[derive(Clone, Copy)]
+pub(super) struct Router<'a> {
+    pub env: &'a Env,
+    pub dispatch: &'a Dispatch,
+    pub hasher: &'a Hasher,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct DraftKey {
+    pub hash: KeyHash,
+    /// The key's index among its command's arguments.
+    pub argument: u32,
+    pub owner: u16,
+    pub mode: Mode,
+}
+
+struct DraftCommand {
+    keys_end: usize,
+    /// Set if the command's keys are on several shards.
+    split: Option<Split>,
+}
+
+#[derive(Default)]
+pub(super) struct Draft {
+    keys: Vec<DraftKey>,
+    commands: Vec<DraftCommand>,
+    traits: CombinedFlags,
+    /// Whether a reply may be as large as a collection, and not only as the values that the command names.
+    has_long_reply: bool,
+}
+
+impl Draft {
+    /// Drafts one command. Returns whether it can be sequenced.
+    #[inline]
+    pub(super) fn of_command(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
+        self.clear();
+        self.add(router, id, args)
+    }
+
+    /// Drafts some requests of a batch as one block. Returns whether they can be sequenced.
+    pub(super) fn of_requests(&mut self, router: Router<'_>, batch: &Batch, requests: &[Request]) -> bool {
+        self.clear();
+        !requests.is_empty() && requests.iter().all(|request| self.add(router, request.command, &batch.args(request)))
+    }
+
+    fn clear(&mut self) {
+        self.keys.clear();
+        self.commands.clear();
+        (self.traits, self.has_long_reply) = Default::default();
+    }
+
+    fn add(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
+        let command = router.env.commands.get(id);
+        if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, args) {
+            return false;
+        }
+        let traits = CombinedFlags::of_flags(command.flags);
+        let mode = if traits.may_propagate() { Mode::Exclusive } else { Mode::Shared };
+        let first = self.keys.len();
+        let found = keys::for_each_key(command, args, |argument| {
+            let hash = router.hasher.hash(args.get(argument));
+            let owner = router.env.slots.shard_of(hash.slot) as u16;
+            self.keys.push(DraftKey { hash, argument: argument as u32, owner, mode });
+        });
+        let (Ok(()), [head, rest @ ..]) = (found, &self.keys[first..]) else { return false };
+        let is_spread = rest.iter().any(|key| key.owner != head.owner);
+        let split = router.dispatch.split(id).filter(|split| is_spread && split.fits(args));
+        self.commands.push(DraftCommand { keys_end: self.keys.len(), split });
+        self.traits = self.traits.and(traits);
+        self.has_long_reply |= command.flags.has(Flags::READONLY) && !command.flags.has(Flags::FAST);
+        split.is_some() || !is_spread
+    }
+
+    pub(super) fn keys(&self) -> &[DraftKey] {
+        &self.keys
+    }
+
+    /// Iterates over the commands, each as its keys and the way to split it.
+    pub(super) fn commands(&self) -> impl ExactSizeIterator<Item = (&[DraftKey], Option<Split>)> {
+        let mut start = 0;
+        self.commands.iter().map(move |command| {
+            (&self.keys[std::mem::replace(&mut start, command.keys_end)..command.keys_end], command.split)
+        })
+    }
+
+    pub(super) fn traits(&self) -> CombinedFlags {
+        self.traits
+    }
+
+    pub(super) fn has_long_reply(&self) -> bool {
+        self.has_long_reply
+    }
+
+    pub(super) fn spans_slots(&self) -> bool {
+        self.keys.iter().any(|key| key.hash.slot != self.keys[0].hash.slot)
+    }
+
+    pub(super) fn is_all_on(&self, shard: usize) -> bool {
+        self.keys.iter().all(|key| usize::from(key.owner) == shard)
+    }
+
+    /// Returns whether no key is locked or awaited in a way that conflicts.
+    pub(super) fn is_free(&self, summaries: &[Arc<LockSummary>]) -> bool {
+        Rule::LockCheck.is_omitted()
+            || self.keys.iter().all(|key| summaries[usize::from(key.owner)].is_free(key.hash.hash, key.mode))
+    }
+
+    /// Returns whether the draft writes to a shard that has keys in clients' caches.
+    pub(super) fn may_invalidate(&self, summaries: &[Arc<LockSummary>]) -> bool {
+        self.traits.may_propagate() && self.keys.iter().any(|key| summaries[usize::from(key.owner)].has_tracked_keys())
+    }
+}

@@ -1,0 +1,133 @@
+//! Decides which commands and MULTI blocks are sequenced, and adds them to the tick's bundle.
+
+use super::Sequenced;
+use super::bundle::Unit;
+use super::draft::Router;
+use crate::commands::Flags;
+use crate::commands::lookup::CommandId;
+use crate::commands::traits::CombinedFlags;
+use crate::resp::Args;
+use crate::session::batch::Origin;
+use crate::session::client::{Client, PauseReason};
+use crate::shard::limits::{BUNDLES_IN_FLIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT};
+use crate::shard::mesh::backpressure;
+use crate::shard::pipeline::admission::acl::allows_block;
+use crate::shard::pipeline::call::{Call, Route};
+use crate::shard::transactions::multi::forget_block;
+use crate::shard::{Env, Shard, ShardIo};
+
+impl Shard {
+    /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
+    /// or sequenced.
+    pub(in crate::shard) fn sequence_command(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+    ) -> bool {
+        let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
+        if !self.may_sequence_for(client)
+            || matches!(self.dispatch.route(call.id), Route::Blocking)
+            || !self.sequenced.draft.of_command(router, call.id, args)
+            || !self.admit_draft(client)
+        {
+            return false;
+        }
+        // Routing has already counted a command that begins a sequence.
+        let is_coordinated = client.output.replies.is_sequenced() && self.sequenced.draft.spans_slots();
+        self.metrics.stats.counters.coordinated_commands += u64::from(is_coordinated);
+        let origin = Origin { touches: call.touches, ..client.origin() };
+        self.sequenced.gather(&self.env, client, false, std::iter::once((origin, call.id, *args)));
+        self.after_gathering(io, client);
+        true
+    }
+
+    /// Runs EXEC by sequencing the client's MULTI block if possible, and returns whether it did. The client's earlier
+    /// commands must be answered or sequenced.
+    pub(in crate::shard) fn sequence_block(&mut self, io: &mut ShardIo, client: &mut Client) -> bool {
+        let Some(multi) = client.block.queued.as_ref().filter(|multi| !multi.failed) else { return false };
+        let follows = client.output.replies.is_sequenced();
+        let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
+        let qualifies = (follows || !self.env.slots.owns_all_slots(self.env.id))
+            && self.may_sequence_for(client)
+            && !self.gates.monitors
+            && client.block.watched.is_empty()
+            && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
+            && self.sequenced.draft.of_requests(router, &multi.batch, &multi.batch.requests)
+            && (follows || !self.sequenced.draft.is_all_on(self.env.id));
+        if !qualifies || !self.admit_draft(client) {
+            return false;
+        }
+        self.metrics.stats.counters.coordinated_commands += 1;
+        if let Some(multi) = client.block.queued.take() {
+            let batch = &multi.batch;
+            let commands = batch.requests.iter().map(|request| (request.origin, request.command, batch.args(request)));
+            self.sequenced.gather(&self.env, client, true, commands);
+            // A few bytes of a block can allocate any amount, so the next command must see the memory that it took.
+            if self.gates.memory_limit && multi.traits.flags().has(Flags::DENYOOM) {
+                client.paused_by.add(PauseReason::BARRIER);
+            }
+            client.block.queued = Some(multi);
+        }
+        forget_block(&mut self.batches, client);
+        self.after_gathering(io, client);
+        true
+    }
+
+    fn may_sequence_for(&self, client: &Client) -> bool {
+        let has_room = self.sequenced.in_flight + self.sequenced.ready.len() < BUNDLES_IN_FLIGHT;
+        has_room && !self.gates.cluster && client.tracking.is_none()
+    }
+
+    /// Returns whether the drafted work may be sequenced now. If not, the ordinary path waits or reports the error.
+    fn admit_draft(&mut self, client: &Client) -> bool {
+        let Sequenced { draft, summaries, .. } = &self.sequenced;
+        let traits = draft.traits();
+        // A writable replica has to note the expiry of each key that its own clients write.
+        let writes_to_replica =
+            traits.may_propagate() && self.env.role.is_replica() && !client.session.modes.from_primary;
+        !writes_to_replica
+            && draft.is_free(summaries)
+            && !draft.may_invalidate(summaries)
+            && (!self.gates.memory_limit || self.evictor().make_room_for(traits.flags()).is_ok())
+    }
+
+    fn after_gathering(&mut self, io: &mut ShardIo, client: &mut Client) {
+        let counters = &mut self.metrics.stats.counters;
+        counters.sequenced_commands += self.sequenced.draft.commands().len() as u64;
+        counters.sequenced_keys += self.sequenced.draft.keys().len() as u64;
+        client.pause_if_too_much_in_flight();
+        if self.env.config.notify_keyspace_events.any() {
+            backpressure::apply(&self.env, &mut self.clients, io, client);
+        }
+    }
+}
+
+impl Sequenced {
+    /// Adds the drafted command or block to the tick's bundle, and reserves the place of its reply.
+    #[inline]
+    fn gather<'a>(
+        &mut self,
+        env: &Env,
+        client: &mut Client,
+        is_block: bool,
+        commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
+    ) {
+        if self.ready.last().is_none_or(|last| last.is_full() || last.transaction.is_some()) {
+            let bundle = self.new_bundle();
+            self.ready.push(bundle);
+        }
+        let (draft, Some(bundle)) = (&self.draft, self.ready.last_mut()) else { return };
+        let replies = &mut client.output.replies;
+        let weight = draft.keys().len() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT;
+        let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
+        let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
+        let unit = Unit { socket: client.socket, sequence, is_block, traits, commands: 0..0 };
+        replies.add_request_bytes(bundle.add(unit, draft, commands));
+        // Fragments run whether or not the client reads, so limit the replies that it can order in advance.
+        if draft.has_long_reply() || replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
+            client.paused_by.add(PauseReason::BARRIER);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Sequenced commands: multi-shard commands and MULTI blocks that run on their keys' owners, without locks.
+//!
+//! A command or block qualifies if no shard needs another shard's result: it is one of `commands/split.rs`, or each of
+//! its commands is such a command or uses one shard. It is then atomic if all shards agree on when it happens.
+//!
+//! | step | file | job |
+//! |---|---|---|
+//! | gather | `gathering.rs`, `draft.rs` | Cuts the tick's qualifying commands into fragments, in one [`Bundle`]. |
+//! | place | `placing.rs` | Offers the bundle to the owners, and gives it a place in the node's order (`order.rs`). |
+//! | run | `running.rs` | Each owner runs its fragments. The last one to finish returns the bundle. |
+//! | reply | `replies.rs` | Joins the fragments' results into replies and one log batch. |
+//!
+//! Invariants
+//! - A bundle takes effect at the moment when it gets its place. It is in every owner's inbox by then.
+//! - A shard *catches up* before it handles an event or a message: it runs, in order, its bundles that have a place.
+//!   So once a client has seen a bundle's effect on one shard, no shard shows the state before it.
+//! - A placed bundle never waits and is never refused. Its sender checks locks, pauses and the node's state first.
+//! - No lock is granted on a key of a bundle that may get a place and has not run here. The sender offers the bundle
+//!   and then reads the owners' lock summaries, while an owner marks its summary and then reads its inbox.
+//! - A bundle that writes is one log batch, whose number is its place. An owner's earlier writes that have no lower
+//!   number travel at the start of that batch, as the owner's *prelude*.
+//! - A client's sequenced commands take effect after all its earlier commands, and before all its later ones.
+//!
+//! Everything else that spans shards uses check-out (`transactions/`): commands with dependent keys, WATCH, locked keys,
+//! keys with blocked clients, and client-side caching, whose invalidations must all leave at one moment.
+
+mod bundle;
+mod draft;
+mod gathering;
+pub(super) mod omission;
+mod order;
+mod placing;
+mod replies;
+mod running;
+
+use std::sync::Arc;
+
+pub(crate) use bundle::Bundle;
+pub(super) use order::{Inbox, Incoming, Tickets};
+
+use super::Env;
+use super::limits::SPARE_BUNDLES;
+use crate::transaction::summary::LockSummary;
+
+/// The bundles that this shard sends, and those that it has run in this tick.
+#[derive(Default)]
+pub(super) struct Sequenced {
+    /// The lock summary of each shard.
+    summaries: Vec<Arc<LockSummary>>,
+    draft: draft::Draft,
+    /// The bundles to place at the end of the tick, in order.
+    ready: Vec<Bundle>,
+    /// Bundles, each of one client, that wait for a client pause to end.
+    postponed: Vec<Bundle>,
+    /// The number of placed bundles that have not returned.
+    in_flight: usize,
+    /// The bundles whose fragments have run here in this tick.
+    finished: Vec<Arc<Bundle>>,
+    spare: Vec<Bundle>,
+    joiner: replies::Joiner,
+}
+
+impl Sequenced {
+    pub(super) fn set_shards(&mut self, env: &Env) {
+        self.summaries = (0..env.shards()).map(|shard| env.shared.of(shard).lock_summary.clone()).collect();
+    }
+
+    /// Returns whether all of this shard's bundles have returned, apart from those that wait for locks.
+    pub(super) fn is_idle(&self) -> bool {
+        self.ready.is_empty() && self.postponed.is_empty() && self.in_flight == 0
+    }
+
+    /// Frees the buffers that are left over from a burst.
+    pub(super) fn trim(&mut self) {
+        self.spare.truncate(self.spare.len() / 2);
+        self.draft = Default::default();
+    }
+
+    fn new_bundle(&mut self) -> Bundle {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    fn recycle(&mut self, bundle: Bundle) {
+        if self.spare.len() < SPARE_BUNDLES {
+            self.spare.extend(bundle.recycle());
+        }
+    }
+}

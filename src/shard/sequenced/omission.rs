@@ -1,0 +1,31 @@
+//! Takes one safety rule of sequenced commands out of a debug build, so that tests can show that their checks notice.
+
+use std::cell::Cell;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum Rule {
+    /// A shard runs its placed bundles before it handles an event or a message.
+    CatchUp,
+    /// Bundles run in the order of their places.
+    Order,
+    /// A bundle gets no place while one of its keys is locked.
+    LockCheck,
+}
+
+thread_local! {
+    /// The rule that this thread ignores.
+    pub(in crate::shard) static OMITTED: Cell<Option<Rule>> =
+        Cell::new(match std::env::var("BASALT_OMIT_SEQUENCING_RULE").as_deref() {
+            Ok("catch-up") => Some(Rule::CatchUp),
+            Ok("order") => Some(Rule::Order),
+            Ok("lock-check") => Some(Rule::LockCheck),
+            _ => None,
+        });
+}
+
+impl Rule {
+    #[inline]
+    pub(super) fn is_omitted(self) -> bool {
+        cfg!(debug_assertions) && OMITTED.get() == Some(self)
+    }
+}

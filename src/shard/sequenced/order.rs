@@ -1,0 +1,211 @@
+//! The node-wide order of bundles, and each shard's bundles that have not run yet.
+//!
+//! A place comes from two counters. A logged bundle takes the next log batch number, so that the log shows the bundles
+//! in the order in which they ran. Any other bundle reads that counter and takes a ticket, and leaves no gap in the log.
+//!
+//! Invariants
+//! - A bundle is in the inboxes of all its owners before it reads a counter. A shard that reads the counters and then
+//!   its inbox therefore knows all its bundles with a lower place.
+//! - A sender that has offered a bundle places or withdraws it in the same call, and then notifies the owners.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, fence};
+
+use crossbeam_queue::SegQueue;
+
+use super::Bundle;
+use super::omission::Rule;
+use crate::journal::log::{LogBatch, Sequencer};
+use crate::runtime::ExecutorId;
+use crate::transaction::summary::LockSummary;
+
+/// The counter that orders the bundles that are not logged.
+#[derive(Default)]
+#[repr(align(128))]
+pub(in crate::shard) struct Tickets(AtomicU64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    /// The number of the bundle's own log batch, or else of the next batch.
+    pub batch: u64,
+    /// `u64::MAX` for a logged bundle, which follows the others with the same `batch`.
+    ticket: u64,
+}
+
+impl Place {
+    /// Returns a place above all that have been taken, and not above any that will be taken.
+    pub(super) fn next(sequencer: &Sequencer, tickets: &Tickets) -> Place {
+        Place { batch: sequencer.next(), ticket: tickets.0.load(SeqCst) }
+    }
+}
+
+// The states of a placement. It is 0 while the bundle is only offered.
+const PLACING: u8 = 1;
+const PLACED: u8 = 2;
+const WITHDRAWN: u8 = 3;
+
+/// A bundle's place, once its sender has taken one.
+#[derive(Default)]
+pub(super) struct Placement {
+    state: AtomicU8,
+    batch: AtomicU64,
+    ticket: AtomicU64,
+}
+
+impl Placement {
+    pub(super) fn take_place(&self, is_logged: bool, sequencer: &Sequencer, tickets: &Tickets) {
+        self.state.store(PLACING, SeqCst);
+        let (batch, ticket) = if is_logged {
+            (sequencer.reserve(), u64::MAX)
+        } else {
+            (sequencer.next(), tickets.0.fetch_add(1, SeqCst))
+        };
+        self.batch.store(batch, Relaxed);
+        self.ticket.store(ticket, Relaxed);
+        self.state.store(PLACED, Release);
+    }
+
+    pub(super) fn withdraw(&self) {
+        self.state.store(WITHDRAWN, Release);
+    }
+
+    fn is_withdrawn(&self) -> bool {
+        self.state.load(Acquire) == WITHDRAWN
+    }
+
+    /// Returns the place, or `None` if the sender has not begun to take one.
+    pub(super) fn place(&self) -> Option<Place> {
+        loop {
+            match self.state.load(SeqCst) {
+                // The sender is within `take_place`, which is a few instructions long and cannot block.
+                PLACING => std::thread::yield_now(),
+                PLACED => return Some(Place { batch: self.batch.load(Relaxed), ticket: self.ticket.load(Relaxed) }),
+                _ => return None,
+            }
+        }
+    }
+}
+
+/// The bundles that have been offered to one shard. Each sender has a bounded number of them in flight.
+#[derive(Default)]
+pub(in crate::shard) struct Inbox {
+    bundles: SegQueue<Arc<Bundle>>,
+    /// Whether a [`Message::BundlesPending`](crate::shard::Message::BundlesPending) is on its way to the shard.
+    is_notified: AtomicBool,
+}
+
+impl Inbox {
+    pub(super) fn offer(&self, bundle: Arc<Bundle>) {
+        self.bundles.push(bundle);
+    }
+
+    /// Returns whether the caller must notify the shard. One notification serves all senders until it arrives.
+    pub(super) fn needs_notification(&self) -> bool {
+        !self.is_notified.swap(true, SeqCst)
+    }
+}
+
+/// A bundle that has not run on this shard yet.
+struct Pending {
+    bundle: Arc<Bundle>,
+    /// The bundle's position in the order of arrival on this shard.
+    arrival: u64,
+    prelude: LogBatch,
+}
+
+/// A shard's end of its [`Inbox`].
+#[derive(Default)]
+pub(in crate::shard) struct Incoming {
+    shard: ExecutorId,
+    inbox: Arc<Inbox>,
+    /// The bundles in the order of their arrival, including the one that is running.
+    pending: Vec<Pending>,
+    arrivals: u64,
+    /// Whether a bundle is running without locks.
+    is_running_unlocked: bool,
+}
+
+impl Incoming {
+    pub(in crate::shard) fn new(shard: ExecutorId, inbox: Arc<Inbox>) -> Incoming {
+        Incoming { shard, inbox, ..Incoming::default() }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.inbox.bundles.is_empty()
+    }
+
+    pub(super) fn on_notification(&self) {
+        self.inbox.is_notified.swap(false, SeqCst);
+    }
+
+    fn receive(&mut self) {
+        while let Some(bundle) = self.inbox.bundles.pop() {
+            self.pending.push(Pending { bundle, arrival: self.arrivals, prelude: LogBatch::default() });
+            self.arrivals += 1;
+        }
+        self.pending.retain(|pending| !pending.bundle.placement.is_withdrawn());
+    }
+
+    pub(super) fn has_writes(&mut self) -> bool {
+        self.receive();
+        self.pending.iter().any(|pending| pending.bundle.writes)
+    }
+
+    /// Returns the first bundle in the order that `accepts`.
+    fn first(&mut self, accepts: impl Fn(&Bundle, Place) -> bool) -> Option<&mut Pending> {
+        self.receive();
+        let placed = self.pending.iter_mut().filter_map(|pending| Some((pending.bundle.placement.place()?, pending)));
+        let mut accepted = placed.filter(|(place, pending)| accepts(&pending.bundle, *place));
+        let first = match Rule::Order.is_omitted() {
+            // Any rule of thumb would do here, provided that the shards disagree.
+            true if self.shard % 2 == 1 => accepted.last(),
+            true => accepted.next(),
+            false => accepted.min_by_key(|(place, _)| *place),
+        };
+        first.map(|(_, pending)| pending)
+    }
+
+    /// Returns the next bundle whose place is below `limit`, with its prelude. Call [`Incoming::end`] after running it.
+    pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Arc<Bundle>, LogBatch)> {
+        let next = self.first(|_, place| place < limit)?;
+        let (bundle, prelude) = (next.bundle.clone(), std::mem::take(&mut next.prelude));
+        self.is_running_unlocked = bundle.transaction.is_none();
+        Some((bundle, prelude))
+    }
+
+    pub(super) fn end(&mut self, bundle: &Arc<Bundle>) {
+        self.pending.retain(|pending| !Arc::ptr_eq(&pending.bundle, bundle));
+        self.is_running_unlocked = false;
+    }
+
+    /// Returns the prelude of the first logged bundle that has not run here, if its batch number is below `number`.
+    pub(super) fn prelude_below(&mut self, number: u64) -> Option<&mut LogBatch> {
+        self.first(|bundle, place| bundle.is_logged && place.batch < number).map(|pending| &mut pending.prelude)
+    }
+
+    // Keeping locks away from the keys of bundles
+
+    pub(in crate::shard) fn is_running_unlocked(&self) -> bool {
+        self.is_running_unlocked
+    }
+
+    /// Checks a lock request that has just marked its keys in `summary`. If a bundle needs one of them, returns the
+    /// arrival number of the last such bundle.
+    #[inline]
+    pub(in crate::shard) fn last_conflict(&mut self, summary: &LockSummary) -> Option<u64> {
+        fence(SeqCst);
+        if self.is_empty() || Rule::LockCheck.is_omitted() {
+            return None;
+        }
+        self.receive();
+        let conflicts = |bundle: &Bundle| bundle.transaction.is_none() && !bundle.parts[self.shard].is_free(summary);
+        self.pending.iter().rfind(|pending| conflicts(&pending.bundle)).map(|pending| pending.arrival)
+    }
+
+    /// Returns whether all bundles up to an arrival number have run or were withdrawn.
+    pub(in crate::shard) fn has_passed(&self, arrival: u64) -> bool {
+        self.pending.first().is_none_or(|oldest| oldest.arrival > arrival)
+    }
+}

@@ -1,0 +1,184 @@
+//! Gives the tick's bundles their places, after taking out the units that cannot run now.
+//!
+//! A key may have been locked, or a pause may have begun, since a unit was gathered. The unit is then *diverted*, with
+//! all later units of its client. The first of them waits for its locks or for the pause, and the others follow it.
+
+use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
+
+use super::Bundle;
+use super::bundle::Unit;
+use super::draft::Router;
+use super::omission::Rule;
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Error, Outcome};
+use crate::runtime::SocketId;
+use crate::session::client::PauseReason;
+use crate::shard::limits::BUNDLE_OFFERS;
+use crate::shard::transactions::Work;
+use crate::shard::{Message, Shard, ShardIo};
+use crate::transaction::checkout::Plan;
+
+/// The diverted units, in one bundle per client.
+type Diverted = Vec<(SocketId, Bundle)>;
+
+impl Shard {
+    /// Places the bundles that are ready. The shard's log batch must be closed.
+    #[inline]
+    pub(in crate::shard) fn place_bundles(&mut self, io: &mut ShardIo) {
+        if !self.sequenced.postponed.is_empty() && !self.gates.paused {
+            self.sequenced.ready.append(&mut self.sequenced.postponed);
+        }
+        if !self.sequenced.ready.is_empty() {
+            self.place_ready(io);
+        }
+    }
+
+    fn place_ready(&mut self, io: &mut ShardIo) {
+        let mut diverted = Diverted::new();
+        let mut ready = std::mem::take(&mut self.sequenced.ready);
+        ready.drain(..).for_each(|bundle| self.place(io, bundle, &mut diverted));
+        self.sequenced.ready = ready;
+        for (socket, bundle) in diverted {
+            self.divert(io, socket, bundle);
+        }
+        // Wake the owners before the tick's sends, which take much longer.
+        io.flush_messages();
+    }
+
+    fn place(&mut self, io: &mut ShardIo, mut bundle: Bundle, diverted: &mut Diverted) {
+        let is_allowed = !self.is_paused_for(bundle.traits) && self.check_traits(bundle.traits).is_ok();
+        if !(is_allowed && diverted.is_empty() && self.are_keys_free(&bundle)) {
+            bundle = self.sift(io, &bundle, diverted, false);
+        }
+        for offers in 1.. {
+            if bundle.units.is_empty() {
+                return self.sequenced.recycle(bundle);
+            }
+            let Err(withdrawn) = self.offer(io, bundle) else { return };
+            bundle = self.sift(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
+        }
+    }
+
+    /// Puts a bundle into its owners' inboxes and takes its place. Withdraws and returns it if a key is locked.
+    fn offer(&mut self, io: &mut ShardIo, mut bundle: Bundle) -> Result<(), Arc<Bundle>> {
+        (bundle.sender, bundle.now_ms) = (self.env.id, self.env.now_ms);
+        bundle.is_logged = bundle.writes && self.data.log().is_on();
+        let (bundle, shared) = (Arc::new(bundle), &self.env.shared);
+        bundle.participants.iter().for_each(|owner| shared.of(*owner).bundles.offer(bundle.clone()));
+        fence(Ordering::SeqCst);
+        let is_free = self.are_keys_free(&bundle);
+        if is_free {
+            bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
+            self.sequenced.in_flight += 1;
+            self.metrics.stats.counters.bundles += 1;
+        } else {
+            bundle.placement.withdraw();
+        }
+        for &owner in &bundle.participants {
+            if owner == self.env.id {
+                io.tick_again();
+            } else if shared.of(owner).bundles.needs_notification() {
+                io.post(owner, Message::BundlesPending);
+            }
+        }
+        if is_free { Ok(()) } else { Err(bundle) }
+    }
+
+    fn are_keys_free(&self, bundle: &Bundle) -> bool {
+        let is_free = |owner: &usize| bundle.parts[*owner].is_free(&self.sequenced.summaries[*owner]);
+        bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)
+    }
+
+    fn is_paused_for(&self, traits: CombinedFlags) -> bool {
+        self.gates.paused && traits.may_propagate()
+    }
+
+    fn check_traits(&self, traits: CombinedFlags) -> Outcome {
+        if self.gates.guarded { self.env.check_node_state(traits, false) } else { Ok(()) }
+    }
+
+    /// Returns the units of a bundle that can run now, and refuses or diverts the others. If `diverts_all` is true, all
+    /// keys count as locked.
+    #[cold]
+    fn sift(&mut self, io: &mut ShardIo, bundle: &Bundle, diverted: &mut Diverted, diverts_all: bool) -> Bundle {
+        let mut kept = self.sequenced.new_bundle();
+        for unit in &bundle.units {
+            self.draft_unit(bundle, unit);
+            let is_locked = bundle.transaction.is_none() && !self.sequenced.draft.is_free(&self.sequenced.summaries);
+            let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
+            if earlier.is_some() || diverts_all || is_locked || self.is_paused_for(unit.traits) {
+                let at = earlier.unwrap_or_else(|| {
+                    diverted.push((unit.socket, self.sequenced.new_bundle()));
+                    diverted.len() - 1
+                });
+                diverted[at].1.copy_unit(bundle, unit, &self.sequenced.draft);
+            } else if let Err(error) = self.check_traits(unit.traits) {
+                self.refuse_unit(bundle, unit, &error);
+            } else {
+                kept.copy_unit(bundle, unit, &self.sequenced.draft);
+            }
+        }
+        match bundle.transaction {
+            Some(transaction) if kept.units.is_empty() => self.unlock_bundle(io, transaction),
+            transaction => kept.transaction = transaction,
+        }
+        kept
+    }
+
+    fn draft_unit(&mut self, bundle: &Bundle, unit: &Unit) {
+        let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
+        let qualifies = self.sequenced.draft.of_requests(router, bundle.batch(), bundle.requests(unit));
+        assert!(qualifies, "slots do not move while a shard has bundles");
+    }
+
+    /// Makes one client's units wait for the end of the pause, or for the locks of the first unit.
+    #[cold]
+    fn divert(&mut self, io: &mut ShardIo, socket: SocketId, bundle: Bundle) {
+        self.metrics.stats.counters.bundles_diverted += 1;
+        if let Some(connection) = self.clients.get_mut(socket) {
+            connection.client.paused_by.add(PauseReason::BARRIER);
+        }
+        if self.is_paused_for(bundle.units[0].traits) {
+            return self.sequenced.postponed.push(bundle);
+        }
+        // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
+        let (mut first, mut rest) = (self.sequenced.new_bundle(), self.sequenced.new_bundle());
+        let mut plan = Plan::new(&self.env.slots, socket);
+        for (at, unit) in bundle.units.iter().enumerate() {
+            self.draft_unit(&bundle, unit);
+            let draft = &self.sequenced.draft;
+            if at == 0 {
+                draft.keys().iter().for_each(|key| plan.lock_in_mode(key.hash, key.mode));
+                first.copy_unit(&bundle, unit, draft);
+            } else {
+                rest.copy_unit(&bundle, unit, draft);
+            }
+        }
+        self.sequenced.recycle(bundle);
+        self.begin_transaction(io, plan, Work::Sequenced { socket, bundles: Box::new([first, rest]) });
+        io.tick_again();
+    }
+
+    /// Continues a client's diverted units, after the first one has got its locks or has been refused.
+    pub(in crate::shard) fn on_bundle_locked(
+        &mut self,
+        [mut first, rest]: [Bundle; 2],
+        transaction: Result<usize, Error>,
+    ) {
+        match transaction {
+            Ok(transaction) => {
+                first.transaction = Some(transaction);
+                self.sequenced.ready.push(first);
+            }
+            Err(error) => self.refuse_unit(&first, &first.units[0], &error),
+        }
+        self.sequenced.ready.push(rest);
+    }
+
+    pub(super) fn unlock_bundle(&mut self, io: &mut ShardIo, transaction: usize) {
+        self.end_transaction(io, transaction);
+        // This may be the end of the tick, and waiters for the locks have to resume.
+        io.tick_again();
+    }
+}

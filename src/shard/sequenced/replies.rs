@@ -1,0 +1,211 @@
+//! Joins the results of a finished bundle into its clients' replies and its log batch.
+
+use std::mem::{replace, take};
+use std::sync::Arc;
+
+use super::Bundle;
+use super::bundle::{FragmentResult, Output, Unit};
+use crate::commands::Error;
+use crate::commands::split::Combine;
+use crate::journal::log::{LogBatch, LogBlock, LogMark};
+use crate::observe::stats::CallResult;
+use crate::resp::{Mark, Out, Writer};
+use crate::session::batch::Response;
+use crate::session::client::Client;
+use crate::shard::transactions::multi::execabort_error_for;
+use crate::shard::{Shard, ShardIo};
+
+/// Reads one part's output in order.
+#[derive(Default)]
+struct Reader {
+    output: Output,
+    // The next key, fragment and piece of the replies
+    key: u32,
+    fragment: usize,
+    piece: usize,
+    reply_start: Mark,
+    log_start: LogMark,
+}
+
+impl Reader {
+    #[inline]
+    fn copy_piece(&mut self, out: &mut Out) {
+        let end = self.output.ends[self.piece];
+        self.piece += 1;
+        out.append_range(&self.output.replies, replace(&mut self.reply_start, end)..end);
+    }
+
+    /// Adds the next fragment's result to that of its command, and its writes to `log`.
+    #[inline]
+    fn add_result(&mut self, sum: &mut FragmentResult, log: &mut LogBlock) {
+        let next = &self.output.results[self.fragment];
+        self.fragment += 1;
+        sum.nanoseconds += next.nanoseconds;
+        sum.count += next.count;
+        sum.changed |= next.changed;
+        sum.too_large |= next.too_large;
+        sum.hold |= next.hold;
+        sum.result = next.result;
+        if next.log_end != self.log_start {
+            log.extend_range(&self.output.log, replace(&mut self.log_start, next.log_end)..next.log_end);
+        }
+    }
+}
+
+/// The state of joining one bundle.
+#[derive(Default)]
+pub(super) struct Joiner {
+    /// The readers, indexed by shard.
+    readers: Vec<Reader>,
+    /// The results of the current unit's commands.
+    responses: Vec<Response>,
+    /// The writes of the current unit.
+    log: LogBlock,
+}
+
+impl Joiner {
+    /// Writes the reply of the bundle's next unit.
+    fn join_unit(&mut self, bundle: &Bundle, unit: &Unit, out: &mut Out) {
+        self.responses.clear();
+        if unit.is_block {
+            Writer::new(out, Default::default()).array(unit.commands.len());
+        }
+        for command in unit.commands.clone() {
+            let before = out.len();
+            let FragmentResult { nanoseconds, result, too_large, hold, .. } = self.join_command(bundle, command, out);
+            let reply_bytes = u32::try_from(out.len() - before).unwrap_or(u32::MAX);
+            self.responses.push(Response { nanoseconds, reply_bytes, result, too_large, hold, ..Response::default() });
+        }
+    }
+
+    #[inline]
+    fn join_command(&mut self, bundle: &Bundle, command: usize, out: &mut Out) -> FragmentResult {
+        let (cut, request) = (&bundle.cuts[command], &bundle.batch().requests[command]);
+        let owners = bundle.owners[cut.owners.clone()].iter().map(|owner| usize::from(*owner));
+        let mut sum = FragmentResult::default();
+        let Some(split) = cut.split else {
+            for owner in owners {
+                let reader = &mut self.readers[owner];
+                reader.copy_piece(out);
+                reader.key = bundle.parts[owner].fragments[reader.fragment].keys_end;
+                reader.add_result(&mut sum, &mut self.log);
+            }
+            return sum;
+        };
+        let args = bundle.batch().args(request);
+        split.begin_reply(&mut Writer::new(out, request.origin.proto), &args);
+        for owner in owners {
+            let reader = &mut self.readers[owner];
+            if split.combine == Combine::Values {
+                reader.copy_piece(out);
+            }
+            reader.key += 1;
+            if reader.key == bundle.parts[owner].fragments[reader.fragment].keys_end {
+                reader.add_result(&mut sum, &mut self.log);
+            }
+        }
+        split.end_reply(&mut Writer::new(out, request.origin.proto), sum.count as usize);
+        if sum.changed && bundle.is_logged {
+            self.log.enter(1, |batch| batch.command(request.origin.database.into(), &args));
+        }
+        sum
+    }
+}
+
+impl Shard {
+    /// Handles a bundle of this shard whose parts have all finished.
+    pub(in crate::shard) fn on_bundle_finished(&mut self, io: &mut ShardIo, bundle: Arc<Bundle>) {
+        self.sequenced.in_flight -= 1;
+        let mut joiner = take(&mut self.sequenced.joiner);
+        joiner.readers.resize_with(self.env.shards(), Reader::default);
+        let mut log = LogBatch::default();
+        for &owner in &bundle.participants {
+            let output = take(&mut *bundle.parts[owner].output());
+            log.extend(&output.prelude);
+            joiner.readers[owner] = Reader { output, ..Reader::default() };
+        }
+        for unit in &bundle.units {
+            self.answer_unit(&bundle, unit, &mut joiner);
+            log.append_block(&joiner.log);
+            joiner.log.clear();
+        }
+        for &owner in &bundle.participants {
+            let mut output = take(&mut joiner.readers[owner].output);
+            output.clear();
+            *bundle.parts[owner].output() = output;
+        }
+        self.sequenced.joiner = joiner;
+        if let Some(place) = bundle.placement.place().filter(|_| bundle.is_logged) {
+            log.number = place.batch;
+            self.env.shared.sequencer.submit(&log);
+            // Sending flushes all posted messages, and those may reveal this shard's own writes.
+            self.close_log(io);
+            self.send_batch(io, Some(Box::new(log)));
+        }
+        if let Some(transaction) = bundle.transaction {
+            self.unlock_bundle(io, transaction);
+        }
+        // An owner may not have dropped its reference yet, and then frees the bundle.
+        if let Some(bundle) = Arc::into_inner(bundle) {
+            self.sequenced.recycle(bundle);
+        }
+    }
+
+    fn answer_unit(&mut self, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
+        match self.clients.remove(unit.socket) {
+            Some(mut connection) => {
+                let client = &mut connection.client;
+                self.clients.ensure_output_buffer(client);
+                let output = &mut client.output;
+                let is_wanted = output
+                    .replies
+                    .answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out));
+                client.output.overflowed |= is_wanted && joiner.responses.iter().any(|response| response.too_large);
+                self.charge_client(client, bundle, unit, &joiner.responses);
+                self.clients.on_remote_reply(&self.env.commands, client);
+                self.clients.insert(connection);
+            }
+            None => joiner.join_unit(bundle, unit, &mut Out::default()),
+        }
+        for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
+            self.metrics.record(request.command, response);
+        }
+        if unit.is_block {
+            let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
+            self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
+        }
+    }
+
+    fn charge_client(&mut self, client: &mut Client, bundle: &Bundle, unit: &Unit, responses: &[Response]) {
+        if !client.is_heavy() {
+            self.fairness.note_light_client();
+        }
+        for (request, response) in bundle.requests(unit).iter().zip(responses) {
+            client.output.hold |= response.hold;
+            client.traffic.usage.add(response.nanoseconds);
+            if self.metrics.charge_and_should_observe(response.nanoseconds) {
+                let (args, bytes) = (bundle.batch().args(request), response.reply_bytes as usize);
+                self.metrics.observe(&self.env, client, request.command, &args, response.nanoseconds, bytes);
+            }
+            if request.origin.from_primary && response.result != CallResult::Ok {
+                // A failure in the primary's stream is reported under the last command.
+                client.traffic.last_command = Some(request.command);
+            }
+        }
+    }
+
+    /// Answers a unit that will not run.
+    pub(super) fn refuse_unit(&mut self, bundle: &Bundle, unit: &Unit, error: &Error) {
+        let (id, error) = match unit.is_block {
+            true => (self.dispatch.exec_id, execabort_error_for(error)),
+            false => (bundle.requests(unit)[0].command, error.clone()),
+        };
+        self.metrics.stats.record_rejected(id.index());
+        self.metrics.stats.record_error(error.message());
+        self.clients.with_client(unit.socket, |clients, client| {
+            let write = |out: &mut Out| Writer::new(out, Default::default()).error(error.message());
+            client.output.replies.answer_with(unit.sequence, &mut client.output.ready, write);
+            clients.on_remote_reply(&self.env.commands, client);
+        });
+    }
+}

@@ -1,0 +1,198 @@
+//! The owner's side: catches up with the placed bundles, and runs its fragments of them.
+
+use std::mem::{replace, take};
+use std::ops::Range;
+
+use super::Bundle;
+use super::bundle::{Fragment, FragmentResult, Output, Part};
+use super::omission::Rule;
+use super::order::Place;
+use crate::commands::split::{Combine, Split};
+use crate::journal::log::LogBatch;
+use crate::keyspace::PREFETCH_BATCH;
+use crate::resp::{Args, Writer};
+use crate::session::hold::Hold;
+use crate::shard::limits::FRAGMENT_KEYS;
+use crate::shard::pipeline::call::Call;
+use crate::shard::{Message, Shard, ShardIo};
+
+impl Shard {
+    /// Runs the bundles that must take effect before an event or a message that has just arrived.
+    #[inline]
+    pub(in crate::shard) fn catch_up(&mut self, io: &mut ShardIo) {
+        if self.transactions.locks.incoming.is_empty() || Rule::CatchUp.is_omitted() {
+            return;
+        }
+        // Only the primary's stream writes to a read-only replica. Reads then wait for the end of the tick, so that they
+        // see the part of the stream that their clients have waited for (`replication/late_reads.rs`).
+        let is_read_only = self.env.role.is_replica() && self.env.config.replica_read_only;
+        if !is_read_only || self.transactions.locks.incoming.has_writes() {
+            self.run_bundles(io);
+        }
+    }
+
+    /// Runs this shard's fragments of all bundles that have a place.
+    #[inline]
+    pub(in crate::shard) fn run_bundles(&mut self, io: &mut ShardIo) {
+        if !self.transactions.locks.incoming.is_empty() {
+            let limit = Place::next(&self.env.shared.sequencer, &self.env.shared.tickets);
+            while let Some((bundle, prelude)) = self.transactions.locks.incoming.begin_next(limit) {
+                self.run_part(io, &bundle, prelude);
+                self.transactions.locks.incoming.end(&bundle);
+                self.sequenced.finished.push(bundle);
+            }
+        }
+        // A request may also have waited for a bundle that was withdrawn.
+        self.transactions.locks.resume_after_bundles();
+    }
+
+    /// Handles a notification. The bundles that it announces run by the end of the tick.
+    pub(in crate::shard) fn on_bundles_pending(&mut self) {
+        self.transactions.locks.incoming.on_notification();
+    }
+
+    fn run_part(&mut self, io: &mut ShardIo, bundle: &Bundle, mut prelude: LogBatch) {
+        if !self.data.keyspace().changes.is_empty() {
+            self.process_key_changes(io, None);
+        }
+        let part = &bundle.parts[self.env.id];
+        let mut output = take(&mut *part.output());
+        // Inside a block, a command is not admitted a second time, and its writes are kept apart.
+        self.data.begin_block(take(&mut output.log));
+        if bundle.is_logged {
+            self.data.log_mut().move_open_to(&mut prelude);
+            output.prelude = prelude;
+        }
+        let now_ms = replace(&mut self.env.now_ms, bundle.now_ms);
+        self.run_fragments(io, bundle, part, &mut output);
+        self.env.now_ms = now_ms;
+        output.log = self.data.log_mut().leave_block();
+        if !bundle.is_logged && output.log.bytes() > 0 {
+            self.data.log_mut().enter_block(take(&mut output.log));
+        }
+        *part.output() = output;
+        if self.gates.memory_limit && bundle.writes {
+            // Evict where the keys were written, as for single-key commands. The sender has decided about OOM.
+            part.fragments.iter().for_each(|_| _ = self.evictor().make_room_for(bundle.traits.flags()));
+        }
+    }
+
+    fn run_fragments(&mut self, io: &mut ShardIo, bundle: &Bundle, part: &Part, output: &mut Output) {
+        let max_reply_bytes = self.dispatch.max_reply_bytes;
+        let (mut prefetched, mut unit) = (0, u32::MAX);
+        self.metrics.begin_command();
+        for (fragment, keys) in part.fragments() {
+            let request = &bundle.batch().requests[fragment.command as usize];
+            while prefetched < keys.end.min(keys.start + FRAGMENT_KEYS) {
+                let start = prefetched.max(keys.start);
+                prefetched = part.hashes.len().min(start + PREFETCH_BATCH);
+                self.data.keyspace().prefetch(request.origin.database.into(), &part.hashes[start..prefetched]);
+            }
+            if replace(&mut unit, fragment.unit) != fragment.unit {
+                // The output limit applies to each unit's reply, and not to the part's.
+                self.dispatch.max_reply_bytes = max_reply_bytes.saturating_add(output.replies.len());
+            }
+            let result = self.run_fragment(bundle, part, fragment, keys, output);
+            output.results.push(FragmentResult { log_end: self.data.log().block_end(), ..result });
+            if !self.data.keyspace().changes.is_empty() {
+                let unit = &bundle.units[fragment.unit as usize];
+                self.process_request_changes(io, (bundle.sender, unit.socket), unit.sequence);
+            }
+        }
+        self.dispatch.max_reply_bytes = max_reply_bytes;
+    }
+
+    #[inline]
+    fn run_fragment(
+        &mut self,
+        bundle: &Bundle,
+        part: &Part,
+        fragment: &Fragment,
+        keys: Range<usize>,
+        output: &mut Output,
+    ) -> FragmentResult {
+        let request = &bundle.batch().requests[fragment.command as usize];
+        let Some(call) = Call::of_request(&self.env.commands, request, false) else {
+            unreachable!("only data commands are sequenced");
+        };
+        let args = bundle.batch().args(request);
+        if let Some(split) = bundle.cuts[fragment.command as usize].split {
+            return self.run_split(&call, &args, split, (part, keys), output);
+        }
+        let call = Call { hash: Some(part.hashes[keys.start]), ..call };
+        let response = self.run_handler(&call, &args, &mut output.replies);
+        output.ends.push(response.end);
+        FragmentResult {
+            nanoseconds: response.nanoseconds,
+            result: response.result,
+            too_large: response.too_large,
+            hold: response.hold,
+            ..FragmentResult::default()
+        }
+    }
+
+    /// Runs a split command for some of its keys.
+    #[inline]
+    fn run_split(
+        &mut self,
+        call: &Call,
+        args: &Args<'_>,
+        split: Split,
+        (part, keys): (&Part, Range<usize>),
+        output: &mut Output,
+    ) -> FragmentResult {
+        let (hashes, arguments) = (&part.hashes[keys.clone()], &part.arguments[keys]);
+        let Output { replies, ends, .. } = output;
+        let overrides_expiry_mode = self.override_expiry_mode(call);
+        let mut count = 0;
+        let out = Writer::new(replies, call.proto).with_limit(self.dispatch.max_reply_bytes);
+        let changed = self.data.run_for_keys(call, out, self.env.now_ms, |ctx| {
+            for (hash, argument) in hashes.iter().zip(arguments) {
+                ctx.keys.hint_hash(args.get(*argument as usize), *hash);
+                count += u32::from((split.run_key)(ctx, args, *argument as usize));
+                if split.combine == Combine::Values {
+                    ends.push(ctx.out.out().end());
+                }
+            }
+        });
+        if overrides_expiry_mode {
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
+        }
+        let holds = self.gates.holds_replies && !call.applied;
+        let hold = if holds { self.data.hold_for_keys(&self.env, hashes, changed) } else { Hold::NONE };
+        let too_large = replies.len() > self.dispatch.max_reply_bytes;
+        FragmentResult { nanoseconds: self.metrics.lap(), count, changed, too_large, hold, ..FragmentResult::default() }
+    }
+
+    /// Moves the writes of a batch that has just been numbered into the prelude of a bundle, if that bundle has a lower
+    /// number but runs after them.
+    #[inline]
+    pub(in crate::shard) fn keep_writes_before_bundles(&mut self, batch: &mut LogBatch) {
+        let incoming = &mut self.transactions.locks.incoming;
+        if !incoming.is_empty()
+            && let Some(prelude) = incoming.prelude_below(batch.number)
+        {
+            self.env.shared.sequencer.withdraw(batch);
+            prelude.extend(batch);
+            batch.clear();
+        }
+    }
+
+    /// Reports the parts that have run in this tick. Their results may reveal any earlier write, so the shard's log batch
+    /// must be closed.
+    #[inline]
+    pub(in crate::shard) fn finish_parts(&mut self, io: &mut ShardIo) {
+        if self.sequenced.finished.is_empty() {
+            return;
+        }
+        let mut finished = take(&mut self.sequenced.finished);
+        for bundle in finished.drain(..).filter(|bundle| bundle.finish_part()) {
+            if bundle.sender == self.env.id {
+                self.on_bundle_finished(io, bundle);
+            } else {
+                io.post(bundle.sender, Message::BundleFinished(bundle));
+            }
+        }
+        self.sequenced.finished = finished;
+    }
+}
