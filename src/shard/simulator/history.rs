@@ -9,9 +9,8 @@ use super::world::{Peer, World};
 #[derive(Debug)]
 pub(super) struct Operation {
     pub commands: String,
-    /// For a single command on one key: its client's shard and the key. Operations that share both are served in
-    /// arrival order.
-    route: Option<(usize, String)>,
+    /// The earlier operations that must take effect first, even if they have not returned yet.
+    pub after: Vec<usize>,
     pub invoked: usize,
     /// When the operation returned. `None` if it is in flight or its client has disconnected.
     pub returned: Option<usize>,
@@ -19,28 +18,20 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    pub(super) fn new(core: usize, commands: String, invoked: usize) -> Operation {
-        let mut words = commands.split(' ');
-        let is_single = matches!(words.next(), Some("GET" | "SET" | "APPEND"));
-        let way = words.next().filter(|_| is_single).map(|key| (core, key.to_owned()));
-        Operation { commands, route: way, invoked, returned: None, reply: None }
+    pub(super) fn new(commands: String, invoked: usize) -> Operation {
+        Operation { commands, after: Vec::new(), invoked, returned: None, reply: None }
     }
 
-    /// Returns whether this operation must take effect before `later`, which began after it.
-    fn precedes(&self, later: &Operation) -> bool {
-        self.returned.is_some_and(|returned| returned < later.invoked)
-            || self.route.is_some() && self.route == later.route
-    }
-
-    /// Returns the operation's commands and reply if it wrote nothing. A MULTI block aborted by WATCH counts as
-    /// discarded.
+    /// Returns the commands and the reply of an operation that is not in the log, unless it must have written. A MULTI
+    /// block aborted by WATCH counts as discarded.
     fn as_read(&self) -> Option<(String, String)> {
         let reply = self.reply.clone()?;
         if let Some(before) = reply.strip_suffix("*-1 ") {
             return Some((self.commands.replace("EXEC", "DISCARD"), format!("{before}+OK ")));
         }
-        let writes = ["SET ", "APPEND "].iter().any(|command| self.commands.contains(command));
-        (!writes).then(|| (self.commands.clone(), reply))
+        let writes = ["SET", "APPEND"].iter().any(|command| self.commands.contains(command));
+        // A DEL that is not in the log has found no key, which EXISTS can confirm without changing anything.
+        (!writes).then(|| (self.commands.replace("DEL", "EXISTS"), reply))
     }
 }
 
@@ -51,7 +42,7 @@ pub(super) fn check(operations: &[Operation], written: &[usize]) -> Result<(), S
     let world = World::new(1);
     let counts = |number: &usize| operations[*number].reply.is_some() || written.contains(number);
     let left = (0..operations.len()).filter(counts).collect();
-    let mut core = SingleShard { client: world.connect(0), world, operations, left };
+    let mut core = SingleShard { client: world.connect(0), world, operations, written, left };
     core.serve_readers();
     for writer in written {
         core.serve_writer(*writer)?;
@@ -65,6 +56,7 @@ struct SingleShard<'a> {
     world: World,
     client: Peer,
     operations: &'a [Operation],
+    written: &'a [usize],
     left: Vec<usize>,
 }
 
@@ -73,7 +65,8 @@ impl SingleShard<'_> {
     /// freedom for later ones.
     fn serve_readers(&mut self) {
         for number in self.left.clone() {
-            if self.first_before(number).is_none()
+            if !self.written.contains(&number)
+                && self.first_before(number).is_none()
                 && let Some((commands, reply)) = self.operations[number].as_read()
                 && self.answer(&commands) == reply
             {
@@ -100,7 +93,10 @@ impl SingleShard<'_> {
 
     fn first_before(&self, number: usize) -> Option<usize> {
         let mut earlier = self.left.iter().copied().take_while(|other| *other < number);
-        earlier.find(|earlier| self.operations[*earlier].precedes(&self.operations[number]))
+        let Operation { after, invoked, .. } = &self.operations[number];
+        earlier.find(|earlier| {
+            after.contains(earlier) || self.operations[*earlier].returned.is_some_and(|returned| returned < *invoked)
+        })
     }
 
     fn answer(&mut self, commands: &str) -> String {
@@ -116,10 +112,9 @@ impl SingleShard<'_> {
 mod tests {
     use super::*;
 
-    /// Creates an operation. Operations that begin at different times come from different shards.
     fn operation(times: (usize, usize), commands: &str, reply: &str) -> Operation {
         let (returned, reply) = (Some(times.1), Some(reply.to_owned()));
-        Operation { returned, reply, ..Operation::new(times.0, commands.to_owned(), times.0) }
+        Operation { returned, reply, ..Operation::new(commands.to_owned(), times.0) }
     }
 
     fn set(times: (usize, usize), key: &str) -> Operation {
@@ -161,9 +156,18 @@ mod tests {
     }
 
     #[test]
-    fn single_commands_from_one_shard_on_one_key_stay_in_order() {
-        let from = |core, time| Operation { invoked: time, ..set((core, 9), "a") };
-        assert_eq!(check(&[from(0, 1), from(1, 2)], &[1, 0]), Ok(()));
-        assert_fails(&[from(0, 1), from(0, 2)], &[1, 0], "nowhere before operation 1");
+    fn a_pipeline_must_take_effect_in_order() {
+        let second = |operation| Operation { after: vec![0], ..operation };
+        assert_eq!(check(&[set((1, 9), "a"), set((1, 9), "b")], &[1, 0]), Ok(()));
+        assert_fails(&[set((1, 9), "a"), second(set((1, 9), "b"))], &[1, 0], "nowhere before operation 1");
+        assert_fails(&[set((1, 9), "a"), second(operation((1, 9), "GET a", "$-1 "))], &[0], "[1] fit nowhere");
+    }
+
+    #[test]
+    fn a_deletion_must_be_logged_unless_it_found_no_key() {
+        let delete = |times, reply| operation(times, "DEL a", reply);
+        assert_eq!(check(&[set((1, 5), "a"), delete((4, 9), ":0 ")], &[0]), Ok(()));
+        assert_eq!(check(&[set((1, 5), "a"), delete((6, 9), ":1 ")], &[0, 1]), Ok(()));
+        assert_fails(&[set((1, 5), "a"), delete((6, 9), ":0 ")], &[0], "[1] fit nowhere");
     }
 }

@@ -13,6 +13,7 @@ mod scripts;
 mod shards;
 mod slot_moves;
 mod transactions;
+mod workload;
 mod world;
 
 /// Which clients disconnect during a history.

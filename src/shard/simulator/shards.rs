@@ -579,6 +579,8 @@ struct Scenario {
     demoted: bool,
     /// A client is killed once per this many steps on average; 0 means never.
     kill_every: usize,
+    /// The minimum share of lines that need no locks.
+    lock_free_percent: usize,
 }
 
 impl Scenario {
@@ -629,7 +631,24 @@ impl Scenario {
         format!("EVAL \"redis.pcall('{}')\" {keys} {string} {list}", calls.join("') redis.pcall('"))
     }
 
+    /// Returns a command or a block that needs no locks, wherever its keys are.
+    fn lock_free_line(&mut self) -> String {
+        let (string, other, list, soon) = (self.string(), self.string(), self.list(), 1 + self.rng.below(30));
+        match self.rng.below(8) {
+            0 | 1 => format!("MSET {string} {soon} {other} {soon}"),
+            2 => format!("MGET {string} {other} {list}"),
+            3 => format!("UNLINK {string} {other} {list}"),
+            4 => format!("MULTI\nRPUSH {list} {soon}\nAPPEND {string} {soon}\nPEXPIRE {other} {soon}\nEXEC"),
+            5 => format!("MULTI\nSET {string} v PX {soon}\nTOUCH {other} {list}\nLPOP {list}\nEXEC"),
+            6 => format!("APPEND {string} {soon}"),
+            _ => format!("RPUSH {list} {soon}"),
+        }
+    }
+
     fn line(&mut self) -> String {
+        if self.rng.below(100) < self.lock_free_percent {
+            return self.lock_free_line();
+        }
         match self.rng.below(27) {
             0..3 => format!("BLPOP {} {} 0", self.list(), self.list()),
             3 => format!("BLMOVE {} {} LEFT RIGHT 0", self.list(), self.list()),
@@ -657,6 +676,7 @@ impl Scenario {
         match self.rng.below(4) {
             // The element must appear only once, even if the second key restarts the script.
             0 => format!("EVAL \"redis.call('RPUSH','n{peer}','{element}') redis.call('GET','{}')\" 0", self.string()),
+            1 => format!("MULTI\nRPUSH n{peer} {element}\nGET {}\nEXEC", self.string()),
             _ => format!("RPUSH n{peer} {element}"),
         }
     }
@@ -689,8 +709,10 @@ impl Scenario {
         match self.rng.below(30) {
             0..7 => {
                 let peer = self.rng.below(CLIENTS);
-                let line = if self.rng.below(4) == 0 { self.push(peer) } else { self.line() };
-                self.world.send(self.peers[peer], &line);
+                for _ in 0..[1, 1, 1, 4][self.rng.below(4)] {
+                    let line = if self.rng.below(4) == 0 { self.push(peer) } else { self.line() };
+                    self.world.send(self.peers[peer], &line);
+                }
             }
             7..9 => self.world.now_ms += self.rng.below(10) as u64,
             9..11 => self.world.expire(core),
@@ -750,7 +772,9 @@ fn random_histories_of_shards() {
         let peers: Vec<Peer> = (0..CLIENTS).map(|_| world.connect(world.any_shard(&mut rng))).collect();
         let kill_every = [0, 0, 100, 20][rng.below(4)];
         let names = (0..CLIENTS).collect();
-        let mut play = Scenario { world, rng, peers, names, pushed: CLIENTS, demoted: false, kill_every };
+        let lock_free_percent = [0, 50, 90][rng.below(3)];
+        let mut play =
+            Scenario { world, rng, peers, names, pushed: CLIENTS, demoted: false, kill_every, lock_free_percent };
         for step in 0..STEPS {
             // Vary the simulated time per command, so that clients switch between being classified as heavy and light.
             if seed % 2 == 1 && step % 10 == 0 {

@@ -1,100 +1,187 @@
-//! Random histories in which clients on several shards contend for a few keys with commands, MULTI blocks and WATCH,
-//! and may disconnect at any step.
+//! Random histories in which clients on several shards contend for keys with pipelines of commands, MULTI blocks and
+//! scripts (see [`workload`](super::workload)). Ticks of different shards overlap, writes are paused, slots move, and
+//! clients may disconnect at any step.
 //!
-//! Every history checks that it terminates with all locks free, and that a single shard running the commands in log
-//! order explains every reply (see [`history`](super::history)). Single commands on a key run in arrival order. The
-//! final state is read like any other, which shows that no entry was lost or left on the wrong shard.
+//! Every history checks that it terminates with all locks free, and that a single shard running the requests in log
+//! order explains every reply (see [`history`](super::history)). The final state is read like any other, which shows
+//! that no entry was lost or left on the wrong shard.
+//!
+//! Two requests of a pipeline must take effect in order if they share a key, or if either is a block or a command on
+//! several shards.
+
+use std::collections::VecDeque;
 
 use super::history::{Operation, check};
+use super::workload::{Form, Request, Workload};
 use super::world::{Peer, World};
 use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::keyspace::Rng;
+use crate::shard::WritePauseReason;
+use crate::slots::SlotMap;
+
+/// Steps after which a history counts as stuck. Slot moves and scripts use real timers, during which steps pass idly.
+const MAX_STEPS: usize = 1_000_000;
 
 /// The parameters of a history, derived from its seed.
 struct HistoryParameters {
-    keys: usize,
-    /// Total operations of all clients.
-    operations: usize,
+    /// Total requests of all clients.
+    requests: usize,
+    /// Maximum unanswered requests per client.
+    depth: usize,
     /// Maximum messages that a shard receives from another shard per tick.
     messages: usize,
-    /// Single commands per thousand operations. Of the remaining operations, `whole` per thousand lock whole shards.
-    single: usize,
-    whole: usize,
-    /// Writes per thousand commands.
-    writes: usize,
-    /// A client is killed once per this many steps on average; 0 means never.
+    /// Each of these happens once per this many steps on average; 0 means never.
     kill_every: usize,
+    pause_every: usize,
+    move_every: usize,
+    /// Other shards run in the middle of this shard's tick.
+    overlap_every: usize,
 }
 
-struct Scenario {
+struct SimulatedClient {
+    peer: Peer,
+    /// The numbers of its unanswered requests, in the order sent.
+    unanswered: VecDeque<usize>,
+    /// Output that is not yet the complete answer to a request.
+    received: String,
+}
+
+impl SimulatedClient {
+    fn connect(world: &World, rng: &mut Rng) -> SimulatedClient {
+        let peer = world.connect(world.any_shard(rng));
+        SimulatedClient { peer, unanswered: VecDeque::new(), received: String::new() }
+    }
+}
+
+pub(super) struct Scenario {
     setting: HistoryParameters,
+    workload: Workload,
     rng: Rng,
     deaths: Disconnects,
     now: usize,
     world: World,
-    /// Each client with its unanswered operation, if any.
-    clients: Vec<(Peer, Option<usize>)>,
+    clients: Vec<SimulatedClient>,
     /// Whether messages are slow, indexed by sender and receiver.
     slow: Vec<Vec<bool>>,
+    /// Whether each shard has received its tick's messages, and has yet to end the tick.
+    is_mid_tick: Vec<bool>,
+    /// The requests so far, and their timing and replies under the same numbers.
+    requests: Vec<Request>,
     operations: Vec<Operation>,
+    /// In a history without pipelines, the numbers of the single-key commands and their clients' shards.
+    lone_commands: Vec<(usize, usize)>,
 }
 
 impl Scenario {
-    fn new(seed: u64, deaths: Disconnects) -> Scenario {
+    pub(super) fn new(seed: u64, deaths: Disconnects) -> Scenario {
         let mut rng = Rng::new(seed);
-        let world = World::new(1 + rng.below(4));
+        let world = World::new([1, 2, 2, 3, 3, 4, 4][rng.below(7)]);
         let (cores, clients) = (world.cores.len(), 1 + rng.below(10));
         let mut setting = HistoryParameters {
-            keys: 1 + rng.below(8),
-            operations: clients * (1 + rng.below(8)),
+            requests: clients * (1 + rng.below(8)),
+            depth: [1, 2, 4, 8][rng.below(4)],
             messages: [1, 2, 10][rng.below(3)],
-            single: rng.below(800),
-            whole: [0, 50, 200][rng.below(3)],
-            writes: 100 + rng.below(900),
             kill_every: [0, 0, 300, 60, 15][rng.below(5)],
+            pause_every: [0, 0, 0, 15][rng.below(4)],
+            move_every: [0, 0, 0, 0, 20][rng.below(5)],
+            overlap_every: [0, 4, 2][rng.below(3)],
         };
         if !matches!(deaths, Disconnects::Random) {
-            // Keep the history short, because it is replayed once for each of its steps.
-            setting.operations = setting.operations.min(15);
+            // Keep the history short and free of real timers, because it is replayed once for each of its steps.
+            (setting.requests, setting.move_every) = (setting.requests.min(15), 0);
         }
-        let clients = (0..clients).map(|_| (world.connect(world.any_shard(&mut rng)), None)).collect();
-        // The last sender is the control executor.
-        let slow = (0..=cores).map(|_| (0..cores).map(|_| rng.below(8) == 0).collect()).collect();
-        Scenario { setting, rng, deaths, now: 0, world, clients, slow, operations: Vec::new() }
+        Scenario {
+            setting,
+            workload: Workload::new(&mut rng),
+            clients: (0..clients).map(|_| SimulatedClient::connect(&world, &mut rng)).collect(),
+            // The last sender is the control executor.
+            slow: (0..=cores).map(|_| (0..cores).map(|_| rng.below(8) == 0).collect()).collect(),
+            is_mid_tick: vec![false; cores],
+            rng,
+            deaths,
+            now: 0,
+            world,
+            requests: Vec::new(),
+            operations: Vec::new(),
+            lone_commands: Vec::new(),
+        }
     }
 
-    /// Runs the history to its end and checks it. Returns the number of steps.
-    fn run(mut self) -> usize {
-        while self.operations.len() < self.setting.operations || self.clients.iter().any(|(_, work)| work.is_some()) {
+    /// Runs the history to its end. Returns the number of steps, or the checker's objection.
+    pub(super) fn run(mut self) -> Result<usize, String> {
+        while self.has_requests_left() || self.clients.iter().any(|client| !client.unanswered.is_empty()) {
             self.step();
-            assert!(self.now < 100_000, "the history does not terminate: {:#?}", self.operations);
+            assert!(self.now < MAX_STEPS, "the history does not terminate: {:#?}", self.operations);
         }
         let steps = self.now;
-        self.end();
-        steps
+        self.end().map(|()| steps)
+    }
+
+    fn has_requests_left(&self) -> bool {
+        self.requests.len() < self.setting.requests
+    }
+
+    fn happens(&mut self, every: usize) -> bool {
+        every > 0 && self.rng.below(every) == 0
     }
 
     fn step(&mut self) {
         self.now += 1;
         self.maybe_kill_client();
         let client = self.rng.below(self.clients.len());
-        let core = if self.clients[client].1.is_none() && self.operations.len() < self.setting.operations {
-            let commands = self.commands();
-            self.begin(client, commands);
-            self.clients[client].0.core
-        } else {
-            let first = self.world.any_shard(&mut self.rng);
-            let cores = self.world.cores.len();
-            (first..first + cores).map(|core| core % cores).find(|core| self.world.is_due(*core)).unwrap_or(first)
-        };
-        let Scenario { world, rng, slow, setting, .. } = self;
-        let mut senders = (0..slow.len()).filter(|from| *from != core);
-        world.tick(core, || {
-            let from = senders.next().expect("one call per sender");
-            if slow[from][core] && rng.below(8) > 0 { 0 } else { 1 + rng.below(setting.messages) }
-        });
+        let (core, room) = (self.clients[client].peer.core, self.setting.depth - self.clients[client].unanswered.len());
+        // A tick handles its socket events before its messages.
+        if room > 0 && self.has_requests_left() && !self.is_mid_tick[core] {
+            for _ in 0..1 + self.rng.below(room) {
+                let request = self.workload.request(&mut self.rng, self.requests.len());
+                self.begin(client, request);
+            }
+            if !self.happens(self.setting.overlap_every) {
+                self.advance(core);
+            }
+            return;
+        }
+        let (first, cores) = (self.world.any_shard(&mut self.rng), self.world.cores.len());
+        let is_due = |core: &usize| self.is_mid_tick[*core] || self.world.is_due(*core);
+        self.advance((first..first + cores).map(|core| core % cores).find(is_due).unwrap_or(first));
+    }
+
+    /// Runs a shard up to the end of its tick, or only up to its last message.
+    fn advance(&mut self, core: usize) {
+        if !std::mem::take(&mut self.is_mid_tick[core]) {
+            let Scenario { world, rng, slow, setting, .. } = self;
+            let mut senders = (0..slow.len()).filter(|from| *from != core);
+            world.begin_tick(core, || {
+                let from = senders.next().expect("one call per sender");
+                if slow[from][core] && rng.below(8) > 0 { 0 } else { 1 + rng.below(setting.messages) }
+            });
+            if self.happens(self.setting.overlap_every) {
+                self.is_mid_tick[core] = true;
+                return;
+            }
+        }
+        self.world.end_tick(core);
         self.collect_replies(core);
         self.world.run_tasks(core);
+        self.maybe_disturb(core);
+    }
+
+    /// Pauses or resumes the writes of a shard, or starts a slot move.
+    fn maybe_disturb(&mut self, core: usize) {
+        if self.setting.pause_every > 0 {
+            let begins = self.happens(self.setting.pause_every);
+            let is_paused = self.world.with(core, |shard, _| shard.pauses.is_paused());
+            if begins || is_paused && self.happens(4) {
+                self.hold_writes(core, begins);
+            }
+        }
+        if self.has_requests_left() && self.happens(self.setting.move_every) {
+            self.world.move_slots(&mut self.rng);
+        }
+    }
+
+    fn hold_writes(&self, core: usize, hold: bool) {
+        self.world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, hold));
     }
 
     fn maybe_kill_client(&mut self) {
@@ -104,93 +191,75 @@ impl Scenario {
             Disconnects::Random if every > 0 && self.rng.below(every) == 0 => self.rng.below(self.clients.len()),
             Disconnects::One { .. } | Disconnects::Random | Disconnects::None => return,
         };
-        self.world.hang_up(self.clients[victim].0);
-        self.clients[victim] = (self.world.connect(self.world.any_shard(&mut self.rng)), None);
+        self.world.hang_up(self.clients[victim].peer);
+        self.clients[victim] = SimulatedClient::connect(&self.world, &mut self.rng);
     }
 
     // Clients
 
-    fn begin(&mut self, client: usize, commands: String) {
-        let (peer, work) = &mut self.clients[client];
-        self.world.send(*peer, &commands);
-        *work = Some(self.operations.len());
-        self.operations.push(Operation::new(peer.core, commands, self.now));
+    fn begin(&mut self, client: usize, request: Request) {
+        let slots = (self.setting.move_every == 0).then(|| SlotMap::even(self.world.cores.len()));
+        let SimulatedClient { peer, unanswered, .. } = &mut self.clients[client];
+        let must_precede = |earlier: &usize| {
+            let earlier = &self.requests[*earlier];
+            earlier.shares_a_key(&request) || earlier.is_barrier(slots.as_ref()) || request.is_barrier(slots.as_ref())
+        };
+        let mut after: Vec<usize> = unanswered.iter().copied().filter(must_precede).collect();
+        let number = self.requests.len();
+        // A key's lock serves its waiters in arrival order, also those of different clients of one shard.
+        let is_lone = self.setting.depth == 1 && request.form == Form::Command && request.keys.len() == 1;
+        if is_lone && slots.is_some() && self.setting.pause_every == 0 {
+            let same_queue = |(earlier, core): &&(usize, usize)| {
+                *core == peer.core && self.requests[*earlier].shares_a_key(&request)
+            };
+            after.extend(self.lone_commands.iter().filter(same_queue).map(|(earlier, _)| *earlier));
+            self.lone_commands.push((number, peer.core));
+        }
+        self.world.send(*peer, &request.commands);
+        unanswered.push_back(number);
+        self.operations.push(Operation { after, ..Operation::new(request.commands.clone(), self.now) });
+        self.requests.push(request);
     }
 
     /// Collects the replies that a shard sent at the end of its tick.
     fn collect_replies(&mut self, core: usize) {
-        for (peer, work) in self.clients.iter_mut().filter(|(peer, _)| peer.core == core) {
-            if let Some(number) = *work
-                && let Some(reply) = self.world.answer(*peer)
+        for client in self.clients.iter_mut().filter(|client| client.peer.core == core) {
+            client.received += &self.world.replies(client.peer);
+            while let Some(&number) = client.unanswered.front()
+                && let Some(len) = length_of_replies(&client.received, self.requests[number].commands.lines().count())
             {
                 let operation = &mut self.operations[number];
-                (operation.returned, operation.reply) = (Some(self.now), Some(reply));
-                *work = None;
+                (operation.returned, operation.reply) = (Some(self.now), Some(client.received.drain(..len).collect()));
+                client.unanswered.pop_front();
             }
         }
-    }
-
-    /// Returns random commands for a client to send in one go.
-    fn commands(&mut self) -> String {
-        let (first, second) = (self.command(), self.command());
-        if self.rng.below(1000) < self.setting.single {
-            return first;
-        }
-        if self.rng.below(1000) < self.setting.whole {
-            return match self.rng.below(3) {
-                0 => "DBSIZE".into(),
-                1 => format!("MULTI\n{first}\nDBSIZE\n{second}\nEXEC"),
-                _ => format!("MULTI\n{first}\nFLUSHALL ASYNC\nSET {} {}\nEXEC", self.key(), self.value()),
-            };
-        }
-        match self.rng.below(4) {
-            0 => {
-                let watched = self.key();
-                format!("WATCH {watched}\nGET {watched}\nMULTI\n{first}\n{second}\nEXEC")
-            }
-            1 => format!("MULTI\n{first}\nEXEC"),
-            _ => format!("MULTI\n{first}\n{second}\n{}\nEXEC", self.command()),
-        }
-    }
-
-    fn command(&mut self) -> String {
-        let (key, other, value) = (self.key(), self.key(), self.value());
-        match (self.rng.below(1000) < self.setting.writes, self.rng.below(4)) {
-            (true, 0) => format!("MSET {key} {value} {other} {value}"),
-            (true, 1) => format!("APPEND {key} {value}"),
-            (true, _) => format!("SET {key} {value}"),
-            (false, 0) => format!("MGET {key} {other}"),
-            (false, _) => format!("GET {key}"),
-        }
-    }
-
-    fn key(&mut self) -> String {
-        format!("k{}", self.rng.below(self.setting.keys))
-    }
-
-    /// Returns a value that identifies the operation that writes it.
-    fn value(&self) -> String {
-        format!("#{};", self.operations.len())
     }
 
     // Final checks
 
-    fn end(mut self) {
+    fn end(mut self) -> Result<(), String> {
+        for core in 0..self.world.cores.len() {
+            self.world.end_tick(core);
+            self.hold_writes(core, false);
+        }
         self.world.settle();
-        self.world.assert_idle(&self.clients.iter().map(|(peer, _)| *peer).collect::<Vec<_>>());
+        self.world.assert_idle(&self.clients.iter().map(|client| client.peer).collect::<Vec<_>>());
         // Operations of disconnected clients have finished too.
         for operation in &mut self.operations {
             operation.returned = operation.returned.or(Some(self.now));
         }
         self.now += 1;
-        let keys: String = (0..self.setting.keys).map(|key| format!(" k{key}")).collect();
-        self.begin(0, format!("MGET{keys}\nDBSIZE"));
+        let keys: Vec<String> = (0..self.workload.keys).map(|key| format!("k{key}")).collect();
+        self.begin(0, Request { commands: format!("MGET {}\nDBSIZE", keys.join(" ")), keys, form: Form::Barrier });
         self.world.settle();
-        self.collect_replies(self.clients[0].0.core);
-        assert!(self.clients[0].1.is_none(), "the last reader is answered");
-        if let Err(problem) = check(&self.operations, &self.written()) {
-            panic!("{problem}\n{:#?}\n{}", self.operations, self.world.log_as_text());
-        }
+        (0..self.world.cores.len()).for_each(|core| self.collect_replies(core));
+        assert!(self.clients[0].unanswered.is_empty(), "the last reader is answered");
+        assert!(self.clients.iter().all(|client| client.received.is_empty()), "a reply without a request");
+        check(&self.operations, &self.written()).map_err(|problem| {
+            let line = |(number, operation)| format!("{number}: {operation:?}\n");
+            let operations: String = self.operations.iter().enumerate().map(line).collect();
+            format!("{problem}\n{operations}\n{}", self.world.log_as_text())
+        })
     }
 
     /// Returns the operations that wrote, in log order.
@@ -203,14 +272,31 @@ impl Scenario {
     }
 }
 
+/// Returns the length of the first `count` replies in `output`, if they are complete. Each line ends with a blank.
+fn length_of_replies(output: &str, mut count: usize) -> Option<usize> {
+    let (mut lines, mut len) = (output.split_inclusive(' '), 0);
+    while count > 0 {
+        let line = lines.next()?;
+        assert!(!line.starts_with('-'), "an error in {output}");
+        let size = line[1..].trim_end().parse::<usize>();
+        match (line.as_bytes()[0], size) {
+            (b'*', Ok(items)) => count += items,
+            (b'$', Ok(_)) => len += lines.next()?.len(),
+            _ => {}
+        }
+        (len, count) = (len + line.len(), count - 1);
+    }
+    Some(len)
+}
+
 fn run_history(seed: u64, deaths: Disconnects) -> usize {
     let _printed_on_failure = Seed(seed, deaths);
-    Scenario::new(seed, deaths).run()
+    Scenario::new(seed, deaths).run().unwrap_or_else(|problem| panic!("{problem}"))
 }
 
 #[test]
 fn random_histories() {
-    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) / 5) {
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) / 2) {
         run_history(seed, Disconnects::Random);
     }
 }

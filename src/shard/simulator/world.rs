@@ -170,10 +170,17 @@ impl World {
 
     /// Runs one tick of a shard, delivering up to `most` messages from each other executor. Returns whether anything
     /// happened.
-    pub(super) fn tick(&mut self, core: usize, mut most: impl FnMut() -> usize) -> bool {
-        let moved = self.with(core, |shard, io| {
+    pub(super) fn tick(&mut self, core: usize, most: impl FnMut() -> usize) -> bool {
+        let before = self.with(core, |shard, _| shard.metrics.command_began());
+        let moved = self.begin_tick(core, most);
+        self.end_tick(core);
+        moved || self.with(core, |shard, _| shard.metrics.command_began() != before || shard.fairness.has_queued())
+    }
+
+    /// Runs a tick up to its last message. Returns whether the shard had messages or runnable clients.
+    pub(super) fn begin_tick(&self, core: usize, mut most: impl FnMut() -> usize) -> bool {
+        self.with(core, |shard, io| {
             let mut moved = shard.clients.has_runnable();
-            let before = shard.metrics.command_began();
             shard.resume_waiting(io);
             for from in (0..io.shards()).chain([CONTROL]).filter(|from| *from != core) {
                 for _ in 0..most() {
@@ -182,12 +189,16 @@ impl World {
                     moved = true;
                 }
             }
+            moved
+        })
+    }
+
+    pub(super) fn end_tick(&mut self, core: usize) {
+        self.with(core, |shard, io| {
             shard.end_tick(io);
             testing::flush(io);
-            moved || shard.metrics.command_began() != before || shard.fairness.has_queued()
         });
         self.take_log();
-        moved
     }
 
     /// Returns whether a shard has messages or runnable clients.
