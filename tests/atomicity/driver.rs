@@ -4,7 +4,7 @@
 //! A window ends when every script is finished. The driver then waits for the commands of dropped clients, and reads
 //! all values.
 
-use crate::checker::{BUDGET, Op, Verdict, check};
+use crate::checker::{Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
 use crate::common::{Rng, Server, WAIT_TIMEOUT, wait_until};
 use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
@@ -12,7 +12,7 @@ use crate::workload::{Expect, Script, Slots, Then, args, database_of, script};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Maximum outstanding replies: enough to make four shards contend, and few enough for the exact search, whose cost
+/// Maximum unanswered commands: enough to make four shards contend, and few enough for the exact search, whose cost
 /// grows with the number of overlapping commands.
 const MAX_IN_FLIGHT: usize = 10;
 
@@ -34,6 +34,13 @@ pub(crate) struct Tally {
     pub aborted: usize,
     /// The largest number of states that checking any window visited.
     pub max_states: usize,
+}
+
+/// A window for which the checker has found no valid order.
+pub(crate) struct Failure {
+    /// Whether none exists, as opposed to the search running out of its budget.
+    pub is_proven: bool,
+    pub report: String,
 }
 
 pub(crate) struct Driver<'a> {
@@ -88,8 +95,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Runs one window and checks it.
-    pub(crate) fn window(&mut self) {
+    /// Runs one window, and checks it within `budget` states.
+    pub(crate) fn window(&mut self, budget: usize) -> Result<(), Failure> {
         let mut values = Values::new();
         let start = data(&self.held, &mut values);
         self.history.clear();
@@ -99,8 +106,9 @@ impl<'a> Driver<'a> {
         self.held = self.readers.iter_mut().map(read_all).collect();
         let end = data(&self.held, &mut values);
         self.note_end(end);
-        self.judge(&start, &mut values);
+        let verdict = self.judge(&start, &mut values, budget);
         self.tally.windows += 1;
+        verdict
     }
 
     fn plan(&mut self, values: &mut Values) {
@@ -125,18 +133,18 @@ impl<'a> Driver<'a> {
     /// Lets one client send if few enough replies are outstanding, and reads the available replies. Returns whether
     /// work remains.
     fn send_and_receive(&mut self, values: &mut Values) -> bool {
-        let waiting: usize = self.clients.iter().map(|client| client.waiting.len()).sum();
+        let expected = || self.clients.iter().flat_map(|client| &client.waiting);
+        let (is_waiting, in_flight) = (expected().next().is_some(), expected().filter(|e| **e != Expect::Ack).count());
         let may_send = |client: &Client| client.waiting.is_empty() && client.unit < client.script.units.len();
         let ready: Vec<usize> = (0..self.clients.len()).filter(|&i| may_send(&self.clients[i])).collect();
-        let room = waiting < MAX_IN_FLIGHT;
-        if room && !ready.is_empty() {
+        if in_flight < MAX_IN_FLIGHT && !ready.is_empty() {
             let i = ready[self.rng.below(ready.len())];
             self.send(i);
             // Read replies promptly. A late read makes the command appear to overlap more, which slows the search.
             self.receive_within(Duration::ZERO, values);
             return true;
         }
-        if waiting == 0 {
+        if !is_waiting {
             return false;
         }
         let any = self.receive_within(WAIT_TIMEOUT, values);
@@ -223,6 +231,8 @@ impl<'a> Driver<'a> {
             let list = reader.cmd("CLIENT LIST").text();
             !dropped.iter().any(|address| list.contains(&format!("addr={address} ")))
         });
+        // A pause may still hold back commands of those clients.
+        reader.ok("CLIENT UNPAUSE");
         // A command may have been in flight to another shard when its client left. DBSIZE visits every shard over the
         // same queues, and the second one follows anything that the first overtook.
         for _ in 0..2 {
@@ -248,18 +258,19 @@ impl<'a> Driver<'a> {
         self.tally.commands += self.history.len();
     }
 
-    fn judge(&mut self, start: &Data, values: &mut Values) {
-        let what = match check(&self.history, start, values, BUDGET) {
+    fn judge(&mut self, start: &Data, values: &mut Values, budget: usize) -> Result<(), Failure> {
+        let (is_proven, longest) = match check(&self.history, start, values, budget) {
             Verdict::Serialisable(states) => {
                 self.tally.max_states = self.tally.max_states.max(states);
-                return;
+                return Ok(());
             }
-            Verdict::Violation(longest) => ("no order explains the replies", longest),
-            Verdict::Undecided(longest) => ("the search for an order took too long", longest),
+            Verdict::Violation(longest) => (true, longest),
+            Verdict::Undecided(longest) => (false, longest),
         };
-        let (what, longest) = what;
-        let report = report(&self.history, start, &longest, values);
-        panic!("window {} with seed {}: {what}\n{report}", self.tally.windows, self.seed);
+        let what = if is_proven { "no order explains the replies" } else { "the search for an order took too long" };
+        let history = report(&self.history, start, &longest, values);
+        let report = format!("window {} with seed {}: {what}\n{history}", self.tally.windows, self.seed);
+        Err(Failure { is_proven, report })
     }
 }
 

@@ -1,10 +1,13 @@
 //! Checks that concurrent commands over keys on several shards appear to run one after another.
 //!
-//! `BASALT_ATOMICITY_SECONDS` (default 4) sets how long random histories are generated and checked. `BASALT_TEST_SEED`
-//! repeats the same requests.
+//! `BASALT_ATOMICITY_SECONDS` (default 3) sets how long each test generates and checks random histories.
+//! `BASALT_TEST_SEED` repeats the same requests.
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../group/support/mod.rs"]
+#[allow(unused_imports)] // only partly used
+mod support;
 
 mod checker;
 mod checker_tests;
@@ -14,20 +17,21 @@ mod guarantees;
 mod model;
 mod workload;
 
-use common::{Rng, Server, seed, shard_of};
+use common::{Flavour, Launch, Rng, Server, seed, shard_of, skip};
 use driver::Driver;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use support::Group;
 use workload::Slots;
 
 const CLIENTS: usize = 50;
 
 fn seconds() -> Duration {
-    let text = std::env::var("BASALT_ATOMICITY_SECONDS").unwrap_or_else(|_| "4".to_owned());
+    let text = std::env::var("BASALT_ATOMICITY_SECONDS").unwrap_or_else(|_| "3".to_owned());
     Duration::from_secs(text.parse().expect("BASALT_ATOMICITY_SECONDS must be a number"))
 }
 
-/// Reassigns slots between shards repeatedly until `over` is set. Returns the number of moves.
+/// Moves slots and connections between shards repeatedly until `over` is set. Returns the number of slot moves.
 fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
     let (mut conn, mut rng, mut moves) = (server.conn(), Rng::new(seed), 0);
     while !over.load(Ordering::Relaxed) {
@@ -37,6 +41,7 @@ fn move_slots(server: &Server, seed: u64, over: &AtomicBool) -> usize {
         let (slot, core) =
             (common::slot_of(conn.cmd("RANDOMKEY").text_or_nil().as_bytes()), rng.below(workload::SHARDS));
         moves += usize::from(!conn.cmd(&format!("DEBUG CORE-SLOTS {} PIN {slot} {core}", counts.join(" "))).is_error());
+        conn.ok("DEBUG SHUFFLE-CLIENTS");
     }
     moves
 }
@@ -50,40 +55,53 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
+fn start_node() -> Server {
+    Server::basalt(&["--shards", &workload::SHARDS.to_string(), "--enable-debug-command", "yes"])
+}
+
 #[test]
 fn histories_are_strictly_serialisable() {
-    check_histories(Slots::Stay);
+    check_histories(&start_node(), Slots::Stay);
 }
 
 #[test]
-fn histories_are_strictly_serialisable_while_slots_move() {
-    check_histories(Slots::Move);
+fn histories_are_strictly_serialisable_while_slots_and_clients_move() {
+    check_histories(&start_node(), Slots::Move);
 }
 
-fn check_histories(slots: Slots) {
+/// A group's primary logs every write, and holds back replies until the writes that they reveal are committed.
+#[test]
+fn histories_are_strictly_serialisable_in_a_group() {
+    if Launch::basalt().flavour() == Flavour::Redis {
+        return skip("groups are Basalt's own, and a redis-server plays Basalt here");
+    }
+    let group = Group::start(3, &[("shards", &workload::SHARDS.to_string()), ("group-timeout", "60000")]);
+    check_histories(group[group.primary()].server(), Slots::Stay);
+}
+
+fn check_histories(server: &Server, slots: Slots) {
     for shard in 0..workload::SHARDS {
         let keys = model::KEYS.iter().filter(|key| shard_of(key.as_bytes(), workload::SHARDS) == shard);
         assert!(keys.count() >= 2, "shard {shard} has keys of the workload");
     }
-    let mut server = Server::basalt(&["--shards", &workload::SHARDS.to_string(), "--enable-debug-command", "yes"]);
     let (seed, over) = (seed(), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let ends = SetOnDrop(&over);
-        let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(&server, seed, &over)));
+        let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(server, seed, &over)));
         // Ordering within a pipeline depends on the shards of the keys, which are known only if automatic balancing is
         // off.
         let config = server.conn().cmd("CONFIG GET shards-balance");
         let slots =
             if config.get("shards-balance").is_some_and(|mode| mode.text() != "no") { Slots::Move } else { slots };
-        let mut driver = Driver::new(&server, seed, CLIENTS, slots);
+        let mut driver = Driver::new(server, seed, CLIENTS, slots);
         let end = Instant::now() + seconds();
         while Instant::now() < end {
-            driver.window();
+            driver.window(checker::BUDGET).unwrap_or_else(|failure| panic!("{}", failure.report));
         }
         drop(ends);
         let moves = mover.map(|mover| mover.join().expect("slots move"));
         println!("{:?}, moves: {moves:?}", driver.tally);
         assert_ne!(moves, Some(0));
     });
-    server.assert_healthy();
+    assert_eq!(server.conn().cmd("PING"), common::pong());
 }

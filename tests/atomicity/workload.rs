@@ -1,23 +1,32 @@
-//! Generates the requests of one window from a seed: single commands, pipelines, MULTI blocks with and without WATCH,
-//! Lua scripts, and clients that disconnect without reading their replies.
+//! Generates the requests of one window from a seed: commands, MULTI blocks and Lua scripts, alone or in pipelines,
+//! blocks under WATCH, pauses, and clients that disconnect without reading their replies.
 
 use crate::common::{Rng, shard_of};
 use crate::model::{BitOp, Cmd, FIRST_SINK, Id, KEYS, Key, Values};
 
-/// Units that a client sends in a window, so that a window of 50 clients has some 300 commands.
+/// Units that a client sends in a window, so that a window of 50 clients has some 400 commands.
 const UNITS: usize = 4;
 /// On average, one in this many units ends with the client being dropped.
 const DROPPED_ONE_IN: usize = 150;
 /// On average, one in this many commands operates on whole databases.
 const WIDE_ONE_IN: usize = 60;
+/// On average, one in this many scripts runs for longer than its time slice.
+const LONG_ONE_IN: usize = 40;
+/// On average, one in this many units that may take locks is preceded by a short CLIENT PAUSE.
+const PAUSE_ONE_IN: usize = 200;
+/// Of a hundred units, how many may take locks, in consecutive windows. The keys are hot, so commands over several shards
+/// run without locks only while few others take any.
+const LOCKING_PERCENT: [usize; 4] = [100, 0, 30, 5];
 /// The shard count, which determines which commands of a pipeline are ordered.
 pub(crate) const SHARDS: usize = 4;
 
-/// Runs the commands in ARGV, each preceded by its length, and replies as EXEC would.
-const RUN_COMMANDS: &str = "local replies, at = {}, 1
+/// Runs the commands in ARGV, each preceded by its length, and replies as EXEC would. The first argument is a number of
+/// idle iterations after each command.
+const RUN_COMMANDS: &str = "local replies, at = {}, 2
     while ARGV[at] do
         replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, at + ARGV[at]))
         at = at + ARGV[at] + 1
+        for _ = 1, tonumber(ARGV[1]) do end
     end
     return replies";
 
@@ -56,6 +65,15 @@ pub(crate) struct Unit {
     pub then: Then,
 }
 
+/// A command, a block or a Lua script, as a part of a pipeline.
+struct Item {
+    cmd: Cmd,
+    /// The last request's reply is that of `cmd`. The others are acknowledged.
+    requests: Vec<Args>,
+    /// Whether it keeps its place among commands on any keys.
+    is_barrier: bool,
+}
+
 /// The requests of one client in one window.
 pub(crate) struct Script {
     pub planned: Vec<Planned>,
@@ -82,6 +100,8 @@ pub(crate) struct ScriptBuilder<'a> {
     /// The prefix of every value in this script. `written` counts the values.
     prefix: String,
     written: usize,
+    /// Whether the current unit may have commands that take locks.
+    may_lock: bool,
     script: Script,
 }
 
@@ -91,8 +111,10 @@ pub(crate) fn script(seed: u64, window: usize, client: usize, slots: Slots, valu
     rng.next();
     let script = Script { planned: Vec::new(), units: Vec::new() };
     let prefix = format!("{window}.{client}.");
-    let mut maker = ScriptBuilder { rng, slots, database: database_of(client), values, prefix, written: 0, script };
+    let database = database_of(client);
+    let mut maker = ScriptBuilder { rng, slots, database, values, prefix, written: 0, may_lock: true, script };
     for _ in 0..UNITS {
+        maker.may_lock = maker.rng.below(100) < LOCKING_PERCENT[window % LOCKING_PERCENT.len()];
         maker.unit();
     }
     maker.script
@@ -152,10 +174,10 @@ impl ScriptBuilder<'_> {
     }
 
     fn command(&mut self) -> Cmd {
-        if self.rng.chance(WIDE_ONE_IN) {
+        if self.may_lock && self.rng.chance(WIDE_ONE_IN) {
             return self.wide();
         }
-        match self.rng.below(40) {
+        match self.rng.below(if self.may_lock { 40 } else { 28 }) {
             0..=5 => Cmd::Get(self.any_key()),
             6 | 7 => Cmd::Set(self.key(), self.value()),
             8 | 9 => Cmd::GetSet(self.key(), self.value()),
@@ -166,9 +188,9 @@ impl ScriptBuilder<'_> {
             14 | 15 => Cmd::IncrBy(self.key(), self.rng.between(1_000_000, 1 << 40)),
             16..=20 => Cmd::MGet(self.keys()),
             21..=24 => Cmd::MSet(self.pairs()),
-            25 | 26 => Cmd::MSetNx(self.pairs()),
-            27 | 28 => Cmd::Del(self.keys()),
-            29 => Cmd::Exists(self.keys()),
+            25 | 26 => Cmd::Del(self.keys()),
+            27 => Cmd::Exists(self.keys()),
+            28 | 29 => Cmd::MSetNx(self.pairs()),
             30..=32 => {
                 let (from, to) = self.two_keys();
                 if self.rng.chance(3) { Cmd::RenameNx(from, to) } else { Cmd::Rename(from, to) }
@@ -201,17 +223,20 @@ impl ScriptBuilder<'_> {
             1 => Then::Reset,
             _ => Then::Read,
         };
+        if self.may_lock && self.rng.chance(PAUSE_ONE_IN) {
+            let pause = ["CLIENT", "PAUSE", "2", self.rng.pick(&["WRITE", "ALL"])];
+            self.push(vec![pause.map(Vec::from).to_vec()], vec![Expect::Ack], Then::Read);
+        }
         match self.rng.below(20) {
-            0..=2 => {
-                let count = 2 + self.rng.below(3);
-                let cmds = (0..count).map(|_| self.command()).collect();
-                self.pipeline(cmds, then);
+            0..=5 => {
+                let items = (0..2 + self.rng.below(4)).map(|_| self.item()).collect();
+                self.pipeline(items, then);
             }
-            3..=5 => {
+            6 => {
                 let cmds = self.block();
                 self.transaction(cmds, None, then);
             }
-            6 | 7 => {
+            7 | 8 if self.may_lock => {
                 let watch = self.watch();
                 let mut cmds = self.block();
                 // A block under WATCH usually reads the watched keys.
@@ -221,12 +246,32 @@ impl ScriptBuilder<'_> {
                 }
                 self.transaction(cmds, Some(watch), then);
             }
-            8..=10 => self.eval(then),
             _ => {
-                let cmd = self.command();
-                self.pipeline(vec![cmd], then);
+                let item = self.item();
+                self.pipeline(vec![item], then);
             }
         }
+    }
+
+    fn item(&mut self) -> Item {
+        match self.rng.below(7) {
+            0 => {
+                let cmds = self.block();
+                let commands = cmds.iter().map(|cmd| args(cmd, self.values));
+                let requests =
+                    [vec!["MULTI".into()]].into_iter().chain(commands).chain([vec!["EXEC".into()]]).collect();
+                Item { cmd: Cmd::Exec(cmds), requests, is_barrier: true }
+            }
+            1 if self.may_lock => self.eval(),
+            _ => {
+                let cmd = self.command();
+                self.plain(cmd)
+            }
+        }
+    }
+
+    fn plain(&self, cmd: Cmd) -> Item {
+        Item { requests: vec![args(&cmd, self.values)], is_barrier: !may_be_on_one_shard(&cmd, self.slots), cmd }
     }
 
     fn block(&mut self) -> Vec<Cmd> {
@@ -234,10 +279,10 @@ impl ScriptBuilder<'_> {
         (0..count).map(|_| self.command()).collect()
     }
 
-    /// Adds a Lua script, which the checker treats as a transaction. It declares the keys of all its commands or of
+    /// Returns a Lua script, which the checker treats as a transaction. It declares the keys of all its commands or of
     /// only the first few. In the second case it begins with a write, which must be undone if another client holds a
     /// later key.
-    fn eval(&mut self, then: Then) {
+    fn eval(&mut self) -> Item {
         let mut cmds = self.block();
         let mut declaring = cmds.len();
         if self.rng.chance(2) {
@@ -247,13 +292,14 @@ impl ScriptBuilder<'_> {
         let commands: Vec<Args> = cmds.iter().map(|cmd| args(cmd, self.values)).collect();
         let mut keys = commands[..declaring].concat();
         keys.retain(|word| KEYS.iter().any(|key| key.as_bytes() == word));
-        let mut request: Args = vec!["EVAL".into(), RUN_COMMANDS.into()];
-        for words in [keys].into_iter().chain(commands) {
+        let mut request: Args = vec!["EVAL".into(), RUN_COMMANDS.into(), keys.len().to_string().into()];
+        request.extend(keys);
+        request.push(if self.rng.chance(LONG_ONE_IN) { "200000" } else { "0" }.into());
+        for words in commands {
             request.push(words.len().to_string().into());
             request.extend(words);
         }
-        let eval = self.plan(Cmd::Exec(cmds), Vec::new(), None);
-        self.push(vec![request], vec![Expect::Reply(eval)], then);
+        Item { cmd: Cmd::Exec(cmds), requests: vec![request], is_barrier: false }
     }
 
     fn plan(&mut self, cmd: Cmd, after: Vec<usize>, watch: Option<usize>) -> usize {
@@ -265,17 +311,20 @@ impl ScriptBuilder<'_> {
         self.script.units.push(Unit { requests, expects: takes, then });
     }
 
-    fn pipeline(&mut self, cmds: Vec<Cmd>, then: Then) {
-        let first = self.script.planned.len();
-        let requests = cmds.iter().map(|cmd| args(cmd, self.values)).collect();
-        let takes = (0..cmds.len()).map(|i| Expect::Reply(first + i)).collect();
-        for cmd in cmds {
-            let before = first..self.script.planned.len();
-            let after =
-                before.filter(|&i| in_order(&self.script.planned[i].cmd, &cmd, self.database, self.slots)).collect();
-            self.plan(cmd, after, None);
+    /// Adds a pipeline. Two of its items must take effect in order if they share a key, or if either is a barrier.
+    fn pipeline(&mut self, items: Vec<Item>, then: Then) {
+        let (first, database) = (self.script.planned.len(), self.database);
+        let (mut requests, mut expects) = (Vec::new(), Vec::new());
+        for (i, item) in items.iter().enumerate() {
+            let precedes = |earlier: &Item| {
+                earlier.is_barrier || item.is_barrier || earlier.cmd.slots(database) & item.cmd.slots(database) != 0
+            };
+            let after = (0..i).filter(|&earlier| precedes(&items[earlier])).map(|earlier| first + earlier).collect();
+            requests.extend_from_slice(&item.requests);
+            expects.resize(requests.len() - 1, Expect::Ack);
+            expects.push(Expect::Reply(self.plan(item.cmd.clone(), after, None)));
         }
-        self.push(requests, takes, then);
+        self.push(requests, expects, then);
     }
 
     /// Adds a WATCH and possibly a read of the watched keys. Each is answered before the transaction begins.
@@ -283,14 +332,14 @@ impl ScriptBuilder<'_> {
         let mut keys = self.keys();
         // The keys are hot, so a transaction that watches many of them would rarely commit.
         keys.truncate(2);
-        self.pipeline(vec![Cmd::Watch(keys.clone())], Then::Read);
+        self.pipeline(vec![self.plain(Cmd::Watch(keys.clone()))], Then::Read);
         let watch = self.script.planned.len() - 1;
         match self.rng.below(4) {
-            0 => self.pipeline(vec![Cmd::MGet(keys)], Then::Read),
+            0 => self.pipeline(vec![self.plain(Cmd::MGet(keys))], Then::Read),
             // The client's own write aborts its transaction, like any other client's.
             1 if self.rng.chance(3) => {
                 let cmd = self.command();
-                self.pipeline(vec![cmd], Then::Read);
+                self.pipeline(vec![self.plain(cmd)], Then::Read);
             }
             _ => {}
         }
@@ -301,7 +350,7 @@ impl ScriptBuilder<'_> {
         let mut requests = vec![vec![b"MULTI".to_vec()]];
         requests.extend(cmds.iter().map(|cmd| args(cmd, self.values)));
         let mut takes = vec![Expect::Ack; requests.len()];
-        if self.rng.chance(3) {
+        if watch.is_none() || self.rng.chance(3) {
             // Send one request at a time. A dropped client disconnects either before or after its EXEC.
             let dropped_early = then != Then::Read && self.rng.chance(2);
             let last = requests.len() - 1;
@@ -321,18 +370,12 @@ impl ScriptBuilder<'_> {
     }
 }
 
-/// Returns whether two pipelined commands must take effect in the order sent. All must, except single-key commands on
-/// different keys. If slots move, any keys may be on one shard.
-fn in_order(first: &Cmd, second: &Cmd, database: u8, placed: Slots) -> bool {
-    let one_shard = |cmd: &Cmd| {
-        let slots = cmd.slots(0) | cmd.slots(1);
-        let mut shards =
-            (0..KEYS.len()).filter(|k| slots & (1 << k) != 0).map(|k| shard_of(KEYS[k].as_bytes(), SHARDS));
-        let first = shards.next();
-        first.is_some() && (placed == Slots::Move || shards.all(|shard| Some(shard) == first))
-    };
-    let meet = first.slots(database) & second.slots(database) != 0;
-    meet || !one_shard(first) || !one_shard(second)
+/// Returns whether a command has keys, and all may be on one shard. If slots move, any keys may.
+fn may_be_on_one_shard(cmd: &Cmd, placed: Slots) -> bool {
+    let slots = cmd.slots(0) | cmd.slots(1);
+    let mut shards = (0..KEYS.len()).filter(|k| slots & (1 << k) != 0).map(|k| shard_of(KEYS[k].as_bytes(), SHARDS));
+    let first = shards.next();
+    first.is_some() && (placed == Slots::Move || shards.all(|shard| Some(shard) == first))
 }
 
 /// Encodes a command as request arguments.
