@@ -12,6 +12,7 @@ mod info_counters;
 mod keyspace_events;
 mod long_scripts;
 mod migrate;
+mod pipelines;
 mod pubsub;
 mod rdb;
 mod scan_cursors;

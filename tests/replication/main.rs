@@ -22,6 +22,7 @@ mod matrix;
 mod member_expiry;
 mod newer_commands;
 mod own_sentinel;
+mod pipelines;
 mod rules;
 mod sentinel;
 mod sentinel_hostile;
