@@ -6,6 +6,7 @@
 //! - A sync succeeds only if everything appended before it began is on disk.
 //! - Jobs other than appends run only while no sync is in flight.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -108,7 +109,7 @@ pub enum Outcome {
 }
 
 pub(crate) struct AofThreads {
-    jobs: Sender<(u64, Job)>,
+    jobs: JobSender,
     completions: Receiver<Completion>,
     /// The thread that exits last. The threads exit once `jobs` is dropped and drained.
     thread: JoinHandle<()>,
@@ -126,12 +127,13 @@ impl AofThreads {
         at: u64,
     ) -> io::Result<AofThreads> {
         const THREAD_NAME: &str = "append-only";
-        let (jobs, receiver) = mpsc::channel();
+        let jobs = JobSender(Arc::default());
         let (sender, done) = mpsc::channel();
         let written = Arc::new(AtomicU64::new(at));
         let common = SharedState {
             names,
-            jobs: Mutex::new(receiver),
+            jobs: jobs.0.clone(),
+            turn: Mutex::new(()),
             work: Mutex::new(FileState { files, appended: at, synced: at, syncs: 0, broken: None }),
             sync_ended: Condvar::new(),
             written: written.clone(),
@@ -159,9 +161,7 @@ impl AofThreads {
     }
 
     pub(crate) fn submit(&self, ticket: u64, job: Job) {
-        // Sending fails only if the I/O threads have panicked. In that case no job completes, and writing clients keep
-        // waiting.
-        let _ = self.jobs.send((ticket, job));
+        self.jobs.send(ticket, job);
     }
 
     /// Returns the jobs completed since the last call.
@@ -175,14 +175,58 @@ impl AofThreads {
     }
 }
 
+/// The submitted jobs with their tickets. The writer limits their number. Each job wakes one thread, whereas threads that
+/// share a channel's receiver would also wake each other to pass it on.
+#[derive(Default)]
+struct JobQueue {
+    /// The control executor takes this lock too, so it is never held during I/O.
+    state: Mutex<QueueState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct QueueState {
+    jobs: VecDeque<(u64, Job)>,
+    is_closed: bool,
+}
+
+impl JobQueue {
+    /// Waits until there is a job, which another thread may still take. Returns false if no job will come any more.
+    fn await_job(&self) -> bool {
+        let waited = self.changed.wait_while(lock(&self.state), |state| state.jobs.is_empty() && !state.is_closed);
+        !waited.unwrap_or_else(PoisonError::into_inner).jobs.is_empty()
+    }
+
+    fn pop(&self) -> Option<(u64, Job)> {
+        lock(&self.state).jobs.pop_front()
+    }
+}
+
+/// The submitting end of the queue. Dropping it closes the queue.
+struct JobSender(Arc<JobQueue>);
+
+impl JobSender {
+    fn send(&self, ticket: u64, job: Job) {
+        lock(&self.0.state).jobs.push_back((ticket, job));
+        self.0.changed.notify_one();
+    }
+}
+
+impl Drop for JobSender {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.changed.notify_all();
+    }
+}
+
 const FILE_NOT_OPEN_ERROR: &str = "the append-only file is not open";
 
 /// State shared by the threads.
 struct SharedState {
     names: Names,
-    /// The job queue. A thread holds this lock from taking a job until it has appended the job's data, which keeps the
-    /// jobs in order.
-    jobs: Mutex<Receiver<(u64, Job)>>,
+    jobs: Arc<JobQueue>,
+    /// A thread holds this lock from taking a job until it has appended the job's data, which keeps the jobs in order.
+    turn: Mutex<()>,
     work: Mutex<FileState>,
     sync_ended: Condvar,
     written: Arc<AtomicU64>,
@@ -212,7 +256,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl SharedState {
     fn run(&self, done: &Sender<Completion>) {
         let mut tail = ThreadFile::default();
-        while let Some(answer) = self.next(&mut tail) {
+        while self.jobs.await_job() {
+            let Some(answer) = self.next(&mut tail) else { continue };
             // A closed channel is not an error: the remaining jobs are carried out even if their results are no longer
             // awaited.
             if done.send(answer).is_ok() {
@@ -221,10 +266,10 @@ impl SharedState {
         }
     }
 
-    /// Waits for the next job and runs it. Returns `None` once the channel is closed.
+    /// Runs the next job, if there is one.
     fn next(&self, tail: &mut ThreadFile) -> Option<Completion> {
-        let jobs = lock(&self.jobs);
-        let (ticket, job) = jobs.recv().ok()?;
+        let turn = lock(&self.turn);
+        let (ticket, job) = self.jobs.pop()?;
         let (event, began) = (job.event(), Instant::now());
         let mut work = lock(&self.work);
         let (base, result) = match job {
@@ -242,7 +287,7 @@ impl SharedState {
                         self.signal.raise();
                     }
                     work.syncs += 1;
-                    drop((work, jobs));
+                    drop((work, turn));
                     let synced = file.sync_data();
                     work = lock(&self.work);
                     work.syncs -= 1;
