@@ -5,6 +5,7 @@
 //!
 //! [`ControlExecutor`] holds the parts and fixes the order of one tick: events, messages, then `end_tick`.
 //! - `requests` dispatches what shards ask for.
+//! - `collector` lets the shards' log batches accumulate under load.
 //! - `barriers` queues work that all shards do at one moment, such as a snapshot's `cut`.
 //! - `roles` queues role changes.
 //! - [`replication`] has the links to replicas and to a primary.
@@ -20,6 +21,7 @@
 
 mod barriers;
 pub mod cluster;
+mod collector;
 mod cut;
 pub mod group;
 pub(crate) mod persistence;
@@ -39,11 +41,14 @@ use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::observe::daemon::Signals;
+use crate::observe::replication::Status;
 use crate::runtime::{Core, Event, ExecutorId, Service};
+use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{HandoverPeer, Message, ShardIo, Shared};
 use barriers::Barriers;
 use cluster::{ClusterSide, Migrations};
+use collector::{Collector, Demand};
 use group::GroupSide;
 use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
@@ -78,6 +83,10 @@ pub(crate) struct Opened {
 
 pub(crate) struct ControlExecutor {
     env: Env,
+    collector: Collector,
+    /// The requests of this tick for INFO or ROLE. They are answered after all mailboxes have been read, so that the
+    /// offset includes the batches that other shards have sent during a nap.
+    status_requests: Vec<Answer<Status>>,
     barriers: Barriers,
     roles: Roles,
     primary: PrimarySide,
@@ -122,6 +131,8 @@ impl ControlExecutor {
         let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.initial_slots.copy()), cluster.is_some());
         let mut executor = ControlExecutor {
             env: Env { shared, config, commands },
+            collector: Collector::new(Instant::now()),
+            status_requests: Vec::new(),
             barriers: Barriers::default(),
             roles: Roles::default(),
             primary,
@@ -159,6 +170,41 @@ impl ControlExecutor {
         self.env.config = config;
         self.replica.configure(&self.env.config);
         self.configure_files(io);
+    }
+
+    /// Returns how soon replicas, the append-only file and their waiting clients need new writes.
+    fn demand(&self) -> Demand {
+        if self.group.is_some() || self.primary.machine.awaits_writes() {
+            return Demand::Immediate;
+        }
+        self.files.demand(&self.env.config, self.primary.machine.stream())
+    }
+
+    /// Passes the collected log batches to slot migrations and the replication stream.
+    fn merge_batches(&mut self, io: &mut ShardIo) {
+        while let Some(batch) = self.collector.pop() {
+            self.migrations.on_log(&batch);
+            self.drive_primary(io, PrimaryEvent::Log(batch));
+        }
+    }
+
+    /// Merges the collected log batches and expects the next ones without delay. Call this before handling a message or
+    /// a signal, which may depend on batches that have arrived or are on their way.
+    fn stop_collecting(&mut self, io: &mut ShardIo) {
+        self.collector.interrupt();
+        self.merge_batches(io);
+    }
+
+    /// Naps after this tick if log batches are being collected.
+    fn plan_nap(&mut self, io: &mut ShardIo) {
+        match self.collector.nap(self.demand(), Instant::now()) {
+            Some(nap) => {
+                self.env.shared.sequencer.set_merge_threshold(nap.bytes);
+                io.nap_until(nap.end);
+            }
+            None if self.collector.is_empty() => {}
+            None => io.tick_again(),
+        }
     }
 
     /// Runs the periodic work, ten times per second.
@@ -219,13 +265,13 @@ impl Service for ControlExecutor {
 
     #[inline]
     fn on_message(&mut self, io: &mut ShardIo, _from: ExecutorId, message: Message) {
+        if !matches!(message, Message::Log(_)) {
+            self.stop_collecting(io);
+        }
         match message {
             Message::Stop => self.stop = true,
             Message::Control(control) => self.on_control(io, *control),
-            Message::Log(batch) => {
-                self.migrations.on_log(&batch);
-                self.drive_primary(io, PrimaryEvent::Log(batch));
-            }
+            Message::Log(batch) => self.collector.push(batch, Instant::now()),
             Message::Handover(handover) => match handover.peer {
                 HandoverPeer::Replica => self.on_handover(io, *handover),
                 HandoverPeer::SlotSource => {
@@ -276,7 +322,14 @@ impl Service for ControlExecutor {
         // Handle signals after messages. The messages carry writes that were acknowledged before the signal, and
         // replicas must receive these writes before a shutdown.
         if mem::take(&mut self.signalled) {
+            self.stop_collecting(io);
             self.handle_signals(io);
+        }
+        if !self.status_requests.is_empty() || self.collector.releases(self.demand(), Instant::now()) {
+            self.merge_batches(io);
+        }
+        for answer in mem::take(&mut self.status_requests) {
+            answer.send(io, self.status());
         }
         self.end_cluster_tick(io);
         self.drive_migrations(io);
@@ -284,6 +337,7 @@ impl Service for ControlExecutor {
         self.end_group_tick(io);
         self.flush_primary(io);
         self.late_reads.release(io);
+        self.plan_nap(io);
     }
 
     fn deadline(&self) -> Option<Instant> {

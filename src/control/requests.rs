@@ -23,7 +23,7 @@ impl ControlExecutor {
             ControlRequest::Sleep(duration) => std::thread::sleep(duration),
             ControlRequest::Cluster(control) => self.on_cluster_control(io, control),
             ControlRequest::Migration(report) => self.on_migration_report(io, report),
-            ControlRequest::Status(answer) => answer.send(io, self.status()),
+            ControlRequest::Status(answer) => self.status_requests.push(answer),
             ControlRequest::ResetStats(answer) => {
                 self.reset_stats();
                 answer.send(io, ());

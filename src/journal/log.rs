@@ -23,6 +23,8 @@ pub struct LogBatch {
     pub bytes: Vec<u8>,
     /// The database of each group of consecutive commands, in the order of `bytes`.
     pub runs: Vec<Run>,
+    /// The number of clients that the shard answered in the batch's tick, as a measure of its load.
+    pub clients: usize,
 }
 
 /// Consecutive commands in the same database.
@@ -162,6 +164,8 @@ pub struct Sequencer {
     next: AtomicU64,
     /// The total size of the batches that shards have sent and that the control executor has not merged yet.
     unmerged_bytes: AtomicUsize,
+    /// The value of `unmerged_bytes` from which a batch wakes the control executor from a nap.
+    merge_threshold: AtomicUsize,
     /// Whether a shard has paused its writing clients until `unmerged_bytes` decreases.
     waited_for: AtomicBool,
     /// Whether writing clients are paused regardless of `unmerged_bytes`, because the disk is lagging.
@@ -208,6 +212,15 @@ impl Sequencer {
 
     pub fn unmerged_bytes(&self) -> usize {
         self.unmerged_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_merge_threshold(&self, bytes: usize) {
+        self.merge_threshold.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether enough bytes wait to end a nap of the control executor.
+    pub(crate) fn is_merge_due(&self) -> bool {
+        self.unmerged_bytes() >= self.merge_threshold.load(Ordering::Relaxed)
     }
 
     /// Whether writing clients must pause, because too many logged bytes have not been merged yet or the disk is

@@ -133,7 +133,7 @@ impl Stream {
             // A replica may start reading at this batch after the pending snapshot, so repeat the SELECT.
             self.selected = None;
         }
-        if self.backlog.is_none() {
+        if self.backlog.is_none() || batch.is_empty() {
             return;
         }
         if let [run] = batch.runs[..]
@@ -367,6 +367,28 @@ mod tests {
         assert_eq!(kept_from(&mut stream), 1 << 20);
         stream.update_follower(&mut quick, None);
         assert!(!stream.is_followed() && kept_from(&mut stream) > 3 << 20);
+    }
+
+    #[test]
+    fn an_empty_batch_takes_a_number_and_adds_no_bytes() {
+        let batch = |number, db, bytes: &[u8]| {
+            let mut batch = Box::new(LogBatch { number, ..LogBatch::default() });
+            batch.append(db, bytes);
+            batch
+        };
+        let mut stream = Stream::new(random_hex(), 1 << 20);
+        let _follower = stream.register(0);
+        stream.push(batch(0, 0, b"a"));
+        let offset = stream.offset();
+        stream.push(batch(3, 0, b"b"));
+        stream.push(batch(1, 5, b""));
+        assert_eq!((stream.next_number(), stream.offset()), (2, offset));
+        stream.push(Box::new(LogBatch { number: 2, ..LogBatch::default() }));
+        assert_eq!((stream.next_number(), stream.offset()), (4, offset + 1), "no SELECT was added");
+        stream.await_cut();
+        stream.push(batch(4, 0, b""));
+        stream.push(batch(5, 0, b"c"));
+        assert_eq!(stream.cut(CutAt::Number(5)), Some(offset + 1));
     }
 
     #[test]

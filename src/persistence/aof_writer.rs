@@ -257,6 +257,24 @@ impl AofWriter {
         self.in_flight.iter().any(|flight| flight.syncs)
     }
 
+    /// Whether the next job must wait for a job in flight.
+    pub(crate) fn is_full(&self, policy: AppendFsync) -> bool {
+        // Only under `appendfsync always` do clients wait for syncs. Otherwise one sync at a time is enough, and one
+        // append may run beside it.
+        let max_jobs = match policy {
+            AppendFsync::Always if self.sync_time > CONCURRENT_SYNC_THRESHOLD => MAX_CONCURRENT_SYNCS,
+            AppendFsync::Always => 1,
+            AppendFsync::Everysec | AppendFsync::No => 1 + usize::from(self.is_syncing()),
+        };
+        self.in_flight.len() >= max_jobs || self.in_flight.back().is_some_and(|flight| flight.is_exclusive)
+    }
+
+    /// Returns how long a sync takes, if the whole stream is synced and the disk is so fast that syncs do not overlap.
+    pub(crate) fn idle_sync_time(&self, stream: &Stream) -> Option<Duration> {
+        let is_synced = self.has_base && self.in_flight.is_empty() && self.synced == stream.offset();
+        (is_synced && self.sync_time <= CONCURRENT_SYNC_THRESHOLD).then_some(self.sync_time)
+    }
+
     /// Submits a job without tracking it as in flight.
     fn submit(&mut self, job: Job) {
         self.tickets += 1;
@@ -354,16 +372,7 @@ impl AofWriter {
             // contains their writes.
             self.synced_number = stream.next_number();
         }
-        // Only under `appendfsync always` do clients wait for syncs. Otherwise one sync at a time is enough, and one
-        // append may run beside it.
-        let max_jobs = match policy {
-            AppendFsync::Always if self.sync_time > CONCURRENT_SYNC_THRESHOLD => MAX_CONCURRENT_SYNCS,
-            AppendFsync::Always => 1,
-            AppendFsync::Everysec | AppendFsync::No => 1 + usize::from(self.is_syncing()),
-        };
-        let is_full =
-            self.in_flight.len() >= max_jobs || self.in_flight.back().is_some_and(|flight| flight.is_exclusive);
-        if is_full || self.repair != RepairState::None {
+        if self.is_full(policy) || self.repair != RepairState::None {
             return self.repair();
         }
         if self.failed.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY_DELAY) {
@@ -500,5 +509,38 @@ impl AofWriter {
                 false
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journal::log::LogBatch;
+
+    #[test]
+    fn empty_batches_count_as_synced_once_the_bytes_before_them_are() {
+        let dir = std::env::temp_dir().join(format!("basalt-empty-batches-{}", std::process::id()));
+        let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
+        let (signal, names) = (Arc::new(Signal::new().unwrap()), Names { folder: "d".into(), file: "f".into() });
+        let mut writer = AofWriter::start(None, signal, Some(files), names, 0).unwrap();
+        let mut stream = Stream::new("a".repeat(40), 1 << 20);
+        let _follower = stream.register(0);
+        let mut push = |writer: &mut AofWriter, number, bytes: &[u8]| {
+            let mut batch = Box::new(LogBatch { number, ..LogBatch::default() });
+            batch.append(0, bytes);
+            stream.push(batch);
+            writer.pump(&stream, AppendFsync::Always, false, None);
+            (writer.synced_number, writer.is_syncing())
+        };
+        assert_eq!(push(&mut writer, 0, b""), (1, false));
+        assert_eq!(push(&mut writer, 1, b"write"), (1, true));
+        assert_eq!(push(&mut writer, 2, b""), (1, true));
+        while !writer.completions().iter().any(|done| writer.on_completion(done)) {
+            std::thread::yield_now();
+        }
+        writer.pump(&stream, AppendFsync::Always, false, None);
+        assert_eq!((writer.synced_number, writer.is_syncing()), (3, false));
+        writer.end(&stream).join().unwrap();
+        std::fs::remove_dir_all(dir).unwrap();
     }
 }

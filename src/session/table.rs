@@ -124,6 +124,11 @@ impl ClientTable {
         self.to_flush.extend(sockets);
     }
 
+    /// Returns the number of clients in the flush list.
+    pub(crate) fn flush_count(&self) -> usize {
+        self.to_flush.len()
+    }
+
     /// Takes the flush list. Pass it back to [`ClientTable::end_flush`] so that its allocation is reused.
     #[inline]
     pub(crate) fn begin_flush(&mut self) -> Vec<SocketId> {

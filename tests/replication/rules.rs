@@ -31,6 +31,38 @@ fn join(primary: &Node, replicas: &[&Node]) {
     });
 }
 
+/// Under load the primary collects writes before it sends or syncs them.
+#[test]
+fn the_last_writes_of_many_clients_count_in_the_offset_and_reach_the_replica() {
+    const CLIENTS: usize = 32;
+    const ROUNDS: usize = 20;
+    in_parallel(vec!["everysec", "always"], |policy| {
+        let directives = [("appendonly", "yes"), ("appendfsync", policy), ("repl-ping-replica-period", "3600")];
+        let (primary, replica) = pair(&(Kind::Basalt(2), Kind::Basalt(1)), &directives);
+        let mut conns: Vec<Conn> = (0..CLIENTS).map(|_| primary.conn()).collect();
+        let mut write = || {
+            for _ in 0..ROUNDS {
+                for (i, conn) in conns.iter_mut().enumerate() {
+                    conn.send_raw(format!("INCR key{i}\r\n").as_bytes()).unwrap();
+                }
+                conns.iter_mut().for_each(|conn| assert!(!conn.read().unwrap().is_error()));
+            }
+        };
+        let offset = |node: &Node| node.info().number("master_repl_offset");
+        write();
+        let after_replies = offset(&primary);
+        let count = |rounds: usize| {
+            let has = |i| replica.conn().cmd(&format!("GET key{i}")) == Reply::Bulk(rounds.to_string().into_bytes());
+            wait_until("the replica has every write", || (0..CLIENTS).all(has));
+        };
+        count(ROUNDS);
+        assert_eq!(after_replies, offset(&replica), "{policy}");
+        // This time no request to the primary follows the writes.
+        write();
+        count(2 * ROUNDS);
+    });
+}
+
 #[test]
 fn a_wrong_password() {
     in_parallel(PAIRS.to_vec(), |&(primary, replica)| {

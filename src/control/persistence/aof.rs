@@ -8,9 +8,11 @@ use tracing::{info, warn};
 
 use super::{Failure, Files, Purpose, aof_names, observe_latency};
 use crate::base::clock;
-use crate::config::AppendFsync;
+use crate::config::{AppendFsync, Config};
+use crate::control::collector::Demand;
 use crate::control::replication::primary::io::PrimarySide;
 use crate::control::{ControlExecutor, Env, order_all, release_replies};
+use crate::journal::stream::Stream;
 use crate::persistence::AofWriter;
 use crate::persistence::aof_threads::Outcome;
 use crate::persistence::schedule::Retry;
@@ -44,6 +46,19 @@ impl Files {
         self.publish_disk_errors(io, env);
     }
 
+    /// Returns how soon the append-only file needs new writes.
+    pub(in crate::control) fn demand(&self, config: &Config, stream: &Stream) -> Demand {
+        match &self.log {
+            _ if self.is_exiting || !self.log_waits.is_empty() => Demand::Immediate,
+            _ if !config.syncs_always() => Demand::Background,
+            Some(log) if log.is_full(AppendFsync::Always) => Demand::AfterSync,
+            Some(log) => {
+                log.idle_sync_time(stream).map_or(Demand::Immediate, |sync_time| Demand::NextSync { sync_time })
+            }
+            None => Demand::Immediate,
+        }
+    }
+
     /// Submits pending writes and syncs to the AOF writer, and releases the replies whose data is on disk. Returns true
     /// if a shutdown was waiting for the file and may now exit.
     fn pump(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, demands: AofConditions) -> bool {
@@ -75,8 +90,8 @@ impl Files {
         };
         let sendable = self.log.as_ref().map_or(u64::MAX, |log| log.sendable(env.config.appendfsync));
         primary.machine.send_up_to(sendable);
-        if env.config.syncs_always() {
-            self.release_replies(io, env);
+        if env.config.syncs_always() && self.publish_on_disk(env) {
+            release_replies(io, &env.shared);
         }
         let exits = is_done && closes && std::mem::take(&mut self.is_exiting);
         if exits && let Some((error, _)) = self.log.as_ref().and_then(|log| log.failed.as_ref()) {
@@ -92,16 +107,17 @@ impl Files {
         primary
             .machine
             .set_aof_synced_offset(log.and_then(AofWriter::needed_offset), log.is_some_and(|log| log.has_base));
-        self.release_replies(io, env);
+        self.publish_on_disk(env);
+        release_replies(io, &env.shared);
     }
 
-    /// Reports to the shards which journal batches are on disk, so that they can release replies under `appendfsync
-    /// always`. A replica reports this too, because its first write after a promotion must also wait for the disk.
-    fn release_replies(&self, io: &mut ShardIo, env: &Env) {
+    /// Publishes which journal batches are on disk, so that shards can release replies under `appendfsync always`.
+    /// Returns whether that has changed. A replica publishes this too, because its first write after a promotion must
+    /// also wait for the disk.
+    fn publish_on_disk(&self, env: &Env) -> bool {
         let synced = self.log.as_ref().filter(|log| log.has_base).map(|log| log.synced_number);
         let below = synced.or(self.moving).filter(|_| env.config.syncs_always()).unwrap_or(u64::MAX);
-        env.shared.set_on_disk(below);
-        release_replies(io, &env.shared);
+        env.shared.set_on_disk(below)
     }
 
     /// Pauses client writes and the primary's stream while the append-only file lags too far behind. Returns true if
@@ -231,7 +247,8 @@ impl ControlExecutor {
         }
     }
 
-    /// Handles completions from the file threads.
+    /// Handles completions from the file threads. The next job is submitted at the end of the tick, so that it includes
+    /// the batches that are waiting in the mailboxes.
     pub(crate) fn on_file_completions(&mut self, io: &mut ShardIo) {
         if let Some(signal) = &self.files.signal {
             signal.take();
@@ -275,6 +292,5 @@ impl ControlExecutor {
                 self.files.on_aof_progress(io, &self.env, &mut self.primary);
             }
         }
-        self.pump_aof(io);
     }
 }

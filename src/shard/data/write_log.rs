@@ -163,12 +163,18 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn send_batch(&mut self, io: &mut ShardIo, batch: Option<Box<LogBatch>>) {
         self.invalidator().post(io);
-        let Some(batch) = batch else { return };
+        let Some(mut batch) = batch else { return };
+        batch.clients = self.clients.flush_count();
         let counters = &mut self.metrics.stats.counters;
         counters.journal_batches += 1;
         counters.journal_bytes += batch.bytes.len() as u64;
-        io.post(CONTROL, Message::Log(batch));
-        // Send the batch before the replies, so that replicas get the write before its client can read from them.
+        if self.env.shared.sequencer.is_merge_due() {
+            io.post(CONTROL, Message::Log(batch));
+        } else {
+            io.post_lazily(CONTROL, Message::Log(batch));
+        }
+        // Send the batch before the replies, so that replicas usually get the write before its client can read from
+        // them. Under load, `control/collector.rs` gives that up.
         io.flush_messages();
         if self.env.shared.sequencer.must_pause_writers() {
             self.gates.log_backpressure = true;

@@ -301,8 +301,16 @@ impl Primary {
                 self.begin_snapshot(offset, 0, now_ms);
             }
         }
-        self.resolve_waits();
+        if self.resolve_waits() {
+            // After an empty batch, no further sync or acknowledgement may come.
+            self.answer_waits();
+        }
         self.finish_demotion();
+    }
+
+    /// Whether a client, a change of role or a shutdown may be waiting for the next journal batch.
+    pub(crate) fn awaits_writes(&self) -> bool {
+        self.role != Role::Primary || self.stands_still() || !self.waits.is_empty()
     }
 
     fn demote(&mut self, number: u64, now_ms: u64) {
@@ -471,8 +479,12 @@ impl Primary {
 
     /// Whether PING and GETACK may be appended. During a failover they would move the offset that a replica must reach.
     fn may_add_to_stream(&self) -> bool {
-        let stands_still = self.failover != Failover::None || self.is_paused || self.is_shutting_down;
-        self.role == Role::Primary && !stands_still && !self.links.is_empty()
+        self.role == Role::Primary && !self.stands_still() && !self.links.is_empty()
+    }
+
+    /// Whether a failover or a shutdown is bringing the stream to an end.
+    fn stands_still(&self) -> bool {
+        self.failover != Failover::None || self.is_paused || self.is_shutting_down
     }
 
     /// Sends keepalive newlines to waiting replicas. Online replicas get none, because every byte counts towards their

@@ -773,6 +773,20 @@ fn a_wait_for_all_replicas_ignores_a_disconnected_one() {
 }
 
 #[test]
+fn a_late_empty_batch_ends_the_wait_for_the_local_file() {
+    let mut world = World::new(settings());
+    world.machine.set_aof_synced_offset(Some(0), true);
+    let (place, target) = (Durability::Disk { local: true }, WaitFor::Number(2));
+    world.deliver(Event::Wait { who: 1, replicas: Some(0), place, target, deadline_ms: None });
+    for number in [1, 0] {
+        assert!(world.answers.is_empty() && world.machine.awaits_writes());
+        world.deliver(Event::Log(Box::new(LogBatch { number, ..LogBatch::default() })));
+    }
+    assert_eq!((world.offset(), &world.answers), (0, &BTreeMap::from([(1, Some(0))])));
+    assert!(!world.machine.awaits_writes());
+}
+
+#[test]
 fn wait_is_answered_when_enough_replicas_have_acknowledged() {
     let mut world = World::new(settings());
     let wait = |world: &mut World, who, replicas, target, deadline_ms| {

@@ -27,6 +27,10 @@ struct Wait {
 pub(super) struct Waits(Vec<Wait>);
 
 impl Waits {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn remove(&mut self, who: u64) {
         self.0.retain(|wait| wait.who != who);
     }
@@ -66,15 +70,18 @@ impl Primary {
     }
 
     /// Converts each wait's target from a journal batch number into a stream offset, once the batches before it are
-    /// merged.
-    pub(super) fn resolve_waits(&mut self) {
+    /// merged. Returns whether it converted any.
+    pub(super) fn resolve_waits(&mut self) -> bool {
+        let mut has_resolved = false;
         let (next, offset) = (self.stream.next_number(), self.stream.offset());
         for wait in &mut self.waits.0 {
             if matches!(wait.target, Target::Number(number) if number <= next) {
                 wait.target = Target::Offset(offset);
-                self.wants_acks = true;
+                has_resolved = true;
             }
         }
+        self.wants_acks |= has_resolved;
+        has_resolved
     }
 
     /// Counts the replicas that have the stream up to `offset` with the given durability, and checks the local file.

@@ -13,9 +13,9 @@ use crate::shard::{Env, Shared};
 
 /// The control executor publishes progress with these methods, and then notifies [`Shared::take_waiting_shards`].
 impl Shared {
-    /// Records that every batch numbered below `below` is on disk.
-    pub(crate) fn set_on_disk(&self, below: u64) {
-        self.on_disk.store(below, Ordering::SeqCst);
+    /// Records that every batch numbered below `below` is on disk. Returns whether that is a change.
+    pub(crate) fn set_on_disk(&self, below: u64) -> bool {
+        self.on_disk.swap(below, Ordering::SeqCst) != below
     }
 
     /// Records that every batch numbered below `below` is on a majority of the group.
