@@ -43,6 +43,7 @@ impl Shard {
         };
         client.output.overflowed |= response.too_large && !client.output.muted;
         client.output.hold |= response.hold;
+        self.replication.applier.note_result(client, call.id, response.result);
         if call.visiting {
             self.invalidate_borrowed(Some((self.env.id, client.socket)));
         }

@@ -4,7 +4,9 @@
 //! It has no socket. The control executor sends it commands only when everything before them has been applied, and
 //! continues when the virtual client reports that it is done.
 
+use crate::commands::lookup::CommandId;
 use crate::net::Endpoints;
+use crate::observe::stats::CallResult;
 use crate::resp::Out;
 use crate::runtime::SocketId;
 use crate::session::Session;
@@ -18,6 +20,8 @@ pub(crate) struct Applier {
     socket: Option<SocketId>,
     /// Whether the virtual client, which applies the primary's cross-shard commands, has unfinished commands.
     pub(super) is_busy: bool,
+    /// The data commands of the current message that have failed, and have not been reported yet.
+    failed: Vec<CommandId>,
 }
 
 impl super::Replication {
@@ -27,14 +31,20 @@ impl super::Replication {
 }
 
 impl Applier {
+    /// Records the result of a client's data command, so that a failure in the stream is reported under its name.
+    #[inline]
+    pub(crate) fn note_result(&mut self, client: &Client, id: CommandId, result: CallResult) {
+        if result != CallResult::Ok && client.session.modes.from_primary {
+            self.failed.push(id);
+        }
+    }
+
     /// Reports the virtual client's errors, and its completion, to the control executor.
     pub(crate) fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
         for error in error_replies(&client.output.ready) {
-            // The error belongs to the last command, because at most one cross-shard command finishes per tick. All
-            // errors of a MULTI block are reported under its last command.
-            let command =
-                client.traffic.last_command.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
+            let id = if self.failed.is_empty() { client.traffic.last_command } else { Some(self.failed.remove(0)) };
+            let command = id.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
             let error = error.to_vec();
             send_to_control(io, ControlRequest::ApplyFailed { command, error });
         }
@@ -67,6 +77,7 @@ impl Shard {
             self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         }
         self.replication.applier.is_busy = true;
+        self.replication.applier.failed.clear();
         self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, bytes));
     }
 

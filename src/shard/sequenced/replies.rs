@@ -187,10 +187,7 @@ impl Shard {
                 let (args, bytes) = (bundle.batch().args(request), response.reply_bytes as usize);
                 self.metrics.observe(&self.env, client, request.command, &args, response.nanoseconds, bytes);
             }
-            if request.origin.from_primary && response.result != CallResult::Ok {
-                // A failure in the primary's stream is reported under the last command.
-                client.traffic.last_command = Some(request.command);
-            }
+            self.replication.applier.note_result(client, request.command, response.result);
         }
     }
 

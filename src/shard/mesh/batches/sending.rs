@@ -122,6 +122,7 @@ impl Shard {
                 );
                 client.output.overflowed |= response.too_large && wanted;
                 client.output.hold |= response.hold;
+                shard.replication.applier.note_result(client, request.command, response.result);
                 shard.clients.on_remote_reply(&shard.env.commands, client);
             });
         }

@@ -5,8 +5,8 @@
 //!
 //! Invariants
 //! - Units on the same key reach their shard in stream order, and a MULTI block runs atomically.
-//! - A unit that spans several shards or has no key runs alone: it starts after all earlier units are answered, and no
-//!   later unit starts until it is done.
+//! - A unit that spans several shards or has no key takes effect after all earlier units, and before all later ones.
+//!   The virtual client starts when the shards have answered, and they get nothing more until it is done.
 //! - The applied offset never decreases, and everything before it is applied on every shard.
 //! - Unanswered units are bounded ([`IN_FLIGHT_UNITS`], [`IN_FLIGHT_BYTES`]). At the bound, nothing is taken from the
 //!   stream.
@@ -39,6 +39,9 @@ pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The size limit of one message to the virtual client, which runs the primary's cross-shard and keyless commands.
 const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
+/// The number of consecutive single-shard units that go to the virtual client after one that must. Switching between
+/// it and the shards takes two round trips, and cross-shard commands rarely come alone.
+const MAX_RIDERS: i32 = 32;
 /// The maximum number of failed commands from the primary that are logged individually per second. Further failures are
 /// only counted.
 const MAX_ERRORS_LOGGED_PER_SECOND: u64 = 20;
@@ -311,7 +314,8 @@ impl Applier {
         Ok(StopReason::Busy)
     }
 
-    /// Dispatches consecutive cross-shard or keyless commands to the virtual client. Does nothing until all earlier
+    /// Dispatches cross-shard or keyless commands, and those between them, to the virtual client.
+    /// Does nothing until all earlier
     /// commands have been applied.
     fn dispatch_to_virtual_client(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
         if !self.outstanding.is_empty() {
@@ -321,6 +325,13 @@ impl Applier {
         let mut bytes = Vec::new();
         select(&mut bytes, stream.database());
         let mut selected = stream.database();
+        // The number of further single-shard units that may follow without ending the message.
+        let max_riders = if self.slots.shards_in_use() > 1 { MAX_RIDERS } else { 0 };
+        let mut riders = max_riders;
+        let mut joins = |is_alone: bool| {
+            riders = if is_alone { max_riders } else { riders - 1 };
+            riders >= 0
+        };
         // A parse error only ends this loop. A later call hits the same error and reports it, after the preceding
         // commands have been applied.
         while bytes.len() < MAX_APPLY_MESSAGE_BYTES
@@ -330,12 +341,15 @@ impl Applier {
                 Unit::Nothing => {}
                 Unit::GetAck => self.ack_at = Some(stream.offset()),
                 Unit::Command { args, database } => match self.destination_of_command(&args) {
-                    Ok(Destination::Alone) => write_virtual_client_command(&mut bytes, &mut selected, &args, database),
                     Ok(Destination::Nowhere) => {}
-                    Ok(Destination::Shard(_)) | Err(_) => break,
+                    Ok(to) if joins(matches!(to, Destination::Alone)) => {
+                        write_virtual_client_command(&mut bytes, &mut selected, &args, database)
+                    }
+                    Ok(_) | Err(_) => break,
                 },
                 Unit::Block(block) => match self.destination_of_block(block) {
-                    Ok(Destination::Alone) => {
+                    Ok(Destination::Nowhere) => {}
+                    Ok(to) if joins(matches!(to, Destination::Alone)) => {
                         let before = selected;
                         write_command(&mut bytes, 1, [&b"MULTI"[..]].into_iter());
                         for (args, database) in block.commands() {
@@ -348,8 +362,7 @@ impl Applier {
                             select(&mut bytes, selected);
                         }
                     }
-                    Ok(Destination::Nowhere) => {}
-                    Ok(Destination::Shard(_)) | Err(_) => break,
+                    Ok(_) | Err(_) => break,
                 },
             }
             stream.consume();
