@@ -15,6 +15,7 @@ mod demand;
 mod heat;
 mod load;
 mod model;
+pub(crate) mod polling;
 mod shard_count;
 #[cfg(test)]
 mod simulated_machine;

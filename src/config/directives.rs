@@ -139,6 +139,9 @@ directives! {
     /// no, or with `core-endpoints`, every shard serves an equal share. shuffle moves everything at random and is meant
     /// for tests.
     shards_balance: Balance = ("shards-balance", [], Kind::Choice(Balance::NAMES), "yes", Runtime, Threads),
+    /// While several shards are active and no CPU is idle, shards check for work at an interval instead of being woken,
+    /// which saves CPU time. This is the longest interval, in microseconds. 0 means that shards are always woken.
+    shards_max_poll_interval: u32 = ("shards-max-poll-interval", [], Kind::Number { min: 0, max: 10_000 }, "1500", Runtime, Threads),
     /// Whether to pin each shard's thread to one CPU. Use it only if nothing else runs on those CPUs.
     pin: bool = ("pin", [], Kind::YesNo, "no", Start, Threads),
     /// The I/O backend. auto selects io_uring if the kernel is Linux 6.1 or later and permits it, and epoll otherwise.

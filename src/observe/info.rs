@@ -32,6 +32,7 @@ pub(crate) struct NodeInfo {
     /// Per-shard statistics, indexed by shard.
     pub shards: Vec<ShardInfo>,
     pub active_shards: usize,
+    pub poll_interval_us: u64,
     pub balance: BalanceInfo,
     /// The text of the `sentinel` section, or `None` on a data node.
     pub sentinel: Option<String>,

@@ -405,6 +405,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
     text.push_str("# Shards\r\n");
     lines!(text,
         "active_shards": "{}", node.active_shards;
+        "poll_interval_usec": "{}", node.poll_interval_us;
         "rebalances": "{}", node.balance.changes;
         "rebalances_put_off": "{}", node.balance.postponed;
         "last_rebalance": "{}", node.balance.last.replace([',', '=', ':'], ";");

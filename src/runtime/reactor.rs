@@ -1,8 +1,8 @@
 //! The reactor: an executor's event loop. One iteration is a *tick*.
 //!
 //! Each tick enters the kernel, delivers all events, delivers messages, lets the service finish the tick, and flushes
-//! outgoing messages. Ready tasks run between ticks. An executor sleeps only when it enters the kernel, and wakes on an
-//! event, a message or a deadline.
+//! outgoing messages. Ready tasks run between ticks. An executor sleeps when it enters the kernel, and wakes on an
+//! event, a message or a deadline. The exception is an executor that polls ([`Io::poll_after`]).
 
 use std::cell::RefCell;
 use std::io;
@@ -57,9 +57,6 @@ impl<S: Service> Core<S> {
     }
 }
 
-/// The longest sleep of an executor that polls another one: while a mailbox is full, or after [`Io::poll_soon`].
-const POLL_INTERVAL: Duration = Duration::from_micros(200);
-
 /// Runs ticks until the service stops.
 pub(super) fn run<S: Service>(core: Rc<Core<S>>, mut buffers: Buffers) -> io::Result<()> {
     loop {
@@ -98,13 +95,16 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let has_events = io.hand_over();
     let busy = io.take_tick_request() || core.tasks.want_tick() || has_events;
     let nap = io.take_nap();
+    if let Some(interval) = io.take_poll_interval().filter(|_| !busy) {
+        return sleep_through_events(&mut io, interval);
+    }
     if busy || !io.park(nap.is_some()) {
         return io.enter(Wait::No);
     }
     let now = Instant::now();
     let deadline = core.tasks.next_deadline().into_iter().chain(core.service.borrow().deadline()).chain(nap).min();
     let until_deadline = deadline.map(|deadline| deadline.saturating_duration_since(now));
-    let until_poll = io.take_poll_soon().then_some(POLL_INTERVAL);
+    let until_poll = io.take_sleep_limit();
     let wait = match until_deadline.into_iter().chain(until_poll).min() {
         Some(limit) => Wait::EventOr(limit.max(Duration::from_micros(1))),
         None => Wait::Event,
@@ -113,6 +113,14 @@ fn enter<S: Service>(core: &Core<S>) -> io::Result<()> {
     let result = io.enter(wait);
     io.unpark();
     result
+}
+
+/// Sleeps outside the ring, where each completion would wake the thread, and then collects the events.
+fn sleep_through_events<M>(io: &mut Io<M>, interval: Duration) -> io::Result<()> {
+    io.submit()?;
+    io.counters.parks += 1;
+    std::thread::sleep(interval);
+    io.enter(Wait::No)
 }
 
 /// Delivers all events of a tick.

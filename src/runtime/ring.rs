@@ -136,6 +136,10 @@ impl Ring {
         }
     }
 
+    pub(super) fn has_queued(&mut self) -> bool {
+        !self.uring.submission().is_empty()
+    }
+
     /// Takes the next completion.
     pub(super) fn next(&mut self) -> Option<cqueue::Entry> {
         self.uring.completion().next()

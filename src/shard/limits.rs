@@ -52,8 +52,12 @@ pub(crate) const BUNDLE_OFFERS: usize = 3;
 pub(crate) const SPARE_BUNDLES: usize = 16;
 pub(crate) const REUSED_BUNDLE_BYTES: usize = 256 * 1024;
 
+/// A shard that has run no command for this many polling intervals waits to be woken again.
+pub(crate) const IDLE_POLLS: u64 = 3;
+
 /// How long a pipeline's first replies wait for those from other shards or the next slice, so that they share one send.
-pub const COALESCE_MS: u64 = 2;
+/// It covers a round trip between shards that are saturated or polling.
+pub const COALESCE_MS: u64 = 10;
 /// Maximum reply bytes that wait for [`COALESCE_MS`]. Larger output is sent at once.
 pub const COALESCE_BYTES: usize = 16 * 1024;
 

@@ -43,6 +43,8 @@ mod watchdog;
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tracing::{error, warn};
 
@@ -68,6 +70,7 @@ pub(crate) use server::{NO_PASSWORD, NOT_THE_PRIMARY, WRONGPASS, is_allowed_in_s
 pub(crate) use shared::Shared;
 
 use self::clients::{group_ports, in_process, output};
+use self::limits::IDLE_POLLS;
 use self::mesh::backpressure;
 use self::transactions::ready_keys::Serving;
 use crate::base::clock;
@@ -274,6 +277,7 @@ impl Service for Shard {
         if self.clients.has_runnable() || self.fairness.has_queued() {
             io.tick_again();
         }
+        self.poll_if_loaded(io);
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
@@ -404,6 +408,16 @@ impl Shard {
     fn continue_pipelines(&mut self, io: &mut ShardIo) {
         while let Some(socket) = self.clients.next_continuing() {
             self.resume_input(io, socket);
+        }
+    }
+
+    /// Polls for the next tick's work if the node does, unless this shard has had none for a while.
+    #[inline]
+    fn poll_if_loaded(&self, io: &mut ShardIo) {
+        let interval_us = self.env.shared.poll_interval_us.load(Ordering::Relaxed);
+        // All clients wait for a slot move, which takes many round trips.
+        if interval_us > 0 && !self.gates.moving && self.metrics.idle_nanoseconds() < IDLE_POLLS * interval_us * 1000 {
+            io.poll_after(Duration::from_micros(interval_us));
         }
     }
 

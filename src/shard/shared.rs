@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     /// The shard that gets no new connections, because commands on its hot slot would delay them. `usize::MAX` if there
     /// is no such shard.
     pub avoided: AtomicUsize,
+    /// How long a shard with recent work sleeps between ticks, or 0 if it is woken. See [`crate::balance::polling`].
+    pub poll_interval_us: AtomicU64,
     pub(super) processors: Processors,
     /// The slot map at start-up.
     pub initial_slots: SlotMap,
@@ -123,6 +125,7 @@ impl Shared {
             per_shard: (0..MAX_SHARDS).map(|_| OnceLock::new()).collect(),
             active: AtomicUsize::new(shards),
             avoided: AtomicUsize::new(usize::MAX),
+            poll_interval_us: AtomicU64::new(0),
             processors: Processors::of_process(),
             initial_slots: SlotMap::even(shards),
             run_id: random_hex(),

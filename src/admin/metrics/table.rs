@@ -173,6 +173,7 @@ pub(super) const INFO: &[Metric] = &[
     gauge("pubsub_channels", "redis_pubsub_channels"),
     gauge("pubsub_patterns", "redis_pubsub_patterns"),
     gauge("active_shards", "basalt_active_cores"),
+    gauge("poll_interval_usec", "basalt_poll_interval_seconds").in_micros(),
     counter("rebalances", "basalt_rebalances_total"),
     counter("rebalances_put_off", "basalt_rebalances_put_off_total"),
     gauge("pubsubshard_channels", "redis_pubsubshard_channels"),

@@ -162,6 +162,9 @@ enum Pending {
     BufferedInput(SocketId),
 }
 
+/// The longest sleep of an executor that polls another one: while a mailbox is full, or after [`Io::poll_soon`].
+const SHORT_SLEEP: Duration = Duration::from_micros(200);
+
 /// The longest time that [`Io::shut_down`] waits.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -183,8 +186,10 @@ pub struct Io<M> {
     pub(super) mailboxes: Mailboxes<M>,
     /// Whether the next tick must run without sleeping first, even if no event arrives.
     again: bool,
-    /// Whether [`Io::poll_soon`] was called, so that the next sleep must be short.
-    polls_soon: bool,
+    /// The longest that the next sleep may last, apart from timers.
+    sleep_limit: Option<Duration>,
+    /// The interval that [`Io::poll_after`] has requested in this tick.
+    poll_interval: Option<Duration>,
     /// The end of the nap that [`Io::nap_until`] has requested in this tick.
     nap: Option<Instant>,
     pub counters: IoCounters,
@@ -219,7 +224,8 @@ impl<M> Io<M> {
             handshake_time: Duration::ZERO,
             mailboxes,
             again: false,
-            polls_soon: false,
+            sleep_limit: None,
+            poll_interval: None,
             nap: None,
             counters: IoCounters::default(),
         };
@@ -573,6 +579,14 @@ impl<M> Io<M> {
         })
     }
 
+    /// Submits the operations that are still queued, such as wake-ups, before a sleep outside the ring.
+    pub(super) fn submit(&mut self) -> io::Result<()> {
+        match &mut self.kernel {
+            AnyDriver::Uring(uring) => uring.submit(),
+            AnyDriver::Epoll(_) => Ok(()),
+        }
+    }
+
     #[inline]
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
         ask!(&mut self.kernel, driver => {
@@ -635,11 +649,30 @@ impl<M> Io<M> {
     /// Limits the next sleep to a short interval. Use this to poll another executor that sends no notification when it
     /// is ready.
     pub fn poll_soon(&mut self) {
-        self.polls_soon = true;
+        self.wake_within(SHORT_SLEEP);
     }
 
-    pub(super) fn take_poll_soon(&mut self) -> bool {
-        std::mem::take(&mut self.polls_soon) || self.has_unsent_messages()
+    /// Limits the next sleep.
+    #[inline]
+    pub fn wake_within(&mut self, limit: Duration) {
+        self.sleep_limit = Some(self.sleep_limit.map_or(limit, |other| other.min(limit)));
+    }
+
+    pub(super) fn take_sleep_limit(&mut self) -> Option<Duration> {
+        if self.has_unsent_messages() {
+            self.poll_soon();
+        }
+        self.sleep_limit.take()
+    }
+
+    /// Makes the sleep after this tick last for `interval`, whatever arrives meanwhile. Nothing has to wake the executor,
+    /// and its next tick handles more work at once.
+    pub fn poll_after(&mut self, interval: Duration) {
+        self.poll_interval = Some(interval);
+    }
+
+    pub(super) fn take_poll_interval(&mut self) -> Option<Duration> {
+        self.poll_interval.take()
     }
 
     /// Prevents the executor from sleeping before the next tick.

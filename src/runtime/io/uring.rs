@@ -118,6 +118,12 @@ impl Uring {
         self.ring.fd()
     }
 
+    /// Submits any queued entries, and makes the next [`Driver::enter`] ask the kernel for completions.
+    pub(super) fn submit(&mut self) -> io::Result<()> {
+        self.is_entered = false;
+        if self.ring.has_queued() { self.ring.enter(Wait::No, 0) } else { Ok(()) }
+    }
+
     /// Replaces a small ring with a full-size ring, and returns whether it did. Call this before adding a socket. If
     /// the kernel refuses the new ring, the small ring serves the sockets, at the cost of more system calls under load.
     pub(super) fn enlarge_ring(&mut self) -> bool {

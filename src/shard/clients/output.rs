@@ -73,14 +73,14 @@ impl Shard {
         // sent.
         let has_output = (!client.output.ready.is_empty() || client.output.withheld.is_some())
             && !(client.session.modes.in_block && holds_tentative_reply(client));
-        if has_output
-            && (awaits_rest_of_pipeline(&self.fairness, self.env.now_ms, client)
-                || self.fairness.gathers_replies(client))
-            // A write pause may end in a hand-over, and the lease covers only replies that have entered the gate.
-            && !(self.gates.paused && self.gates.holds_replies)
-        {
+        // A write pause may end in a hand-over, and the lease covers only replies that have entered the gate.
+        let may_wait = has_output && !(self.gates.paused && self.gates.holds_replies);
+        if may_wait && self.fairness.gathers_replies(client) {
             self.clients.mark_for_flush(client);
             io.poll_soon();
+        } else if may_wait && let Some(left_ms) = wait_for_rest_of_pipeline(&self.fairness, self.env.now_ms, client) {
+            self.clients.mark_for_flush(client);
+            io.wake_within(Duration::from_millis(left_ms));
         } else if has_output && let Some(mut out) = self.take_output(io, client) {
             debug_assert!(self.data.is_log_closed(), "a reply would be sent before its tick's log batch is numbered");
             if !client.output.uncounted.is_empty() {
@@ -132,18 +132,17 @@ impl Shard {
     }
 }
 
-/// Returns whether ready replies should wait for later replies from other shards or from the next time slice. A second
+/// Returns how many more milliseconds ready replies may wait for later replies from other shards or from the next time slice. A second
 /// send costs more than waiting for the rest of a short pipeline. A light client that sends more commands before it has
 /// its replies is not delayed, since its reply queue may never empty.
 #[inline]
-fn awaits_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> bool {
+fn wait_for_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> Option<u64> {
     let output = &client.output;
     let awaits_replies = !client.paused_by.any() || client.paused_by == PauseReason::BARRIER;
     let is_more_coming =
         if awaits_replies { output.replies.awaits_key_command() } else { fairness.is_next(client.socket) };
-    is_more_coming
-        && output.ready.len() <= COALESCE_BYTES
-        && output.pipeline_began_ms.is_some_and(|began| now_ms.abs_diff(began) < COALESCE_MS)
+    let began = output.pipeline_began_ms.filter(|_| is_more_coming && output.ready.len() <= COALESCE_BYTES)?;
+    COALESCE_MS.checked_sub(now_ms.abs_diff(began)).filter(|left| *left > 0)
 }
 
 /// Returns whether a client with `pending` bytes of output must be closed, and logs the reason.

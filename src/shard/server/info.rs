@@ -251,6 +251,7 @@ fn node_info(
         latency_percentiles: config.latency_tracking_info_percentiles.clone(),
         databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
         active_shards: env.shared.active_shards(),
+        poll_interval_us: env.shared.poll_interval_us.load(Ordering::Relaxed),
         balance: BalanceInfo {
             slot_map: env.slots.to_string(),
             ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::cpu_gauge::CpuGauge;
+use super::polling::PollingDriver;
 use super::slot_moves::{MoveUrgency, add_shards, find_large_slots, move_slots};
 use crate::balance::{Balancer, Decision, LoadMetrics, MIN_CPUS_FOR_BALANCING, Sample};
 use crate::base::random::random_u64;
@@ -89,8 +90,10 @@ async fn run_balancing_loop(core: Rc<Core<Shard>>) {
         listening,
         listen_at_ms: 0,
     };
+    let mut polling = PollingDriver::default();
     loop {
         driver.core.tasks.sleep(if driver.is_unfinished { REQUIRED_MOVE_RETRY_DELAY } else { ROUND_INTERVAL }).await;
+        polling.round(&driver.core, &driver.shared).await;
         driver.round().await;
     }
 }

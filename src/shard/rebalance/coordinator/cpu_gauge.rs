@@ -19,6 +19,16 @@ impl Processors {
         let cpus = available_cpus();
         Processors { quota: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
     }
+
+    /// Returns the number of CPUs that the process may keep busy.
+    pub(super) fn quota(&self) -> usize {
+        self.quota
+    }
+
+    /// Returns the total idle time of the process's CPUs, or `None` if the kernel does not report it.
+    pub(super) fn idle_seconds(&self) -> Option<f64> {
+        idle_seconds(&std::fs::read_to_string("/proc/stat").ok()?, &self.cpus)
+    }
 }
 
 #[derive(Default)]
@@ -39,7 +49,7 @@ impl CpuGauge {
 
     pub(crate) fn read(&mut self, processors: &Processors) {
         let (now, quota) = (Instant::now(), processors.quota as f64);
-        let idle = std::fs::read_to_string("/proc/stat").ok().and_then(|stat| idle_seconds(&stat, &processors.cpus));
+        let idle = processors.idle_seconds();
         self.available = idle.map_or(Some(quota), |idle| {
             self.last.map(|(then, before)| quota.min((self.used + idle - before) / (now - then).as_secs_f64()))
         });

@@ -4,6 +4,7 @@
 pub(crate) mod balancing;
 mod config_lock;
 pub(crate) mod cpu_gauge;
+mod polling;
 pub(crate) mod slot_moves;
 
 pub(in crate::shard) use config_lock::with_config_lock;
