@@ -140,6 +140,17 @@ fn clients() -> Table {
             "Its further commands wait until half of the replies have arrived.",
         )
         .row(
+            "keys of one connection's [sequenced commands](shards.md#commands-over-several-shards) in flight",
+            shard::SEQUENCED_KEYS_PER_CLIENT,
+            "Its further commands wait for all replies. Each command counts as some more keys, and one that can return \
+             a whole collection reaches the limit.",
+        )
+        .row(
+            "one shard's bundles of sequenced commands in flight; keys in one",
+            format!("{}; {}", shard::BUNDLES_IN_FLIGHT, shard::BUNDLE_KEYS),
+            "Further commands over several shards take locks. A full bundle is followed by another.",
+        )
+        .row(
             "invalidations of client-side caching in transit to a shard",
             format!("{} per tick, {} in total", bytes(tracking::MESSAGE_BYTES), bytes(tracking::INBOX_BYTES)),
             "Each affected client gets one invalidation of all keys instead.",
