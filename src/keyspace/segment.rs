@@ -2,7 +2,7 @@
 //! scanning and sampling.
 //!
 //! A segment is two arrays: the entries, and a one-byte fingerprint of each entry's tag. A lookup compares 16
-//! fingerprints at a time, at most seven times, and then checks the full tag in the pointer, so it rarely dereferences
+//! fingerprints at a time, seven times, and then checks the full tag in the pointer, so it rarely dereferences
 //! a wrong entry. This takes 9 bytes per entry plus half a growth step of slack, whereas a hash table with 2^n buckets
 //! takes 10 to 21.
 //!
@@ -66,6 +66,20 @@ fn fingerprint(tag: u16) -> u8 {
     tag as u8
 }
 
+/// Indexes in a segment, in ascending order.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Candidates(u128);
+
+impl Iterator for Candidates {
+    type Item = usize;
+
+    #[inline]
+    fn next(&mut self) -> Option<usize> {
+        let rest = self.0 & self.0.checked_sub(1)?;
+        Some(std::mem::replace(&mut self.0, rest).trailing_zeros() as usize)
+    }
+}
+
 impl Segment {
     pub(super) fn of_depth(depth: u8) -> Segment {
         Segment { depth, ..Segment::default() }
@@ -94,69 +108,52 @@ impl Segment {
     /// Returns the index of the first entry that has this tag (14 bits of the key's hash) and satisfies `accept`.
     #[inline]
     pub(super) fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
-        self.find_fingerprint(tag, |bucket| {
-            let entry = &self.entries[bucket];
+        let mut is_wanted = |bucket: &usize| {
+            let entry = &self.entries[*bucket];
             entry.tag() == tag && accept(entry)
-        })
+        };
+        self.candidates(tag).find(&mut is_wanted).or_else(|| (MAX_SEGMENT_LEN..self.len()).find(is_wanted))
     }
 
-    /// Returns the index of the first entry whose fingerprint (the low byte of its tag) matches `tag` and that
-    /// satisfies `accept`.
-    #[inline]
-    fn find_fingerprint(&self, tag: u16, mut accept: impl FnMut(usize) -> bool) -> Option<usize> {
-        let mut accept_of = |first: usize, mut bits: u32| {
-            while bits != 0 {
-                let bucket = first + bits.trailing_zeros() as usize;
-                if accept(bucket) {
-                    return Some(bucket);
-                }
-                bits &= bits - 1;
-            }
-            None
+    /// Returns the indexes below [`MAX_SEGMENT_LEN`] whose fingerprint (the low byte of the tag) matches `tag`.
+    ///
+    /// Compares all fingerprints, because stopping at the first match would mispredict a branch in most lookups.
+    #[inline(always)]
+    pub(super) fn candidates(&self, tag: u16) -> Candidates {
+        let (all, wanted) = (&self.fingerprints[..self.fingerprints.len().min(MAX_SEGMENT_LEN)], fingerprint(tag));
+        let Some(last) = all.len().checked_sub(STEP) else {
+            return Candidates(all.iter().rev().fold(0, |bits, other| bits << 1 | u128::from(*other == wanted)));
         };
-        let (chunks, rest) = self.fingerprints.as_chunks::<STEP>();
-        for (index, chunk) in chunks.iter().enumerate() {
-            let found = accept_of(index * STEP, matches(chunk, fingerprint(tag)));
-            if found.is_some() {
-                return found;
-            }
+        let chunk_at = |at: usize| all[at..].first_chunk().map_or(0, |chunk| u128::from(matches(chunk, wanted)));
+        // A chunk that would pass the end is read from `last` instead. Its bits are wrong, and are masked out.
+        let mut bits = 0;
+        for first in (0..MAX_SEGMENT_LEN - STEP).step_by(STEP) {
+            bits |= chunk_at(first.min(last)) << first;
         }
-        if rest.is_empty() {
-            return None;
-        }
-        // Compare the last fingerprints as one full chunk that overlaps the previous chunk, and mask out the overlap.
-        if let Some(last) = self.fingerprints.last_chunk::<STEP>() {
-            let seen = STEP - rest.len();
-            return accept_of(self.len() - STEP, matches(last, fingerprint(tag)) & (u32::MAX << seen));
-        }
-        let same = rest.iter().enumerate().filter(|&(_, &other)| other == fingerprint(tag));
-        same.map(|(bucket, _)| bucket).find(|&bucket| accept_of(bucket, 1).is_some())
+        Candidates(bits & ((1 << last) - 1) | chunk_at(last) << last)
     }
 
     /// Prefetches the array of fingerprints (one hash byte per entry), which a lookup searches first.
     #[inline]
     pub(super) fn prefetch_fingerprints(&self) {
-        prefetch::line(self.fingerprints.as_ptr());
-        prefetch::line(self.fingerprints.as_ptr().wrapping_add(64));
+        let last = self.fingerprints.len().saturating_sub(1);
+        [0, last / 2, last].into_iter().for_each(|at| prefetch::line(self.fingerprints.as_ptr().wrapping_add(at)));
     }
 
-    /// Prefetches the pointers of all entries whose one-byte fingerprint matches `tag`. All are needed because
-    /// fingerprints collide: for one key in seven, the first match is a different key.
+    /// Prefetches the pointers of the first and the last candidate. For one key in seven, the first is a different key.
     #[inline]
-    pub(super) fn prefetch_pointers(&self, tag: u16) {
-        self.find_fingerprint(tag, |bucket| {
-            prefetch::line(self.entries.as_ptr().wrapping_add(bucket));
-            false
-        });
+    pub(super) fn prefetch_pointers(&self, candidates: Candidates) {
+        let bits = candidates.0 | u128::from(candidates.0 == 0);
+        prefetch::line(self.entries.as_ptr().wrapping_add(bits.trailing_zeros() as usize));
+        prefetch::line(self.entries.as_ptr().wrapping_add(bits.ilog2() as usize));
     }
 
-    /// Prefetches the first entry with this tag.
+    /// Prefetches the first candidate with this tag.
     #[inline]
-    pub(super) fn prefetch_entry(&self, tag: u16) {
-        self.find_by(tag, |entry| {
+    pub(super) fn prefetch_entry(&self, tag: u16, candidates: Candidates) {
+        if let Some(entry) = candidates.map(|bucket| &self.entries[bucket]).find(|entry| entry.tag() == tag) {
             entry.prefetch();
-            true
-        });
+        }
     }
 
     #[inline]

@@ -21,7 +21,7 @@ use super::entry::Entry;
 use super::field_expiry::FieldExpiries;
 use super::hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 use super::prefetch;
-use super::segment::{NEVER, Segment, capped_expiry};
+use super::segment::{Candidates, NEVER, Segment, capped_expiry};
 use super::snapshot::SnapshotProgress;
 use super::{NewCollection, NewStr};
 use crate::slots::SLOTS;
@@ -203,11 +203,14 @@ impl Table {
         for segment in &segments[..keys.len()] {
             self.segments.get(*segment).prefetch_fingerprints();
         }
-        for (segment, key) in segments.iter().zip(keys) {
-            self.segments.get(*segment).prefetch_pointers(key.tag());
+        let mut candidates = [Candidates::default(); prefetch::PREFETCH_BATCH];
+        for ((segment, key), candidates) in segments.iter().zip(keys).zip(&mut candidates) {
+            let segment = self.segments.get(*segment);
+            *candidates = segment.candidates(key.tag());
+            segment.prefetch_pointers(*candidates);
         }
-        for (segment, key) in segments.iter().zip(keys) {
-            self.segments.get(*segment).prefetch_entry(key.tag());
+        for ((segment, key), candidates) in segments.iter().zip(keys).zip(candidates) {
+            self.segments.get(*segment).prefetch_entry(key.tag(), candidates);
         }
     }
 

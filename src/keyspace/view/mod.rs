@@ -68,6 +68,7 @@ pub struct KeyView<'a> {
 
 impl<'v> KeyView<'v> {
     /// Panics if there is no such database.
+    #[inline]
     pub(super) fn new(space: &'v mut Keyspace, db: usize, now_ms: u64, policy: &'v Policy) -> Self {
         assert!(db < space.tables.len(), "database {db} is out of range 0..{}", space.tables.len());
         Self {
@@ -85,10 +86,17 @@ impl<'v> KeyView<'v> {
 
     /// Adds the keys borrowed from other shards to the view. Copies this keyspace's expiry mode, and its setting for
     /// recording removals, to `borrowed`.
-    pub fn with_borrowed(self, borrowed: &'v mut Keyspace) -> Self {
+    pub fn with_borrowed(mut self, borrowed: &'v mut Keyspace) -> Self {
+        self.add_borrowed(borrowed);
+        self
+    }
+
+    /// Adds the keys borrowed from other shards, as [`KeyView::with_borrowed`] does, without moving the view.
+    #[inline]
+    pub fn add_borrowed(&mut self, borrowed: &'v mut Keyspace) {
         borrowed.expiry_mode = self.space.expiry_mode;
         borrowed.removals.set_enabled(self.space.removals.is_enabled());
-        Self { borrowed: Some(borrowed), is_mixed: true, ..self }
+        (self.borrowed, self.is_mixed) = (Some(borrowed), true);
     }
 }
 

@@ -122,17 +122,8 @@ impl Data {
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {
-            let mut keys = self.keyspace.view(call.database, now_ms, &self.policy);
-            if call.visiting
-                && let Some(borrowed) = &mut self.borrowed
-            {
-                keys = keys.with_borrowed(borrowed);
-            }
-            if let (Some(hash), Route::One(index)) = (call.hash, route) {
-                keys.hint_hash(args.get(index.into()), hash);
-            }
             let mut ctx = Ctx {
-                keys,
+                keys: self.keyspace.view(call.database, now_ms, &self.policy),
                 out,
                 max_bulk_bytes: if call.applied { MAX_STRING_BYTES } else { self.max_bulk_bytes },
                 encodings: &self.encodings,
@@ -142,6 +133,14 @@ impl Data {
                 blocking: call.blocks.then_some(&mut self.blocking),
                 propagation: self.propagation.begin(logs),
             };
+            if call.visiting
+                && let Some(borrowed) = &mut self.borrowed
+            {
+                ctx.keys.add_borrowed(borrowed);
+            }
+            if let (Some(hash), Route::One(index)) = (call.hash, route) {
+                ctx.keys.hint_hash(args.get(index.into()), hash);
+            }
             ((call.handler)(&mut ctx, args), ctx.dirty)
         };
         self.changes += dirty;
