@@ -32,6 +32,8 @@ SHARED_SHARD_COUNTS = [1, 2, 4, 8, 16]
 # A small virtual machine changes its speed within seconds. On a large machine, many threads need longer to start.
 SHARED_TURN_SECONDS = 0.12
 SEPARATE_TURN_SECONDS = 1.0
+# Shards take up to a second to settle on a polling interval.
+MIN_SHARDS_TURN_SECONDS = 3.0
 # A p99 needs more samples than a mean.
 MIN_LATENCY_TURN_SECONDS = 0.4
 
@@ -124,6 +126,8 @@ def main() -> None:
         seconds = options.turn_seconds
         if name == "latency" and not arguments.seconds:
             seconds = max(seconds, MIN_LATENCY_TURN_SECONDS)
+        if name == "shards" and not arguments.seconds:
+            seconds = max(seconds, MIN_SHARDS_TURN_SECONDS)
         print(f"## {name}, in turns of {seconds} s\n", flush=True)
         with ExitStack() as stack:
             bench = Bench(replace(options, turn_seconds=seconds), stack)

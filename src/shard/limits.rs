@@ -54,6 +54,11 @@ pub(crate) const REUSED_BUNDLE_BYTES: usize = 256 * 1024;
 
 /// A shard that has run no command for this many polling intervals waits to be woken again.
 pub(crate) const IDLE_POLLS: u64 = 3;
+/// A shard that polls keeps its outgoing batches for up to this many intervals, if there are at least
+/// [`MIN_BATCHES_TO_FILL`] and they average fewer than [`FILLED_BATCH_COMMANDS`].
+pub(crate) const FILL_POLLS: u32 = 2;
+pub(crate) const MIN_BATCHES_TO_FILL: usize = 4;
+pub(crate) const FILLED_BATCH_COMMANDS: usize = 8;
 
 /// How long a pipeline's first replies wait for those from other shards or the next slice, so that they share one send.
 /// It covers a round trip between shards that are saturated or polling.

@@ -268,7 +268,8 @@ impl Service for Shard {
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
-        self.batches.post_all(&mut self.metrics.stats.counters, io);
+        let polling = self.poll_interval();
+        self.batches.post_all(&mut self.metrics.stats.counters, io, polling);
         if self.moves.has_pending() {
             self.advance_moves(io);
         }
@@ -277,7 +278,9 @@ impl Service for Shard {
         if self.clients.has_runnable() || self.fairness.has_queued() {
             io.tick_again();
         }
-        self.poll_if_loaded(io);
+        if let Some(interval) = polling {
+            io.poll_after(interval);
+        }
     }
 
     fn after_tasks(&mut self, io: &mut ShardIo) {
@@ -411,14 +414,14 @@ impl Shard {
         }
     }
 
-    /// Polls for the next tick's work if the node does, unless this shard has had none for a while.
+    /// Returns the interval after which this shard polls for its next tick, or `None` if it is woken.
     #[inline]
-    fn poll_if_loaded(&self, io: &mut ShardIo) {
+    fn poll_interval(&self) -> Option<Duration> {
         let interval_us = self.env.shared.poll_interval_us.load(Ordering::Relaxed);
         // All clients wait for a slot move, which takes many round trips.
-        if interval_us > 0 && !self.gates.moving && self.metrics.idle_nanoseconds() < IDLE_POLLS * interval_us * 1000 {
-            io.poll_after(Duration::from_micros(interval_us));
-        }
+        let polls =
+            interval_us > 0 && !self.gates.moving && self.metrics.idle_nanoseconds() < IDLE_POLLS * interval_us * 1000;
+        polls.then(|| Duration::from_micros(interval_us))
     }
 
     /// Sets the time that the following commands see, and starts timing the tick.

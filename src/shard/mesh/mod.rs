@@ -10,7 +10,7 @@
 //!   argument of `ask`, `ask_task` or `on_all`, or of a [`TaskCall`](tasks::TaskCall) method that starts with `on`.
 //!
 //! Both use the same mailbox, so they arrive in the order in which they were posted. A batch is posted only when it is
-//! full or at the end of the tick, so a later message or closure can overtake the commands in it.
+//! full or at the end of a tick, so a later message or closure can overtake the commands in it.
 //!
 //! `batches/` carries commands and their replies, `held_back.rs` queues those that cannot run yet, and
 //! `backpressure.rs` slows their senders. `tasks/` runs commands that query several shards.

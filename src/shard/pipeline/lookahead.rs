@@ -12,6 +12,7 @@ use crate::commands::lookup::CommandId;
 use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
+use crate::session::client::Client;
 use crate::shard::Env;
 use crate::shard::scripts::first_script_key;
 use crate::slots;
@@ -73,7 +74,7 @@ impl Lookahead {
         env: &Env,
         dispatch: &Dispatch,
         keyspace: &Keyspace,
-        database: usize,
+        client: &Client,
         bytes: &[u8],
         limits: &Limits,
     ) {
@@ -99,15 +100,17 @@ impl Lookahead {
                 }
             } else if let Some(key) = first_script_key(env.commands.get(id), &args) {
                 let hash = keyspace.hasher().hash(key);
-                if !keyspace.slots().contains(hash.slot) {
-                    // The next command will wait for this script's reply, and would be parsed again.
+                if keyspace.slots().contains(hash.slot) {
+                    self.hashes.push(hash);
+                } else if !client.output.ready.is_empty() {
+                    // The next command will wait for this script, and be parsed again. That pays only once, at the start
+                    // of a pipeline.
                     break;
                 }
-                self.hashes.push(hash);
             }
         }
         if self.count > 1 {
-            keyspace.prefetch(database, &self.hashes);
+            keyspace.prefetch(client.session.database, &self.hashes);
         }
     }
 

@@ -187,7 +187,7 @@ impl Shard {
         turn: Turn,
     ) -> (usize, usize) {
         let mut ahead = self.dispatch.lookahead.take().unwrap_or_default();
-        ahead.read(&self.env, &self.dispatch, self.data.keyspace(), client.session.database, bytes, limits);
+        ahead.read(&self.env, &self.dispatch, self.data.keyspace(), client, bytes, limits);
         let (mut length, mut count) = (0, 0);
         while count < ahead.len()
             && !client.paused_by.any()

@@ -6,6 +6,8 @@
 mod sending;
 mod serving;
 
+use std::time::{Duration, Instant};
+
 use super::backpressure;
 use super::held_back::{HeldBack, Queue, StalledClients};
 use crate::commands::lookup::CommandId;
@@ -15,7 +17,10 @@ use crate::session::batch::{Batch, Origin};
 use crate::session::client::Client;
 use crate::shard::data::eviction::is_memory_full;
 use crate::shard::data::key_changes::Author;
-use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_ANSWERS_IN_FLIGHT, SPARE_BUFFERS};
+use crate::shard::limits::{
+    BATCH_BYTES, BATCH_COMMANDS, FILL_POLLS, FILLED_BATCH_COMMANDS, MAX_ANSWERS_IN_FLIGHT, MIN_BATCHES_TO_FILL,
+    SPARE_BUFFERS,
+};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Message, ShardIo};
@@ -30,6 +35,8 @@ pub(in crate::shard) struct Batches {
     /// Empty batches, kept for reuse.
     #[allow(clippy::vec_box)] // batches are sent between shards in boxes
     spare: Vec<Box<Batch>>,
+    /// When the outgoing batches were first kept for more commands.
+    filling_since: Option<Instant>,
     held_back: HeldBack,
     unread: StalledClients,
 }
@@ -117,11 +124,25 @@ impl Batches {
         }
     }
 
-    /// Sends the commands that have been gathered for all shards.
-    pub(crate) fn post_all(&mut self, counters: &mut Counters, io: &mut ShardIo) {
+    /// Sends the commands that have been gathered for all shards. Between polls, many small batches first get some time
+    /// to fill.
+    pub(crate) fn post_all(&mut self, counters: &mut Counters, io: &mut ShardIo, polling: Option<Duration>) {
+        if let Some(interval) = polling.filter(|_| self.are_outgoing_sparse()) {
+            let now = Instant::now();
+            if now < *self.filling_since.get_or_insert(now) + interval * FILL_POLLS {
+                return;
+            }
+        }
+        self.filling_since = None;
         for shard in 0..self.outgoing.len() {
             self.post(counters, io, shard);
         }
+    }
+
+    fn are_outgoing_sparse(&self) -> bool {
+        let lengths = self.outgoing.iter().flatten().flatten().map(|batch| batch.requests.len());
+        let (batches, commands) = lengths.fold((0, 0), |(batches, commands), length| (batches + 1, commands + length));
+        batches >= MIN_BATCHES_TO_FILL && commands < batches * FILLED_BATCH_COMMANDS
     }
 
     /// Frees half of the spare batches.
