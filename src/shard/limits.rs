@@ -40,8 +40,8 @@ pub const BATCH_BYTES: usize = 1024 * 1024;
 pub const BUNDLE_KEYS: usize = 2048;
 /// Maximum bundles of one shard that have not returned. Beyond it, multi-shard commands take locks.
 pub const BUNDLES_IN_FLIGHT: usize = 256;
-/// Number of keys in a client's sequenced commands at which its next command waits for their replies. Each command
-/// counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys, because its reply may be larger than a string.
+/// Number of keys and fields in a client's sequenced commands at which its next command waits for their replies. Each
+/// command counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys, because its reply may be larger than a string.
 pub const SEQUENCED_KEYS_PER_CLIENT: usize = 2048;
 pub(crate) const SEQUENCED_COMMAND_WEIGHT: usize = 8;
 /// Maximum keys of a split command that an owner prefetches and runs in one step. They fit in the L1 cache.

@@ -302,7 +302,17 @@ fn expired_keys_are_missing_and_counted_once() {
     }
 }
 
-/// The first replies are small, so many requests are in flight when the large ones begin.
+/// A few bytes of a command can allocate any amount, so the next command must see the memory that it took.
+#[test]
+fn a_pipeline_stops_writing_at_maxmemory() {
+    let server = basalt(&["--maxmemory", "20mb"]);
+    let writes = (0..40).map(|n| format!("SETRANGE key:{n} {} x", 4 * MIB));
+    let replies = exchange(&mut server.conn(), &["MGET a b".to_owned()].into_iter().chain(writes).collect::<Vec<_>>());
+    let written = replies.iter().filter(|reply| matches!(reply, Reply::Int(_))).count();
+    assert!((1..=12).contains(&written), "{replies:?}");
+}
+
+/// The first command is sequenced, so the others follow it without waiting for its reply.
 #[test]
 fn a_client_that_does_not_read_holds_bounded_memory() {
     const REQUESTS: usize = 1500;
@@ -312,7 +322,7 @@ fn a_client_that_does_not_read_holds_bounded_memory() {
         return;
     }
     let mut conn = server.conn();
-    // Small enough to be copied into the output: 800 kB per reply, and 1.2 GB in all.
+    // Small enough to be copied into the output: at least 800 kB per request, and 1.2 GB in all.
     let value = "v".repeat(10_000);
     for key in KEYS {
         conn.argv(&["SET", key, &value]);
@@ -320,11 +330,15 @@ fn a_client_that_does_not_read_holds_bounded_memory() {
     }
     let mget = encode(&[&["MGET"][..], &KEYS.repeat(MEMBERS)].concat());
     let ranges = KEYS.map(|key| format!("LRANGE {{{key}}}list 0 -1\r\n")).concat();
+    conn.argv(&["HSET", "hash", "f", &value]);
+    let hmget = encode(&[&["HMGET", "hash"][..], &["f"; 400]].concat());
+    conn.argv(&[&["RPUSH", "long"][..], &[value.as_str(); 400]].concat());
+    let [block, sort] = [format!("MULTI\r\n{ranges}EXEC\r\n"), "MULTI\r\nSORT long BY nosort\r\nEXEC\r\n".to_owned()];
     let before = server.peak_rss();
-    for request in [mget, format!("MULTI\r\n{ranges}EXEC\r\n").into_bytes(), ranges.into_bytes()] {
+    for request in [mget, hmget, block.into_bytes(), sort.into_bytes(), ranges.into_bytes()] {
         let mut slow = server.conn();
         let list = format!("CLIENT LIST ID {}", slow.cmd("CLIENT ID").int());
-        let pipeline = [b"MGET {a}none {b}none\r\n".repeat(100), request.repeat(REQUESTS)].concat();
+        let pipeline = [b"MGET {a}none {b}none\r\n".to_vec(), request.repeat(REQUESTS)].concat();
         let mut writer = slow.writer();
         // The write fails if the client is killed first.
         let sender = thread::spawn(move || drop(writer.write_all(&pipeline)));
@@ -336,7 +350,7 @@ fn a_client_that_does_not_read_holds_bounded_memory() {
         }
         conn.ok(&list.replace("LIST", "KILL"));
         sender.join().expect("the sender");
-        assert_eq!(conn.cmd("DBSIZE"), Reply::Int(8));
+        assert_eq!(conn.cmd("DBSIZE"), Reply::Int(10));
         let held = (server.peak_rss() - before) / MIB;
         assert!(held < 350, "{held} MiB held for a client that does not read {}", escape(&request));
     }

@@ -7,7 +7,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Flags, Handler, keys};
+use crate::commands::{Command, Flags, Handler, keys};
 use crate::keyspace::{Hasher, KeyHash};
 use crate::resp::Args;
 use crate::session::batch::{Batch, Request};
@@ -46,6 +46,10 @@ pub(super) struct Draft {
     traits: CombinedFlags,
     /// Whether a reply may be as large as a collection, and not only as the values that the command names.
     has_long_reply: bool,
+    /// Whether a command may allocate far more than the size of its arguments, as SETRANGE or COPY can.
+    may_outgrow_arguments: bool,
+    /// The number of keys, fields and other arguments, each of which may add a value to the reply.
+    items: usize,
 }
 
 impl Draft {
@@ -65,7 +69,7 @@ impl Draft {
     fn clear(&mut self) {
         self.keys.clear();
         self.commands.clear();
-        (self.traits, self.has_long_reply) = Default::default();
+        (self.traits, self.has_long_reply, self.may_outgrow_arguments, self.items) = Default::default();
     }
 
     fn add(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
@@ -86,7 +90,9 @@ impl Draft {
         let split = router.dispatch.split(id).filter(|split| is_spread && split.fits(args));
         self.commands.push(DraftCommand { keys_end: self.keys.len(), split });
         self.traits = self.traits.and(traits);
-        self.has_long_reply |= command.flags.has(Flags::READONLY) && !command.flags.has(Flags::FAST);
+        self.has_long_reply |= has_long_reply(command);
+        self.may_outgrow_arguments |= may_outgrow_arguments(command);
+        self.items += if split.is_some() { self.keys.len() - first } else { args.len() - 1 };
         split.is_some() || !is_spread
     }
 
@@ -110,6 +116,14 @@ impl Draft {
         self.has_long_reply
     }
 
+    pub(super) fn may_outgrow_arguments(&self) -> bool {
+        self.may_outgrow_arguments
+    }
+
+    pub(super) fn items(&self) -> usize {
+        self.items
+    }
+
     pub(super) fn spans_slots(&self) -> bool {
         self.keys.iter().any(|key| key.hash.slot != self.keys[0].hash.slot)
     }
@@ -128,4 +142,15 @@ impl Draft {
     pub(super) fn may_invalidate(&self, summaries: &[Arc<LockSummary>]) -> bool {
         self.traits.may_propagate() && self.keys.iter().any(|key| summaries[usize::from(key.owner)].has_tracked_keys())
     }
+}
+
+/// Writes that return collections, such as SORT, GEORADIUS and XREADGROUP, have movable keys, apart from XAUTOCLAIM.
+#[inline]
+fn has_long_reply(Command { flags, name, .. }: &Command) -> bool {
+    flags.has(Flags::READONLY) && !flags.has(Flags::FAST) || flags.has(Flags::MOVABLEKEYS) || *name == "xautoclaim"
+}
+
+#[inline]
+fn may_outgrow_arguments(Command { flags, name, .. }: &Command) -> bool {
+    flags.has(Flags::DENYOOM) && !flags.has(Flags::FAST) && !matches!(*name, "set" | "setex" | "psetex" | "mset")
 }

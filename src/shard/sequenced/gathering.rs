@@ -3,7 +3,6 @@
 use super::Sequenced;
 use super::bundle::Unit;
 use super::draft::Router;
-use crate::commands::Flags;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::resp::Args;
@@ -64,10 +63,6 @@ impl Shard {
             let batch = &multi.batch;
             let commands = batch.requests.iter().map(|request| (request.origin, request.command, batch.args(request)));
             self.sequenced.gather(&self.env, client, true, commands);
-            // A few bytes of a block can allocate any amount, so the next command must see the memory that it took.
-            if self.gates.memory_limit && multi.traits.flags().has(Flags::DENYOOM) {
-                client.paused_by.add(PauseReason::BARRIER);
-            }
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
@@ -98,6 +93,10 @@ impl Shard {
         counters.sequenced_commands += self.sequenced.draft.commands().len() as u64;
         counters.sequenced_keys += self.sequenced.draft.keys().len() as u64;
         client.pause_if_too_much_in_flight();
+        if self.gates.memory_limit && self.sequenced.draft.may_outgrow_arguments() {
+            // The next command must see the memory that this one takes.
+            client.paused_by.add(PauseReason::BARRIER);
+        }
         if self.env.config.notify_keyspace_events.any() {
             backpressure::apply(&self.env, &mut self.clients, io, client);
         }
@@ -120,7 +119,7 @@ impl Sequenced {
         }
         let (draft, Some(bundle)) = (&self.draft, self.ready.last_mut()) else { return };
         let replies = &mut client.output.replies;
-        let weight = draft.keys().len() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT;
+        let weight = draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT;
         let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
         let unit = Unit { socket: client.socket, sequence, is_block, traits, commands: 0..0 };
