@@ -116,6 +116,11 @@ impl Part {
         })
     }
 
+    /// Returns whether the part writes to a shard that has keys in clients' caches.
+    pub(super) fn may_invalidate(&self, summary: &LockSummary) -> bool {
+        summary.has_tracked_keys() && self.fragments.iter().any(|fragment| fragment.mode == Mode::Exclusive)
+    }
+
     /// Returns whether no key conflicts with a mark in its owner's summary.
     pub(super) fn is_free(&self, summary: &LockSummary) -> bool {
         summary.is_all_free(Mode::Exclusive)

@@ -1,15 +1,16 @@
 //! Gives the tick's bundles their places, after taking out the units that cannot run now.
 //!
-//! A key may have been locked, or a pause may have begun, since a unit was gathered. The unit is then *diverted*, with
-//! all later units of its client. The first of them waits for its locks or for the pause, and the others follow it.
+//! A key may have been locked or cached by a client, or a pause may have begun, since a unit was gathered. The unit is
+//! then *diverted*, with all later units of its client. The first of them waits for its locks or for the pause, and the
+//! others follow it. The locks hide its writes until all owners have sent their invalidations.
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
-use super::Bundle;
 use super::bundle::Unit;
 use super::draft::Router;
 use super::omission::Rule;
+use super::{Bundle, Sequenced};
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::runtime::SocketId;
@@ -86,7 +87,10 @@ impl Shard {
     }
 
     fn are_keys_free(&self, bundle: &Bundle) -> bool {
-        let is_free = |owner: &usize| bundle.parts[*owner].is_free(&self.sequenced.summaries[*owner]);
+        let is_free = |owner: &usize| {
+            let (part, summary) = (&bundle.parts[*owner], &self.sequenced.summaries[*owner]);
+            part.is_free(summary) && !part.may_invalidate(summary)
+        };
         bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)
     }
 
@@ -105,9 +109,11 @@ impl Shard {
         let mut kept = self.sequenced.new_bundle();
         for unit in &bundle.units {
             self.draft_unit(bundle, unit);
-            let is_locked = bundle.transaction.is_none() && !self.sequenced.draft.is_free(&self.sequenced.summaries);
+            let Sequenced { draft, summaries, .. } = &self.sequenced;
+            let needs_locks =
+                bundle.transaction.is_none() && (!draft.is_free(summaries) || draft.may_invalidate(summaries));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
-            if earlier.is_some() || diverts_all || is_locked || self.is_paused_for(unit.traits) {
+            if earlier.is_some() || diverts_all || needs_locks || self.is_paused_for(unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
                     diverted.push((unit.socket, self.sequenced.new_bundle()));
                     diverted.len() - 1
