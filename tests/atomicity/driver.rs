@@ -4,7 +4,7 @@
 //! A window ends when every script is finished. The driver then waits for the commands of dropped clients, and reads
 //! all values.
 
-use crate::checker::{Op, Verdict, check};
+use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
 use crate::common::{Rng, Server, WAIT_TIMEOUT, wait_until};
 use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
@@ -34,13 +34,6 @@ pub(crate) struct Tally {
     pub aborted: usize,
     /// The largest number of states that checking any window visited.
     pub max_states: usize,
-}
-
-/// A window for which the checker has found no valid order.
-pub(crate) struct Failure {
-    /// Whether none exists, as opposed to the search running out of its budget.
-    pub is_proven: bool,
-    pub report: String,
 }
 
 pub(crate) struct Driver<'a> {
@@ -95,8 +88,8 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Runs one window, and checks it within `budget` states.
-    pub(crate) fn window(&mut self, budget: usize) -> Result<(), Failure> {
+    /// Runs one window and checks it.
+    pub(crate) fn window(&mut self) {
         let mut values = Values::new();
         let start = data(&self.held, &mut values);
         self.history.clear();
@@ -106,9 +99,8 @@ impl<'a> Driver<'a> {
         self.held = self.readers.iter_mut().map(read_all).collect();
         let end = data(&self.held, &mut values);
         self.note_end(end);
-        let verdict = self.judge(&start, &mut values, budget);
+        self.judge(&start, &mut values);
         self.tally.windows += 1;
-        verdict
     }
 
     fn plan(&mut self, values: &mut Values) {
@@ -258,19 +250,17 @@ impl<'a> Driver<'a> {
         self.tally.commands += self.history.len();
     }
 
-    fn judge(&mut self, start: &Data, values: &mut Values, budget: usize) -> Result<(), Failure> {
-        let (is_proven, longest) = match check(&self.history, start, values, budget) {
+    fn judge(&mut self, start: &Data, values: &mut Values) {
+        let (what, longest) = match check(&self.history, start, values, BUDGET) {
             Verdict::Serialisable(states) => {
                 self.tally.max_states = self.tally.max_states.max(states);
-                return Ok(());
+                return;
             }
-            Verdict::Violation(longest) => (true, longest),
-            Verdict::Undecided(longest) => (false, longest),
+            Verdict::Violation(longest) => ("no order explains the replies", longest),
+            Verdict::Undecided(longest) => ("the search for an order took too long", longest),
         };
-        let what = if is_proven { "no order explains the replies" } else { "the search for an order took too long" };
-        let history = report(&self.history, start, &longest, values);
-        let report = format!("window {} with seed {}: {what}\n{history}", self.tally.windows, self.seed);
-        Err(Failure { is_proven, report })
+        let report = report(&self.history, start, &longest, values);
+        panic!("window {} with seed {}: {what}\n{report}", self.tally.windows, self.seed);
     }
 }
 

@@ -15,6 +15,7 @@ mod driver;
 mod facts;
 mod guarantees;
 mod model;
+mod omissions;
 mod workload;
 
 use common::{Flavour, Launch, Rng, Server, seed, shard_of, skip};
@@ -95,8 +96,8 @@ fn check_histories(server: &Server, slots: Slots) {
             if config.get("shards-balance").is_some_and(|mode| mode.text() != "no") { Slots::Move } else { slots };
         let mut driver = Driver::new(server, seed, CLIENTS, slots);
         let end = Instant::now() + seconds();
-        while Instant::now() < end {
-            driver.window(checker::BUDGET).unwrap_or_else(|failure| panic!("{}", failure.report));
+        while Instant::now() < end || driver.tally.windows < workload::LOCKING_PERCENT.len() {
+            driver.window();
         }
         drop(ends);
         let moves = mover.map(|mover| mover.join().expect("slots move"));

@@ -14,9 +14,9 @@ const WIDE_ONE_IN: usize = 60;
 const LONG_ONE_IN: usize = 40;
 /// On average, one in this many units that may take locks is preceded by a short CLIENT PAUSE.
 const PAUSE_ONE_IN: usize = 200;
-/// Of a hundred units, how many may take locks, in consecutive windows. The keys are hot, so commands over several shards
-/// run without locks only while few others take any.
-const LOCKING_PERCENT: [usize; 4] = [100, 0, 30, 5];
+/// Of a hundred units, how many may take locks, in consecutive windows. The keys are hot, so commands over several
+/// shards run without locks only while few others take any.
+pub(crate) const LOCKING_PERCENT: [usize; 4] = [100, 0, 30, 5];
 /// The shard count, which determines which commands of a pipeline are ordered.
 pub(crate) const SHARDS: usize = 4;
 

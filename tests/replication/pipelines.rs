@@ -33,7 +33,7 @@ fn twins(group: usize) -> [String; SHARDS] {
     spread(&format!("twin:{group}"))
 }
 
-/// Returns the keys that a writer sets to the number of its pipeline: the first, then the two middle ones, then the last.
+/// Returns the keys that a writer sets to the number of its pipeline: the first, the middle two, and the last.
 fn steps(writer: usize) -> [String; SHARDS] {
     spread(&format!("step:{writer}"))
 }

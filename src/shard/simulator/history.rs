@@ -1,14 +1,24 @@
 //! Checks a history of client operations for strict serialisability: could a single shard have given the same replies?
 //!
-//! The order of the writes is known, because the log order that replicas follow must be a valid one. It remains to find
-//! the place of each read between them.
+//! The log must have each operation's writes together, and after the writes that had taken effect when it began. It
+//! thus gives the order of the writers on each key. Writers of different keys may be logged in either order while they
+//! overlap, even if a reader has seen one without the other.
+//!
+//! The checker runs the writers in log order, and each reader as soon as its reply matches. If that leaves a reader
+//! without a place, it tries again with a writer of that reader's keys delayed until after the reader.
+
+use std::collections::{BTreeSet, VecDeque};
 
 use super::world::{Peer, World};
+
+/// Maximum sets of delays that are tried. Nearly every valid history needs no delay, and the others need one or two.
+const MAX_ATTEMPTS: usize = 300;
 
 /// The commands that a client sent in one go, with their timing and reply.
 #[derive(Debug)]
 pub(super) struct Operation {
     pub commands: String,
+    pub keys: Vec<String>,
     /// The earlier operations that must take effect first, even if they have not returned yet.
     pub after: Vec<usize>,
     pub invoked: usize,
@@ -18,8 +28,19 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    pub(super) fn new(commands: String, invoked: usize) -> Operation {
-        Operation { commands, after: Vec::new(), invoked, returned: None, reply: None }
+    fn has_returned_before(&self, other: &Operation) -> bool {
+        self.returned.is_some_and(|returned| returned < other.invoked)
+    }
+
+    fn shares_a_key(&self, other: &Operation) -> bool {
+        let uses_all =
+            |operation: &Operation| operation.commands.contains("DBSIZE") || operation.commands.contains("FLUSH");
+        uses_all(self) || uses_all(other) || self.keys.iter().any(|key| other.keys.contains(key))
+    }
+
+    /// Returns whether the reply has a value that the operation `writer` wrote.
+    fn has_seen(&self, writer: usize) -> bool {
+        self.reply.as_ref().is_some_and(|reply| reply.contains(&format!("#{writer};")))
     }
 
     /// Returns the commands and the reply of an operation that is not in the log, unless it must have written. A MULTI
@@ -35,39 +56,109 @@ impl Operation {
     }
 }
 
+/// Pairs of a reader and a writer that is to run after it.
+type Delays = BTreeSet<(usize, usize)>;
+
 /// Checks that a single shard running these operations serially gives the same replies, each between its call and its
 /// return. `operations` are in call order, and `written` lists the writers in log order. The error describes the
 /// mismatch.
 pub(super) fn check(operations: &[Operation], written: &[usize]) -> Result<(), String> {
+    let history = History { operations, written };
+    history.check_log()?;
     let world = World::new(1);
-    let counts = |number: &usize| operations[*number].reply.is_some() || written.contains(number);
-    let left = (0..operations.len()).filter(counts).collect();
-    let mut core = SingleShard { client: world.connect(0), world, operations, written, left };
-    core.serve_readers();
-    for writer in written {
-        core.serve_writer(*writer)?;
-        core.serve_readers();
+    let mut shard = SingleShard { client: world.connect(0), world, history, left: Vec::new() };
+    let (mut queue, mut known) = (VecDeque::from([Delays::new()]), BTreeSet::new());
+    let mut first_stuck = None;
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(delays) = queue.pop_front() else { break };
+        shard.run(&delays)?;
+        if shard.left.is_empty() {
+            return Ok(());
+        }
+        let stuck: Vec<usize> = shard.left.iter().copied().filter(|number| shard.is_next_reader(*number)).collect();
+        for (reader, writer) in stuck.iter().flat_map(|reader| written.iter().rev().map(|writer| (*reader, *writer))) {
+            if !shard.left.contains(&writer) && history.may_have_overwritten(writer, reader) {
+                let more: Delays = delays.iter().copied().chain([(reader, writer)]).collect();
+                queue.extend(known.insert(more.clone()).then_some(more));
+            }
+        }
+        first_stuck.get_or_insert(stuck);
     }
-    if core.left.is_empty() { Ok(()) } else { Err(format!("operations {:?} fit nowhere", core.left)) }
+    let verdict = if queue.is_empty() { "fit nowhere" } else { UNDECIDED };
+    Err(format!("operations {:?} {verdict}", first_stuck.unwrap_or_default()))
+}
+
+/// A part of the error if the checker has given up.
+pub(super) const UNDECIDED: &str = "fit in none of the orders tried";
+
+#[derive(Clone, Copy)]
+struct History<'a> {
+    operations: &'a [Operation],
+    written: &'a [usize],
+}
+
+impl History<'_> {
+    fn precedes(self, earlier: usize, later: usize) -> bool {
+        let later = &self.operations[later];
+        later.after.contains(&earlier) || self.operations[earlier].has_returned_before(later)
+    }
+
+    fn may_have_overwritten(self, writer: usize, reader: usize) -> bool {
+        let read = &self.operations[reader];
+        read.shares_a_key(&self.operations[writer]) && !read.has_seen(writer) && !self.precedes(writer, reader)
+    }
+
+    fn check_log(self) -> Result<(), String> {
+        for (at, &writer) in self.written.iter().enumerate() {
+            let shown = self.operations.iter().filter(|operation| operation.has_seen(writer));
+            let first_shown = shown.min_by_key(|operation| operation.returned.unwrap_or(usize::MAX));
+            for &before in &self.written[..at] {
+                if before == writer {
+                    return Err(format!("the writes of operation {writer} are not together in the log"));
+                }
+                let was_shown = first_shown.is_some_and(|reader| reader.has_returned_before(&self.operations[before]));
+                if was_shown || self.precedes(writer, before) {
+                    return Err(format!("operation {writer} is logged after operation {before}"));
+                }
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The single reference shard, and the operations that it has not run yet.
 struct SingleShard<'a> {
     world: World,
     client: Peer,
-    operations: &'a [Operation],
-    written: &'a [usize],
+    history: History<'a>,
     left: Vec<usize>,
 }
 
 impl SingleShard<'_> {
+    /// Starts from an empty shard, and runs operations until none can come next.
+    fn run(&mut self, delays: &Delays) -> Result<(), String> {
+        let History { operations, written } = self.history;
+        self.answer("FLUSHALL ASYNC");
+        self.left =
+            (0..operations.len()).filter(|at| operations[*at].reply.is_some() || written.contains(at)).collect();
+        loop {
+            self.serve_readers();
+            let Some(writer) = self.next_writer(delays) else { return Ok(()) };
+            self.left.retain(|other| *other != writer);
+            // The reply depends only on the earlier writers of its keys, whose order no delay changes.
+            let expected = self.answer(&operations[writer].commands);
+            if operations[writer].reply.as_ref().is_some_and(|reply| *reply != expected) {
+                return Err(format!("operation {writer} was to be answered {expected}"));
+            }
+        }
+    }
+
     /// Runs the readers whose replies match the current state. Running them as early as possible leaves the most
     /// freedom for later ones.
     fn serve_readers(&mut self) {
         for number in self.left.clone() {
-            if !self.written.contains(&number)
-                && self.first_before(number).is_none()
-                && let Some((commands, reply)) = self.operations[number].as_read()
+            if self.is_next_reader(number)
+                && let Some((commands, reply)) = self.history.operations[number].as_read()
                 && self.answer(&commands) == reply
             {
                 self.left.retain(|other| *other != number);
@@ -75,28 +166,27 @@ impl SingleShard<'_> {
         }
     }
 
-    fn serve_writer(&mut self, number: usize) -> Result<(), String> {
-        let Operation { commands, reply, .. } = &self.operations[number];
-        if let Some(earlier) = self.first_before(number) {
-            return Err(format!("operation {earlier} fits nowhere before operation {number}"));
+    fn next_writer(&self, delays: &Delays) -> Option<usize> {
+        let History { operations, written } = self.history;
+        let mut skipped: Vec<usize> = Vec::new();
+        for &writer in written.iter().filter(|writer| self.left.contains(writer)) {
+            let is_delayed = delays.iter().any(|(reader, delayed)| *delayed == writer && self.left.contains(reader));
+            let follows_skipped = skipped.iter().any(|other| operations[*other].shares_a_key(&operations[writer]));
+            if !is_delayed && !follows_skipped && self.is_next(writer) {
+                return Some(writer);
+            }
+            skipped.push(writer);
         }
-        let Some(at) = self.left.iter().position(|other| *other == number) else {
-            return Err(format!("the writes of operation {number} are not together in the log"));
-        };
-        self.left.remove(at);
-        let expected = self.answer(commands);
-        if reply.as_ref().is_some_and(|reply| *reply != expected) {
-            return Err(format!("operation {number} was to be answered {expected}"));
-        }
-        Ok(())
+        None
     }
 
-    fn first_before(&self, number: usize) -> Option<usize> {
-        let mut earlier = self.left.iter().copied().take_while(|other| *other < number);
-        let Operation { after, invoked, .. } = &self.operations[number];
-        earlier.find(|earlier| {
-            after.contains(earlier) || self.operations[*earlier].returned.is_some_and(|returned| returned < *invoked)
-        })
+    fn is_next_reader(&self, number: usize) -> bool {
+        !self.history.written.contains(&number) && self.is_next(number)
+    }
+
+    /// Returns whether all operations that precede this one have run.
+    fn is_next(&self, number: usize) -> bool {
+        !self.left.iter().take_while(|other| **other < number).any(|earlier| self.history.precedes(*earlier, number))
     }
 
     fn answer(&mut self, commands: &str) -> String {
@@ -113,8 +203,9 @@ mod tests {
     use super::*;
 
     fn operation(times: (usize, usize), commands: &str, reply: &str) -> Operation {
+        let keys = commands.split_whitespace().filter(|word| ["a", "b"].contains(word)).map(str::to_owned).collect();
         let (returned, reply) = (Some(times.1), Some(reply.to_owned()));
-        Operation { returned, reply, ..Operation::new(commands.to_owned(), times.0) }
+        Operation { commands: commands.to_owned(), keys, after: Vec::new(), invoked: times.0, returned, reply }
     }
 
     fn set(times: (usize, usize), key: &str) -> Operation {
@@ -141,6 +232,23 @@ mod tests {
     }
 
     #[test]
+    fn readers_must_agree_on_the_order_of_overlapping_writers() {
+        let history = |reply| {
+            let read = |reply| operation((1, 9), "MGET a b", reply);
+            [set((1, 9), "a"), set((1, 9), "b"), read("*2 $-1 $1 v "), read(reply)]
+        };
+        assert_eq!(check(&history("*2 $1 v $1 v "), &[0, 1]), Ok(()));
+        assert_fails(&history("*2 $1 v $-1 "), &[0, 1], "[2] fit nowhere");
+    }
+
+    #[test]
+    fn a_write_that_was_seen_is_logged_before_later_ones() {
+        let history = [operation((1, 9), "SET a #0;", "+OK "), operation((2, 3), "GET a", "$3 #0; "), set((4, 5), "b")];
+        assert_eq!(check(&history, &[0, 2]), Ok(()));
+        assert_fails(&history, &[2, 0], "0 is logged after operation 2");
+    }
+
+    #[test]
     fn write_skew_is_rejected() {
         let one = operation((1, 9), "MULTI\nGET a\nSET b v\nEXEC", "+OK +QUEUED +QUEUED *2 $-1 +OK ");
         let other = operation((1, 9), "MULTI\nGET b\nSET a v\nEXEC", "+OK +QUEUED +QUEUED *2 $-1 +OK ");
@@ -152,14 +260,14 @@ mod tests {
         let last = || operation((3, 4), "GET a", "$-1 ");
         assert_fails(&[set((1, 2), "a"), last()], &[0], "[1] fit nowhere");
         assert_fails(&[set((1, 2), "a")], &[], "[0] fit nowhere");
-        assert_fails(&[set((1, 2), "a"), set((3, 4), "b")], &[1, 0], "nowhere before operation 1");
+        assert_fails(&[set((1, 2), "a"), set((3, 4), "b")], &[1, 0], "0 is logged after operation 1");
     }
 
     #[test]
     fn a_pipeline_must_take_effect_in_order() {
         let second = |operation| Operation { after: vec![0], ..operation };
         assert_eq!(check(&[set((1, 9), "a"), set((1, 9), "b")], &[1, 0]), Ok(()));
-        assert_fails(&[set((1, 9), "a"), second(set((1, 9), "b"))], &[1, 0], "nowhere before operation 1");
+        assert_fails(&[set((1, 9), "a"), second(set((1, 9), "b"))], &[1, 0], "0 is logged after operation 1");
         assert_fails(&[set((1, 9), "a"), second(operation((1, 9), "GET a", "$-1 "))], &[0], "[1] fit nowhere");
     }
 

@@ -6,10 +6,13 @@
 
 mod fairness;
 mod history;
+#[cfg(debug_assertions)]
+mod omissions;
 mod own_expiries;
 mod readers;
 mod replica;
 mod scripts;
+mod sequenced;
 mod shards;
 mod slot_moves;
 mod transactions;

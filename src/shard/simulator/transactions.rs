@@ -2,8 +2,8 @@
 //! scripts (see [`workload`](super::workload)). Ticks of different shards overlap, writes are paused, slots move, and
 //! clients may disconnect at any step.
 //!
-//! Every history checks that it terminates with all locks free, and that a single shard running the requests in log
-//! order explains every reply (see [`history`](super::history)). The final state is read like any other, which shows
+//! Every history checks that it terminates with all locks free, and that a single shard running the requests one
+//! by one explains every reply (see [`history`](super::history)). The final state is read like any other, which shows
 //! that no entry was lost or left on the wrong shard.
 //!
 //! Two requests of a pipeline must take effect in order if they share a key, or if either is a block or a command on
@@ -205,6 +205,10 @@ impl Scenario {
             earlier.shares_a_key(&request) || earlier.is_barrier(slots.as_ref()) || request.is_barrier(slots.as_ref())
         };
         let mut after: Vec<usize> = unanswered.iter().copied().filter(must_precede).collect();
+        let indirect: Vec<usize> = after.iter().flat_map(|earlier| self.operations[*earlier].after.clone()).collect();
+        after.extend(indirect);
+        after.sort_unstable();
+        after.dedup();
         let number = self.requests.len();
         // A key's lock serves its waiters in arrival order, also those of different clients of one shard.
         let is_lone = self.setting.depth == 1 && request.form == Form::Command && request.keys.len() == 1;
@@ -217,7 +221,8 @@ impl Scenario {
         }
         self.world.send(*peer, &request.commands);
         unanswered.push_back(number);
-        self.operations.push(Operation { after, ..Operation::new(request.commands.clone(), self.now) });
+        let (commands, keys) = (request.commands.clone(), request.keys.clone());
+        self.operations.push(Operation { commands, keys, after, invoked: self.now, returned: None, reply: None });
         self.requests.push(request);
     }
 

@@ -1,5 +1,5 @@
-//! The random requests of a history (see [`transactions`](super::transactions)): commands, MULTI blocks and scripts on a
-//! few keys. Every write names its request, so the log shows the order of the requests that wrote.
+//! The random requests of a history (see [`transactions`](super::transactions)): commands, MULTI blocks and scripts on
+//! a few keys. Every write names its request, so the log shows the order of the requests that wrote.
 
 use crate::keyspace::Rng;
 use crate::slots::SlotMap;

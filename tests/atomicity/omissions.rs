@@ -1,0 +1,92 @@
+//! Shows that the checker can fail: it rejects a history of a server whose shards do not catch up with sequenced
+//! commands, and accepts the same schedule with all rules. The shard simulator does this for every rule.
+//!
+//! Catching up is what validates a read in one hop. Without it, a shard that was busy while an MSET took effect answers
+//! its waiting reads with the old value.
+
+use crate::checker::{BUDGET, Op, Verdict, check};
+use crate::common::{Conn, Launch, Server, shard_of, skip, wait_until};
+use crate::driver::report;
+use crate::model::{Cmd, KEYS, Key, NONE, Out, SLOTS, Values, decode};
+use crate::workload::args;
+
+const SHARDS: usize = 2;
+/// Counting the bits of this many bytes keeps a shard busy for several round trips.
+const STALL_BYTES: usize = 16 << 20;
+const ATTEMPTS_WITH_ALL_RULES: usize = 8;
+
+struct Schedule {
+    /// The writer, the reader and the client that stalls a shard, on each shard.
+    clients: Vec<[Conn; 3]>,
+    attempts: usize,
+    _server: Server,
+}
+
+fn key_on(shard: usize) -> Key {
+    KEYS.iter().position(|key| shard_of(key.as_bytes(), SHARDS) == shard).expect("a key on each shard") as Key
+}
+
+impl Schedule {
+    fn start(omitted_rule: &str) -> Schedule {
+        let variable = format!("BASALT_OMIT_SEQUENCING_RULE={omitted_rule}");
+        let options = ["--shards", &SHARDS.to_string(), "--shards-balance", "no"];
+        let server = Launch::basalt().args(&options).through(&["env", &variable]).start();
+        // Connections go to the shards in turn.
+        let mut roles = [(); 3].map(|()| (0..SHARDS).map(|_| server.conn()).collect::<Vec<_>>());
+        let mut clients: Vec<[Conn; 3]> = (0..SHARDS).map(|_| roles.each_mut().map(|role| role.remove(0))).collect();
+        clients[0][0].ok(&format!("SETRANGE {} {STALL_BYTES} x", Schedule::large_key()));
+        Schedule { clients, attempts: 0, _server: server }
+    }
+
+    fn large_key() -> String {
+        format!("{{{}}}large", KEYS[usize::from(key_on(1))])
+    }
+
+    /// Stalls the second shard during an MSET, and reads its key once the first shard shows the new value. Returns the
+    /// history if the checker rejects it.
+    fn attempt(&mut self) -> Option<String> {
+        // Try every assignment of the three clients to shards.
+        let [writer, reader, staller] = [1, SHARDS, SHARDS * SHARDS].map(|period| self.attempts / period % SHARDS);
+        self.attempts += 1;
+        let (quick, stalled, mut values) = (key_on(0), key_on(1), Values::new());
+        let new = values.id(b"new");
+        let cmds = [Cmd::MSet(vec![(quick, new), (stalled, new)]), Cmd::Get(quick), Cmd::Get(stalled)];
+        let requests = cmds.each_ref().map(|cmd| args(cmd, &values));
+        self.clients[writer][0].argv(&args(&Cmd::Del(vec![quick, stalled]), &values));
+
+        self.clients[staller][2].send(&["BITCOUNT", &Schedule::large_key()]).expect("sending");
+        self.clients[writer][0].send(&requests[0]).expect("sending");
+        let reader = &mut self.clients[reader][1];
+        wait_until("the MSET has begun to show", || !reader.argv(&requests[1]).is_nil());
+        let [first, second] = [&requests[1], &requests[2]].map(|request| reader.argv(request));
+        let written = self.clients[writer][0].read().expect("the reply to MSET");
+        self.clients[staller][2].read().expect("the reply to BITCOUNT");
+
+        let events = cmds.into_iter().zip([(written, 1, 6), (first, 2, 3), (second, 4, 5)]);
+        let op = |(client, (cmd, (reply, sent, answered))): (usize, (Cmd, _))| {
+            let out: Option<Out> = Some(decode(&cmd, &reply, &mut values));
+            Op { client, database: 0, cmd, sent, answered: Some(answered), out, after: Vec::new(), watch: None }
+        };
+        let (history, start): (Vec<Op>, _) = (events.enumerate().map(op).collect(), [NONE; SLOTS]);
+        match check(&history, &start, &mut values, BUDGET) {
+            Verdict::Violation(longest) => Some(report(&history, &start, &longest, &values)),
+            Verdict::Serialisable(_) | Verdict::Undecided(_) => None,
+        }
+    }
+}
+
+#[test]
+fn without_catching_up_a_stalled_shard_answers_a_stale_read() {
+    if !cfg!(debug_assertions) || std::env::var_os("BASALT_TEST_SERVER").is_some() {
+        return skip("BASALT_OMIT_SEQUENCING_RULE needs the debug build of this crate");
+    }
+    let mut intact = Schedule::start("");
+    if let Some(history) = (0..ATTEMPTS_WITH_ALL_RULES).find_map(|_| intact.attempt()) {
+        panic!("no order explains the replies\n{history}");
+    }
+    let mut weakened = Schedule::start("catch-up");
+    wait_until("the checker finds a violation", || {
+        weakened.attempt().inspect(|history| println!("{history}")).is_some()
+    });
+    println!("found in attempt {}", weakened.attempts);
+}
