@@ -1,7 +1,7 @@
 //! Decides how long the active shards sleep between ticks when they poll instead of being woken.
 //!
-//! A shard with spare time is woken for nearly every request and message. That is quickest while a CPU is idle. When all
-//! CPUs are busy, each wake-up takes time from another thread, and it is cheaper to let work collect.
+//! A shard with spare time is woken for nearly every request and message. That is quickest while a CPU is idle. When
+//! all CPUs are busy, each wake-up takes time from another thread, and it is cheaper to let work collect.
 //!
 //! Invariants
 //! - The interval grows only while no CPU time is spare and wake-ups take a considerable part of the shards' time.
@@ -16,8 +16,9 @@ const WAKE_UP_SECONDS: f64 = 10e-6;
 const TOLERATED_OVERHEAD: f64 = 0.05;
 /// The share of its CPUs below which the node is not what keeps them busy.
 const MIN_USED_SHARE: f64 = 0.2;
-/// The interval grows while a smaller share of the CPUs is spare than the first, and shrinks above the second.
-const SPARE_SHARES: (f64, f64) = (0.08, 0.15);
+/// The idle share of the CPUs below which the interval may grow, and above which it shrinks.
+const GROW_BELOW_SPARE: f64 = 0.08;
+const SHRINK_ABOVE_SPARE: f64 = 0.15;
 /// The share of the throughput without polling below which polling ends, for [`PAUSE_ROUNDS`].
 const MIN_THROUGHPUT: f64 = 0.8;
 const PAUSE_ROUNDS: u32 = 10;
@@ -60,15 +61,15 @@ impl Polling {
         let is_wasteful = round.sleeps_per_cpu_second * WAKE_UP_SECONDS > TOLERATED_OVERHEAD;
         let next = if is_harmful {
             Duration::ZERO
-        } else if round.spare > SPARE_SHARES.1 {
+        } else if round.spare > SHRINK_ABOVE_SPARE {
             Some(self.interval * 3 / 4).filter(|shorter| *shorter >= FIRST_INTERVAL).unwrap_or_default()
-        } else if round.spare < SPARE_SHARES.0 && is_wasteful {
+        } else if round.spare < GROW_BELOW_SPARE && is_wasteful {
             FIRST_INTERVAL.max(self.interval * 2)
         } else {
             self.interval
         };
         // Also pause while CPUs idle, because counting them is slow on a large machine.
-        if is_harmful || next.is_zero() && round.spare > 2.0 * SPARE_SHARES.1 {
+        if is_harmful || next.is_zero() && round.spare > 2.0 * SHRINK_ABOVE_SPARE {
             self.pause_rounds = PAUSE_ROUNDS;
         }
         self.interval = next.min(longest);

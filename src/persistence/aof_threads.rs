@@ -175,8 +175,8 @@ impl AofThreads {
     }
 }
 
-/// The submitted jobs with their tickets. The writer limits their number. Each job wakes one thread, whereas threads that
-/// share a channel's receiver would also wake each other to pass it on.
+/// The submitted jobs with their tickets. The writer limits their number. Each job wakes one thread, whereas threads
+/// that share a channel's receiver would also wake each other to pass it on.
 #[derive(Default)]
 struct JobQueue {
     /// The control executor takes this lock too, so it is never held during I/O.

@@ -167,7 +167,8 @@ impl Replies {
     }
 
     /// Accepts the reply with number `sequence`, which `write` appends to the buffer that it is given. Then moves every
-    /// reply that has no pending predecessor to `out`. Returns false if the reply was suppressed and therefore discarded.
+    /// reply that has no pending predecessor to `out`. Returns false if the reply was suppressed and therefore
+    /// discarded.
     #[inline]
     pub(crate) fn answer_with(&mut self, sequence: u32, out: &mut Out, write: impl FnOnce(&mut Out)) -> bool {
         let index = sequence.wrapping_sub(self.head) as usize;

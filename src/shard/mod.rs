@@ -20,7 +20,7 @@
 //!   `client-output-buffer-limit`.
 //!
 //! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Everything that
-//! involves another shard goes through [`mesh`].
+//! involves another shard goes through [`mesh`] or [`sequenced`].
 
 mod clients;
 pub(crate) mod cluster;

@@ -665,8 +665,8 @@ impl<M> Io<M> {
         self.sleep_limit.take()
     }
 
-    /// Makes the sleep after this tick last for `interval`, whatever arrives meanwhile. Nothing has to wake the executor,
-    /// and its next tick handles more work at once.
+    /// Makes the sleep after this tick last for `interval`, whatever arrives meanwhile. Nothing has to wake the
+    /// executor, and its next tick handles more work at once.
     pub fn poll_after(&mut self, interval: Duration) {
         self.poll_interval = Some(interval);
     }

@@ -132,9 +132,9 @@ impl Shard {
     }
 }
 
-/// Returns how many more milliseconds ready replies may wait for later replies from other shards or from the next time slice. A second
-/// send costs more than waiting for the rest of a short pipeline. A light client that sends more commands before it has
-/// its replies is not delayed, since its reply queue may never empty.
+/// Returns how many more milliseconds ready replies may wait for later replies from other shards or from the next time
+/// slice. A second send costs more than waiting for the rest of a short pipeline. A light client that sends more
+/// commands before it has its replies is not delayed, since its reply queue may never empty.
 #[inline]
 fn wait_for_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> Option<u64> {
     let output = &client.output;

@@ -9,7 +9,8 @@
 //! - The commands of a client that is not reading its replies wait separately ([`StalledClients`]).
 //!
 //! Requests to borrow keys, closures from tasks, and multi-shard commands from the primary never wait here, because
-//! they arrive only after everything before them was answered. The queues are bounded by the senders' limits on
+//! they arrive only after everything before them was answered. Nor do sequenced commands, whose senders check this
+//! shard's state. The queues are bounded by the senders' limits on
 //! requests in flight.
 
 use std::collections::VecDeque;

@@ -103,8 +103,8 @@ impl Lookahead {
                 if keyspace.slots().contains(hash.slot) {
                     self.hashes.push(hash);
                 } else if !client.output.ready.is_empty() {
-                    // The next command will wait for this script, and be parsed again. That pays only once, at the start
-                    // of a pipeline.
+                    // The next command will wait for this script, and be parsed again. That pays only once, at the
+                    // start of a pipeline.
                     break;
                 }
             }

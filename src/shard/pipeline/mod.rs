@@ -9,8 +9,8 @@
 //! | reply | `reply.rs` | Drops muted replies, and writes the replies of refused commands. |
 //!
 //! `fairness.rs` decides when a heavy client gets its turn, and `metrics.rs` records finished commands. A command for
-//! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`. A command for
-//! several shards continues in `sequenced/` or `transactions/`.
+//! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`. A command for several shards
+//! continues in `sequenced/` or `transactions/`.
 
 pub(crate) mod admission;
 pub(crate) mod call;

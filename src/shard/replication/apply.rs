@@ -1,8 +1,10 @@
-//! The virtual client: applies the cross-shard commands of a primary's stream, as a client of the first shard.
-//! `control/replication/replica/apply/mod.rs` dispatches the stream.
+//! The virtual client: applies the cross-shard commands of a primary's stream and the commands between them, as a
+//! client of the first shard. `control/replication/replica/apply/mod.rs` dispatches the stream.
 //!
 //! It has no socket. The control executor sends it commands only when everything before them has been applied, and
 //! continues when the virtual client reports that it is done.
+
+use std::collections::VecDeque;
 
 use crate::commands::lookup::CommandId;
 use crate::net::Endpoints;
@@ -20,8 +22,9 @@ pub(crate) struct Applier {
     socket: Option<SocketId>,
     /// Whether the virtual client, which applies the primary's cross-shard commands, has unfinished commands.
     pub(super) is_busy: bool,
-    /// The data commands of the current message that have failed, and have not been reported yet.
-    failed: Vec<CommandId>,
+    /// The data commands of the current message that have failed, and have not been reported yet. Two failures
+    /// on different shards may swap their names.
+    failed: VecDeque<CommandId>,
 }
 
 impl super::Replication {
@@ -35,7 +38,7 @@ impl Applier {
     #[inline]
     pub(crate) fn note_result(&mut self, client: &Client, id: CommandId, result: CallResult) {
         if result != CallResult::Ok && client.session.modes.from_primary {
-            self.failed.push(id);
+            self.failed.push_back(id);
         }
     }
 
@@ -43,7 +46,7 @@ impl Applier {
     pub(crate) fn report_progress(&mut self, env: &Env, io: &mut ShardIo, connection: &mut Connection) {
         let Connection { input, client } = connection;
         for error in error_replies(&client.output.ready) {
-            let id = if self.failed.is_empty() { client.traffic.last_command } else { Some(self.failed.remove(0)) };
+            let id = self.failed.pop_front().or(client.traffic.last_command);
             let command = id.map_or_else(String::new, |id| env.commands.full_name(id).to_owned());
             let error = error.to_vec();
             send_to_control(io, ControlRequest::ApplyFailed { command, error });

@@ -129,6 +129,15 @@ impl Scripts {
     }
 }
 
+/// A script in a batch from another shard.
+pub(super) struct RemoteScript<'a> {
+    pub from: ExecutorId,
+    /// The name of the client's user, if that user is restricted.
+    pub user: Option<&'a str>,
+    pub request: &'a Request,
+    pub args: &'a Args<'a>,
+}
+
 /// One attempt to run a script. After a lock conflict, the attempt is rolled back and a new one starts.
 struct Attempt {
     run: Run,
@@ -302,11 +311,10 @@ impl Shard {
     pub(super) fn run_remote_script(
         &mut self,
         io: &mut ShardIo,
-        from: ExecutorId,
-        user: Option<&str>,
-        (request, args): (&Request, &Args<'_>),
+        script: &RemoteScript<'_>,
         out: &mut Out,
     ) -> Option<Response> {
+        let RemoteScript { from, user, request, args } = *script;
         let started = self.metrics.command_began();
         let user = user.map(|name| self.access.user_of_script(name));
         let caller = Caller { client_shard: from, origin: request.origin, user, in_block: false };
@@ -324,7 +332,7 @@ impl Shard {
             },
             Err(error) => Ending::NotRun(error, CallResult::Failed),
         };
-        Some(self.write_script_reply(io, (from, request), started, ending, out))
+        Some(self.write_script_reply(io, from, request, started, ending, out))
     }
 
     /// Runs a script as far as it can get without waiting.
@@ -408,7 +416,8 @@ impl Shard {
     fn write_script_reply(
         &mut self,
         io: &mut ShardIo,
-        (shard, request): (ExecutorId, &Request),
+        shard: ExecutorId,
+        request: &Request,
         started: u64,
         mut ending: Ending,
         out: &mut Out,

@@ -264,7 +264,7 @@ impl Shard {
         self.scripts.pending.remove(status);
         let log = invocation.take_block_log(&mut self.data);
         let (shard, request) = (invocation.client_shard, batch.requests[0]);
-        let response = self.write_script_reply(io, (shard, &request), started, ending, &mut batch.replies);
+        let response = self.write_script_reply(io, shard, &request, started, ending, &mut batch.replies);
         batch.responses.push(response);
         self.answer_batch(io, shard, batch);
         if invocation.in_block {

@@ -3,8 +3,8 @@
 //! stores the queue.
 //!
 //! A block runs immediately if all its keys are on the client's shard and unlocked. Most other blocks are sequenced
-//! (`shard/sequenced/`) and never get here. The rest travel as one message if all their keys are on one other shard, and
-//! otherwise run as a cross-shard transaction.
+//! (`shard/sequenced/`) and never get here. The rest travel as one message if all their keys are on one other shard,
+//! and otherwise run as a cross-shard transaction.
 //!
 //! Server commands run only on the client's shard, through the same functions as outside a block. If one needs a task,
 //! the block waits for it with all locks held. A block with whole-keyspace commands, such as KEYS, locks everything. It

@@ -11,7 +11,7 @@ use crate::shard::mesh::backpressure;
 use crate::shard::mesh::held_back::Queue;
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::pipeline::{Dispatch, lookahead};
-use crate::shard::scripts::{first_script_key, is_script};
+use crate::shard::scripts::{RemoteScript, first_script_key, is_script};
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::slots;
 use crate::tracking::Reader;
@@ -138,7 +138,8 @@ impl Shard {
                 return None;
             } else if is_script {
                 // A script waits for locks and pauses by itself. Its client has no other command in flight.
-                if let Some(response) = shard.run_remote_script(io, from, user.as_deref(), (request, args), out) {
+                let script = RemoteScript { from, user: user.as_deref(), request, args };
+                if let Some(response) = shard.run_remote_script(io, &script, out) {
                     return Some(response);
                 }
             } else if !shard.defer_if_needed(from, request, args) {

@@ -35,7 +35,8 @@
 //!
 //! Between the two, a command can wait for locks, and gets BUSY if a busy script holds them (`transactions/busy.rs`).
 //! A pause that overtakes a command in flight holds it in `transactions/postponed.rs`. Blocks, scripts and tasks call
-//! the same checks once they have their locks.
+//! the same checks once they have their locks. A sequenced command is checked when it takes its place instead
+//! (`sequenced/placing.rs`).
 //!
 //! Errors that are specific to a command are not admission. Those of queueing in MULTI, including OOM, start in
 //! `pipeline/route.rs`. Those of server commands, such as BUSY for PING and SAVE, are in `server/`.

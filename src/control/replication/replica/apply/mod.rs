@@ -39,8 +39,8 @@ pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The size limit of one message to the virtual client, which runs the primary's cross-shard and keyless commands.
 const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
-/// The number of consecutive single-shard units that go to the virtual client after one that must. Switching between
-/// it and the shards takes two round trips, and cross-shard commands rarely come alone.
+/// The maximum number of single-shard units that follow a cross-shard unit to the virtual client. Switching between it
+/// and the shards takes two round trips, and cross-shard commands rarely come alone.
 const MAX_RIDERS: i32 = 32;
 /// The maximum number of failed commands from the primary that are logged individually per second. Further failures are
 /// only counted.
@@ -314,9 +314,8 @@ impl Applier {
         Ok(StopReason::Busy)
     }
 
-    /// Dispatches cross-shard or keyless commands, and those between them, to the virtual client.
-    /// Does nothing until all earlier
-    /// commands have been applied.
+    /// Dispatches cross-shard or keyless commands, and those between them, to the virtual client. Does nothing until
+    /// all earlier commands have been applied.
     fn dispatch_to_virtual_client(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
         if !self.outstanding.is_empty() {
             return Ok(StopReason::Busy);
