@@ -258,6 +258,8 @@ pub(crate) struct Client {
     pub monitor: bool,
     /// Whether the client is subscribed to any channel, pattern or shard channel.
     pub subscribed: bool,
+    /// Whether a SUBSCRIBE or PSUBSCRIBE awaits its confirmation.
+    pub is_subscribing: bool,
     /// The CLIENT TRACKING settings, if tracking is on.
     pub tracking: Option<Box<Settings>>,
     /// Whether the keys that the next command reads are tracked for client-side caching.
@@ -324,6 +326,7 @@ impl Client {
             blocked: None,
             monitor: false,
             subscribed: false,
+            is_subscribing: false,
             tracking: None,
             tracks: false,
             routing: Routing::default().with(Routing::IPV6, is_ipv6),

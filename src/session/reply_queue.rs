@@ -109,7 +109,7 @@ impl Replies {
         self.sequenced_weight
     }
 
-    /// Reserves the next place in the queue for the reply to a PUBLISH, and returns its sequence number.
+    /// Reserves the next place in the queue for the reply to a PUBLISH or SUBSCRIBE, and returns its sequence number.
     pub(crate) fn wait_for_publish(&mut self, on: ExecutorId, muted: bool) -> u32 {
         self.slots.push_back(Slot::Waiting { on, muted, bytes: 0 });
         self.head.wrapping_add(self.slots.len() as u32 - 1)

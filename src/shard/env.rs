@@ -22,6 +22,9 @@ pub(crate) struct Env {
     pub commands: Arc<Commands>,
     /// This shard's copy of the map from slots to shards.
     pub slots: SlotMap,
+    /// The shards that may have slots or clients, in ascending order. The others are
+    /// [dormant](super::rebalance::dormancy).
+    pub live: Arc<[usize]>,
     pub role: Role,
     pub loading: Loading,
     /// Unix time at the start of the tick, or the frozen time of a running script.
@@ -39,7 +42,8 @@ impl Env {
         commands: Arc<Commands>,
     ) -> Env {
         let (role, loading) = (Role::Primary, Loading::No);
-        Env { id, shared, config, commands, slots, role, loading, now_ms: clock::unix_ms(), core: Weak::new() }
+        let live = (0..if config.core_endpoints { slots.shard_count() } else { slots.shards_in_use() }).collect();
+        Env { id, shared, config, commands, slots, live, role, loading, now_ms: clock::unix_ms(), core: Weak::new() }
     }
 
     /// Returns the environment of a node with one shard and the default configuration.
@@ -53,6 +57,12 @@ impl Env {
     #[inline]
     pub(crate) fn shards(&self) -> usize {
         self.slots.shard_count()
+    }
+
+    /// Returns whether one shard has all slots and all clients. Any command then runs on that shard.
+    #[inline]
+    pub(crate) fn is_alone(&self) -> bool {
+        self.live.len() == 1
     }
 
     /// Whether this node is the primary of a group.

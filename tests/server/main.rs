@@ -14,6 +14,7 @@ mod configuration;
 mod connection_moves;
 mod connections;
 mod core_endpoints;
+mod dormant_shards;
 mod epoll;
 mod executors;
 mod group_tools;

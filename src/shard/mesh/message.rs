@@ -110,9 +110,9 @@ pub(crate) fn post_notice(io: &mut ShardIo, to: ExecutorId, notice: Notice) {
     io.post(to, Message::Notice(Box::new(notice)));
 }
 
-/// Sends a notice to every shard except this one.
+/// Sends a notice to every live shard except this one.
 pub(crate) fn post_notice_to_others(env: &Env, io: &mut ShardIo, notice: impl Fn() -> Notice) {
-    (0..env.shards()).filter(|shard| *shard != env.id).for_each(|shard| post_notice(io, shard, notice()));
+    env.live.iter().filter(|shard| **shard != env.id).for_each(|shard| post_notice(io, *shard, notice()));
 }
 
 impl Message {
@@ -256,7 +256,7 @@ impl Shard {
             Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),
             Notice::ReadsAgain(socket) => self.batches.release_commands_of((from, socket)),
             Notice::Subscriptions { kind, names, change } => {
-                self.pubsub.on_subscription_change(&self.env, from, kind, &names, change)
+                self.pubsub.on_subscription_change(from, kind, &names, change)
             }
             Notice::BusMessagesDelivered(messages) => drop(messages),
             Notice::Monitors(count) => {
@@ -295,7 +295,7 @@ impl Shard {
         }
     }
 
-    /// Sends a notice to every shard, including this one.
+    /// Sends a notice to every shard, including this one and the dormant ones.
     pub(in crate::shard) fn notify_all(&mut self, io: &mut ShardIo, notice: impl Fn() -> Notice) {
         (0..self.env.shards()).for_each(|shard| self.notify(io, shard, notice()));
     }

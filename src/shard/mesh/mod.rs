@@ -7,7 +7,7 @@
 //! - A **closure** travels in `Message::Question`, and runs on the receiver with the whole shard. Use one when a task
 //!   does rare work and awaits the result: INFO, CONFIG SET, FLUSHALL, KEYS, slot moves. It costs several allocations.
 //!   Closures are listed nowhere. Each is written at its call site, mostly in `server/` and `rebalance/`, as an
-//!   argument of `ask`, `ask_task` or `on_all`, or of a [`TaskCall`](tasks::TaskCall) method that starts with `on`.
+//!   argument of `ask`, `ask_task`, `on_all`, `on_each` or a [`TaskCall`](tasks::TaskCall) method named `on…`.
 //!
 //! Both use the same mailbox, so they arrive in the order in which they were posted. A batch is posted only when it is
 //! full or at the end of a tick, so a later message or closure can overtake the commands in it.

@@ -1,14 +1,14 @@
 //! Adds shards to a running node (`CONFIG SET shards`).
 //!
 //! The main thread starts the new executors, which then wait. They join while the node is quiesced as for a slot move,
-//! with no call in progress. The control executor links to them first, then every shard. They own no slots until the
-//! balancer assigns some.
+//! with no call in progress. The control executor links to them first, then every shard. They are
+//! [dormant](super::dormancy) until the balancer needs them.
 //!
 //! Invariants
 //! - A new shard has all node-wide state. Anything broadcast before it joined is in its [`NodeState`], and later
 //!   messages wait in its mailboxes until it has applied that. An order from the control executor may be in both, so
 //!   orders must be idempotent.
-//! - When a shard links to the new shards, it repeats its announcements about its own clients to them.
+//! - When a shard links to the new shards, it announces its monitors to them.
 //! - Executors that never join exit when their [`PendingShards`] value is dropped.
 
 use std::rc::Rc;
@@ -16,19 +16,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, TryRecvError};
 
+use super::dormancy::revive;
 use crate::acl;
 use crate::base::random::random_u64;
 use crate::config::{Config, PrimaryAddress};
 use crate::observe::hotkeys::HotKeys;
-use crate::pubsub::{Change, Kind};
 use crate::runtime::{Core, Executors, Links, Members};
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::THREAD_POLL;
 use crate::shard::mesh::tasks::{ask, ask_control};
 use crate::shard::role::Role;
-use crate::shard::{Message, Notice, Shard, ShardIo, WritePauseReason, data};
+use crate::shard::{Message, Shard, ShardIo, WritePauseReason, data};
 use crate::slots::{SlotMap, Topology};
-use crate::tracking::Mode;
 
 const SHUTTING_DOWN_MESSAGE: &str = "the server is shutting down";
 
@@ -65,6 +64,7 @@ impl PendingShards {
 pub(crate) struct NodeState {
     config: Arc<Config>,
     slots: SlotMap,
+    live: Vec<usize>,
     users: acl::Change,
     role: Role,
     primary: Option<PrimaryAddress>,
@@ -119,6 +119,9 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     for linked in linked {
         linked.await;
     }
+    if core.with(|shard, _| shard.env.config.core_endpoints) {
+        revive(core, slots.shard_count()).await;
+    }
 }
 
 /// Blocks a new shard's thread until the shard is admitted to the node, then starts its tasks. Runs before its first
@@ -132,29 +135,17 @@ pub(crate) fn join(core: &Rc<Core<Shard>>, admission: &mpsc::Receiver<NodeState>
 
 impl Shard {
     fn add_shards(&mut self, io: &mut ShardIo, links: Links<Message>, slots: SlotMap) {
-        let new = self.env.shards()..slots.shard_count();
         io.add_links(links);
         self.env.slots = slots;
         self.resize_per_shard_state();
         self.announce_monitors(io);
-        for kind in Kind::ALL {
-            let names: Arc<[_]> = self.pubsub.registry().all_subscriptions(kind).cloned().collect();
-            let notice = || Notice::Subscriptions { kind, names: names.clone(), change: Change::Joined };
-            new.clone().for_each(|shard| self.notify(io, shard, notice()));
-        }
-        for client in self.clients.iter().map(|connection| &connection.client) {
-            let Some(settings) = client.tracking.as_deref().filter(|settings| settings.mode == Mode::Broadcast) else {
-                continue;
-            };
-            let notice = || Message::Notice(Box::new(Notice::TracksPrefixes(client.socket, settings.clone())));
-            new.clone().for_each(|shard| io.post(shard, notice()));
-        }
     }
 
     fn node_state(&self) -> NodeState {
         NodeState {
             config: self.env.config.clone(),
             slots: self.env.slots.copy(),
+            live: self.env.live.to_vec(),
             users: acl::Change { set: self.access.users.iter().cloned().collect(), removed: Vec::new() },
             role: self.env.role,
             primary: self.replication.primary.clone(),
@@ -168,6 +159,7 @@ impl Shard {
 
     fn apply_node_state(&mut self, io: &mut ShardIo, state: NodeState) {
         self.env.slots = state.slots;
+        self.env.live = state.live.into();
         self.set_config(state.config);
         self.change_users(io, &state.users, None);
         self.replication.primary = state.primary;

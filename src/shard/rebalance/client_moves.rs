@@ -215,7 +215,8 @@ impl Shard {
         let mut departures = std::mem::take(&mut self.moves.departures);
         departures.retain_mut(|Departure { socket, to, began, stalled_since }| {
             let Some(connection) = self.clients.get_mut(*socket) else { return false };
-            let is_possible = may_move(connection) && !self.stop;
+            // A shard that has become inactive meanwhile may be about to fall dormant.
+            let is_possible = may_move(connection) && !self.stop && *to < self.env.shared.active_shards();
             if is_possible
                 && is_drained(io, &connection.client)
                 && let Some(in_transit) = self.env.shared.transit.enter()
@@ -258,6 +259,7 @@ impl Shard {
             blocked: _,
             monitor: _,
             subscribed: _,
+            is_subscribing: _,
             tracking: _,
             tracks: _,
             disconnected: _,

@@ -91,6 +91,10 @@ impl SlotMoves {
         self.calls -= 1;
     }
 
+    pub(super) fn has_calls(&self) -> bool {
+        self.calls > 0
+    }
+
     /// Records the start of a command task that depends on the current slot map. Slots cannot move while such a task
     /// runs.
     pub(crate) fn begin_routed_call(&mut self) {

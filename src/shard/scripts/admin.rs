@@ -1,4 +1,4 @@
-//! The node-wide parts of SCRIPT and FUNCTION: KILL (NOTBUSY) and STATS query all shards, and library changes are
+//! The node-wide parts of SCRIPT and FUNCTION: KILL (NOTBUSY) and STATS query the live shards, and library changes are
 //! written to the log. `pending.rs` decides whether a script can be killed. The other subcommands are in
 //! `script/commands.rs`.
 
@@ -66,7 +66,7 @@ async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Erro
 /// with BUSY if a script takes too long.
 pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Outcome {
     while call.here(|shard, _| shard.env.now_ms) < until_ms {
-        let found = call.on_all(|shard, _| {
+        let found = call.on_live(|shard, _| {
             shard
                 .scripts
                 .pending
@@ -85,7 +85,7 @@ pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Out
 
 /// Kills all long-running scripts of one kind that have not written yet. Replies OK if any script was killed.
 async fn kill(call: Rc<TaskCall>, kind: ScriptKind) -> Result<Out, Error> {
-    let outcomes = call.on_all(move |shard, io| {
+    let outcomes = call.on_live(move |shard, io| {
         let outcomes: Vec<Outcome> =
             shard.scripts.pending.long_running().map(|(status, _)| status.kill(kind)).collect();
         // A killed script ends only when it is next resumed. Clear its busy state now, because PING must succeed as
@@ -101,7 +101,7 @@ async fn kill(call: Rc<TaskCall>, kind: ScriptKind) -> Result<Out, Error> {
 
 /// Runs FUNCTION STATS, reporting the longest-running function.
 async fn stats(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let longest = call.on_all(|shard, _| {
+    let longest = call.on_live(|shard, _| {
         let functions = shard.scripts.pending.long_running().filter(|(status, _)| status.kind == ScriptKind::Function);
         functions.max_by_key(|(_, running)| *running).map(|(status, running)| (status.args.clone(), running))
     });

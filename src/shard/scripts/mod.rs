@@ -387,8 +387,7 @@ impl Shard {
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
         match self.run_slice(io, invocation, &mut attempt) {
             Ok(()) => {
-                let delivers =
-                    attempt.footprint.has_receivers && self.env.slots.shard_count() > 1 && !invocation.in_block;
+                let delivers = attempt.footprint.has_receivers && !self.env.is_alone() && !invocation.in_block;
                 let hold = self.commit(io, invocation, attempt.footprint);
                 let ending = Ending::Ran { run: attempt.run, hold, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }

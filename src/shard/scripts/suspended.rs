@@ -19,7 +19,7 @@ use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
 use crate::shard::limits::SCRIPT_LONG_AFTER;
-use crate::shard::mesh::tasks::on_all;
+use crate::shard::mesh::tasks::sync_with_live;
 use crate::shard::transactions::Work;
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Env, Notice, Shard, ShardIo};
@@ -77,7 +77,7 @@ impl Job {
         let mut plan = Plan::new(&env.slots, origin.socket).with_client_shard(client_shard);
         self.awaits = Some(Awaited::Locks(scope));
         match scope {
-            Scope::WholeNode => plan.all(Mode::Exclusive),
+            Scope::WholeNode => plan.all_of_each(&env.live, Mode::Exclusive),
             Scope::DeclaredKeys => {
                 for key in declared_keys(&self.batch.args(&self.batch.requests[0]), keys) {
                     plan.key(origin.database.into(), hasher.hash(key), key);
@@ -224,7 +224,7 @@ impl Shard {
                 self.post_publications(io);
                 let Some((core, tasks)) = self.env.executor() else { return };
                 tasks.spawn(async move {
-                    on_all(&core, |_, _| ()).await;
+                    sync_with_live(&core).await;
                     core.with(|shard, io| shard.finish_script(io, *job, ending));
                 });
             }

@@ -1,4 +1,4 @@
-//! The CLIENT command family, plus READONLY and READWRITE. Subcommands about other clients query every shard.
+//! The CLIENT command family, plus READONLY and READWRITE. Subcommands about other clients query the live shards.
 //! `shard/clients/pauses.rs` enforces CLIENT PAUSE, and `tracking.rs` has CLIENT TRACKING.
 
 use std::rc::Rc;

@@ -84,7 +84,7 @@ pub(super) async fn ask_cluster_state_machine(call: &TaskCall, name: &'static st
 /// See [`crate::cluster::Request::has_keys`]. The caller has locked all keys.
 async fn has_keys(call: &TaskCall, name: &str) -> bool {
     if name != "setslot" {
-        return call.on_all(|shard, _| shard.data.key_count() > 0).await.contains(&true);
+        return call.on_live(|shard, _| shard.data.key_count() > 0).await.contains(&true);
     }
     // The state machine reports an invalid slot with its own error.
     let Ok(slot) = parse_slot(&call.args()) else { return false };

@@ -13,8 +13,8 @@ use crate::commands::lookup::{CommandId, Commands};
 use crate::config::Config;
 use crate::observe::info::BalanceInfo;
 use crate::observe::info::{
-    self, ClientsInfo, CpuInfo, DbInfo, Listener, NodeInfo, PersistenceInfo, ReplicationInfo, Sections, ServerInfo,
-    ShardInfo, SnapshotInfo, StatGauges,
+    self, ClientsInfo, CpuInfo, DbInfo, Listener, NodeInfo, PersistenceInfo, ReplicationInfo, Section, Sections,
+    ServerInfo, ShardInfo, SnapshotInfo, StatGauges,
 };
 use crate::observe::memory::{self as memory_report, DbOverhead, MemoryInfo, ThreadAllocations};
 use crate::observe::replication::{LinkState, Status};
@@ -24,7 +24,12 @@ use crate::resp::Out;
 use crate::runtime::DriverKind;
 use crate::session::client::{Connection, PauseReason};
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
+use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::{Env, Shard, ShardIo};
+
+/// The sections to which a dormant shard contributes nothing. The others include what it counted or allocated earlier.
+const LIVE_SECTIONS: &[Section] =
+    &[Section::Server, Section::Clients, Section::Replication, Section::Cluster, Section::Keyspace];
 
 /// The statistics that one shard reports.
 struct Report {
@@ -62,7 +67,11 @@ struct Report {
 
 pub(super) async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
     let sections = Sections::parse(call.args().iter_from(1));
-    let mut node = gather(&call).await?;
+    let mut node = gather(
+        &call,
+        Section::ALL.into_iter().any(|section| sections.has(section) && !LIVE_SECTIONS.contains(&section)),
+    )
+    .await?;
     if node.server.mode == Mode::Sentinel {
         node.sentinel = Some(sentinel::info(&call).await?);
     }
@@ -78,7 +87,7 @@ pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Err
         call.on_all(|shard, _| shard.data.upkeep_mut().compact_memory(&shard.env)).await;
         return call.ok();
     }
-    let stats = gather(&call).await?.memory;
+    let stats = gather(&call, true).await?.memory;
     build_reply(call.proto, |out| {
         match name {
             "stats" => memory_report::write_stats(out, &stats),
@@ -90,13 +99,15 @@ pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Err
     })
 }
 
-/// Queries every shard and combines the reports.
-async fn gather(call: &TaskCall) -> Result<NodeInfo, Error> {
+/// Queries the live shards, or all, and combines the reports.
+async fn gather(call: &TaskCall, with_dormant: bool) -> Result<NodeInfo, Error> {
     // Read memory use first, because the reports allocate: up to most of a megabyte for a shard that has seen many
     // kinds of commands.
     let used = memory::used_bytes() as u64;
     let status = replication::status(call).await?;
-    let reports = call.on_all_clients(|shard, io| shard.report(io)).await;
+    let hold = hold_moves(&call.core).await;
+    let reports = if with_dormant { call.on_all(Shard::report).await } else { call.on_live(Shard::report).await };
+    drop(hold);
     Ok(call.here(|shard, io| {
         node_info(
             &shard.env,
@@ -187,7 +198,7 @@ impl Shard {
     }
 }
 
-/// Combines the reports. The subscriptions and the number of tracked `prefixes` are the same on every shard.
+/// Combines the reports. The subscriptions and the number of tracked `prefixes` are the same on every live shard.
 fn node_info(
     env: &Env,
     registry: &Registry,

@@ -15,6 +15,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
+use crate::shard::rebalance::dormancy::changes_of_dormant;
 use crate::shard::{Shard, ShardIo};
 use crate::slots::SLOTS;
 use crate::transaction::locks::{Claims, Mode};
@@ -27,7 +28,7 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
+    let sizes = call.on_live(move |shard, _| shard.data.visible_keys(database)).await;
     call.unlock(lock);
     build_reply(call.proto, |writer| {
         writer.int(sizes.iter().sum::<usize>() as i64);
@@ -84,13 +85,15 @@ pub(super) async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 /// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
 async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
-    let id = call.here(|shard, _| shard.tracking.begin_flush(&shard.env));
+    let live = call.live();
+    let id = call.here(|shard, _| shard.tracking.begin_flush(&shard.env, live.len()));
     let _unlogged = call.begin_unlogged_write();
+    let shards = live.clone();
     let parts = call
-        .on_all(move |shard, io| {
+        .on_each(&live, move |shard, io| {
             shard.flush(databases.clone());
             shard.data.importing().fail_all(io);
-            shard.invalidator().announce_flush(io, id);
+            shard.invalidator().announce_flush(io, id, &shards);
             (shard.data.changes(), shard.tracking.client_count() > 0)
         })
         .await;
@@ -98,14 +101,14 @@ async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
     // Tracking clients must get their invalidation before the flush is answered, and so before anything that the
     // flushing client does next.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
-    while is_tracked && call.on_all(move |shard, _| shard.tracking.awaits_flush(id)).await.contains(&true) {}
-    parts.iter().map(|(changes, _)| changes).sum()
+    while is_tracked && call.on_each(&live, move |shard, _| shard.tracking.awaits_flush(id)).await.contains(&true) {}
+    parts.iter().map(|(changes, _)| changes).sum::<u64>() + call.here(|shard, _| changes_of_dormant(&shard.env, &live))
 }
 
 /// For SYNC, waits until the flushed keys have been freed in the background.
 async fn await_freeing(call: &TaskCall, freeing: FlushMode) {
     if freeing == FlushMode::Now {
-        while call.on_all(|shard, _| shard.data.upkeep().has_garbage()).await.contains(&true) {
+        while call.on_live(|shard, _| shard.data.upkeep().has_garbage()).await.contains(&true) {
             call.core.tasks.sleep(FLUSH_POLL_INTERVAL).await;
         }
     }
@@ -129,7 +132,7 @@ pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
     let pattern = call.args().get(1).to_vec();
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let found = call.on_all(move |shard, _| matching_keys(&shard.data, shard.env.now_ms, database, &pattern)).await;
+    let found = call.on_live(move |shard, _| matching_keys(&shard.data, shard.env.now_ms, database, &pattern)).await;
     call.unlock(lock);
     build_reply(call.proto, |writer| {
         writer.array(found.iter().map(Vec::len).sum());
@@ -162,7 +165,8 @@ fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> V
 pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
     let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_all(move |shard, _| shard.data.visible_keys(database)).await;
+    let live = call.live();
+    let sizes = call.on_each(&live, move |shard, _| shard.data.visible_keys(database)).await;
     let total: usize = sizes.iter().sum();
     let mut key = None;
     if total > 0 {
@@ -173,7 +177,7 @@ pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
             chosen += 1;
         }
         // The chosen shard may hold only expired keys. In that case, take a key from any other shard.
-        for shard in (0..sizes.len()).map(|i| (chosen + i) % sizes.len()) {
+        for shard in (0..sizes.len()).map(|i| live[(chosen + i) % sizes.len()]) {
             let found = call.on(shard, move |shard, _| shard.data.random_visible_key(&shard.env, database));
             key = found.await.flatten();
             if key.is_some() {

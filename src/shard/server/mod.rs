@@ -34,6 +34,7 @@ pub(crate) use group::NOT_THE_PRIMARY;
 pub(super) use group::forwarded_peer;
 pub(super) use migrate::MigratePool;
 pub(crate) use pubsub::is_allowed_in_subscriber_mode;
+pub(super) use pubsub::joins_unconfirmed;
 pub(crate) use session::{NO_PASSWORD, WRONGPASS};
 pub(super) use session::{log_in_as, write_time};
 
@@ -119,9 +120,9 @@ impl Shard {
             Server::Subscribe => self.subscribe(client, id, Kind::Channel, args),
             Server::Psubscribe => self.subscribe(client, id, Kind::Pattern, args),
             Server::Ssubscribe => self.subscribe(client, id, Kind::ShardChannel, args),
-            Server::Unsubscribe => self.unsubscribe(client, id, Kind::Channel, args),
-            Server::Punsubscribe => self.unsubscribe(client, id, Kind::Pattern, args),
-            Server::Sunsubscribe => self.unsubscribe(client, id, Kind::ShardChannel, args),
+            Server::Unsubscribe => self.unsubscribe(io, client, id, Kind::Channel, args),
+            Server::Punsubscribe => self.unsubscribe(io, client, id, Kind::Pattern, args),
+            Server::Sunsubscribe => self.unsubscribe(io, client, id, Kind::ShardChannel, args),
             Server::Publish => self.publish(io, client, id, Kind::Channel, args),
             Server::Spublish => self.publish(io, client, id, Kind::ShardChannel, args),
             Server::PubSub => self.answer(client, id, args, |shard, client, out| {

@@ -1,8 +1,9 @@
 //! PUBLISH, SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB. The state and the delivery are in `push::pubsub`.
 //!
-//! A subscription is confirmed once every shard has counted it, so a message published on any shard after the
+//! A subscription is confirmed once every live shard has counted it, so a message published on any shard after the
 //! confirmation reaches the subscriber. The client is not a subscriber before that, so no message can precede the
-//! confirmation.
+//! confirmation. Consecutive SUBSCRIBE and PSUBSCRIBE commands wait together, and the client's next command of any other
+//! kind waits for them.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,10 +16,11 @@ use crate::commands::{Command, Error, Handler, Outcome, Server};
 use crate::observe::stats::CallResult;
 use crate::pubsub::{Change, Kind, Registry};
 use crate::resp::{Args, Out, Writer};
+use crate::runtime::Core;
 use crate::session::client::Client;
 use crate::session::hold::Hold;
 use crate::shard::mesh::backpressure;
-use crate::shard::mesh::tasks::{TaskCall, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, build_reply, sync_with_live};
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::push::pubsub::{announce_to_others, confirm_from_task};
 use crate::shard::{Env, Shard, ShardIo};
@@ -51,33 +53,39 @@ fn names(args: &Args<'_>) -> Vec<Bytes> {
     args.iter_from(1).map(Bytes::copy_from_slice).collect()
 }
 
-/// Notifies every other shard of added or removed subscriptions, and waits until all have applied them.
-async fn announce(call: &TaskCall, kind: Kind, names: Arc<[Bytes]>, change: Change) {
-    let owner = call.here(|shard, _| shard.env.id);
-    call.on_all(move |shard, _| shard.pubsub.on_subscription_change(&shard.env, owner, kind, &names, change)).await;
+/// Returns whether a command may run while the client's earlier subscriptions await their confirmation.
+pub(in crate::shard) fn joins_unconfirmed(command: &Command) -> bool {
+    matches!(command.handler, Handler::Server(Server::Subscribe | Server::Psubscribe))
 }
 
-/// Runs SUBSCRIBE or a variant when other shards must be notified first.
+/// Confirms the queued subscriptions, with one round trip for all that queued during the previous one.
+async fn confirm_queued(core: Rc<Core<Shard>>) {
+    while let Some(round) = core.with(|shard, io| shard.pubsub.begin_round(&shard.env, io)) {
+        sync_with_live(&core).await;
+        core.with(|shard, io| shard.pubsub.end_round(&shard.env, &mut shard.clients, io, round));
+    }
+}
+
+/// Runs SUBSCRIBE or a variant with a round trip of its own.
 async fn subscribe(call: Rc<TaskCall>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
-    announce(&call, kind, fresh.clone(), Change::Joined).await;
-    let check = call.slot_check(id);
-    if let Err(redirection) = call.here(|shard, _| check(shard)) {
-        call.here(|shard, io| announce_to_others(&shard.env, io, kind, fresh, Change::Left));
-        return Err(redirection);
-    }
-    let names = names(&call.args());
-    let confirmed = call.here(|shard, _| {
-        shard.clients.with_client(call.socket, |clients, client| {
-            let mut out = Out::default();
-            shard.pubsub.subscribe(client, kind, &names, &mut out);
-            confirm_from_task(&shard.env, clients, client, out)
-        })
-    });
-    if confirmed.is_none() {
-        // The client disconnected before it became a subscriber.
-        call.here(|shard, io| announce_to_others(&shard.env, io, kind, fresh, Change::Left));
-    }
-    Ok(confirmed.unwrap_or_default())
+    let announcement = call.here(|shard, io| shard.pubsub.announce(&shard.env, io, kind, fresh.clone()));
+    sync_with_live(&call.core).await;
+    let (check, names) = (call.slot_check(id), names(&call.args()));
+    call.here(|shard, io| {
+        shard.pubsub.end_announcement(announcement);
+        let confirmed = check(shard).map(|()| {
+            shard.clients.with_client(call.socket, |clients, client| {
+                let mut out = Out::default();
+                shard.pubsub.confirm(clients, client, kind, &names, &mut out);
+                confirm_from_task(&shard.env, clients, client, out)
+            })
+        });
+        if !matches!(confirmed, Ok(Some(_))) {
+            // The slot has left the node, or the client has disconnected.
+            announce_to_others(&shard.env, io, kind, fresh, Change::Left);
+        }
+        confirmed.map(Option::unwrap_or_default)
+    })
 }
 
 impl Shard {
@@ -136,9 +144,25 @@ impl Shard {
         }
         let started = clock::ticks();
         let names = names(args);
-        let fresh = self.pubsub.new_subscriptions(kind, client.socket, &names);
-        if self.env.shards() > 1 && !fresh.is_empty() {
-            return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
+        let fresh = if self.env.is_alone() {
+            Arc::default()
+        } else {
+            self.pubsub.new_subscriptions(kind, client.socket, &names)
+        };
+        if client.is_subscribing || !fresh.is_empty() {
+            // A shard channel needs its slot checked again, and in the other two cases the confirmations are no
+            // ordinary reply.
+            if kind == Kind::ShardChannel || client.output.muted || client.session.modes.in_block {
+                return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
+            }
+            // The confirmations are not written yet, so record only the size of their names.
+            let reply_bytes = names.iter().map(Bytes::len).sum();
+            if self.pubsub.queue_subscribe(&self.env, client, kind, names)
+                && let Some((core, tasks)) = self.env.executor()
+            {
+                tasks.spawn(confirm_queued(core));
+            }
+            return record_success(&self.env, &mut self.metrics, client, id, args, started, reply_bytes);
         }
         let mut out = Out::default();
         self.pubsub.subscribe(client, kind, &names, &mut out);
@@ -146,16 +170,24 @@ impl Shard {
         record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
     }
 
-    pub(super) fn unsubscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
+    pub(super) fn unsubscribe(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        kind: Kind,
+        args: &Args<'_>,
+    ) {
         let started = clock::ticks();
         let mut out = Out::default();
         let left = self.pubsub.unsubscribe(client, kind, names(args), &mut out);
-        if self.env.shards() == 1 || left.is_empty() {
+        if self.env.is_alone() || left.is_empty() {
             self.pubsub.send_confirmations(&mut self.clients, client, &out);
             return record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
         }
+        announce_to_others(&self.env, io, kind, left, Change::Left);
         self.start_call(client, id, args, move |call| async move {
-            announce(&call, kind, left, Change::Left).await;
+            sync_with_live(&call.core).await;
             let unmuted = |shard: &mut Shard, _: &mut ShardIo| {
                 shard
                     .clients
@@ -165,14 +197,12 @@ impl Shard {
         });
     }
 
-    /// Runs RESET for a subscriber. Replies once all shards know that its subscriptions have ended.
-    pub(super) fn reset_subscriber(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        let left = self.pubsub.remove_subscriptions(client.socket);
+    /// Runs RESET for a subscriber. Replies once the live shards know that its subscriptions have ended.
+    pub(super) fn reset_subscriber(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        self.pubsub.unsubscribe_all(&self.env, io, client.socket);
         client.subscribed = false;
         self.start_call(client, id, args, move |call| async move {
-            for (kind, names) in left {
-                announce(&call, kind, names, Change::Left).await;
-            }
+            sync_with_live(&call.core).await;
             build_reply(call.proto, |out| {
                 out.simple("RESET");
                 Ok(())

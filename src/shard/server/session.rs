@@ -146,7 +146,7 @@ impl Shard {
         self.stop_tracking(io, client);
         client.reset(&self.access.users);
         if client.subscribed {
-            return self.reset_subscriber(client, id, args);
+            return self.reset_subscriber(io, client, id, args);
         }
         self.answer(client, id, args, |_, client, out| {
             Writer::new(out, client.session.proto).simple("RESET");

@@ -147,6 +147,10 @@ async fn values_of(
     }
     let mut answers = Vec::new();
     for (shard, elements) in asked.into_iter().enumerate() {
+        if elements.len() == 0 {
+            answers.push(elements);
+            continue;
+        }
         let pattern = pattern.clone();
         let answer = call.on(shard, move |shard, io| {
             shard.run_for_sort_task(io, task, |env, data| {

@@ -1,7 +1,7 @@
 //! CLIENT TRACKING: turns invalidation messages on or off for a client. `shard/push/tracking/` sends the messages.
 //!
 //! The tracking flag is kept on the client's shard and travels with each command. BCAST prefixes are known to all
-//! shards, and a redirection may target any shard. In those two cases the reply waits until every shard is updated.
+//! live shards, and a redirection may target any of them. In those two cases the reply waits until they are updated.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::mesh::tasks::TaskCall;
+use crate::shard::mesh::tasks::{TaskCall, sync_with_live};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::{Redirect, Tracker};
 
@@ -19,7 +19,7 @@ impl Shard {
     pub(super) fn client_tracking(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let request = TrackingRequest::parse(args);
         let broadcasts = matches!(&request.wanted, Ok(TrackingWanted::On(options)) if options.is_broadcast());
-        if self.env.shards() > 1 && (broadcasts || request.redirect.is_some()) {
+        if !self.env.is_alone() && (broadcasts || request.redirect.is_some()) {
             return self.start_call(client, id, args, tracking);
         }
         self.answer(client, id, args, |shard, client, out| {
@@ -96,7 +96,7 @@ async fn tracking(call: Rc<TaskCall>) -> Result<Out, Error> {
     });
     // A disconnected client gets no reply anyway.
     set.unwrap_or(Ok(()))?;
-    // Make a round trip to every shard. Once they answer, they have processed the BCAST prefix notices sent above.
-    call.on_all(|_, _| ()).await;
+    // Wait until the other shards have the BCAST prefixes.
+    sync_with_live(&call.core).await;
     call.ok()
 }

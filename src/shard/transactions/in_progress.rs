@@ -276,7 +276,7 @@ mod tests {
     /// Begins a MULTI block's transaction on a node with one shard, and takes its lock request.
     fn begin(all: &mut InProgress) -> (usize, Box<CheckOut>) {
         let mut plan = Plan::new(&SlotMap::even(1), CLIENT);
-        plan.all(Mode::Exclusive);
+        plan.all_of(0, Mode::Exclusive);
         let (number, _) = all.begin(plan.into_parts(), Work::Block { socket: CLIENT }, true);
         (number, all.part(number, 0).take().unwrap())
     }

@@ -196,7 +196,7 @@ impl Shard {
     fn start_block_transaction(&mut self, io: &mut ShardIo, client: &mut Client, watched: Vec<Watched>, needs: Needs) {
         let mut plan = Plan::new(&self.env.slots, client.socket);
         if needs == Needs::Everything {
-            plan.all(Mode::Exclusive);
+            plan.all_of_each(&self.env.live, Mode::Exclusive);
         } else if let Some(running) = &client.block.running {
             plan_block(&self.env, self.data.keyspace(), &mut plan, &running.batch);
         }

@@ -188,7 +188,7 @@ pub(crate) async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (a, b) = (first as usize, second as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
     if a != b {
-        call.on_all(move |shard, io| shard.swap_databases(io, a, b)).await;
+        call.on_live(move |shard, io| shard.swap_databases(io, a, b)).await;
     }
     call.here(|shard, _| {
         shard.data.add_changes(1);

@@ -92,18 +92,19 @@ fn is_deferred(env: &Env, replication: &Replication, work: &Work) -> bool {
 }
 
 impl Shard {
-    /// Locks all keys on all shards for an async task. `sender` receives the transaction's number, with which the task
-    /// must end the transaction.
+    /// Locks all keys for an async task, on `shards`, which include the live ones. `sender` receives the transaction's
+    /// number, with which the task must end the transaction.
     pub(in crate::shard) fn lock_all(
         &mut self,
         io: &mut ShardIo,
+        shards: &[usize],
         author: SocketId,
         mode: Mode,
         traits: CombinedFlags,
         sender: Sender<Result<usize, Error>>,
     ) {
         let mut plan = Plan::new(&self.env.slots, author);
-        plan.all(mode);
+        plan.all_of_each(shards, mode);
         self.begin_whole_node(io, plan, Work::Task { socket: author, sender, traits });
     }
 

@@ -258,9 +258,9 @@ impl Plan {
         self.part(shard).claims.add_all(mode);
     }
 
-    /// Adds a lock on every shard.
-    pub fn all(&mut self, mode: Mode) {
-        (0..self.parts.len()).for_each(|shard| self.all_of(shard, mode));
+    /// Adds a lock on the whole of each given shard.
+    pub fn all_of_each(&mut self, shards: &[usize], mode: Mode) {
+        shards.iter().for_each(|shard| self.all_of(*shard, mode));
     }
 
     pub fn watched(&mut self, watched: Watched) {

@@ -13,7 +13,6 @@ use crate::commands::Error;
 use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
 use crate::rdb::frame::{Frame, decode_frame};
 use crate::rdb::{self, Reason, Record, Records, Text};
-use crate::runtime::CONTROL;
 use crate::script::Libraries;
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::MAX_STRING_BYTES;
@@ -235,9 +234,7 @@ impl Shard {
         for database in 0..self.data.keyspace.databases() {
             self.transactions.note_all_modified(database);
         }
-        // A flush is identified by the shard that coordinates it, plus a number. No shard coordinates a load, so use
-        // the control executor's ID instead.
-        self.invalidator().announce_flush(io, (CONTROL, moment));
+        self.invalidator().announce_load(io, moment);
     }
 }
 

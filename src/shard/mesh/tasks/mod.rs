@@ -1,14 +1,17 @@
 //! Commands that involve several shards, such as INFO, CONFIG SET and FLUSHALL. A task on the client's shard sends
 //! closures to the shards (`questions.rs`) and gives the client one reply. Ordinary commands on keys never come here.
+//!
+//! A command about keys or clients asks only the live shards. One about the state of every shard asks all.
 
 mod questions;
 
 use std::cell::Cell;
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use questions::question;
-pub(crate) use questions::{Answer, Questions, ask, ask_control, ask_task, on_all};
+pub(crate) use questions::{Answer, Questions, ask, ask_control, ask_task, on_all, on_each, sync_with_live};
 
 use crate::base::clock;
 use crate::commands::lookup::CommandId;
@@ -148,6 +151,11 @@ impl TaskCall {
         self.here(|shard, _| shard.env.shards())
     }
 
+    /// Returns the shards that may have slots or clients.
+    pub(crate) fn live(&self) -> Arc<[usize]> {
+        self.here(|shard, _| shard.env.live.clone())
+    }
+
     /// Returns the map from slots to shards. No slot moves until this command ends.
     pub(crate) fn slots(&self) -> SlotMap {
         self.here(|shard, _| {
@@ -169,23 +177,40 @@ impl TaskCall {
             .await
     }
 
-    /// Runs `f` on every shard concurrently. Returns the answers in shard order.
+    /// Runs `f` on the given shards concurrently. Returns the answers in the same order.
+    pub(crate) async fn on_each<R: Send + 'static>(
+        &self,
+        shards: &[usize],
+        f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        let (in_block, now_ms) = (self.locked, self.script_now_ms);
+        let run = move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, &f);
+        on_each(&self.core, shards, run).await
+    }
+
+    /// Runs `f` on every shard concurrently, dormant or not. Returns the answers in shard order.
     pub(crate) async fn on_all<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
-        let (in_block, now_ms) = (self.locked, self.script_now_ms);
-        on_all(&self.core, move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, &f))
-            .await
+        self.on_each(&(0..self.shards()).collect::<Vec<_>>(), f).await
     }
 
-    /// Runs `f` on every shard while no connection may move between shards, so that `f` sees each client exactly once.
+    /// Runs `f` concurrently on every shard that may have slots or clients.
+    pub(crate) async fn on_live<R: Send + 'static>(
+        &self,
+        f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        self.on_each(&self.live(), f).await
+    }
+
+    /// Runs `f` on every live shard while no connection may move, so that `f` sees each client exactly once.
     pub(crate) async fn on_all_clients<R: Send + 'static>(
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
         let _hold = hold_moves(&self.core).await;
-        self.on_all(f).await
+        self.on_live(f).await
     }
 
     /// Runs `f` on one shard under the given locks, if the node's state still allows the command.
@@ -211,10 +236,11 @@ impl TaskCall {
         answer.await.ok_or(SHUTTING_DOWN)?
     }
 
-    /// Locks all keys on all shards, if the node's state still allows the command. Pass the result to
+    /// Locks all keys of the node, if the node's state still allows the command. Pass the result to
     /// [`TaskCall::unlock`].
     pub(crate) async fn lock_all(&self, mode: Mode) -> Result<Option<usize>, Error> {
-        self.lock(|shard, io, sender| shard.lock_all(io, self.socket, mode, self.traits, sender)).await
+        let live = self.live();
+        self.lock(|shard, io, sender| shard.lock_all(io, &live, self.socket, mode, self.traits, sender)).await
     }
 
     /// Locks the given keys exclusively, without borrowing them from their shards. Pass the result to

@@ -43,18 +43,33 @@ pub(crate) fn ask<R: Send + 'static, F: FnOnce(&mut Shard, &mut ShardIo) -> R + 
     })
 }
 
-/// Runs `f` on every shard concurrently. Returns the answers in shard order.
+/// Runs `f` on every shard concurrently, dormant or not. Returns the answers in shard order.
 pub(crate) async fn on_all<R: Send + 'static>(
     core: &Rc<Core<Shard>>,
     f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
 ) -> Vec<R> {
-    let shards = core.with(|shard, _| shard.env.shards());
-    let questions: Vec<_> = (0..shards).map(|shard| ask(core, shard, f.clone())).collect();
-    let mut answers = Vec::with_capacity(shards);
+    let shards: Vec<usize> = (0..core.with(|shard, _| shard.env.shards())).collect();
+    on_each(core, &shards, f).await
+}
+
+/// Runs `f` on the given shards concurrently. Returns the answers in the same order.
+pub(crate) async fn on_each<R: Send + 'static>(
+    core: &Rc<Core<Shard>>,
+    shards: &[usize],
+    f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+) -> Vec<R> {
+    let questions: Vec<_> = shards.iter().map(|shard| ask(core, *shard, f.clone())).collect();
+    let mut answers = Vec::with_capacity(shards.len());
     for question in questions {
         answers.extend(question.await);
     }
     answers
+}
+
+/// Waits until every live shard has handled the messages that this shard has posted so far.
+pub(crate) async fn sync_with_live(core: &Rc<Core<Shard>>) {
+    let live = core.with(|shard, _| shard.env.live.clone());
+    on_each(core, &live, |_, _| ()).await;
 }
 
 /// Runs a task on one shard and returns its result. Yields `None` only if the process exits first.

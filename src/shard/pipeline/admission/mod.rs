@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | an HTTP request | connection ends | this file |
 //! | unknown command, wrong arity | ERR | this file |
+//! | subscriptions await their confirmation | waits, unless it subscribes too | this file |
 //! | not logged in | NOAUTH | `acl.rs` |
 //! | the user lacks a permission | NOPERM | `acl.rs` |
 //! | a RESP2 subscriber sends an ordinary command | ERR | `acl.rs` |
@@ -62,7 +63,7 @@ use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
 use crate::shard::role::Role;
-use crate::shard::server::may_debug;
+use crate::shard::server::{joins_unconfirmed, may_debug};
 use crate::shard::{Shard, ShardIo, WritePauseReason};
 
 const DEBUG_NOT_ALLOWED: Error = Error::text(
@@ -101,10 +102,14 @@ impl Shard {
             }
         };
         let request = &Request { id, command, args, known };
-        if (client.session.needs_acl_check() | client.subscribed)
-            && let Err(error) = self.authorizer().may_run(io, client, request)
-        {
-            return self.reject(io, client, id, &error);
+        if client.session.needs_acl_check() | client.subscribed | client.is_subscribing {
+            if client.is_subscribing && !joins_unconfirmed(command) {
+                client.paused_by.add(PauseReason::BARRIER);
+                return Step::Wait;
+            }
+            if let Err(error) = self.authorizer().may_run(io, client, request) {
+                return self.reject(io, client, id, &error);
+            }
         }
         if command.flags.has(Flags::BARRIER) {
             if !client.output.replies.is_empty() && !may_skip_barrier(client, command) {
@@ -235,6 +240,8 @@ fn may_skip_barrier(client: &Client, command: &Command) -> bool {
     match command.handler {
         // A publish may follow other publishes that are still in flight, because each shard receives them in order.
         Handler::Server(Server::Publish | Server::Spublish) => !replies.awaits_key_command(),
+        // Subscriptions share a round trip.
+        Handler::Server(Server::Subscribe | Server::Psubscribe) => client.is_subscribing,
         Handler::Server(Server::Multi) => replies.is_sequenced(),
         // Routing makes EXEC wait if its block cannot join the sequence.
         Handler::Server(Server::Exec) => replies.is_sequenced() && client.session.modes.in_multi,

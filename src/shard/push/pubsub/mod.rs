@@ -14,6 +14,7 @@ mod batch;
 mod deferred;
 mod publish;
 mod subscriptions;
+mod unconfirmed;
 
 use slab::Slab;
 
@@ -22,6 +23,7 @@ pub(crate) use publish::Publisher;
 pub(crate) use subscriptions::{announce_to_others, confirm_from_task};
 
 use self::deferred::DeferredMessages;
+use self::unconfirmed::Unconfirmed;
 use crate::pubsub::{Kind, Registry};
 use crate::resp::{Mark, Out, Proto, Writer};
 use crate::runtime::SocketId;
@@ -43,6 +45,7 @@ struct PendingPublish {
 /// Per-shard pub/sub state.
 pub(crate) struct PubSub {
     registry: Registry,
+    unconfirmed: Unconfirmed,
     outgoing: Vec<Option<Box<Publications>>>,
     #[allow(clippy::vec_box)] // batches are sent between shards in these boxes
     spare: Vec<Box<Publications>>,
@@ -71,6 +74,7 @@ impl PubSub {
     pub(crate) fn new(here: usize) -> PubSub {
         PubSub {
             registry: Registry::new(here, 0),
+            unconfirmed: Unconfirmed::default(),
             outgoing: Vec::new(),
             spare: Vec::new(),
             waiting: Slab::new(),

@@ -58,22 +58,15 @@ impl PubSub {
         left.into()
     }
 
-    /// Removes a client's subscriptions from this shard's registry and returns them.
-    pub(crate) fn remove_subscriptions(&mut self, client: SocketId) -> Vec<(Kind, Arc<[Bytes]>)> {
-        let left = self.registry.unsubscribe_all(client);
-        let of = |wanted: Kind| left.iter().filter(|(kind, _)| *kind == wanted).map(|(_, name)| name.clone()).collect();
-        [Kind::Channel, Kind::Pattern, Kind::ShardChannel]
-            .into_iter()
-            .map(|kind| (kind, of(kind)))
-            .filter(|(_, names): &(Kind, Arc<[Bytes]>)| !names.is_empty())
-            .collect()
-    }
-
-    /// Ends all subscriptions of a disconnecting client.
+    /// Ends all subscriptions of a client that disconnects or resets.
     #[cold]
     pub(crate) fn unsubscribe_all(&mut self, env: &Env, io: &mut ShardIo, client: SocketId) {
-        for (kind, names) in self.remove_subscriptions(client) {
-            announce_to_others(env, io, kind, names, Change::Left);
+        let left = self.registry.unsubscribe_all(client);
+        for kind in Kind::ALL {
+            let names: Arc<[Bytes]> = left.iter().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone()).collect();
+            if !names.is_empty() {
+                announce_to_others(env, io, kind, names, Change::Left);
+            }
         }
     }
 
@@ -107,19 +100,9 @@ impl PubSub {
         }
     }
 
-    /// Updates the subscription counts after shard `owner` has added or removed subscriptions. Changes made by this
-    /// shard are already counted.
-    pub(crate) fn on_subscription_change(
-        &mut self,
-        env: &Env,
-        owner: usize,
-        kind: Kind,
-        names: &[Bytes],
-        change: Change,
-    ) {
-        if env.id != owner {
-            names.iter().for_each(|name| self.registry.on_announcement(kind, name, owner, change));
-        }
+    /// Updates the subscription counts after another shard has added or removed subscriptions.
+    pub(crate) fn on_subscription_change(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
+        names.iter().for_each(|name| self.registry.on_announcement(kind, name, owner, change));
     }
 
     /// Sends (un)subscribe confirmations to the client whose command is running. CLIENT REPLY does not silence them.
@@ -141,7 +124,7 @@ pub(crate) fn confirm_from_task(env: &Env, clients: &mut ClientTable, client: &m
     Out::default()
 }
 
-/// Notifies every other shard of added or removed subscriptions, without waiting.
+/// Notifies every other live shard of added or removed subscriptions, without waiting.
 pub(crate) fn announce_to_others(env: &Env, io: &mut ShardIo, kind: Kind, names: Arc<[Bytes]>, change: Change) {
     post_notice_to_others(env, io, || Notice::Subscriptions { kind, names: names.clone(), change });
 }

@@ -4,7 +4,7 @@ use super::output::{null, push_invalidation, report_broken_redirect};
 use super::{FlushId, Invalidator};
 use crate::commands::lookup::CommandId;
 use crate::resp::Proto;
-use crate::runtime::SocketId;
+use crate::runtime::{CONTROL, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::{Message, Notice, ShardIo, post_notice};
 use crate::tracking::{Messages, Place, Reason, Redirect, Text, Tracker, Value};
@@ -27,15 +27,22 @@ impl Invalidator<'_> {
 
     /// Clears the tracking table and announces that this shard has completed its part of a FLUSHALL or FLUSHDB. Earlier
     /// replies have already been posted, so the notice reaches each shard after them.
-    pub(crate) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId) {
+    pub(crate) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId, shards: &[usize]) {
         self.tracking.table.clear();
-        for shard in 0..self.env.shards() {
+        for &shard in shards {
             if shard == self.env.id {
                 self.on_flush(flush);
             } else {
                 post_notice(io, shard, Notice::Flushed(flush));
             }
         }
+    }
+
+    /// Announces that this shard has replaced its data in a load, which tracking clients see as a flush. Every shard
+    /// takes part, and `moment` identifies the load's step.
+    pub(crate) fn announce_load(&mut self, io: &mut ShardIo, moment: u64) {
+        let shards: Vec<usize> = (0..self.env.shards()).collect();
+        self.announce_flush(io, FlushId { coordinator: CONTROL, number: moment, shards: shards.len() }, &shards);
     }
 
     /// Counts one more shard as having completed a FLUSHALL or FLUSHDB. After the last one, notifies every tracking
@@ -47,7 +54,7 @@ impl Invalidator<'_> {
             flushes.len() - 1
         });
         flushes[at].1 += 1;
-        if flushes[at].1 < self.env.slots.shard_count() {
+        if flushes[at].1 < flush.shards {
             return;
         }
         flushes.swap_remove(at);

@@ -9,7 +9,7 @@
 //!   half written, can precede it.
 //! - As in Redis, the invalidation for a client's own write follows that command's reply, and `BCAST` reports the keys
 //!   of a tick at the end of that tick.
-//! - A FLUSHALL or FLUSHDB is reported once, after every shard has completed its part.
+//! - A FLUSHALL or FLUSHDB is reported once, after every live shard has completed its part.
 //! - Other clients' writes add at most `OUTPUT_PAUSE_BYTES` to the output of a client that does not read.
 //!
 //! Without tracking, a command pays only for one branch on the shard's feature flags (gates).
@@ -38,14 +38,21 @@ use crate::tracking::{
 };
 use crate::types::rng::Rng;
 
-/// Identifies a FLUSHALL or FLUSHDB: the coordinating shard and its sequence number there.
-pub(crate) type FlushId = (usize, u64);
+/// Identifies a FLUSHALL or FLUSHDB.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FlushId {
+    coordinator: usize,
+    /// The sequence number on the coordinating shard.
+    number: u64,
+    /// The number of shards that take part. Their own lists of live shards may differ from the coordinator's.
+    shards: usize,
+}
 
 /// Per-shard client-side caching state.
 pub(crate) struct Tracking {
     /// For each of this shard's keys, the tracking clients that have read it.
     table: Table,
-    /// The `BCAST` subscribers of each prefix. Identical on every shard.
+    /// The `BCAST` subscribers of each prefix. Identical on every live shard.
     prefixes: Prefixes,
     /// Number of this shard's clients that have tracking on.
     clients: usize,
@@ -123,7 +130,7 @@ impl Tracking {
         self.prefixes.len()
     }
 
-    /// Turns a client's tracking on, or changes its settings. Every shard learns its `BCAST` prefixes.
+    /// Turns a client's tracking on, or changes its settings. Every live shard learns its `BCAST` prefixes.
     pub(crate) fn enable(&mut self, env: &Env, io: &mut ShardIo, client: &mut Client, settings: Settings) {
         let tracker = Tracker { shard: env.id, socket: client.socket };
         if client.tracking.is_none() {
@@ -203,10 +210,10 @@ impl Tracking {
         keys.iter().for_each(|key| self.table.remember(key, reader));
     }
 
-    /// Allocates the id of a FLUSHALL or FLUSHDB that this shard is about to coordinate.
-    pub(crate) fn begin_flush(&mut self, env: &Env) -> FlushId {
+    /// Allocates the id of a FLUSHALL or FLUSHDB that this shard is about to coordinate on `shards` shards.
+    pub(crate) fn begin_flush(&mut self, env: &Env, shards: usize) -> FlushId {
         self.flushes_begun += 1;
-        (env.id, self.flushes_begun)
+        FlushId { coordinator: env.id, number: self.flushes_begun, shards }
     }
 
     fn queue(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {

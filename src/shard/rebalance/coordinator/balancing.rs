@@ -16,7 +16,9 @@ use tracing::info;
 
 use super::cpu_gauge::CpuGauge;
 use super::polling::PollingDriver;
-use super::slot_moves::{MoveUrgency, add_shards, find_large_slots, move_slots};
+use super::slot_moves::{
+    MoveUrgency, add_shards, find_large_slots, move_slots, retire_unused_shards, set_active_shards,
+};
 use crate::balance::{Balancer, Decision, LoadMetrics, MIN_CPUS_FOR_BALANCING, Sample};
 use crate::base::random::random_u64;
 use crate::commands::{Error, Outcome};
@@ -95,6 +97,9 @@ async fn run_balancing_loop(core: Rc<Core<Shard>>) {
         driver.core.tasks.sleep(if driver.is_unfinished { REQUIRED_MOVE_RETRY_DELAY } else { ROUND_INTERVAL }).await;
         polling.round(&driver.core, &driver.shared).await;
         driver.round().await;
+        if !driver.is_unfinished {
+            retire_unused_shards(&driver.core).await;
+        }
     }
 }
 
@@ -237,7 +242,7 @@ impl Driver {
         let is_outdated = self.update_large_slots().await;
         let needed = self.balancer.large_slots().iter().map(|(_, shard)| shard + 1).max().unwrap_or(0);
         if decision.active < needed && needed >= self.shared.active_shards() {
-            self.record(decision, &Err(SLOT_TOO_LARGE_ERROR));
+            self.record(decision, &Err(SLOT_TOO_LARGE_ERROR)).await;
             return self.balancer.refused();
         }
         if is_outdated || decision.active < needed {
@@ -265,12 +270,12 @@ impl Driver {
     /// Moves slots as decided. Returns whether all of them moved.
     async fn apply_decision(&self, decision: Decision, need: MoveUrgency) -> bool {
         let outcome = move_slots(&self.core, &decision.slots, need).await;
-        self.record(decision, &outcome);
+        self.record(decision, &outcome).await;
         outcome.is_ok()
     }
 
     /// Updates the active shard count, INFO and the log.
-    fn record(&self, Decision { active, reason, .. }: Decision, outcome: &Outcome) {
+    async fn record(&self, Decision { active, reason, .. }: Decision, outcome: &Outcome) {
         let before = self.shared.active_shards();
         let text = match outcome {
             Ok(()) => format!("{before} to {active} active shards: {reason}"),
@@ -279,7 +284,7 @@ impl Driver {
             }
         };
         let with_slots = self.core.with(|shard, _| shard.env.slots.shards_in_use());
-        self.shared.active.store(if outcome.is_ok() { active } else { before.max(with_slots) }, Ordering::Relaxed);
+        set_active_shards(&self.core, if outcome.is_ok() { active } else { before.max(with_slots) }).await;
         self.report(text, outcome.is_ok());
     }
 

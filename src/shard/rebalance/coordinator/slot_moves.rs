@@ -28,8 +28,8 @@ use crate::runtime::{Core, ExecutorId};
 use crate::shard::barrier::lock_all;
 use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
-use crate::shard::rebalance::add_shards;
 use crate::shard::rebalance::slot_moves::{Obstacle, Phase, Step, TRANSFERS_PER_STEP, longest_step};
+use crate::shard::rebalance::{add_shards, dormancy};
 use crate::shard::{Shard, ShardIo};
 use crate::slots::{SlotHandover, SlotMap};
 
@@ -103,6 +103,26 @@ pub(crate) async fn add_shards(core: &Rc<Core<Shard>>) -> Outcome {
     run_exclusively(core, take_step(core, Step::AddShards, MoveUrgency::Required)).await
 }
 
+/// Makes the inactive shards without slots and clients dormant. During a slot move, leaves that to the next call.
+pub(crate) async fn retire_unused_shards(core: &Rc<Core<Shard>>) {
+    if core.with(|shard, _| !dormancy::unused_shards(&shard.env).is_empty()) {
+        let retire = async {
+            dormancy::retire_unused(core).await;
+            Ok(())
+        };
+        drop(run_exclusively(core, retire).await);
+    }
+}
+
+/// Sets the number of shards that get new connections. Only the balancing task calls this.
+pub(crate) async fn set_active_shards(core: &Rc<Core<Shard>>, active: usize) {
+    let shared = core.with(|shard, _| shard.env.shared.clone());
+    if active > shared.active_shards() {
+        dormancy::revive(core, active).await;
+    }
+    shared.active.store(active, Ordering::Relaxed);
+}
+
 /// Runs `steps`, unless another move is in progress.
 async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
     let flag = |to: bool| core.with(|shard, _| shard.env.shared.moves_slots.swap(to, Ordering::AcqRel));
@@ -153,7 +173,12 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Res
     let early = find_obstacle(core, &step, None).await.filter(|found| *found > Obstacle::Commands);
     let lock = match early {
         Some(obstacle) => Err(obstacle.error()),
-        None => quiesce(core, &step, need).await,
+        None => {
+            if let Step::Move(next) = &step {
+                dormancy::revive(core, next.shards_in_use()).await;
+            }
+            quiesce(core, &step, need).await
+        }
     };
     if let Ok(lock) = lock {
         match step {

@@ -48,7 +48,7 @@ impl KeyClaims<'_> {
 
     /// Returns whether the script can lock all keys of the node without messages or waiting.
     fn can_claim_node_immediately(&self) -> bool {
-        self.env.slots.shard_count() == 1 && !self.gates.locks && !self.gates.paused
+        self.env.is_alone() && !self.gates.locks && !self.gates.paused
     }
 
     pub(crate) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
@@ -73,7 +73,7 @@ impl KeyClaims<'_> {
         command: &Command,
         args: &Args<'_>,
     ) -> Result<Option<KeyHash>, Need> {
-        if footprint.holds_whole_node && self.env.slots.shard_count() == 1 {
+        if footprint.holds_whole_node && self.env.is_alone() {
             return Ok(None);
         }
         let (mut need, mut single) = (None, None);
