@@ -42,11 +42,14 @@ pub(crate) struct LoadMetrics {
     pub executing: f64,
     /// Reads from clients.
     pub reads: f64,
-    /// Commands sent to other shards. `batches` counts the batches that carried them.
-    pub hops: f64,
+    /// Keys that travel to their owners one by one, whether or not they crossed shards: one per ordinary command, and
+    /// each key of a command that is split among its owners. Read it through [`LoadMetrics::routed_keys`].
+    pub keys: f64,
+    /// Messages that carried commands, or parts of commands, to another shard.
     pub batches: f64,
-    /// Multi-slot commands, MULTI blocks and scripts, whether or not they crossed shards.
-    pub coordinated: f64,
+    /// Commands, MULTI blocks and scripts that need a check-out if their keys are on several shards, whether or not
+    /// they were.
+    pub check_outs: f64,
     /// The number of times the executor went to sleep.
     pub parks: f64,
     /// The number of connections in use. `queued` is the number of connections that were waiting to run, or waiting for
@@ -62,9 +65,9 @@ impl LoadMetrics {
         self.commands += weight * other.commands;
         self.executing += weight * other.executing;
         self.reads += weight * other.reads;
-        self.hops += weight * other.hops;
+        self.keys += weight * other.keys;
         self.batches += weight * other.batches;
-        self.coordinated += weight * other.coordinated;
+        self.check_outs += weight * other.check_outs;
         self.parks += weight * other.parks;
         self.clients += weight * other.clients;
         self.queued += weight * other.queued;
@@ -73,6 +76,11 @@ impl LoadMetrics {
     /// Returns the number of *rounds* per second. A round is one pipeline of requests from one client.
     pub(crate) fn rounds(&self) -> f64 {
         self.reads.max(self.commands / MAX_PIPELINE_DEPTH).max(1.0)
+    }
+
+    /// Returns the keys per second that are routed one by one. Every command counts as at least one.
+    pub(super) fn routed_keys(&self) -> f64 {
+        self.keys.max(self.commands)
     }
 
     /// Returns seconds per command.
@@ -143,11 +151,11 @@ impl Load {
         let pipeline = mean(|total| total.commands.max(1.0) / total.rounds()).exp();
         let scaled = |&(mut load): &Load| {
             let scale = (load.total.command_time() / command).powf(SPEED_SHARE).clamp(1.0 / SPEED_RANGE, SPEED_RANGE);
-            let LoadMetrics { commands, coordinated, reads, hops, batches, parks, .. } = &mut load.total;
+            let LoadMetrics { commands, check_outs, reads, keys, batches, parks, .. } = &mut load.total;
             // The same traffic has the same pipeline depth in every measurement. Derive the reads from the mean depth,
             // since the measured reads would only add noise.
             *reads = *commands / pipeline;
-            for count in [commands, coordinated, reads, hops, batches, parks] {
+            for count in [commands, check_outs, reads, keys, batches, parks] {
                 *count *= scale;
             }
             (load, scale)

@@ -14,8 +14,8 @@ use super::load::{Load, LoadMetrics};
 /// - reading from a socket and writing the replies
 /// - waking a shard
 /// - sending a batch to another shard and back
-/// - one command in a batch
-/// - coordinating a cross-shard command
+/// - a hop: one key in a batch
+/// - a check-out across shards
 const COSTS: [f64; 5] = [8e-6, 7e-6, 1e-6, 0.1e-6, 20e-6];
 /// Two relative standard deviations. `COST_SPREAD` is the variation of [`COSTS`] between machines. `COST_ERROR` is the
 /// error of a measured CPU time per request pipeline.
@@ -40,9 +40,10 @@ const OPERATING_POINTS: usize = 16;
 #[derive(Clone, Copy)]
 pub(super) struct Model {
     pub clients: f64,
-    pipeline: f64,
-    /// The number of commands per request pipeline that need coordination if their keys are on other shards.
-    coordinated: f64,
+    /// The number of keys per round that are routed one by one. An MGET of eight keys counts like eight GETs.
+    keys: f64,
+    /// The number of commands per round that need a check-out if their keys are on several shards.
+    check_outs: f64,
     executing: f64,
     /// The hottest slot's share of the command execution time.
     hot: f64,
@@ -79,8 +80,8 @@ impl Model {
         };
         Model {
             clients: loads[loads.len() - 1].total.clients.max(1.0),
-            pipeline: mean(|total| total.commands).max(1.0),
-            coordinated: mean(|total| total.coordinated),
+            keys: mean(LoadMetrics::routed_keys).max(1.0),
+            check_outs: mean(|total| total.check_outs),
             executing: mean(executing),
             hot,
             free: loads.iter().map(Load::free_processors).fold(1.0, f64::max) + COUNTING_ERROR,
@@ -144,20 +145,20 @@ struct Speed {
 
 impl Layout {
     fn new(model: Model, shards: f64) -> Layout {
-        let Model { clients, pipeline, executing, costs: [read_write, wake_up, batch, hop, coordination], .. } = model;
+        let Model { clients, keys, executing, costs: [read_write, wake_up, batch, hop, check_out], .. } = model;
         let hottest = model.hot.clamp(1.0 / shards, 1.0);
         let share = if shards == 1.0 { 1.0 } else { (1.0 - hottest) / (shards - 1.0) };
-        let misses = [hottest, share].map(|share| (1.0 - share).max(1e-9).ln() * pipeline);
-        let (crosses, fan_out) = (1.0 - share.powf(pipeline), batches(shards, misses, 1.0).0);
+        let misses = [hottest, share].map(|share| (1.0 - share).max(1e-9).ln() * keys);
+        let (crosses, fan_out) = (1.0 - share.powf(keys), batches(shards, misses, 1.0).0);
         let width = 1.0 - fan_out.max(1.0).sqrt().recip();
-        let crossing = (1.0 - share) * (pipeline * hop + model.coordinated * coordination);
+        let crossing = (1.0 - share) * (keys * hop + model.check_outs * check_out);
         let (homes, in_commands) = (shards.min(clients), executing / (read_write + executing));
-        let speed = Speed::new(shards, model.free, pipeline, in_commands);
+        let speed = Speed::new(shards, model.free, keys, in_commands);
         // The client's shard runs its part first. Then the other shards run theirs, and the one with the most commands
         // finishes last.
-        let spread = (shards - 1.0).max(1.0).ln() / pipeline;
+        let spread = (shards - 1.0).max(1.0).ln() / keys;
         let longest = 1.0 / shards + (0.79 * spread / shards).sqrt() + 0.35 * spread * width;
-        let commands = executing * (share + longest.max(hottest).max(crosses / pipeline)).min(1.0);
+        let commands = executing * (share + longest.max(hottest).max(crosses / keys)).min(1.0);
         let alone = (read_write + (1.0 + 2.0 * crosses) * wake_up + commands + (crossing + fan_out * batch) / 2.0)
             * (1.0 + 0.78 * (1.0 - speed.mean));
         Layout {
@@ -181,7 +182,7 @@ impl Layout {
 
     fn point(&self, present: f64) -> Point {
         let Layout { shards, shards_with_clients: homes, shares: [hottest, share], crosses, .. } = *self;
-        let Model { clients, pipeline, executing, costs: [read_write, wake_up, batch, hop, _], .. } = self.model;
+        let Model { clients, keys, executing, costs: [read_write, wake_up, batch, hop, _], .. } = self.model;
         // A request pipeline stays at the node for several event-loop ticks. Pipelines that a shard reads in the same
         // tick share their batches to other shards.
         let ticks = 1.53 + 1.51 * crosses * crosses + 1.69 * self.width;
@@ -191,7 +192,7 @@ impl Layout {
         let together = (1.0 + read * arriving * (read * arriving).sqrt()).powf(2.0 / 3.0);
         let (batches, to_hottest) = batches(shards, self.misses, together);
         let work = self.work + batches * batch;
-        let on_hottest = hottest * (executing + pipeline * hop / 3.0) + to_hottest * batch / 3.0;
+        let on_hottest = hottest * (executing + keys * hop / 3.0) + to_hottest * batch / 3.0;
         let bottleneck =
             (work / shards / self.speed.common).max(on_hottest).max(share * executing / self.speed.slowest);
         let time = self.time_at_node(present * bottleneck);
@@ -238,10 +239,10 @@ impl Layout {
 }
 
 impl Speed {
-    fn new(shards: f64, free: f64, pipeline: f64, in_commands: f64) -> Speed {
+    fn new(shards: f64, free: f64, keys: f64, in_commands: f64) -> Speed {
         let lacking = (shards - free).max(0.0);
         let (loss, sharing) = (lacking.min(MAX_CPU_SHARE_LOST), lacking.max(1.0) / shards);
-        let visits = 1.0 - (1.0 - sharing).powf(pipeline);
+        let visits = 1.0 - (1.0 - sharing).powf(keys);
         let held_up = visits * visits * (0.33 + 0.67 * in_commands);
         Speed {
             mean: 1.0 - loss * sharing,
@@ -272,8 +273,8 @@ fn fit_costs(loads: &[Load]) -> [f64; 5] {
         let mut curvature = COST_SPREAD.powi(-2);
         let mut slope = (COSTS[at] / costs[at]).ln() * curvature;
         for Load { total, active, .. } in loads {
-            let coordinated = total.coordinated * (1.0 - 1.0 / *active as f64);
-            let counts = [total.rounds(), total.parks, total.batches, total.hops, coordinated];
+            let [hops, check_outs] = [total.routed_keys(), total.check_outs].map(|all| all - all / *active as f64);
+            let counts = [total.rounds(), total.parks, total.batches, hops, check_outs];
             let explained = executing(total) + costs.iter().zip(counts).map(|(cost, count)| cost * count).sum::<f64>();
             let part = costs[at] * counts[at] / explained / COST_ERROR;
             slope += part * (total.busy / explained - 1.0).min(1.0) / COST_ERROR;

@@ -16,7 +16,7 @@ const GATHER: (usize, usize, f64) = (16, 4, 25.0);
 pub(super) struct Machine {
     pub processors: usize,
     /// CPU time for a read with its write. The next fields are the CPU time for a wake-up, for a batch's round trip to
-    /// another shard, and for each command in a batch.
+    /// another shard, and for each key in a batch.
     pub read_write: f64,
     pub wake_up: f64,
     pub batch: f64,
@@ -32,6 +32,8 @@ pub(super) struct Workload {
     pub connections: usize,
     pub pipeline: usize,
     pub command: f64,
+    /// The keys per command. Each goes to its owner in a batch, and takes an equal part of the command's time.
+    pub keys: usize,
     /// The requests per second that the clients send in an open loop. Infinite for a closed loop, in which clients wait
     /// for replies.
     pub offered: f64,
@@ -49,13 +51,23 @@ pub(super) struct Workload {
 impl Workload {
     pub(super) fn closed(connections: usize, pipeline: usize) -> Workload {
         let (command, offered) = (0.35, f64::INFINITY);
-        Workload { connections, pipeline, command, offered, network: 0.0, local_client: false, neighbours: 0, hot: 0.0 }
+        Workload {
+            connections,
+            pipeline,
+            command,
+            keys: 1,
+            offered,
+            network: 0.0,
+            local_client: false,
+            neighbours: 0,
+            hot: 0.0,
+        }
     }
 
     /// Returns a cache key for the arguments of [`Machine::serve`].
     pub(super) fn key(self, shares: &[f64]) -> Vec<u64> {
-        let Workload { connections, pipeline, command, offered, network, local_client, neighbours, hot } = self;
-        let counts = [connections, pipeline, local_client.into(), neighbours].map(|count| count as u64);
+        let Workload { connections, pipeline, command, keys, offered, network, local_client, neighbours, hot } = self;
+        let counts = [connections, pipeline, keys, local_client.into(), neighbours].map(|count| count as u64);
         [command, offered, network, hot].iter().chain(shares).map(|metric| metric.to_bits()).chain(counts).collect()
     }
 
@@ -111,11 +123,12 @@ impl Machine {
             // Estimate throughput from the work done. Counting replies would be noisy, since they come in waves.
             rounds += shard.useful / span / (self.read_write + load.pipeline as f64 * load.command);
         }
-        for count in [&mut total.hops, &mut total.batches, &mut total.parks] {
+        for count in [&mut total.batches, &mut total.parks] {
             *count *= 1e6;
         }
         total.reads = rounds * 1e6;
         total.commands = total.reads * load.pipeline as f64;
+        total.keys = total.commands * load.keys as f64;
         total.executing = total.commands * load.command / 1e6;
         total.clients = load.connections as f64;
         let client = if load.local_client { rounds * run.client_time() } else { 0.0 };
@@ -141,8 +154,8 @@ enum Event {
 
 struct Batch {
     home: usize,
-    /// The connection of each command.
-    commands: Vec<u32>,
+    /// The connection of each key.
+    keys: Vec<u32>,
 }
 
 #[derive(Default)]
@@ -200,7 +213,8 @@ impl Run {
         let mut work: Vec<f64> = shares.iter().map(|share| share * load.pipeline as f64 * load.command).collect();
         for id in 0..load.connections {
             let home = (0..work.len()).min_by(|a, b| work[*a].total_cmp(&work[*b])).unwrap();
-            work[home] += (machine.read_write + load.pipeline as f64 * machine.hop) / load.connections as f64;
+            work[home] +=
+                (machine.read_write + (load.pipeline * load.keys) as f64 * machine.hop) / load.connections as f64;
             run.shards[home].connections += 1;
             run.connections.push(Connection { home, ..Connection::default() });
             run.schedule_request(id as u32);
@@ -293,6 +307,7 @@ impl Run {
             shard.is_awake = false;
             return;
         }
+        let (keys, key_time) = (load.pipeline * load.keys, load.command / load.keys as f64);
         let (mut useful, mut answered, mut places) = (0.0, Vec::new(), [None::<u8>; 64]);
         while useful < turn
             && let Some(from) = shard.reads.pop_front()
@@ -301,32 +316,31 @@ impl Run {
             connection.read_at = self.now;
             shard.recent_reads.push_front(self.now);
             shard.recent_reads.truncate(GATHER.0);
-            for _ in 0..load.pipeline {
+            for _ in 0..keys {
                 let owner = self.owners[self.rng.below(self.owners.len())];
                 if owner != id {
                     let place = places[owner].get_or_insert_with(|| {
-                        shard.outbox.push((owner, Batch { home: id, commands: Vec::new() }));
+                        shard.outbox.push((owner, Batch { home: id, keys: Vec::new() }));
                         shard.outbox.len() as u8 - 1
                     });
-                    shard.outbox[usize::from(*place)].1.commands.push(from);
+                    shard.outbox[usize::from(*place)].1.keys.push(from);
                     connection.awaited += 1;
                 }
             }
-            useful += read_write / 4.0 + (load.pipeline - connection.awaited) as f64 * load.command;
-            shard.tally.hops += connection.awaited as f64;
+            useful += read_write / 4.0 + (keys - connection.awaited) as f64 * key_time;
             answered.extend((connection.awaited == 0).then_some(from));
         }
         shard.tally.batches += shard.outbox.len() as f64;
         // The cost of a batch is charged in thirds: when it is sent, when it is executed, and when its replies arrive.
         let handled = shard.outbox.iter().map(|(_, sent)| sent).chain(&shard.inbox);
-        let crossing: f64 = handled.map(|each| (batch + hop * each.commands.len() as f64) / 3.0).sum();
+        let crossing: f64 = handled.map(|each| (batch + hop * each.keys.len() as f64) / 3.0).sum();
         for message in shard.inbox.drain(..) {
             if message.home != id {
-                useful += message.commands.len() as f64 * load.command;
+                useful += message.keys.len() as f64 * key_time;
                 shard.outbox.push((message.home, message));
                 continue;
             }
-            for from in message.commands {
+            for from in message.keys {
                 let connection = &mut self.connections[from as usize];
                 connection.awaited -= 1;
                 if connection.awaited == 0 {

@@ -103,7 +103,7 @@ impl Node {
         // few distinct states need simulating.
         let offered = (((load.offered / speed).ln() / 0.08).round() * 0.08).exp();
         let State { mut total, idle } = self.state(Workload { offered, ..load });
-        for count in [&mut total.commands, &mut total.reads, &mut total.hops, &mut total.batches, &mut total.parks] {
+        for count in [&mut total.commands, &mut total.reads, &mut total.keys, &mut total.batches, &mut total.parks] {
             *count *= speed * (1.0 + self.noise(COUNTING));
         }
         total.executing *= 1.0 + self.noise(COUNTING);
@@ -267,6 +267,18 @@ fn plain_loads_are_near_the_best_fixed_number_after_two_seconds() {
 }
 
 #[test]
+fn multi_key_loads_are_near_the_best_fixed_number_after_two_seconds() {
+    for (shards, connections, pipeline, keys) in [(2, 50, 16, 8), (4, 1, 1, 100), (8, 4, 1, 100), (8, 16, 1, 8)] {
+        let load = Workload { keys, command: 0.2 * keys as f64, ..Workload::closed(connections, pipeline) };
+        let (number, best) = best(Machine::measured(shards), load);
+        let mut node = Node::new(shards, 5000);
+        node.run(load, 2_000);
+        let shortfall = node.shortfall(load, &best);
+        assert!(shortfall.iter().all(|each| *each <= 0.1), "{} for {number}, by {shortfall:?}: {load:?}", node.active);
+    }
+}
+
+#[test]
 fn shards_are_released_when_the_load_ends() {
     for seed in seeds() {
         let mut node = Node::new(16, seed);
@@ -393,21 +405,10 @@ fn nonsensical_metrics_lead_to_valid_decisions() {
         let (mut node, rng) = (Node::new([2, 3, 16][seed as usize % 3], seed), &mut Rng::new(seed));
         let mut metric = |highest: f64| if rng.below(4) == 0 { 0.0 } else { log_uniform(rng, highest / 1e4, highest) };
         let [busy, waited, executing, processors] = [(); 4].map(|()| metric(100.0));
-        let [commands, reads, hops, batches, coordinated, parks] = [(); 6].map(|()| metric(1e8));
+        let [commands, reads, keys, batches, check_outs, parks] = [(); 6].map(|()| metric(1e8));
         let [clients, queued] = [(); 2].map(|()| metric(1e4));
-        let total = LoadMetrics {
-            busy,
-            waited,
-            commands,
-            executing,
-            reads,
-            hops,
-            batches,
-            coordinated,
-            parks,
-            clients,
-            queued,
-        };
+        let total =
+            LoadMetrics { busy, waited, commands, executing, reads, keys, batches, check_outs, parks, clients, queued };
         let large = (0..rng.below(4)).map(|slot| (slot as u16, rng.below(node.map.shard_count())));
         node.balancer.set_large_slots(large.collect());
         while node.now_ms < 3_000 {
@@ -562,13 +563,13 @@ fn a_throughput_collapse_after_adding_shards_blocks_further_growth() {
     }
 }
 
-/// Compares an MGET of eight keys with an equally slow single-key command.
+/// Compares equally slow commands: one with a single key, an MGET of eight keys, and a RENAME.
 #[test]
-fn quick_commands_that_need_coordination_stay_on_one_shard() {
-    for (coordinated, stays) in [(290e3, true), (0.0, false)] {
+fn only_quick_commands_that_need_a_check_out_stay_on_one_shard() {
+    for (keys, check_outs, stays) in [(1.0, 0.0, false), (8.0, 0.0, false), (1.0, 1.0, true)] {
         let (_, decisions) = run_scenario(10, |_, active| {
             let mut sample = saturated_sample(290e3, 2.8e-6, active);
-            sample.total.coordinated = coordinated;
+            (sample.total.keys, sample.total.check_outs) = (keys * 290e3, check_outs * 290e3);
             sample
         });
         assert_eq!(decisions.is_empty(), stays);

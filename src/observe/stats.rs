@@ -85,6 +85,12 @@ counters! {
     /// The number of multi-slot commands, MULTI blocks and scripts. On a node with several shards, the client's later
     /// pipelined commands must wait for such a command.
     coordinated_commands,
+    /// For the balancer, and counted even if one shard has all keys: the commands, blocks and scripts that need a
+    /// check-out across shards, the scripts that travel to their one key instead, and the keys after the first of
+    /// multi-slot commands that can be split.
+    check_out_commands,
+    single_key_scripts,
+    extra_split_keys,
     /// Commands forwarded to the shard that owns their keys. `remote_commands_executed` counts those run for another
     /// shard.
     remote_commands_sent,
@@ -109,6 +115,8 @@ counters! {
     sequenced_commands,
     sequenced_keys,
     bundles,
+    /// The number of other shards that took part, summed over the bundles.
+    bundle_parts_sent,
     /// The number of times that a client's sequenced commands had to wait for locks or a pause after all.
     bundles_diverted,
     /// Transactions started by this shard's clients: multi-shard commands, MULTI blocks, and other commands that took

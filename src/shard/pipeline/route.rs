@@ -4,6 +4,7 @@ use super::call::{Call, Route};
 use super::{Dispatch, Request, Step};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
+use crate::commands::split::Split;
 use crate::commands::{Command, Error, Flags, Handler, keys};
 use crate::observe::stats::Counters;
 use crate::resp::Args;
@@ -166,7 +167,13 @@ fn locate(
                 several_slots |= *first_slot.get_or_insert(slot) != slot;
                 several |= *first.get_or_insert(shard) != shard;
             });
-            counters.coordinated_commands += u64::from(several_slots);
+            if several_slots {
+                counters.coordinated_commands += 1;
+                match Split::of(env.commands.get(id)) {
+                    Some(split) => counters.extra_split_keys += ((args.len() - 2) / split.step) as u64,
+                    None => counters.check_out_commands += 1,
+                }
+            }
             match (found, several) {
                 (Ok(()), true) => KeyLocation::Many,
                 // A command may block only on its client's shard.

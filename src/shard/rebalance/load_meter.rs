@@ -18,6 +18,9 @@ use crate::shard::{Env, ShardIo};
 const MAX_BUSY_SLEEP_SECONDS: f64 = 1e-3;
 /// CPU share below which a shard's connections are not inspected.
 const IDLE_CPU_SHARE: f64 = 0.01;
+/// The cost of running a script on the shard of its key, relative to a check-out. It is far above that of a hop,
+/// because the client's pipeline waits for the script.
+const CHECK_OUTS_PER_SCRIPT: f64 = 0.2;
 
 #[derive(Default)]
 pub(crate) struct LoadMeter {
@@ -62,15 +65,16 @@ impl LoadMeter {
         let parks = per_second(now.parks, last.parks);
         let missing = if busy > MIN_CPUS_FOR_BALANCING { 1.0 - busy - parks * MAX_BUSY_SLEEP_SECONDS } else { 0.0 };
         let (clients, queued) = if busy > IDLE_CPU_SHARE { count_clients(env, clients, elapsed) } else { (0.0, 0.0) };
+        let commands = (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0);
         LoadMetrics {
             busy,
             waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
-            commands: (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0),
+            commands,
             executing: (rate(|all| all.command_nanos) - rate(|all| all.nested_nanos)).max(0.0) / 1e9,
             reads: rate(|all| all.reads_processed),
-            hops: rate(|all| all.remote_commands_sent),
-            batches: rate(|all| all.batches_sent),
-            coordinated: rate(|all| all.coordinated_commands),
+            keys: commands + rate(|all| all.extra_split_keys),
+            batches: rate(|all| all.batches_sent + all.bundle_parts_sent),
+            check_outs: rate(|all| all.check_out_commands) + CHECK_OUTS_PER_SCRIPT * rate(|all| all.single_key_scripts),
             parks,
             clients,
             queued,

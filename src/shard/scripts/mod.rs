@@ -245,6 +245,9 @@ impl Shard {
             self.metrics.begin_command();
         } else {
             self.metrics.stats.counters.coordinated_commands += 1;
+            let counters = &mut self.metrics.stats.counters;
+            // A script without declared keys may use any.
+            *if args.get(2) == b"1" { &mut counters.single_key_scripts } else { &mut counters.check_out_commands } += 1;
         }
         let started = self.metrics.command_began();
         client.wrote |= !self.env.commands.get(id).flags.has(Flags::READONLY);

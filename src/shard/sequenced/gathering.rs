@@ -34,8 +34,10 @@ impl Shard {
             return false;
         }
         // Routing has already counted a command that begins a sequence.
-        let is_coordinated = client.output.replies.is_sequenced() && self.sequenced.draft.spans_slots();
-        self.metrics.stats.counters.coordinated_commands += u64::from(is_coordinated);
+        if client.output.replies.is_sequenced() && self.sequenced.draft.spans_slots() {
+            self.metrics.stats.counters.coordinated_commands += 1;
+            self.metrics.stats.counters.extra_split_keys += self.sequenced.draft.keys().len() as u64 - 1;
+        }
         let origin = Origin { touches: call.touches, ..client.origin() };
         self.sequenced.gather(&self.env, client, false, std::iter::once((origin, call.id, *args)));
         self.after_gathering(io, client);

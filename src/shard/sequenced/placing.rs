@@ -73,6 +73,8 @@ impl Shard {
             bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
             self.sequenced.in_flight += 1;
             self.metrics.stats.counters.bundles += 1;
+            let others = bundle.participants.iter().filter(|owner| **owner != self.env.id);
+            self.metrics.stats.counters.bundle_parts_sent += others.count() as u64;
         } else {
             bundle.placement.withdraw();
         }

@@ -162,6 +162,7 @@ impl Shard {
         };
         client.block.running = Some(Box::new(running));
         self.metrics.stats.counters.coordinated_commands += 1;
+        self.metrics.stats.counters.check_out_commands += u64::from(!watched.is_empty() || needs > Needs::Keys);
         if self.gates.holds_replies && !watched.is_empty() {
             // Even a block without keys reveals that the watched keys are unchanged.
             client.output.hold |= Hold::LEASE;
