@@ -262,7 +262,7 @@ impl Service for Shard {
         // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
         self.send_batch(io, batch);
         self.announce_logged_writes(io);
-        self.transactions.lock_table().summary().set_has_tracked_keys(self.tracking.watches_keys());
+        self.publish_write_refusal(io);
         self.finish_parts(io);
         self.place_bundles(io);
         self.flush_clients(io);

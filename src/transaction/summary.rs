@@ -1,4 +1,4 @@
-//! A shard's lock summary: tells other executors which of its keys a command without locks must not touch.
+//! A shard's lock summary: shows other executors which of its keys a command without locks must not touch.
 //!
 //! Invariants
 //! - Only the shard that owns the keys writes its summary.
@@ -40,7 +40,7 @@ pub(crate) struct LockSummary {
     whole_shard: Marks,
     /// Allocated by the first mark on a key.
     buckets: OnceLock<Box<[Marks]>>,
-    has_tracked_keys: AtomicBool,
+    refuses_writes: AtomicBool,
 }
 
 impl LockSummary {
@@ -72,16 +72,17 @@ impl LockSummary {
                 && self.buckets.get().is_none_or(|buckets| buckets[hash as usize % BUCKETS].allow(mode))
     }
 
-    /// Returns whether clients cache keys of the shard (CLIENT TRACKING).
+    /// Returns whether the shard takes no writes without locks, because clients cache its keys (CLIENT TRACKING) or it
+    /// is holding back writers.
     #[inline]
-    pub(crate) fn has_tracked_keys(&self) -> bool {
-        self.has_tracked_keys.load(Ordering::Acquire)
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.refuses_writes.load(Ordering::Acquire)
     }
 
     #[inline]
-    pub(crate) fn set_has_tracked_keys(&self, has: bool) {
-        if self.has_tracked_keys() != has {
-            self.has_tracked_keys.store(has, Ordering::Release);
+    pub(crate) fn set_refuses_writes(&self, refuses: bool) {
+        if self.refuses_writes() != refuses {
+            self.refuses_writes.store(refuses, Ordering::Release);
         }
     }
 }

@@ -26,10 +26,10 @@ use call::Route;
 use lookahead::{Lookahead, LookaheadHints};
 
 use super::scripts::Scripts;
-use crate::commands::Command;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
+use crate::commands::{Command, Flags};
 use crate::config::Config;
 use crate::resp::{Args, Out};
 use crate::session::client::{Client, PauseReason};
@@ -78,6 +78,8 @@ pub(in crate::shard) struct Dispatch {
     routes: Vec<Route>,
     /// How each command can be split among shards, indexed by id.
     splits: Vec<Option<Split>>,
+    /// Whether each command is [cheap](Dispatch::is_cheap), indexed by id.
+    cheap: Vec<bool>,
     pub exec_id: CommandId,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
     pub max_reply_bytes: usize,
@@ -92,6 +94,7 @@ impl Dispatch {
         Dispatch {
             routes: Route::table(commands),
             splits: (0..commands.count()).map(|id| Split::of(commands.get(CommandId(id as u16)))).collect(),
+            cheap: (0..commands.count()).map(|id| is_cheap(commands.get(CommandId(id as u16)))).collect(),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
@@ -117,6 +120,20 @@ impl Dispatch {
     #[inline]
     pub(super) fn split(&self, id: CommandId) -> Option<Split> {
         self.splits[id.index()]
+    }
+
+    /// Returns whether a command's time, allocations and number of returned values are in proportion to its arguments.
+    #[inline]
+    pub(super) fn is_cheap(&self, id: CommandId) -> bool {
+        self.cheap[id.index()]
+    }
+}
+
+fn is_cheap(command: &Command) -> bool {
+    match command.name {
+        "set" | "setex" | "psetex" => true,
+        "xautoclaim" => false,
+        _ => command.flags.has(Flags::FAST) || Split::of(command).is_some(),
     }
 }
 

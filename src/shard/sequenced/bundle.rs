@@ -116,9 +116,9 @@ impl Part {
         })
     }
 
-    /// Returns whether the part writes to a shard that has keys in clients' caches.
-    pub(super) fn may_invalidate(&self, summary: &LockSummary) -> bool {
-        summary.has_tracked_keys() && self.fragments.iter().any(|fragment| fragment.mode == Mode::Exclusive)
+    /// Returns whether the part writes to a shard that takes no writes without locks.
+    pub(super) fn is_write_refused(&self, summary: &LockSummary) -> bool {
+        summary.refuses_writes() && self.fragments.iter().any(|fragment| fragment.mode == Mode::Exclusive)
     }
 
     /// Returns whether no key conflicts with a mark in its owner's summary.
@@ -173,7 +173,8 @@ impl Bundle {
         &self.batch
     }
 
-    /// Appends a command or block that `draft` describes. `unit.commands` is ignored. Returns the size of its arguments.
+    /// Appends a command or block that `draft` describes. `unit.commands` is ignored. Returns the size of its
+    /// arguments.
     pub(super) fn add<'a>(
         &mut self,
         unit: Unit,

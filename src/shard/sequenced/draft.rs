@@ -7,7 +7,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Flags, Handler, keys};
+use crate::commands::{Handler, keys};
 use crate::keyspace::{Hasher, KeyHash};
 use crate::resp::Args;
 use crate::session::batch::{Batch, Request};
@@ -44,10 +44,8 @@ pub(super) struct Draft {
     keys: Vec<DraftKey>,
     commands: Vec<DraftCommand>,
     traits: CombinedFlags,
-    /// Whether a reply may be as large as a collection, and not only as the values that the command names.
-    has_long_reply: bool,
-    /// Whether a command may allocate far more than the size of its arguments, as SETRANGE or COPY can.
-    may_outgrow_arguments: bool,
+    /// Whether a command is not [cheap](Dispatch::is_cheap).
+    has_costly_command: bool,
     /// The number of keys, fields and other arguments, each of which may add a value to the reply.
     items: usize,
 }
@@ -69,7 +67,7 @@ impl Draft {
     fn clear(&mut self) {
         self.keys.clear();
         self.commands.clear();
-        (self.traits, self.has_long_reply, self.may_outgrow_arguments, self.items) = Default::default();
+        (self.traits, self.has_costly_command, self.items) = Default::default();
     }
 
     fn add(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
@@ -90,8 +88,7 @@ impl Draft {
         let split = router.dispatch.split(id).filter(|split| is_spread && split.fits(args));
         self.commands.push(DraftCommand { keys_end: self.keys.len(), split });
         self.traits = self.traits.and(traits);
-        self.has_long_reply |= has_long_reply(command);
-        self.may_outgrow_arguments |= may_outgrow_arguments(command);
+        self.has_costly_command |= !router.dispatch.is_cheap(id);
         self.items += if split.is_some() { self.keys.len() - first } else { args.len() - 1 };
         split.is_some() || !is_spread
     }
@@ -112,12 +109,8 @@ impl Draft {
         self.traits
     }
 
-    pub(super) fn has_long_reply(&self) -> bool {
-        self.has_long_reply
-    }
-
-    pub(super) fn may_outgrow_arguments(&self) -> bool {
-        self.may_outgrow_arguments
+    pub(super) fn has_costly_command(&self) -> bool {
+        self.has_costly_command
     }
 
     pub(super) fn items(&self) -> usize {
@@ -138,19 +131,8 @@ impl Draft {
             || self.keys.iter().all(|key| summaries[usize::from(key.owner)].is_free(key.hash.hash, key.mode))
     }
 
-    /// Returns whether the draft writes to a shard that has keys in clients' caches.
-    pub(super) fn may_invalidate(&self, summaries: &[Arc<LockSummary>]) -> bool {
-        self.traits.may_propagate() && self.keys.iter().any(|key| summaries[usize::from(key.owner)].has_tracked_keys())
+    /// Returns whether the draft writes, and uses a shard that takes no writes without locks.
+    pub(super) fn is_write_refused(&self, summaries: &[Arc<LockSummary>]) -> bool {
+        self.traits.may_propagate() && self.keys.iter().any(|key| summaries[usize::from(key.owner)].refuses_writes())
     }
-}
-
-/// Writes that return collections, such as SORT, GEORADIUS and XREADGROUP, have movable keys, apart from XAUTOCLAIM.
-#[inline]
-fn has_long_reply(Command { flags, name, .. }: &Command) -> bool {
-    flags.has(Flags::READONLY) && !flags.has(Flags::FAST) || flags.has(Flags::MOVABLEKEYS) || *name == "xautoclaim"
-}
-
-#[inline]
-fn may_outgrow_arguments(Command { flags, name, .. }: &Command) -> bool {
-    flags.has(Flags::DENYOOM) && !flags.has(Flags::FAST) && !matches!(*name, "set" | "setex" | "psetex" | "mset")
 }

@@ -1,8 +1,8 @@
 //! Decides which commands and MULTI blocks are sequenced, and adds them to the tick's bundle.
 
-use super::Sequenced;
 use super::bundle::Unit;
 use super::draft::Router;
+use super::{Bundle, Sequenced};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::resp::Args;
@@ -86,7 +86,7 @@ impl Shard {
             traits.may_propagate() && self.env.role.is_replica() && !client.session.modes.from_primary;
         !writes_to_replica
             && draft.is_free(summaries)
-            && !draft.may_invalidate(summaries)
+            && !draft.is_write_refused(summaries)
             && (!self.gates.memory_limit || self.evictor().make_room_for(traits.flags()).is_ok())
     }
 
@@ -95,10 +95,6 @@ impl Shard {
         counters.sequenced_commands += self.sequenced.draft.commands().len() as u64;
         counters.sequenced_keys += self.sequenced.draft.keys().len() as u64;
         client.pause_if_too_much_in_flight();
-        if self.gates.memory_limit && self.sequenced.draft.may_outgrow_arguments() {
-            // The next command must see the memory that this one takes.
-            client.paused_by.add(PauseReason::BARRIER);
-        }
         if self.env.config.notify_keyspace_events.any() {
             backpressure::apply(&self.env, &mut self.clients, io, client);
         }
@@ -115,7 +111,7 @@ impl Sequenced {
         is_block: bool,
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) {
-        if self.ready.last().is_none_or(|last| last.is_full() || last.transaction.is_some()) {
+        if self.ready.last().is_none_or(Bundle::is_full) {
             let bundle = self.new_bundle();
             self.ready.push(bundle);
         }
@@ -126,8 +122,10 @@ impl Sequenced {
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
         let unit = Unit { socket: client.socket, sequence, is_block, traits, commands: 0..0 };
         replies.add_request_bytes(bundle.add(unit, draft, commands));
-        // Fragments run whether or not the client reads, so limit the replies that it can order in advance.
-        if draft.has_long_reply() || replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
+        // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
+        // limit the work that a client can order in advance.
+        let is_costly = draft.has_costly_command() && !client.session.modes.from_primary;
+        if is_costly || replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
             client.paused_by.add(PauseReason::BARRIER);
         }
     }

@@ -21,8 +21,8 @@
 //!   number travel at the start of that batch, as the owner's *prelude*.
 //! - A client's sequenced commands take effect after all its earlier commands, and before all its later ones.
 //!
-//! Everything else that spans shards uses check-out (`transactions/`): commands with dependent keys, WATCH, locked keys,
-//! keys with blocked clients, and client-side caching, whose invalidations must all leave at one moment.
+//! Everything else that spans shards uses check-out (`transactions/`): commands with dependent keys, WATCH, locked
+//! keys, keys with blocked clients, and client-side caching, whose invalidations must all leave at one moment.
 
 mod bundle;
 mod draft;

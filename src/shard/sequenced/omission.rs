@@ -1,4 +1,4 @@
-//! Takes one safety rule of sequenced commands out of a debug build, so that tests can show that their checks notice.
+//! Disables one safety rule of sequenced commands in a debug build, so that tests can show that they detect it.
 
 use std::cell::Cell;
 

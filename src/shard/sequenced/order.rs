@@ -1,7 +1,8 @@
 //! The node-wide order of bundles, and each shard's bundles that have not run yet.
 //!
 //! A place comes from two counters. A logged bundle takes the next log batch number, so that the log shows the bundles
-//! in the order in which they ran. Any other bundle reads that counter and takes a ticket, and leaves no gap in the log.
+//! in the order in which they ran. Any other bundle reads that counter and takes a ticket, and leaves no gap in the
+//! log.
 //!
 //! Invariants
 //! - A bundle is in the inboxes of all its owners before it reads a counter. A shard that reads the counters and then
@@ -153,7 +154,7 @@ impl Incoming {
         self.pending.iter().any(|pending| pending.bundle.writes)
     }
 
-    /// Returns the first bundle in the order that `accepts`.
+    /// Returns the bundle with the lowest place among those for which `accepts` returns true.
     fn first(&mut self, accepts: impl Fn(&Bundle, Place) -> bool) -> Option<&mut Pending> {
         self.receive();
         let placed = self.pending.iter_mut().filter_map(|pending| Some((pending.bundle.placement.place()?, pending)));
@@ -191,8 +192,8 @@ impl Incoming {
         self.is_running_unlocked
     }
 
-    /// Checks a lock request that has just marked its keys in `summary`. If a bundle needs one of them, returns the
-    /// arrival number of the last such bundle.
+    /// Checks a lock request that has just marked its keys in `summary`. Returns the arrival number of the last bundle
+    /// that conflicts with any mark, which may also be another request's.
     #[inline]
     pub(in crate::shard) fn last_conflict(&mut self, summary: &LockSummary) -> Option<u64> {
         fence(SeqCst);

@@ -1,8 +1,8 @@
 //! Gives the tick's bundles their places, after taking out the units that cannot run now.
 //!
-//! A key may have been locked or cached by a client, or a pause may have begun, since a unit was gathered. The unit is
-//! then *diverted*, with all later units of its client. The first of them waits for its locks or for the pause, and the
-//! others follow it. The locks hide its writes until all owners have sent their invalidations.
+//! A key may have been locked, an owner may have begun to refuse writes, or a pause may have begun, since a unit was
+//! gathered. The unit is then *diverted*, with all later units of its client. The first of them waits for its locks or
+//! for the pause, and the others follow it. The locks hide its writes until all owners have sent their invalidations.
 
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -91,7 +91,7 @@ impl Shard {
     fn are_keys_free(&self, bundle: &Bundle) -> bool {
         let is_free = |owner: &usize| {
             let (part, summary) = (&bundle.parts[*owner], &self.sequenced.summaries[*owner]);
-            part.is_free(summary) && !part.may_invalidate(summary)
+            part.is_free(summary) && !part.is_write_refused(summary)
         };
         bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)
     }
@@ -113,7 +113,7 @@ impl Shard {
             self.draft_unit(bundle, unit);
             let Sequenced { draft, summaries, .. } = &self.sequenced;
             let needs_locks =
-                bundle.transaction.is_none() && (!draft.is_free(summaries) || draft.may_invalidate(summaries));
+                bundle.transaction.is_none() && (!draft.is_free(summaries) || draft.is_write_refused(summaries));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
             if earlier.is_some() || diverts_all || needs_locks || self.is_paused_for(unit.traits) {
                 let at = earlier.unwrap_or_else(|| {

@@ -12,7 +12,9 @@ use crate::journal::log::LogBatch;
 use crate::keyspace::PREFETCH_BATCH;
 use crate::resp::{Args, Writer};
 use crate::session::hold::Hold;
+use crate::shard::data::eviction::is_memory_full;
 use crate::shard::limits::FRAGMENT_KEYS;
+use crate::shard::mesh::backpressure::may_run_remote_commands;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Message, Shard, ShardIo};
 
@@ -23,8 +25,8 @@ impl Shard {
         if self.transactions.locks.incoming.is_empty() || Rule::CatchUp.is_omitted() {
             return;
         }
-        // Only the primary's stream writes to a read-only replica. Reads then wait for the end of the tick, so that they
-        // see the part of the stream that their clients have waited for (`replication/late_reads.rs`).
+        // Only the primary's stream writes to a read-only replica. Reads then wait for the end of the tick, so that
+        // they see the part of the stream that their clients have waited for (`replication/late_reads.rs`).
         let is_read_only = self.env.role.is_replica() && self.env.config.replica_read_only;
         if !is_read_only || self.transactions.locks.incoming.has_writes() {
             self.run_bundles(io);
@@ -73,7 +75,10 @@ impl Shard {
         *part.output() = output;
         if self.gates.memory_limit && bundle.writes {
             // Evict where the keys were written, as for single-key commands. The sender has decided about OOM.
-            part.fragments.iter().for_each(|_| _ = self.evictor().make_room_for(bundle.traits.flags()));
+            // One call evicts a bounded number of keys, so each fragment gets its own.
+            for _ in &part.fragments {
+                _ = self.evictor().make_room_for(bundle.traits.flags());
+            }
         }
     }
 
@@ -178,8 +183,18 @@ impl Shard {
         }
     }
 
-    /// Reports the parts that have run in this tick. Their results may reveal any earlier write, so the shard's log batch
-    /// must be closed.
+    /// Publishes whether bundles may write to this shard. They could not wait here for the log, a snapshot, an outbox
+    /// or eviction, and their invalidations would not all leave at one moment.
+    #[inline]
+    pub(in crate::shard) fn publish_write_refusal(&mut self, io: &ShardIo) {
+        let refuses = self.tracking.watches_keys()
+            || !may_run_remote_commands(&self.env, &self.gates, io)
+            || is_memory_full(&self.env, &mut self.gates);
+        self.transactions.lock_table().summary().set_refuses_writes(refuses);
+    }
+
+    /// Reports the parts that have run in this tick. Their results may reveal any earlier write, so the shard's log
+    /// batch must be closed.
     #[inline]
     pub(in crate::shard) fn finish_parts(&mut self, io: &mut ShardIo) {
         if self.sequenced.finished.is_empty() {

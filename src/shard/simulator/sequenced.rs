@@ -2,6 +2,7 @@
 
 use super::shards::key;
 use super::world::World;
+use crate::journal::log::{BACKPRESSURE_BYTES, LogBatch};
 use crate::shard::limits::BUNDLES_IN_FLIGHT;
 
 /// The MSET is gathered while no client caches a key, and a client begins to cache one before the MSET has a place.
@@ -68,4 +69,55 @@ fn bundles_in_flight_are_bounded() {
     }
     world.assert_idle(&clients);
     assert_eq!(world.data(), world.data_of_replica());
+}
+
+#[test]
+fn a_block_waits_for_a_shard_that_holds_back_writers() {
+    let mut world = World::new(2);
+    let (there, client) = (key(1, "k"), world.connect(0));
+    let mut backlog = LogBatch::default();
+    backlog.bytes = vec![0; 2 * BACKPRESSURE_BYTES];
+    world.with(1, |shard, _| {
+        shard.env.shared.sequencer.submit(&backlog);
+        shard.gates.log_backpressure = true;
+    });
+    world.tick(1, || usize::MAX);
+    world.send(client, &format!("MULTI\nSET {there} v\nEXEC"));
+    world.settle();
+    assert!(world.data().is_empty());
+    world.with(1, |shard, _| shard.env.shared.sequencer.withdraw(&backlog));
+    world.settle();
+    assert_eq!(world.replies(client), "+OK +QUEUED *1 +OK ");
+    world.assert_idle(&[client]);
+}
+
+#[test]
+fn no_read_sees_an_element_that_a_blocked_client_receives() {
+    let mut world = World::new(2);
+    let (list, there) = (key(0, "l"), key(1, "k"));
+    let (waiter, pusher, reader) = (world.connect(0), world.connect(0), world.connect(1));
+    world.send(waiter, &format!("BLPOP {list} 0"));
+    world.settle();
+    world.send(reader, &format!("EXISTS {list} {there}"));
+    world.tick(1, || usize::MAX);
+    world.send_without_catching_up(pusher, &format!("LPUSH {list} v"));
+    world.settle();
+    assert!(world.replies(waiter).ends_with("$1 v "));
+    assert_eq!(world.replies(reader), ":0 ");
+    world.assert_idle(&[waiter, pusher, reader]);
+}
+
+/// Fragments run outside time slices, so a client may have only one costly command among them.
+#[test]
+fn a_costly_command_ends_a_sequence() {
+    let (here, there) = (key(0, "k"), key(1, "k"));
+    for (command, sequenced) in [("SET @ v", 6), ("INCR @", 6), ("DEL @", 6), ("LREM @ 0 v", 2), ("SUNIONSTORE @ @", 2)]
+    {
+        let mut world = World::new(2);
+        let (client, followers) = (world.connect(0), format!("\n{}", command.replace('@', &there)).repeat(5));
+        world.send(client, &format!("MGET {here} {there}{followers}"));
+        world.settle();
+        assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.sequenced_commands), sequenced, "{command}");
+        world.assert_idle(&[client]);
+    }
 }

@@ -125,8 +125,13 @@ impl World {
 
     /// Sends commands from a client, one per line.
     pub(super) fn send(&self, peer: Peer, lines: &str) {
+        self.with(peer.core, |shard, io| shard.catch_up(io));
+        self.send_without_catching_up(peer, lines);
+    }
+
+    /// Sends commands as if the shard had caught up just before its pending bundles got their places.
+    pub(super) fn send_without_catching_up(&self, peer: Peer, lines: &str) {
         self.with(peer.core, |shard, io| {
-            shard.catch_up(io);
             shard.serve(io, peer.socket, |shard, io, connection| {
                 let bytes = lines.lines().map(|line| format!("{}\r\n", line.trim())).collect::<String>();
                 shard.receive(io, connection, bytes.as_bytes());

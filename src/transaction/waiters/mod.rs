@@ -121,13 +121,17 @@ impl MovedQueue {
     }
 }
 
+/// The mark of a key with blocked clients. A command without locks may neither write the key, because it cannot serve
+/// them at once, nor read it, because it might run between a push and the pop that follows.
+const QUEUE_MARK: Mode = Mode::Exclusive;
+
 #[derive(Default)]
 pub(crate) struct WaiterTable {
     queues: HashMap<KeyId, Queue>,
     /// For each waiter, the queues that it is in and its arrival number in each.
     positions: HashMap<Waiter, Vec<(KeyId, u64)>>,
     arrivals: u64,
-    /// Has a shared mark for each queue, so that the key is written only by commands that can serve its waiters at once.
+    /// Has a [`QUEUE_MARK`] for each queue.
     summary: Arc<LockSummary>,
 }
 
@@ -156,7 +160,7 @@ impl WaiterTable {
     /// same key, the first one counts.
     pub(crate) fn wait(&mut self, name: KeyId, key: &[u8], turn: Turn, want: WaitCondition) {
         let fresh = || {
-            self.summary.mark_key(name.hash, Mode::Shared, 1);
+            self.summary.mark_key(name.hash, QUEUE_MARK, 1);
             Queue { key: key.into(), waiting: BTreeMap::new(), round: None }
         };
         let queue = self.queues.entry(name).or_insert_with(fresh);
@@ -246,7 +250,7 @@ impl WaiterTable {
     pub(crate) fn take_slots(&mut self, slots: &Range<u16>) -> Vec<MovedQueue> {
         let taken = self.queues.extract_if(|name, _| slots.contains(&name.slot));
         let taken: Vec<MovedQueue> = taken.map(|(name, queue)| MovedQueue { name, queue }).collect();
-        taken.iter().for_each(|moved| self.summary.mark_key(moved.name.hash, Mode::Shared, -1));
+        taken.iter().for_each(|moved| self.summary.mark_key(moved.name.hash, QUEUE_MARK, -1));
         if !taken.is_empty() {
             self.positions.retain(|_, places| {
                 places.retain(|(name, _)| !slots.contains(&name.slot));
@@ -268,7 +272,7 @@ impl WaiterTable {
     fn remove_if_unused(&mut self, name: KeyId) {
         if self.queues.get(&name).is_some_and(|queue| queue.waiting.is_empty() && queue.round.is_none()) {
             self.queues.remove(&name);
-            self.summary.mark_key(name.hash, Mode::Shared, -1);
+            self.summary.mark_key(name.hash, QUEUE_MARK, -1);
         }
     }
 }
