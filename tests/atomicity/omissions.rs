@@ -5,21 +5,32 @@
 //! its waiting reads with the old value.
 
 use crate::checker::{BUDGET, Op, Verdict, check};
-use crate::common::{Conn, Launch, Server, shard_of, skip, wait_until};
+use crate::common::{Conn, Launch, Server, line_field, shard_of, skip, wait_until};
 use crate::driver::report;
 use crate::model::{Cmd, KEYS, Key, NONE, Out, SLOTS, Values, decode};
 use crate::workload::args;
 
 const SHARDS: usize = 2;
 /// Counting the bits of this many bytes keeps a shard busy for several round trips.
-const STALL_BYTES: usize = 16 << 20;
-const ATTEMPTS_WITH_ALL_RULES: usize = 8;
+const STALL_BYTES: usize = 64 << 20;
+const ATTEMPTS_WITH_ALL_RULES: usize = 4;
 
 struct Schedule {
-    /// The writer, the reader and the client that stalls a shard, on each shard.
-    clients: Vec<[Conn; 3]>,
+    server: Server,
     attempts: usize,
-    _server: Server,
+}
+
+/// Returns a new connection to a shard. Each connection goes to the shard with the fewest, so others are kept open.
+fn connect_to(server: &Server, shard: usize) -> Conn {
+    let mut others = Vec::new();
+    loop {
+        let mut conn = server.conn();
+        if line_field(&conn.cmd("CLIENT INFO").text(), "shard") == Some(&shard.to_string()) {
+            return conn;
+        }
+        others.push(conn);
+        assert!(others.len() < 100, "no connection goes to shard {shard}");
+    }
 }
 
 fn key_on(shard: usize) -> Key {
@@ -31,11 +42,8 @@ impl Schedule {
         let variable = format!("BASALT_OMIT_SEQUENCING_RULE={omitted_rule}");
         let options = ["--shards", &SHARDS.to_string(), "--shards-balance", "no"];
         let server = Launch::basalt().args(&options).through(&["env", &variable]).start();
-        // Connections go to the shards in turn.
-        let mut roles = [(); 3].map(|()| (0..SHARDS).map(|_| server.conn()).collect::<Vec<_>>());
-        let mut clients: Vec<[Conn; 3]> = (0..SHARDS).map(|_| roles.each_mut().map(|role| role.remove(0))).collect();
-        clients[0][0].ok(&format!("SETRANGE {} {STALL_BYTES} x", Schedule::large_key()));
-        Schedule { clients, attempts: 0, _server: server }
+        server.conn().ok(&format!("SETRANGE {} {STALL_BYTES} x", Schedule::large_key()));
+        Schedule { server, attempts: 0 }
     }
 
     fn large_key() -> String {
@@ -45,22 +53,21 @@ impl Schedule {
     /// Stalls the second shard during an MSET, and reads its key once the first shard shows the new value. Returns the
     /// history if the checker rejects it.
     fn attempt(&mut self) -> Option<String> {
-        // Try every assignment of the three clients to shards.
-        let [writer, reader, staller] = [1, SHARDS, SHARDS * SHARDS].map(|period| self.attempts / period % SHARDS);
+        // A new client is not heavy yet, so its command runs at once, before the messages of the same tick.
+        let [mut writer, mut reader, mut staller] = [0, 0, 1].map(|shard| connect_to(&self.server, shard));
         self.attempts += 1;
         let (quick, stalled, mut values) = (key_on(0), key_on(1), Values::new());
         let new = values.id(b"new");
         let cmds = [Cmd::MSet(vec![(quick, new), (stalled, new)]), Cmd::Get(quick), Cmd::Get(stalled)];
         let requests = cmds.each_ref().map(|cmd| args(cmd, &values));
-        self.clients[writer][0].argv(&args(&Cmd::Del(vec![quick, stalled]), &values));
+        writer.argv(&args(&Cmd::Del(vec![quick, stalled]), &values));
 
-        self.clients[staller][2].send(&["BITCOUNT", &Schedule::large_key()]).expect("sending");
-        self.clients[writer][0].send(&requests[0]).expect("sending");
-        let reader = &mut self.clients[reader][1];
+        staller.send(&["BITCOUNT", &Schedule::large_key()]).expect("sending");
+        writer.send(&requests[0]).expect("sending");
         wait_until("the MSET has begun to show", || !reader.argv(&requests[1]).is_nil());
         let [first, second] = [&requests[1], &requests[2]].map(|request| reader.argv(request));
-        let written = self.clients[writer][0].read().expect("the reply to MSET");
-        self.clients[staller][2].read().expect("the reply to BITCOUNT");
+        let written = writer.read().expect("the reply to MSET");
+        staller.read().expect("the reply to BITCOUNT");
 
         let events = cmds.into_iter().zip([(written, 1, 6), (first, 2, 3), (second, 4, 5)]);
         let op = |(client, (cmd, (reply, sent, answered))): (usize, (Cmd, _))| {
