@@ -49,6 +49,8 @@ pub(crate) struct Shared {
     pub sequencer: Sequencer,
     /// Orders the bundles of sequenced commands that are not logged.
     pub(super) tickets: Tickets,
+    /// Number of clients that have tracking on.
+    pub(super) tracking_clients: AtomicUsize,
     /// Number of connections handed over as replicas.
     pub replicas: AtomicUsize,
     /// Number of replicas whose lag is within `min-replicas-max-lag`.
@@ -139,6 +141,7 @@ impl Shared {
             tickets: Tickets::default(),
             replicas: AtomicUsize::new(0),
             good_replicas: AtomicUsize::new(0),
+            tracking_clients: AtomicUsize::new(0),
             upstream_fd: AtomicI32::new(-1),
             uncounted_bytes: AtomicUsize::new(0),
             stopping: AtomicBool::new(false),

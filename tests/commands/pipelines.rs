@@ -271,6 +271,29 @@ fn watchers_trackers_and_blocked_clients_notice_the_writes() {
 }
 
 #[test]
+fn the_reads_of_a_tracker_that_has_left_do_not_make_writes_take_locks() {
+    let server = basalt(&[]);
+    let (mut writer, mut tracker) = (server.conn(), server.conn());
+    let mut is_write_sequenced = || {
+        assert_eq!(info_number(&mut writer, "tracking_total_keys"), 1, "the read stays recorded");
+        let locked = |conn: &mut Conn| -> u64 {
+            let info = conn.cmd("INFO shards").text();
+            let counts = info.split([',', '\r']).filter_map(|field| field.strip_prefix("transactions="));
+            counts.map(|count| count.parse::<u64>().unwrap()).sum()
+        };
+        let transactions = locked(&mut writer);
+        writer.ok("MSET a 1 b 1 c 1 d 1");
+        locked(&mut writer) == transactions
+    };
+    tracker.ok("HELLO 3");
+    tracker.ok("CLIENT TRACKING ON");
+    assert!(tracker.cmd("GET {a}never-written").is_nil());
+    assert!(!is_write_sequenced());
+    drop(tracker);
+    wait_until("MSET takes no locks", is_write_sequenced);
+}
+
+#[test]
 fn the_slow_log_and_monitors_show_each_command_once() {
     let server = basalt(&["--slowlog-log-slower-than", "0"]);
     let (mut conn, mut monitor) = (server.conn(), server.conn());

@@ -187,7 +187,7 @@ impl Shard {
     /// or eviction, and their invalidations would not all leave at one moment.
     #[inline]
     pub(in crate::shard) fn publish_write_refusal(&mut self, io: &ShardIo) {
-        let refuses = self.tracking.watches_keys()
+        let refuses = self.tracking.may_invalidate(&self.env)
             || !may_run_remote_commands(&self.env, &self.gates, io)
             || is_memory_full(&self.env, &mut self.gates);
         self.transactions.lock_table().summary().set_refuses_writes(refuses);

@@ -2,8 +2,8 @@
 //!
 //! A subscription is confirmed once every live shard has counted it, so a message published on any shard after the
 //! confirmation reaches the subscriber. The client is not a subscriber before that, so no message can precede the
-//! confirmation. Consecutive SUBSCRIBE and PSUBSCRIBE commands wait together, and the client's next command of any other
-//! kind waits for them.
+//! confirmation. Consecutive SUBSCRIBE and PSUBSCRIBE commands wait together, and the client's next command of any
+//! other kind waits for them.
 
 use std::rc::Rc;
 use std::sync::Arc;

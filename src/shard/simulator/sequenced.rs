@@ -75,8 +75,7 @@ fn bundles_in_flight_are_bounded() {
 fn a_block_waits_for_a_shard_that_holds_back_writers() {
     let mut world = World::new(2);
     let (there, client) = (key(1, "k"), world.connect(0));
-    let mut backlog = LogBatch::default();
-    backlog.bytes = vec![0; 2 * BACKPRESSURE_BYTES];
+    let backlog = LogBatch { bytes: vec![0; 2 * BACKPRESSURE_BYTES], ..LogBatch::default() };
     world.with(1, |shard, _| {
         shard.env.shared.sequencer.submit(&backlog);
         shard.gates.log_backpressure = true;

@@ -105,6 +105,11 @@ impl Tracking {
         !self.table.is_empty() || !self.prefixes.is_empty()
     }
 
+    /// Returns whether a write to this shard may have to be reported. Recorded reads outlive their clients.
+    pub(crate) fn may_invalidate(&self, env: &Env) -> bool {
+        self.watches_keys() && env.shared.tracking_clients.load(Ordering::Relaxed) > 0
+    }
+
     #[inline]
     pub(crate) fn table(&self) -> &Table {
         &self.table
@@ -135,6 +140,7 @@ impl Tracking {
         let tracker = Tracker { shard: env.id, socket: client.socket };
         if client.tracking.is_none() {
             self.clients += 1;
+            env.shared.tracking_clients.fetch_add(1, Ordering::Relaxed);
         }
         if settings.mode == Mode::Broadcast {
             self.add_prefixes(tracker, &settings);
@@ -153,6 +159,7 @@ impl Tracking {
         client.tracks = false;
         env.shared.routes.set(tracker, None);
         self.clients -= 1;
+        env.shared.tracking_clients.fetch_sub(1, Ordering::Relaxed);
         if settings.mode == Mode::Broadcast {
             self.remove_prefixes(tracker, &settings);
             post_notice_to_others(env, io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));
