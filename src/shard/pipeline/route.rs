@@ -4,7 +4,6 @@ use super::call::{Call, Route};
 use super::{Dispatch, Request, Step};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
-use crate::commands::split::Split;
 use crate::commands::{Command, Error, Flags, Handler, keys};
 use crate::observe::stats::Counters;
 use crate::resp::Args;
@@ -169,7 +168,7 @@ fn locate(
             });
             if several_slots {
                 counters.coordinated_commands += 1;
-                match Split::of(env.commands.get(id)) {
+                match dispatch.split(id) {
                     Some(split) => counters.extra_split_keys += ((args.len() - 2) / split.step) as u64,
                     None => counters.check_out_commands += 1,
                 }

@@ -104,8 +104,7 @@ impl Shard {
         let request = &Request { id, command, args, known };
         if client.session.needs_acl_check() | client.subscribed | client.is_subscribing {
             if client.is_subscribing && !joins_unconfirmed(command) {
-                client.paused_by.add(PauseReason::BARRIER);
-                return Step::Wait;
+                return Step::after_earlier_commands(client);
             }
             if let Err(error) = self.authorizer().may_run(io, client, request) {
                 return self.reject(io, client, id, &error);
