@@ -9,6 +9,7 @@
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, mpsc};
 
 use tracing::{error, info, warn};
@@ -16,7 +17,7 @@ use tracing::{error, info, warn};
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
-use crate::base::{memory, sys};
+use crate::base::{cgroup, memory};
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
@@ -123,6 +124,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     if config.file.is_none() {
         warn!("No config file given, using the default config. To give one, use: basalt /path/to/basalt.conf");
     }
+    config.log_maxmemory();
     config.tls = config.load_tls().map_err(|reason| format!("Failed to configure TLS. {reason}"))?;
     let listeners = listeners::open(&config, shards)?;
     let pidfile = config
@@ -238,14 +240,16 @@ struct Node {
 }
 
 impl Node {
-    /// Handles requests to start shards, and returns when all executors have exited.
+    /// Handles requests to start shards, and returns when all executors have exited. Between requests it watches the
+    /// container's memory limit, so that no shard has to read files.
     fn run(mut self, requests: &mpsc::Receiver<Request>) -> Result<(), String> {
-        for request in requests {
-            match request {
+        loop {
+            match requests.recv_timeout(cgroup::REFRESH_INTERVAL) {
                 // The receiver is gone only if the process is exiting.
-                Request::Start { config, members, reply } => drop(reply.send(self.start_shards(config, members))),
-                Request::Joined(executors) => self.executors.append(executors),
-                Request::End => break,
+                Ok(Request::Start { config, members, reply }) => drop(reply.send(self.start_shards(config, members))),
+                Ok(Request::Joined(executors)) => self.executors.append(executors),
+                Ok(Request::End) | Err(RecvTimeoutError::Disconnected) => break,
+                Err(RecvTimeoutError::Timeout) => cgroup::refresh(),
             }
         }
         self.executors.join()
@@ -285,7 +289,10 @@ impl Node {
 fn check_resources(config: &Config, first: usize, new: &Range<usize>) -> Result<(), String> {
     let bytes = (executor_bytes(new.end) - executor_bytes(first)) as u64;
     let (limit, name) = match config.maxmemory {
-        0 => (sys::total_system_bytes(), "this machine's memory"),
+        0 => (
+            cgroup::available_bytes(),
+            cgroup::memory_limit().map_or("this machine's memory", |_| "the container's memory"),
+        ),
         limit => (limit, "'maxmemory'"),
     };
     if limit > 0 && bytes > limit / GROWTH_MEMORY_DIVISOR {

@@ -1,8 +1,9 @@
-//! Low-level utilities for all other modules: the clock, random numbers, the allocator and its accounting, prefetching
-//! and system calls.
+//! Low-level utilities for all other modules: the clock, random numbers, the allocator and its accounting, prefetching,
+//! the container's memory limit and system calls.
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
+pub(crate) mod cgroup;
 pub mod clock;
 pub mod huge_pages;
 pub mod memory;

@@ -16,6 +16,7 @@ use super::fields::{
     Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
 };
 use super::group::GroupLine;
+use super::memory::BytesOrPercent;
 use super::names::Name;
 use super::parse::{SentinelLine, UserLine};
 use super::table::Change::{Protected, Runtime, Start};
@@ -46,6 +47,8 @@ const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
 const THRESHOLD: Kind = Kind::Number { min: -1, max: i64::MAX };
 const PORT: Kind = Kind::Number { min: 0, max: u16::MAX as i64 };
 const SIZE: Kind = Kind::Bytes { min: 0, max: MAX_SIGNED_SIZE };
+/// `0%` is refused, because it would turn the limit off.
+const MAXMEMORY: Kind = Kind::BytesOrPercent { min_percent: 1, malformed: "argument must be a memory value" };
 const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force", "failover"]);
 
 macro_rules! directives {
@@ -76,6 +79,8 @@ macro_rules! directives {
             /// In a group, the outside primary that `replicaof` named at the start. The `replicaof` field then holds
             /// whichever primary the member follows.
             pub imports_from: Option<PrimaryAddress>,
+            /// The node's memory limit in bytes, or 0 for none: `maxmemory_setting` with a percentage resolved.
+            pub maxmemory: u64,
             /// [`Config::has_tls_core_endpoints`] before the last CONFIG SET.
             pub(super) had_tls_core_endpoints: bool,
             /// Whether a `save` line has been read. Later `save` lines add to it instead of replacing it.
@@ -112,6 +117,7 @@ macro_rules! directives {
                     sentinel: None,
                     tls: None,
                     imports_from: None,
+                    maxmemory: 0,
                     had_tls_core_endpoints: false,
                     has_save_points: false,
                     kept: BTreeMap::new(),
@@ -207,8 +213,9 @@ directives! {
     acl_pubsub_default: ChannelsDefault =
         ("acl-pubsub-default", [], Kind::Choice(ChannelsDefault::NAMES), "resetchannels", Runtime, Acl),
 
-    /// Memory limit for the whole node, above which keys are evicted or writes are rejected. 0 means no limit.
-    maxmemory: u64 = ("maxmemory", [], Kind::Bytes { min: 0, max: u64::MAX }, "0", Runtime, Memory),
+    /// Memory limit for the whole node, above which keys are evicted or writes are rejected. 0 means no limit. A
+    /// percentage, such as 75%, is that share of the container's memory limit, or else of the machine's memory.
+    maxmemory_setting: BytesOrPercent = ("maxmemory", [], MAXMEMORY, "0", Runtime, Memory),
     /// Which keys are evicted when maxmemory is reached.
     maxmemory_policy: MaxmemoryPolicy =
         ("maxmemory-policy", [], Kind::Choice(MaxmemoryPolicy::NAMES), "noeviction", Runtime, Memory),

@@ -22,7 +22,7 @@ pub(super) trait Field {
 
 /// Panics because a directive's kind does not match its field's type. The directive table's test catches this mistake.
 #[cold]
-fn kind_mismatch(setting: &Setting) -> ! {
+pub(super) fn kind_mismatch(setting: &Setting) -> ! {
     panic!("the directive's kind does not match its field's type: {setting:?}")
 }
 

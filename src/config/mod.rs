@@ -23,6 +23,7 @@ mod events;
 mod fields;
 mod get_set;
 mod group;
+mod memory;
 mod names;
 mod parse;
 mod paths;
@@ -45,6 +46,7 @@ pub use fields::{
 };
 pub use get_set::{Changed, get, set};
 pub use group::GroupLine;
+pub use memory::BytesOrPercent;
 pub use names::Name;
 pub use parse::{ConfigError, LineError, Origin as LineOrigin, Reader, SentinelLine, UserLine};
 pub use replace::replace;

@@ -313,7 +313,8 @@ impl Reader {
 /// Returns whether a size directive has a value without digits, such as `""` or `mb`. This happens when a shell script
 /// expands an unset variable.
 fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
-    table::find(name).is_some_and(|directive| matches!(directive.kind, Kind::Bytes { .. }))
+    table::find(name)
+        .is_some_and(|directive| matches!(directive.kind, Kind::Bytes { .. } | Kind::BytesOrPercent { .. }))
         && !arguments.concat().contains(|character: char| character.is_ascii_digit())
 }
 

@@ -181,7 +181,11 @@ impl Directive {
 
     /// Returns the current value as CONFIG GET prints it.
     pub fn show(&self, config: &Config) -> String {
-        self.kind.show(&self.value(config))
+        match self.name {
+            // Clients and exporters parse this value as a number, because Redis has no percentage here.
+            "maxmemory" => config.maxmemory.to_string(),
+            _ => self.kind.show(&self.value(config)),
+        }
     }
 
     /// Parses `words` and stores the value in `config`.
@@ -199,6 +203,9 @@ impl Directive {
                 config.kept.insert(self.name, setting);
             }
             Storage::Line => return Err("Bad directive or wrong number of arguments".into()),
+        }
+        if self.name == "maxmemory" {
+            config.resolve_maxmemory();
         }
         config.hz = config.hz.clamp(directives::MIN_HZ, directives::MAX_HZ);
         config.repl_backlog_size = config.repl_backlog_size.max(directives::MIN_BACKLOG_BYTES);

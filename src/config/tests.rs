@@ -88,6 +88,7 @@ fn every_numeric_bound_fits_its_field_type() {
         let bounds = match directive.kind {
             Kind::Number { min, max } => [min.to_string(), max.to_string()],
             Kind::Bytes { min, max } => [min.to_string(), max.to_string()],
+            Kind::BytesOrPercent { .. } => ["0".to_owned(), u64::MAX.to_string()],
             Kind::Octal { max } => ["0".to_owned(), format!("{max:o}")],
             _ => continue,
         };
@@ -208,7 +209,12 @@ fn errors_include_the_location_and_reason() {
         ("port 65536", "argument must be between 0 and 65535 inclusive"),
         ("databases 65536", "argument must be between 1 and 65535 inclusive"),
         ("maxmemory zz", "argument must be a memory value"),
-        ("maxmemory 10%", "argument must be a memory value"),
+        ("maxmemory 0%", "argument must be a memory value or a whole percentage from 1% to 100%"),
+        ("maxmemory -5%", "a whole percentage"),
+        ("maxmemory 62.5%", "a whole percentage"),
+        ("maxmemory 1gb%", "a whole percentage"),
+        ("maxmemory %", "a whole percentage"),
+        ("maxmemory 101%", "percentage argument must be less or equal to 100"),
         ("maxmemory -1", "argument must be a memory value"),
         ("maxmemory 1.5gb", "argument must be a memory value"),
         (
@@ -583,6 +589,7 @@ fn any_line() -> impl Strategy<Value = String> {
         "bind * -::*",
         "maxmemory 100mb",
         "maxmemory 1001",
+        "maxmemory 75%",
         "maxmemory-policy allkeys-lfu",
         "client-output-buffer-limit pubsub 1 2 3",
         "client-output-buffer-limit normal 1mb 0 0 slave 0 0 0",

@@ -39,6 +39,12 @@ pub enum Kind {
         min: u64,
         max: u64,
     },
+    /// A size as in `Bytes`, or a whole percentage such as `75%`.
+    BytesOrPercent {
+        min_percent: u8,
+        /// The reason for rejecting a value that is neither. Redis words it differently for each directive.
+        malformed: &'static str,
+    },
     /// File permissions.
     Octal {
         max: u32,
@@ -77,6 +83,7 @@ pub enum Kind {
 pub enum Setting {
     Flag(bool),
     Number(i128),
+    Percent(u8),
     Choice(&'static str),
     Text(String),
     Secret(Secret),
@@ -114,6 +121,7 @@ impl Kind {
             Kind::YesNo => read_flag(word),
             Kind::Number { min, max } => read_number(word, min, max),
             Kind::Bytes { min, max } => read_bytes(word, min, max),
+            Kind::BytesOrPercent { min_percent, malformed } => read_bytes_or_percent(word, min_percent, malformed),
             Kind::Octal { max } => read_octal(word, max),
             Kind::Choice(names) => read_choice(word, names).map(Setting::Choice),
             Kind::Text => Ok(Setting::Text(word.to_owned())),
@@ -169,6 +177,7 @@ impl Kind {
             }
             (_, Setting::Flag(flag)) => yes_no(*flag).to_owned(),
             (_, Setting::Number(number)) => number.to_string(),
+            (_, Setting::Percent(percent)) => format!("{percent}%"),
             (_, Setting::Choice(name)) => (*name).to_owned(),
             (_, Setting::Text(text)) => text.clone(),
             (_, Setting::Secret(secret)) => encode(secret.expose()),
@@ -180,7 +189,7 @@ impl Kind {
     /// Formats the value for a configuration file. Each item is the text after the directive name on one line.
     pub fn lines(&self, setting: &Setting) -> Vec<String> {
         match (self, setting) {
-            (Kind::Bytes { .. }, Setting::Number(number)) => {
+            (Kind::Bytes { .. } | Kind::BytesOrPercent { .. }, Setting::Number(number)) => {
                 vec![u64::try_from(*number).map_or_else(|_| number.to_string(), format_size)]
             }
             (_, Setting::Text(text)) => vec![quote(&decode(text))],
@@ -208,6 +217,9 @@ impl Kind {
                 format!("a size of {min} bytes or more, or with a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb")
             }
             Kind::Bytes { min, max } => format!("a size from {min} to {max} bytes, or with a unit such as 64kb"),
+            Kind::BytesOrPercent { min_percent, .. } => {
+                format!("{}; or {min_percent}% to 100%", Kind::Bytes { min: 0, max: u64::MAX }.allowed())
+            }
             Kind::Octal { max } => format!("octal permissions from 0 to {max:o}"),
             Kind::Choice(names) => format!("one of {}", names.join(", ")),
             Kind::Choices(names) => format!("one or more of {}", names.join(", ")),
@@ -271,6 +283,18 @@ fn check_range(number: i128, min: i128, max: i128) -> Result<Setting, Reason> {
 fn read_bytes(word: &str, min: u64, max: u64) -> Result<Setting, Reason> {
     let bytes = parse_memory(word.as_bytes()).ok_or("argument must be a memory value")?;
     check_range(i128::from(bytes), i128::from(min), i128::from(max))
+}
+
+fn read_bytes_or_percent(word: &str, min_percent: u8, malformed: &'static str) -> Result<Setting, Reason> {
+    let Some(number) = word.strip_suffix('%') else {
+        return Ok(Setting::Number(parse_memory(word.as_bytes()).ok_or(malformed)?.into()));
+    };
+    match parse_i64(number.as_bytes()) {
+        Some(101..) => Err("percentage argument must be less or equal to 100".into()),
+        Some(percent) if percent >= min_percent.into() => Ok(Setting::Percent(percent as u8)),
+        _ if min_percent == 0 => Err(malformed.into()),
+        _ => Err(format!("{malformed} or a whole percentage from {min_percent}% to 100%").into()),
+    }
 }
 
 /// Formats a size with the largest unit that divides it, as CONFIG REWRITE does.

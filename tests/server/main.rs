@@ -21,6 +21,7 @@ mod group_tools;
 mod growth;
 mod health;
 mod large_host;
+mod memory_limit;
 mod metrics;
 mod protocol;
 mod reply_order;

@@ -212,6 +212,7 @@ impl Shard {
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);
+        reconfigure::follow_memory_limit(&self.env);
         self.data.log_importing_slots_if_due(&self.env, &self.pauses);
         self.scripts.maintain();
         self.migrate_pool.close_timed_out_links(io);

@@ -1,5 +1,6 @@
-//! Configuration changes (CONFIG SET, CONFIG REWRITE, certificate reloads after `tls-auto-reload-interval`), applied
-//! one at a time on the first shard in arrival order. `config/get_set.rs` validates the values.
+//! Configuration changes (CONFIG SET, CONFIG REWRITE, certificate reloads after `tls-auto-reload-interval`, a new
+//! memory limit of the container), applied one at a time on the first shard in arrival order. `config/get_set.rs`
+//! validates the values.
 //!
 //! Invariants
 //! - All executors have the same configuration whenever no change is in progress.
@@ -16,7 +17,7 @@ use std::thread;
 use tracing::{info, warn};
 
 use crate::acl::{self, Users};
-use crate::base::memory;
+use crate::base::{cgroup, memory};
 use crate::config::table::{self, Feature};
 use crate::config::{self, Config, Origin, PrimaryAddress};
 use crate::net::tls;
@@ -92,6 +93,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             logging::set_level(new.loglevel);
         }
         if is_changed("maxmemory") {
+            new.log_maxmemory();
             warn_of_lower_limit(&new);
         }
         broadcast_config(&core, new).await;
@@ -142,6 +144,25 @@ pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
     let is_member = |primary: &PrimaryAddress| config.group.is_some() && config.imports_from.as_ref() != Some(primary);
     config.replicaof.take_if(|primary| config.cluster_enabled || is_member(primary));
     config
+}
+
+/// Adjusts a percentage in `maxmemory` after the container's memory limit has changed.
+pub(in crate::shard) fn follow_memory_limit(env: &Env) {
+    if env.id == 0
+        && let Some((core, tasks)) = env.executor()
+        && cgroup::take_change()
+    {
+        let adjust = |core: Rc<Core<Shard>>| async move {
+            let mut new = core.with(|shard, _| Config::clone(&shard.env.config));
+            new.resolve_maxmemory();
+            new.log_maxmemory();
+            broadcast_config(&core, new).await;
+        };
+        tasks.spawn(async move {
+            // `None` means that the process is exiting.
+            let _ = with_config_lock(&core, adjust).await;
+        });
+    }
 }
 
 /// Starts a check for changed certificates and keys, if `tls-auto-reload-interval` has passed since the last one.

@@ -1,0 +1,95 @@
+//! `maxmemory` as a percentage, and the warning about a container's limit.
+
+use std::fs;
+use std::process::Command;
+
+use crate::common::server::TempDir;
+use crate::common::{Launch, Server, config, info_number, skip, wait_until};
+
+const MIB: u64 = 1 << 20;
+const WARNING: &str = "The kernel kills the node";
+
+/// A folder that replaces `/sys/fs/cgroup` in a server's own mount namespace.
+struct Container {
+    folder: TempDir,
+    limit_file: &'static str,
+}
+
+impl Container {
+    /// Returns one container for each cgroup version, or none if this machine forbids the namespaces.
+    fn of_each_version(bytes: u64) -> Vec<Container> {
+        let empty = TempDir::new();
+        let probe =
+            Command::new("unshare").args(["-rm", "mount", "--bind"]).arg(empty.path()).arg("/sys/fs/cgroup").output();
+        if !probe.is_ok_and(|output| output.status.success()) {
+            skip("unshare cannot create a mount namespace");
+            return Vec::new();
+        }
+        let create = |limit_file| {
+            let container = Container { folder: TempDir::new(), limit_file };
+            fs::create_dir(container.folder.path().join("memory")).unwrap();
+            container.set_limit(bytes);
+            container
+        };
+        vec![create("memory/memory.limit_in_bytes"), create("memory.max")]
+    }
+
+    fn set_limit(&self, bytes: u64) {
+        let new = self.folder.path().join("new");
+        fs::write(&new, format!("{bytes}\n")).unwrap();
+        fs::rename(new, self.folder.path().join(self.limit_file)).unwrap();
+    }
+
+    fn start(&self, args: &[&str]) -> Server {
+        let script = r#"mount --bind "$0" /sys/fs/cgroup && exec "$@""#;
+        let wrapper = ["unshare", "-rm", "sh", "-c", script, self.folder.path().to_str().unwrap()];
+        Launch::basalt().through(&wrapper).args(args).start()
+    }
+}
+
+#[test]
+fn a_percentage_is_reported_in_bytes_and_rewritten_as_a_percentage() {
+    let server = Launch::basalt().config("node.conf", "maxmemory 100%\n").start();
+    let mut conn = server.conn();
+    let whole = info_number(&mut conn, "maxmemory");
+    assert!(whole > 0 && whole <= info_number(&mut conn, "total_system_memory"), "{whole}");
+    conn.ok("CONFIG SET maxmemory 75%");
+    assert!(conn.cmd("CONFIG SET maxmemory 50% hz x").is_error());
+    assert!(conn.cmd("CONFIG SET maxmemory 150%").is_error());
+    assert_eq!(config(&mut conn, "maxmemory"), (whole * 3 / 4).to_string());
+    assert_eq!(info_number(&mut conn, "maxmemory"), whole * 3 / 4);
+    for (value, line) in [("75%", "maxmemory 75%"), ("1073741824", "maxmemory 1gb")] {
+        conn.ok(&format!("CONFIG SET maxmemory {value}"));
+        conn.ok("CONFIG REWRITE");
+        let file = fs::read_to_string(server.dir().join("node.conf")).unwrap();
+        assert!(file.lines().any(|has| has == line), "{file}");
+    }
+}
+
+#[test]
+fn a_percentage_follows_the_limit_of_the_container() {
+    for container in Container::of_each_version(512 * MIB) {
+        let server = container.start(&["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru", "--shards", "2"]);
+        let mut conn = server.conn();
+        assert_eq!(info_number(&mut conn, "maxmemory"), 384 * MIB);
+        for key in 0..30 {
+            conn.ok(&format!("SETRANGE key:{key} {MIB} x"));
+        }
+        container.set_limit(32 * MIB);
+        wait_until("the node has shrunk", || info_number(&mut conn, "used_memory") < 25 * MIB);
+        assert_eq!(config(&mut conn, "maxmemory"), (24 * MIB).to_string());
+        assert!(!server.log().contains(WARNING), "{}", server.log());
+    }
+}
+
+#[test]
+fn the_log_warns_if_the_node_can_outgrow_its_container() {
+    for container in Container::of_each_version(512 * MIB) {
+        let server = container.start(&[]);
+        assert!(server.log().contains("limit of 536870912 bytes, but maxmemory is not set"), "{}", server.log());
+        for (value, warnings) in [("400mb", 1), ("1gb", 2), ("50%", 2), ("0", 3)] {
+            server.conn().ok(&format!("CONFIG SET maxmemory {value}"));
+            assert_eq!(server.log().matches(WARNING).count(), warnings, "{value}: {}", server.log());
+        }
+    }
+}
