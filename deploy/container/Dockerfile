@@ -17,3 +17,4 @@ EXPOSE 6379
 # With a password, set REDISCLI_AUTH or add --pass-file, as base.yaml does.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["/usr/bin/basalt", "--healthcheck"]
 ENTRYPOINT ["/usr/bin/basalt"]
+CMD ["--maxmemory", "75%"]

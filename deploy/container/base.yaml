@@ -16,6 +16,8 @@ services:
     <<: *container
     entrypoint: [basalt, /node.conf]
     configs: [node.conf]
+    # Each node's memory limit, such as 2g. 0 means none.
+    mem_limit: "${BASALT_MEMORY:-0}"
     secrets: [node-auth.conf, node-password]
     healthcheck:
       test: [CMD, basalt, --healthcheck, ready, --pass-file, /run/secrets/node-password]

@@ -10,9 +10,11 @@ data:
     appendonly yes
     repl-diskless-sync-delay 0
     metrics-port 9121
-    # Raise these together with the container's resources.
+    # Raise this together with the container's CPUs.
     shards 1
-    maxmemory 768mb
+    # A share of the container's memory limit. A full node refuses writes. For a cache, enable the second line.
+    maxmemory 75%
+    # maxmemory-policy allkeys-adaptive
     cluster-enabled yes
     cluster-node-timeout 5000
     cluster-preferred-endpoint-type hostname

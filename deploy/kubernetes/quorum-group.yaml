@@ -16,9 +16,11 @@ data:
     group-primary-port 7379
     group-sentinel-port 26379
     metrics-port 9121
-    # Raise these together with the container's resources.
+    # Raise this together with the container's CPUs.
     shards 1
-    maxmemory 768mb
+    # A share of the container's memory limit. A full node refuses writes. For a cache, enable the second line.
+    maxmemory 75%
+    # maxmemory-policy allkeys-adaptive
 ---
 # Gives each member its host name.
 apiVersion: v1
