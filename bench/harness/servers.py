@@ -5,7 +5,7 @@ import socket
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
@@ -40,6 +40,16 @@ class Connection:
         """Sends one command, and returns the strings and numbers of its reply as a flat list."""
         self.socket.sendall(encode(*words))
         return self.read_reply()
+
+    def info(self, *sections: str) -> dict[str, str]:
+        return dict(line.split(":", 1) for line in self.ask("INFO", *sections)[0].splitlines() if ":" in line)
+
+    def send_unanswered(self, writes: Iterable[bytes]) -> None:
+        """Sends encoded commands with their replies turned off, and waits until they have run."""
+        self.socket.sendall(encode("CLIENT", "REPLY", "OFF"))
+        for requests in writes:
+            self.socket.sendall(requests)
+        self.ask("CLIENT", "REPLY", "ON")
 
     def read_reply(self) -> list[str]:
         line = self.replies.readline().decode().rstrip()
@@ -165,6 +175,10 @@ class Server:
                 threads[task.name] = Thread((task / "comm").read_text().strip(), cpu_ns, switches)
         user, system = stat_fields(self.proc)[11:13]
         return Usage(threads, int(user), int(system))
+
+    def status_bytes(self, field: str) -> int:
+        """Returns a size in /proc/PID/status, such as VmRSS."""
+        return int((self.proc / "status").read_text().partition(f"{field}:")[2].split()[0]) << 10
 
     def is_runnable(self) -> bool:
         for task in (self.proc / "task").iterdir():

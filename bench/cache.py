@@ -1,0 +1,75 @@
+#!/usr/bin/env python3
+"""Measures Basalt as a cache: resident memory, misses, and what eviction, compaction and compression cost.
+
+It prints Markdown tables, and exits with 1 if a goal is missed; bench/README.md has the method. BUILD is a binary of
+Basalt, or one quoted argument such as 'target/release/basalt --io-driver epoll'. 0 shards means the default settings.
+REDIS_SERVER, VALKEY_SERVER and REDIS_BENCHMARK name programs that are not on the path.
+"""
+
+import argparse
+import signal
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from harness.cache.compression import compression
+from harness.cache.container import container
+from harness.cache.evicting import evicting
+from harness.cache.hits import hits
+from harness.cache.latency import latency
+from harness.cache.memory import overhead, resident
+from harness.programs import BenchError, Program, parse_build
+
+from group import ReplyError
+from scaling import positive
+
+Scenario = Callable[[Program, argparse.Namespace], bool]
+POLICY = "allkeys-adaptive"
+
+
+def numbers(text: str) -> list[int]:
+    return [int(word) for word in text.split(",")]
+
+
+def names(text: str) -> list[str]:
+    return text.split(",")
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("build", metavar="BUILD")
+    scenarios = parser.add_subparsers(required=True, metavar="SCENARIO")
+
+    def add(scenario: Scenario, **options: tuple[Callable[[str], object], str]) -> argparse.ArgumentParser:
+        """Adds a scenario with the type and the default of each of its options."""
+        own = scenarios.add_parser(scenario.__name__, help=scenario.__doc__, description=scenario.__doc__)
+        own.set_defaults(scenario=scenario)
+        for name, (kind, default) in options.items():
+            own.add_argument(f"--{name.replace('_', '-')}", type=kind, default=default, help="default: %(default)s")
+        return own
+
+    load = {"seconds": (positive, "600"), "shards": (int, "0"), "policy": (str, POLICY), "readers": (int, "12")}
+    policies = names, f"allkeys-lru,allkeys-lfu,{POLICY}"
+    add(resident, maxmemory=(str, "256mb"), **load)
+    add(container, limit=(str, "512m"), maxmemory=(str, "75%"), **load)
+    add(overhead, keys=(positive, "1000000"), shards=(numbers, "0,1,3"), settle=(float, "2"))
+    add(evicting, maxmemory=(str, "64mb"), policies=policies, peer_policy=(str, "allkeys-lru"), rounds=(positive, "15"))
+    replays = add(hits, policies=policies, shards=(numbers, "1,4"))
+    replays.add_argument("--no-estimates", action="store_true", help="leave out the replays at other sizes")
+    replays.add_argument("traces", metavar="TRACE", nargs="+", type=Path, help="one key per line; may end in .xz")
+    sizes = {"maxmemory": (str, "64mb"), "policy": (str, POLICY)}
+    add(compression, keys=(positive, "100000"), shards=(int, "0"), rounds=(positive, "21"), **sizes)
+    add(latency, keys=(positive, "3000000"), shards=(numbers, "1,2"), rounds=(positive, "3"))
+    return parser.parse_args()
+
+
+if __name__ == "__main__":
+    # Unwind on SIGTERM too, so that a container is removed.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        arguments = parse_arguments()
+        sys.exit(0 if arguments.scenario(parse_build("Basalt", arguments.build), arguments) else 1)
+    except TimeoutError as error:
+        sys.exit(f"error: timed out: {error}")
+    except (BenchError, ReplyError, ConnectionError) as error:
+        sys.exit(f"error: {error}")
