@@ -19,11 +19,13 @@ from harness.cache.hits import hits
 from harness.cache.latency import latency
 from harness.cache.memory import overhead, resident
 from harness.programs import BenchError, Program, parse_build
-
-from group import ReplyError
 from scaling import positive
 
+from group import ReplyError
+
 Scenario = Callable[[Program, argparse.Namespace], bool]
+# The function that parses an option, and its default.
+Option = tuple[Callable[[str], object], str]
 POLICY = "allkeys-adaptive"
 
 
@@ -40,7 +42,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("build", metavar="BUILD")
     scenarios = parser.add_subparsers(required=True, metavar="SCENARIO")
 
-    def add(scenario: Scenario, **options: tuple[Callable[[str], object], str]) -> argparse.ArgumentParser:
+    def add(scenario: Scenario, **options: Option) -> argparse.ArgumentParser:
         """Adds a scenario with the type and the default of each of its options."""
         own = scenarios.add_parser(scenario.__name__, help=scenario.__doc__, description=scenario.__doc__)
         own.set_defaults(scenario=scenario)
@@ -48,7 +50,8 @@ def parse_arguments() -> argparse.Namespace:
             own.add_argument(f"--{name.replace('_', '-')}", type=kind, default=default, help="default: %(default)s")
         return own
 
-    load = {"seconds": (positive, "600"), "shards": (int, "0"), "policy": (str, POLICY), "readers": (int, "12")}
+    load: dict[str, Option] = {"seconds": (positive, "600"), "shards": (int, "0"), "readers": (int, "12")}
+    load["policy"] = str, POLICY
     policies = names, f"allkeys-lru,allkeys-lfu,{POLICY}"
     add(resident, maxmemory=(str, "256mb"), **load)
     add(container, limit=(str, "512m"), maxmemory=(str, "75%"), **load)
