@@ -76,7 +76,7 @@ impl<'a> ValueView<'a> {
     pub fn of(value: ValueRef<'a>) -> ValueView<'a> {
         match value {
             ValueRef::Object(Object::Stream(stream)) => ValueView::Stream { stream, last: stream.log().last_live_id() },
-            ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => ValueView::Other,
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => ValueView::Other,
         }
     }
 }

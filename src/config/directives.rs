@@ -13,7 +13,7 @@ use super::events::KeyspaceEvents;
 use super::fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Field, IoDriver,
     LogLevel, MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints,
-    Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
+    Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
 };
 use super::group::GroupLine;
 use super::memory::BytesOrPercent;
@@ -229,6 +229,10 @@ directives! {
     lfu_log_factor: u32 = ("lfu-log-factor", [], INT, "10", Runtime, Memory),
     /// Minutes after which the LFU counter is decremented. 0 disables decay.
     lfu_decay_time: u32 = ("lfu-decay-time", [], INT, "1", Runtime, Memory),
+    /// With lz4, strings of 512 bytes to 1 MiB are stored compressed while they are rarely read. Clients, files and
+    /// replicas see the original bytes. off and none mean no.
+    value_compression: ValueCompression =
+        ("value-compression", [], Kind::Choice(ValueCompression::NAMES), "no", Runtime, Memory),
     /// No effect yet. Whether evicted values are freed in the background.
     lazyfree_lazy_eviction: bool = ("lazyfree-lazy-eviction", [], Kind::YesNo, "no", Runtime, Memory),
     /// No effect yet. Whether expired values are freed in the background.

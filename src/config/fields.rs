@@ -366,6 +366,16 @@ choice_enum! {
 }
 
 choice_enum! {
+    /// How large, cold strings are compressed in memory. `off` and `none` are other spellings of `no`.
+    ValueCompression {
+        No = "no",
+        Lz4 = "lz4",
+        Off = "off",
+        None = "none",
+    }
+}
+
+choice_enum! {
     /// When the append-only file is synced to disk.
     AppendFsync {
         Everysec = "everysec",

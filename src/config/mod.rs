@@ -42,7 +42,7 @@ pub use events::KeyspaceEvents;
 pub use fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, IoDriver, LogLevel,
     MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint,
-    SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField,
+    SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
 };
 pub use get_set::{Changed, get, set};
 pub use group::GroupLine;

@@ -50,6 +50,10 @@ impl Keyspace {
         if self.expiry_mode == ExpiryMode::Own && self.remove_if_due(db, place, now_ms) {
             return Borrowed::None;
         }
+        let entry = self.tables[db].entry_mut(place);
+        if self.compressor.is_on | entry.is_compressed() {
+            self.compressor.on_read(entry, now_ms);
+        }
         if changes {
             self.checked_out[db] += 1;
             Borrowed::Moved(self.remove(db, place, hash))
@@ -73,6 +77,9 @@ impl Keyspace {
                     entry.key().escape_ascii()
                 );
                 self.remove(db, place, hash);
+            }
+            if self.compressor.is_on {
+                self.compressor.schedule(&entry, db, hash);
             }
             self.insert(db, hash, entry);
         }

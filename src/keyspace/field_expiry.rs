@@ -102,6 +102,7 @@ pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<u64> {
         ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry(),
         ValueRef::Object(Object::Set(set)) => set.earliest_expiry(),
         ValueRef::Str(_)
+        | ValueRef::Compressed(_)
         | ValueRef::Packed(Kind::String | Kind::List | Kind::Set | Kind::Zset | Kind::Stream, _)
         | ValueRef::Object(Object::List(_) | Object::Zset(_) | Object::Stream(_)) => None,
     }

@@ -2,6 +2,7 @@
 //!
 //! Expired keys are loaded too. Normal expiry removes them afterwards.
 
+use super::compression::compress;
 use super::entry::Entry;
 use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
@@ -18,6 +19,8 @@ pub struct Incoming {
     slots: SlotSet,
     tables: Vec<Table>,
     hasher: Hasher,
+    /// The buffer for compressing strings, if `value-compression` is on.
+    compressed: Option<Vec<u8>>,
 }
 
 /// Error: the key already exists.
@@ -44,6 +47,11 @@ impl Incoming {
         self.tables[db].prefetch(keys);
     }
 
+    /// Sets whether strings are compressed as they are inserted.
+    pub fn set_compression(&mut self, is_on: bool) {
+        self.compressed = is_on.then(Vec::new);
+    }
+
     /// Inserts a string key. This shard must own its slot.
     #[inline]
     pub fn insert(
@@ -55,7 +63,11 @@ impl Incoming {
         expire_at_ms: Option<u64>,
         clock: u32,
     ) -> Result<(), Duplicate> {
-        self.insert_new(db, hash, key, || Entry::new(hash.tag(), key, value, expire_at_ms, clock))
+        let mut entry = Entry::new(hash.tag(), key, value, expire_at_ms, clock);
+        if let Some(buffer) = &mut self.compressed {
+            compress(&mut entry, buffer);
+        }
+        self.insert_new(db, hash, key, entry)
     }
 
     /// Inserts a collection key. This shard must own its slot.
@@ -68,22 +80,16 @@ impl Incoming {
         expire_at_ms: Option<u64>,
         clock: u32,
     ) -> Result<(), Duplicate> {
-        self.insert_new(db, hash, key, || Entry::of_collection(hash.tag(), key, value, expire_at_ms, clock))
+        self.insert_new(db, hash, key, Entry::of_collection(hash.tag(), key, value, expire_at_ms, clock))
     }
 
     #[inline]
-    fn insert_new(
-        &mut self,
-        db: usize,
-        hash: KeyHash,
-        key: &[u8],
-        entry: impl FnOnce() -> Entry,
-    ) -> Result<(), Duplicate> {
+    fn insert_new(&mut self, db: usize, hash: KeyHash, key: &[u8], entry: Entry) -> Result<(), Duplicate> {
         let table = &mut self.tables[db];
         if table.find(hash, key).is_some() {
             return Err(Duplicate);
         }
-        table.insert(&self.hasher, hash, entry());
+        table.insert(&self.hasher, hash, entry);
         Ok(())
     }
 
@@ -138,6 +144,7 @@ impl Keyspace {
             slots: self.slots.clone(),
             tables: (0..self.tables.len()).map(|_| Table::new(&self.slots.span())).collect(),
             hasher: self.hasher.clone(),
+            compressed: self.compressor.is_on.then(Vec::new),
         }
     }
 
@@ -148,6 +155,7 @@ impl Keyspace {
         debug_assert_eq!(self.slots, incoming.slots);
         let garbage = self.flush_all();
         self.tables = incoming.tables;
+        self.compressor.request_pass();
         garbage
     }
 }

@@ -79,6 +79,7 @@ impl Keyspace {
         for (db, detached) in moving.tables {
             self.tables[db].attach(&self.hasher, detached);
         }
+        self.compressor.request_pass();
         if moving.has_marks {
             self.disable_marks_until_cleared();
         }

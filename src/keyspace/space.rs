@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 use super::KeyView;
 use super::changes::Changes;
 use super::claims::{Claims, StrayAccesses};
+use super::compression::Compressor;
 use super::entry::Entry;
 use super::eviction::{Policy, Sampler};
 use super::expiry::ExpiryMode;
@@ -68,6 +69,8 @@ pub struct Keyspace {
     pub changes: Changes,
     /// Expired and evicted keys, recorded while a journal needs them.
     pub removals: Removals,
+    /// The state of `value-compression`.
+    pub compressor: Compressor,
     pub(super) expiry_mode: ExpiryMode,
     /// Per database, the number of entries that other shards have borrowed for writing, and that are therefore missing
     /// from the table.
@@ -100,6 +103,7 @@ impl Keyspace {
             expiry_db: 0,
             changes: Changes::default(),
             removals: Removals::default(),
+            compressor: Compressor::default(),
             expiry_mode: ExpiryMode::Own,
             checked_out: vec![0; databases],
             lent: HashMap::new(),
@@ -182,6 +186,7 @@ impl Keyspace {
     pub fn swap_db(&mut self, a: usize, b: usize) {
         self.tables.swap(a, b);
         self.restart_snapshot_walk();
+        self.compressor.request_pass();
         self.sampler.clear();
     }
 

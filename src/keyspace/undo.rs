@@ -52,7 +52,8 @@ impl Keyspace {
         let cost = match entry.value() {
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
             ValueRef::Str(StrRef::Shared(text)) if text.len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
-            ValueRef::Str(_) | ValueRef::Packed(..) => UndoCost::Small,
+            ValueRef::Compressed(text) if text.plain_len() >= LONG_STRING_BYTES => UndoCost::Unbounded,
+            ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) => UndoCost::Small,
             ValueRef::Object(_) => UndoCost::Collection,
         };
         (cost <= max_cost).then(|| BeforeImage { db, hash, entry: Some(entry.duplicate()) })
@@ -65,6 +66,9 @@ impl Keyspace {
             self.remove(db, place, hash);
         }
         if let Some(entry) = entry {
+            if self.compressor.is_on {
+                self.compressor.schedule(&entry, db, hash);
+            }
             self.insert(db, hash, entry);
         }
     }

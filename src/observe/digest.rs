@@ -72,7 +72,7 @@ impl From<Option<u64>> for Expires {
 /// Returns Redis's numeric code for the value's type.
 fn type_number(value: ValueRef<'_>) -> u32 {
     let kind = match value {
-        ValueRef::Str(_) => Kind::String,
+        ValueRef::Str(_) | ValueRef::Compressed(_) => Kind::String,
         ValueRef::Packed(kind, _) => kind,
         ValueRef::Object(object) => object.kind(),
     };
@@ -91,6 +91,7 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
         ValueRef::Str(StrRef::Int(number)) => digest.mix(itoa::Buffer::new().format(number).as_bytes()),
         ValueRef::Str(StrRef::Inline(bytes)) => digest.mix(bytes),
         ValueRef::Str(StrRef::Shared(bytes)) => digest.mix(bytes),
+        ValueRef::Compressed(text) => text.with_plain(|bytes| digest.mix(bytes)),
         ValueRef::Packed(Kind::List, bytes) => {
             compact_list::range(bytes, Side::Front, 0, usize::MAX, |item| digest.mix(item.text(&mut [0; _])));
         }

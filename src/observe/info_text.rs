@@ -174,6 +174,9 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "active_defrag_running": "0";
         "lazyfree_pending_objects": "{}", memory.lazyfree_pending_objects;
         "lazyfreed_objects": "{}", memory.lazyfreed_objects;
+        "compressed_values": "{}", memory.compression.values;
+        "compressed_values_bytes": "{}", memory.compression.stored_bytes;
+        "compression_saved_bytes": "{}", memory.compression.saved_bytes;
     );
 }
 

@@ -4,6 +4,7 @@
 //! INFO and MEMORY STATS cannot disagree.
 
 use super::info::bytes_to_human;
+use crate::keyspace::CompressionTotals;
 use crate::resp::Writer;
 use crate::script::RegistryStats;
 
@@ -59,6 +60,7 @@ pub(crate) struct MemoryInfo {
     pub scripts: RegistryStats,
     pub lazyfree_pending_objects: u64,
     pub lazyfreed_objects: u64,
+    pub compression: CompressionTotals,
     pub keys: u64,
     /// The overhead of each non-empty database.
     pub databases: Vec<DbOverhead>,

@@ -1,4 +1,4 @@
-//! In-memory LZ4 compression of packed runs, for the middle of long lists and old stream blocks.
+//! In-memory LZ4 compression of packed runs, for the middle of long lists, old stream blocks and cold strings.
 //!
 //! The compressed data comes from this process and is trusted. Knows nothing about the contents of a run.
 
@@ -58,13 +58,19 @@ impl Lz4 {
         if !(MIN_COMPRESSED_BYTES..=MAX_COMPRESSED_BYTES).contains(&run.len()) {
             return None;
         }
+        Some(self.compress_any(run)).filter(|packed| packed.len() < run.len() - run.len() / 8)
+    }
+
+    /// Compresses `run`, even if that makes it longer.
+    pub(super) fn compress_any(&mut self, run: &[u8]) -> &[u8] {
         let room = get_maximum_output_size(run.len());
         if self.out.len() < room {
             self.out.resize(room, 0);
         }
         let table = self.table.get_or_insert_with(CompressTable::small);
-        let len = compress_into_with_table(run, &mut self.out, table).ok()?;
-        (len < run.len() - run.len() / 8).then(|| &self.out[..len])
+        let len = compress_into_with_table(run, &mut self.out, table)
+            .unwrap_or_else(|error| unreachable!("the output has its maximum size: {error}"));
+        &self.out[..len]
     }
 }
 
@@ -74,10 +80,15 @@ pub(super) fn decompress<'a>(packed: &[u8], raw_bytes: usize, room: &'a mut Vec<
     if room.len() < raw_bytes {
         room.resize(raw_bytes, 0);
     }
-    let len = decompress_into(packed, &mut room[..raw_bytes])
-        .unwrap_or_else(|error| panic!("corrupt compressed run: {error}"));
-    assert_eq!(len, raw_bytes, "corrupt compressed run");
+    decompress_exactly(packed, &mut room[..raw_bytes]);
     &room[..raw_bytes]
+}
+
+/// Decompresses `packed` into `out`, which has exactly the uncompressed size.
+#[inline]
+pub(super) fn decompress_exactly(packed: &[u8], out: &mut [u8]) {
+    let len = decompress_into(packed, out).unwrap_or_else(|error| panic!("corrupt compressed run: {error}"));
+    assert_eq!(len, out.len(), "corrupt compressed run");
 }
 
 #[cfg(test)]

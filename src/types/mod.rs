@@ -10,6 +10,7 @@
 
 pub(crate) mod bits;
 pub(crate) mod byte_text;
+pub(crate) mod compressed;
 pub(crate) mod dict;
 pub(crate) mod extendible;
 pub(crate) mod float_text;

@@ -11,9 +11,9 @@ const MAX_KEPT_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct Scratch {
-    /// The buffer for a decompressed list node.
+    /// The buffer for a decompressed list node or string.
     pub raw: Vec<u8>,
-    /// The buffer in which the packed elements of an edited list node are built.
+    /// The buffer in which the packed elements of an edited list node are built, or a compressed block is joined.
     pub built: Vec<u8>,
     /// The encoded element to search for.
     pub needle: Vec<u8>,

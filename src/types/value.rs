@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 pub use super::Kind;
 use super::Object;
+pub use super::compressed::CompressedStr;
 
 /// A borrowed string value in its stored encoding.
 #[derive(Clone, Copy)]
@@ -26,6 +27,18 @@ pub enum NewStr<'a> {
     Int(i64),
 }
 
+impl NewStr<'_> {
+    /// Returns the length of a value that is passed as bytes, or 0.
+    #[inline]
+    pub(crate) fn text_len(&self) -> usize {
+        match self {
+            NewStr::Copy(text) => text.len(),
+            NewStr::Take(text) | NewStr::Text(text) => text.len(),
+            NewStr::Int(_) => 0,
+        }
+    }
+}
+
 /// What happens to a key's expiry when its value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
@@ -43,6 +56,8 @@ pub struct WrongType;
 #[derive(Clone, Copy)]
 pub enum ValueRef<'a> {
     Str(StrRef<'a>),
+    /// A string that is stored compressed.
+    Compressed(CompressedStr<'a>),
     /// A small collection as packed bytes, whose format depends on the type.
     Packed(Kind, &'a [u8]),
     Object(&'a Object),

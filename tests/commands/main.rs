@@ -7,6 +7,7 @@ mod common;
 mod blocking;
 mod blocking_streams;
 mod claimed_keys;
+mod compression;
 mod expiry_memory;
 mod info_counters;
 mod keyspace_events;

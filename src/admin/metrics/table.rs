@@ -112,6 +112,9 @@ pub(super) const INFO: &[Metric] = &[
     gauge("active_defrag_running", "redis_active_defrag_running"),
     gauge("lazyfree_pending_objects", "redis_lazyfree_pending_objects"),
     gauge("lazyfreed_objects", "redis_lazyfreed_objects"),
+    gauge("compressed_values", "basalt_compressed_values"),
+    gauge("compressed_values_bytes", "basalt_compressed_values_bytes"),
+    gauge("compression_saved_bytes", "basalt_compression_saved_bytes"),
     // Persistence
     gauge("loading", "redis_loading_dump_file"),
     gauge("async_loading", "redis_async_loading"),

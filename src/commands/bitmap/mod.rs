@@ -15,7 +15,7 @@ pub(crate) use field::{bitfield, bitfield_ro};
 use std::ops::Range;
 
 use super::options::{clamp_range, clamp_range_unless_reversed, int};
-use super::string::{bytes_of, len_of};
+use super::string::bytes_of;
 use super::{Ctx, Error, Outcome};
 use crate::keyspace::StrRef;
 use crate::resp::Args;
@@ -38,7 +38,7 @@ fn check_offset(ctx: &Ctx<'_>, offset: i64) -> Result<u64, Error> {
 /// Grows or creates the string at `key` so that it contains the bit at `offset`. Returns the string and whether it
 /// grew.
 fn grow_to_include_bit<'c>(ctx: &'c mut Ctx<'_>, key: &[u8], offset: u64) -> Result<(&'c mut [u8], bool), Error> {
-    let old_len = ctx.keys.string_for_write(key)?.map_or(0, len_of);
+    let old_len = ctx.keys.string_len_for_write(key)?.unwrap_or(0);
     let bytes = ctx.keys.string_bytes_mut(key, (offset / BITS_PER_BYTE) as usize + 1)?;
     let grown = bytes.len() > old_len;
     Ok((bytes, grown))
@@ -52,9 +52,10 @@ fn byte_index_and_mask(offset: u64) -> (usize, u8) {
 /// GETBIT key offset
 pub(crate) fn getbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (byte, mask) = byte_index_and_mask(bit_offset(ctx, args.get(2))?);
-    let mut digits = itoa::Buffer::new();
-    let bytes = ctx.keys.string(args.get(1))?.map_or(&b""[..], |value| bytes_of(value, &mut digits));
-    let on = bytes.get(byte).is_some_and(|byte| byte & mask != 0);
+    let part = ctx.keys.string_part(args.get(1), |len| byte.min(len)..(byte + 1).min(len))?;
+    let on = part.is_some_and(|part| {
+        bytes_of(part.bytes, &mut itoa::Buffer::new())[part.range].first().is_some_and(|byte| byte & mask != 0)
+    });
     ctx.out.int(on as i64);
     Ok(())
 }

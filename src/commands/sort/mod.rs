@@ -297,7 +297,9 @@ impl Query {
             ValueRef::Packed(Kind::Zset, bytes) => (Kind::Zset, zset::compact::len(bytes)),
             ValueRef::Object(Object::Set(set)) => (Kind::Set, SetRef::at(set, now_ms).len()),
             ValueRef::Object(object @ (Object::List(_) | Object::Zset(_))) => (object.kind(), object.len()),
-            ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Str(_) => return Err(Error::WrongType),
+            ValueRef::Packed(..) | ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) => {
+                return Err(Error::WrongType);
+            }
         };
         // Sort a set even though BY disabled sorting, if the result is stored or goes to a script. A set's iteration
         // order is not reproducible on a replica.
@@ -328,7 +330,7 @@ impl Query {
             },
             ValueRef::Packed(_, bytes) => push_members(SetRef::Compact(bytes), wanted, &mut elements),
             ValueRef::Object(Object::Set(set)) => push_members(SetRef::at(set, now_ms), wanted, &mut elements),
-            ValueRef::Object(_) | ValueRef::Str(_) => {}
+            ValueRef::Object(_) | ValueRef::Str(_) | ValueRef::Compressed(_) => {}
         }
         Ok(elements)
     }

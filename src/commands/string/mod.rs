@@ -1,7 +1,8 @@
 //! The string commands.
 //!
 //! A string is stored as an integer, inline in its entry, or in an allocation that replies share ([`StrRef`]).
-//! Read-only commands never change the encoding. GET, SET and INCR make no allocations of their own.
+//! The keyspace decompresses a compressed string before a command sees it.
+//! GET, SET and INCR make no allocations of their own.
 //!
 //! - this file: GET and its variants, and the multi-key commands
 //! - `set`: SET and the commands it generalises
@@ -59,10 +60,6 @@ pub(super) fn bytes_of<'a>(value: StrRef<'a>, digits: &'a mut itoa::Buffer) -> &
         StrRef::Inline(bytes) => bytes,
         StrRef::Shared(bytes) => bytes,
     }
-}
-
-pub(super) fn len_of(value: StrRef<'_>) -> usize {
-    bytes_of(value, &mut itoa::Buffer::new()).len()
 }
 
 /// Deletes a key and propagates DEL. Returns whether the key existed.

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use super::{bytes_of, len_of, new_string};
+use super::{bytes_of, new_string};
 use crate::commands::options::{check_string_length, clamp_range_unless_reversed, int};
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{Expiry, StrRef};
+use crate::keyspace::{Expiry, StrPart, StrRef};
 use crate::resp::Args;
 
 /// STRLEN key
 pub(crate) fn strlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let len = ctx.keys.string(args.get(1))?.map_or(0, len_of);
+    let len = ctx.keys.string_len(args.get(1))?.unwrap_or(0);
     ctx.out.int(len as i64);
     Ok(())
 }
@@ -18,7 +18,7 @@ pub(crate) fn strlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// APPEND key value
 pub(crate) fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, tail) = (args.get(1), args.get(2));
-    let new_len = match ctx.keys.string_for_write(key)?.map(len_of) {
+    let new_len = match ctx.keys.string_len_for_write(key)? {
         None => {
             ctx.keys.set_string(key, new_string(args, 2), Expiry::None);
             tail.len()
@@ -41,7 +41,7 @@ pub(crate) fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub(crate) fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (key, part) = (args.get(1), args.get(3));
     let offset = u64::try_from(int(args.get(2))?).map_err(|_| Error::text("ERR offset is out of range"))?;
-    let old_len = ctx.keys.string_for_write(key)?.map_or(0, len_of);
+    let old_len = ctx.keys.string_len_for_write(key)?.unwrap_or(0);
     if part.is_empty() {
         ctx.out.int(old_len as i64);
         return Ok(());
@@ -62,15 +62,14 @@ pub(crate) fn setrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// GETRANGE key start end
 pub(crate) fn getrange(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let (start, end) = (int(args.get(2))?, int(args.get(3))?);
-    let Some(value) = ctx.keys.string(args.get(1))? else {
+    let choose = |len: usize| {
+        clamp_range_unless_reversed(start, end, len as u64)
+            .map_or(0..0, |range| range.start as usize..range.end as usize)
+    };
+    let Some(StrPart { bytes: value, range }) = ctx.keys.string_part(args.get(1), choose)? else {
         ctx.out.bulk(b"");
         return Ok(());
     };
-    let Some(range) = clamp_range_unless_reversed(start, end, len_of(value) as u64) else {
-        ctx.out.bulk(b"");
-        return Ok(());
-    };
-    let range = range.start as usize..range.end as usize;
     match value {
         // Copy the range if it is less than half of the value. A shared slice would keep the whole value allocated
         // until the client reads the reply, even if the key is deleted.

@@ -8,7 +8,7 @@ use crate::types::Object;
 
 /// Declares [`Encoding`] together with its decoder, so that every encoding that is written can be read.
 macro_rules! encodings {
-    ($($(#[$doc:meta])* $variant:ident = $code:literal,)*) => {
+    ($($(#[$doc:meta])* $variant:ident = $code:literal $(| $flagged:literal)?,)*) => {
         /// The value's encoding, stored from bit 24 of the first header word.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) enum Encoding {
@@ -24,7 +24,7 @@ macro_rules! encodings {
             #[inline]
             pub(super) fn of(word: u32) -> Self {
                 match (word & Self::MASK) >> Self::SHIFT {
-                    $($code => Self::$variant,)*
+                    $($code $(| $flagged)? => Self::$variant,)*
                     other => unreachable!("invalid value encoding {other}"),
                 }
             }
@@ -32,13 +32,17 @@ macro_rules! encodings {
     };
 }
 
+/// Header flag of a plain string that did not shrink when it was compressed. It is the highest bit of the encoding, so
+/// each encoding of plain strings has a second code.
+pub(super) const INCOMPRESSIBLE_BIT: u32 = 16 << Encoding::SHIFT;
+
 encodings! {
     Int = 0,
-    Inline = 1,
+    Inline = 1 | 17,
     /// A string stored as a `Bytes`, which replies can share without copying.
-    Shared = 2,
+    Shared = 2 | 18,
     /// A `BytesMut`, for a string that is growing.
-    Growing = 3,
+    Growing = 3 | 19,
     /// The bytes of a small collection.
     PackedList = 4,
     PackedSet = 5,
@@ -50,11 +54,13 @@ encodings! {
     Zset = 10,
     Hash = 11,
     Stream = 12,
+    /// A compressed string. See [`compressed`](super::compressed).
+    Compressed = 13,
 }
 
 impl Encoding {
     pub(super) const SHIFT: u32 = 24;
-    const MASK: u32 = 0x1f << Self::SHIFT;
+    pub(super) const MASK: u32 = 0x1f << Self::SHIFT;
 
     pub(super) fn packed(kind: Kind) -> Self {
         match kind {
@@ -80,7 +86,7 @@ impl Encoding {
     #[inline]
     pub(super) fn kind(self) -> Kind {
         match self {
-            Self::Int | Self::Inline | Self::Shared | Self::Growing => Kind::String,
+            Self::Int | Self::Inline | Self::Shared | Self::Growing | Self::Compressed => Kind::String,
             Self::PackedList | Self::List => Kind::List,
             Self::PackedSet | Self::Set => Kind::Set,
             Self::PackedZset | Self::Zset => Kind::Zset,
@@ -94,7 +100,7 @@ impl Encoding {
     pub(super) fn allows_field_expiry(self) -> bool {
         match self {
             Self::PackedHash | Self::Hash | Self::Set => true,
-            Self::Int | Self::Inline | Self::Shared | Self::Growing => false,
+            Self::Int | Self::Inline | Self::Shared | Self::Growing | Self::Compressed => false,
             Self::PackedList | Self::PackedSet | Self::PackedZset | Self::List | Self::Zset | Self::Stream => false,
         }
     }

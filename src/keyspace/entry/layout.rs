@@ -109,6 +109,7 @@ impl EntryLayout {
         let (value_at, value_size) = match form {
             Encoding::Int => (key_end, size_of::<i64>()),
             Encoding::Inline
+            | Encoding::Compressed
             | Encoding::PackedList
             | Encoding::PackedSet
             | Encoding::PackedZset

@@ -15,7 +15,7 @@
 //! | | value: inline bytes, an 8-byte integer or pointer, or an 8-aligned `Bytes` or `BytesMut` |
 //!
 //! A small collection is stored inline as packed bytes, which only its type can interpret. A large one is a pointer to
-//! an object.
+//! an object. A [compressed] string is inline too.
 //!
 //! Invariants
 //! - The pointer's expiry bit and the header determine the exact layout, so freeing needs no stored size.
@@ -23,6 +23,7 @@
 //! - The header width is fixed at allocation. An entry whose value outgrows a narrow header is reallocated.
 //! - A string is stored as an integer only if it is exactly that integer's decimal form.
 
+pub(super) mod compressed;
 mod encoding;
 mod layout;
 mod lent;
@@ -225,11 +226,12 @@ impl Entry {
         self.set_header_word(self.header_word() & !MARK_MASK | u32::from(mark) << MARK_SHIFT);
     }
 
-    /// Returns the value of a string entry. Panics for other types.
+    /// Returns the value of a plain string entry. Panics for other types and for a compressed string.
     #[inline]
     pub fn string(&self) -> StrRef<'_> {
         match self.value() {
             ValueRef::Str(text) => text,
+            ValueRef::Compressed(_) => unreachable!("a compressed string is read as a plain one"),
             ValueRef::Packed(kind, _) => unreachable!("a {} is read as a string", kind.name()),
             ValueRef::Object(object) => unreachable!("a {} is read as a string", object.kind().name()),
         }
@@ -248,6 +250,7 @@ impl Entry {
                 Encoding::Inline => ValueRef::Str(StrRef::Inline(inline(value))),
                 Encoding::Shared => ValueRef::Str(StrRef::Shared(&*value.cast::<Bytes>())),
                 Encoding::Growing => ValueRef::Str(StrRef::Inline(&*value.cast::<BytesMut>())),
+                Encoding::Compressed => ValueRef::Compressed(self.compressed()),
                 Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
                     ValueRef::Packed(form.kind(), inline(value))
                 }
@@ -270,7 +273,7 @@ impl Entry {
                 // access exclusive.
                 Some(unsafe { &mut *self.block().add(shape.value_at).cast::<*mut Object>().read_unaligned() })
             }
-            Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing => None,
+            Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => None,
             Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => None,
         }
     }
@@ -354,6 +357,7 @@ impl Entry {
             ValueRef::Str(StrRef::Int(number)) => Value::Int(number),
             ValueRef::Str(StrRef::Inline(text)) => Value::Str(Bytes::copy_from_slice(text)),
             ValueRef::Str(StrRef::Shared(text)) => Value::Str(text.clone()),
+            ValueRef::Compressed(text) => Value::Str(text.to_vec().into()),
             ValueRef::Packed(kind, bytes) => Value::Packed(kind, Bytes::copy_from_slice(bytes)),
             ValueRef::Object(object) => Value::Object(Box::new(object.clone())),
         }
@@ -369,6 +373,7 @@ impl Entry {
             }
             ValueRef::Str(StrRef::Inline(text)) => StoredValue::Growing(text.into()),
             ValueRef::Str(StrRef::Shared(text)) => StoredValue::Shared(text.clone()),
+            ValueRef::Compressed(_) => return self.duplicate_compressed(),
             ValueRef::Packed(kind, bytes) => StoredValue::Packed(kind, bytes),
             ValueRef::Object(object) => StoredValue::Object(Box::new(object.clone())),
         };
@@ -396,16 +401,20 @@ impl Entry {
         match Encoding::of(word) {
             Encoding::Int => "int",
             Encoding::Inline if word & MODIFIED_IN_PLACE_BIT == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
-            Encoding::Inline | Encoding::Shared | Encoding::Growing => RAW_ENCODING_NAME,
+            Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => RAW_ENCODING_NAME,
             Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
                 match self.value() {
                     ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
-                    ValueRef::Str(_) | ValueRef::Object(_) => unreachable!("a packed encoding holds bytes"),
+                    ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Object(_) => {
+                        unreachable!("a packed encoding holds bytes")
+                    }
                 }
             }
             Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => match self.value() {
                 ValueRef::Object(object) => object.encoding(),
-                ValueRef::Str(_) | ValueRef::Packed(..) => unreachable!("a full encoding holds an object"),
+                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) => {
+                    unreachable!("a full encoding holds an object")
+                }
             },
         }
     }
@@ -422,6 +431,7 @@ impl Entry {
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
                     good_size(size_of::<Object>()) + (*value.cast::<*mut Object>().read_unaligned()).heap_bytes()
                 }
+                Encoding::Compressed => self.tail_heap_bytes(),
                 Encoding::Shared => good_size((*value.cast::<Bytes>()).len()),
                 Encoding::Growing => good_size((*value.cast::<BytesMut>()).capacity()),
             }
@@ -456,6 +466,11 @@ impl Entry {
                 }
                 Encoding::Shared => StoredValue::Shared(value.cast::<Bytes>().read()),
                 Encoding::Growing => StoredValue::Growing(value.cast::<BytesMut>().read()),
+                Encoding::Compressed => {
+                    let text = self.compressed().to_vec();
+                    self.drop_compressed();
+                    StoredValue::Shared(text.into())
+                }
                 form @ (Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash) => {
                     let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
                     StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
@@ -609,6 +624,7 @@ impl Entry {
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
                     lazy_free::free_later(Box::from_raw(value.cast::<*mut Object>().read_unaligned()));
                 }
+                Encoding::Compressed => self.drop_compressed(),
                 Encoding::Shared => value.cast::<Bytes>().drop_in_place(),
                 Encoding::Growing => value.cast::<BytesMut>().drop_in_place(),
             }

@@ -30,6 +30,7 @@ impl Entry {
             match Encoding::of(self.header_word()) {
                 Encoding::Shared => moves.bytes += relocate_shared(&mut *value.cast::<Bytes>()),
                 Encoding::Growing => moves.bytes += relocate_growing(&mut *value.cast::<BytesMut>()),
+                Encoding::Compressed => moves.bytes += self.relocate_tail(),
                 Encoding::Int | Encoding::Inline => {}
                 Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {}
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {

@@ -106,11 +106,15 @@ pub(super) struct Snapshot {
     /// Large values that still have to be written, as they were when the snapshot started. The first may be partly
     /// written.
     large: VecDeque<LargeValue>,
+    /// Copies of long compressed strings that still have to be written, with their databases. Writing those of a whole
+    /// segment in one step could take many times the memory that they occupy.
+    compressed: Vec<(u32, Entry)>,
     /// Completed chunks of large values.
     closed_large: VecDeque<SnapshotChunk>,
     /// Whether the most recently taken chunk ends in the middle of a record.
     mid_record: bool,
-    /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones.
+    /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, and of the
+    /// entries in `compressed`.
     queued_bytes: usize,
     stats: SnapshotStats,
     /// The database that the background scan is writing. It has finished all lower-numbered databases.
@@ -144,7 +148,8 @@ impl RecordWriter {
             ValueRef::Str(StrRef::Shared(_)) => Compression::None,
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES => Compression::None,
             ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.compression,
-            ValueRef::Packed(..) => self.compression,
+            ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => Compression::None,
+            ValueRef::Compressed(_) | ValueRef::Packed(..) => self.compression,
             ValueRef::Object(_) => Compression::None,
         };
         write_record(out, entry.key(), value, entry.expire_at_ms(), self.access(entry), compression);
@@ -176,6 +181,7 @@ impl Snapshot {
             open: Vec::new(),
             closed: VecDeque::new(),
             large: VecDeque::new(),
+            compressed: Vec::new(),
             closed_large: VecDeque::new(),
             mid_record: false,
             queued_bytes: 0,
@@ -210,20 +216,24 @@ impl Snapshot {
 
     /// Appends an entry to a chunk. Returns the chunk to use for the next entry.
     #[inline]
-    fn write_entry(&mut self, mut chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
-        if let ValueRef::Object(object) = entry.value()
-            && is_large(object)
-        {
-            self.defer_large_value(chunk.db, object, entry);
-            return chunk;
+    fn write_entry(&mut self, chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
+        self.stats.keys += 1;
+        match entry.value() {
+            ValueRef::Object(object) if is_large(object) => self.defer_large_value(chunk.db, object, entry),
+            ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => self.defer_compressed(chunk.db, entry),
+            _ => return self.append_record(chunk, slots, entry),
         }
+        chunk
+    }
+
+    #[inline]
+    fn append_record(&mut self, mut chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
         let length = chunk.bytes.len();
         self.writer.write(&mut chunk.bytes, entry);
         chunk.records += 1;
         chunk.widen_slot_range(slots);
         let written = chunk.bytes.len() - length;
         self.queued_bytes += written;
-        self.stats.keys += 1;
         self.stats.bytes += written as u64;
         if chunk.bytes.len() < CHUNK_BYTES {
             return chunk;
@@ -240,7 +250,23 @@ impl Snapshot {
         let access = self.writer.access(entry);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, pieces);
         self.large.push_back(LargeValue { db, slot: slots::slot_of(entry.key()), writer });
-        self.stats.keys += 1;
+    }
+
+    #[cold]
+    fn defer_compressed(&mut self, db: u32, entry: &Entry) {
+        let copy = entry.duplicate_compressed();
+        self.queued_bytes += copy.heap_bytes();
+        self.compressed.push((db, copy));
+    }
+
+    /// Writes a string that [`Snapshot::defer_compressed`] has copied. Returns the bytes written.
+    fn write_compressed(&mut self, db: u32, entry: &Entry) -> usize {
+        self.queued_bytes -= entry.heap_bytes();
+        let (before, slot) = (self.queued_bytes, slots::slot_of(entry.key()));
+        let chunk = self.take_open_chunk(db);
+        let chunk = self.append_record(chunk, &(slot..=slot), entry);
+        self.store_open_chunk(chunk);
+        self.queued_bytes - before
     }
 
     /// Writes one chunk of the first large value. Returns the bytes written.
@@ -385,6 +411,8 @@ impl Keyspace {
             spent += SEGMENT_VISIT_COST_BYTES;
             if !snapshot.large.is_empty() {
                 spent += snapshot.write_large();
+            } else if let Some((db, entry)) = snapshot.compressed.pop() {
+                spent += snapshot.write_compressed(db, &entry);
             } else if !snapshot.detached.is_empty() {
                 spent += snapshot.pop_segment(&self.hasher);
             } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {

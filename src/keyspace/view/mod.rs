@@ -3,8 +3,10 @@
 mod any_type;
 mod claims;
 mod collections;
+mod strings;
 
 use claims::KeyLocation;
+pub use strings::StrPart;
 
 use super::changes::{ChangeKind, EventClass};
 use super::entry::Entry;
@@ -13,7 +15,7 @@ use super::expiry::{ExpiryMode, is_due, note_expired};
 use super::hash::{KeyHash, Rng};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
-use crate::types::value::{Expiry, Kind, NewStr, StrRef, ValueRef, WrongType};
+use crate::types::value::{Expiry, Kind, NewStr, ValueRef, WrongType};
 
 /// Caches the hash of the most recently used key. The whole key is stored too, in four 64-bit words, so a different key
 /// never matches.
@@ -84,8 +86,8 @@ impl<'v> KeyView<'v> {
         }
     }
 
-    /// Adds the keys borrowed from other shards to the view. Copies this keyspace's expiry mode, and its setting for
-    /// recording removals, to `borrowed`.
+    /// Adds the keys borrowed from other shards to the view. Copies this keyspace's expiry mode, and its settings for
+    /// recording removals and for compression, to `borrowed`.
     pub fn with_borrowed(mut self, borrowed: &'v mut Keyspace) -> Self {
         self.add_borrowed(borrowed);
         self
@@ -96,6 +98,7 @@ impl<'v> KeyView<'v> {
     pub fn add_borrowed(&mut self, borrowed: &'v mut Keyspace) {
         borrowed.expiry_mode = self.space.expiry_mode;
         borrowed.removals.set_enabled(self.space.removals.is_enabled());
+        borrowed.compressor.set_on(self.space.compressor.is_on);
         (self.borrowed, self.is_mixed) = (Some(borrowed), true);
     }
 }
@@ -333,35 +336,6 @@ impl KeyView<'_> {
         Some(self.table().entry(place).value())
     }
 
-    /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
-    #[inline]
-    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
-        match self.lookup_counted(key) {
-            Some(place) => self.string_at(place).map(Some),
-            None => Ok(None),
-        }
-    }
-
-    /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
-    #[inline]
-    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
-        match self.lookup(key) {
-            Some(place) => self.string_at(place).map(Some),
-            None => Ok(None),
-        }
-    }
-
-    #[inline]
-    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, WrongType> {
-        self.touch_at(place);
-        let entry = self.table().entry_mut(place);
-        if entry.kind() != Kind::String {
-            return Err(WrongType);
-        }
-        entry.share();
-        Ok(entry.string())
-    }
-
     /// Returns a random number generator for a command that picks elements at random.
     pub fn rng(&mut self) -> Rng {
         Rng::new(self.space.rng.next_u64())
@@ -377,8 +351,8 @@ impl KeyView<'_> {
         self.record_creation(hash, key);
     }
 
-    /// Stores a string, replacing any existing value.
-    pub fn set_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+    /// Stores a string without compressing it, replacing any existing value.
+    fn set_plain_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
         let hash = self.hash(key);
         let Some(place) = self.table().find(hash, key) else { return self.insert(hash, key, value, expiry) };
         let entry = self.table().entry(place);
@@ -438,8 +412,7 @@ impl KeyView<'_> {
         if self.table().entry(place).kind() != Kind::String {
             return Err(WrongType);
         }
-        let (table, place) = self.table_for_write(key, place);
-        Ok(table.entry_mut(place).bytes_mut(min_len))
+        Ok(self.string_bytes_mut_at(key, place, min_len))
     }
 
     /// Returns whether a read-only command may modify the string at `key`. Returns false on a replica, while clients

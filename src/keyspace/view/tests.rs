@@ -2,7 +2,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-use super::super::{DetachedValue, Policy, PolicyKind, SHARED_BYTES, Value};
+use super::super::{DetachedValue, Policy, PolicyKind, SHARED_BYTES, StrRef, Value};
 use super::*;
 use crate::slots::SLOTS;
 

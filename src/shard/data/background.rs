@@ -215,6 +215,7 @@ impl Shard {
         reconfigure::follow_memory_limit(&self.env);
         self.data.log_importing_slots_if_due(&self.env, &self.pauses);
         self.scripts.maintain();
+        self.data.maintain_compression(&self.env);
         self.migrate_pool.close_timed_out_links(io);
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         // Request another tick, which flushes the clients that `sweep_clients` has marked.

@@ -8,6 +8,7 @@
 //! - A command's changes are in the log when it returns.
 
 pub(super) mod background;
+mod compression;
 pub(super) mod eviction;
 mod importing;
 pub(super) mod key_changes;
@@ -73,11 +74,13 @@ pub(super) struct Data {
     own_expiries: own_expiries::OwnExpiries,
     eviction: eviction::Eviction,
     upkeep: background::Upkeep,
+    /// Whether the task that compresses cold values is running.
+    is_compressing: bool,
 }
 
 impl Data {
     pub(super) fn new(slots: Range<u16>, config: &Config, seed: u64) -> Data {
-        Data {
+        let mut data = Data {
             keyspace: Keyspace::new(slots, config.databases as usize, seed),
             borrowed: None,
             log: Log::default(),
@@ -99,7 +102,10 @@ impl Data {
             own_expiries: Default::default(),
             eviction: Default::default(),
             upkeep: Default::default(),
-        }
+            is_compressing: false,
+        };
+        data.configure_compression(config);
+        data
     }
 
     pub(super) fn configure(&mut self, config: &Config) {
@@ -107,6 +113,7 @@ impl Data {
         self.encodings = encodings(config);
         self.compression = Compression::from_directive(config.rdbcompression);
         self.max_bulk_bytes = config.max_bulk_bytes();
+        self.configure_compression(config);
     }
 
     /// Calls a command's handler and logs its writes. Returns its outcome and whether it changed data.

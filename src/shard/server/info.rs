@@ -11,6 +11,7 @@ use crate::commands::Error;
 use crate::commands::identity::Mode;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::config::Config;
+use crate::keyspace::CompressionTotals;
 use crate::observe::info::BalanceInfo;
 use crate::observe::info::{
     self, ClientsInfo, CpuInfo, DbInfo, Listener, NodeInfo, PersistenceInfo, ReplicationInfo, Section, Sections,
@@ -369,6 +370,7 @@ fn memory_info(env: &Env, used: u64, reports: &[Report], status: &Status) -> Mem
         clients_normal: reports.iter().map(|report| report.client_bytes).sum(),
         lazyfree_pending_objects: reports.iter().map(|report| report.garbage as u64).sum(),
         lazyfreed_objects: reports.iter().map(|report| report.stats.counters.lazyfreed_objects).sum(),
+        compression: CompressionTotals::current(),
         keys: reports.iter().flat_map(|report| &report.databases).map(|database| database.keys).sum(),
         databases,
         clients: reports.iter().map(|report| report.clients as u64).sum(),

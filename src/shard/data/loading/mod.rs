@@ -105,6 +105,12 @@ pub(crate) struct Load {
     delayed_until: Instant,
 }
 
+impl Load {
+    pub(super) fn set_compression(&mut self, is_on: bool) {
+        self.incoming.set_compression(is_on);
+    }
+}
+
 impl Data {
     /// Starts loading a data set, dropping any load in progress.
     fn begin_load(&mut self, env: &Env, id: u64) {

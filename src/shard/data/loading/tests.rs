@@ -52,7 +52,9 @@ fn digest(space: &Keyspace) -> Vec<Key> {
                 ValueRef::Str(StrRef::Int(number)) => number.to_string().into_bytes(),
                 ValueRef::Str(StrRef::Inline(text)) => text.to_vec(),
                 ValueRef::Str(StrRef::Shared(text)) => text.to_vec(),
-                ValueRef::Packed(..) | ValueRef::Object(_) => unreachable!("only strings are loaded"),
+                ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => {
+                    unreachable!("only strings are loaded")
+                }
             };
             all.push((db, key.to_vec(), value, expiry));
         });

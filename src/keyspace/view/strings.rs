@@ -1,0 +1,143 @@
+//! Reads of strings, and the points at which `value-compression` sees their reads and writes.
+
+use std::ops::Range;
+
+use super::KeyView;
+use super::claims::KeyLocation;
+use crate::keyspace::compression::{Compressor, Heat};
+use crate::keyspace::entry::Entry;
+use crate::keyspace::table::EntryPlace;
+use crate::types::value::{Expiry, Kind, NewStr, StrRef, WrongType};
+
+/// A range of a string: bytes that contain it, and its position in them.
+pub struct StrPart<'a> {
+    pub bytes: StrRef<'a>,
+    pub range: Range<usize>,
+}
+
+impl KeyView<'_> {
+    /// Returns the string at `key` for a read command. Counts a hit or miss, and updates the access clock.
+    #[inline]
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+        match self.lookup_counted(key) {
+            Some(place) => self.string_at(place).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the string at `key` for a write command. Updates the access clock, but counts no hit or miss.
+    #[inline]
+    pub fn string_for_write(&mut self, key: &[u8]) -> Result<Option<StrRef<'_>>, WrongType> {
+        match self.lookup(key) {
+            Some(place) => self.string_at(place).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the length of the string that [`Self::string`] would return, without decompressing it.
+    pub fn string_len(&mut self, key: &[u8]) -> Result<Option<usize>, WrongType> {
+        self.lookup_counted(key).map(|place| self.string_len_at(place)).transpose()
+    }
+
+    /// Returns the length of the string that [`Self::string_for_write`] would return, without decompressing it.
+    pub fn string_len_for_write(&mut self, key: &[u8]) -> Result<Option<usize>, WrongType> {
+        self.lookup(key).map(|place| self.string_len_at(place)).transpose()
+    }
+
+    /// Returns a part of the string that [`Self::string`] would return, and decompresses little more than that part.
+    /// `choose` gets the string's length, and returns a range within it.
+    #[inline]
+    pub fn string_part(
+        &mut self,
+        key: &[u8],
+        choose: impl FnOnce(usize) -> Range<usize>,
+    ) -> Result<Option<StrPart<'_>>, WrongType> {
+        let Some(place) = self.lookup_counted(key) else { return Ok(None) };
+        let (entry, compressor) = self.read_string_entry(place)?;
+        let range = choose(length_of(entry));
+        let (bytes, range) =
+            if entry.is_compressed() { compressor.read(entry, range) } else { (entry.string(), range) };
+        Ok(Some(StrPart { bytes, range }))
+    }
+
+    #[inline]
+    fn string_at(&mut self, place: EntryPlace) -> Result<StrRef<'_>, WrongType> {
+        let (entry, compressor) = self.read_string_entry(place)?;
+        Ok(if entry.is_compressed() { compressor.read(entry, 0..length_of(entry)).0 } else { entry.string() })
+    }
+
+    fn string_len_at(&mut self, place: EntryPlace) -> Result<usize, WrongType> {
+        self.touch_at(place);
+        let entry = self.table().entry(place);
+        if entry.kind() == Kind::String { Ok(length_of(entry)) } else { Err(WrongType) }
+    }
+
+    /// Counts a read of the string at `place`, and returns its entry.
+    #[inline]
+    fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), WrongType> {
+        self.touch_at(place);
+        let (db, now_ms, policy, home) = (self.db, self.now_ms, self.policy, self.home);
+        let space = self.space();
+        let entry = space.tables[db].entry_mut(place);
+        if entry.kind() != Kind::String {
+            return Err(WrongType);
+        }
+        entry.share();
+        // The owner of a borrowed key has counted the read.
+        if (space.compressor.is_on | entry.is_compressed()) && policy.touches && home == KeyLocation::Here {
+            space.compressor.on_read(entry, now_ms);
+        }
+        Ok((entry, &mut space.compressor))
+    }
+
+    /// Stores a string, replacing any existing value.
+    #[inline]
+    pub fn set_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+        if self.space.compressor.wants(value.text_len()) {
+            self.set_compressible_string(key, value, expiry);
+        } else {
+            self.set_plain_string(key, value, expiry);
+        }
+    }
+
+    /// Stores the string plain first, because the extra copy costs a hundredth of what compression does.
+    #[inline(never)]
+    fn set_compressible_string(&mut self, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+        let (db, hash) = (self.db, self.hash(key));
+        let table = self.table();
+        let heat = table.find(hash, key).map_or(Heat::Cold(0), |place| Heat::of(table.entry(place)));
+        self.set_plain_string(key, value, expiry);
+        // The owner of a borrowed key queues it when it returns.
+        let is_own = self.home == KeyLocation::Here;
+        let space = self.space();
+        if let Some(place) = space.tables[db].find(hash, key) {
+            let entry = space.tables[db].entry_mut(place);
+            space.compressor.on_stored(entry, heat);
+            if is_own {
+                space.compressor.schedule(entry, db, hash);
+            }
+        }
+    }
+
+    /// Returns the string at `place` as writable bytes, zero-extended to at least `min_len`.
+    pub(super) fn string_bytes_mut_at(&mut self, key: &[u8], place: EntryPlace, min_len: usize) -> &mut [u8] {
+        let (db, place) = (self.db, self.table_for_write(key, place).1);
+        let space = self.space();
+        let entry = space.tables[db].entry_mut(place);
+        if space.compressor.is_on {
+            space.compressor.on_modify(entry, min_len);
+        }
+        entry.bytes_mut(min_len)
+    }
+}
+
+fn length_of(entry: &Entry) -> usize {
+    if entry.is_compressed() {
+        return entry.compressed().plain_len();
+    }
+    match entry.string() {
+        StrRef::Int(number) => itoa::Buffer::new().format(number).len(),
+        StrRef::Inline(text) => text.len(),
+        StrRef::Shared(text) => text.len(),
+    }
+}
