@@ -216,10 +216,11 @@ directives! {
     /// Memory limit for the whole node, above which keys are evicted or writes are rejected. 0 means no limit. A
     /// percentage, such as 75%, is that share of the container's memory limit, or else of the machine's memory.
     maxmemory_setting: BytesOrPercent = ("maxmemory", [], MAXMEMORY, "0", Runtime, Memory),
-    /// Which keys are evicted when maxmemory is reached.
+    /// Which keys are evicted when maxmemory is reached. For a cache, allkeys-adaptive usually misses least.
     maxmemory_policy: MaxmemoryPolicy =
         ("maxmemory-policy", [], Kind::Choice(MaxmemoryPolicy::NAMES), "noeviction", Runtime, Memory),
-    /// Number of keys sampled per eviction. Higher values are more accurate but slower.
+    /// Number of keys sampled per eviction, which the adaptive policies double. Higher values are more accurate but
+    /// slower.
     maxmemory_samples: u32 =
         ("maxmemory-samples", [], Kind::Number { min: 1, max: i32::MAX as i64 }, "5", Runtime, Memory),
     /// No effect yet. How long one eviction run may delay commands, from 0 (shortest) to 100 (unlimited).

@@ -358,9 +358,13 @@ choice_enum! {
         VolatileLfu = "volatile-lfu",
         VolatileRandom = "volatile-random",
         VolatileTtl = "volatile-ttl",
+        VolatileLrm = "volatile-lrm",
+        VolatileAdaptive = "volatile-adaptive",
         AllkeysLru = "allkeys-lru",
         AllkeysLfu = "allkeys-lfu",
         AllkeysRandom = "allkeys-random",
+        AllkeysLrm = "allkeys-lrm",
+        AllkeysAdaptive = "allkeys-adaptive",
         Noeviction = "noeviction",
     }
 }

@@ -220,7 +220,8 @@ fn errors_include_the_location_and_reason() {
         (
             "maxmemory-policy x",
             "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \
-             allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+             volatile-lrm, volatile-adaptive, allkeys-lru, allkeys-lfu, allkeys-random, allkeys-lrm, allkeys-adaptive, \
+             noeviction",
         ),
         ("protected-mode maybe", "argument must be 'yes' or 'no'"),
         ("client-output-buffer-limit normal 1", "Wrong number of arguments in buffer limit configuration."),

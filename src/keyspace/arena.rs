@@ -52,6 +52,18 @@ impl<T: Default> Arena<T> {
         &self.chunks[number / CHUNK_CELLS].cells[number % CHUNK_CELLS]
     }
 
+    /// Returns the cell with any number, if it exists. An unused cell holds the default value.
+    #[inline]
+    pub(super) fn try_get(&self, number: u32) -> Option<&T> {
+        self.chunks.get(number as usize / CHUNK_CELLS)?.cells.get(number as usize % CHUNK_CELLS)
+    }
+
+    /// Returns a number above those of all cells.
+    #[inline]
+    pub(super) fn end(&self) -> u32 {
+        self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK_CELLS + last.cells.len()) as u32
+    }
+
     #[inline]
     pub(super) fn get_mut(&mut self, number: u32) -> &mut T {
         let number = number as usize;

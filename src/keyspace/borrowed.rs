@@ -71,6 +71,9 @@ impl Keyspace {
             // Clear the entry's snapshot mark, which makes a snapshot skip the entry. The snapshot that set it may have
             // ended.
             entry.set_mark(0);
+            if !was_there {
+                self.adaptive.recall_entry(db, hash, &mut entry);
+            }
             if let Some(place) = self.tables[db].find(hash, entry.key()) {
                 error!(
                     "a key was written while checked out to another shard, which is a bug: '{}'",

@@ -128,10 +128,10 @@ impl Policy {
     /// Returns the access clock for a key that was saved with the given access information.
     pub fn loaded_clock(&self, access: Access, now_ms: u64) -> u32 {
         match access {
-            Access::IdleSeconds(seconds) if !self.kind.is_lfu() => {
+            Access::IdleSeconds(seconds) if !self.kind.counts_accesses() => {
                 Self::idle_clock(seconds.saturating_mul(1000), now_ms)
             }
-            Access::Frequency(frequency) if self.kind.is_lfu() => Self::frequency_clock(frequency, now_ms),
+            Access::Frequency(frequency) if self.kind.counts_accesses() => self.frequency_clock(frequency, now_ms),
             Access::IdleSeconds(_) | Access::Frequency(_) | Access::Unknown => self.new_clock(now_ms),
         }
     }

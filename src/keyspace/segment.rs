@@ -148,6 +148,19 @@ impl Segment {
         prefetch::line(self.entries.as_ptr().wrapping_add(bits.ilog2() as usize));
     }
 
+    /// Prefetches the pointer at an index, which need not be in use.
+    #[inline]
+    pub(super) fn prefetch_pointer(&self, bucket: usize) {
+        prefetch::line(self.entries.as_ptr().wrapping_add(bucket));
+    }
+
+    /// Prefetches what [`Segment::take`] touches beside the removed pointer.
+    #[inline]
+    pub(super) fn prefetch_for_removal(&self) {
+        self.prefetch_fingerprints();
+        self.prefetch_pointer(self.len().saturating_sub(1));
+    }
+
     /// Prefetches the first candidate with this tag.
     #[inline]
     pub(super) fn prefetch_entry(&self, tag: u16, candidates: Candidates) {

@@ -9,7 +9,7 @@ use super::changes::Changes;
 use super::claims::{Claims, StrayAccesses};
 use super::compression::Compressor;
 use super::entry::Entry;
-use super::eviction::{Policy, Sampler};
+use super::eviction::{Adaptive, Policy, Sampler};
 use super::expiry::ExpiryMode;
 use super::hash::{Hasher, KeyHash, Rng};
 use super::removals::Removals;
@@ -62,6 +62,7 @@ pub struct Keyspace {
     pub(super) hasher: Hasher,
     pub(super) rng: Rng,
     pub(super) sampler: Sampler,
+    pub(super) adaptive: Adaptive,
     pub(super) stats: Stats,
     /// The database that the active expiry cycle is scanning.
     pub(super) expiry_db: usize,
@@ -99,6 +100,7 @@ impl Keyspace {
             hasher: Hasher::new(seed),
             rng: Rng::new(seed ^ u64::from(slots.start)),
             sampler: Sampler::default(),
+            adaptive: Adaptive::default(),
             stats: Stats::default(),
             expiry_db: 0,
             changes: Changes::default(),

@@ -111,11 +111,13 @@ pub const COMPACT_PER_TURN: usize = 256;
 /// Maximum age of a shard's published count of evictable keys while memory is within the limit.
 pub const EVICTABLE_PUBLISH_MS: u64 = 10;
 
-/// Maximum keys evicted before one command, on a shard that holds an even share of the keys.
+/// Maximum keys evicted before one command.
 pub const EVICTIONS_PER_COMMAND: usize = 128;
-/// Keys that background eviction evicts before it yields, on a shard with an even share of the keys. This takes about
-/// half a millisecond.
+/// Keys that background eviction evicts before it yields. This takes well under half a millisecond.
 pub const EVICTIONS_PER_TURN: usize = 512;
+/// Change in a shard's own memory use at which it sums the node's use again within a tick. Shards cannot together
+/// overlook more than this each.
+pub const RECOUNT_BYTES: u64 = 16 * 1024;
 /// Memory above `maxmemory` at which commands that may allocate wait for eviction.
 pub const OVERSHOOT_BYTES: usize = 1024 * 1024;
 

@@ -150,6 +150,7 @@ impl Service for Shard {
 
     fn begin_tick(&mut self, io: &mut ShardIo) {
         self.read_clock();
+        self.data.begin_eviction_tick(&self.env);
         self.resume_waiting(io);
     }
 
@@ -374,9 +375,9 @@ impl Shard {
                 ports.publish_users(&self.access.users);
             }
         }
-        self.env.config = config;
+        let previous = std::mem::replace(&mut self.env.config, config);
         self.set_gates();
-        self.evictor().enforce_maxmemory();
+        self.evictor().on_reconfigured(previous.maxmemory_policy);
     }
 
     /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client has disconnected.

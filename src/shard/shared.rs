@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::data::coldness::Report;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
 use super::rebalance::coordinator::cpu_gauge::Processors;
@@ -16,6 +17,7 @@ use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::{Config, MAX_SHARDS};
 use crate::journal::log::Sequencer;
+use crate::keyspace::AdaptiveNode;
 use crate::observe::commandlog;
 use crate::script::Registry;
 use crate::slots::SlotMap;
@@ -60,6 +62,8 @@ pub(crate) struct Shared {
     pub upstream_fd: AtomicI32,
     /// Bytes buffered for replicas, which `maxmemory` does not count.
     pub uncounted_bytes: AtomicUsize,
+    /// The logical time and the weights of the adaptive eviction policies.
+    pub(super) adaptive: AdaptiveNode,
     /// Whether the process is shutting down and has stopped accepting.
     pub stopping: AtomicBool,
     /// Whether a slot move between shards is in progress.
@@ -106,8 +110,8 @@ pub(super) struct PerShard {
     pub node_id: String,
     /// Number of the shard's clients, including those assigned to the shard but still in transit.
     pub clients: AtomicUsize,
-    /// Number of evictable keys that the shard last published. Maintained only while `maxmemory` is set.
-    pub evictable: AtomicUsize,
+    /// How many keys the shard can evict, and how cold they are.
+    pub eviction: Report,
     /// Number of changes to the shard's data. May be slightly stale.
     pub changes: AtomicU64,
     /// Whether the shard has replies that wait in its reply gate.
@@ -144,6 +148,7 @@ impl Shared {
             tracking_clients: AtomicUsize::new(0),
             upstream_fd: AtomicI32::new(-1),
             uncounted_bytes: AtomicUsize::new(0),
+            adaptive: AdaptiveNode::default(),
             stopping: AtomicBool::new(false),
             moves_slots: AtomicBool::new(false),
             startup_memory: AtomicUsize::new(0),

@@ -8,6 +8,7 @@ mod blocking;
 mod blocking_streams;
 mod claimed_keys;
 mod compression;
+mod eviction;
 mod expiry_memory;
 mod info_counters;
 mod keyspace_events;

@@ -222,7 +222,8 @@ fn settings_that_cannot_change_say_so() {
         (
             "CONFIG SET maxmemory-policy x",
             "ERR CONFIG SET failed (possibly related to argument 'maxmemory-policy') - argument(s) must be one of the following: \
-             volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, noeviction",
+             volatile-lru, volatile-lfu, volatile-random, volatile-ttl, volatile-lrm, volatile-adaptive, allkeys-lru, \
+             allkeys-lfu, allkeys-random, allkeys-lrm, allkeys-adaptive, noeviction",
         ),
         ("CONFIG SET nosuch x", "ERR Unknown option or number of arguments for CONFIG SET - 'nosuch'"),
         (

@@ -21,6 +21,9 @@ pub(crate) fn xack(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             acknowledged += u64::from(group.acknowledge(parse_id(id)?));
         }
     }
+    if acknowledged > 0 {
+        ctx.keys.touch_modified(key);
+    }
     ctx.changed(acknowledged);
     ctx.out.int(acknowledged as i64);
     Ok(())
@@ -275,6 +278,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if is_new {
         event(keys, key, "xgroup-createconsumer");
     }
+    keys.touch_modified(key);
     ctx.changed(changes);
     Ok(())
 }
@@ -349,6 +353,7 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if is_new {
         event(keys, key, "xgroup-createconsumer");
     }
+    keys.touch_modified(key);
     ctx.changed(changes);
     Ok(())
 }

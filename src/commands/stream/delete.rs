@@ -127,6 +127,9 @@ impl Effects {
             event(&mut ctx.keys, key, "xdel");
         }
         let acknowledged: usize = self.acknowledged.iter().map(|(_, ids)| ids.len()).sum();
+        if acknowledged > 0 {
+            ctx.keys.touch_modified(key);
+        }
         ctx.changed((acknowledged + self.deleted.len()) as u64);
         self.propagate(ctx, key);
     }

@@ -90,6 +90,7 @@ pub(crate) fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if !created {
         return Err(Error::text("BUSYGROUP Consumer Group name already exists"));
     }
+    ctx.keys.touch_modified(key);
     event(&mut ctx.keys, key, "xgroup-create");
     ctx.changed(1);
     ctx.out.ok();
@@ -110,6 +111,7 @@ pub(crate) fn xgroup_setid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         id => Id::parse_or_edge(id, 0).ok_or(super::INVALID_ID)?,
     };
     group.entries_read = entries_read;
+    ctx.keys.touch_modified(args.get(2));
     event(&mut ctx.keys, args.get(2), "xgroup-setid");
     ctx.changed(1);
     ctx.out.ok();
@@ -136,6 +138,7 @@ pub(crate) fn xgroup_destroy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 pub(crate) fn xgroup_createconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let created = required_group(ctx, args)?.create_consumer(args.get(4), now_ms).is_some();
+    ctx.keys.touch_modified(args.get(2));
     if created {
         event(&mut ctx.keys, args.get(2), "xgroup-createconsumer");
         ctx.changed(1);
@@ -148,6 +151,7 @@ pub(crate) fn xgroup_createconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outco
 pub(crate) fn xgroup_delconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let pending = required_group(ctx, args)?.delete_consumer(args.get(4));
     if pending.is_some() {
+        ctx.keys.touch_modified(args.get(2));
         event(&mut ctx.keys, args.get(2), "xgroup-delconsumer");
         ctx.changed(1);
     }

@@ -296,6 +296,7 @@ pub(crate) fn xsetid(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             Error::text("ERR The entries_added specified in XSETID is smaller than the target stream length")
         }
     })?;
+    ctx.keys.touch_modified(key);
     event(&mut ctx.keys, key, "xsetid");
     ctx.changed(1);
     ctx.out.ok();

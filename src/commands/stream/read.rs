@@ -342,6 +342,9 @@ fn read_for_group(
     if is_new {
         event(keys, key, "xgroup-createconsumer");
     }
+    if is_new || served {
+        keys.touch_modified(key);
+    }
     ctx.changed(u64::from(is_new) + u64::from(served));
     Ok(served)
 }

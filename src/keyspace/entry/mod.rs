@@ -166,6 +166,12 @@ impl Entry {
         super::prefetch::line(block.wrapping_add(64));
     }
 
+    /// Prefetches the cache line that holds the access clock.
+    #[inline]
+    pub fn prefetch_header(&self) {
+        super::prefetch::line(self.block().cast_const());
+    }
+
     /// Returns whether the key has an expiry, without dereferencing the pointer.
     #[inline]
     pub fn has_expiry(&self) -> bool {

@@ -1,5 +1,7 @@
 use super::super::{Expiry, NewStr};
+use super::policy::{INITIAL_LFU_COUNTER, LRU_CLOCK_PERIOD_SECONDS, lru_clock_seconds};
 use super::*;
+use crate::keyspace::Rng;
 use crate::slots::SLOTS;
 
 const DAY_MS: u64 = 86_400_000;
@@ -102,7 +104,7 @@ fn clocks_wrap() {
     let wrap_ms = LRU_CLOCK_PERIOD_SECONDS * 1000;
     assert_eq!(Policy::idle_ms(lru_clock_seconds(wrap_ms - 2000), wrap_ms + 3000), 5000);
     let policy = policy(PolicyKind::AllKeysLfu);
-    let clock = Policy::frequency_clock(100, 65_535 * 60_000);
+    let clock = policy.frequency_clock(100, 65_535 * 60_000);
     assert_eq!(policy.frequency(clock, 65_538 * 60_000), 97);
     assert_eq!(policy.frequency(clock, 65_535 * 60_000 + 300 * 60_000), 0);
     assert_eq!(Policy { lfu_decay_time: 0, ..policy }.frequency(clock, 70_000 * 60_000), 100);
@@ -132,4 +134,146 @@ fn reported_evicted_bytes_match_the_freed_memory() {
     let evicted = space.evict_one(&policy(kind), 0, |_| true).expect("the key");
     assert_eq!((evicted.db, evicted.key(), evicted.bytes), (0, &b"0"[..], 80));
     assert!(space.evict_one(&policy(kind), 0, |_| true).is_none());
+}
+
+#[test]
+fn a_few_locked_keys_do_not_hide_the_others() {
+    let policy = policy(PolicyKind::AllKeysLru);
+    let mut space = filled_keyspace(policy.kind, 10, |_| Expiry::None, |n| n as u64 * 1000);
+    let unlocked = space.hasher.hash(b"9");
+    let evicted = space.evict_one(&policy, 100_000, |hash| hash == unlocked).expect("the unlocked key");
+    assert_eq!(evicted.key(), b"9");
+    assert!(space.evict_one(&policy, 100_000, |hash| hash == unlocked).is_none());
+}
+
+#[test]
+fn a_small_database_loses_no_more_than_its_share() {
+    let policy = policy(PolicyKind::AllKeysRandom);
+    let mut space = filled_keyspace(policy.kind, 4000, |_| Expiry::None, |_| 0);
+    for n in 4000..4200 {
+        space.view(3, 0, &policy).set_string(format!("{n}").as_bytes(), NewStr::Int(1), Expiry::None);
+    }
+    evict(&mut space, &policy, 2100, 0);
+    assert!((70..130).contains(&space.len(3)), "{} of 200 keys are left", space.len(3));
+}
+
+#[test]
+fn old_victims_are_not_used() {
+    let policy = policy(PolicyKind::VolatileTtl);
+    let mut space = filled_keyspace(policy.kind, 4000, |_| Expiry::AtMs(2 * DAY_MS), |_| 0);
+    evict(&mut space, &policy, 1, 0);
+    for n in 4000..8000 {
+        space.view(0, 0, &policy).set_string(format!("{n}").as_bytes(), NewStr::Int(1), Expiry::AtMs(DAY_MS));
+    }
+    assert!(evict(&mut space, &policy, 10, 1000).iter().all(|n| *n >= 4000));
+}
+
+/// A look-aside cache with room for [`Cache::KEYS`] keys, whose wall clock stands still.
+struct Cache {
+    space: Keyspace,
+    policy: Policy,
+    node: AdaptiveNode,
+}
+
+impl Cache {
+    const KEYS: usize = 1000;
+    const NOW_MS: u64 = 20_000 * DAY_MS;
+
+    fn new(kind: PolicyKind) -> Cache {
+        Cache { space: Keyspace::new(0..SLOTS, 1, 77), policy: policy(kind), node: AdaptiveNode::default() }
+    }
+
+    fn report(&mut self) {
+        self.space.report_adaptive(&mut self.policy, &self.node);
+    }
+
+    /// Requests the keys, stores the missing ones, and returns the number of misses.
+    fn misses(&mut self, keys: impl IntoIterator<Item = usize>) -> usize {
+        let mut misses = 0;
+        for key in keys.into_iter().map(usize::to_le_bytes) {
+            if self.space.view(0, Self::NOW_MS, &self.policy).touch(&key) {
+                continue;
+            }
+            misses += 1;
+            if self.space.len(0) == Self::KEYS {
+                self.space.evict_one(&self.policy, Self::NOW_MS, |_| true).expect("a victim");
+            }
+            self.space.view(0, Self::NOW_MS, &self.policy).set_string(&key, NewStr::Int(1), Expiry::None);
+            self.space.sync_adaptive(&mut self.policy, &self.node);
+        }
+        misses
+    }
+}
+
+#[test]
+fn a_long_scan_spares_the_keys_that_were_used_again() {
+    const HOT: usize = Cache::KEYS / 2;
+    let mut cache = Cache::new(PolicyKind::AllKeysAdaptive);
+    assert_eq!(cache.misses((0..HOT).chain(0..HOT)), HOT);
+    cache.misses(HOT..30 * Cache::KEYS);
+    let lost = cache.misses(0..HOT);
+    assert!(lost < HOT / 20, "{lost} of {HOT} hot keys were evicted");
+    assert!(cache.space.ghost_bytes() < 3 * Cache::KEYS, "{} bytes", cache.space.ghost_bytes());
+}
+
+#[test]
+fn a_new_working_set_replaces_one_that_was_hotter() {
+    const SET: usize = Cache::KEYS * 8 / 10;
+    let mut cache = Cache::new(PolicyKind::AllKeysAdaptive);
+    cache.misses((0..30).flat_map(|_| 0..SET));
+    cache.misses((0..8).flat_map(|_| SET..2 * SET));
+    let misses = cache.misses(SET..2 * SET);
+    assert!(misses < SET / 20, "{misses} of {SET} keys are still missing");
+}
+
+/// Each key is requested three times in a short while and never again, so protecting it wastes room.
+#[test]
+fn the_adaptive_policy_learns_to_favour_recency() {
+    const KEYS: usize = 20 * Cache::KEYS;
+    let mut cache = Cache::new(PolicyKind::AllKeysAdaptive);
+    let misses = cache.misses((400..400 + KEYS).flat_map(|n| [n, n - 300, n - 400]));
+    assert!(misses < KEYS * 12 / 10, "{misses} misses for {KEYS} keys");
+}
+
+#[test]
+fn the_adaptive_policy_takes_over_from_any_other() {
+    const HOT: usize = 200;
+    for kind in [PolicyKind::AllKeysLru, PolicyKind::AllKeysLfu] {
+        let mut cache = Cache::new(kind);
+        cache.misses(0..Cache::KEYS);
+        cache.policy.kind = PolicyKind::AllKeysAdaptive;
+        cache.report();
+        assert_eq!(cache.misses((0..3).flat_map(|_| 0..HOT)), 0);
+        cache.misses(Cache::KEYS..5 * Cache::KEYS);
+        assert!(cache.misses(0..HOT) < HOT / 20, "after {}", kind.name());
+    }
+}
+
+#[test]
+fn ghosts_exist_only_while_the_adaptive_policy_has_keys_to_evict() {
+    let mut cache = Cache::new(PolicyKind::AllKeysLfu);
+    cache.misses(0..2 * Cache::KEYS);
+    assert_eq!(cache.space.ghost_bytes(), 0);
+    cache.policy.kind = PolicyKind::AllKeysAdaptive;
+    cache.misses(2 * Cache::KEYS..4 * Cache::KEYS);
+    assert!(cache.space.ghost_bytes() > Cache::KEYS);
+    drop(cache.space.flush_all());
+    cache.report();
+    assert_eq!(cache.space.ghost_bytes(), 0);
+    cache.misses(0..2 * Cache::KEYS);
+    cache.policy.kind = PolicyKind::AllKeysLru;
+    cache.report();
+    assert_eq!(cache.space.ghost_bytes(), 0);
+}
+
+#[test]
+fn a_key_that_another_shard_creates_finds_its_ghost() {
+    let mut cache = Cache::new(PolicyKind::AllKeysAdaptive);
+    cache.misses(0..Cache::KEYS);
+    let evicted = cache.space.evict_one(&cache.policy, Cache::NOW_MS, |_| true).expect("a victim");
+    let (key, hash) = (evicted.key(), cache.space.hasher.hash(evicted.key()));
+    let entry = Entry::new(hash.tag(), key, NewStr::Int(1), None, cache.policy.new_clock(Cache::NOW_MS));
+    cache.space.check_in(0, hash, crate::keyspace::Borrowed::Moved(entry), false);
+    let meta = cache.space.view(0, Cache::NOW_MS, &cache.policy).meta(key).expect("the key");
+    assert_eq!(meta.frequency, 8);
 }

@@ -22,13 +22,13 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use super::entry::Entry;
-use super::eviction::{Policy, PolicyKind};
+use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
 use super::segment::Segment;
 use super::space::Garbage;
 use super::table::{EntryPlace, Table};
 use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
-use crate::rdb::{Access, Compression, LargeWriter, Piece, SplitMode, is_large, write_record};
+use crate::rdb::{Compression, LargeWriter, Piece, SplitMode, is_large, write_record};
 use crate::slots;
 use crate::types::Object;
 
@@ -152,22 +152,8 @@ impl RecordWriter {
             ValueRef::Compressed(_) | ValueRef::Packed(..) => self.compression,
             ValueRef::Object(_) => Compression::None,
         };
-        write_record(out, entry.key(), value, entry.expire_at_ms(), self.access(entry), compression);
-    }
-
-    /// Returns the entry's idle time or frequency. As in Redis, it is saved only if the eviction policy uses it.
-    #[inline]
-    fn access(&self, entry: &Entry) -> Access {
-        match self.policy.kind {
-            PolicyKind::AllKeysLru | PolicyKind::VolatileLru => {
-                Access::IdleSeconds(Policy::idle_ms(entry.clock(), self.now_ms) / 1000)
-            }
-            PolicyKind::AllKeysLfu | PolicyKind::VolatileLfu => {
-                Access::Frequency(self.policy.frequency(entry.clock(), self.now_ms))
-            }
-            PolicyKind::NoEviction | PolicyKind::AllKeysRandom => Access::Unknown,
-            PolicyKind::VolatileRandom | PolicyKind::VolatileTtl => Access::Unknown,
-        }
+        let access = self.policy.saved_access(entry.clock(), self.now_ms);
+        write_record(out, entry.key(), value, entry.expire_at_ms(), access, compression);
     }
 }
 
@@ -247,7 +233,7 @@ impl Snapshot {
     #[cold]
     fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
         let RecordWriter { pieces, .. } = self.writer;
-        let access = self.writer.access(entry);
+        let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, pieces);
         self.large.push_back(LargeValue { db, slot: slots::slot_of(entry.key()), writer });
     }

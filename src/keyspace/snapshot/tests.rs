@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use super::super::hash::Rng;
-use super::super::{Borrowed, CollectionMut, Expiry, NewStr, Value};
+use super::super::{Borrowed, CollectionMut, Expiry, NewStr, PolicyKind, Value};
 use super::*;
 use crate::observe::digest::{Expires, value_digest};
 use crate::rdb::Records;
@@ -381,6 +381,8 @@ fn access_data_is_saved_only_if_the_policy_uses_it() {
     assert_eq!(saved_access(PolicyKind::VolatileTtl, NOW_MS), Access::Unknown);
     assert_eq!(saved_access(PolicyKind::AllKeysLru, NOW_MS + 7000), Access::IdleSeconds(7));
     assert_eq!(saved_access(PolicyKind::VolatileLfu, NOW_MS), Access::Frequency(5));
+    assert_eq!(saved_access(PolicyKind::AllKeysLrm, NOW_MS + 7000), Access::IdleSeconds(7));
+    assert_eq!(saved_access(PolicyKind::AllKeysAdaptive, NOW_MS), Access::Frequency(5));
 }
 
 #[test]

@@ -130,6 +130,18 @@ impl Table {
         self.segments.get(number)
     }
 
+    /// Returns the segment with any number. A number that is not in use gives `None` or an empty segment.
+    #[inline]
+    pub(super) fn try_segment(&self, number: u32) -> Option<&Segment> {
+        self.segments.try_get(number)
+    }
+
+    /// Returns a number above those of all segments.
+    #[inline]
+    pub(super) fn segment_numbers(&self) -> u32 {
+        self.segments.end()
+    }
+
     /// Iterates over the segments that may hold keys of these slots, each with the slots that it fully or partly
     /// covers.
     pub(super) fn segments_of(&self, slots: Range<u16>) -> impl Iterator<Item = (&Segment, RangeInclusive<u16>)> {

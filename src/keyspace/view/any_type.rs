@@ -51,7 +51,7 @@ impl KeyView<'_> {
 
     fn put_collection(&mut self, key: &[u8], value: NewCollection<'_>, expire_at_ms: Option<u64>) {
         let hash = self.hash(key);
-        let entry = Entry::of_collection(hash.tag(), key, value, expire_at_ms, self.policy.new_clock(self.now_ms));
+        let entry = Entry::of_collection(hash.tag(), key, value, expire_at_ms, self.new_clock(hash));
         self.insert_entry(hash, entry);
         self.record_creation(hash, key);
         self.record_modification(hash, key);
@@ -71,17 +71,17 @@ impl KeyView<'_> {
         })
     }
 
-    /// Sets the key's idle time, for RESTORE's IDLETIME. Does nothing under an LFU policy.
+    /// Sets the key's idle time, for RESTORE's IDLETIME. Does nothing under an LFU or adaptive policy.
     pub fn set_idle_ms(&mut self, key: &[u8], idle_ms: u64) {
         if !self.is_lfu() {
             self.set_clock(key, Policy::idle_clock(idle_ms, self.now_ms));
         }
     }
 
-    /// Sets the key's LFU counter, for RESTORE's FREQ. Does nothing unless the policy is LFU.
+    /// Sets the key's LFU counter, for RESTORE's FREQ. Does nothing unless the policy is LFU or adaptive.
     pub fn set_frequency(&mut self, key: &[u8], frequency: u8) {
         if self.is_lfu() {
-            self.set_clock(key, Policy::frequency_clock(frequency, self.now_ms));
+            self.set_clock(key, self.policy.frequency_clock(frequency, self.now_ms));
         }
     }
 
@@ -91,9 +91,10 @@ impl KeyView<'_> {
         }
     }
 
-    /// Returns whether `maxmemory-policy` is an LFU policy, which enables OBJECT FREQ instead of OBJECT IDLETIME.
+    /// Returns whether `maxmemory-policy` is an LFU or adaptive policy, which enables OBJECT FREQ instead of OBJECT
+    /// IDLETIME.
     pub fn is_lfu(&self) -> bool {
-        self.policy.kind.is_lfu()
+        self.policy.kind.counts_accesses()
     }
 }
 

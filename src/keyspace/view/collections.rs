@@ -124,7 +124,7 @@ impl KeyView<'_> {
                 table.assign_collection(place, hash, value);
             }
             None => {
-                let clock = self.policy.new_clock(self.now_ms);
+                let clock = self.new_clock(hash);
                 let entry = Entry::of_collection(hash.tag(), key, value, None, clock);
                 self.insert_absent(hash, key, entry);
             }

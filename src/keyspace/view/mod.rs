@@ -245,6 +245,7 @@ impl KeyView<'_> {
     fn record_modification(&mut self, hash: KeyHash, key: &[u8]) {
         let db = self.db;
         self.space().changes.note(db, hash, key, ChangeKind::Modified);
+        self.touch_modified(key);
     }
 
     /// Returns whether key changes need to be recorded. Always true if the view has borrowed keys, because only the
@@ -300,13 +301,34 @@ impl KeyView<'_> {
         if !self.policy.touches {
             return;
         }
-        let (policy, now_ms, db) = (self.policy, self.now_ms, self.db);
-        let space = self.space();
-        let entry = space.tables[db].entry_mut(place);
-        let touched = policy.clock_after_access(entry.clock(), now_ms, &mut space.rng);
+        let clock = self.table().entry(place).clock();
+        let touched = self.space.clock_after_access(self.policy, clock, self.now_ms);
         // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
-        if touched != entry.clock() {
-            entry.set_clock(touched);
+        if touched != clock {
+            self.table().entry_mut(place).set_clock(touched);
+        }
+    }
+
+    /// Returns the access clock for a key that the command creates.
+    #[inline]
+    fn new_clock(&mut self, hash: KeyHash) -> u32 {
+        self.space.clock_of_new_key(self.policy, self.db, hash, self.now_ms)
+    }
+
+    /// Makes the key the most recently modified one under an LRM policy. [`Self::changed`] includes this. Call it alone
+    /// for a change that WATCH ignores, such as one to a consumer group.
+    #[inline]
+    pub fn touch_modified(&mut self, key: &[u8]) {
+        if self.policy.kind.is_lrm() {
+            self.set_modification_time(key);
+        }
+    }
+
+    #[inline(never)]
+    fn set_modification_time(&mut self, key: &[u8]) {
+        let (hash, clock) = (self.hash(key), self.policy.new_clock(self.now_ms));
+        if let Some(place) = self.table().find(hash, key) {
+            self.table().entry_mut(place).set_clock(clock);
         }
     }
 
@@ -377,7 +399,7 @@ impl KeyView<'_> {
             space.stats.expired += 1;
             space.removals.note(db, key);
             note_expired(&mut space.changes, &space.hasher, db, key);
-            let clock = self.policy.new_clock(self.now_ms);
+            let clock = self.new_clock(hash);
             self.table().entry_mut(place).set_clock(clock);
             self.record_creation(hash, key);
         }
@@ -389,7 +411,7 @@ impl KeyView<'_> {
             Expiry::None | Expiry::Keep => None,
             Expiry::AtMs(at_ms) => Some(at_ms),
         };
-        let entry = Entry::new(hash.tag(), key, value, expire_at_ms, self.policy.new_clock(self.now_ms));
+        let entry = Entry::new(hash.tag(), key, value, expire_at_ms, self.new_clock(hash));
         self.insert_entry(hash, entry);
         self.record_creation(hash, key);
         self.record_modification(hash, key);
@@ -403,7 +425,7 @@ impl KeyView<'_> {
             Some(place) => place,
             None => {
                 let hash = self.hash(key);
-                let clock = self.policy.new_clock(self.now_ms);
+                let clock = self.new_clock(hash);
                 let entry = Entry::new(hash.tag(), key, NewStr::Copy(b""), None, clock);
                 self.record_creation(hash, key);
                 self.insert_entry(hash, entry)
@@ -430,7 +452,7 @@ impl KeyView<'_> {
     /// Records that the value at `key` was modified.
     #[inline]
     pub fn changed(&mut self, key: &[u8]) {
-        if self.is_watched() {
+        if self.is_watched() || self.policy.kind.is_lrm() {
             let hash = self.hash(key);
             self.record_modification(hash, key);
         }

@@ -208,6 +208,7 @@ impl Shard {
         self.sequenced.trim();
         io.free_idle_mailboxes();
         self.data.upkeep.give_back_memory(&self.env);
+        self.data.maintain_eviction_policy(&self.env);
         self.sweep_clients(io);
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();

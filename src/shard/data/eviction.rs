@@ -1,13 +1,13 @@
 //! Eviction: enforces `maxmemory` as one budget for the whole node, replies OOM when there is no room, and applies
-//! `replica-ignore-maxmemory`. `keyspace/eviction/mod.rs` picks the keys by `maxmemory-policy`.
+//! `replica-ignore-maxmemory`. `keyspace/eviction/` picks the keys by `maxmemory-policy`.
 //!
-//! Before each command, a shard compares the process's exact memory use with the limit. Above it, the shard evicts a
-//! bounded number of its own keys, and asks fuller shards to do their share so that a skewed keyspace is not evicted
-//! too early. Any remaining excess is evicted in the background on every shard.
+//! Before each command, a shard compares the node's memory use with the limit. Above it, the shard evicts a bounded
+//! number of its own keys if they are among the node's coldest (see [`coldness`](super::coldness)). If memory is still
+//! above the limit at the end of the tick, it asks the shards that have colder keys.
 //!
 //! Invariants
 //! - Memory exceeds the limit by at most [`OVERSHOOT_BYTES`] plus the work in flight when that was detected: received
-//!   input and, per shard, one command and remote commands worth another `OVERSHOOT_BYTES`.
+//!   input and, per shard, [`RECOUNT_BYTES`], one command and remote commands worth another `OVERSHOOT_BYTES`.
 //! - Beyond that, commands that may allocate wait until memory drops, or are refused if nothing is evictable.
 
 use std::rc::Rc;
@@ -15,16 +15,20 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Data;
+use super::coldness::{Coldness, Need, Report, Reports, Turn};
+use super::importing::Importing;
 use crate::base::memory;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
 use crate::config::{Config, MaxmemoryPolicy};
-use crate::keyspace::{Policy, PolicyKind};
+use crate::keyspace::{KeyHash, MAX_SAMPLING_ROUNDS, Policy, PolicyKind};
 use crate::observe::stats::Counters;
 use crate::runtime::{Core, SocketId};
 use crate::session::client::{Client, PauseReason};
 use crate::shard::clients::pauses::Pauses;
-use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_PER_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES};
+use crate::shard::limits::{
+    EVICTABLE_PUBLISH_MS, EVICTIONS_PER_COMMAND, EVICTIONS_PER_TURN, OVERSHOOT_BYTES, RECOUNT_BYTES,
+};
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::role::Role;
 use crate::shard::transactions::Transactions;
@@ -44,18 +48,39 @@ pub(crate) fn policy(config: &Config) -> Policy {
         MaxmemoryPolicy::VolatileLfu => PolicyKind::VolatileLfu,
         MaxmemoryPolicy::VolatileRandom => PolicyKind::VolatileRandom,
         MaxmemoryPolicy::VolatileTtl => PolicyKind::VolatileTtl,
+        MaxmemoryPolicy::AllkeysLrm => PolicyKind::AllKeysLrm,
+        MaxmemoryPolicy::VolatileLrm => PolicyKind::VolatileLrm,
+        MaxmemoryPolicy::AllkeysAdaptive => PolicyKind::AllKeysAdaptive,
+        MaxmemoryPolicy::VolatileAdaptive => PolicyKind::VolatileAdaptive,
     };
     Policy {
         kind,
         samples: config.maxmemory_samples as usize,
         lfu_log_factor: config.lfu_log_factor,
         lfu_decay_time: config.lfu_decay_time,
-        touches: true,
+        ..Policy::default()
     }
 }
 
 /// How long a shard with nothing to evict waits for other shards before it checks again.
 const OTHER_SHARDS_POLL: Duration = Duration::from_millis(1);
+
+/// Memory above the limit at which all cold shards are asked to evict, and not only the one whose turn it is.
+const ALL_SHARDS_EXCESS_BYTES: i64 = OVERSHOOT_BYTES as i64 / 4;
+/// Units by which a shard may advance the adaptive policy's time within a tick before it reports that to the node.
+const MAX_UNREPORTED_TIME: usize = 4;
+
+/// Why a shard stopped evicting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    WithinLimit,
+    /// It has evicted as many keys as one step may.
+    StepDone,
+    /// Other shards have colder keys, or it is their turn.
+    OthersFirst,
+    /// It has no key that it can evict now.
+    NoVictim,
+}
 
 /// The work that remains after one bounded step of background eviction.
 enum RemainingEviction {
@@ -84,7 +109,9 @@ pub(crate) struct Eviction {
     is_on: bool,
     /// Whether a command in this tick found memory above the limit.
     is_wanted: bool,
-    /// When this shard last published its count of evictable keys (`PerShard::evictable`). 0 while the published count
+    /// Whether this shard's last attempt to evict left memory above the limit.
+    has_stopped_short: bool,
+    /// When this shard last published its count of evictable keys (`Report::evictable`). 0 while the published count
     /// is only a guess.
     published_ms: u64,
     /// This thread's memory use when it found the node's memory full.
@@ -93,6 +120,59 @@ pub(crate) struct Eviction {
     waiting: Vec<SocketId>,
     /// Times of the first and the latest consecutive samples that found memory above the limit.
     above_limit: Option<(Instant, Instant)>,
+    estimate: Estimate,
+}
+
+/// What a shard knows about the node between two looks at the other shards' counters. A look costs a cache miss per
+/// busy shard, so it happens once per tick, and again whenever this thread's memory use changes by [`RECOUNT_BYTES`].
+#[derive(Default)]
+struct Estimate {
+    /// The bytes above the limit at the last look, and this thread's memory use then.
+    counted: Option<(i64, i64)>,
+    turn: Option<Turn>,
+}
+
+impl Estimate {
+    #[inline]
+    fn is_above_limit(&mut self, env: &Env) -> bool {
+        let own = memory::thread_bytes();
+        match self.counted {
+            // An object that awaits lazy freeing counts as free, which this thread's counter does not show.
+            Some((excess, own_then)) if own.abs_diff(own_then) < RECOUNT_BYTES && lazy_free::is_empty() => {
+                excess + (own - own_then) > 0
+            }
+            Some(_) | None => self.recount(env) > 0,
+        }
+    }
+
+    /// Returns the exact bytes above the limit.
+    fn recount(&mut self, env: &Env) -> i64 {
+        let excess = excess_bytes(env);
+        *self = Self { counted: Some((excess, memory::thread_bytes())), turn: None };
+        excess
+    }
+}
+
+impl Data {
+    /// Applies the eviction settings of a new configuration.
+    pub(super) fn configure_eviction(&mut self, config: &Config) {
+        self.policy = Policy { time: self.policy.time, ..policy(config) };
+        self.eviction.estimate = Estimate::default();
+    }
+
+    /// Drops what the previous tick knew about the other shards.
+    #[inline]
+    pub(in crate::shard) fn begin_eviction_tick(&mut self, env: &Env) {
+        self.eviction.estimate = Estimate::default();
+        if self.policy.kind.is_adaptive() {
+            self.keyspace.sync_adaptive(&mut self.policy, &env.shared.adaptive);
+        }
+    }
+
+    /// Lets the adaptive policy's bookkeeping follow the number of keys, or frees it under another policy.
+    pub(in crate::shard) fn maintain_eviction_policy(&mut self, env: &Env) {
+        self.keyspace.report_adaptive(&mut self.policy, &env.shared.adaptive);
+    }
 }
 
 #[cfg(test)]
@@ -115,8 +195,7 @@ pub(crate) struct Evictor<'a> {
 impl Evictor<'_> {
     /// Evicts to make room for a command, or refuses it. Only called while `maxmemory` is set.
     ///
-    /// The shard evicts its own keys, and asks fuller shards to do the same in their next tick. The command is refused
-    /// only if memory is still above the limit and no shard has anything to evict.
+    /// The command is refused only if memory is still above the limit and no shard has anything to evict.
     #[inline]
     pub(crate) fn make_room(&mut self, id: CommandId) -> Result<(), Error> {
         self.make_room_for(self.env.commands.get(id).flags)
@@ -124,10 +203,17 @@ impl Evictor<'_> {
 
     /// Evicts to make room for an operation with these command flags, or refuses it.
     pub(crate) fn make_room_for(&mut self, flags: Flags) -> Result<(), Error> {
+        if self.data.policy.kind.is_adaptive() && self.data.keyspace.is_adaptive_report_due(MAX_UNREPORTED_TIME) {
+            self.data.maintain_eviction_policy(self.env);
+        }
         // As in Redis, nothing is evicted while clients are paused.
-        let has_room = !is_above_limit(self.env, *self.gates) || self.gates.paused || self.evict_for_command();
+        let has_room = !self.gates.memory_limit
+            || !self.data.eviction.estimate.is_above_limit(self.env)
+            || self.gates.paused
+            || self.evict_for_command();
         match flags.has(Flags::DENYOOM) {
-            true if !has_room => return Err(Error::OutOfMemory),
+            // A refusal never rests on an estimate.
+            true if !has_room && self.data.eviction.estimate.recount(self.env) > 0 => return Err(Error::OutOfMemory),
             true => self.expect_evictable(),
             false => {}
         }
@@ -140,9 +226,17 @@ impl Evictor<'_> {
             return false;
         }
         self.data.eviction.is_wanted = true;
-        self.evict(EVICTIONS_PER_COMMAND);
-        if !is_above_limit(self.env, *self.gates) {
-            return true;
+        let stop = self.evict(EVICTIONS_PER_COMMAND);
+        self.data.eviction.has_stopped_short = stop != Stop::WithinLimit;
+        match stop {
+            Stop::WithinLimit => return true,
+            Stop::OthersFirst => {
+                let is_full = |(excess, _)| excess > OVERSHOOT_BYTES as i64;
+                if !self.data.eviction.estimate.counted.is_none_or(is_full) {
+                    return true;
+                }
+            }
+            Stop::StepDone | Stop::NoVictim => {}
         }
         self.publish_evictable();
         if !can_shrink(self.env) {
@@ -160,7 +254,7 @@ impl Evictor<'_> {
     /// guess lasts until the end of the tick. Without it, another shard could find memory filled by the new key, see
     /// nothing to evict, and refuse a write.
     fn expect_evictable(&mut self) {
-        let evictable = &self.env.shared.of(self.env.id).evictable;
+        let evictable = &own_report(self.env).evictable;
         if evictable.load(Ordering::Relaxed) > 0 {
             return;
         }
@@ -216,31 +310,101 @@ impl Evictor<'_> {
         now - first
     }
 
-    /// Evicts until memory is within the limit or this shard's share of `entries` is gone, and returns the number
-    /// evicted. Locked keys are skipped, because a MULTI block that wrote them is not logged yet.
-    fn evict(&mut self, entries: usize) -> usize {
+    /// Evicts up to `max_keys` keys while memory is above the limit.
+    fn evict(&mut self, max_keys: usize) -> Stop {
+        let (env, mut evicted, mut samples) = (self.env, 0, 0);
         if self.pauses.is_data_frozen(self.transactions) {
-            return 0;
+            return self.stop_without_victim();
         }
-        let enough = eviction_share(self.env, entries);
-        let (locks, mut evicted) = (self.transactions.lock_table(), 0);
-        while evicted < enough && is_above_limit(self.env, *self.gates) {
-            let is_evictable =
-                |hash| locks.is_free(lock_key(hash), Mode::Exclusive) && !self.data.importing.contains(hash.slot);
-            if self.data.keyspace.evict_one(&self.data.policy, self.env.now_ms, is_evictable).is_none() {
-                break;
+        while self.data.eviction.estimate.is_above_limit(env) {
+            if evicted == max_keys {
+                return Stop::StepDone;
             }
-            evicted += 1;
+            let turn = self.turn();
+            let Data { keyspace, policy, importing, eviction, .. } = &mut *self.data;
+            let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
+            if keyspace.evict_sampled(policy, env.now_ms, turn.min_score, &is_evictable).is_some() {
+                (evicted, samples) = (evicted + 1, 0);
+                if keyspace.changes.is_recording() {
+                    // The record of the eviction is not counted against the limit, but this thread's counter has it.
+                    eviction.estimate.counted = None;
+                }
+                continue;
+            }
+            let report = own_report(env);
+            if samples > 0 && matches!(report.coldness(), Coldness::Cutoff(cutoff) if cutoff < turn.min_score) {
+                report.sit_out(&turn);
+                return Stop::OthersFirst;
+            }
+            if !turn.may_sample(report, env.now_ms) {
+                return Stop::OthersFirst;
+            }
+            if samples == MAX_SAMPLING_ROUNDS || self.sample(&turn).is_none() {
+                return self.stop_without_victim();
+            }
+            samples += 1;
         }
-        evicted
+        Stop::WithinLimit
+    }
+
+    /// Samples this shard's keys, and publishes and returns the cutoff.
+    fn sample(&mut self, turn: &Turn) -> Option<u64> {
+        let Data { keyspace, policy, importing, .. } = &mut *self.data;
+        let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
+        let sample = keyspace.sample_victims(policy, self.env.now_ms, &is_evictable)?;
+        own_report(self.env).note_sample(sample, turn, self.env.now_ms);
+        Some(sample.cutoff)
+    }
+
+    /// Lets the other shards evict without regard to this one, for as long as its background task finds no victim.
+    #[cold]
+    fn stop_without_victim(&mut self) -> Stop {
+        self.publish_evictable();
+        let is_blocked = own_report(self.env).evictable.load(Ordering::Relaxed) > 0;
+        own_report(self.env).set_coldness(if is_blocked { Coldness::Blocked } else { Coldness::Unknown });
+        if is_blocked {
+            self.start_evicting();
+        }
+        Stop::NoVictim
+    }
+
+    #[inline]
+    fn turn(&mut self) -> Turn {
+        *self.data.eviction.estimate.turn.get_or_insert_with(|| reports(self.env, &self.data.policy).turn())
+    }
+
+    /// Samples keys without evicting any, so that the other shards learn how cold this one is by now.
+    fn renew_report(&mut self) {
+        let turn = self.turn();
+        match self.sample(&turn) {
+            Some(cutoff) if cutoff < turn.min_score => own_report(self.env).sit_out(&turn),
+            Some(_) => {}
+            None => _ = self.stop_without_victim(),
+        }
+    }
+
+    /// Adapts to a new configuration. Scores of different policies cannot be compared.
+    pub(crate) fn on_reconfigured(&mut self, previous: MaxmemoryPolicy) {
+        if previous != self.env.config.maxmemory_policy {
+            own_report(self.env).set_coldness(Coldness::Unknown);
+            self.data.maintain_eviction_policy(self.env);
+        }
+        if self.gates.memory_limit {
+            self.publish_evictable();
+        }
+        self.enforce_maxmemory();
     }
 
     /// Starts background eviction if memory is above the limit, even if no client sends a command.
     pub(crate) fn enforce_maxmemory(&mut self) {
         self.sample_time_above_limit();
-        if self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates) {
+        if self.must_evict() {
             self.start_evicting();
         }
+    }
+
+    fn must_evict(&self) -> bool {
+        self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates)
     }
 
     fn start_evicting(&mut self) {
@@ -260,10 +424,10 @@ impl Evictor<'_> {
             PolicyKind::NoEviction => 0,
             kind => self.data.keyspace.evictable(kind.is_volatile()),
         };
-        self.env.shared.of(self.env.id).evictable.store(keys + self.data.upkeep.pending_frees(), Ordering::Relaxed);
+        own_report(self.env).evictable.store(keys + self.data.upkeep.pending_frees(), Ordering::Relaxed);
     }
 
-    /// Publishes this shard's evictable count and, if memory was above the limit, asks fuller shards to evict. Runs at
+    /// Publishes this shard's evictable count and, if memory was above the limit, asks other shards to evict. Runs at
     /// the end of each tick while `maxmemory` is set.
     pub(crate) fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
@@ -271,29 +435,64 @@ impl Evictor<'_> {
             self.publish_evictable();
             self.sample_time_above_limit();
         }
-        if !wanted {
-            return;
+        if wanted {
+            self.ask_other_shards(io);
         }
-        let count = |shard: usize| self.env.shared.of(shard).evictable.load(Ordering::Relaxed);
-        let own = count(self.env.id);
-        for shard in (0..self.env.shards()).filter(|shard| *shard != self.env.id && count(*shard) > own) {
-            io.post(shard, Message::Notice(Box::new(Notice::Evict)));
-        }
+        self.data.eviction.estimate = Estimate::default();
     }
 
-    /// Decides whether background eviction continues after a turn that evicted `evicted` keys.
-    fn end_turn(&mut self, evicted: usize) -> RemainingEviction {
-        let wanted = self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates);
-        // The remaining evictable keys may be on other shards.
-        self.data.eviction.is_wanted |= wanted;
-        self.data.eviction.is_on = self.gates.full
-            || (wanted && (evicted > 0 || self.gates.locks || self.pauses.is_data_frozen(self.transactions)));
+    /// Asks other shards to evict if this one has left that to them, and to renew outdated reports.
+    fn ask_other_shards(&mut self, io: &mut ShardIo) {
+        let env = self.env;
+        let owes = std::mem::take(&mut self.data.eviction.has_stopped_short);
+        if env.shards() == 1 {
+            return;
+        }
+        let need = match if owes { excess_bytes(env) } else { 0 } {
+            ..=0 => Need::Reports,
+            1..ALL_SHARDS_EXCESS_BYTES => Need::OneShard,
+            ALL_SHARDS_EXCESS_BYTES.. => Need::AllShards,
+        };
+        reports(env, &self.data.policy).for_each_to_ask(need, |shard| {
+            if env.shared.of(shard).eviction.ask(env.now_ms) {
+                io.post(shard, Message::Notice(Box::new(Notice::Evict)));
+            }
+        });
+    }
+
+    /// Decides whether background eviction continues after a step that ended with `stop`.
+    fn end_turn(&mut self, stop: Stop) -> RemainingEviction {
+        let report = own_report(self.env);
+        let is_blocked = stop == Stop::NoVictim
+            && (report.coldness() == Coldness::Blocked
+                || self.gates.locks
+                || self.pauses.is_data_frozen(self.transactions));
+        self.data.eviction.is_on = self.gates.full || stop == Stop::StepDone || is_blocked;
+        if !is_blocked && report.coldness() == Coldness::Blocked {
+            report.set_coldness(Coldness::Unknown);
+        }
         match self.data.eviction.is_on {
             false => RemainingEviction::Nothing,
-            true if evicted > 0 => RemainingEviction::More,
+            true if stop == Stop::StepDone => RemainingEviction::More,
             true => RemainingEviction::Others,
         }
     }
+}
+
+/// Returns whether a key may be evicted. A locked key may not, because a MULTI block that wrote it is not logged yet.
+#[inline]
+fn is_evictable(transactions: &Transactions, importing: &Importing, hash: KeyHash) -> bool {
+    transactions.lock_table().is_free(lock_key(hash), Mode::Exclusive) && !importing.contains(hash.slot)
+}
+
+#[inline]
+fn own_report(env: &Env) -> &Report {
+    &env.shared.of(env.id).eviction
+}
+
+fn reports<'a>(env: &'a Env, policy: &'a Policy) -> Reports<'a, impl Fn(usize) -> &'a Report> {
+    let of = |shard: usize| &env.shared.of(shard).eviction;
+    Reports { of, shards: env.shards(), own: env.id, policy, now_ms: env.now_ms }
 }
 
 /// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a
@@ -325,26 +524,20 @@ fn counted_bytes(env: &Env) -> usize {
     memory::used_bytes().saturating_sub(uncounted)
 }
 
-/// Returns whether eviction is needed. Memory awaiting lazy freeing counts as free.
-fn is_above_limit(env: &Env, gates: Gates) -> bool {
-    gates.memory_limit && counted_bytes(env).saturating_sub(lazy_free::all_bytes()) > env.config.maxmemory as usize
+/// Returns the bytes above the limit, which are negative below it. Memory awaiting lazy freeing counts as free.
+fn excess_bytes(env: &Env) -> i64 {
+    let limit = env.config.maxmemory.min(1 << 62) as i64;
+    counted_bytes(env).saturating_sub(lazy_free::all_bytes()) as i64 - limit
 }
 
-/// Scales `entries` by this shard's share of all evictable keys, so that a skewed keyspace shrinks where it is
-/// largest. Returns at least 1, so that no shard grows while memory is above the limit.
-fn eviction_share(env: &Env, entries: usize) -> usize {
-    let count = |shard: usize| env.shared.of(shard).evictable.load(Ordering::Relaxed);
-    let all: usize = (0..env.shards()).map(count).sum();
-    if all == 0 {
-        return entries;
-    }
-    let even = (all / env.shared.active_shards()).max(1);
-    (entries * count(env.id) / even).max(1)
+/// Returns whether eviction is needed.
+fn is_above_limit(env: &Env, gates: Gates) -> bool {
+    gates.memory_limit && excess_bytes(env) > 0
 }
 
 /// Returns whether any shard has an evictable key or pending lazy frees.
 fn can_shrink(env: &Env) -> bool {
-    (0..env.shards()).any(|shard| env.shared.of(shard).evictable.load(Ordering::Relaxed) > 0)
+    (0..env.shards()).any(|shard| env.shared.of(shard).eviction.evictable.load(Ordering::Relaxed) > 0)
 }
 
 impl Shard {
@@ -361,23 +554,44 @@ impl Shard {
         }
     }
 
-    /// Runs one bounded step of background eviction.
-    fn evict_turn(&mut self, io: &mut ShardIo) -> RemainingEviction {
-        let mut evicted = 0;
-        if self.data.policy.kind != PolicyKind::NoEviction {
-            evicted = self.evictor().evict(EVICTIONS_PER_TURN);
+    /// Acts on another shard's request: evicts if memory is above the limit, and otherwise renews this shard's report.
+    pub(in crate::shard) fn on_eviction_request(&mut self, io: &mut ShardIo) {
+        own_report(&self.env).note_request_received();
+        if !self.gates.memory_limit {
+            return;
+        }
+        match self.evict_step(io) {
+            None => self.evictor().renew_report(),
+            Some(Stop::StepDone) => self.evictor().start_evicting(),
+            Some(Stop::WithinLimit | Stop::OthersFirst | Stop::NoVictim) => {}
+        }
+    }
+
+    /// Evicts a bounded number of keys outside a command. Returns `None` if there was no need.
+    fn evict_step(&mut self, io: &mut ShardIo) -> Option<Stop> {
+        self.data.eviction.estimate = Estimate::default();
+        let stop = self.evictor().must_evict().then(|| self.evictor().evict(EVICTIONS_PER_TURN));
+        self.evictor().publish_evictable();
+        if stop.is_some() {
             if !self.data.keyspace.changes.is_empty() {
                 // No command is running, so the changes are attributed to no client.
                 self.process_key_changes(io, None);
             }
+            self.data.eviction.has_stopped_short = stop != Some(Stop::WithinLimit);
+            self.evictor().ask_other_shards(io);
         }
-        self.evictor().publish_evictable();
+        stop
+    }
+
+    /// Runs one bounded step of background eviction.
+    fn evict_turn(&mut self, io: &mut ShardIo) -> RemainingEviction {
+        let stop = self.evict_step(io).unwrap_or(Stop::WithinLimit);
         if !is_memory_full(&self.env, &mut self.gates) {
             for socket in std::mem::take(&mut self.data.eviction.waiting) {
                 self.clients.resume_socket(&self.env.commands, socket, PauseReason::MEMORY);
             }
             io.tick_again();
         }
-        self.evictor().end_turn(evicted)
+        self.evictor().end_turn(stop)
     }
 }

@@ -8,6 +8,7 @@
 //! - A command's changes are in the log when it returns.
 
 pub(super) mod background;
+pub(super) mod coldness;
 mod compression;
 pub(super) mod eviction;
 mod importing;
@@ -109,7 +110,7 @@ impl Data {
     }
 
     pub(super) fn configure(&mut self, config: &Config) {
-        self.policy = eviction::policy(config);
+        self.configure_eviction(config);
         self.encodings = encodings(config);
         self.compression = Compression::from_directive(config.rdbcompression);
         self.max_bulk_bytes = config.max_bulk_bytes();
