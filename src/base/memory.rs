@@ -251,6 +251,10 @@ impl Uncounted {
         self.0 == 0
     }
 
+    pub fn bytes(&self) -> usize {
+        self.0
+    }
+
     /// Moves up to `max_bytes` of these uncounted bytes into a new `Uncounted`.
     pub fn take(&mut self, max_bytes: usize) -> Uncounted {
         let taken = self.0.min(max_bytes);

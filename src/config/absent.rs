@@ -84,7 +84,6 @@ pub(super) static ABSENT: &[Directive] = &[
     off(&["bgsave_cpulist"], TEXT, &[""], Start, Threads, "a child process that saves"),
 
     off(&["socket-mark-id"], Kind::Number { min: 0, max: u32::MAX as i64 }, &["0"], Start, Network, "marks on sockets"),
-    off(&["maxmemory-clients"], TEXT, &["0"], Runtime, Clients, "eviction of clients"),
 
     kept(&["activerehashing"], YES_NO, "yes", Runtime, Memory, "No effect: tables grow by segments and never rehash."),
     off(&["activedefrag"], YES_NO, &["no"], Runtime, Memory, "active defragmentation"),

@@ -47,6 +47,8 @@ const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
 const THRESHOLD: Kind = Kind::Number { min: -1, max: i64::MAX };
 const PORT: Kind = Kind::Number { min: 0, max: u16::MAX as i64 };
 const SIZE: Kind = Kind::Bytes { min: 0, max: MAX_SIGNED_SIZE };
+const MAXMEMORY_CLIENTS: Kind =
+    Kind::BytesOrPercent { min_percent: 0, malformed: "argument must be a memory or percent value" };
 /// `0%` is refused, because it would turn the limit off.
 const MAXMEMORY: Kind = Kind::BytesOrPercent { min_percent: 1, malformed: "argument must be a memory value" };
 const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force", "failover"]);
@@ -181,6 +183,9 @@ directives! {
     timeout: u32 = ("timeout", [], INT, "0", Runtime, Clients),
     /// Maximum number of connected clients.
     maxclients: u32 = ("maxclients", [], Kind::Number { min: 1, max: u32::MAX as i64 }, "10000", Runtime, Clients),
+    /// Memory of all clients together, above which the largest are closed. A percentage refers to `maxmemory`. With 0,
+    /// clients that do not read are paused instead.
+    maxmemory_clients: BytesOrPercent = ("maxmemory-clients", [], MAXMEMORY_CLIENTS, "0", Runtime, Clients),
     /// Limits on a client's unread replies, per client class: a hard limit, a soft limit, and the number of seconds for
     /// which the soft limit may be exceeded. 0 means no limit.
     client_output_buffer_limit: OutputLimits =

@@ -287,7 +287,6 @@ fn unsupported_features_are_rejected_with_an_alternative() {
         ("loadmodule /a.so", "modules", "leave 'loadmodule' out"),
         ("sentinel monitor m 127.0.0.1 1 2", "sentinel mode", "leave it out"),
         ("activedefrag yes", "needs active defragmentation", "write 'activedefrag no'"),
-        ("maxmemory-clients 5%", "needs eviction of clients", "write 'maxmemory-clients 0'"),
     ];
     for (line, reason, alternative) in cases {
         let error = read(line).expect_err(line);

@@ -291,6 +291,7 @@ fn read_bytes_or_percent(word: &str, min_percent: u8, malformed: &'static str) -
     };
     match parse_i64(number.as_bytes()) {
         Some(101..) => Err("percentage argument must be less or equal to 100".into()),
+        Some(0) if min_percent == 0 => Ok(Setting::Number(0)),
         Some(percent) if percent >= min_percent.into() => Ok(Setting::Percent(percent as u8)),
         _ if min_percent == 0 => Err(malformed.into()),
         _ => Err(format!("{malformed} or a whole percentage from {min_percent}% to 100%").into()),

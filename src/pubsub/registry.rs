@@ -93,6 +93,7 @@ struct Subscriptions {
     channels: HashMap<Bytes, u64>,
     patterns: HashMap<Bytes, u64>,
     shard_channels: HashMap<Bytes, u64>,
+    name_bytes: usize,
 }
 
 impl Subscriptions {
@@ -177,10 +178,11 @@ impl Registry {
     /// Subscribes a client. Returns false if it was already subscribed.
     pub(crate) fn subscribe(&mut self, kind: Kind, name: Bytes, client: SocketId) -> bool {
         let number = self.next;
-        let subscriptions = self.clients.entry(client).or_default().of_mut(kind);
-        if subscriptions.try_insert(name.clone(), number).is_err() {
+        let subscriptions = self.clients.entry(client).or_default();
+        if subscriptions.of_mut(kind).try_insert(name.clone(), number).is_err() {
             return false;
         }
+        subscriptions.name_bytes += name.len();
         self.next += 1;
         let (here, shards) = (self.here, self.shards);
         let topic = self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(shards));
@@ -193,6 +195,7 @@ impl Registry {
     pub(crate) fn unsubscribe(&mut self, kind: Kind, name: &[u8], client: SocketId) -> bool {
         let Some(subscriptions) = self.clients.get_mut(&client) else { return false };
         let Some(number) = subscriptions.of_mut(kind).remove(name) else { return false };
+        subscriptions.name_bytes -= name.len();
         if subscriptions.counts().total() == 0 {
             self.clients.remove(&client);
         }
@@ -233,6 +236,12 @@ impl Registry {
     /// How many subscriptions a client has.
     pub(crate) fn counts(&self, client: SocketId) -> Counts {
         self.clients.get(&client).map(Subscriptions::counts).unwrap_or_default()
+    }
+
+    /// Returns the memory that a client's subscriptions hold, as if no other client shared their topics.
+    pub(crate) fn bytes_of(&self, client: SocketId) -> usize {
+        let entry = size_of::<(Bytes, u64)>() + size_of::<(Bytes, Topic)>() + size_of::<(u64, SocketId)>();
+        self.clients.get(&client).map_or(0, |own| own.name_bytes + own.counts().total() * entry)
     }
 
     /// Returns a client's subscriptions in subscription order.

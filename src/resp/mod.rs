@@ -10,6 +10,7 @@
 mod args;
 mod attachment;
 mod double;
+pub(crate) mod held;
 pub mod parser;
 pub(crate) mod reply;
 mod writer;
@@ -19,6 +20,7 @@ pub use args::{Args, OwnedArgs, Span};
 pub(crate) use attachment::PIECE_BYTES;
 pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
 pub use double::DoubleText;
+pub(crate) use writer::BLOCK_BYTES;
 #[cfg(test)]
 pub use writer::written;
 pub use writer::{ATTACH_MIN_BYTES, Mark, Out, Proto, Writer, write_command};

@@ -11,11 +11,22 @@ use bytes::Bytes;
 
 use super::attachment::{Attachment, RandomDraws};
 use super::double::DoubleText;
-use crate::base::memory::Uncounted;
+use super::held::{self, Footprint, Held};
+use crate::base::memory::{Uncounted, good_size};
 use crate::types::numbers::as_integer;
 
 /// A value of this many bytes or more is sent from its own allocation; smaller ones are copied into the reply.
 pub const ATTACH_MIN_BYTES: usize = 16 * 1024;
+
+/// A reply buffer that grows beyond this size counts as [held for clients](held) from then on, wherever it is. Smaller
+/// ones are reused, so a shard counts them only while they wait for a client.
+const SELF_COUNTING_BYTES: usize = 64 * 1024;
+
+/// The size of the blocks in which pushed messages wait. A backlog wastes less than one block.
+pub(crate) const BLOCK_BYTES: usize = 32 * 1024;
+
+/// The most bytes that a bulk string adds to its content, with room for the header of the next value.
+const BULK_FRAME_BYTES: usize = 32;
 
 /// The protocol version a client speaks (HELLO).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +58,8 @@ pub struct Out {
     /// The part of this buffer's memory that holds notifications about evicted keys and therefore does not count
     /// against `maxmemory`. It is set when sending starts.
     pub uncounted: Uncounted,
+    /// The growth of `buf` beyond [`SELF_COUNTING_BYTES`].
+    held: Held,
 }
 
 impl From<Vec<u8>> for Out {
@@ -64,6 +77,97 @@ impl Out {
     /// counts with the memory that it holds, not with its total length.
     pub fn len(&self) -> usize {
         self.buf.len() + self.attached_bytes
+    }
+
+    /// Returns the memory behind this output.
+    pub(crate) fn footprint(&self) -> Footprint {
+        let allocated = |bytes: usize| if bytes == 0 { 0 } else { good_size(bytes) };
+        let list = self.attached.capacity() * size_of::<(usize, Attachment)>();
+        Footprint {
+            buffers: allocated(self.buf.capacity()) + allocated(list),
+            counted: self.held.bytes(),
+            notifications: self.uncounted.bytes(),
+            attached: self.attached_bytes,
+        }
+    }
+
+    /// Makes room for `bytes` more bytes in `buf`.
+    #[inline]
+    fn reserve(&mut self, bytes: usize) {
+        if self.buf.capacity() - self.buf.len() < bytes {
+            self.grow(bytes);
+        }
+    }
+
+    /// Counts a large buffer before it is allocated, so that no shard evicts keys for it while the reply is written.
+    #[cold]
+    fn grow(&mut self, bytes: usize) {
+        let before = self.buf.capacity();
+        let capacity = (self.buf.len() + bytes).max(2 * before);
+        if capacity > SELF_COUNTING_BYTES {
+            let earlier = if before > SELF_COUNTING_BYTES { good_size(before) } else { 0 };
+            self.held = Held::new(self.held.bytes() + good_size(capacity) - earlier);
+        }
+        self.buf.reserve_exact(capacity - self.buf.len());
+    }
+
+    /// Appends pushed messages. A long backlog becomes a list of full blocks, instead of one buffer that doubles. This
+    /// invalidates every [`Mark`] into the output.
+    #[inline]
+    pub(crate) fn append_in_blocks(&mut self, messages: &Out) {
+        if self.buf.len() + messages.buf.len() <= BLOCK_BYTES / 2 {
+            self.append(messages);
+        } else {
+            self.append_to_backlog(messages);
+        }
+    }
+
+    fn append_to_backlog(&mut self, messages: &Out) {
+        let mut from = 0;
+        for (offset, part) in &messages.attached {
+            self.fill_blocks(&messages.buf[from..*offset]);
+            self.attach(part.clone());
+            from = *offset;
+        }
+        self.fill_blocks(&messages.buf[from..]);
+    }
+
+    fn fill_blocks(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            if self.buf.len() >= BLOCK_BYTES.max(self.buf.capacity()) {
+                self.attach_buffer();
+            }
+            self.buf.reserve_exact(BLOCK_BYTES.saturating_sub(self.buf.len()));
+            let (fitting, rest) = bytes.split_at(bytes.len().min(self.buf.capacity() - self.buf.len()));
+            self.buf.extend_from_slice(fitting);
+            bytes = rest;
+        }
+    }
+
+    /// Turns the content of `buf` into attachments, which a send frees one by one.
+    fn attach_buffer(&mut self) {
+        let allocated = good_size(self.buf.capacity());
+        let block = held::count_messages(std::mem::take(&mut self.buf), allocated);
+        self.held = Held::default();
+        self.attached_bytes += block.len();
+        let inside = self.attached.split_off(self.attached.partition_point(|(offset, _)| *offset == 0));
+        let mut from = 0;
+        for (offset, part) in inside {
+            if from < offset {
+                self.attached.push((0, block.slice(from..offset).into()));
+            }
+            self.attached.push((0, part));
+            from = offset;
+        }
+        if from < block.len() {
+            self.attached.push((0, block.slice(from..).into()));
+        }
+    }
+
+    /// Frees the attachment at `index`, which has been sent. An empty placeholder remains.
+    pub(crate) fn release_attachment(&mut self, index: usize) {
+        let part = std::mem::replace(&mut self.attached[index].1, Attachment::Shared(Bytes::new()));
+        self.attached_bytes -= part.held_bytes();
     }
 
     /// Attaches `part` after the current content.
@@ -153,6 +257,7 @@ impl Out {
     pub fn append_range(&mut self, other: &Out, range: Range<Mark>) {
         let Range { start, end } = range;
         let base = self.buf.len();
+        self.reserve(end.bytes - start.bytes);
         for (offset, bytes) in &other.attached[start.attached..end.attached] {
             self.attach_at(base + offset - start.bytes, bytes.clone());
         }
@@ -164,6 +269,7 @@ impl Out {
     pub fn take_range(&mut self, other: &mut Out, range: Range<Mark>) {
         let Range { start, end } = range;
         let base = self.buf.len();
+        self.reserve(end.bytes - start.bytes);
         for (offset, place) in &mut other.attached[start.attached..end.attached] {
             let part = std::mem::replace(place, Attachment::Shared(Bytes::new()));
             other.attached_bytes -= part.held_bytes();
@@ -269,6 +375,7 @@ impl<'a> Writer<'a> {
         if self.room().is_none() {
             return;
         }
+        self.out.reserve(bytes.len() + BULK_FRAME_BYTES);
         self.header(b'$', bytes.len() as i64);
         self.out.buf.extend_from_slice(bytes);
         self.out.buf.extend_from_slice(b"\r\n");
@@ -449,6 +556,33 @@ mod tests {
         copy.append_range(&out, start..end);
         assert_eq!(copy.buf, b"$16384\r\n\r\n");
         assert_eq!(copy.attached[0].0, b"$16384\r\n".len());
+    }
+
+    #[test]
+    fn a_backlog_keeps_its_bytes_and_wastes_less_than_a_block() {
+        let (mut backlog, mut expected) = (Out::from(vec![b'r'; 100_000]), vec![b'r'; 100_000]);
+        for number in 0..2000 {
+            let text = vec![number as u8; number * 7 % 3000];
+            let shared = (number % 50 == 0).then(|| (text.len() / 2, Bytes::from_static(b"shared").into()));
+            let message = Out::with(&text, shared);
+            backlog.append_in_blocks(&message);
+            expected.extend(message.to_vec());
+            assert_eq!(backlog.len(), expected.len());
+        }
+        assert_eq!(backlog.to_vec(), expected);
+        assert_eq!(backlog.buf.capacity(), BLOCK_BYTES);
+        assert!(backlog.attached.len() < expected.len() / BLOCK_BYTES + 100);
+    }
+
+    #[test]
+    fn a_large_buffer_counts_itself_as_it_grows() {
+        let mut out = Out::default();
+        for _ in 0..1000 {
+            Writer::new(&mut out, Proto::Resp2).bulk(&[b'v'; 1000]);
+            let Footprint { buffers, counted, .. } = out.footprint();
+            assert_eq!(counted, if out.buf.capacity() > SELF_COUNTING_BYTES { buffers } else { 0 });
+        }
+        assert!(held::total_bytes() >= out.len());
     }
 
     #[test]

@@ -17,6 +17,7 @@ use socket2::SockAddr;
 
 use super::limits::{SEALED_BYTES, SEND_BYTES, SEND_PIECES};
 use super::transport::Layer;
+use crate::resp::held::Footprint;
 use crate::resp::{Attachment, Out};
 
 /// The state of a socket's receiving side.
@@ -214,6 +215,14 @@ impl Socket {
         self.sending.as_ref().map_or(0, |sending| sending.held_bytes())
     }
 
+    /// Returns the memory behind the send in flight.
+    pub(super) fn send_footprint(&self) -> Footprint {
+        self.sending.as_ref().map_or_else(Footprint::default, |sending| {
+            let buffers = sending.sealed.capacity() + sending.pieces.capacity() * size_of::<libc::iovec>();
+            sending.out.footprint() + Footprint { buffers, ..Footprint::default() }
+        })
+    }
+
     /// Takes back the buffer of a send that has ended.
     pub(super) fn take_send(&mut self) -> Out {
         let Some(mut sending) = self.sending.take() else { return Out::default() };
@@ -301,6 +310,7 @@ impl Sending {
             }
             bytes -= of_part;
             self.held -= part.held_bytes();
+            self.out.release_attachment(self.attachments_sent);
             self.attachment_offset = 0;
             self.attachments_sent += 1;
         }

@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use super::batch::Origin;
 use super::hold::{Hold, Withheld};
-use super::limits::{MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES};
+use super::limits::MAX_IN_FLIGHT_BYTES;
 use super::multi::{Multi, Running};
+use super::pacing::{Charge, Paced};
 use super::placement::Placement;
 use super::query_buffer::QueryBuffer;
 use super::reply_queue::Replies;
@@ -20,6 +21,7 @@ use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::replication::ReplicaCapabilities;
 use crate::net::Endpoints;
+use crate::resp::held::Footprint;
 use crate::resp::parser::Parser;
 use crate::resp::{Mark, Out, OwnedArgs};
 use crate::runtime::{ExecutorId, SocketId};
@@ -226,9 +228,22 @@ pub(crate) struct Output {
     /// Whether a push or a reply has exceeded the hard output limit. The client gets no more pushes and is closed at
     /// the end of the tick.
     pub overflowed: bool,
+    /// What the client adds to the node's sums of client memory.
+    pub charge: Charge,
+    /// Whether the client has a charge or is paced, so that each flush must check it.
+    pub is_charged: bool,
+    /// Set while the client's commands run only as fast as it reads.
+    pub paced: Option<Box<Paced>>,
 }
 
 impl Output {
+    /// Returns the memory behind the output, without the send in flight.
+    pub(crate) fn footprint(&self) -> Footprint {
+        let withheld = self.withheld.as_ref().map_or_else(Footprint::default, |withheld| withheld.footprint());
+        let notifications = Footprint { notifications: self.uncounted.bytes(), ..Footprint::default() };
+        self.ready.footprint() + self.replies.footprint() + withheld + notifications
+    }
+
     /// Returns whether more output may be sent once the send in flight has completed.
     #[inline]
     pub(crate) fn has_more_to_send(&self) -> bool {
@@ -312,6 +327,9 @@ impl Client {
             missed_invalidations: false,
             uncounted: Uncounted::default(),
             overflowed: false,
+            charge: Charge::default(),
+            is_charged: false,
+            paced: None,
         };
         Client {
             id,
@@ -339,9 +357,8 @@ impl Client {
     /// Applies backpressure: pauses the client if it has too many commands, or too many bytes, in flight to other
     /// shards.
     pub(crate) fn pause_if_too_much_in_flight(&mut self) {
-        if self.output.replies.len() >= MAX_PENDING_REPLIES
-            || self.output.replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES
-        {
+        let replies = &mut self.output.replies;
+        if replies.window.is_reached_by(replies.len()) || replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES {
             self.paused_by.add(PauseReason::REPLIES);
         }
     }
@@ -354,6 +371,12 @@ impl Client {
     #[inline]
     pub(crate) fn is_heavy(&self) -> bool {
         self.traffic.usage.is_heavy() && !self.session.modes.from_primary && self.tracking.is_none()
+    }
+
+    /// Returns whether the client is a subscriber or a monitor, whose output comes from other clients' commands.
+    #[inline]
+    pub(crate) fn is_listening(&self) -> bool {
+        self.subscribed || self.monitor
     }
 
     /// Returns the context for the client's next command, on whichever shard it runs.
@@ -433,7 +456,9 @@ impl Client {
         match &mut self.block.running {
             // The EXEC reply is only partly written, so the message must wait.
             Some(running) if self.session.modes.in_block => running.deferred_pushes.append(message),
-            _ => self.output.ready.append(message),
+            // A position in the output may be in use, to drop a reply.
+            _ if self.output.muted || self.session.modes.in_block => self.output.ready.append(message),
+            _ => self.output.ready.append_in_blocks(message),
         }
         self.output.overflowed = hard_limit > 0 && self.output_bytes() as u64 > hard_limit;
         !std::mem::replace(&mut self.output.queued, true)

@@ -14,6 +14,7 @@ pub(crate) mod client;
 pub(crate) mod hold;
 pub(crate) mod limits;
 pub(crate) mod multi;
+pub(crate) mod pacing;
 pub(crate) mod placement;
 pub(crate) mod query_buffer;
 pub(crate) mod reply_queue;

@@ -15,9 +15,18 @@ impl QueryBuffer {
     #[inline]
     pub(crate) fn append(&mut self, data: &[u8]) {
         if !data.is_empty() {
-            self.bytes.drain(..std::mem::take(&mut self.consumed));
+            // Moving a long rest for each small receive would take quadratic time.
+            if self.len() <= self.consumed.max(KEEP_BUFFER_BYTES) {
+                self.bytes.drain(..std::mem::take(&mut self.consumed));
+            }
             self.bytes.extend_from_slice(data);
         }
+    }
+
+    /// Returns about how much the allocation grows if `bytes` more are appended.
+    #[inline]
+    pub(crate) fn growth_for(&self, bytes: usize) -> usize {
+        if self.bytes.len() + bytes > self.capacity() { self.capacity().max(bytes) } else { 0 }
     }
 
     /// Removes `range`, in time proportional to the number of bytes before it.

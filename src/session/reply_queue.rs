@@ -9,6 +9,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
+use super::pacing::Window;
+use crate::resp::held::Footprint;
 use crate::resp::{Mark, Out};
 use crate::runtime::ExecutorId;
 
@@ -40,6 +42,7 @@ pub(crate) struct Replies {
     awaited_bytes: usize,
     /// The weight of the sequenced commands since the queue was last empty.
     sequenced_weight: usize,
+    pub window: Window,
 }
 
 impl Replies {
@@ -56,6 +59,10 @@ impl Replies {
     #[inline]
     pub(crate) fn stashed_bytes(&self) -> usize {
         self.stash.len()
+    }
+
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.stash.footprint()
     }
 
     /// Returns the sequence number of the next reply.
@@ -178,7 +185,7 @@ impl Replies {
             return false;
         };
         self.awaited_bytes -= bytes;
-        let start = self.stash_end();
+        let (start, slots_before, bytes_before) = (self.stash_end(), self.slots.len(), out.len());
         let target = if index == 0 { &mut *out } else { &mut self.stash };
         let before = target.end();
         write(target);
@@ -188,6 +195,7 @@ impl Replies {
         if index == 0 {
             self.pop(out);
             self.release(out);
+            self.window.note_released(slots_before - self.slots.len(), out.len() - bytes_before);
         } else {
             self.slots[index] = Slot::Ready { start, end: self.stash_end() };
         }
@@ -252,7 +260,7 @@ impl Replies {
     /// Frees the memory that an idle connection does not need.
     pub(crate) fn shrink(&mut self) {
         if self.slots.is_empty() {
-            *self = Replies { head: self.head, ..Replies::default() };
+            *self = Replies { head: self.head, window: self.window, ..Replies::default() };
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writing a command's reply, and what follows it: resuming, ending or handing over the client.
 
 use super::client::{Client, PauseReason};
-use super::limits::{MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES};
+use super::limits::MAX_IN_FLIGHT_BYTES;
 use super::table::ClientTable;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::Commands;
@@ -84,7 +84,7 @@ impl ClientTable {
             client.paused_by.remove(PauseReason::BARRIER);
             self.continue_pipeline(client.socket);
         }
-        if client.output.replies.len() < MAX_PENDING_REPLIES / 2
+        if client.output.replies.window.has_room_after(client.output.replies.len())
             && client.output.replies.awaited_bytes() < MAX_IN_FLIGHT_BYTES / 2
         {
             self.resume(commands, client, PauseReason::REPLIES);

@@ -1,5 +1,6 @@
 //! The bounds on a shard's queues and buffers, and what happens when they are reached.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use crate::session::limits::{KEEP_BUFFER_BYTES, MAX_IN_FLIGHT_BYTES, MAX_PENDING_REPLIES, SPARE_BUFFERS};
@@ -80,6 +81,61 @@ pub const STALLED_INPUT_BYTES: usize = 64 * 1024;
 /// Unsent output at which a client's further commands wait until it reads. Only reached if `client-output-buffer-limit`
 /// is higher or off.
 pub const OUTPUT_PAUSE_BYTES: usize = 64 * 1024 * 1024;
+
+/// The node's budget for output that waits for clients, as a share of `maxmemory` and at least. It is small because it
+/// comes on top of `maxmemory`, like the allocator's slack. Beyond it, clients that are behind with reading are paced.
+pub const CLIENT_BUDGET_PERCENT: u64 = 5;
+pub const MIN_CLIENT_BUDGET_BYTES: usize = 4 << 20;
+/// How long the budget counts as used up after it was. Pacing frees the budget, and would otherwise end at once.
+pub(crate) const BUDGET_USED_UP_MS: u64 = 1000;
+/// Output up to this size is neither charged nor paced, unless an earlier send is stuck. Any socket buffer takes it.
+pub const SMALL_OUTPUT_BYTES: usize = 16 * 1024;
+/// Buffered input up to this size is not charged. It is typical of a short pipeline that waits for its turn.
+pub(crate) const SMALL_INPUT_BYTES: usize = 2 * 1024;
+/// The output of a paced client's turn: a quarter of the room in its socket, within this range.
+pub(crate) const PACED_TURN_BYTES: RangeInclusive<usize> = 32 * 1024..=256 * 1024;
+/// The interval between two checks of a paused client's socket. It is longer if a shard would otherwise make more than
+/// [`PACED_POLLS_PER_MS`] checks.
+pub(crate) const PACED_POLL: RangeInclusive<Duration> = Duration::from_micros(200)..=Duration::from_millis(32);
+pub(crate) const PACED_POLLS_PER_MS: usize = 8;
+/// Under a budget, the output of one tick after which further clients wait for the next: an eighth of the budget, and
+/// at least this much. A sequenced read counts [`SEQUENCED_VALUE_GUESS_BYTES`] per key, as its reply comes later.
+pub const MIN_OUTPUT_PER_TICK_BYTES: usize = 2 << 20;
+pub(crate) const SEQUENCED_VALUE_GUESS_BYTES: usize = 512;
+/// After such a tick, clients wait up to [`TICK_HOLD_MS`] while this many bundles have not returned.
+pub(crate) const TICK_HOLD_BUNDLES: usize = 3;
+pub(crate) const TICK_HOLD_MS: u64 = 20;
+/// The change in a shard's sums of client memory at which it updates the node's, which all shards share.
+pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;
+
+/// The time without progress after which a client counts as not reading, rather than as slow.
+pub const STALLED_MS: u64 = 100;
+/// The room for the backlogs of subscribers, monitors and long pipelines in a full cache, if the budget is smaller.
+/// Reading ahead stops there, and stalled clients are closed at one and a half times as much.
+pub const MIN_BACKLOG_BYTES: usize = 12 << 20;
+/// At this multiple of the limit on backlogs, clients are closed even if they still read.
+pub const STALLED_BACKLOG_FACTOR: usize = 4;
+/// Stalled clients are also closed when all held memory takes more than this fraction of the room between `maxmemory`
+/// and the memory of the container or machine. The allocator and snapshots need the rest.
+pub const HEADROOM_DIVISOR: usize = 3;
+/// The least backlog that a client counts for while its input is read ahead. This bounds the number of such clients,
+/// each of which may deliver a full socket buffer at once.
+pub(crate) const MIN_READ_AHEAD_CHARGE_BYTES: usize = 256 * 1024;
+/// The proportion in which reading ahead holds the smaller and the larger of commands and replies.
+pub(crate) const READ_AHEAD_RATIO: usize = 8;
+/// The room for a long pipeline if it is the node's only backlog. Its replies can then reach [`OUTPUT_PAUSE_BYTES`].
+pub const ONLY_PIPELINE_BYTES: usize = OUTPUT_PAUSE_BYTES + OUTPUT_PAUSE_BYTES / READ_AHEAD_RATIO;
+
+/// The least effective `maxmemory-clients`, as in Redis. With less, no client could correct the setting.
+pub const MIN_MAXMEMORY_CLIENTS_BYTES: usize = 128 * 1024;
+/// Maximum clients that one round of client eviction closes.
+pub(crate) const CLIENT_EVICTIONS_PER_ROUND: usize = 256;
+/// The pause after a round of client eviction: short if it has closed clients, whose sends must end before their memory
+/// is free, and long if it found none to close.
+pub(crate) const CLIENT_EVICTION_PAUSE: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_millis(20);
+
+/// The size from which lagging subscribers share a message. A reference takes 40 to 80 bytes.
+pub const SHARED_MESSAGE_MIN_BYTES: usize = 256;
 
 /// Unsent output at which an unauthenticated client is closed. The commands that it may use have replies of a few
 /// hundred bytes.

@@ -17,7 +17,7 @@
 //! - A tick never blocks. Messages that another shard cannot take yet stay in an outbox, and the clients that feed it
 //!   are not read.
 //! - A client's memory is bounded: its input by `client-query-buffer-limit`, its output by
-//!   `client-output-buffer-limit`.
+//!   `client-output-buffer-limit`. With `maxmemory`, all clients also share one budget.
 //!
 //! Knows the command table, the keyspace and the runtime's interface, but never another shard's data. Everything that
 //! involves another shard goes through [`mesh`] or [`sequenced`].
@@ -99,6 +99,7 @@ pub(crate) struct Shard {
     transactions: transactions::Transactions,
     scripts: scripts::Scripts,
     clients: ClientTable,
+    client_memory: clients::memory::ClientMemory,
     /// Time slices for heavy clients.
     fairness: pipeline::fairness::Fairness,
     /// ACL users and the ACL log.
@@ -312,6 +313,7 @@ impl Shard {
             transactions: transactions::Transactions::new(id, &shared),
             scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
             clients: Default::default(),
+            client_memory: clients::memory::ClientMemory::new(&config),
             access: pipeline::admission::acl::Access::new(&config),
             fairness: Default::default(),
             moves: Default::default(),
@@ -376,6 +378,7 @@ impl Shard {
             }
         }
         let previous = std::mem::replace(&mut self.env.config, config);
+        self.configure_client_memory();
         self.set_gates();
         self.evictor().on_reconfigured(previous.maxmemory_policy);
     }
@@ -391,6 +394,7 @@ impl Shard {
     /// Resumes the clients and batches that are scheduled for this tick.
     fn resume_waiting(&mut self, io: &mut ShardIo) {
         self.fairness.begin_tick(self.env.now_ms, self.fairness.has_heavy_work(&self.batches));
+        self.client_memory.pacer.begin_tick(self.env.now_ms, self.sequenced.bundles_in_flight());
         let is_stream_check_due = self.replication.late_reads.suspend_check(&self.env, io);
         // A task may have ended a pause.
         self.resume_after_pause(io);

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::clients::memory::ClientTotals;
 use super::data::coldness::Report;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
@@ -64,6 +65,8 @@ pub(crate) struct Shared {
     pub uncounted_bytes: AtomicUsize,
     /// The logical time and the weights of the adaptive eviction policies.
     pub(super) adaptive: AdaptiveNode,
+    /// The memory of all shards' clients.
+    pub(super) client_totals: ClientTotals,
     /// Whether the process is shutting down and has stopped accepting.
     pub stopping: AtomicBool,
     /// Whether a slot move between shards is in progress.
@@ -149,6 +152,7 @@ impl Shared {
             upstream_fd: AtomicI32::new(-1),
             uncounted_bytes: AtomicUsize::new(0),
             adaptive: AdaptiveNode::default(),
+            client_totals: ClientTotals::default(),
             stopping: AtomicBool::new(false),
             moves_slots: AtomicBool::new(false),
             startup_memory: AtomicUsize::new(0),

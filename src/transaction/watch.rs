@@ -29,9 +29,15 @@ pub struct Watched {
 #[derive(Default)]
 pub(crate) struct WatchList {
     keys: HashTable<Watched>,
+    name_bytes: usize,
 }
 
 impl WatchList {
+    /// Returns the memory that the list holds.
+    pub(crate) fn bytes(&self) -> usize {
+        self.keys.capacity() * size_of::<Watched>() + self.name_bytes
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
@@ -49,13 +55,14 @@ impl WatchList {
     pub(crate) fn insert(&mut self, watched: Watched) {
         let entry = self.keys.entry(hash_of(&watched), |known| known.is_same_key(&watched), hash_of);
         if let Entry::Vacant(place) = entry {
+            self.name_bytes += watched.key.len();
             place.insert(watched);
         }
     }
 
     /// Removes and returns all keys.
     pub(crate) fn take(&mut self) -> Vec<Watched> {
-        std::mem::take(&mut self.keys).into_iter().collect()
+        std::mem::take(self).keys.into_iter().collect()
     }
 }
 

@@ -133,11 +133,24 @@ fn clients() -> Table {
             bytes(shard::OUTPUT_PAUSE_BYTES),
             "The client's further commands wait until it has read half.",
         )
+        .row(
+            "unread replies of all clients, with `maxmemory`",
+            format!("{} % of it, at least {}", shard::CLIENT_BUDGET_PERCENT, bytes(shard::MIN_CLIENT_BUDGET_BYTES)),
+            "Clients that do not read [are paused](memory.md#clients).",
+        )
+        .row(
+            "backlogs of all subscribers, monitors and long pipelines, beyond `maxmemory`",
+            format!("as much, at least {}", bytes(shard::MIN_BACKLOG_BYTES)),
+            "Pipelines wait until their clients read. At half as much again, the node closes the largest clients.",
+        )
+        .row("a long pipeline that is the only backlog", bytes(shard::ONLY_PIPELINE_BYTES), "It waits until its client reads.")
+        .row("memory of all clients", directive("maxmemory-clients"), "The node closes the largest and logs it.")
         .row("unread replies before `AUTH`", bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES), CLOSED)
         .row(
             "replies that one connection awaits from other shards; size of their requests",
             format!("{}; {}", shard::MAX_PENDING_REPLIES, bytes(shard::MAX_IN_FLIGHT_BYTES)),
-            "Its further commands wait until half of the replies have arrived.",
+            "Its further commands wait until half of the replies have arrived. With `maxmemory`, the number starts at 1 \
+             and grows as far as the replies are small.",
         )
         .row(
             "keys of one connection's [sequenced commands](shards.md#commands-over-several-shards) in flight",

@@ -8,6 +8,7 @@ mod acl;
 mod admin;
 mod balancing;
 mod churn;
+mod client_memory;
 mod client_tools;
 mod config_files;
 mod configuration;

@@ -48,6 +48,21 @@ impl Container {
 }
 
 #[test]
+fn clients_that_do_not_read_are_closed_before_the_container_is_full() {
+    for container in Container::of_each_version(64 * MIB).iter().take(1) {
+        let server = container.start(&["--shards", "2", "--maxmemory", "25%", "--maxmemory-policy", "allkeys-lru"]);
+        let mut conn = server.conn();
+        conn.argv(&["SET", "k", &"v".repeat(10_000)]);
+        // One reply of 10 MB each, which no pause can prevent.
+        let mut readers = [(); 8].map(|()| server.conn());
+        readers.iter_mut().for_each(|reader| reader.send(&[&["MGET"][..], &["k"; 1000]].concat()).unwrap());
+        wait_until("some are closed", || info_number(&mut conn, "evicted_clients") > 0);
+        wait_until("the rest fits", || info_number(&mut conn, "used_memory") < 48 * MIB);
+        assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
+    }
+}
+
+#[test]
 fn a_percentage_is_reported_in_bytes_and_rewritten_as_a_percentage() {
     let server = Launch::basalt().config("node.conf", "maxmemory 100%\n").start();
     let mut conn = server.conn();

@@ -42,9 +42,9 @@ impl LargeBulk {
         self.missing() == 0
     }
 
-    /// Returns the bytes reserved so far.
+    /// Returns the bytes reserved so far, or those received while the buffer is lent.
     pub fn reserved_bytes(&self) -> usize {
-        self.buf.capacity()
+        self.buf.capacity().max(self.received)
     }
 
     /// Copies the start of `bytes` into the payload, up to its announced length. Returns the number of bytes copied.

@@ -245,6 +245,11 @@ impl Parser {
         input.len().saturating_sub(self.pos) + self.large.as_ref().map_or(0, LargeBulk::reserved_bytes)
     }
 
+    /// Returns the bytes that have arrived of the large argument that is being received.
+    pub(crate) fn large_bytes_received(&self) -> usize {
+        self.large.as_ref().map_or(0, LargeBulk::received)
+    }
+
     fn parse_multibulk(&mut self, input: &[u8], limits: &Limits) -> Result<Parsed, ProtocolError> {
         let (count, next) = match parse_short_length_line(input, 0, b'*') {
             Some((count, next)) => (count as i64, next),

@@ -90,6 +90,7 @@ impl Shard {
         let mut client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
         client.identity.is_forwarded = listener == LISTENER_FORWARDED;
         client.placement.pinned.set(matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
+        self.client_memory.admit(&mut client);
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         if !listeners::uses_tls(listener, &self.env.config) {
             io.start_receiving(socket);

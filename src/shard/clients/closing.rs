@@ -34,6 +34,7 @@ impl Shard {
         socket: SocketId,
     ) -> Option<Box<Connection>> {
         let mut connection = self.clients.remove(socket)?;
+        self.client_memory.release(&self.env, &mut connection.client);
         self.end_waiting(io, &mut connection.client);
         if let Some(number) = connection.client.block.transaction {
             self.cancel_transaction(io, number, socket);
@@ -60,7 +61,7 @@ impl Shard {
     pub(crate) fn sweep_clients(&mut self, io: &mut ShardIo) {
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
         let now_ms = self.env.now_ms;
-        let (mut idle, mut silent, mut over_limit) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {
             let silent_ms = now_ms.saturating_sub(client.traffic.active_ms);
@@ -69,7 +70,9 @@ impl Shard {
                 || client.paused_by.any()
                 || client.output.withheld.is_some()
                 || client.session.modes.from_primary;
-            let stuck = client.output.sending_bytes > 0 && now_ms.saturating_sub(client.output.sent_ms) > timeout_ms;
+            let waits_for_room = client.paused_by.has(PauseReason::OUTPUT) && client.output_bytes() == 0;
+            let stuck = (client.output.sending_bytes > 0 || waits_for_room)
+                && now_ms.saturating_sub(client.output.sent_ms) > timeout_ms;
             if timeout_ms > 0 && (stuck || (silent_ms > timeout_ms && !exempt)) {
                 idle.push(client.socket);
             } else if silent_ms > HANDSHAKE_TIMEOUT_MS && io.is_handshaking(client.socket) {
@@ -84,11 +87,14 @@ impl Shard {
                 }
             }
             // The time allowed above the soft output limit can run out without any event on the connection.
-            if client.output.over_soft_limit.is_some() {
-                over_limit.push(client.socket);
+            // Nor does any event report a small send that is stuck, or the buffers that were just freed.
+            let needs_charge =
+                client.output.is_charged || self.client_memory.is_on() && client.output.sending_bytes > 0;
+            if client.output.over_soft_limit.is_some() || needs_charge {
+                to_check.push(client.socket);
             }
         }
-        over_limit.into_iter().for_each(|socket| self.clients.mark_socket_for_flush(socket));
+        to_check.into_iter().for_each(|socket| self.clients.mark_socket_for_flush(socket));
         for socket in idle {
             info!("Closing idle client");
             self.close(io, socket);

@@ -6,14 +6,15 @@
 use tracing::warn;
 
 use super::Disposition;
-use crate::config::Config;
+use super::memory::ClientMemory;
 use crate::net::tls;
 use crate::observe::stats::Counters;
+use crate::resp::held::Held;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::limits::{OUTPUT_PAUSE_BYTES, SMALL_INPUT_BYTES};
+use crate::shard::{Env, Shard, ShardIo};
 
 impl Shard {
     pub(in crate::shard) fn on_received(&mut self, io: &mut ShardIo, socket: SocketId, data: &[u8]) {
@@ -25,9 +26,14 @@ impl Shard {
             return self.fail_tls(io, socket, "a handshake on a plain port (connect to 'tls-port', or without TLS)");
         }
         let now_ms = self.env.now_ms;
+        // Counts the growth of a waiting client's buffer until the client has been charged for it.
+        let mut _growth = None;
         self.serve(io, socket, |shard, io, connection| {
             connection.client.traffic.active_ms = now_ms;
             connection.client.traffic.received_bytes += data.len() as u64;
+            if connection.client.output.charge.buffers > 0 {
+                _growth = Some(connection.input.bytes.growth_for(data.len())).filter(|bytes| *bytes > 0).map(Held::new);
+            }
             shard.receive(io, connection, data);
         });
     }
@@ -67,11 +73,32 @@ impl Shard {
             if connection.client.session.modes.from_primary {
                 shard.clients.mark_for_flush(&mut connection.client);
             }
-            regulate_input(&shard.env.config, &mut shard.clients, &mut shard.metrics.stats.counters, io, connection)
+            if shard.client_memory.is_on() && shard.charge_after_input(io, connection) == Disposition::Close {
+                return Disposition::Close;
+            }
+            let Shard { env, client_memory, clients, metrics, .. } = shard;
+            regulate_input(env, client_memory, clients, &mut metrics.stats.counters, io, connection)
         });
         if disposition == Some(Disposition::Close) {
             self.close(io, socket);
         }
+    }
+
+    /// Charges a client for its input and for the output of its turn, before other commands could evict keys for them.
+    #[inline]
+    fn charge_after_input(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Disposition {
+        let Connection { input, client } = connection;
+        if input.bytes.len() <= SMALL_INPUT_BYTES
+            && !self.client_memory.concerns(client, client.buffered_output_bytes())
+        {
+            return Disposition::Keep;
+        }
+        if client.output.paced.is_some() {
+            // New input may show that the client has read, or that it is writing a long pipeline.
+            self.clients.mark_for_flush(client);
+        }
+        self.client_memory.charge(&self.env, self.pubsub.registry(), io, connection);
+        if self.evicts_at_once(io, connection) { Disposition::Close } else { Disposition::Keep }
     }
 }
 
@@ -79,7 +106,8 @@ impl Shard {
 /// directly into its buffer, or ordinary input.
 #[inline]
 fn regulate_input(
-    config: &Config,
+    env: &Env,
+    memory: &ClientMemory,
     clients: &mut ClientTable,
     counters: &mut Counters,
     io: &mut ShardIo,
@@ -91,9 +119,9 @@ fn regulate_input(
     }
     let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
     // A paused client's buffered input does not count towards `client-query-buffer-limit`, because one tick can receive
-    // more than that. `STALLED_INPUT_BYTES` bounds that input instead.
+    // more than that. `max_stalled_input` bounds that input instead.
     let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });
-    if held > config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
+    if held > env.config.client_query_buffer_limit as usize && !client.session.modes.from_primary {
         warn!("Closing client that reached max query buffer length: id={} addr={}", client.id, client.address());
         counters.query_buffer_limit_disconnections += 1;
         return Disposition::Close;
@@ -114,7 +142,7 @@ fn regulate_input(
     if client.paused_by.has(PauseReason::MOVING) {
         return Disposition::Keep;
     }
-    let full = client.paused_by.any() && input.bytes.len() >= STALLED_INPUT_BYTES;
+    let full = client.paused_by.any() && input.bytes.len() >= memory.max_stalled_input(env, client);
     let large = !client.paused_by.any() && input.parser.large().is_some_and(|large| !large.is_full());
     if full || large {
         io.stop_receiving(client.socket);

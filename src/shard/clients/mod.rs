@@ -4,19 +4,23 @@
 //!   `group_ports.rs` is that of a group's primary port.
 //! - `accepting.rs` refuses a connection or assigns it to a shard. `tls.rs` handles its handshake.
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
+//! - `memory.rs` counts what it holds. `pacing.rs` pauses it if it does not read, and `evicting.rs` closes the largest.
 //! - `pauses.rs` holds its commands during CLIENT PAUSE and the node's own write pauses.
 //! - `closing.rs` closes it, or `handover.rs` passes it to the control executor as a replica. `lingering.rs` closes
 //!   the clients of a group's former primary.
 
 pub(super) mod accepting;
 mod closing;
+mod evicting;
 pub(super) mod group_ports;
 mod handover;
 pub(super) mod in_process;
 mod input;
 mod lingering;
 pub(crate) mod listeners;
+pub(super) mod memory;
 pub(super) mod output;
+mod pacing;
 pub(super) mod pauses;
 pub(super) mod tls;
 

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use super::pacing::pause_at_fixed_limit;
 use super::{Disposition, handover};
 use crate::base::memory;
 use crate::config::{Config, OutputLimit};
 use crate::resp::Out;
 use crate::runtime::SocketId;
-use crate::session::client::{Client, HeldBackOn, PauseReason};
+use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
 use crate::shard::limits::{COALESCE_BYTES, COALESCE_MS, OUTPUT_PAUSE_BYTES, UNAUTHENTICATED_OUTPUT_BYTES};
 use crate::shard::mesh::backpressure;
@@ -24,6 +25,7 @@ impl Shard {
     /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
     #[inline]
     pub(in crate::shard) fn flush_clients(&mut self, io: &mut ShardIo) {
+        self.client_memory.pacer.flush_due(&mut self.clients);
         let to_flush = self.clients.begin_flush();
         for &socket in &to_flush {
             let disposition = self.with_connection(socket, |shard, connection| {
@@ -32,7 +34,7 @@ impl Shard {
                     shard.replication.applier.report_progress(&shard.env, io, connection);
                     return Disposition::Keep;
                 }
-                shard.send(io, &mut connection.client)
+                shard.send(io, connection)
             });
             match disposition {
                 Some(Disposition::Close) => self.close(io, socket),
@@ -47,10 +49,15 @@ impl Shard {
             }
         }
         self.clients.end_flush(to_flush);
+        if self.client_memory.is_on() {
+            self.client_memory.pacer.set_timer(io);
+            self.enforce_client_limits();
+        }
     }
 
     /// Submits a client's output and enforces its output limits.
-    fn send(&mut self, io: &mut ShardIo, client: &mut Client) -> Disposition {
+    fn send(&mut self, io: &mut ShardIo, connection: &mut Connection) -> Disposition {
+        let client = &mut connection.client;
         if client.disconnected {
             return Disposition::Close;
         }
@@ -66,6 +73,16 @@ impl Shard {
             self.metrics.stats.counters.output_buffer_limit_disconnections += 1;
             return Disposition::Close;
         }
+        let was_sending = client.output.sending_bytes > 0;
+        let is_watched = client.output.is_charged
+            || self.client_memory.is_on() && (was_sending || self.client_memory.concerns(client, pending));
+        if is_watched {
+            self.client_memory.charge(&self.env, self.pubsub.registry(), io, connection);
+            if self.evicts_at_once(io, connection) {
+                return Disposition::Close;
+            }
+        }
+        let client = &mut connection.client;
         if client.output.missed_invalidations && pending < OUTPUT_PAUSE_BYTES / 2 {
             send_missed_invalidations(&self.env, &mut self.clients, client);
         }
@@ -99,10 +116,14 @@ impl Shard {
                 io.tick_again();
             }
         }
-        if pending > OUTPUT_PAUSE_BYTES {
-            client.paused_by.add(PauseReason::OUTPUT);
-        } else if pending < OUTPUT_PAUSE_BYTES / 2 {
-            self.clients.resume(&self.env.commands, client, PauseReason::OUTPUT);
+        if is_watched {
+            self.pace(io, connection, was_sending);
+        } else {
+            pause_at_fixed_limit(&self.env, &mut self.clients, client, pending);
+        }
+        let client = &mut connection.client;
+        if client.output.replies.window.has_news() {
+            self.client_memory.adjust_window(client);
         }
         if client.paused_by.has(PauseReason::OUTPUT) | (client.output.held_back != HeldBackOn::Nowhere) {
             backpressure::regulate_remote_commands(&self.env, io, client);
@@ -194,7 +215,7 @@ pub(in crate::shard) fn on_sent_part(
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
     client.output.sent_ms = now_ms;
-    let needs_flush = client.paused_by.any() || client.output.over_soft_limit.is_some();
+    let needs_flush = client.paused_by.any() || client.output.over_soft_limit.is_some() || client.output.is_charged;
     if needs_flush {
         clients.mark_socket_for_flush(socket);
     }
@@ -213,11 +234,15 @@ pub(in crate::shard) fn on_sent(clients: &mut ClientTable, now_ms: u64, socket: 
     }
     client.traffic.sent_bytes += bytes as u64;
     client.traffic.active_ms = now_ms;
-    let needs_flush = client.output.has_more_to_send() || client.paused_by.any();
+    let needs_flush = client.output.has_more_to_send() || client.paused_by.any() || client.output.is_charged;
+    // Spare buffers count towards `maxmemory`, so keys would be evicted for those of many slow readers.
+    let is_reused = client.output.paced.is_none();
     if needs_flush {
         clients.mark_socket_for_flush(socket);
     }
-    clients.recycle(buffer);
+    if is_reused {
+        clients.recycle(buffer);
+    }
 }
 
 #[cfg(test)]

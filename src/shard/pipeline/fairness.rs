@@ -176,13 +176,16 @@ impl Shard {
         }
     }
 
-    /// Runs the remaining input of a broken connection, if it was only waiting for a time slice. A client may send
+    /// Runs the remaining input of a broken connection, if it was only waiting for its turn. A client may send
     /// commands and close without reading the replies.
     #[cold]
     pub(in crate::shard) fn run_last_turn(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.with_connection(socket, |shard, connection| {
-            if connection.client.paused_by.has(PauseReason::SLICE) {
-                shard.fairness.dequeue(&mut connection.client);
+            let client = &mut connection.client;
+            if client.paused_by.has(PauseReason::SLICE) || client.paused_by.has(PauseReason::TURN) {
+                shard.fairness.dequeue(client);
+                client.paused_by.remove(PauseReason::TURN);
+                shard.client_memory.pacer.reopen_tick();
                 shard.fairness.slice_ns = u64::MAX;
                 shard.receive(io, connection, &[]);
                 shard.fairness.slice_ns = 0;

@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::resp::parser::{Limits, Parsed};
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
-use crate::shard::limits::{COMMANDS_PER_TURN, MAX_STRING_BYTES, OUTPUT_PER_TURN_BYTES};
+use crate::shard::limits::{COMMANDS_PER_TURN, MAX_STRING_BYTES};
 use crate::shard::{Shard, ShardIo};
 
 /// Why parsing stopped.
@@ -55,6 +55,9 @@ impl Shard {
                 return;
             }
         }
+        if self.client_memory.pacer.is_tick_full() && !connection.client.session.modes.from_primary {
+            yield_turn(&mut self.clients, &mut connection.client);
+        }
         if connection.client.paused_by.any() {
             return connection.input.bytes.append(data);
         }
@@ -95,8 +98,10 @@ impl Shard {
             client.output.pipeline_began_ms = Some(self.env.now_ms);
         }
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
-        let turn = Turn { enough_bytes: client.buffered_output_bytes() + OUTPUT_PER_TURN_BYTES, slice_end };
+        let bytes_before = client.buffered_output_bytes();
+        let turn = Turn { enough_bytes: bytes_before + self.client_memory.pacer.turn_bytes(client), slice_end };
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
+        self.client_memory.pacer.note_output(connection.client.buffered_output_bytes().saturating_sub(bytes_before));
         let nanoseconds = self.metrics.nanoseconds_since(began);
         connection.client.traffic.usage.add(nanoseconds);
         if is_heavy {
@@ -215,7 +220,15 @@ fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, eno
     // Check this after local commands too: their replies also queue up while an earlier reply is pending on another
     // shard.
     client.pause_if_too_much_in_flight();
-    if (commands >= COMMANDS_PER_TURN || client.buffered_output_bytes() > enough) && !client.paused_by.any() {
+    if commands >= COMMANDS_PER_TURN || client.buffered_output_bytes() > enough {
+        yield_turn(clients, client);
+    }
+}
+
+/// Lets a client continue in the next tick, unless it is paused anyway.
+#[inline]
+fn yield_turn(clients: &mut ClientTable, client: &mut Client) {
+    if !client.paused_by.any() {
         client.paused_by.add(PauseReason::TURN);
         clients.schedule(client.socket);
     }

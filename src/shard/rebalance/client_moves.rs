@@ -242,7 +242,8 @@ impl Shard {
 
     fn depart(&mut self, io: &mut ShardIo, socket: SocketId, to: ExecutorId, in_transit: CountGuard) {
         let Some(detached) = io.detach(socket) else { return self.close(io, socket) };
-        let Some(connection) = self.clients.remove(socket) else { return };
+        let Some(mut connection) = self.clients.remove(socket) else { return };
+        self.client_memory.release(&self.env, &mut connection.client);
         // Every field is named, so that adding one causes a compile error here.
         let Client {
             id,
@@ -295,6 +296,7 @@ impl Shard {
         let fresh = Client::new(id, socket, identity.ends.clone(), None, session, self.env.now_ms);
         let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
         client.output.hold = moved.hold;
+        self.client_memory.admit(&mut client);
         self.clients.insert(Box::new(Connection { input: moved.input, client }));
         self.metrics.stats.counters.connections_moved_in += 1;
         self.resume_input(io, socket);
@@ -312,7 +314,7 @@ fn take_load(client: &mut Client, now_ms: u64) -> f64 {
 
 fn may_begin_move(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> bool {
     let client = &connection.client;
-    let reads_slowly = client.output.sending_bytes > 0
+    let reads_slowly = (client.output.sending_bytes > 0 || client.output.paced.is_some())
         && client.paused_by.has(PauseReason::OUTPUT)
         && u128::from(now_ms.saturating_sub(client.output.sent_ms)) > MOVE_STALL_TIMEOUT.as_millis();
     may_move(connection)

@@ -70,6 +70,10 @@ impl Sequenced {
         self.ready.is_empty() && self.postponed.is_empty() && self.in_flight == 0
     }
 
+    pub(super) fn bundles_in_flight(&self) -> usize {
+        self.in_flight
+    }
+
     /// Frees the buffers that are left over from a burst.
     pub(super) fn trim(&mut self) {
         self.spare.truncate(self.spare.len() / 2);

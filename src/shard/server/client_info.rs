@@ -9,6 +9,7 @@ use crate::observe::replication::{LinkState, LinkStatus, ReplicaStatus};
 use crate::pubsub::Registry;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::clients::memory::{input_bytes, total_bytes};
 use crate::shard::mesh::tasks::TaskCall;
 use crate::shard::{Env, ShardIo};
 use crate::tracking::Mode;
@@ -63,7 +64,7 @@ pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32,
         output_buffer: output,
         output_list: client.output.ready.attached.len(),
         output_memory: output,
-        total_memory: size_of::<Connection>() + input + output,
+        total_memory: total_bytes(registry, input, client),
         events: Events {
             read: !client.paused_by.any() || client.paused_by == PauseReason::MOVING || is_running,
             write: client.output.sending_bytes > 0,
@@ -84,10 +85,21 @@ pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32,
 
 /// Returns the entries of all of this shard's clients.
 pub(super) fn describe_all(env: &Env, registry: &Registry, clients: &ClientTable, io: &mut ShardIo) -> Vec<ClientInfo> {
-    let entry = |Connection { input, client }: &Connection| {
-        describe(env, registry, client, io.fd(client.socket).unwrap_or(-1), input.bytes.len())
-    };
-    clients.iter().map(entry).collect()
+    clients.iter().map(|connection| describe_connection(env, registry, io, connection)).collect()
+}
+
+/// Returns the entry of a client that is not running a command, with its input.
+pub(crate) fn describe_connection(
+    env: &Env,
+    registry: &Registry,
+    io: &mut ShardIo,
+    connection: &Connection,
+) -> ClientInfo {
+    let Connection { input, client } = connection;
+    ClientInfo {
+        query_buffer: input.bytes.len() + input.parser.large_bytes_received(),
+        ..describe(env, registry, client, io.fd(client.socket).unwrap_or(-1), input_bytes(input))
+    }
 }
 
 /// Returns the control executor's replication links as CLIENT LIST entries.

@@ -24,6 +24,7 @@ use crate::pubsub::{Kind, Registry};
 use crate::resp::Out;
 use crate::runtime::DriverKind;
 use crate::session::client::{Connection, PauseReason};
+use crate::shard::clients::memory::total_bytes;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::{Env, Shard, ShardIo};
@@ -191,7 +192,7 @@ impl Shard {
             report.clients += 1;
             report.watching += usize::from(!client.block.watched.is_empty());
             report.blocked += usize::from(client.paused_by.has(PauseReason::PAUSE));
-            report.client_bytes += size_of::<Connection>() as u64 + held + output;
+            report.client_bytes += total_bytes(self.pubsub.registry(), held as usize, client) as u64;
             report.max_input = report.max_input.max(held);
             report.max_output = report.max_output.max(output);
         }

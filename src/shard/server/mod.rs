@@ -28,7 +28,7 @@ mod slot_stats;
 mod sort;
 mod tracking;
 
-pub(super) use client_info::describe;
+pub(super) use client_info::{describe, describe_connection};
 pub(super) use config::may_debug;
 pub(crate) use group::NOT_THE_PRIMARY;
 pub(super) use group::forwarded_peer;

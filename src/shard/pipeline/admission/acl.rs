@@ -12,6 +12,7 @@ use crate::acl::limits::LOGGED_NAME_BYTES;
 use crate::acl::log::{Context, Log};
 use crate::acl::{Change, Denial, User, Users};
 use crate::base::clock;
+use crate::commands::clients::ClientInfo;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Handler, Outcome, Server};
 use crate::config::Config;
@@ -94,7 +95,11 @@ pub(crate) fn allows_block(env: &Env, user: &User, batch: &Batch) -> bool {
 
 /// Describes a client for the ACL log, in the format of CLIENT LIST.
 pub(crate) fn client_line(env: &Env, registry: &Registry, io: Option<&mut ShardIo>, client: &Client) -> String {
-    let mut info = describe(env, registry, client, io.and_then(|io| io.fd(client.socket)).unwrap_or(-1), 0);
+    loggable_line(describe(env, registry, client, io.and_then(|io| io.fd(client.socket)).unwrap_or(-1), 0))
+}
+
+/// Formats a CLIENT LIST entry for a log, with its names truncated.
+pub(crate) fn loggable_line(mut info: ClientInfo) -> String {
     for name in [&mut info.name, &mut info.lib_name, &mut info.lib_ver] {
         *name = name.chars().take(LOGGED_NAME_BYTES).collect();
     }

@@ -6,7 +6,8 @@
 //! - Messages published by one shard reach a subscriber in publication order.
 //! - The reply to a publish is sent once the message is in the output of every subscriber on every shard. A message
 //!   published after that reply, on any shard, cannot overtake it.
-//! - A message is encoded once per protocol. A large payload is shared by all receivers.
+//! - A message is encoded once per protocol. A large payload is shared by all receivers, and a message of middle size
+//!   by the shard's lagging subscribers.
 //! - A message that the running client publishes to itself follows its command's reply. No message is written inside a
 //!   reply.
 

@@ -8,13 +8,14 @@ use bytes::Bytes;
 
 use super::batch::Payload;
 use super::{PendingPublish, PubSub, Publications, index};
+use crate::base::memory::good_size;
 use crate::keyspace::EventClass;
 use crate::observe::slot_stats::{SlotStats, Usage};
 use crate::pubsub::Kind;
-use crate::resp::{ATTACH_MIN_BYTES, Args, Out, Proto, Writer};
+use crate::resp::{ATTACH_MIN_BYTES, Args, BLOCK_BYTES, Out, Proto, Writer, held};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::limits::KEEP_BUFFER_BYTES;
+use crate::shard::limits::{KEEP_BUFFER_BYTES, SHARED_MESSAGE_MIN_BYTES};
 use crate::shard::{Env, Message, ShardIo};
 use crate::slots::slot_of;
 
@@ -39,7 +40,10 @@ impl Publisher<'_> {
     ) -> Option<i64> {
         let channel = args.get(1);
         let large = args.get(2).len() >= ATTACH_MIN_BYTES;
-        let shared = large.then(|| args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2))));
+        let shared = large.then(|| match args.separate(2) {
+            Some(bytes) => held::count_messages(bytes.clone(), good_size(bytes.len())),
+            None => shared_copy(args.get(2)),
+        });
         let payload = shared.as_ref().map_or(Payload::small(args.get(2)), Payload::shared);
         let receivers = i64::from(self.publish_here(kind, channel, payload));
         if !self.has_remote_subscribers() {
@@ -56,7 +60,7 @@ impl Publisher<'_> {
     /// Publishes without waiting for other shards, for transactions, scripts and keyspace events. Returns the receiver
     /// count, trusting the counts that other shards have announced.
     pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
-        let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| Bytes::copy_from_slice(payload));
+        let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| shared_copy(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
         let receivers = i64::from(self.publish_here(kind, channel, payload));
         self.publish_elsewhere(io, kind, channel, payload, None);
@@ -99,6 +103,7 @@ impl Publisher<'_> {
         registry.for_each_match(kind, channel, |pattern, topic| {
             reach.iter_mut().zip(topic.counts()).for_each(|(sum, count)| *sum += count);
             encoded.iter_mut().for_each(Out::clear);
+            let mut sharing = [Sharing::Nobody, Sharing::Nobody];
             for socket in topic.subscribers() {
                 receivers += 1;
                 match clients.get_for_writing(socket) {
@@ -107,6 +112,10 @@ impl Publisher<'_> {
                         if message.is_empty() {
                             encode(message, client.session.proto, kind, pattern, channel, payload);
                         }
+                        let message = match is_lagging(client) {
+                            true => sharing[index(client.session.proto)].form_of(message),
+                            false => message,
+                        };
                         if client.push(message, limit) {
                             pushed.push(socket);
                         }
@@ -165,6 +174,46 @@ impl Publisher<'_> {
 
     fn has_remote_subscribers(&self) -> bool {
         self.pubsub.reach.iter().enumerate().any(|(shard, count)| shard != self.env.id && *count > 0)
+    }
+}
+
+fn shared_copy(bytes: &[u8]) -> Bytes {
+    held::count_messages(Box::<[u8]>::from(bytes), good_size(bytes.len()))
+}
+
+/// Returns whether a subscriber has so much unread output that a new message will wait.
+#[inline]
+fn is_lagging(client: &Client) -> bool {
+    client.output.sending_bytes > 0 && client.output.ready.len() >= BLOCK_BYTES / 2
+}
+
+/// The lagging subscribers that have received one encoded message so far. A message below [`ATTACH_MIN_BYTES`] is
+/// cheaper to copy than to share, unless several copies would wait.
+enum Sharing {
+    Nobody,
+    One,
+    Several(Out),
+}
+
+impl Sharing {
+    /// Returns `message` in the form that the next lagging subscriber gets.
+    fn form_of<'a>(&'a mut self, message: &'a Out) -> &'a Out {
+        if message.buf.len() < SHARED_MESSAGE_MIN_BYTES || !message.attached.is_empty() {
+            return message;
+        }
+        match self {
+            Sharing::Nobody => *self = Sharing::One,
+            Sharing::One => {
+                let mut shared = Out::default();
+                shared.attach(shared_copy(&message.buf));
+                *self = Sharing::Several(shared);
+            }
+            Sharing::Several(_) => {}
+        }
+        match self {
+            Sharing::Nobody | Sharing::One => message,
+            Sharing::Several(shared) => shared,
+        }
     }
 }
 

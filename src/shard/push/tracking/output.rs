@@ -35,7 +35,7 @@ pub(super) fn push_invalidation(
         client.output.missed_invalidations = true;
         return clients.mark_for_flush(client);
     }
-    let before = memory::thread_bytes();
+    let (before, counted_before) = (memory::thread_bytes(), client.output.footprint().counted);
     let ahead = match value {
         Value::Evicted(text) => Some(Uncounted::reserve(client.output_bytes() + 2 * text.len())),
         Value::Text(_) | Value::Anything => None,
@@ -59,9 +59,10 @@ pub(super) fn push_invalidation(
         });
     }
     // Once the output holds invalidations for evicted keys, any growth of the buffer is excluded from `maxmemory`,
-    // whichever message causes it.
+    // whichever message causes it, unless the buffer has counted that growth itself.
     if ahead.is_some() || !client.output.uncounted.is_empty() {
-        client.output.uncounted.add_since(before);
+        let counted = client.output.footprint().counted.saturating_sub(counted_before);
+        client.output.uncounted.add_since(before + counted as i64);
     }
 }
 

@@ -1,0 +1,303 @@
+//! Memory held for clients: the default budget, which pauses those that do not read, and `maxmemory-clients`.
+
+use std::io::Write;
+use std::time::Duration;
+
+use crate::common::conn::{Conn, Reply, encode, encode_into};
+use crate::common::server::Launch;
+use crate::common::{Server, config, info_number, line_field, ok, pong, wait_until};
+
+const MIB: usize = 1 << 20;
+const KEYS: usize = 2000;
+const VALUE_BYTES: usize = 8000;
+
+/// Starts a cache that evicts a key for any further byte that counts towards `maxmemory`, apart from `room` bytes.
+fn full_cache(args: &[&str], room: usize) -> (Server, Conn) {
+    let server = Launch::basalt().args(args).args(&["--maxmemory-policy", "allkeys-lru"]).with_unix_socket().start();
+    let mut conn = server.conn();
+    for key in 0..KEYS {
+        conn.argv(&["SET", &key.to_string(), &value(key)]);
+    }
+    let elements: Vec<String> = (0..64).map(value).collect();
+    conn.argv(&[&["RPUSH".to_owned(), "list".to_owned()][..], &elements].concat());
+    let limit = info_number(&mut conn, "used_memory") + room as u64;
+    conn.ok(&format!("CONFIG SET maxmemory {limit}"));
+    (server, conn)
+}
+
+fn value(key: usize) -> String {
+    format!("{key:08}").repeat(VALUE_BYTES / 8)
+}
+
+/// Limits the kernel's receive buffer, so that unread output soon waits in the node.
+fn with_small_buffer(conn: Conn) -> Conn {
+    let bytes: libc::c_int = 64 * 1024;
+    // SAFETY: the option's value is a `c_int` that outlives the call.
+    let result =
+        unsafe { libc::setsockopt(conn.fd(), libc::SOL_SOCKET, libc::SO_RCVBUF, (&raw const bytes).cast(), 4) };
+    assert_eq!(result, 0);
+    conn
+}
+
+/// Waits until the node has stopped running commands other than these queries.
+fn wait_until_quiet(conn: &mut Conn) {
+    let (mut before, mut quiet) = (0, 0);
+    wait_until("the node is quiet", || {
+        let commands = info_number(conn, "total_commands_processed");
+        quiet = if commands <= std::mem::replace(&mut before, commands) + 1 { quiet + 1 } else { 0 };
+        quiet >= 3
+    });
+}
+
+fn client_field(conn: &mut Conn, id: i64, field: &str) -> Option<String> {
+    line_field(&conn.cmd(&format!("CLIENT LIST ID {id}")).text(), field).map(str::to_owned)
+}
+
+fn client_number(conn: &mut Conn, id: i64, field: &str) -> Option<usize> {
+    client_field(conn, id, field).map(|number| number.parse().unwrap())
+}
+
+fn assert_nothing_was_evicted(conn: &mut Conn) {
+    assert_eq!((info_number(conn, "evicted_keys"), info_number(conn, "evicted_clients")), (0, 0));
+}
+
+/// Returns the strings of a reply, however they are nested.
+fn strings(reply: Reply) -> Vec<Vec<u8>> {
+    match reply {
+        Reply::Array(items) => items.into_iter().flat_map(strings).collect(),
+        Reply::Simple(_) => Vec::new(),
+        other => vec![other.bytes()],
+    }
+}
+
+#[test]
+fn clients_that_do_not_read_are_paused_and_the_cache_keeps_its_keys() {
+    const ROUNDS: usize = 24;
+    // Each request reads the first 64 values: half a megabyte.
+    let keys: Vec<String> = (0..64).map(|key| key.to_string()).collect();
+    let gets: String = keys.iter().map(|key| format!("GET {key}\r\n")).collect();
+    let requests = [
+        gets.clone(),
+        format!("MGET {}\r\n", keys.join(" ")),
+        format!("MULTI\r\n{gets}EXEC\r\n"),
+        format!("WATCH w\r\nMULTI\r\nMGET {}\r\nEXEC\r\n", keys.join(" ")),
+        "LRANGE list 0 -1\r\n".to_owned(),
+        "EVAL \"return redis.call('LRANGE', KEYS[1], 0, -1)\" 1 list\r\n".to_owned(),
+    ];
+    let expected: Vec<Vec<u8>> = (0..64).map(|key| value(key).into_bytes()).collect();
+    for args in [["--shards", "1", "--io-driver", "epoll"], ["--shards", "4", "--io-driver", "auto"]] {
+        let (server, mut conn) = full_cache(&args, 8 * MIB);
+        let mut readers: Vec<Conn> = (0..12).map(|_| with_small_buffer(server.conn())).collect();
+        for (reader, request) in readers.iter_mut().zip(requests.iter().cycle()) {
+            reader.send_raw(request.repeat(ROUNDS).as_bytes()).unwrap();
+        }
+        wait_until_quiet(&mut conn);
+        // The readers have asked for 150 MB. The budget is 4 MiB, and each may be one reply beyond it.
+        let waiting = info_number(&mut conn, "mem_clients_normal") as usize;
+        assert!(waiting < 16 * MIB, "{waiting} bytes wait with {args:?}");
+        conn.ok("SET new v");
+        // A client that reads is served meanwhile. Then the others get everything, in order.
+        let mut reader = server.conn();
+        reader.send_raw(gets.repeat(ROUNDS).as_bytes()).unwrap();
+        for mut reader in [reader].into_iter().chain(readers.drain(..requests.len())) {
+            let mut due = expected.iter().cycle().take(ROUNDS * expected.len()).peekable();
+            while due.peek().is_some() {
+                assert!(strings(reader.read().unwrap()).iter().all(|string| Some(string) == due.next()));
+            }
+            assert_eq!(reader.cmd("PING"), pong());
+        }
+        drop(readers);
+        wait_until("nothing is held any more", || info_number(&mut conn, "mem_not_counted_for_evict") == 0);
+        assert_nothing_was_evicted(&mut conn);
+    }
+}
+
+#[test]
+fn an_unread_reply_causes_no_refusal_even_if_its_key_is_gone() {
+    let (server, mut conn) = full_cache(&["--shards", "2"], 12 * MIB);
+    conn.ok("CONFIG SET maxmemory-policy noeviction");
+    let mut readers = [server.conn(), server.conn()].map(with_small_buffer);
+    let large = "v".repeat(5 * MIB);
+    assert_eq!(conn.argv(&["SET", "large", &large]), ok());
+    readers[0].send(&["MGET", "large"]).unwrap();
+    readers[1].send_raw(&encode(&[&["MGET"][..], &["1"; 3000]].concat())).unwrap();
+    wait_until("both replies wait", || info_number(&mut conn, "mem_not_counted_for_evict") as usize > 24 * MIB);
+    assert_eq!(conn.cmd("DEL large"), Reply::Int(1));
+    assert_eq!(conn.argv(&["SET", "larger", &"v".repeat(8 * MIB)]), ok());
+    conn.ok("SET small v");
+    assert!(readers[0].read().unwrap().items()[0].text() == large);
+}
+
+#[test]
+fn a_pipeline_that_is_written_before_any_reply_is_read_completes() {
+    let (server, mut conn) = full_cache(&["--shards", "2"], 4 * MIB);
+    let padding = "p".repeat(1000);
+    // A Unix socket buffers little. The replies are first larger than the commands, and then smaller.
+    for (command, count) in [(["MGET", "1", &padding], 3000), (["EXISTS", "1", &padding], 20_000)] {
+        let mut pipeline = encode(&["LRANGE", "list", "0", "-1"]).repeat(12);
+        (0..count).for_each(|_| encode_into(&mut pipeline, &command));
+        let mut client = Conn::open_unix(&server.unix_socket()).unwrap();
+        client.set_timeout(Duration::from_secs(20));
+        client.send_raw(&pipeline).unwrap();
+        assert!((0..12).all(|_| client.read().unwrap().items().len() == 64));
+        let first = client.read().unwrap();
+        assert!(!first.is_error() && (1..count).all(|_| client.read().unwrap() == first));
+    }
+    assert_nothing_was_evicted(&mut conn);
+}
+
+#[test]
+fn clients_that_only_write_share_the_reserve_and_are_closed_by_timeout() {
+    let (server, mut conn) = full_cache(&["--shards", "1"], 2 * MIB);
+    // This client's backlog keeps the next one from being the only one.
+    let mut first = Conn::open_unix(&server.unix_socket()).unwrap();
+    let request = encode(&["MGET", "1", &"p".repeat(500)]).repeat(2000);
+    first.send_raw(&request).unwrap();
+    let mut flood = with_small_buffer(server.conn());
+    let sender = std::thread::spawn(move || while flood.send_raw(&request).is_ok() {});
+    wait_until("the node stops reading ahead", || server.log().contains("sends commands without reading"));
+    let list = conn.cmd("CLIENT LIST").text();
+    let held: usize = list.lines().map(|line| line_field(line, "tot-mem").unwrap().parse::<usize>().unwrap()).sum();
+    assert!((12 * MIB..24 * MIB).contains(&held), "{list}");
+    conn.ok("CONFIG SET timeout 1");
+    wait_until("both are closed", || info_number(&mut conn, "connected_clients") == 1);
+    sender.join().unwrap();
+    assert_nothing_was_evicted(&mut conn);
+}
+
+fn subscriber(server: &Server, commands: &[&str]) -> (Conn, i64) {
+    let mut conn = with_small_buffer(server.conn());
+    let id = conn.cmd("CLIENT ID").int();
+    commands.iter().for_each(|command| assert!(!conn.cmd(command).is_error()));
+    (conn, id)
+}
+
+fn publish(conn: &mut Conn, command: &str, messages: &[String]) {
+    for part in messages.chunks(100) {
+        conn.send_raw(&part.iter().flat_map(|message| encode(&[command, "c", message])).collect::<Vec<u8>>()).unwrap();
+        part.iter().for_each(|_| assert!(!conn.read().unwrap().is_error()));
+    }
+}
+
+#[test]
+fn slow_subscribers_share_their_backlog() {
+    let server = Server::basalt(&["--shards", "2"]);
+    let mut conn = server.conn();
+    let kinds: [&[&str]; 4] = [&["SUBSCRIBE c"], &["HELLO 3", "SUBSCRIBE c"], &["PSUBSCRIBE c*"], &["SSUBSCRIBE c"]];
+    // Consecutive connections go to different shards, so each shard has several of each kind.
+    let mut subscribers: Vec<(Conn, i64)> = (0..48).map(|n| subscriber(&server, kinds[n / 12])).collect();
+    let sizes = [10, 4000, 40_000, 4000, 4000, 1000];
+    let messages: Vec<String> = (0..900).map(|n| format!("{n:010}").repeat(sizes[n % sizes.len()] / 10)).collect();
+    let before = info_number(&mut conn, "used_memory") as usize;
+    publish(&mut conn, "PUBLISH", &messages);
+    publish(&mut conn, "SPUBLISH", &messages);
+    let waiting: Vec<usize> =
+        subscribers.iter().map(|(_, id)| client_number(&mut conn, *id, "omem").unwrap()).collect();
+    assert!(waiting.iter().all(|bytes| *bytes > 3 * MIB), "each counts the full size: {waiting:?}");
+    let grown = info_number(&mut conn, "used_memory") as usize - before;
+    assert!(grown < waiting.iter().sum::<usize>() / 5, "{grown} bytes for {waiting:?}");
+    for (subscriber, _) in subscribers.iter_mut().step_by(11) {
+        assert!(messages.iter().all(|message| subscriber.read().unwrap().items().last().unwrap().text() == *message));
+    }
+    drop(subscribers);
+    wait_until("nothing is held any more", || info_number(&mut conn, "mem_not_counted_for_evict") == 0);
+}
+
+#[test]
+fn listeners_that_do_not_read_are_closed_before_the_cache_suffers() {
+    let (server, mut conn) = full_cache(&["--shards", "2", "--client-output-buffer-limit", "pubsub 0 0 0"], 6 * MIB);
+    let (_monitor, monitor) = subscriber(&server, &["MONITOR"]);
+    let (_slow, slow) = subscriber(&server, &["SUBSCRIBE c"]);
+    let (_idle, idle) = subscriber(&server, &["SUBSCRIBE other"]);
+    let messages = vec!["m".repeat(10_000); 100];
+    let mut rounds = 0;
+    while info_number(&mut conn, "evicted_clients") < 2 {
+        publish(&mut conn, "PUBLISH", &messages);
+        rounds += 1;
+        assert!(rounds < 200, "the backlogs are not bounded");
+    }
+    assert!(rounds > 12, "closed after {rounds} MB");
+    assert_eq!([monitor, slow, idle].map(|id| client_field(&mut conn, id, "id").is_some()), [false, false, true]);
+    assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
+}
+
+#[test]
+fn maxmemory_clients_is_configured_as_in_redis() {
+    let server = Launch::basalt().config("node.conf", "maxmemory-clients 5%\n").start();
+    let (redis, mut conn) = (Server::redis(&[]), server.conn());
+    assert_eq!(config(&mut conn, "maxmemory-clients"), "5%");
+    let mut peer = redis.conn();
+    for setting in ["5mb", "100%", "101%", "0%", "1k", "-5", "1.5%", "many", "10%"] {
+        let set = format!("CONFIG SET maxmemory-clients {setting}");
+        assert_eq!(conn.cmd(&set), peer.cmd(&set), "{setting}");
+        assert_eq!(config(&mut conn, "maxmemory-clients"), config(&mut peer, "maxmemory-clients"), "{setting}");
+    }
+    conn.ok("CONFIG REWRITE");
+    assert!(std::fs::read_to_string(server.dir().join("node.conf")).unwrap().contains("maxmemory-clients 10%\n"));
+    // A share of no limit is no limit.
+    assert_eq!(conn.argv(&["SET", "k", &"v".repeat(MIB)]), ok());
+    conn.ok("CONFIG SET maxmemory 5mb");
+    _ = conn.send(&["GET", "k"]);
+    assert_eq!(conn.read_to_end().unwrap().len(), 0);
+}
+
+#[test]
+fn everything_that_a_client_holds_counts_towards_maxmemory_clients() {
+    let server = Server::basalt(&["--shards", "2", "--maxmemory-clients", "1mb"]);
+    let mut conn = server.conn();
+    conn.ok("CLIENT NO-EVICT on");
+    assert_eq!(conn.argv(&["SET", "large", &"v".repeat(8 * MIB)]), ok());
+    let with_names = |command: &[&str]| -> Vec<u8> {
+        (0..200).flat_map(|n| encode(&[command, &[&format!("{n:03}").repeat(3000)]].concat())).collect()
+    };
+    let inputs = [
+        [&b"*2\r\n$4\r\nECHO\r\n$9000000\r\n"[..], &vec![b'v'; 2 * MIB]].concat(),
+        [&b"*9000000\r\n"[..], &b"$1\r\nv\r\n".repeat(200_000)].concat(),
+        [b"MULTI\r\n".to_vec(), with_names(&["GET"])].concat(),
+        with_names(&["WATCH"]),
+        with_names(&["SUBSCRIBE"]),
+        with_names(&["CLIENT", "TRACKING", "on", "BCAST", "PREFIX"]),
+        b"GET large\r\n".to_vec(),
+    ];
+    for (number, input) in inputs.iter().enumerate() {
+        let mut client = server.conn();
+        let id = client.cmd("CLIENT ID").int();
+        let mut writer = client.writer();
+        std::thread::scope(|scope| {
+            scope.spawn(move || drop(writer.write_all(input)));
+            assert!(client.closed(), "input {number}");
+        });
+        assert_eq!(info_number(&mut conn, "evicted_clients"), number as u64 + 1);
+        wait_until("it is logged", || server.log().contains(&format!("Evicting client: id={id} addr=")));
+    }
+}
+
+#[test]
+fn the_largest_clients_of_the_node_are_evicted_first() {
+    let server = Server::basalt(&["--shards", "3", "--repl-diskless-sync-delay", "0"]);
+    let replica = Server::basalt(&["--replicaof", "127.0.0.1", &server.port.to_string(), "--maxmemory-clients", "1"]);
+    let mut conn = server.conn();
+    conn.ok("CLIENT NO-EVICT on");
+    let clients = [2, 5, 1, 6, 4, 3].map(|size| {
+        let mut client = server.conn();
+        let id = client.cmd("CLIENT ID").int();
+        client.ok(if size == 6 { "CLIENT NO-EVICT on" } else { "CLIENT NO-EVICT off" });
+        client.ok("MULTI");
+        client.argv(&["SET", "k", &"v".repeat(size * MIB)]);
+        assert!(client_number(&mut conn, id, "tot-mem").unwrap() > size * MIB);
+        (size, id, client)
+    });
+    assert_eq!(client_field(&mut conn, clients[3].1, "flags").unwrap(), "xe");
+    for (limit, left) in [(22, &[2, 5, 1, 6, 4, 3][..]), (17, &[2, 1, 6, 4, 3]), (10, &[2, 1, 6]), (1, &[6])] {
+        conn.ok(&format!("CONFIG SET maxmemory-clients {limit}mb"));
+        wait_until("enough are closed", || info_number(&mut conn, "evicted_clients") as usize >= 6 - left.len());
+        let connected = clients.iter().filter(|(_, id, _)| client_field(&mut conn, *id, "id").is_some());
+        assert_eq!(connected.map(|(size, ..)| *size).collect::<Vec<_>>(), left);
+    }
+    // Neither end of a replication link is evicted.
+    let [_, _, _, (_, _, mut largest), _, _] = clients;
+    wait_until("the replica is online", || conn.cmd("WAIT 1 10") == Reply::Int(1));
+    assert_eq!(largest.cmd("EXEC").items(), [ok()]);
+    wait_until("the write is replicated", || replica.conn().cmd("STRLEN k") == Reply::Int(6 * MIB as i64));
+    assert_eq!((info_number(&mut conn, "sync_full"), info_number(&mut conn, "sync_partial_ok")), (1, 0));
+}
