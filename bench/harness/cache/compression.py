@@ -5,7 +5,6 @@ import random
 import shutil
 import subprocess
 import tempfile
-import time
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -28,8 +27,6 @@ KEYS_GOAL = 0.9
 GET_GOAL = 1.05
 HOT_KEYS = 100
 TURN_SECONDS = 0.25
-# The writer waits this long after each tenth of `maxmemory`, because only cold values are compressed.
-PAUSE_SECONDS = 0.5
 # A smaller drop of `used_memory` may come from buffers.
 MIN_PROGRESS_BYTES = 16 << 10
 WORDS = ("order", "shipped", "pending", "blue", "large", "cotton", "steel", "garden", "kitchen", "sale", "new", "gift")
@@ -78,11 +75,9 @@ def used_memory(link: Connection) -> int:
 
 def keys_held(link: Connection, documents: list[str], ratio: float) -> int:
     """Writes half as much again as the node can hold with this ratio, and returns the keys that it has kept."""
-    tenth = int(link.info("memory")["maxmemory"]) * len(documents) // sum(map(len, documents)) // 10
-    commands = writes(documents)
-    for _ in range(round(15 * ratio)):
-        link.send_unanswered(in_writes(islice(commands, tenth)))
-        time.sleep(PAUSE_SECONDS if ratio > 1 else 0)
+    plain_keys = int(link.info("memory")["maxmemory"]) * len(documents) / sum(map(len, documents))
+    for requests in in_writes(islice(writes(documents), round(1.5 * ratio * plain_keys))):
+        link.send_unanswered([requests])
     return int(link.ask("DBSIZE")[0])
 
 
