@@ -231,6 +231,9 @@ directives! {
     /// No effect yet. How long one eviction run may delay commands, from 0 (shortest) to 100 (unlimited).
     maxmemory_eviction_tenacity: u32 =
         ("maxmemory-eviction-tenacity", [], Kind::Number { min: 0, max: 100 }, "10", Runtime, Memory),
+    /// Whether a node that has maxmemory and an eviction policy estimates its miss ratio at half and at twice that
+    /// memory. INFO stats shows the result.
+    miss_ratio_estimate: bool = ("miss-ratio-estimate", [], Kind::YesNo, "yes", Runtime, Memory),
     /// Controls how many hits it takes to increment the LFU counter. Higher values distinguish higher access rates.
     lfu_log_factor: u32 = ("lfu-log-factor", [], INT, "10", Runtime, Memory),
     /// Minutes after which the LFU counter is decremented. 0 disables decay.

@@ -28,6 +28,7 @@ mod export;
 mod field_expiry;
 mod hash;
 mod loading;
+pub mod miss_ratio;
 mod prefetch;
 mod removals;
 mod scan;

@@ -12,6 +12,7 @@ use super::entry::Entry;
 use super::eviction::{Adaptive, Policy, Sampler};
 use super::expiry::ExpiryMode;
 use super::hash::{Hasher, KeyHash, Rng};
+use super::miss_ratio::Recorder;
 use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;
@@ -64,6 +65,8 @@ pub struct Keyspace {
     pub(super) sampler: Sampler,
     pub(super) adaptive: Adaptive,
     pub(super) stats: Stats,
+    /// Collects the accesses that the miss ratio estimate samples.
+    pub(super) recorder: Recorder,
     /// The database that the active expiry cycle is scanning.
     pub(super) expiry_db: usize,
     /// The log of key changes. It records only while a feature such as WATCH or keyspace notifications needs it.
@@ -102,6 +105,7 @@ impl Keyspace {
             sampler: Sampler::default(),
             adaptive: Adaptive::default(),
             stats: Stats::default(),
+            recorder: Recorder::default(),
             expiry_db: 0,
             changes: Changes::default(),
             removals: Removals::default(),
@@ -173,6 +177,7 @@ impl Keyspace {
 
     pub fn reset_stats(&mut self) {
         self.stats = Stats::default();
+        self.recorder.reset_stats();
     }
 
     /// Returns a database's memory overhead in bytes: its segments and directory, excluding the entries.
@@ -187,6 +192,8 @@ impl Keyspace {
     /// Exchanges two databases.
     pub fn swap_db(&mut self, a: usize, b: usize) {
         self.tables.swap(a, b);
+        self.recorder.record_flush(a);
+        self.recorder.record_flush(b);
         self.restart_snapshot_walk();
         self.compressor.request_pass();
         self.sampler.clear();
@@ -196,6 +203,9 @@ impl Keyspace {
     pub fn flush(&mut self, db: usize) -> Garbage {
         self.sampler.clear();
         let table = std::mem::replace(&mut self.tables[db], Table::new(&self.slots.span()));
+        if table.len() > 0 {
+            self.recorder.record_flush(db);
+        }
         self.retire_table(table)
     }
 

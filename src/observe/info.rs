@@ -9,6 +9,7 @@ use super::memory::MemoryInfo;
 use super::replication::Status;
 use super::stats::ShardStats;
 use crate::commands::identity::Mode;
+use crate::keyspace::miss_ratio::Estimate;
 use crate::net::tls::Certificates;
 
 /// All data that INFO reports.
@@ -153,6 +154,7 @@ pub(crate) struct StatGauges {
     pub expired_stale_percent: f64,
     /// How long memory use has currently been above `maxmemory`.
     pub eviction_exceeded_ms: u64,
+    pub miss_ratio: Estimate,
     pub pubsub_channels: u64,
     pub pubsub_patterns: u64,
     pub pubsub_shard_channels: u64,

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use super::info::{DbInfo, NodeInfo, Section, ServerInfo, bytes_to_human};
 use super::replication_text;
 use crate::commands::identity::{Mode, REDIS_VERSION};
+use crate::keyspace::miss_ratio::Estimate;
 
 /// Appends `name:value` lines. Writing to a `String` cannot fail, so the results are dropped.
 macro_rules! lines {
@@ -315,6 +316,22 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "acl_access_denied_tls_cert": "{}", counters.certificate_denied;
         "acl_access_denied_db": "{}", counters.database_denied;
     );
+    miss_ratio(text, gauges.miss_ratio);
+}
+
+fn miss_ratio(text: &mut String, estimate: Estimate) {
+    match estimate {
+        Estimate::Off => text.push_str("miss_ratio_estimate:off\r\n"),
+        Estimate::Collecting => text.push_str("miss_ratio_estimate:collecting\r\n"),
+        Estimate::Ready(ratios) => {
+            lines!(text,
+                "miss_ratio_estimate": "ready";
+                "recent_miss_ratio": "{:.4}", ratios.current;
+                "estimated_miss_ratio_half_maxmemory": "{:.4}", ratios.half;
+                "estimated_miss_ratio_double_maxmemory": "{:.4}", ratios.double;
+            );
+        }
+    }
 }
 
 fn mean_tick_us(nanos_per_second: u64, ticks_per_second: u64) -> u64 {

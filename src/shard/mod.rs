@@ -379,6 +379,7 @@ impl Shard {
         }
         let previous = std::mem::replace(&mut self.env.config, config);
         self.configure_client_memory();
+        self.data.update_miss_ratio(&self.env);
         self.set_gates();
         self.evictor().on_reconfigured(previous.maxmemory_policy);
     }

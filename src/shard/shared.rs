@@ -19,6 +19,7 @@ use crate::base::random::random_hex;
 use crate::config::{Config, MAX_SHARDS};
 use crate::journal::log::Sequencer;
 use crate::keyspace::AdaptiveNode;
+use crate::keyspace::miss_ratio::Estimator;
 use crate::observe::commandlog;
 use crate::script::Registry;
 use crate::slots::SlotMap;
@@ -73,6 +74,8 @@ pub(crate) struct Shared {
     pub moves_slots: AtomicBool,
     /// Memory in use when the node began to serve, in bytes.
     pub startup_memory: AtomicUsize,
+    /// The simulation behind the miss ratio estimate. Shards feed it in batches, if its lock is free.
+    pub miss_ratio: Arc<Estimator>,
     /// Unix time of the last save, or of the process start if there has been none.
     pub last_save_s: AtomicU64,
     /// The value of [`Shared::changes`] that the last save includes.
@@ -155,6 +158,7 @@ impl Shared {
             client_totals: ClientTotals::default(),
             stopping: AtomicBool::new(false),
             moves_slots: AtomicBool::new(false),
+            miss_ratio: Arc::default(),
             startup_memory: AtomicUsize::new(0),
             last_save_s: AtomicU64::new(clock::unix_ms() / 1000),
             saved_changes: AtomicU64::new(0),

@@ -24,6 +24,7 @@ mod health;
 mod large_host;
 mod memory_limit;
 mod metrics;
+mod miss_ratio;
 mod protocol;
 mod reply_order;
 mod sessions;

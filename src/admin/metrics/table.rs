@@ -185,6 +185,9 @@ pub(super) const INFO: &[Metric] = &[
     gauge("tracking_total_keys", "redis_tracking_total_keys"),
     gauge("tracking_total_items", "redis_tracking_total_items"),
     gauge("tracking_total_prefixes", "redis_tracking_total_prefixes"),
+    gauge("recent_miss_ratio", "basalt_recent_miss_ratio"),
+    gauge("estimated_miss_ratio_half_maxmemory", "basalt_estimated_miss_ratio_half_maxmemory"),
+    gauge("estimated_miss_ratio_double_maxmemory", "basalt_estimated_miss_ratio_double_maxmemory"),
     counter("script_fetches", "basalt_script_fetches_total"),
     counter("scripts_restarted", "basalt_scripts_restarted_total"),
     // Replication

@@ -112,6 +112,7 @@ impl Sampler {
         frame.summary = node::summary(&now);
         frame.group = group::headline(&now);
         frame.stats = node::stats(&now, before, latency_us);
+        frame.stats.extend(node::miss_ratios(&now));
         frame.panels = group::members(&now).map(|members| (Topic::Members, members)).into_iter().collect();
         frame.panels.extend([
             (Topic::Shards, node::shards(&now, before)),

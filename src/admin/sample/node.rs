@@ -132,6 +132,25 @@ pub(super) fn stats(now: &InfoSnapshot, before: Option<&InfoSnapshot>, latency_u
     ]
 }
 
+/// Returns the miss ratios at half, the same and twice `maxmemory`, or nothing if the node does not estimate them.
+pub(super) fn miss_ratios(now: &InfoSnapshot) -> Vec<Stat> {
+    if !["collecting", "ready"].contains(&now.text("miss_ratio_estimate")) {
+        return Vec::new();
+    }
+    let figure = |(label, field, how, factor): (_, _, _, f64)| {
+        let ratio = now.text(field).parse().ok();
+        let size = bytes(now.number("maxmemory") * factor);
+        let detail = if ratio.is_some() { format!("{how} {size}") } else { "too few reads".into() };
+        Stat { label, value: format_or_dash(ratio, percent), detail }
+    };
+    let sizes = [
+        ("Misses, half", "estimated_miss_ratio_half_maxmemory", "est. at", 0.5),
+        ("Misses, now", "recent_miss_ratio", "at", 1.0),
+        ("Misses, 2x", "estimated_miss_ratio_double_maxmemory", "est. at", 2.0),
+    ];
+    sizes.map(figure).into()
+}
+
 pub(super) fn shards(now: &InfoSnapshot, before: Option<&InfoSnapshot>) -> Panel {
     let row = |(index, shard): (usize, Fields<'_>)| {
         let rate = |name| now.per_second(before?, shard.number(name) - before?.line("shard", index)?.number(name));

@@ -3,6 +3,7 @@
 mod any_type;
 mod claims;
 mod collections;
+mod sampling;
 mod strings;
 
 use claims::KeyLocation;
@@ -246,6 +247,7 @@ impl KeyView<'_> {
         let db = self.db;
         self.space().changes.note(db, hash, key, ChangeKind::Modified);
         self.touch_modified(key);
+        self.sample_write(hash, key);
     }
 
     /// Returns whether key changes need to be recorded. Always true if the view has borrowed keys, because only the
@@ -276,6 +278,11 @@ impl KeyView<'_> {
     #[inline]
     fn lookup(&mut self, key: &[u8]) -> Option<EntryPlace> {
         let hash = self.hash(key);
+        self.lookup_hashed(hash, key)
+    }
+
+    #[inline]
+    fn lookup_hashed(&mut self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
         let place = self.table().find(hash, key)?;
         let (db, now_ms) = (self.db, self.now_ms);
         let gone = self.space().remove_if_due(db, place, now_ms);
@@ -285,7 +292,8 @@ impl KeyView<'_> {
     /// Looks up a live key, and counts a hit or a miss.
     #[inline]
     fn lookup_counted(&mut self, key: &[u8]) -> Option<EntryPlace> {
-        let found = self.lookup(key);
+        let hash = self.hash(key);
+        let found = self.lookup_hashed(hash, key);
         match found {
             Some(_) => self.space().stats.hits += 1,
             None => {
@@ -293,6 +301,7 @@ impl KeyView<'_> {
                 self.event(key, EventClass::KeyMiss, "keymiss");
             }
         }
+        self.sample_read(hash, found);
         found
     }
 
@@ -452,7 +461,7 @@ impl KeyView<'_> {
     /// Records that the value at `key` was modified.
     #[inline]
     pub fn changed(&mut self, key: &[u8]) {
-        if self.is_watched() || self.policy.kind.is_lrm() {
+        if self.is_watched() || self.policy.kind.is_lrm() || self.space.recorder.is_on() {
             let hash = self.hash(key);
             self.record_modification(hash, key);
         }
@@ -460,8 +469,12 @@ impl KeyView<'_> {
 
     /// Removes the key, and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(place) = self.lookup(key) else { return false };
         let hash = self.hash(key);
+        let Some(place) = self.lookup_hashed(hash, key) else {
+            // A larger cache might still hold the key.
+            self.sample_write(hash, key);
+            return false;
+        };
         self.remove_at(hash, key, place);
         self.record_modification(hash, key);
         true

@@ -209,6 +209,7 @@ impl Shard {
         io.free_idle_mailboxes();
         self.data.upkeep.give_back_memory(&self.env);
         self.data.maintain_eviction_policy(&self.env);
+        self.data.update_miss_ratio(&self.env);
         self.sweep_clients(io);
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();

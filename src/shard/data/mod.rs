@@ -14,6 +14,7 @@ pub(super) mod eviction;
 mod importing;
 pub(super) mod key_changes;
 pub(crate) mod loading;
+mod miss_ratio;
 pub(super) mod own_expiries;
 pub(super) mod reply_gate;
 mod slots;

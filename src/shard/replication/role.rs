@@ -121,6 +121,7 @@ impl Shard {
         self.set_gates();
         self.lock_for_removal();
         self.release_awaiting_role();
+        self.data.update_miss_ratio(&self.env);
         // A replica may hold more than its own `maxmemory`, which applies from here on.
         self.evictor().enforce_maxmemory();
     }

@@ -256,6 +256,7 @@ fn node_info(
             tracking_keys: total(|report| report.tracked_keys as u64),
             tracking_items: total(|report| report.tracked_items as u64),
             tracking_prefixes: prefixes as u64,
+            miss_ratio: env.shared.miss_ratio.estimate(),
             eviction_exceeded_ms: total(|report| report.above_limit_ms),
         },
         replication: replication_info(env, status),
