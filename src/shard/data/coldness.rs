@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(node.seen_by(0, NOW_MS).turn().min_score, 250);
         assert_eq!(node.asked_by(0, Need::OneShard, NOW_MS), [1]);
         assert_eq!(node.asked_by(0, Need::AllShards, NOW_MS), [1, 2]);
-        assert_eq!(node.asked_by(0, Need::Reports, NOW_MS), []);
+        assert!(node.asked_by(0, Need::Reports, NOW_MS).is_empty());
     }
 
     #[test]
@@ -281,10 +281,10 @@ mod tests {
         let node = Node::new(&[250, 200]);
         node.reports[1].sit_out(&node.seen_by(1, NOW_MS).turn());
         assert!(!node.may_sample(1));
-        assert_eq!(node.asked_by(0, Need::Reports, NOW_MS + MIN_REPORT_AGE_MS), []);
+        assert!(node.asked_by(0, Need::Reports, NOW_MS + MIN_REPORT_AGE_MS).is_empty());
         assert_eq!(node.asked_by(0, Need::Reports, NOW_MS + MAX_REPORT_AGE_MS), [1]);
         (0..KEYS * 2 / 32).for_each(|_| node.sample(0, 250, KEYS));
-        assert_eq!(node.asked_by(0, Need::Reports, NOW_MS), []);
+        assert!(node.asked_by(0, Need::Reports, NOW_MS).is_empty());
         assert_eq!(node.asked_by(0, Need::Reports, NOW_MS + MIN_REPORT_AGE_MS), [1]);
         // It missed two turnovers, and makes up for a quarter of one.
         node.sample(1, 250, KEYS);
