@@ -108,3 +108,21 @@ fn the_log_warns_if_the_node_can_outgrow_its_container() {
         }
     }
 }
+
+#[test]
+fn a_stalled_replica_does_not_push_the_node_out_of_its_container() {
+    let Some(container) = Container::of_each_version(64 * MIB).pop() else { return };
+    let args = ["--maxmemory", "75%", "--maxmemory-policy", "allkeys-lru", "--repl-diskless-sync-delay", "0"];
+    let server = container.start(&args);
+    let (mut conn, mut replica) = (server.conn(), server.conn());
+    replica.send(&["PSYNC", "?", "-1"]).unwrap();
+    wait_until("the replica is attached", || info_number(&mut conn, "connected_slaves") == 1);
+    let value = "v".repeat(100_000);
+    for key in 0..1000 {
+        assert_eq!(conn.argv(&["SET", &key.to_string(), &value]).text(), "OK");
+        let used = info_number(&mut conn, "used_memory");
+        assert!(used < 56 * MIB, "{used} bytes after {key} keys");
+        assert!(conn.ok("DBSIZE").int() >= key.min(120), "after {key} keys");
+    }
+    wait_until("the replica is dropped", || info_number(&mut conn, "connected_slaves") == 0);
+}

@@ -330,7 +330,7 @@ fn settings(config: &Config) -> Settings {
         diskless_delay_s: if is_member { 0 } else { config.repl_diskless_sync_delay.into() },
         diskless_max_replicas: config.repl_diskless_sync_max_replicas as usize,
         min_replicas_max_lag_s: config.min_replicas_max_lag.into(),
-        output_limit: config.client_output_buffer_limit.replica,
+        output_limit: config.replica_output_limit(),
     }
 }
 
@@ -386,7 +386,8 @@ impl ControlExecutor {
     pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);
-        let uncounted_bytes = self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes();
+        let stream_bytes = self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes();
+        let uncounted_bytes = stream_bytes.min(self.env.config.exempt_stream_bytes() as usize);
         self.env.shared.uncounted_bytes.store(uncounted_bytes, Ordering::Relaxed);
         self.env.shared.replicas.store(self.primary.links.len(), Ordering::Relaxed);
         self.run_primary_actions(io);
