@@ -1,70 +1,90 @@
-//! Transparent huge page policy for the allocator's memory on nodes with many shards.
+//! Transparent huge page policy for mimalloc's memory. The [slab pool](super::slab) has its own.
 //!
-//! mimalloc gives each thread its own block of 64 KiB or more per size class. An inactive shard uses a few KiB of each,
-//! but huge pages would make all of them resident: several MiB per shard. Data, in contrast, fills its blocks and is
-//! faster to access in huge pages. So the allocator's first address ranges are split into regions of one huge page
-//! each, and a background thread applies these rules:
+//! mimalloc gives each thread its own block of 64 KiB or more per size class. A shard without much data uses a few KiB
+//! of each, but huge pages would make all of them resident: several MiB per shard. Data, in contrast, fills its blocks
+//! and is faster to access in huge pages. So the allocator's first address ranges are split into regions of one huge
+//! page each, and the thread `memory` applies these rules:
 //! - A region that is mostly resident becomes a huge page, which costs almost no extra memory.
 //! - A region that is sparsely used keeps small pages.
-//! - An untouched region gets a huge page at its first fault only once the node holds enough data.
+//! - An untouched region gets a huge page at its first fault only once many regions are huge pages.
 //!
-//! A node with few shards wastes little memory, so it leaves the decision to the allocator and the kernel.
+//! After compaction has released scattered pages, huge pages are suspended for the whole process. The kernel would
+//! otherwise make the released pages resident again, to form huge pages with their neighbours.
 
+use std::fs;
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
-use std::{fs, thread};
 
-use super::memory;
 use super::sys::{self, PageAdvice, SmallPagesGuard};
+use super::{memory, resident};
 
-/// The largest shard count at which huge pages are left to the allocator and the kernel.
-const MAX_SHARDS_WITHOUT_MANAGEMENT: usize = 4;
 /// The address space per shard whose page size this module manages. It is larger than the memory of an empty shard.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
-/// The memory use per shard, in bytes, above which the node counts as holding much data. Untouched regions are then
-/// expected to fill up, so they get a huge page at their first fault.
-const DATA_THRESHOLD_PER_SHARD: usize = 2 << 20;
+/// The number of huge pages, plus one per shard, above which the node counts as holding much data. Untouched regions are
+/// then expected to fill up, so they get a huge page at their first fault.
+const MUCH_DATA_REGIONS: usize = 16;
 /// A memory region becomes a huge page when at least `DENSE_PERCENT` of it is resident. It returns to small pages when
 /// less than `SPARSE_PERCENT` is resident.
-const DENSE_PERCENT: usize = 75;
+const DENSE_PERCENT: usize = 94;
 const SPARSE_PERCENT: usize = 50;
-const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of memory regions that one periodic page-size review converts to huge pages. Each conversion
 /// stalls the threads that access that region.
 const MAX_COLLAPSES_PER_REVIEW: usize = 16;
 const HUGE_PAGE_SETTINGS_DIR: &str = "/sys/kernel/mm/transparent_hugepage";
 
-static STARTUP_GUARD: Mutex<Option<SmallPagesGuard>> = Mutex::new(None);
+/// Disables huge pages during start-up, and while they are suspended.
+static GUARD: Mutex<Option<SmallPagesGuard>> = Mutex::new(None);
+/// The used memory at which suspended huge pages resume, or 0 if they are not suspended.
+static RESUME_AT_BYTES: AtomicUsize = AtomicUsize::new(0);
 static MANAGED_REGIONS: Mutex<Option<Regions>> = Mutex::new(None);
 
 /// Disables huge pages for the process until [`prepare_for`] supplies the shard count. Call it before the first
 /// allocation.
 pub fn disable_at_startup() {
-    *STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner) = SmallPagesGuard::begin();
+    *GUARD.lock().unwrap_or_else(PoisonError::into_inner) = SmallPagesGuard::begin();
 }
 
-/// Selects the huge page policy for a node with `shards` shards. Call it before their threads start. Does nothing if
-/// the kernel has no huge pages or a sandbox hides the required interfaces.
+/// Manages enough address space for `shards` shards. Call it before their threads start. Does nothing if the kernel has
+/// no huge pages or a sandbox hides the required interfaces.
 pub fn prepare_for(shards: usize) {
-    let guard = STARTUP_GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
-    if shards > MAX_SHARDS_WITHOUT_MANAGEMENT {
-        start_managing_regions(shards);
-    } else if let Some(guard) = guard {
-        drop(guard);
-        collapse_touched_regions();
+    let mut managed = MANAGED_REGIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    if resident::start_thread().is_some() && managed.is_none() {
+        *managed = Regions::new();
+    }
+    if let Some(regions) = &mut *managed {
+        regions.extend_for_shards(shards);
+    }
+    if RESUME_AT_BYTES.load(Ordering::Relaxed) == 0 {
+        GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 }
 
-/// Converts the memory that was touched while [`disable_at_startup`] was in effect to huge pages, as its page faults
-/// would normally have done.
-fn collapse_touched_regions() {
-    let (Some(region_bytes), Some(arena)) = (huge_page_bytes(), memory::first_arena()) else { return };
-    let mut flags = Vec::new();
-    for region in region_starts(&arena, region_bytes).map(|start| start..start + region_bytes) {
-        if sys::resident_bytes_in(region.clone(), &mut flags).is_ok_and(|resident| resident > 0) {
-            sys::advise(region, PageAdvice::Collapse);
-        }
+/// Stops the kernel from making new huge pages until `bytes` are in use, by when the released pages are filled again.
+pub(crate) fn suspend_until_used(bytes: usize) {
+    if RESUME_AT_BYTES.fetch_max(bytes, Ordering::Relaxed) == 0 {
+        hold_guard();
+    }
+}
+
+fn hold_guard() {
+    let mut guard = GUARD.lock().unwrap_or_else(PoisonError::into_inner);
+    *guard = guard.take().or_else(SmallPagesGuard::begin);
+}
+
+/// Resumes huge pages if that is due, and adjusts the page size of the managed regions.
+pub(super) fn review() {
+    let resume_at = RESUME_AT_BYTES.load(Ordering::Relaxed);
+    if memory::used_bytes() < resume_at {
+        // A slot move may have held the process's only guard when the suspension began.
+        return hold_guard();
+    }
+    if resume_at > 0 {
+        RESUME_AT_BYTES.store(0, Ordering::Relaxed);
+        GUARD.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+    if let Some(regions) = &mut *MANAGED_REGIONS.lock().unwrap_or_else(PoisonError::into_inner) {
+        regions.review_if_changed();
     }
 }
 
@@ -78,26 +98,6 @@ fn huge_page_bytes() -> Option<usize> {
 /// Returns the start addresses of the aligned regions of `region_bytes` bytes that lie entirely within `addresses`.
 fn region_starts(addresses: &Range<usize>, region_bytes: usize) -> impl Iterator<Item = usize> + use<> {
     (addresses.start.div_ceil(region_bytes)..addresses.end / region_bytes).map(move |number| number * region_bytes)
-}
-
-fn start_managing_regions(shards: usize) {
-    let mut managed = MANAGED_REGIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    if managed.is_none() {
-        let start_reviews = || thread::Builder::new().name("huge-pages".into()).spawn(review_loop).is_ok();
-        *managed = Regions::new().filter(|_| start_reviews());
-    }
-    if let Some(regions) = &mut *managed {
-        regions.extend_for_shards(shards);
-    }
-}
-
-fn review_loop() {
-    loop {
-        thread::sleep(REVIEW_INTERVAL);
-        if let Some(regions) = &mut *MANAGED_REGIONS.lock().unwrap_or_else(PoisonError::into_inner) {
-            regions.review_if_changed();
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,7 +168,8 @@ impl Regions {
 
     /// Adjusts the page size of each region to its usage. Returns false if some regions must wait for the next review.
     fn review(&mut self) -> bool {
-        let has_much_data = memory::used_bytes() >= self.shards * DATA_THRESHOLD_PER_SHARD;
+        let huge_regions = self.regions.iter().filter(|(_, pages)| *pages == PageState::Huge).count();
+        let has_much_data = huge_regions >= MUCH_DATA_REGIONS + self.shards;
         let (mut collapses, mut flags) = (0, Vec::new());
         for (start, pages) in &mut self.regions {
             let region = *start..*start + self.region_bytes;
@@ -200,7 +201,7 @@ mod tests {
 
     #[test]
     fn page_size_depends_on_how_much_of_a_region_is_resident() {
-        let percents = [0, 10, 60, 80];
+        let percents = [0, 10, 60, 95];
         assert_eq!(percents.map(|percent| Small.next(percent, false)), [Small, Small, Small, Huge]);
         assert_eq!(percents.map(|percent| Small.next(percent, true)), [HugeAtFault, Small, Small, Huge]);
         assert_eq!(percents.map(|percent| Huge.next(percent, false)), [Small, Small, Huge, Huge]);

@@ -7,7 +7,7 @@
 //!   too small (even negative) and another too large, but the sum stays exact.
 //! - A counter keeps its value when its thread exits, and the next thread that claims it continues from that value.
 //!
-//! Memory that bypasses the allocator (direct mappings) is added with [`adjust`].
+//! Memory that bypasses the allocator (direct mappings and [`slab`] blocks) is added with [`adjust`].
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -17,12 +17,22 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use mimalloc::MiMalloc;
 
+use super::resident::Meter;
+use super::{slab, sys};
+
 /// The number of threads that get their own allocation counter. Further threads share one extra counter. A node has one
 /// thread per executor and a few more.
 const SLOTS: usize = 256;
 
 /// Size classes up to this size are computed by [`good_size`]. Larger ones are queried from mimalloc.
 const MAX_COMPUTED_CLASS_BYTES: usize = 32 << 10;
+
+/// mimalloc keeps blocks of these sizes in pages of 4 MiB, of which each thread has a partly used one per size class.
+/// Larger blocks have a page of their own.
+const LARGE_PAGE_BLOCK_BYTES: Range<usize> = (80 << 10) + 1..(512 << 10) + 1;
+
+/// A page is sparse if at most this percentage of its blocks is in use. This bounds what compaction leaves unused.
+pub(super) const SPARSE_PERCENT: usize = 90;
 
 /// Whether memory comes from the system allocator, the only allocator that AddressSanitizer checks. Allocations are
 /// still counted.
@@ -42,6 +52,7 @@ static SHARED_SLOT: Slot = Slot { bytes: AtomicI64::new(0), owned: AtomicBool::n
 /// The counters in `REGISTRY` at or above this index have never been claimed by a thread.
 static CLAIMED_SLOT_COUNT: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
+static RELEASES_LARGE_BLOCKS: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     /// This thread's byte counter. It is const-initialized and has no destructor, so it is usable throughout the
@@ -115,12 +126,32 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         adjust(-(good_size(layout.size()) as i64));
+        if LARGE_PAGE_BLOCK_BYTES.contains(&layout.size()) && RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) {
+            // SAFETY: the caller gives the block up. Its first page stays, because mimalloc writes a link there.
+            unsafe { sys::discard(block.addr() + 1..block.addr() + good_size(layout.size())) };
+        }
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { if USE_SYSTEM_ALLOCATOR { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        // mimalloc shrinks a block in place down to half of its size. The rest would be resident, but neither counted
+        // nor visible to compaction. Copying the largest blocks would stall the thread.
+        if new_size < layout.size()
+            && layout.size() < LARGE_PAGE_BLOCK_BYTES.end
+            && good_size(new_size) != good_size(layout.size())
+        {
+            // SAFETY: the caller guarantees that the new size is valid with this alignment, and the old block has more.
+            return unsafe {
+                let moved = self.alloc(Layout::from_size_align_unchecked(new_size, layout.align()));
+                if !moved.is_null() {
+                    block.copy_to_nonoverlapping(moved, new_size);
+                    self.dealloc(block, layout);
+                }
+                moved
+            };
+        }
         let plain = has_default_alignment(layout) && (layout.align() <= 8 || new_size > 8);
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         let moved = unsafe {
@@ -198,11 +229,7 @@ pub fn peak_bytes() -> usize {
 
 /// Returns the resident set size of the process, from `/proc/self/statm`.
 pub fn resident_bytes() -> std::io::Result<usize> {
-    let text = std::fs::read_to_string("/proc/self/statm")?;
-    let pages = text.split_ascii_whitespace().nth(1).and_then(|field| field.parse::<usize>().ok());
-    let pages = pages
-        .ok_or_else(|| std::io::Error::new(std::io::ErrorKind::InvalidData, "/proc/self/statm: no resident field"))?;
-    Ok(pages * super::sys::page_bytes())
+    Ok(Meter::open()?.read()?.total_bytes)
 }
 
 /// Returns the net allocated bytes of each per-thread counter, for MEMORY MALLOC-STATS.
@@ -278,18 +305,39 @@ pub fn uncounted_bytes() -> usize {
     UNCOUNTED.0.load(Ordering::Relaxed)
 }
 
-/// Returns the calling thread's free pages to the operating system (MEMORY PURGE).
+/// Gives up the calling thread's empty pages, so that other threads can use or release them.
+pub(crate) fn collect() {
+    slab::collect();
+    mi_collect(false);
+}
+
+/// Returns the calling thread's empty pages, and all that no thread holds, to the operating system. This takes
+/// milliseconds after much was freed.
 pub fn release() {
+    slab::collect();
+    slab::release();
     mi_collect(true);
 }
 
-/// Returns whether `block` is on a mostly empty allocator page. Defragmentation moves such blocks so that the page can
-/// be freed.
+/// Sets whether a freed block of 80 to 512 KiB is returned to the operating system at once. That makes its next use
+/// slower, but its page of 4 MiB is rarely empty.
+pub(crate) fn release_large_blocks_when_freed(is_on: bool) {
+    if RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) != is_on {
+        RELEASES_LARGE_BLOCKS.store(is_on, Ordering::Relaxed);
+    }
+}
+
+/// Returns whether a block of `bytes` may share its page with other blocks.
+pub(crate) fn shares_page(bytes: usize) -> bool {
+    bytes < LARGE_PAGE_BLOCK_BYTES.end
+}
+
+/// Returns whether `block` is on a sparse page of mimalloc. Compaction moves such blocks so that the page can be freed.
+///
+/// mimalloc knows this only for pages that a thread holds. A thread lets go of a full page, and takes it back only when
+/// it frees a block of up to 80 KiB there itself.
 #[inline]
 pub fn is_sparse<T>(block: &T) -> bool {
-    /// An allocator page is sparse if less than this percentage of its memory blocks is in use. The allocator fills its
-    /// emptiest pages first.
-    const SPARSE_PERCENT: usize = 60;
     #[cfg(test)]
     if tests::ALL_IS_SPARSE.get() {
         return true;
@@ -310,6 +358,8 @@ pub struct DefragStats {
     /// Number of values and elements examined.
     pub seen: usize,
     pub bytes: usize,
+    /// The part of `bytes` that was moved without knowing whether its page was sparse.
+    pub blind_bytes: usize,
 }
 
 /// Reallocates `vector` with the same capacity if it is in a mostly empty allocator page. Returns the number of bytes
@@ -429,6 +479,21 @@ pub mod tests {
                     assert_eq!(usable, good_size(size), "{size} {align}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_shrunk_block_keeps_no_uncounted_memory() {
+        unsafe extern "C" {
+            fn mi_usable_size(block: *const u8) -> usize;
+        }
+        for (old, new) in [(1000, 600), (16_000, 9000), (400_000, 250_000)] {
+            let mut block = vec![7u8; old];
+            block.truncate(new);
+            block.shrink_to_fit();
+            // SAFETY: the block is allocated.
+            assert_eq!(unsafe { mi_usable_size(block.as_ptr()) }, good_size(new));
+            assert!(block.iter().all(|byte| *byte == 7));
         }
     }
 

@@ -1,5 +1,5 @@
-//! Low-level utilities for all other modules: the clock, random numbers, the allocator and its accounting, prefetching,
-//! the container's memory limit and system calls.
+//! Low-level utilities for all other modules: the clock, random numbers, the allocators and their accounting,
+//! prefetching, the container's memory limit and system calls.
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
@@ -9,4 +9,6 @@ pub mod huge_pages;
 pub mod memory;
 pub(crate) mod prefetch;
 pub(crate) mod random;
+pub(crate) mod resident;
+pub(crate) mod slab;
 pub(crate) mod sys;

@@ -1,8 +1,8 @@
 //! Wrappers for system calls and C functions that `std` and `socket2` do not offer. Outside `runtime/`, only this
 //! module calls `libc`; other modules use just its constants.
 //!
-//! Every function except [`fork`] is safe. `rustix` would not replace this module: it has no stable `fork`, `signalfd`,
-//! `getrusage` or `localtime_r`.
+//! Every function except [`fork`] and [`discard`] is safe. `rustix` would not replace this module: it has no stable
+//! `fork`, `signalfd`, `getrusage` or `localtime_r`.
 
 use std::ffi::{c_char, c_int, c_short};
 use std::fs::File;
@@ -136,6 +136,38 @@ pub(crate) fn advise(addresses: Range<usize>, advice: PageAdvice) {
     };
     // SAFETY: none of these advice values changes the content or the protection of any memory.
     unsafe { libc::madvise(ptr::without_provenance_mut(addresses.start), addresses.len(), advice) };
+}
+
+/// Maps `bytes` of zeroed memory for the rest of the process's life, aligned to `bytes`, a power of two. Returns its
+/// address, whose provenance is exposed.
+pub(crate) fn map_aligned(bytes: usize) -> io::Result<usize> {
+    let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    // SAFETY: this creates a new mapping, and unmaps only the parts of it before and after the aligned range.
+    unsafe {
+        let mapping = libc::mmap(ptr::null_mut(), 2 * bytes, protection, flags, -1, 0);
+        if mapping == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        let before = mapping.addr().next_multiple_of(bytes) - mapping.addr();
+        if before > 0 {
+            libc::munmap(mapping, before);
+        }
+        libc::munmap(mapping.byte_add(before + bytes), bytes - before);
+        Ok(mapping.expose_provenance() + before)
+    }
+}
+
+/// Returns the whole pages within `addresses` to the operating system. They read as zeros afterwards.
+///
+/// # Safety
+/// The addresses are anonymous memory that the caller owns, and whose contents nothing needs.
+pub(crate) unsafe fn discard(addresses: Range<usize>) {
+    let page = page_bytes();
+    let whole = addresses.start.next_multiple_of(page)..addresses.end / page * page;
+    if !whole.is_empty() {
+        // SAFETY: the caller guarantees that the contents may be lost.
+        unsafe { libc::madvise(ptr::without_provenance_mut(whole.start), whole.len(), libc::MADV_DONTNEED) };
+    }
 }
 
 /// Returns how many bytes of these page-aligned addresses are resident. `flags` is scratch space.

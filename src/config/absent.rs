@@ -8,12 +8,11 @@
 use super::table::Change::{Runtime, Start};
 use super::table::Feature::*;
 use super::table::{Change, Directive, Feature, Off, Storage};
-use super::values::{Kind, MAX_SIGNED_SIZE};
+use super::values::Kind;
 
 const YES_NO: Kind = Kind::YesNo;
 const TEXT: Kind = Kind::Text;
 const INT: Kind = Kind::Number { min: 0, max: i32::MAX as i64 };
-const POSITIVE_SIZE: Kind = Kind::Bytes { min: 1, max: MAX_SIGNED_SIZE };
 
 type Names = &'static [&'static str];
 
@@ -86,13 +85,7 @@ pub(super) static ABSENT: &[Directive] = &[
     off(&["socket-mark-id"], Kind::Number { min: 0, max: u32::MAX as i64 }, &["0"], Start, Network, "marks on sockets"),
 
     kept(&["activerehashing"], YES_NO, "yes", Runtime, Memory, "No effect: tables grow by segments and never rehash."),
-    off(&["activedefrag"], YES_NO, &["no"], Runtime, Memory, "active defragmentation"),
-    kept(&["active-defrag-ignore-bytes"], POSITIVE_SIZE, "100mb", Runtime, Memory, "No effect."),
-    kept(&["active-defrag-threshold-lower"], Kind::Number { min: 0, max: 1000 }, "10", Runtime, Memory, "No effect."),
-    kept(&["active-defrag-threshold-upper"], Kind::Number { min: 0, max: 1000 }, "100", Runtime, Memory, "No effect."),
-    kept(&["active-defrag-cycle-min"], Kind::Number { min: 1, max: 99 }, "1", Runtime, Memory, "No effect."),
-    kept(&["active-defrag-cycle-max"], Kind::Number { min: 1, max: 99 }, "25", Runtime, Memory, "No effect."),
-    kept(&["active-defrag-max-scan-fields"], Kind::Number { min: 1, max: i64::MAX }, "1000", Runtime, Memory, "No effect."),
+    kept(&["active-defrag-max-scan-fields"], Kind::Number { min: 1, max: i64::MAX }, "1000", Runtime, Memory, "No effect: compaction visits every collection in steps."),
     kept(&["jemalloc-bg-thread"], YES_NO, "yes", Runtime, Memory, "No effect: Basalt does not use jemalloc."),
     kept(&["disable-thp"], YES_NO, "yes", Start, Memory, "No effect: Basalt does not fork for snapshots, so huge pages cause no copy-on-write cost."),
 

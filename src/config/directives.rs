@@ -242,6 +242,23 @@ directives! {
     /// replicas see the original bytes. off and none mean no.
     value_compression: ValueCompression =
         ("value-compression", [], Kind::Choice(ValueCompression::NAMES), "no", Runtime, Memory),
+    /// Whether memory is compacted, so that resident memory stays close to used memory.
+    activedefrag: bool = ("activedefrag", [], Kind::YesNo, "yes", Runtime, Memory),
+    /// Compaction starts only if resident memory exceeds used memory by this much. At the default value, 4mb applies
+    /// instead, so that small nodes are compacted too.
+    active_defrag_ignore_bytes: u64 =
+        ("active-defrag-ignore-bytes", [], Kind::Bytes { min: 1, max: MAX_SIGNED_SIZE }, "100mb", Runtime, Memory),
+    /// Compaction starts only if resident memory exceeds used memory by this percentage.
+    active_defrag_threshold_lower: u32 =
+        ("active-defrag-threshold-lower", [], Kind::Number { min: 0, max: 1000 }, "10", Runtime, Memory),
+    /// Compaction uses its maximum effort if resident memory exceeds used memory by this percentage.
+    active_defrag_threshold_upper: u32 =
+        ("active-defrag-threshold-upper", [], Kind::Number { min: 0, max: 1000 }, "100", Runtime, Memory),
+    /// Percentage of a shard's time for background compaction at the lower threshold.
+    active_defrag_cycle_min: u32 = ("active-defrag-cycle-min", [], Kind::Number { min: 1, max: 99 }, "1", Runtime, Memory),
+    /// Percentage of a shard's time for background compaction at the upper threshold.
+    active_defrag_cycle_max: u32 =
+        ("active-defrag-cycle-max", [], Kind::Number { min: 1, max: 99 }, "25", Runtime, Memory),
     /// No effect yet. Whether evicted values are freed in the background.
     lazyfree_lazy_eviction: bool = ("lazyfree-lazy-eviction", [], Kind::YesNo, "no", Runtime, Memory),
     /// No effect yet. Whether expired values are freed in the background.

@@ -286,7 +286,6 @@ fn unsupported_features_are_rejected_with_an_alternative() {
         ("syslog-enabled yes", "needs logging to syslog", "write 'syslog-enabled no'"),
         ("loadmodule /a.so", "modules", "leave 'loadmodule' out"),
         ("sentinel monitor m 127.0.0.1 1 2", "sentinel mode", "leave it out"),
-        ("activedefrag yes", "needs active defragmentation", "write 'activedefrag no'"),
     ];
     for (line, reason, alternative) in cases {
         let error = read(line).expect_err(line);

@@ -151,6 +151,14 @@ impl<T: Default> Arena<T> {
         Some((chunk_number * CHUNK_CELLS + place) as u32)
     }
 
+    /// Returns the cell at `cursor`, used or not, and advances the cursor. It wraps around at the end.
+    pub(super) fn next_cell_mut(&mut self, cursor: &mut usize) -> Option<&mut T> {
+        let (chunk, place) = (*cursor / CHUNK_CELLS, *cursor % CHUNK_CELLS);
+        let next = if place + 1 < self.cells(chunk).len() { *cursor + 1 } else { (chunk + 1) * CHUNK_CELLS };
+        *cursor = if next < self.chunks.len() * CHUNK_CELLS { next } else { 0 };
+        self.chunks.get_mut(chunk)?.cells.get_mut(place)
+    }
+
     /// Returns the cells of a chunk. Unused cells hold the default value.
     pub(super) fn cells(&self, chunk: usize) -> &[T] {
         self.chunks.get(chunk).map_or(&[], |chunk| &chunk.cells)

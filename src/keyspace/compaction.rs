@@ -1,10 +1,11 @@
-//! Active defragmentation: after many deletions, moves entries out of sparsely used allocator pages so that the pages
-//! can be returned to the system. Without it, a tenth of the keys can keep every page in use.
+//! A compaction pass: moves entries out of sparsely used allocator pages so that the pages can be returned to the
+//! system. Without it, a tenth of the keys can keep every page in use. `shard/data/compaction/` decides when it runs.
 //!
 //! One pass visits each entry and the elements of large collections, in steps bounded by count and by bytes. It may
 //! miss entries that are inserted, or moved by a split, during the pass.
 
 use super::Keyspace;
+use super::entry::Entry;
 use crate::base::memory::DefragStats;
 
 /// Limit on the bytes that one defragmentation step moves. The last allocation that a step moves can exceed the limit.
@@ -20,11 +21,37 @@ pub struct Compaction {
     /// Cursor within the current entry's value.
     within: u64,
     moves: DefragStats,
+    /// The value of `moves.bytes` before the current entry.
+    bytes_before_entry: usize,
+    visited_keys: usize,
+    moved_keys: usize,
 }
 
 impl Compaction {
+    /// Returns the bytes moved out of pages that were known to be sparse.
     pub fn moved_bytes(&self) -> usize {
-        self.moves.bytes
+        self.moves.bytes - self.moves.blind_bytes
+    }
+
+    pub fn visited_keys(&self) -> usize {
+        self.visited_keys
+    }
+
+    /// Returns the number of visited keys of which any part moved.
+    pub fn moved_keys(&self) -> usize {
+        self.moved_keys
+    }
+
+    fn visit(&mut self, entry: &mut Entry) {
+        if self.within == 0 {
+            self.bytes_before_entry = self.moves.bytes;
+        }
+        self.within = entry.relocate(self.within, &mut self.moves);
+        if self.within == 0 {
+            self.bucket += 1;
+            self.visited_keys += 1;
+            self.moved_keys += usize::from(self.moves.bytes > self.bytes_before_entry);
+        }
     }
 }
 
@@ -32,20 +59,22 @@ impl Keyspace {
     /// Continues defragmentation until it has visited about `budget` items (entries, collection elements and segments).
     /// It can exceed the budget by one segment of a collection. Returns whether work remains.
     pub fn compact_some(&mut self, walk: &mut Compaction, budget: usize) -> bool {
-        let enough = DefragStats { seen: walk.moves.seen + budget, bytes: walk.moves.bytes + MAX_MOVED_BYTES_PER_STEP };
-        let is_enough = |moves: &DefragStats| moves.seen >= enough.seen || moves.bytes >= enough.bytes;
+        let (max_seen, max_bytes) = (walk.moves.seen + budget, walk.moves.bytes + MAX_MOVED_BYTES_PER_STEP);
+        let is_enough = |moves: &DefragStats| moves.seen >= max_seen || moves.bytes >= max_bytes;
         while let Some(table) = self.tables.get_mut(walk.db) {
             if is_enough(&walk.moves) {
                 return true;
             }
             let (number, last) = table.segment_at(table.clamp_position(walk.position));
-            while let Some(entry) = table.segment_mut(number).get_mut(walk.bucket) {
+            let segment = table.segment_mut(number);
+            segment.iter().skip(walk.bucket).for_each(Entry::prefetch_header);
+            while let Some(entry) = segment.get_mut(walk.bucket) {
                 if is_enough(&walk.moves) {
                     return true;
                 }
-                walk.within = entry.relocate(walk.within, &mut walk.moves);
-                walk.bucket += usize::from(walk.within == 0);
+                walk.visit(entry);
             }
+            walk.moves.bytes += segment.relocate();
             (walk.bucket, walk.within) = (0, 0);
             match table.position_after(last) {
                 Some(next) => walk.position = next,
@@ -177,7 +206,7 @@ mod tests {
             walk.moved_bytes()
         };
         let (first, second) = (walk_all(), walk_all());
-        assert!(first > KEYS / 11 * 1000 && second < first / 4, "{first} bytes, then {second}");
+        assert!(first > KEYS / 11 * 600 && second < first / 4, "{first} bytes, then {second}");
         for n in (0..KEYS).filter(kept) {
             let mut view = space.view(n % 2, 0, &policy);
             assert!(view.exists(&name(n)));

@@ -7,7 +7,7 @@
 //!   [`ExpiryMode`] for replicas.
 //! - A walk in position order (SCAN, KEYS, DIGEST) visits every key that exists throughout the walk at least once.
 //! - A snapshot captures a single point in time. While none runs, this costs one branch per write.
-//! - The overhead per key is at most 30 bytes beyond the key and value.
+//! - The overhead per key is about 20 bytes beyond the key and value.
 //!
 //! A [`Keyspace`] holds one `Table` per database. A table is a `Directory` of `Segment`s, a segment is a small table of
 //! `Entry` pointers, and an entry is one allocation. Commands see only a [`KeyView`].

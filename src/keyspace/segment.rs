@@ -18,6 +18,7 @@
 use super::entry::Entry;
 use super::hash::Hasher;
 use super::prefetch;
+use crate::base::memory;
 use crate::types::extendible::{MAX_SEGMENT_LEN, STEP, capacity_for, matches, should_shrink};
 
 /// The timestamp that stands for "no expiry".
@@ -265,6 +266,11 @@ impl Segment {
         if should_shrink(self.len(), self.entries.capacity()) {
             self.resize(self.len());
         }
+    }
+
+    /// Moves the two arrays out of sparse allocator pages. Returns the bytes moved.
+    pub(super) fn relocate(&mut self) -> usize {
+        memory::relocate(&mut self.entries) + memory::relocate(&mut self.fingerprints)
     }
 
     /// Returns a mask of the position bits that can differ between the segment's entries.

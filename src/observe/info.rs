@@ -1,7 +1,7 @@
 //! INFO: the data that it reports, and the selection of its sections.
 //!
 //! The INFO handler fills a [`NodeInfo`] from all shards and calls [`render`]. Field names and order match Redis 7.2.
-//! Fields that do not apply to Basalt (forks, copy-on-write, active defragmentation, I/O threads) have constant values,
+//! Fields that do not apply to Basalt (forks, copy-on-write, I/O threads) have constant values,
 //! because monitoring tools expect them. `basalt_version` and the `shards` section are Basalt extensions.
 
 use super::info_text;
@@ -155,6 +155,8 @@ pub(crate) struct StatGauges {
     /// How long memory use has currently been above `maxmemory`.
     pub eviction_exceeded_ms: u64,
     pub miss_ratio: Estimate,
+    /// The age of the oldest running compaction pass.
+    pub defrag_ms: u64,
     pub pubsub_channels: u64,
     pub pubsub_patterns: u64,
     pub pubsub_shard_channels: u64,

@@ -172,7 +172,7 @@ fn memory(text: &mut String, node: &NodeInfo) {
         "mem_cluster_slot_export": "{}", memory.cluster_slot_export;
         "mem_aof_buffer": "{}", memory.aof_buffer;
         "mem_allocator": "{}", memory.allocator;
-        "active_defrag_running": "0";
+        "active_defrag_running": "{}", memory.defrag_cpu_percent;
         "lazyfree_pending_objects": "{}", memory.lazyfree_pending_objects;
         "lazyfreed_objects": "{}", memory.lazyfreed_objects;
         "compressed_values": "{}", memory.compression.values;
@@ -283,12 +283,12 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "total_forks": "0";
         "migrate_cached_sockets": "{}", gauges.migrate_links;
         "slave_expires_tracked_keys": "{}", gauges.replica_expiring_keys;
-        "active_defrag_hits": "0";
-        "active_defrag_misses": "0";
-        "active_defrag_key_hits": "0";
-        "active_defrag_key_misses": "0";
-        "total_active_defrag_time": "0";
-        "current_active_defrag_time": "0";
+        "active_defrag_hits": "{}", counters.defrag_key_hits;
+        "active_defrag_misses": "{}", counters.defrag_key_misses;
+        "active_defrag_key_hits": "{}", counters.defrag_key_hits;
+        "active_defrag_key_misses": "{}", counters.defrag_key_misses;
+        "total_active_defrag_time": "{}", counters.defrag_nanos / 1_000_000;
+        "current_active_defrag_time": "{}", gauges.defrag_ms;
         "tracking_total_keys": "{}", gauges.tracking_keys;
         "tracking_total_items": "{}", gauges.tracking_items;
         "tracking_total_prefixes": "{}", gauges.tracking_prefixes;

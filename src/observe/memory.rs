@@ -58,6 +58,8 @@ pub(crate) struct MemoryInfo {
     /// The memory of all shards' Lua interpreters, which scripts and functions share.
     pub lua: u64,
     pub scripts: RegistryStats,
+    /// The largest share of a shard's time that a running compaction pass may use, or 0.
+    pub defrag_cpu_percent: u32,
     pub lazyfree_pending_objects: u64,
     pub lazyfreed_objects: u64,
     pub compression: CompressionTotals,
@@ -245,7 +247,7 @@ fn findings(memory: &MemoryInfo) -> Vec<String> {
     if exceeds(memory.allocator_frag(), 1.1) {
         found.push(format!(
             "Fragmentation: the allocator's pages in use hold {:.2} times what was asked for. It usually follows a peak or a \
-             change of the typical value size, and goes as the data is rewritten.",
+             change of the typical value size, and `activedefrag yes` or MEMORY PURGE removes it.",
             memory.allocator_frag().0
         ));
     }

@@ -57,6 +57,10 @@ counters! {
     evicted_keys,
     /// Keys and large objects freed in the background.
     lazyfreed_objects,
+    /// Keys that compaction moved, wholly or in part, and keys that it visited and left.
+    defrag_key_hits,
+    defrag_key_misses,
+    defrag_nanos,
     /// Time spent above `maxmemory`.
     eviction_exceeded_nanos,
     /// Clients closed to keep within `maxmemory-clients`.

@@ -161,9 +161,6 @@ pub const MAX_OWN_EXPIRIES: usize = 1024 * 1024;
 /// Entries that lazy freeing frees before it yields.
 pub const FREE_PER_TURN: usize = 1024;
 
-/// Entries, or elements of large collections, that memory compaction examines before it yields.
-pub const COMPACT_PER_TURN: usize = 256;
-
 /// Maximum age of a shard's published count of evictable keys while memory is within the limit.
 pub const EVICTABLE_PUBLISH_MS: u64 = 10;
 

@@ -275,6 +275,9 @@ impl Service for Shard {
         if self.moves.has_pending() {
             self.advance_moves(io);
         }
+        if self.data.has_written_under_maxmemory() {
+            self.data.compact_after_writes(&self.env, &mut self.metrics.stats.counters);
+        }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
         if self.clients.has_runnable() || self.fairness.has_queued() {

@@ -22,6 +22,7 @@ use crate::keyspace::AdaptiveNode;
 use crate::keyspace::miss_ratio::Estimator;
 use crate::observe::commandlog;
 use crate::script::Registry;
+use crate::shard::data::compaction::Gauge;
 use crate::slots::SlotMap;
 use crate::tracking::{Inbox, Routes};
 use crate::transaction::summary::LockSummary;
@@ -68,6 +69,7 @@ pub(crate) struct Shared {
     pub(super) adaptive: AdaptiveNode,
     /// The memory of all shards' clients.
     pub(super) client_totals: ClientTotals,
+    pub(super) memory_gauge: Gauge,
     /// Whether the process is shutting down and has stopped accepting.
     pub stopping: AtomicBool,
     /// Whether a slot move between shards is in progress.
@@ -156,6 +158,7 @@ impl Shared {
             uncounted_bytes: AtomicUsize::new(0),
             adaptive: AdaptiveNode::default(),
             client_totals: ClientTotals::default(),
+            memory_gauge: Gauge::default(),
             stopping: AtomicBool::new(false),
             moves_slots: AtomicBool::new(false),
             miss_ratio: Arc::default(),

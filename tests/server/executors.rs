@@ -99,10 +99,7 @@ fn a_limit_of_threads_refuses_more_shards() {
         for _ in 0..3 {
             let refused = conn.cmd("CONFIG SET shards 64").text();
             assert!(refused.contains("argument 'shards'") && refused.contains("thread: "), "{refused}");
-            // One thread manages the huge pages of a node with many shards.
-            wait_until("the attempt has left nothing", || {
-                proc::threads(server.pid()) <= before.0 + 1 && rings(&server) == before.1
-            });
+            wait_until("the attempt has left nothing", || (proc::threads(server.pid()), rings(&server)) == before);
         }
         grow(&mut conn, 2);
         server.assert_healthy();

@@ -80,9 +80,8 @@ fn a_node_takes_writes_when_all_its_shards_serve_clients() {
 
 #[test]
 fn data_gets_huge_pages() {
-    // With few shards, all of the allocator's memory may be in huge pages.
-    if mapped_bytes(&Server::basalt(&["--shards", "1"]), "AnonHugePages:") == 0 {
-        let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if !setting.as_ref().is_ok_and(|setting| !setting.contains("[never]")) {
         crate::common::skip(&format!("this host gives no transparent huge pages: {setting:?}"));
         return;
     }

@@ -101,15 +101,15 @@ fn basalts_own_options_are_checked() {
 /// An unimplemented feature may be configured off, but not on.
 #[test]
 fn features_that_are_missing_are_refused_when_switched_on() {
-    let launch = Launch::basalt().args(&["--activedefrag", "yes"]);
+    let launch = Launch::basalt().args(&["--bio_cpulist", "0"]);
     if launch.flavour() == Flavour::Redis {
         crate::common::skip("a redis-server plays Basalt here, and has all its features");
         return;
     }
     let (status, said) = launch.run();
     assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("activedefrag"), "{said}");
-    Server::basalt(&["--activedefrag", "no", "--appendonly", "no", "--save", ""]).assert_healthy();
+    assert!(said.contains("bio_cpulist"), "{said}");
+    Server::basalt(&["--bio_cpulist", "", "--appendonly", "no", "--save", ""]).assert_healthy();
 }
 
 #[test]

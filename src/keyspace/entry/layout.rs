@@ -1,7 +1,5 @@
 //! Field offsets within an entry's allocation; see the table in [`entry`](super).
 
-use std::alloc::Layout;
-
 use bytes::{Bytes, BytesMut};
 
 use super::encoding::Encoding;
@@ -18,6 +16,8 @@ const KEY_LENGTH_BITS: u32 = 8;
 const MAX_NARROW_KEY_BYTES: usize = WIDE as usize - 1;
 pub(super) const MAX_NARROW_VALUE_BYTES: usize = (1 << (u32::BITS - KEY_LENGTH_BITS)) - 1;
 const EXPIRY_BYTES: usize = 8;
+/// The alignment of a `Bytes` or `BytesMut` value. The size of such an entry is a multiple of it, for which the slab
+/// allocator aligns the block.
 const ALIGN: usize = 8;
 
 /// The key and value lengths stored in a header.
@@ -81,7 +81,7 @@ impl Lengths {
         // With a truncated length, the entry's allocation would later be freed with the wrong size.
         assert!(!self.wide || u32::try_from(self.value).is_ok(), "inline value too long: {} bytes", self.value);
         let narrow = self.key as u32 | (self.value as u32) << KEY_LENGTH_BITS;
-        // SAFETY: the caller guarantees room for the header. The allocation is 8-aligned, so the fields are aligned.
+        // SAFETY: the caller guarantees room for the header. The allocation is 4-aligned, so the fields are aligned.
         unsafe {
             block.add(LENGTHS_OFFSET).cast::<u32>().write(if self.wide { WIDE } else { narrow });
             if self.wide {
@@ -124,10 +124,4 @@ impl EntryLayout {
     }
 }
 
-const _: () = assert!(align_of::<Bytes>() <= ALIGN && align_of::<BytesMut>() <= ALIGN);
-
-#[inline]
-pub(super) fn layout(size: usize) -> Layout {
-    // Keys and inline values have 32-bit lengths, so the size cannot overflow.
-    Layout::from_size_align(size, ALIGN).unwrap_or_else(|_| unreachable!("entry too large: {size} bytes"))
-}
+const _: () = assert!(align_of::<Bytes>() == ALIGN && align_of::<BytesMut>() == ALIGN);

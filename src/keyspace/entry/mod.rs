@@ -29,19 +29,19 @@ mod layout;
 mod lent;
 mod relocate;
 
-use std::alloc;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
 use encoding::{Encoding, StoredValue};
-use layout::{EntryLayout, Lengths, layout};
+use layout::{EntryLayout, Lengths};
 pub(super) use lent::Lent;
 
 use super::hash::TAG_BITS;
 use super::{Kind, NewCollection, NewStr, StrRef, Value, ValueRef};
 use crate::base::memory::good_size;
+use crate::base::slab;
 use crate::types::Object;
 use crate::types::lazy_free;
 pub use crate::types::packed::parse_canonical;
@@ -97,10 +97,7 @@ impl Entry {
         assert!(u32::try_from(key.len()).is_ok(), "key too long: {} bytes", key.len());
         let lengths = Lengths::new(key.len(), value.inline_length());
         let shape = EntryLayout::new(lengths, expire_at_ms.is_some(), value.encoding());
-        let layout = layout(shape.size);
-        // SAFETY: the layout is not empty.
-        let block = unsafe { alloc::alloc(layout) };
-        let Some(block) = NonNull::new(block) else { alloc::handle_alloc_error(layout) };
+        let block = slab::allocate(shape.size);
         let bits = usize::from(tag) << ADDRESS_BITS | if expire_at_ms.is_some() { EXPIRY_BIT } else { 0 };
         let mut entry = Self { tagged: tag_pointer(block, bits) };
         // SAFETY: the allocation has the size and offsets of `shape`, which was computed for this key, value and
@@ -120,6 +117,12 @@ impl Entry {
     #[inline]
     fn block(&self) -> *mut u8 {
         self.tagged.as_ptr().map_addr(|address| address & ADDRESS_MASK)
+    }
+
+    #[inline]
+    fn allocation(&self) -> NonNull<u8> {
+        // SAFETY: the address bits are those of an allocation.
+        unsafe { NonNull::new_unchecked(self.block()) }
     }
 
     #[inline]
@@ -442,7 +445,7 @@ impl Entry {
                 Encoding::Growing => good_size((*value.cast::<BytesMut>()).capacity()),
             }
         };
-        good_size(shape.size) + own
+        slab::block_bytes(shape.size) + own
     }
 
     #[inline]
@@ -580,9 +583,8 @@ impl Entry {
         if old == new {
             return;
         }
-        // SAFETY: the caller guarantees that the allocation has `old` bytes. `new` includes the header, so it is not 0.
-        let moved = unsafe { alloc::realloc(self.block(), layout(old), new) };
-        let Some(moved) = NonNull::new(moved) else { alloc::handle_alloc_error(layout(new)) };
+        // SAFETY: the caller guarantees that the allocation has `old` bytes.
+        let moved = unsafe { slab::resize(self.allocation(), old, new) };
         self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS_MASK);
     }
 
@@ -648,7 +650,7 @@ impl Drop for Entry {
         // refers to it.
         unsafe {
             self.drop_value_in_place(shape);
-            alloc::dealloc(self.block(), layout(shape.size));
+            slab::free(self.allocation(), shape.size);
         }
     }
 }

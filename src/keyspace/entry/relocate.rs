@@ -1,14 +1,11 @@
 //! Defragmentation of one entry: reallocates it so that a sparsely used page can be returned to the system.
 
-use std::alloc;
-use std::ptr::{self, NonNull};
-
 use bytes::{Bytes, BytesMut};
 
 use super::encoding::Encoding;
-use super::layout::layout;
-use super::{ADDRESS_MASK, Entry, tag_pointer};
-use crate::base::memory::{DefragStats, is_sparse};
+use super::{ADDRESS_MASK, Entry, SHARED_BYTES, tag_pointer};
+use crate::base::memory::{DefragStats, is_sparse, shares_page};
+use crate::base::slab;
 use crate::types::Object;
 
 impl Entry {
@@ -28,9 +25,9 @@ impl Entry {
         unsafe {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.header_word()) {
-                Encoding::Shared => moves.bytes += relocate_shared(&mut *value.cast::<Bytes>()),
-                Encoding::Growing => moves.bytes += relocate_growing(&mut *value.cast::<BytesMut>()),
                 Encoding::Compressed => moves.bytes += self.relocate_tail(),
+                Encoding::Shared => relocate_shared(&mut *value.cast::<Bytes>(), moves),
+                Encoding::Growing => relocate_growing(&mut *value.cast::<BytesMut>(), moves),
                 Encoding::Int | Encoding::Inline => {}
                 Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {}
                 Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
@@ -45,36 +42,37 @@ impl Entry {
             }
         }
         // SAFETY: the entry owns the allocation, which has `shape.size` bytes. Its contents can be moved bitwise like
-        // any Rust value, and the old allocation is freed without dropping them.
-        unsafe {
-            let old = self.block();
-            if is_sparse(&*old)
-                && let Some(new) = NonNull::new(alloc::alloc(layout(shape.size)))
-            {
-                ptr::copy_nonoverlapping(old, new.as_ptr(), shape.size);
-                self.tagged = tag_pointer(new, self.tagged.addr().get() & !ADDRESS_MASK);
-                alloc::dealloc(old, layout(shape.size));
-                moves.bytes += shape.size;
-            }
+        // any Rust value.
+        if let Some(moved) = unsafe { slab::relocate(self.allocation(), shape.size) } {
+            self.tagged = tag_pointer(moved, self.tagged.addr().get() & !ADDRESS_MASK);
+            moves.bytes += shape.size;
         }
         next
     }
 }
 
-fn relocate_shared(text: &mut Bytes) -> usize {
-    if !text.first().is_some_and(is_sparse) || !text.is_unique() {
-        return 0;
-    }
-    *text = Bytes::copy_from_slice(text);
-    text.len()
+/// Decides whether to move a string with an allocation of `capacity` bytes, and counts the move.
+///
+/// A large string always moves. It may have been allocated by the shard that received it, or be in a page for large
+/// blocks, and mimalloc does not tell how full those pages are. Moving all of them packs the pages just as well.
+fn begin_move(text: &[u8], capacity: usize, moves: &mut DefragStats) -> bool {
+    let is_blind = capacity >= SHARED_BYTES && shares_page(capacity);
+    let is_moved = is_blind || text.first().is_some_and(is_sparse);
+    moves.bytes += if is_moved { text.len() } else { 0 };
+    moves.blind_bytes += if is_blind { text.len() } else { 0 };
+    is_moved
 }
 
-fn relocate_growing(text: &mut BytesMut) -> usize {
-    if !text.first().is_some_and(is_sparse) {
-        return 0;
+fn relocate_shared(text: &mut Bytes, moves: &mut DefragStats) {
+    if text.is_unique() && begin_move(text, text.len(), moves) {
+        *text = Bytes::copy_from_slice(text);
     }
-    let mut copy = BytesMut::with_capacity(text.capacity());
-    copy.extend_from_slice(text);
-    *text = copy;
-    text.len()
+}
+
+fn relocate_growing(text: &mut BytesMut, moves: &mut DefragStats) {
+    if begin_move(text, text.capacity(), moves) {
+        let mut copy = BytesMut::with_capacity(text.capacity());
+        copy.extend_from_slice(text);
+        *text = copy;
+    }
 }

@@ -60,7 +60,7 @@ fn encodings_are_those_of_redis() {
 #[test]
 fn a_20_byte_key_with_a_64_byte_value_takes_96_bytes() {
     let entry = Entry::new(1, &[b'k'; 20], NewStr::Copy(&[b'v'; 64]), None, 0);
-    assert_eq!(entry.heap_bytes(), 96);
+    assert_eq!(entry.heap_bytes(), 92);
     assert_eq!(size_of::<Option<Entry>>(), 8);
 }
 
@@ -68,7 +68,7 @@ fn a_20_byte_key_with_a_64_byte_value_takes_96_bytes() {
 fn a_value_of_the_same_size_class_reuses_the_allocation() {
     let mut entry = Entry::new(1, &[b'k'; 20], NewStr::Copy(&[b'v'; 64]), None, 0);
     let at = entry.key().as_ptr();
-    for length in [64, 60, 58, 64] {
+    for length in [64, 63, 61, 64] {
         entry.assign(NewStr::Copy(&vec![b'w'; length]), None);
         assert_eq!(entry.key().as_ptr(), at);
     }

@@ -31,6 +31,9 @@ use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
 /// fail if it hits a sparsely filled segment or arena chunk.
 const MAX_RANDOM_PICKS: usize = 100;
 
+/// Segments whose arrays are compacted each time that one segment grows: all of them while a table grows by 2 %.
+const COMPACTED_SEGMENTS_PER_GROWTH: usize = 12;
+
 /// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryPlace {
@@ -46,6 +49,8 @@ pub(super) struct Table {
     volatile: usize,
     expiry_sum_ms: u128,
     segment_table_bytes: usize,
+    /// The arena cell at which [`Table::compact_some_arrays`] resumes.
+    compaction_cursor: usize,
     /// For each chunk of the segment arena, the number of entries with an expiry. If few keys have an expiry, this
     /// finds them without visiting every segment.
     volatile_in_chunk: Vec<u32>,
@@ -72,6 +77,7 @@ impl Table {
             volatile: 0,
             expiry_sum_ms: 0,
             segment_table_bytes: 0,
+            compaction_cursor: 0,
             volatile_in_chunk: Vec::new(),
             next_due_ms: NEVER,
             field_expiries: FieldExpiries::default(),
@@ -262,8 +268,23 @@ impl Table {
         let segment = self.segments.get_mut(number);
         let before = segment.table_bytes();
         let bucket = segment.insert(entry);
-        self.segment_table_bytes = self.segment_table_bytes - before + segment.table_bytes();
+        let grown = segment.table_bytes() - before;
+        if grown > 0 {
+            self.segment_table_bytes += grown;
+            self.compact_some_arrays();
+        }
         EntryPlace { segment: number, bucket }
+    }
+
+    /// Moves the arrays of a few segments out of sparse allocator pages. All segments of a table grow at about the same
+    /// pace, so they leave each size class together, and the last ones would keep its pages resident: 3 bytes per key.
+    #[cold]
+    fn compact_some_arrays(&mut self) {
+        for _ in 0..COMPACTED_SEGMENTS_PER_GROWTH {
+            if let Some(segment) = self.segments.next_cell_mut(&mut self.compaction_cursor) {
+                segment.relocate();
+            }
+        }
     }
 
     /// Splits the segment at `position`, and returns the half that covers `position`.

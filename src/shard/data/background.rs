@@ -1,5 +1,5 @@
-//! Schedules background work (`hz`): active expiry (`active-expire-effort`, `keyspace/expiry.rs`), lazy freeing, memory
-//! compaction, statistics, and the sweep for idle and dead clients (`shard/clients/closing.rs`).
+//! Schedules background work (`hz`): active expiry (`active-expire-effort`, `keyspace/expiry.rs`), lazy freeing,
+//! statistics, the check for compaction, and the sweep for idle and dead clients (`shard/clients/closing.rs`).
 //!
 //! Each job runs as a task in the background queue and yields after a bounded amount of work.
 
@@ -9,21 +9,18 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::base::{clock, memory};
-use crate::keyspace::{Compaction, Garbage};
+use crate::keyspace::Garbage;
 use crate::observe::stats::Counters;
 use crate::runtime::Core;
-use crate::shard::limits::{COMPACT_PER_TURN, FREE_PER_TURN};
+use crate::shard::limits::FREE_PER_TURN;
 use crate::shard::server::reconfigure;
-use crate::shard::{Env, Notice, Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::checkout::lock_key;
 use crate::transaction::locks::Mode;
 use crate::types::lazy_free;
 
 /// Interval for sampling per-second rates and checking soft output limits.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Freed bytes, summed over all shards, at which memory is returned to the operating system.
-const MEMORY_RELEASE_THRESHOLD_BYTES: i64 = 16 * 1024 * 1024;
 
 /// Entries examined per step of active expiry. It is multiplied by `active-expire-effort`.
 const EXPIRE_PER_TURN: usize = 256;
@@ -38,10 +35,6 @@ pub(crate) struct Upkeep {
     garbage: VecDeque<Garbage>,
     /// Whether the lazy-free task is running.
     is_freeing: bool,
-    /// Whether the compaction task is running.
-    pub is_compacting: bool,
-    /// This thread's peak memory use since free pages were last released.
-    pub highest_bytes: i64,
     /// Whether DEBUG SET-ACTIVE-EXPIRE 0 has disabled active expiry.
     pub(super) active_expiry_disabled: bool,
 }
@@ -52,43 +45,8 @@ impl Upkeep {
         !self.garbage.is_empty()
     }
 
-    /// Compacts the data and makes the allocator release its free pages once enough has been freed. The allocator would
-    /// otherwise delay that.
-    pub(crate) fn give_back_memory(&mut self, env: &Env) {
-        let used = self.update_peak_memory();
-        let enough = (MEMORY_RELEASE_THRESHOLD_BYTES / env.shards() as i64).max(used / 4);
-        let is_quiet = self.garbage.is_empty() && lazy_free::is_empty();
-        // While a compaction runs, keep the recorded peak. That compaction may already have passed the memory that was
-        // just freed, so another one must start after it ends.
-        if self.highest_bytes - used >= enough && is_quiet && !self.is_compacting {
-            self.highest_bytes = used;
-            self.compact_memory(env);
-        }
-    }
-
-    /// Releases free pages at once, and starts compacting pages that only a few entries keep alive.
-    pub(crate) fn compact_memory(&mut self, env: &Env) {
-        memory::release();
-        if self.is_compacting {
-            return;
-        }
-        if let Some((core, tasks)) = env.executor() {
-            self.is_compacting = true;
-            tasks.spawn(compact(core));
-        }
-    }
-
-    /// Updates the peak memory use and returns the current use.
-    fn update_peak_memory(&mut self) -> i64 {
-        let used = memory::thread_bytes();
-        self.highest_bytes = self.highest_bytes.max(used);
-        used
-    }
-
     /// Queues a dropped table for incremental freeing.
     pub(crate) fn discard(&mut self, env: &Env, garbage: Garbage) {
-        // Record the peak before freeing: memory use may have grown since housekeeping last sampled it.
-        self.update_peak_memory();
         self.garbage.push_back(garbage);
         self.free_in_background(env);
     }
@@ -134,6 +92,11 @@ impl Upkeep {
 /// Starts the background tasks of a shard.
 pub(crate) fn start(core: &Rc<Core<Shard>>) {
     lazy_free::enable();
+    core.with(|shard, _| {
+        if shard.env.id == 0 {
+            shard.env.shared.memory_gauge.start();
+        }
+    });
     core.tasks.spawn(run_periodic_work(core.clone()));
 }
 
@@ -179,22 +142,6 @@ async fn free(core: Rc<Core<Shard>>) {
     }
 }
 
-/// Moves entries out of mostly empty allocator pages, yielding after every few entries.
-async fn compact(core: Rc<Core<Shard>>) {
-    let mut walk = Compaction::default();
-    while core.with(|shard, _| shard.data.keyspace.compact_some(&mut walk, COMPACT_PER_TURN)) {
-        core.tasks.turn().await;
-    }
-    core.with(|shard, io| {
-        shard.data.upkeep.is_compacting = false;
-        // A relocated value may have been allocated by the shard of the client that wrote it, so ask all shards to
-        // release their free pages.
-        if walk.moved_bytes() > 0 {
-            shard.notify_all(io, || Notice::ReleaseMemory);
-        }
-    });
-}
-
 impl Shard {
     fn housekeep(&mut self, io: &mut ShardIo) {
         self.env.now_ms = clock::unix_ms();
@@ -207,9 +154,9 @@ impl Shard {
         self.batches.trim_spare_batches();
         self.sequenced.trim();
         io.free_idle_mailboxes();
-        self.data.upkeep.give_back_memory(&self.env);
         self.data.maintain_eviction_policy(&self.env);
         self.data.update_miss_ratio(&self.env);
+        self.data.maintain_memory(&self.env);
         self.sweep_clients(io);
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();

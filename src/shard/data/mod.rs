@@ -9,6 +9,7 @@
 
 pub(super) mod background;
 pub(super) mod coldness;
+pub(super) mod compaction;
 mod compression;
 pub(super) mod eviction;
 mod importing;
@@ -78,6 +79,7 @@ pub(super) struct Data {
     upkeep: background::Upkeep,
     /// Whether the task that compresses cold values is running.
     is_compressing: bool,
+    compaction: compaction::Compaction,
 }
 
 impl Data {
@@ -105,6 +107,7 @@ impl Data {
             eviction: Default::default(),
             upkeep: Default::default(),
             is_compressing: false,
+            compaction: compaction::Compaction::new(config),
         };
         data.configure_compression(config);
         data
@@ -112,6 +115,7 @@ impl Data {
 
     pub(super) fn configure(&mut self, config: &Config) {
         self.configure_eviction(config);
+        self.compaction.configure(config);
         self.encodings = encodings(config);
         self.compression = Compression::from_directive(config.rdbcompression);
         self.max_bulk_bytes = config.max_bulk_bytes();

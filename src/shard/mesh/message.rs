@@ -13,7 +13,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::acl::Denial;
-use crate::base::memory;
 use crate::commands::replication::ReplicaCapabilities;
 use crate::journal::log::LogBatch;
 use crate::net::Endpoints;
@@ -184,8 +183,6 @@ pub(crate) enum Notice {
     },
     /// Asks the receiving shard to evict, because memory is above `maxmemory` and it has more keys than the sender.
     Evict,
-    /// Release free pages to the operating system.
-    ReleaseMemory,
 }
 
 /// What is at the other end of a [`Handover`].
@@ -282,7 +279,6 @@ impl Shard {
             Notice::Flushed(flush) => self.invalidator().on_flush(flush),
             Notice::OwnExpiry { name, at_ms } => self.data.own_expiries_mut().note(name, at_ms),
             Notice::Evict => self.on_eviction_request(io),
-            Notice::ReleaseMemory => memory::release(),
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::session::mode;
 use super::{replication, sentinel};
@@ -54,6 +55,8 @@ struct Report {
     max_output: u64,
     stale_basis_points: u64,
     above_limit_ms: u64,
+    /// The share of the time in percent, and the age, of a running compaction pass.
+    compaction: Option<(u32, Duration)>,
     changes: u64,
     garbage: usize,
     snapshot: Option<SnapshotInfo>,
@@ -86,7 +89,7 @@ pub(super) async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
 pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
     if name == "purge" {
-        call.on_all(|shard, _| shard.data.upkeep_mut().compact_memory(&shard.env)).await;
+        call.on_all(|shard, _| shard.data.purge_memory(&shard.env)).await;
         return call.ok();
     }
     let stats = gather(&call, true).await?.memory;
@@ -160,6 +163,7 @@ impl Shard {
             max_output: 0,
             stale_basis_points: keys.expired_stale_basis_points,
             above_limit_ms: above_limit.as_millis() as u64,
+            compaction: self.data.running_compaction(),
             changes: self.data.changes(),
             garbage: self.data.upkeep().pending_frees(),
             snapshot: self.data.snapshot_info(self.env.now_ms),
@@ -258,6 +262,11 @@ fn node_info(
             tracking_prefixes: prefixes as u64,
             miss_ratio: env.shared.miss_ratio.estimate(),
             eviction_exceeded_ms: total(|report| report.above_limit_ms),
+            defrag_ms: reports
+                .iter()
+                .filter_map(|report| Some(report.compaction?.1.as_millis() as u64))
+                .max()
+                .unwrap_or(0),
         },
         replication: replication_info(env, status),
         cpu: cpu_info(),
@@ -370,6 +379,7 @@ fn memory_info(env: &Env, used: u64, reports: &[Report], status: &Status) -> Mem
         not_counted_for_evict: (status.replicas_bytes + memory::uncounted_bytes()) as u64,
         replicas: status.replicas.len() as u64,
         clients_normal: reports.iter().map(|report| report.client_bytes).sum(),
+        defrag_cpu_percent: reports.iter().filter_map(|report| Some(report.compaction?.0)).max().unwrap_or(0),
         lazyfree_pending_objects: reports.iter().map(|report| report.garbage as u64).sum(),
         lazyfreed_objects: reports.iter().map(|report| report.stats.counters.lazyfreed_objects).sum(),
         compression: CompressionTotals::current(),

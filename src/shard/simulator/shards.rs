@@ -10,7 +10,6 @@ use std::io::Write;
 use super::world::{Peer, World};
 use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::base::clock;
-use crate::base::memory;
 use crate::keyspace::Rng;
 use crate::session::limits::SWEEPS_PER_FULL_PASS;
 use crate::shard::WritePauseReason;
@@ -535,33 +534,6 @@ fn keys_that_swapdb_expires_are_logged_before_it() {
     world.settle();
     assert!(world.data().is_empty());
     assert_eq!(world.data_of_replica(), world.data(), "{}", world.log_as_text());
-}
-
-/// If memory is freed during a compaction, entries that the compaction has already visited can end up as the only live
-/// data in their pages. A second compaction must follow.
-#[test]
-fn memory_freed_during_a_compaction_triggers_another() {
-    let mut world = World::new(1);
-    let compacts = |world: &World| {
-        world.with(0, |shard, _| {
-            shard.data.upkeep_mut().give_back_memory(&shard.env);
-            shard.data.upkeep().is_compacting
-        })
-    };
-    let free_much = |world: &World| {
-        let block = vec![1_u8; 64 << 20];
-        compacts(world);
-        drop(block);
-    };
-    world.with(0, |shard, _| shard.data.upkeep_mut().highest_bytes = memory::thread_bytes());
-    assert!(!compacts(&world));
-    free_much(&world);
-    assert!(compacts(&world));
-    free_much(&world);
-    assert!(compacts(&world));
-    world.settle();
-    assert!(!world.with(0, |shard, _| shard.data.upkeep().is_compacting), "the first walk is over");
-    assert!(compacts(&world), "another follows");
 }
 
 // Random histories

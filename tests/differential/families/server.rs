@@ -93,7 +93,7 @@ fn config_get(g: &mut Gen) -> Args {
         "protected-mode",
         "tcp-backlog",
         "requirepass",
-        "activedefrag",
+        "active-defrag-cycle-*",
         "list-max-listpack-size",
         "set-max-intset-entries",
     ];

@@ -1,0 +1,77 @@
+//! Measures resident memory, and runs the thread `memory`, which returns free pages to the operating system and reviews
+//! [huge pages](super::huge_pages). Both can take milliseconds, for which no executor may stall.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use super::{huge_pages, memory, sys};
+
+const HUGE_PAGE_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+
+static THREAD: OnceLock<Option<Thread>> = OnceLock::new();
+static IS_RELEASE_WANTED: AtomicBool = AtomicBool::new(false);
+
+/// The process's resident memory.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Resident {
+    pub total_bytes: usize,
+    /// The part that is not mapped from files, such as the program.
+    pub anonymous_bytes: usize,
+}
+
+/// The open file `/proc/self/statm`. Reading it takes about a microsecond.
+pub(crate) struct Meter(File);
+
+impl Meter {
+    pub(crate) fn open() -> io::Result<Meter> {
+        File::open("/proc/self/statm").map(Meter)
+    }
+
+    pub(crate) fn read(&self) -> io::Result<Resident> {
+        let mut buffer = [0; 160];
+        let length = self.0.read_at(&mut buffer, 0)?;
+        let text = std::str::from_utf8(&buffer[..length]).unwrap_or_default();
+        let mut fields = text.split_ascii_whitespace().skip(1).map(|pages| pages.parse::<usize>().ok());
+        let (Some(Some(total)), Some(Some(from_files))) = (fields.next(), fields.next()) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "/proc/self/statm: no resident field"));
+        };
+        let bytes = |pages: usize| pages * sys::page_bytes();
+        Ok(Resident { total_bytes: bytes(total), anonymous_bytes: bytes(total.saturating_sub(from_files)) })
+    }
+}
+
+/// Starts the thread, unless it is running. Returns `None` if it cannot be started.
+pub(super) fn start_thread() -> Option<&'static Thread> {
+    let spawn = || thread::Builder::new().name("memory".into()).spawn(run).ok().map(|handle| handle.thread().clone());
+    THREAD.get_or_init(spawn).as_ref()
+}
+
+/// Has the pages that no thread holds returned to the operating system soon.
+pub(crate) fn release_in_background() {
+    match start_thread() {
+        Some(thread) => {
+            IS_RELEASE_WANTED.store(true, Ordering::Relaxed);
+            thread.unpark();
+        }
+        None => memory::release(),
+    }
+}
+
+fn run() {
+    let mut reviewed = Instant::now();
+    loop {
+        thread::park_timeout(HUGE_PAGE_REVIEW_INTERVAL.saturating_sub(reviewed.elapsed()));
+        if IS_RELEASE_WANTED.swap(false, Ordering::Relaxed) {
+            memory::release();
+        }
+        if reviewed.elapsed() >= HUGE_PAGE_REVIEW_INTERVAL {
+            huge_pages::review();
+            reviewed = Instant::now();
+        }
+    }
+}

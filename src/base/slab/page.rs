@@ -1,0 +1,164 @@
+//! The descriptor of one slab page, which holds blocks of one size.
+//!
+//! Invariants
+//! - Only the thread that holds the owning heap uses the `Cell` fields. Other threads use the atomic ones.
+//! - A free block starts with the offset of the next block in its list.
+//! - `used` includes the blocks in `remote`, so a page with remote frees stays with its owner until they are collected.
+
+use std::cell::Cell;
+use std::ptr::{self, NonNull};
+use std::sync::atomic::{AtomicPtr, AtomicU16, AtomicU64, Ordering};
+
+use super::classes::Class;
+use super::heap::Heap;
+use super::pool::{self, PAGE_BYTES};
+use crate::base::memory::SPARSE_PERCENT;
+
+/// The end of a list of blocks. No block has an odd offset.
+const END: u16 = u16::MAX;
+
+#[repr(align(64))]
+pub(super) struct Page {
+    owner: AtomicPtr<Heap>,
+    /// The blocks that other threads have freed, as a packed [`BlockList`].
+    remote: AtomicU64,
+    used: AtomicU16,
+    capacity: AtomicU16,
+    class: Cell<Class>,
+    /// The offset of the first free block.
+    free: Cell<u16>,
+    /// The offset of the first block that was never allocated. The memory from there on is untouched.
+    fresh: Cell<u16>,
+    /// The neighbours in the owner's ring of pages with a free block.
+    pub previous: Cell<Option<&'static Page>>,
+    pub next: Cell<Option<&'static Page>>,
+}
+
+// SAFETY: the `Cell` fields are used by one thread at a time, and a page changes hands only through a queue.
+unsafe impl Sync for Page {}
+
+#[derive(Clone, Copy)]
+struct BlockList {
+    first: u16,
+    last: u16,
+    len: u16,
+}
+
+impl BlockList {
+    fn unpack(word: u64) -> BlockList {
+        BlockList { first: word as u16, last: (word >> 16) as u16, len: (word >> 32) as u16 }
+    }
+
+    fn pack(self) -> u64 {
+        u64::from(self.first) | u64::from(self.last) << 16 | u64::from(self.len) << 32
+    }
+}
+
+impl Page {
+    /// Prepares a page from the pool for blocks of `class`.
+    pub(super) fn assign(&self, owner: &'static Heap, class: Class) {
+        self.owner.store(ptr::from_ref(owner).cast_mut(), Ordering::Relaxed);
+        self.capacity.store((PAGE_BYTES / usize::from(class.block_bytes)) as u16, Ordering::Relaxed);
+        self.class.set(class);
+        self.free.set(END);
+        self.fresh.set(0);
+    }
+
+    /// Returns the owner of a page that has a block in use.
+    #[inline]
+    pub(super) fn owner(&self) -> &'static Heap {
+        // SAFETY: `assign` stored a `&'static Heap` before the first block was allocated.
+        unsafe { &*self.owner.load(Ordering::Relaxed) }
+    }
+
+    #[inline]
+    pub(super) fn class(&self) -> Class {
+        self.class.get()
+    }
+
+    #[inline]
+    fn used(&self) -> u16 {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.used() == 0
+    }
+
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.used() == self.capacity.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether at most [`SPARSE_PERCENT`] of the blocks are in use. Any thread may call this.
+    #[inline]
+    pub(super) fn is_sparse(&self) -> bool {
+        let live = self.used().saturating_sub(BlockList::unpack(self.remote.load(Ordering::Relaxed)).len);
+        usize::from(live) * 100 <= usize::from(self.capacity.load(Ordering::Relaxed)) * SPARSE_PERCENT
+    }
+
+    #[inline]
+    fn block(&self, offset: u16) -> *mut u16 {
+        ptr::with_exposed_provenance_mut(pool::start_of(self) + usize::from(offset))
+    }
+
+    /// Allocates a block.
+    ///
+    /// # Safety
+    /// The caller holds the owning heap, and the page is not full.
+    #[inline]
+    pub(super) unsafe fn pop(&self) -> NonNull<u8> {
+        self.used.store(self.used() + 1, Ordering::Relaxed);
+        let offset = match self.free.get() {
+            END => self.fresh.replace(self.fresh.get().wrapping_add(self.class().block_bytes)),
+            // SAFETY: the block is free, so it holds a link.
+            first => self.free.replace(unsafe { self.block(first).read() }),
+        };
+        // SAFETY: no region starts at address 0.
+        unsafe { NonNull::new_unchecked(self.block(offset).cast()) }
+    }
+
+    /// Frees a block.
+    ///
+    /// # Safety
+    /// The caller holds the owning heap, and gives up `block`, which is in this page.
+    #[inline]
+    pub(super) unsafe fn push(&self, block: NonNull<u8>) {
+        self.used.store(self.used() - 1, Ordering::Relaxed);
+        // SAFETY: the caller no longer uses the block.
+        unsafe { block.cast::<u16>().write(self.free.replace(offset_of(block))) };
+    }
+
+    /// Frees a block from any thread. Returns whether it is the first since [`Page::collect_remote`]. The caller must
+    /// then notify the owner.
+    ///
+    /// # Safety
+    /// The caller gives up `block`, which is in this page.
+    pub(super) unsafe fn push_remote(&self, block: NonNull<u8>) -> bool {
+        let first = offset_of(block);
+        let prepend = |word: u64| {
+            let list = BlockList::unpack(word);
+            // SAFETY: the block is the caller's until the exchange succeeds.
+            unsafe { block.cast::<u16>().write(list.first) };
+            Some(BlockList { first, last: if list.len == 0 { first } else { list.last }, len: list.len + 1 }.pack())
+        };
+        self.remote.fetch_update(Ordering::Release, Ordering::Relaxed, prepend) == Ok(0)
+    }
+
+    /// Makes the blocks that other threads have freed available again.
+    ///
+    /// # Safety
+    /// The caller holds the owning heap, and was notified of a remote free in this page.
+    pub(super) unsafe fn collect_remote(&self) {
+        let list = BlockList::unpack(self.remote.swap(0, Ordering::Acquire));
+        self.used.store(self.used() - list.len, Ordering::Relaxed);
+        // SAFETY: the notification means that the list has a last block, and the swap made it the caller's.
+        unsafe { self.block(list.last).write(self.free.replace(list.first)) };
+    }
+}
+
+#[inline]
+fn offset_of(block: NonNull<u8>) -> u16 {
+    (block.addr().get() % PAGE_BYTES) as u16
+}

@@ -1,0 +1,212 @@
+//! Keeps resident memory close to used memory (`activedefrag`): returns free pages to the operating system, and runs
+//! the passes of `keyspace/compaction.rs`, which empty sparse pages.
+//!
+//! The trigger is the measured gap between the node's resident and used memory, so it does not matter which thread
+//! allocated or freed a value. A pass runs in the background, within the `active-defrag-cycle-*` share of the shard's
+//! time. Under `maxmemory`, writes can open the gap faster than that. A tick with writes then also advances the pass,
+//! in proportion to the growth of resident memory, so that the pass is complete before the bound is reached.
+//!
+//! Invariants
+//! - A shard has at most one pass, and exactly one task while it has one.
+//! - Without writes, compaction stays within its share of the time, and ends.
+
+mod gauge;
+mod policy;
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+pub(in crate::shard) use gauge::Gauge;
+use policy::{Backoff, Outcome, Reading, Settings};
+
+use super::Data;
+use crate::base::{huge_pages, memory, resident, slab};
+use crate::config::Config;
+use crate::keyspace;
+use crate::observe::stats::Counters;
+use crate::runtime::Core;
+use crate::shard::{Env, Shard};
+
+/// The age at which a reading is replaced while `maxmemory` is set and keys are written, and otherwise.
+const BUSY_READING_MS: u64 = 2;
+const CALM_READING_MS: u64 = 50;
+/// The duration of one step of a pass, for which clients wait.
+const STEP: Duration = Duration::from_micros(250);
+/// The longest step after a tick with writes. It applies when the whole pass is overdue, and slows the writers down.
+const MAX_CATCH_UP_STEP: Duration = Duration::from_millis(20);
+/// Entries, or elements of large collections, that a step examines between two looks at the clock.
+const ITEMS_PER_SLICE: usize = 128;
+/// The share of the time for a pass that MEMORY PURGE asked for: it pauses only for the ticks between its steps.
+const PURGE_CPU_PERCENT: u32 = 100;
+
+#[derive(Default)]
+pub(crate) struct Compaction {
+    settings: Settings,
+    pass: Option<Pass>,
+    backoff: Backoff,
+    /// The shard's count of changes at the end of the last tick.
+    seen_changes: u64,
+    /// The node's count of releases when this thread last gave up its empty pages.
+    seen_releases: u64,
+}
+
+struct Pass {
+    walk: keyspace::Compaction,
+    is_complete: bool,
+    /// Whether MEMORY PURGE asked for the pass, which then runs whatever the directives say.
+    is_purge: bool,
+    cpu_percent: u32,
+    started: Instant,
+    keys_at_start: usize,
+    resident_at_start: usize,
+}
+
+impl Compaction {
+    pub(super) fn new(config: &Config) -> Compaction {
+        Compaction { settings: Settings::of(config), ..Compaction::default() }
+    }
+
+    pub(super) fn configure(&mut self, config: &Config) {
+        self.settings = Settings::of(config);
+        if let Some(pass) = self.pass.as_mut().filter(|pass| !pass.is_purge) {
+            pass.cpu_percent = 0;
+        }
+    }
+
+    fn running(&self) -> Option<(u32, Duration)> {
+        let pass = self.pass.as_ref().filter(|pass| !pass.is_complete)?;
+        Some((pass.cpu_percent.max(1), pass.started.elapsed()))
+    }
+}
+
+impl Data {
+    /// Returns the running pass's share of the time in percent, and its age.
+    pub(crate) fn running_compaction(&self) -> Option<(u32, Duration)> {
+        self.compaction.running()
+    }
+
+    /// Returns whether [`Data::compact_after_writes`] is due at the end of this tick.
+    #[inline]
+    pub(crate) fn has_written_under_maxmemory(&self) -> bool {
+        self.compaction.settings.bounds.is_some() && self.changes != self.compaction.seen_changes
+    }
+
+    /// Keeps the pass ahead of the growth of resident memory.
+    pub(crate) fn compact_after_writes(&mut self, env: &Env, counters: &mut Counters) {
+        self.compaction.seen_changes = self.changes;
+        let reading = self.start_pass_if_due(env, BUSY_READING_MS);
+        let (Some(pass), Some(bounds)) = (&self.compaction.pass, self.compaction.settings.bounds) else { return };
+        // Keys that were added meanwhile make the pass longer, so it is not done until it says so.
+        let done = (pass.walk.visited_keys() as f64 / pass.keys_at_start.max(1) as f64).min(0.9);
+        let lag = bounds.due_share(pass.resident_at_start, reading.resident) - done;
+        if lag > 0.0 {
+            self.compact_for(env, counters, STEP.max(MAX_CATCH_UP_STEP.mul_f64(lag.min(1.0).powi(2))));
+        }
+    }
+
+    /// The periodic work: gives up this thread's empty pages, and starts a pass if one is due.
+    pub(super) fn maintain_memory(&mut self, env: &Env) {
+        slab::collect();
+        self.start_pass_if_due(env, CALM_READING_MS);
+        let releases = env.shared.memory_gauge.releases();
+        if std::mem::replace(&mut self.compaction.seen_releases, releases) != releases {
+            memory::collect();
+            resident::release_in_background();
+        }
+    }
+
+    /// Runs MEMORY PURGE: releases free pages at once, and starts a pass.
+    pub(crate) fn purge_memory(&mut self, env: &Env) {
+        memory::release();
+        self.start_pass(env, true);
+    }
+
+    fn start_pass_if_due(&mut self, env: &Env, max_reading_age_ms: u64) -> Reading {
+        let (gauge, compaction) = (&env.shared.memory_gauge, &mut self.compaction);
+        gauge.refresh(&compaction.settings, env.now_ms, max_reading_age_ms);
+        let reading = gauge.reading();
+        if compaction.settings.is_fragmented(reading) && compaction.running().is_none() {
+            let keys = self.keyspace.evictable(false);
+            let is_urgent = compaction.settings.is_under_pressure(reading);
+            // While flushed data is being freed, its pages are about to empty by themselves.
+            let has_work = keys > 0 && !self.upkeep.has_garbage();
+            if has_work && compaction.backoff.is_over(reading, is_urgent, self.changes, keys) {
+                self.start_pass(env, false);
+            }
+        }
+        reading
+    }
+
+    fn start_pass(&mut self, env: &Env, is_purge: bool) {
+        let Some((core, tasks)) = env.executor() else { return };
+        let pass = Pass {
+            walk: keyspace::Compaction::default(),
+            is_complete: false,
+            is_purge,
+            cpu_percent: if is_purge { PURGE_CPU_PERCENT } else { 0 },
+            started: Instant::now(),
+            keys_at_start: self.keyspace.evictable(false),
+            resident_at_start: env.shared.memory_gauge.reading().resident,
+        };
+        if self.compaction.pass.replace(pass).is_none() {
+            tasks.spawn(run_in_background(core));
+        }
+    }
+
+    /// Runs one step in the background. Returns the pause that keeps the pass within its share of the time, or `None`
+    /// if the pass is over.
+    fn compact_in_background(&mut self, env: &Env, counters: &mut Counters) -> Option<Duration> {
+        let spent = self.compact_for(env, counters, STEP);
+        let Compaction { pass, settings, .. } = &mut self.compaction;
+        pass.take_if(|pass| pass.is_complete);
+        let pass = pass.as_mut()?;
+        // As in Redis, the effort does not drop while the pass closes the gap.
+        pass.cpu_percent = pass.cpu_percent.max(settings.cpu_percent(env.shared.memory_gauge.reading())).max(1);
+        // A step that took much longer than planned has been descheduled, which is not CPU time.
+        Some(spent.min(4 * STEP) * (100 - pass.cpu_percent) / pass.cpu_percent)
+    }
+
+    /// Advances the pass for about `duration`, and returns the time that it took.
+    fn compact_for(&mut self, env: &Env, counters: &mut Counters, duration: Duration) -> Duration {
+        let Compaction { pass, settings, backoff, .. } = &mut self.compaction;
+        let Some(pass) = pass.as_mut().filter(|pass| !pass.is_complete) else { return Duration::ZERO };
+        if !settings.is_enabled() && !pass.is_purge {
+            pass.is_complete = true;
+            return Duration::ZERO;
+        }
+        let (started, before) = (Instant::now(), pass.walk);
+        // Otherwise a page that other threads have emptied looks nearly full, and is filled again.
+        slab::collect();
+        while !pass.is_complete && started.elapsed() < duration {
+            pass.is_complete = !self.keyspace.compact_some(&mut pass.walk, ITEMS_PER_SLICE);
+        }
+        if pass.is_complete {
+            let reading = env.shared.memory_gauge.reading();
+            let moved_bytes = pass.walk.moved_bytes() * env.shared.active_shards();
+            let (visited_keys, moved_keys) = (pass.walk.visited_keys(), pass.walk.moved_keys());
+            backoff.after_pass(reading, self.changes, Outcome { visited_keys, moved_keys, moved_bytes });
+            if moved_bytes > reading.used / 32 {
+                huge_pages::suspend_until_used(reading.resident);
+            }
+            memory::collect();
+            resident::release_in_background();
+        }
+        let spent = started.elapsed();
+        count_step(counters, &before, &pass.walk, spent);
+        spent
+    }
+}
+
+fn count_step(counters: &mut Counters, before: &keyspace::Compaction, after: &keyspace::Compaction, spent: Duration) {
+    let (visited, moved) = (after.visited_keys() - before.visited_keys(), after.moved_keys() - before.moved_keys());
+    counters.defrag_key_hits += moved as u64;
+    counters.defrag_key_misses += (visited - moved) as u64;
+    counters.defrag_nanos += spent.as_nanos() as u64;
+}
+
+async fn run_in_background(core: Rc<Core<Shard>>) {
+    let step = |shard: &mut Shard| shard.data.compact_in_background(&shard.env, &mut shard.metrics.stats.counters);
+    while let Some(pause) = core.with(|shard, _| step(shard)) {
+        if pause.is_zero() { core.tasks.turn().await } else { core.tasks.sleep(pause).await }
+    }
+}

@@ -1,0 +1,269 @@
+//! Decides when free pages are released, when a compaction pass starts, and how fast it runs. No I/O and no clock.
+
+use crate::config::Config;
+
+const MIB: usize = 1 << 20;
+
+/// Redis's default for `active-defrag-ignore-bytes`. It is more than a small node may exceed its `maxmemory` by, so
+/// [`MIN_GAP_BYTES`] applies in its place. Above 1 GiB of data, `active-defrag-threshold-lower` decides in either case.
+const DEFAULT_IGNORE_BYTES: u64 = 100 << 20;
+/// A gap, or a growth of the gap, that is worth a pass.
+const MIN_GAP_BYTES: usize = 4 * MIB;
+/// The fewest changes after which a shard tries again to close a gap that has not grown.
+const MIN_CHANGES_PER_PASS: usize = 1 << 16;
+/// A pass that moves fewer than one in this many keys is fruitless.
+const FRUITLESS_ONE_IN: usize = 64;
+/// Each fruitless pass in a row doubles the growth of the gap that starts the next, up to this many times.
+const MAX_DOUBLINGS: u32 = 3;
+
+/// Resident memory may exceed `maxmemory` by a quarter plus this: the program, stacks, and partly filled pages.
+const FIXED_ALLOWANCE_BYTES: usize = 24 * MIB;
+/// The share of that allowance from which the node is under pressure.
+const PRESSURE_PERCENT: usize = 40;
+/// The share of that allowance by which a pass must be complete. The rest covers the delay until pages are released.
+const DEADLINE_PERCENT: usize = 70;
+
+/// The interval between releases under pressure.
+const URGENT_RELEASE_INTERVAL_MS: u64 = 10;
+/// Growth of the gap that is released without waiting for a quiet moment, unless the node uses more than 8 times this.
+const BULK_RELEASE_BYTES: usize = 16 * MIB;
+/// Growth of the gap that is released once used memory has changed by less than this for [`QUIET_MS`].
+const QUIET_RELEASE_BYTES: usize = MIB / 2;
+const QUIET_MS: u64 = 80;
+/// The minimum interval between such releases. It bounds the cost of faulting in buffers that a busy node needs again.
+const QUIET_RELEASE_INTERVAL_MS: u64 = 1000;
+
+/// One measurement of the node's memory, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Reading {
+    pub resident: usize,
+    pub used: usize,
+    /// Resident memory that holds nothing: free blocks and free pages.
+    pub gap: usize,
+}
+
+/// The resident sizes that matter under `maxmemory`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    pressure: usize,
+    deadline: usize,
+}
+
+impl Bounds {
+    fn of(maxmemory: usize) -> Bounds {
+        let allowance = maxmemory / 4 + FIXED_ALLOWANCE_BYTES;
+        let at = |percent: usize| maxmemory.saturating_add(allowance / 100 * percent);
+        Bounds { pressure: at(PRESSURE_PERCENT), deadline: at(DEADLINE_PERCENT) }
+    }
+
+    /// Returns the share of a pass that must be done, given the resident size at its start and now.
+    pub(super) fn due_share(self, at_start: usize, now: usize) -> f64 {
+        let from = at_start.max(self.pressure);
+        // A pass that starts late still gets some room. Otherwise it would stall the shard until it is complete.
+        let room = self.deadline.saturating_sub(from).max((self.deadline - self.pressure) / 3).max(1);
+        now.saturating_sub(from) as f64 / room as f64
+    }
+}
+
+/// The directives that control compaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Settings {
+    is_enabled: bool,
+    ignore_bytes: usize,
+    /// The gap, in percent of used memory, at which the effort is lowest and highest.
+    threshold_percents: (usize, usize),
+    cpu_percents: (u32, u32),
+    /// `None` without `maxmemory`.
+    pub bounds: Option<Bounds>,
+}
+
+impl Settings {
+    pub(super) fn of(config: &Config) -> Settings {
+        Settings {
+            is_enabled: config.activedefrag,
+            ignore_bytes: match config.active_defrag_ignore_bytes {
+                DEFAULT_IGNORE_BYTES => MIN_GAP_BYTES,
+                bytes => bytes as usize,
+            },
+            threshold_percents: (
+                config.active_defrag_threshold_lower as usize,
+                config.active_defrag_threshold_upper as usize,
+            ),
+            cpu_percents: (config.active_defrag_cycle_min, config.active_defrag_cycle_max),
+            bounds: (config.maxmemory > 0).then(|| Bounds::of(config.maxmemory as usize)),
+        }
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    /// Returns whether the gap is large enough for a pass.
+    pub(super) fn is_fragmented(&self, reading: Reading) -> bool {
+        self.is_enabled && reading.gap >= self.ignore_bytes.max(reading.used / 100 * self.threshold_percents.0)
+    }
+
+    /// Returns whether resident memory nears its bound, and releasing the gap would make a difference.
+    pub(super) fn is_under_pressure(&self, reading: Reading) -> bool {
+        self.bounds.is_some_and(|bounds| reading.resident > bounds.pressure) && reading.gap > worthwhile_bytes(reading)
+    }
+
+    /// Returns the share of a shard's time for a pass. As in Redis, it rises linearly between the two thresholds.
+    pub(super) fn cpu_percent(&self, reading: Reading) -> u32 {
+        let ((lower, upper), (least, most)) = (self.threshold_percents, self.cpu_percents);
+        let gap_percent = reading.gap * 100 / reading.used.max(1);
+        if gap_percent >= upper || least >= most || self.is_under_pressure(reading) {
+            return most;
+        }
+        least
+            + (gap_percent.saturating_sub(lower) * (most - least) as usize / upper.saturating_sub(lower).max(1)) as u32
+    }
+}
+
+fn worthwhile_bytes(reading: Reading) -> usize {
+    MIN_GAP_BYTES.max(reading.used / 32)
+}
+
+/// What a pass did.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Outcome {
+    pub visited_keys: usize,
+    pub moved_keys: usize,
+    /// The bytes moved out of sparse pages, as an estimate for the whole node.
+    pub moved_bytes: usize,
+}
+
+/// Keeps a shard from walking its keys again and again for a gap that no pass can close.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Backoff {
+    /// The smallest gap since the last pass, and the shard's count of changes at its end. `None` if a pass may start.
+    since_pass: Option<(usize, u64)>,
+    doublings: u32,
+}
+
+impl Backoff {
+    /// Notes the end of a pass. A pass that moved much may have left more to do, such as pages that deletions thinned
+    /// out after it had passed.
+    pub(super) fn after_pass(&mut self, reading: Reading, changes: u64, outcome: Outcome) {
+        self.since_pass = (outcome.moved_bytes < worthwhile_bytes(reading)).then_some((reading.gap, changes));
+        let is_fruitless = outcome.moved_keys < outcome.visited_keys / FRUITLESS_ONE_IN;
+        self.doublings = if is_fruitless { MAX_DOUBLINGS.min(self.doublings + 1) } else { 0 };
+    }
+
+    /// Returns whether the gap has grown, or the shard has had as many changes as it has keys, since the last pass.
+    pub(super) fn is_over(&mut self, reading: Reading, is_urgent: bool, changes: u64, keys: usize) -> bool {
+        let Some((least_gap, changes_then)) = &mut self.since_pass else { return true };
+        *least_gap = reading.gap.min(*least_gap);
+        reading.gap - *least_gap >= worthwhile_bytes(reading) << if is_urgent { 0 } else { self.doublings }
+            || changes.abs_diff(*changes_then) >= (keys.max(MIN_CHANGES_PER_PASS) as u64) << self.doublings
+    }
+}
+
+/// Decides when the node returns its free pages to the operating system.
+#[derive(Debug, Default)]
+pub(super) struct Releases {
+    released_ms: u64,
+    /// The smallest gap since the last release.
+    least_gap: usize,
+    /// Used memory when it last changed noticeably, and the time of that change.
+    steady_since: (usize, u64),
+}
+
+impl Releases {
+    pub(super) fn is_due(&mut self, reading: Reading, is_under_pressure: bool, now_ms: u64) -> bool {
+        self.least_gap = self.least_gap.min(reading.gap);
+        if reading.used.abs_diff(self.steady_since.0) >= QUIET_RELEASE_BYTES {
+            self.steady_since = (reading.used, now_ms);
+        }
+        let (grown, waited_ms) = (reading.gap - self.least_gap, now_ms.abs_diff(self.released_ms));
+        let is_quiet = now_ms.abs_diff(self.steady_since.1) >= QUIET_MS;
+        let is_due = (is_under_pressure && waited_ms >= URGENT_RELEASE_INTERVAL_MS)
+            || grown >= BULK_RELEASE_BYTES.max(reading.used / 8)
+            || (grown >= QUIET_RELEASE_BYTES && is_quiet && waited_ms >= QUIET_RELEASE_INTERVAL_MS);
+        if is_due {
+            (self.released_ms, self.least_gap) = (now_ms, reading.gap);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(used_mib: usize, gap_mib: usize) -> Reading {
+        Reading { resident: (used_mib + gap_mib + 12) * MIB, used: used_mib * MIB, gap: gap_mib * MIB }
+    }
+
+    fn settings(change: impl FnOnce(&mut Config)) -> Settings {
+        let mut config = Config::default();
+        change(&mut config);
+        Settings::of(&config)
+    }
+
+    #[test]
+    fn a_pass_needs_a_gap_above_both_thresholds() {
+        let default = settings(|_| ());
+        let gaps = [(10, 3), (10, 5), (1000, 99), (1000, 101)];
+        assert_eq!(gaps.map(|(used, gap)| default.is_fragmented(reading(used, gap))), [false, true, false, true]);
+        assert!(!settings(|config| config.activedefrag = false).is_fragmented(reading(10, 500)));
+        assert!(!settings(|config| config.active_defrag_ignore_bytes = 99 << 20).is_fragmented(reading(10, 98)));
+        assert!(!settings(|config| config.active_defrag_threshold_lower = 300).is_fragmented(reading(100, 290)));
+    }
+
+    #[test]
+    fn effort_rises_with_the_gap_and_never_exceeds_the_maximum() {
+        let default = settings(|_| ());
+        assert_eq!([0, 10, 55, 100, 900].map(|gap| default.cpu_percent(reading(100, gap))), [1, 1, 13, 25, 25]);
+        assert_eq!(settings(|config| config.maxmemory = 100 << 20).cpu_percent(reading(100, 12)), 25);
+        assert_eq!(settings(|config| config.active_defrag_cycle_min = 50).cpu_percent(reading(100, 12)), 25);
+        assert_eq!(settings(|config| config.active_defrag_threshold_upper = 0).cpu_percent(reading(100, 12)), 25);
+    }
+
+    #[test]
+    fn a_pass_is_due_before_resident_memory_reaches_its_bound() {
+        for maxmemory in [MIB, 256 * MIB, 100_000 * MIB] {
+            let (bounds, bound) = (Bounds::of(maxmemory), maxmemory + maxmemory / 4 + 24 * MIB);
+            assert_eq!(bounds.due_share(0, maxmemory + 8 * MIB), 0.0);
+            assert!(bounds.due_share(0, bound) > 1.0 && bounds.due_share(bounds.deadline, bound) > 1.0);
+            assert_eq!(bounds.due_share(2 * bound, 2 * bound), 0.0);
+        }
+        assert_eq!(Bounds::of(usize::MAX).due_share(0, 1 << 40), 0.0);
+    }
+
+    fn after_passes(count: usize, moved_keys: usize, moved_mib: usize) -> Backoff {
+        let (mut backoff, moved_bytes) = (Backoff::default(), moved_mib * MIB);
+        for _ in 0..count {
+            backoff.after_pass(reading(100, 30), 500, Outcome { visited_keys: 100_000, moved_keys, moved_bytes });
+        }
+        backoff
+    }
+
+    #[test]
+    fn a_pass_that_moved_little_is_repeated_only_after_a_change() {
+        let is_over = |mut backoff: Backoff, gap, changes| backoff.is_over(reading(100, gap), false, changes, 100_000);
+        let mut little = after_passes(1, 10_000, 1);
+        assert!(!is_over(little, 33, 100_499));
+        assert!(is_over(little, 34, 500) && is_over(little, 30, 100_500));
+        assert!(is_over(after_passes(1, 90_000, 20), 30, 500));
+        assert!(!little.is_over(reading(100, 11), false, 500, 100_000) && is_over(little, 15, 500));
+    }
+
+    #[test]
+    fn fruitless_passes_become_rarer_unless_the_node_is_under_pressure() {
+        let growth = |passes, is_urgent| {
+            (0..100).find(|more| after_passes(passes, 10, 0).is_over(reading(100, 30 + more), is_urgent, 500, 100_000))
+        };
+        assert_eq!([1, 2, 3, 9].map(|passes| growth(passes, false)), [8, 16, 32, 32].map(Some));
+        assert_eq!(growth(9, true), Some(4));
+    }
+
+    #[test]
+    fn a_small_gap_is_released_once_when_the_node_is_quiet() {
+        let mut releases = Releases::default();
+        let mut due = |used, gap, now_ms| releases.is_due(reading(used, gap), false, now_ms);
+        assert_eq!([due(50, 2, 5000), due(90, 3, 5100), due(90, 3, 5200)], [false, false, true]);
+        assert!(!due(90, 3, 60_000));
+        assert!(due(40, 53, 60_100));
+    }
+}

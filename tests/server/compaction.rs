@@ -1,0 +1,146 @@
+//! Resident memory follows used memory: compaction, its directives, and the size of a key.
+
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::common::conn::encode_into;
+use crate::common::{Conn, Launch, Server, config, info_number, wait_until};
+
+const MIB: u64 = 1 << 20;
+
+fn start(shards: usize, args: &[&str]) -> (Server, Conn) {
+    let shards = shards.to_string();
+    let common = ["--shards", &shards, "--shards-active", &shards, "--save", "", "--enable-debug-command", "yes"];
+    let server = Server::basalt(&[&common, args].concat());
+    let conn = server.conn();
+    (server, conn)
+}
+
+/// Runs one command per key, in pipelines of about 256 KiB.
+fn for_each_key(conn: &mut Conn, command: &str, keys: impl Iterator<Item = String>, rest: &[&[u8]]) {
+    let (mut keys, mut bytes) = (keys.peekable(), Vec::new());
+    while keys.peek().is_some() {
+        let mut count = 0;
+        bytes.clear();
+        while let Some(key) = keys.next_if(|_| bytes.len() < 256 << 10) {
+            encode_into(&mut bytes, &[&[command.as_bytes(), key.as_bytes()], rest].concat());
+            count += 1;
+        }
+        conn.send_raw(&bytes).unwrap();
+        (0..count).for_each(|_| assert!(!conn.read().unwrap().is_error()));
+    }
+}
+
+/// Writes 48 MiB in values of `size` bytes, and deletes nine in ten of them.
+fn fragment(conn: &mut Conn, size: usize) {
+    let numbers = || 0..(48 << 20) / size;
+    for_each_key(conn, "SET", numbers().map(|n| format!("key:{n}")), &[&vec![b'v'; size]]);
+    for_each_key(conn, "DEL", numbers().filter(|n| n % 10 != 0).map(|n| format!("key:{n}")), &[]);
+}
+
+#[test]
+fn resident_memory_stays_near_maxmemory_while_value_sizes_shift() {
+    const LIMIT: u64 = 48 * MIB;
+    for shards in [1, 4] {
+        let (server, mut conn) = start(shards, &["--maxmemory", "48mb", "--maxmemory-policy", "volatile-random"]);
+        let empty = server.rss();
+        for size in [1000, 3000, 10_000, 30_000, 150_000, 2000] {
+            let value = vec![b'v'; size];
+            // One key in twenty has no TTL, so it stays and keeps its page in use.
+            for first in (0..LIMIT as usize / size).step_by(20) {
+                let keys = (first + 1..first + 20).map(|n| format!("{size}:{n}"));
+                for_each_key(&mut conn, "SET", keys, &[&value, b"EX", b"1000"]);
+                for_each_key(&mut conn, "SET", [format!("{size}:{first}")].into_iter(), &[&value]);
+            }
+        }
+        assert_eq!(conn.ok("GET 1000:0").bytes(), [b'v'; 1000]);
+        // The program of a debug build alone takes most of the 24 MiB that a release build may add.
+        let (peak, bound) = (server.peak_rss() - empty, LIMIT + LIMIT / 4 + 20 * MIB);
+        assert!(peak <= bound, "{shards} shards: {} MiB", peak / MIB);
+    }
+}
+
+/// Large values are allocated by the shard that receives them, and freed by the one that owns their key.
+#[test]
+fn deletions_are_compacted_whatever_the_size_of_the_values() {
+    let (server, mut conn) = start(3, &[]);
+    let empty = server.rss();
+    for size in [2000, 12_000, 40_000, 200_000] {
+        fragment(&mut conn, size);
+        wait_until(&format!("values of {size} bytes are compacted"), || server.rss() < empty + 26 * MIB);
+        assert_eq!(conn.ok("GET key:10").bytes(), vec![b'v'; size]);
+        conn.ok("FLUSHALL");
+    }
+}
+
+#[test]
+fn the_directives_decide_whether_a_pass_starts() {
+    let (server, mut conn) = start(1, &["--activedefrag", "no"]);
+    let empty = server.rss();
+    fragment(&mut conn, 2000);
+    let digest = conn.ok("DEBUG DIGEST");
+    let high_thresholds = [
+        "activedefrag no",
+        "activedefrag yes active-defrag-ignore-bytes 1gb",
+        "active-defrag-ignore-bytes 1mb active-defrag-threshold-lower 1000",
+    ];
+    for directives in high_thresholds {
+        conn.ok(&format!("CONFIG SET {directives}"));
+        sleep(Duration::from_millis(250));
+        assert_eq!(info_number(&mut conn, "active_defrag_key_hits"), 0, "{directives}");
+    }
+    assert!(server.rss() > empty + 40 * MIB);
+    conn.ok("CONFIG SET active-defrag-threshold-lower 10 active-defrag-cycle-max 2");
+    wait_until("a pass runs", || info_number(&mut conn, "active_defrag_running") == 2);
+    conn.ok("CONFIG SET active-defrag-cycle-max 50");
+    wait_until("memory is compacted", || server.rss() < empty + 16 * MIB);
+    assert!(info_number(&mut conn, "active_defrag_key_hits") > 1000);
+    assert_eq!(conn.ok("DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn memory_purge_compacts_when_activedefrag_is_off() {
+    let (server, mut conn) = start(2, &[]);
+    assert_eq!(config(&mut conn, "activedefrag"), "yes");
+    conn.ok("CONFIG SET activedefrag no");
+    let empty = server.rss();
+    fragment(&mut conn, 2000);
+    conn.ok("MEMORY PURGE");
+    wait_until("memory is compacted", || server.rss() < empty + 16 * MIB);
+}
+
+#[test]
+fn overwriting_large_values_does_not_walk_the_keys_again_and_again() {
+    const KEYS: u64 = 100_000;
+    let (_server, mut conn) = start(3, &[]);
+    conn.ok(&format!("DEBUG POPULATE {KEYS}"));
+    let value = vec![b'v'; 256 << 10];
+    for _ in 0..15 {
+        for_each_key(&mut conn, "SET", (0..30).map(|n| format!("large:{n}")), &[&value]);
+        sleep(Duration::from_millis(50));
+    }
+    let visited = info_number(&mut conn, "active_defrag_key_misses") + info_number(&mut conn, "active_defrag_key_hits");
+    assert!(visited < 6 * KEYS, "{visited} keys were visited");
+}
+
+/// A slot move leaves the entries in the pages of the shard that allocated them.
+#[test]
+fn keys_that_changed_their_shard_are_compacted_during_a_snapshot() {
+    let (server, mut conn) = start(3, &["--activedefrag", "no", "--shards-balance", "yes"]);
+    let empty = server.rss();
+    fragment(&mut conn, 2000);
+    let digest = conn.ok("DEBUG DIGEST");
+    conn.ok("CONFIG SET shards-active 1");
+    wait_until("one shard has all keys", || info_number(&mut conn, "active_shards") == 1);
+    conn.ok("CONFIG SET rdb-key-save-delay 200");
+    conn.ok("BGSAVE");
+    conn.ok("CONFIG SET activedefrag yes");
+    wait_until("memory is compacted", || server.rss() < empty + 20 * MIB);
+    wait_until("the snapshot is complete", || info_number(&mut conn, "rdb_bgsave_in_progress") == 0);
+    let launch = Launch::basalt().args(&["--enable-debug-command", "yes"]);
+    fs::copy(server.dir().join("dump.rdb"), launch.dir().join("dump.rdb")).unwrap();
+    let restarted = launch.start();
+    let mut loaded = restarted.conn();
+    assert_eq!([conn.ok("DEBUG DIGEST"), loaded.ok("DEBUG DIGEST")], [digest.clone(), digest]);
+}
