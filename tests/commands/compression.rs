@@ -155,7 +155,7 @@ fn existing_values_are_compressed_and_info_shows_the_saving() {
 #[test]
 fn a_full_cache_holds_more_keys_and_reads_do_not_inflate_it() {
     const KEYS: usize = 4000;
-    for (shards, policy) in [(1, "allkeys-lru"), (4, "allkeys-lru"), (2, "noeviction")] {
+    for (shards, policy) in [(1, "allkeys-lru"), (4, "allkeys-adaptive"), (2, "noeviction")] {
         let node = Node::start(Kind::Basalt(shards), &[ON, ("maxmemory-policy", policy)]);
         let mut conn = node.conn();
         fill(&mut conn, 200);
@@ -204,4 +204,25 @@ fn files_and_full_syncs_are_loaded_without_the_uncompressed_size() {
         assert_eq!(node.info().number("compressed_values"), all as i64);
         assert!(node.info().number("used_memory_peak") < 30 * MIB as i64, "{}", node.info().text("used_memory_peak"));
     }
+}
+
+#[test]
+fn the_append_only_file_and_migrate_carry_the_original_bytes() {
+    const KEYS: usize = 100;
+    let mut node = Node::start(Kind::Basalt(2), &[ON, ("appendonly", "yes"), ("appendfsync", "always")]);
+    let mut conn = node.conn();
+    fill(&mut conn, KEYS / 2);
+    conn.ok("BGREWRITEAOF");
+    fill(&mut conn, KEYS);
+    let digest = conn.ok("DEBUG DIGEST");
+    wait_until("the rewrite has ended", || node.info().number("aof_rewrite_in_progress") == 0);
+    node.kill();
+    node.restart();
+    wait_until("the file is loaded", || node.conn().cmd("DEBUG DIGEST") == digest);
+    assert_eq!(node.info().number("compressed_values"), KEYS as i64);
+    let (mut conn, redis) = (node.conn(), Node::start(Kind::Redis, &[]));
+    for key in 0..KEYS {
+        conn.ok(&format!("MIGRATE 127.0.0.1 {} {key} 0 60000 COPY", redis.port));
+    }
+    assert_eq!(redis.conn().ok("DEBUG DIGEST"), digest);
 }

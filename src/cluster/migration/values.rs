@@ -128,3 +128,22 @@ impl CollectionSnapshot {
         more
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::compressed::{CompressedStr, append_blocks};
+
+    #[test]
+    fn a_compressed_string_is_sent_as_the_original() {
+        let (text, mut blocks) = (b"again and ".repeat(100), Vec::new());
+        append_blocks(&mut blocks, &text);
+        let sent = |value: ValueRef<'_>| {
+            let mut out = LogBatch::default();
+            assert!(write_key(&mut out, 0, b"key", value, Some(5)).is_none());
+            out.iter().flat_map(|(_, bytes)| bytes.to_vec()).collect::<Vec<u8>>()
+        };
+        let compressed = sent(ValueRef::Compressed(CompressedStr::new(&blocks, &[], text.len())));
+        assert!(compressed.len() > text.len() && compressed == sent(ValueRef::Str(StrRef::Inline(&text))));
+    }
+}

@@ -1,4 +1,4 @@
-//! Compression between commands, in steps of at most two blocks.
+//! Compression between commands, in steps of at most one block.
 //!
 //! A *pass* visits every entry. It compresses the strings that were not used since the previous pass, and clears the
 //! "used" flag of the others. Passes repeat only while hot strings remain. A string of several blocks becomes a *job*,
@@ -18,6 +18,8 @@ use crate::types::compressed::{BLOCK_BYTES, append_blocks};
 pub(super) const PASS_INTERVAL_MS: u64 = 5000;
 /// The time between two passes while hot strings exceed their share of scarce memory.
 const SHORT_PASS_INTERVAL_MS: u64 = 500;
+/// The bytes that one step of a pass compresses, which takes about 0.15 ms. A longer string gets a step of its own.
+pub(super) const MAX_BYTES_PER_STEP: usize = 32 << 10;
 /// The entries and segments that one step visits, which takes about 50 µs.
 const MAX_VISITS_PER_STEP: usize = 1024;
 /// If strings were kept from becoming hot, a pass compresses one in this many hot strings. The strings that are read
@@ -107,13 +109,13 @@ impl Compressor {
         segment.iter().for_each(Entry::prefetch);
         for entry in segment.iter_mut().filter(|entry| !entry.is_lent()) {
             let Some(length) = entry.compressible().map(<[u8]>::len) else { continue };
-            if *spent_bytes >= BLOCK_BYTES {
+            if entry.is_used() && !self.has_excess() && pass.shed_bytes >= pass.rotated_bytes {
+                continue;
+            }
+            if *spent_bytes > 0 && *spent_bytes + length > MAX_BYTES_PER_STEP {
                 return false;
             }
             if entry.is_used() {
-                if !self.has_excess() && pass.shed_bytes >= pass.rotated_bytes {
-                    continue;
-                }
                 pass.shed_bytes += length;
                 self.hot_bytes = self.hot_bytes.saturating_sub(length);
             }

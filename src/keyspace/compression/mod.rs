@@ -36,7 +36,7 @@ const TICK_MS: u64 = 256;
 const READ_COUNT_BITS: u32 = 2;
 const _: () = assert!(HOT_READS <= 1 << READ_COUNT_BITS);
 
-/// The longest string that is compressed by the command that stores it, which takes about 0.3 ms.
+/// The longest string that is compressed by the command that stores it, which takes about half a millisecond.
 const MAX_IMMEDIATE_BYTES: usize = 2 * BLOCK_BYTES;
 /// The number of longer strings that can wait for compression. A pass finds further ones.
 const MAX_QUEUED_KEYS: usize = 1024;

@@ -1,4 +1,4 @@
-use super::background::PASS_INTERVAL_MS;
+use super::background::{MAX_BYTES_PER_STEP, PASS_INTERVAL_MS};
 use super::*;
 use crate::keyspace::entry::compressed::MAX_VALUE_BYTES;
 use crate::keyspace::{Borrowed, Compaction, Expiry, KeyView, Keyspace, NewStr, Policy, Rng, Walk};
@@ -176,7 +176,7 @@ fn turning_it_on_compresses_old_values_in_bounded_steps() {
     let (mut done, mut short) = (0, 0..KEYS);
     while cache.space.compress_some(cache.now_ms) != CompressionStep::Idle {
         let before = std::mem::replace(&mut done, cache.count_compressed(KEYS));
-        assert!((done - before) * 2000 <= 2 * BLOCK_BYTES);
+        assert!((done - before) * 2000 <= MAX_BYTES_PER_STEP);
         // Removals reorder and merge segments under the pass.
         short.by_ref().take(40).for_each(|n| assert!(cache.view().remove(format!("short:{n}").as_bytes())));
     }

@@ -19,8 +19,8 @@ use crate::types::compressed::CompressedStr;
 
 /// Shorter strings are not compressed: LZ4 finds few repetitions in them.
 pub(in crate::keyspace) const MIN_VALUE_BYTES: usize = 512;
-/// Longer strings are not compressed, because a command that needs all of one would stall the shard for more than a
-/// millisecond.
+/// Longer strings are not compressed, because a command that needs all of one would stall the shard for many
+/// milliseconds.
 pub(in crate::keyspace) const MAX_VALUE_BYTES: usize = 1 << 20;
 
 /// The bytes before the blocks of a compressed value.
