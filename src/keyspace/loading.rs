@@ -44,7 +44,7 @@ impl Incoming {
 
     /// Prefetches the memory that inserting these keys will touch.
     pub fn prefetch(&self, db: usize, keys: &[KeyHash]) {
-        self.tables[db].prefetch(keys);
+        self.tables[db].prefetch(keys, |_| ());
     }
 
     /// Sets whether strings are compressed as they are inserted.

@@ -21,7 +21,7 @@ impl Keyspace {
     /// Prefetches the entries of those `keys` that exist in the database. Changes nothing.
     pub fn prefetch(&self, db: usize, keys: &[KeyHash]) {
         if let Some(table) = self.tables.get(db) {
-            table.prefetch(keys);
+            table.prefetch(keys, |absent| self.adaptive.prefetch(db, absent));
         }
     }
 }

@@ -162,12 +162,11 @@ impl Segment {
         self.prefetch_pointer(self.len().saturating_sub(1));
     }
 
-    /// Prefetches the first candidate with this tag.
+    /// Prefetches the first candidate with this tag, and returns whether there is one.
     #[inline]
-    pub(super) fn prefetch_entry(&self, tag: u16, candidates: Candidates) {
-        if let Some(entry) = candidates.map(|bucket| &self.entries[bucket]).find(|entry| entry.tag() == tag) {
-            entry.prefetch();
-        }
+    pub(super) fn prefetch_entry(&self, tag: u16, candidates: Candidates) -> bool {
+        let found = candidates.map(|bucket| &self.entries[bucket]).find(|entry| entry.tag() == tag);
+        found.inspect(|entry| entry.prefetch()).is_some()
     }
 
     #[inline]

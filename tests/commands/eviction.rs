@@ -12,7 +12,9 @@ const HOT_KEYS: usize = 200;
 
 fn start(policy: &str) -> (Server, Conn) {
     let shards = SHARDS.to_string();
-    let server = Server::basalt(&["--shards", &shards, "--shards-active", &shards, "--maxmemory-policy", policy]);
+    let args = ["--shards", &shards, "--shards-active", &shards, "--maxmemory-policy", policy];
+    // Without decay, the turn of a minute does not cool the hot keys.
+    let server = Server::basalt(&[&args[..], &["--lfu-decay-time", "0", "--enable-debug-command", "yes"]].concat());
     let conn = server.conn();
     (server, conn)
 }

@@ -74,6 +74,11 @@ fn rank_of(level: u32) -> u32 {
     level.saturating_sub(FIRST_PROTECTED_LEVEL - 1)
 }
 
+#[inline]
+pub(super) fn is_on_probation(clock: u32) -> bool {
+    clock >> TIME_BITS < FIRST_PROTECTED_LEVEL
+}
+
 /// The node's two logical times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogicalTime {
@@ -282,6 +287,12 @@ impl Adaptive {
         self.counts.returned[class_of(ghost.rank)] += usize::from(ghost.is_recent);
         self.counts.protected += 1;
         Some(time.clock(FIRST_PROTECTED_LEVEL + ghost.rank))
+    }
+
+    /// Prefetches what [`Adaptive::admit`] reads.
+    #[inline]
+    pub(in crate::keyspace) fn prefetch(&self, db: usize, hash: KeyHash) {
+        self.ghosts.prefetch(db, hash);
     }
 
     /// Looks for the ghost of a key that another shard has created for this one.

@@ -7,6 +7,7 @@
 //! of the page that it splits, because a ghost lacks the bits that would say where it belongs.
 
 use crate::keyspace::hash::KeyHash;
+use crate::keyspace::prefetch;
 
 const GHOST_BITS: u32 = 16;
 const RANK_BITS: u32 = 4;
@@ -39,6 +40,8 @@ pub(super) struct Ghosts {
     wanted_pages: usize,
     /// Evictions that must happen before the next page is added.
     growth_delay: u32,
+    /// The hash bits and rank of the latest evicted key. It enters the table once its bucket has been prefetched.
+    latest: Option<(u64, u32)>,
 }
 
 impl Ghosts {
@@ -65,15 +68,30 @@ impl Ghosts {
         if self.pages.len() < self.wanted_pages.max(1) {
             self.grow();
         }
-        if let Some((bucket, fingerprint)) = self.bucket(db, hash) {
-            *bucket = *bucket << GHOST_BITS | fingerprint << RANK_BITS | u64::from(rank.min(MAX_RANK));
+        self.prefetch(db, hash);
+        if let Some((bits, rank)) = self.latest.replace((bits_of(db, hash), rank.min(MAX_RANK)))
+            && let Some(bucket) = self.bucket_mut(bits)
+        {
+            *bucket = *bucket << GHOST_BITS | fingerprint_of(bits) << RANK_BITS | u64::from(rank);
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self, db: usize, hash: KeyHash) {
+        if !self.pages.is_empty() {
+            let (page, bucket) = self.place_of(bits_of(db, hash));
+            prefetch::line(&self.pages[page][bucket]);
         }
     }
 
     /// Removes and returns a key's ghost.
     #[inline]
     pub(super) fn take(&mut self, db: usize, hash: KeyHash) -> Option<Ghost> {
-        let (bucket, fingerprint) = self.bucket(db, hash)?;
+        let bits = bits_of(db, hash);
+        if let Some((_, rank)) = self.latest.take_if(|(latest, _)| *latest == bits) {
+            return Some(Ghost { rank, is_recent: true });
+        }
+        let (bucket, fingerprint) = (self.bucket_mut(bits)?, fingerprint_of(bits));
         let ghost_at = |shift: u32| u64::from((*bucket >> shift) as u16);
         let mut shifts = (0..GHOSTS_PER_BUCKET).map(|index| index * GHOST_BITS);
         let shift = shifts.find(|shift| ghost_at(*shift) >> RANK_BITS == fingerprint)?;
@@ -94,17 +112,32 @@ impl Ghosts {
         self.pages.push(Box::new(self.pages.get(split).map_or([0; BUCKETS_PER_PAGE], |page| **page)));
     }
 
-    /// Returns a key's bucket and fingerprint, or `None` if the table has no page. A free cell has fingerprint 0.
+    /// Returns the page and the bucket for a key's hash bits. The page exists unless the table is empty.
     #[inline]
-    fn bucket(&mut self, db: usize, hash: KeyHash) -> Option<(&mut u64, u64)> {
-        let bits = hash.hash ^ (db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let fingerprint = (bits & ((1 << FINGERPRINT_BITS) - 1)).max(1);
+    fn place_of(&self, bits: u64) -> (usize, usize) {
         let index = (bits >> FINGERPRINT_BITS) as usize;
         let range = self.pages.len().next_power_of_two();
         let page = (index / BUCKETS_PER_PAGE) & (range - 1);
-        let page = if page < self.pages.len() { page } else { page - range / 2 };
-        Some((&mut self.pages.get_mut(page)?[index % BUCKETS_PER_PAGE], fingerprint))
+        (if page < self.pages.len() { page } else { page - range / 2 }, index % BUCKETS_PER_PAGE)
     }
+
+    #[inline]
+    fn bucket_mut(&mut self, bits: u64) -> Option<&mut u64> {
+        let (page, bucket) = self.place_of(bits);
+        Some(&mut self.pages.get_mut(page)?[bucket])
+    }
+}
+
+/// Returns hash bits that differ between databases.
+#[inline]
+fn bits_of(db: usize, hash: KeyHash) -> u64 {
+    hash.hash ^ (db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Returns a fingerprint other than 0, which marks a free cell.
+#[inline]
+fn fingerprint_of(bits: u64) -> u64 {
+    (bits & ((1 << FINGERPRINT_BITS) - 1)).max(1)
 }
 
 #[cfg(test)]

@@ -300,13 +300,14 @@ impl Policy {
         score.saturating_sub(self.span(score, now_ms) / 2)
     }
 
-    /// Returns the idle time, TTL or weighted age that a score stands for. It is 0 where every step of the score
-    /// matters.
+    /// Returns the idle time, TTL or weighted age that a score stands for. LFU's counter is logarithmic, so
+    /// there a fixed number of steps stands for the same ratio everywhere.
     fn span(&self, score: u64, now_ms: u64) -> u64 {
         match self.kind.order() {
             EvictionOrder::Idle | EvictionOrder::Expiry => score.abs_diff(score_of_moment(now_ms)),
             EvictionOrder::Adaptive => score,
-            EvictionOrder::Frequency | EvictionOrder::Random => 0,
+            EvictionOrder::Frequency => 4,
+            EvictionOrder::Random => 0,
         }
     }
 }

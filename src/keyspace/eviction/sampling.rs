@@ -6,6 +6,7 @@
 //! A victim is recorded by its segment, tag and stamp (its clock, or its expiry under `volatile-ttl`). It is skipped if
 //! that segment no longer has such an entry. If another key matches, it is exactly as cold.
 
+use super::adaptive::is_on_probation;
 use super::policy::{EvictionOrder, EvictionScope, Policy, PolicyKind, score_of_moment};
 use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::{KeyHash, Rng};
@@ -16,6 +17,8 @@ use crate::types::extendible::MAX_SEGMENT_LEN;
 
 /// Maximum victims per batch.
 const MAX_VICTIMS: usize = 32;
+/// The factor by which a batch may exceed that, if the additional keys are as cold as the coldest one sampled.
+const MAX_TIED_VICTIMS_FACTOR: usize = 3;
 /// A batch has one victim per this many keys, so that a small shard's victims do not wait long for their eviction.
 const KEYS_PER_VICTIM: usize = 64;
 /// Bounds on the keys sampled per batch. The maximum takes a few microseconds.
@@ -24,13 +27,16 @@ const MAX_SAMPLES: usize = 320;
 /// Bits that hold the index of a sampled key below its score, so that ranking moves single words.
 const INDEX_BITS: u32 = MAX_SAMPLES.next_power_of_two().ilog2();
 /// The factor on `maxmemory-samples` under an adaptive policy. Keys on probation stay until a sample finds them, so
-/// with 10 samples they fill about a tenth of the memory.
+/// with 10 samples they fill about a tenth of the memory. It does not apply while most keys are on probation.
 const ADAPTIVE_SAMPLE_FACTOR: usize = 2;
-/// Maximum keys sampled from one segment. Keys with the same hash tag are stored together, so a representative sample
-/// must span many segments.
-const SAMPLES_PER_SEGMENT: usize = 4;
+/// Bounds on the keys sampled from one segment. Their pointers share a cache line, but keys with the same hash tag are
+/// stored together, so a representative sample must span many segments.
+const MIN_SAMPLES_PER_SEGMENT: usize = 4;
+const MAX_SAMPLES_PER_SEGMENT: usize = 8;
+/// The size from which a batch takes the larger number.
+const LARGE_BATCH_SAMPLES: usize = 128;
 /// Maximum segments whose cache misses overlap.
-const SEGMENTS_PER_PASS: usize = 32;
+const SEGMENTS_PER_PASS: usize = 64;
 /// Maximum batches in a row whose warm victims are dropped. After that, the shard's keys really are warmer.
 const MAX_UNLUCKY_BATCHES: u8 = 3;
 /// The age at which the remaining victims of a batch are dropped, because colder keys may have appeared.
@@ -50,7 +56,7 @@ struct Victim {
 pub struct Sample {
     /// The score of the warmest victim.
     pub cutoff: u64,
-    /// The number of victims that the batch was sized for.
+    /// The number of victims that the batch had or was sized for, whichever is larger.
     pub victims: usize,
     /// The number of keys that the policy may evict.
     pub keys: usize,
@@ -68,6 +74,8 @@ pub(in crate::keyspace) struct Sampler {
     unlucky_batches: u8,
     /// Whether a victim was locked. The next batch then leaves out locked keys, which costs a hash per key.
     met_lock: bool,
+    /// Whether three quarters of the last batch were on probation under an adaptive policy.
+    is_mostly_on_probation: bool,
 }
 
 impl Sampler {
@@ -100,10 +108,11 @@ fn stamp(order: EvictionOrder, entry: &Entry) -> u64 {
 }
 
 /// Returns the number of victims and of sampled keys for a batch.
-fn batch_size(policy: &Policy, keys: usize) -> (usize, usize) {
+fn batch_size(policy: &Policy, keys: usize, is_mostly_on_probation: bool) -> (usize, usize) {
     let victims = (keys / KEYS_PER_VICTIM).clamp(1, MAX_VICTIMS);
     let per_victim = match policy.kind.order() {
         EvictionOrder::Random => return (victims, victims),
+        EvictionOrder::Adaptive if is_mostly_on_probation => policy.samples,
         EvictionOrder::Adaptive => policy.samples.saturating_mul(ADAPTIVE_SAMPLE_FACTOR),
         EvictionOrder::Idle | EvictionOrder::Frequency | EvictionOrder::Expiry => policy.samples,
     };
@@ -123,6 +132,7 @@ struct Sampled<'a> {
 /// The keys sampled for one batch.
 struct Batch<'a> {
     scope: EvictionScope,
+    per_segment: usize,
     keys: [Option<Sampled<'a>>; MAX_SAMPLES],
     len: usize,
 }
@@ -146,7 +156,7 @@ impl<'a> Batch<'a> {
         while self.len < end && is_dense {
             is_dense = self.sample_segments(table, db, rng, end);
         }
-        let per_segment = if table.segments() == 1 { MAX_SAMPLES } else { SAMPLES_PER_SEGMENT };
+        let per_segment = if table.segments() == 1 { MAX_SAMPLES } else { MIN_SAMPLES_PER_SEGMENT };
         // Each picked segment has at least one evictable key, so the loop ends.
         while self.len < end {
             let Some(number) = find_segment(table, rng, self.scope) else { return };
@@ -158,7 +168,7 @@ impl<'a> Batch<'a> {
     /// Samples several segments at once. Returns false if it found no key.
     fn sample_segments(&mut self, table: &'a Table, db: u16, rng: &mut Rng, end: usize) -> bool {
         let mut picks = [(0, 0); SEGMENTS_PER_PASS];
-        let picks = &mut picks[..((end - self.len) / 2 + 2).min(SEGMENTS_PER_PASS)];
+        let picks = &mut picks[..((end - self.len) * 3 / 2 / self.per_segment + 2).min(SEGMENTS_PER_PASS)];
         for pick in picks.iter_mut() {
             let bits = rng.next_u64();
             let number = ((bits >> 32) * u64::from(table.segment_numbers())) >> 32;
@@ -172,12 +182,15 @@ impl<'a> Batch<'a> {
         for index in 0..picks.len() {
             let (number, start) = picks[index];
             let Some(segment) = table.try_segment(number) else { continue };
-            segment.prefetch_pointer(start);
             picks[accepted] = (number, start);
             accepted += usize::from((start < segment.len()) & self.scope.has_evictable_key(segment));
         }
         for &(number, start) in &picks[..accepted] {
-            self.take(table.segment(number), (number, db), start, end.min(self.len + SAMPLES_PER_SEGMENT));
+            table.segment(number).prefetch_pointer(start);
+            table.segment(number).prefetch_pointer(start + self.per_segment - 1);
+        }
+        for &(number, start) in &picks[..accepted] {
+            self.take(table.segment(number), (number, db), start, end.min(self.len + self.per_segment));
         }
         accepted > 0
     }
@@ -199,7 +212,7 @@ impl<'a> Batch<'a> {
 
     /// Writes each key's score and index into `ranks`, and returns how many there are. Leaves out lent keys.
     #[inline]
-    fn rank(&self, ranks: &mut [u64; MAX_SAMPLES], score: impl Fn(&Entry) -> u64) -> usize {
+    fn rank(&self, ranks: &mut [u64; MAX_SAMPLES], mut score: impl FnMut(&Entry) -> u64) -> usize {
         let mut count = 0;
         for (index, key) in self.keys[..self.len].iter().enumerate() {
             if let Some(key) = key.filter(|key| !key.entry.is_lent()) {
@@ -209,6 +222,18 @@ impl<'a> Batch<'a> {
         }
         count
     }
+}
+
+/// Returns the `victims` highest ranks in ascending order, or more if they all have the highest score.
+fn coldest(ranks: &mut [u64], victims: usize) -> &[u64] {
+    let highest = ranks.iter().max().map_or(0, |rank| rank >> INDEX_BITS);
+    let tied = ranks.iter().filter(|rank| *rank >> INDEX_BITS == highest).count();
+    let spared = ranks.len().saturating_sub(tied.clamp(victims, victims * MAX_TIED_VICTIMS_FACTOR));
+    if spared > 0 {
+        ranks.select_nth_unstable(spared);
+    }
+    ranks[spared..].sort_unstable();
+    &ranks[spared..]
 }
 
 /// Finds a random segment with at least one key that the policy may evict, however few there are.
@@ -238,13 +263,13 @@ impl Keyspace {
         if keys == 0 {
             return None;
         }
-        let (victims, samples) = batch_size(policy, keys);
+        let (victims, samples) = batch_size(policy, keys, self.sampler.is_mostly_on_probation);
         let is_unlocked = std::mem::take(&mut self.sampler.met_lock).then_some(is_unlocked as &dyn Fn(KeyHash) -> bool);
         for _ in 0..super::MAX_SAMPLING_ROUNDS {
-            self.sample_batch(policy, now_ms, Sample { cutoff: 0, victims, keys }, samples, is_unlocked);
+            self.sample_batch(policy, now_ms, keys, (victims, samples), is_unlocked);
             self.sampler.drop_unlucky_victims(policy, now_ms);
             if let Some(warmest) = self.sampler.victims.first() {
-                return Some(Sample { cutoff: warmest.score, victims, keys });
+                return Some(Sample { cutoff: warmest.score, victims: victims.max(self.sampler.victims.len()), keys });
             }
         }
         None
@@ -254,12 +279,13 @@ impl Keyspace {
         &mut self,
         policy: &Policy,
         now_ms: u64,
-        size: Sample,
-        samples: usize,
+        keys: usize,
+        (victims, samples): (usize, usize),
         is_unlocked: Option<&dyn Fn(KeyHash) -> bool>,
     ) {
-        let mut batch = Batch { scope: policy.kind.scope(), keys: [None; MAX_SAMPLES], len: 0 };
-        batch.fill(&self.tables, &mut self.rng, samples, size.keys);
+        let per_segment = if samples < LARGE_BATCH_SAMPLES { MIN_SAMPLES_PER_SEGMENT } else { MAX_SAMPLES_PER_SEGMENT };
+        let mut batch = Batch { scope: policy.kind.scope(), per_segment, keys: [None; MAX_SAMPLES], len: 0 };
+        batch.fill(&self.tables, &mut self.rng, samples, keys);
         if let Some(is_unlocked) = is_unlocked {
             for key in &mut batch.keys[..batch.len] {
                 *key = key.filter(|key| is_unlocked(self.hasher.hash(key.entry.key())));
@@ -275,17 +301,18 @@ impl Keyspace {
                 batch.rank(&mut ranks, |entry| (u8::MAX - policy.frequency(entry.clock(), now_ms)).into())
             }
             EvictionOrder::Adaptive => {
-                batch.rank(&mut ranks, |entry| self.adaptive.weights.score(policy.time, entry.clock()))
+                let mut on_probation = 0;
+                let count = batch.rank(&mut ranks, |entry| {
+                    on_probation += usize::from(is_on_probation(entry.clock()));
+                    self.adaptive.weights.score(policy.time, entry.clock())
+                });
+                self.sampler.is_mostly_on_probation = on_probation * 4 > count * 3;
+                count
             }
             EvictionOrder::Expiry => batch.rank(&mut ranks, |entry| score_of_moment(stamp(order, entry))),
             EvictionOrder::Random => batch.rank(&mut ranks, |_| 0),
         };
-        let spared = count.saturating_sub(size.victims);
-        if spared > 0 {
-            ranks[..count].select_nth_unstable(spared);
-        }
-        ranks[spared..count].sort_unstable();
-        for rank in &ranks[spared..count] {
+        for rank in coldest(&mut ranks[..count], victims) {
             let Some(Sampled { entry, segment, db }) = batch.keys[*rank as usize % (1 << INDEX_BITS)] else { continue };
             self.tables[usize::from(db)].segment(segment).prefetch_for_removal();
             let victim =

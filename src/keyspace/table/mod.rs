@@ -205,14 +205,14 @@ impl Table {
         Some(EntryPlace { segment, bucket })
     }
 
-    /// Prefetches the entries of these keys. See the `prefetch` module.
-    pub(super) fn prefetch(&self, keys: &[KeyHash]) {
+    /// Prefetches the entries of these keys, and calls `on_absent` for those without one. See the `prefetch` module.
+    pub(super) fn prefetch(&self, keys: &[KeyHash], on_absent: impl Fn(KeyHash)) {
         for keys in keys.chunks(prefetch::PREFETCH_BATCH) {
-            self.prefetch_batch(keys);
+            self.prefetch_batch(keys, &on_absent);
         }
     }
 
-    fn prefetch_batch(&self, keys: &[KeyHash]) {
+    fn prefetch_batch(&self, keys: &[KeyHash], on_absent: &impl Fn(KeyHash)) {
         let mut segments = [0; prefetch::PREFETCH_BATCH];
         for (segment, key) in segments.iter_mut().zip(keys) {
             *segment = self.directory.find(key.position());
@@ -228,7 +228,9 @@ impl Table {
             segment.prefetch_pointers(*candidates);
         }
         for ((segment, key), candidates) in segments.iter().zip(keys).zip(candidates) {
-            self.segments.get(*segment).prefetch_entry(key.tag(), candidates);
+            if !self.segments.get(*segment).prefetch_entry(key.tag(), candidates) {
+                on_absent(*key);
+            }
         }
     }
 

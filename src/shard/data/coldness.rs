@@ -1,8 +1,8 @@
 //! Decides which shards evict, so that the victims are the coldest keys of the node whichever shard received a write.
 //!
-//! Each shard publishes the *cutoff* of its last sample, which is the score of the warmest victim in it. The highest
-//! cutoff of the node, less a margin, is the *bar*, and no shard evicts a key below it. A shard is *cold* if its cutoff
-//! reaches the bar, and *warm* otherwise.
+//! Each shard publishes its *cutoff*, the score of the warmest victim in its last two samples. The highest cutoff of the
+//! node, less a margin, is the *bar*, and no shard evicts a key below it. A shard is *cold* if its cutoff reaches the
+//! bar, and *warm* otherwise. With only one sample, the bar would be set by whichever shard was luckiest.
 //!
 //! Scores often tie: LRU counts seconds, and random eviction has no scores. Each shard therefore also publishes its
 //! *progress*, the sum of the fractions of its keys that its samples were sized to evict. No shard samples while it is
@@ -50,6 +50,8 @@ pub(crate) struct Report {
     pub evictable: AtomicUsize,
     /// 0 for [`Coldness::Unknown`], 1 for [`Coldness::Blocked`], or 2 plus the cutoff.
     coldness: AtomicU64,
+    /// The score of the warmest victim in the last sample.
+    last_cutoff: AtomicU64,
     progress: AtomicU64,
     sampled_ms: AtomicU64,
     /// When another shard sent the request to evict that this shard has yet to receive, or 0.
@@ -77,9 +79,12 @@ impl Report {
     /// Publishes a new sample.
     pub(super) fn note_sample(&self, sample: Sample, turn: &Turn, now_ms: u64) {
         let step = TURNOVER * sample.victims as u64 / sample.keys as u64;
+        let is_in_series = matches!(self.coldness(), Coldness::Cutoff(_)) && self.age_ms(now_ms) < MAX_REPORT_AGE_MS;
+        let previous = if is_in_series { self.last_cutoff.load(Relaxed) } else { u64::MAX };
+        self.last_cutoff.store(sample.cutoff, Relaxed);
         self.progress.store(self.progress(turn) + step.max(1), Relaxed);
         self.sampled_ms.store(now_ms, Relaxed);
-        self.set_coldness(Coldness::Cutoff(sample.cutoff));
+        self.set_coldness(Coldness::Cutoff(sample.cutoff.min(previous)));
     }
 
     /// Postpones the next sample until the cold shards have moved on, after a sample without a key above the bar.
@@ -287,6 +292,8 @@ mod tests {
         assert!(node.asked_by(0, Need::Reports, NOW_MS).is_empty());
         assert_eq!(node.asked_by(0, Need::Reports, NOW_MS + MIN_REPORT_AGE_MS), [1]);
         // It missed two turnovers, and makes up for a quarter of one.
+        node.sample(1, 250, KEYS);
+        assert_eq!(node.reports[1].coldness(), Coldness::Cutoff(200));
         node.sample(1, 250, KEYS);
         let owed = (0..).take_while(|_| !node.may_sample(0)).inspect(|_| node.sample(1, 250, KEYS)).count();
         assert!((KEYS / 5..KEYS / 4).contains(&(owed * 32)), "{owed}");
