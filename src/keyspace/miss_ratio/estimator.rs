@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use super::budget::Budget;
+use super::budget::{Budget, Traffic};
 use super::miniature::Rules;
 use super::model::{Event, Footprint, MissRatios, Model};
 use crate::base::memory;
@@ -158,8 +158,14 @@ impl Running {
         });
         report.events.iter().for_each(|event| self.model.apply(*event));
         self.model.count_reads(report.hits, report.misses, report.now_ms);
-        let nanos = (started.elapsed().as_nanos() as u64).min(MAX_SLOWDOWN * self.model.take_nominal_nanos());
-        if self.budget.spend(nanos + RECORDING_NANOS * report.events.len() as u64) {
+        let work = self.model.take_work();
+        let nanos = (started.elapsed().as_nanos() as u64).min(MAX_SLOWDOWN * work.nominal_nanos());
+        let traffic = match (report.misses + work.writes, report.hits) {
+            (0, 0) => Traffic::Idle,
+            (0, _) => Traffic::OnlyHits,
+            _ => Traffic::MissesOrWrites,
+        };
+        if self.budget.spend(nanos + RECORDING_NANOS * work.events, traffic) {
             self.review();
         }
     }

@@ -54,6 +54,19 @@ pub(super) struct Event {
     pub now_ms: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Work {
+    pub events: u64,
+    /// Writes to a miniature.
+    pub writes: u64,
+}
+
+impl Work {
+    pub(super) fn nominal_nanos(self) -> u64 {
+        self.events * EVENT_NANOS + self.writes * WRITE_NANOS
+    }
+}
+
 /// The real node's memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Footprint {
@@ -110,7 +123,7 @@ pub(super) struct Model {
     events: u64,
     /// The share of misses on formerly stored keys that a write has followed.
     refilled_share: f64,
-    nominal_nanos: u64,
+    work: Work,
 }
 
 impl Model {
@@ -126,7 +139,7 @@ impl Model {
             open_misses: vec![OpenMiss::default(); OPEN_MISSES],
             events: 0,
             refilled_share: 1.0,
-            nominal_nanos: 0,
+            work: Work::default(),
         }
     }
 
@@ -157,9 +170,9 @@ impl Model {
         self.threshold = threshold;
     }
 
-    /// Returns the nominal time of the steps since the last call.
-    pub(super) fn take_nominal_nanos(&mut self) -> u64 {
-        std::mem::take(&mut self.nominal_nanos)
+    /// Returns the work since the last call.
+    pub(super) fn take_work(&mut self) -> Work {
+        std::mem::take(&mut self.work)
     }
 
     /// Forgets the past reads. The miniatures keep their keys, as the real cache does.
@@ -224,7 +237,7 @@ impl Model {
 
     pub(super) fn apply(&mut self, event: Event) {
         let Event { key, access, now_ms } = event;
-        self.nominal_nanos += EVENT_NANOS;
+        self.work.events += 1;
         while self.miniatures.iter().any(|miniature| miniature.len() == MAX_ITEMS) {
             self.scale_rate(0.75);
         }
@@ -293,7 +306,7 @@ impl Model {
     }
 
     fn write_to(&mut self, size: usize, key: Key, value: Value, now_ms: u64) {
-        self.nominal_nanos += WRITE_NANOS;
+        self.work.writes += 1;
         self.miniatures[size].write(key, value, now_ms);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::budget::Budget;
+use super::budget::{Budget, Traffic};
 use super::miniature::{Key, MAX_ITEMS, Miniature, Value};
 use super::model::{Access, Event, Footprint, Model};
 use super::recorder::MAX_WAITING_EVENTS;
@@ -194,20 +194,32 @@ fn each_policy_keeps_its_kind_of_keys() {
     }
 }
 
-#[test]
-fn the_budget_finds_a_rate_within_its_share_and_raises_it_when_idle() {
-    // Simulating all keys would cost a fifth of the node's time.
+/// Runs a budget for `millis` of a node on which simulating all keys would cost a fifth of the time. Returns the budget
+/// and the simulation's share of the time.
+fn run_budget(millis: u64, traffic: Traffic) -> (Budget, f64) {
     let (mut budget, mut rate, mut spent) = (Budget::new(0), 1.0, 0);
-    for millis in 1..=20_000 {
+    for now in 1..=millis {
         let nanos = (200_000.0 * rate) as u64;
         spent += nanos;
-        if budget.spend(nanos) {
-            rate *= budget.review(millis * 1_000_000, 2000.0 * rate).unwrap_or(1.0);
+        if budget.spend(nanos, traffic) || now % 100 == 0 {
+            rate *= budget.review(now * 1_000_000, 2000.0 * rate).unwrap_or(1.0);
         }
     }
-    assert!((0.003..0.007).contains(&(spent as f64 / 20e9)), "{spent} ns at a rate of {rate}");
+    (budget, spent as f64 / (millis as f64 * 1e6))
+}
+
+#[test]
+fn the_budget_finds_a_rate_within_its_share_and_raises_it_when_idle() {
+    let (mut budget, share) = run_budget(20_000, Traffic::MissesOrWrites);
+    assert!((0.003..0.007).contains(&share), "{share}");
     assert_eq!(budget.review(30_000_000_000, 1000.0), None, "the sample is large enough");
     assert_eq!(budget.review(31_000_000_000, 50.0), Some(2.0));
+}
+
+#[test]
+fn the_credit_is_not_spent_on_reads_that_always_hit() {
+    assert!(run_budget(1000, Traffic::MissesOrWrites).1 > 0.015);
+    assert!(run_budget(1000, Traffic::OnlyHits).1 < 0.009);
 }
 
 fn estimating(estimator: &Arc<Estimator>) -> Keyspace {
