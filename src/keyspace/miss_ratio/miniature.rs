@@ -76,7 +76,7 @@ struct Item {
     hash: u64,
     expire_at_ms: u64,
     bytes: u32,
-    /// The time of the last use: one of the miniature's clocks, or the minute under LFU.
+    /// The time of the last use: the second, the minute under LFU, or one of the adaptive policy's clocks.
     used_at: u32,
     db: u16,
     uses: u8,
@@ -105,7 +105,7 @@ pub(super) struct Miniature {
     ghosts: Vec<Ghost>,
     bytes: u64,
     capacity_bytes: u64,
-    /// Counts insertions.
+    /// Counts insertions, by which an item on probation ages.
     clock: u32,
     /// Counts the items that [`Order::Adaptive`] has taken off probation. They age by this clock, so a scan does not
     /// age them.
@@ -226,11 +226,10 @@ impl Miniature {
                 self.promotions = self.promotions.wrapping_add(1);
                 (self.promotions, 1)
             }
-            Order::Adaptive
-            | Order::LeastRecentlyUsed
-            | Order::LeastRecentlyModified
-            | Order::SoonestExpiry
-            | Order::Random => (self.clock, 0),
+            Order::Adaptive => (self.clock, 0),
+            Order::LeastRecentlyUsed | Order::LeastRecentlyModified | Order::SoonestExpiry | Order::Random => {
+                (second(now_ms), 0)
+            }
         };
         let (Key { hash, db }, Value { bytes, expire_at_ms }) = (key, value);
         self.items.push(Item { hash, expire_at_ms, bytes, used_at, db, uses });
@@ -268,7 +267,7 @@ impl Miniature {
                 (item.used_at, item.uses) = (self.promotions, (item.uses + 1).min(ADAPTIVE_WEIGHTS.len() as u8 - 1));
             }
             Order::LeastRecentlyUsed | Order::LeastRecentlyModified | Order::SoonestExpiry | Order::Random => {
-                item.used_at = self.clock;
+                item.used_at = second(now_ms);
             }
         }
     }
@@ -313,7 +312,7 @@ impl Miniature {
         }
         let age = |clock: u32| u64::from(clock.wrapping_sub(item.used_at)) + 1;
         match self.rules.order {
-            Order::LeastRecentlyUsed | Order::LeastRecentlyModified => age(self.clock),
+            Order::LeastRecentlyUsed | Order::LeastRecentlyModified => u64::from(u32::MAX - item.used_at) + 1,
             Order::LeastFrequentlyUsed => 256 - u64::from(lfu_counter(item, self.rules, now_ms)),
             Order::Adaptive => {
                 age(if item.uses == 0 { self.clock } else { self.promotions })
@@ -338,6 +337,11 @@ impl Miniature {
 
 /// A new key's LFU counter, as in Redis.
 const INITIAL_LFU_COUNTER: u8 = 5;
+
+/// The real LRU clock counts seconds too, so a cache whose keys turn over faster than that evicts almost at random.
+fn second(now_ms: u64) -> u32 {
+    (now_ms / 1000) as u32
+}
 
 fn minute(now_ms: u64) -> u32 {
     (now_ms / 60_000) as u32

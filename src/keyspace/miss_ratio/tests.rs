@@ -25,7 +25,7 @@ struct Lru {
     /// Each key's last use and expiry, and the keys by last use.
     keys: HashMap<u64, (u64, Option<u64>)>,
     by_use: BTreeMap<u64, u64>,
-    /// Advances with every use, and also serves as the time.
+    /// Advances with every use, and also serves as the time in milliseconds.
     clock: u64,
     model: Model,
 }
@@ -52,7 +52,7 @@ impl Lru {
     }
 
     fn put(&mut self, number: u64, expiry: Option<u64>) -> Value {
-        self.clock += 1;
+        self.clock += 100;
         self.keys.insert(number, (self.clock, expiry));
         self.by_use.insert(self.clock, number);
         while FIXED_BYTES + self.keys.len() as u64 * KEY_BYTES > self.maxmemory {
@@ -122,7 +122,7 @@ fn more_memory_does_not_save_expired_or_deleted_keys() {
         if rng.below(5) == 0 {
             cache.delete(skewed(rng));
         }
-        cache.fetch(skewed(rng), Some(10_000))
+        cache.fetch(skewed(rng), Some(1_000_000))
     });
 }
 
