@@ -43,12 +43,31 @@ pub(crate) struct Paced {
 /// before it reads.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadAhead {
-    /// The client's input and output when this began.
+    /// The input and output that the client had when this began, and that any paused client may have.
     pub base_bytes: usize,
+    /// The client's totals when this began.
+    pub base_flow: Flow,
     /// False once the client has begun to read.
     pub is_growing: bool,
     /// Whether the log has reported that there is no room for more.
     pub has_warned: bool,
+}
+
+/// The bytes of commands that a client has run, and of their replies.
+#[derive(Clone, Copy)]
+pub(crate) struct Flow {
+    pub commands: u64,
+    pub replies: u64,
+}
+
+impl Flow {
+    /// Returns whether the replies are larger than the commands: since `base` if any have run, or else in total.
+    pub(crate) fn expands(self, base: Flow) -> bool {
+        match self.commands.saturating_sub(base.commands) {
+            0 => self.replies > self.commands,
+            commands => self.replies.saturating_sub(base.replies) > commands,
+        }
+    }
 }
 
 /// The number of replies that a client may await from other shards. Their size is unknown until they arrive, so under a

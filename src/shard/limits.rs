@@ -99,11 +99,11 @@ pub(crate) const PACED_TURN_BYTES: RangeInclusive<usize> = 32 * 1024..=256 * 102
 pub(crate) const PACED_POLL: RangeInclusive<Duration> = Duration::from_micros(200)..=Duration::from_millis(32);
 pub(crate) const PACED_POLLS_PER_MS: usize = 8;
 /// Under a budget, the output of one tick after which further clients wait for the next: an eighth of the budget, and
-/// at least this much. A sequenced read counts [`SEQUENCED_VALUE_GUESS_BYTES`] per key, as its reply comes later.
+/// at least this much. It includes the estimated replies of the sequenced commands in flight.
 pub const MIN_OUTPUT_PER_TICK_BYTES: usize = 2 << 20;
-pub(crate) const SEQUENCED_VALUE_GUESS_BYTES: usize = 512;
-/// After such a tick, clients wait up to [`TICK_HOLD_MS`] while this many bundles have not returned.
-pub(crate) const TICK_HOLD_BUNDLES: usize = 3;
+/// The range of that estimate per key. The lower end bounds the error when large values follow small ones.
+pub(crate) const SEQUENCED_VALUE_BYTES: RangeInclusive<usize> = 128..=1 << 20;
+/// The longest time that clients wait for those commands, so that a stalled shard does not stop the others.
 pub(crate) const TICK_HOLD_MS: u64 = 20;
 /// The change in a shard's sums of client memory at which it updates the node's, which all shards share.
 pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;
@@ -114,12 +114,12 @@ pub const STALLED_MS: u64 = 100;
 /// Reading ahead stops there, and stalled clients are closed at one and a half times as much.
 pub const MIN_BACKLOG_BYTES: usize = 12 << 20;
 /// At this multiple of the limit on backlogs, clients are closed even if they still read.
-pub const STALLED_BACKLOG_FACTOR: usize = 4;
+pub const STALLED_BACKLOG_FACTOR: usize = 2;
 /// Stalled clients are also closed when all held memory takes more than this fraction of the room between `maxmemory`
 /// and the memory of the container or machine. The allocator and snapshots need the rest.
 pub const HEADROOM_DIVISOR: usize = 3;
 /// The least backlog that a client counts for while its input is read ahead. This bounds the number of such clients,
-/// each of which may deliver a full socket buffer at once.
+/// each of which may deliver a full socket buffer at once. It is also the most earlier input that does not count.
 pub(crate) const MIN_READ_AHEAD_CHARGE_BYTES: usize = 256 * 1024;
 /// The proportion in which reading ahead holds the smaller and the larger of commands and replies.
 pub(crate) const READ_AHEAD_RATIO: usize = 8;

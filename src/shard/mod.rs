@@ -281,7 +281,10 @@ impl Service for Shard {
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
         if self.clients.has_runnable() || self.fairness.has_queued() {
-            io.tick_again();
+            // A bundle that returns wakes this shard.
+            let waits =
+                self.client_memory.pacer.waits_for_bundles(self.env.now_ms, self.sequenced.expected_reply_bytes());
+            if waits { io.poll_soon() } else { io.tick_again() }
         }
         if let Some(interval) = polling {
             io.poll_after(interval);
@@ -398,7 +401,7 @@ impl Shard {
     /// Resumes the clients and batches that are scheduled for this tick.
     fn resume_waiting(&mut self, io: &mut ShardIo) {
         self.fairness.begin_tick(self.env.now_ms, self.fairness.has_heavy_work(&self.batches));
-        self.client_memory.pacer.begin_tick(self.env.now_ms, self.sequenced.bundles_in_flight());
+        self.client_memory.pacer.begin_tick(self.env.now_ms, self.sequenced.expected_reply_bytes());
         let is_stream_check_due = self.replication.late_reads.suspend_check(&self.env, io);
         // A task may have ended a pause.
         self.resume_after_pause(io);

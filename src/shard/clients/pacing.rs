@@ -22,12 +22,12 @@ use tracing::warn;
 use super::memory::{ClientMemory, is_only_long_pipeline, safe_bytes};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
-use crate::session::pacing::{Paced, ReadAhead, Window};
+use crate::session::pacing::{Flow, Paced, ReadAhead, Window};
 use crate::session::table::ClientTable;
 use crate::shard::limits::{
-    BUDGET_USED_UP_MS, MIN_OUTPUT_PER_TICK_BYTES, ONLY_PIPELINE_BYTES, OUTPUT_PAUSE_BYTES, OUTPUT_PER_TURN_BYTES,
-    PACED_POLL, PACED_POLLS_PER_MS, PACED_TURN_BYTES, READ_AHEAD_RATIO, SMALL_OUTPUT_BYTES, STALLED_INPUT_BYTES,
-    STALLED_MS, TICK_HOLD_BUNDLES, TICK_HOLD_MS,
+    BUDGET_USED_UP_MS, MIN_OUTPUT_PER_TICK_BYTES, MIN_READ_AHEAD_CHARGE_BYTES, ONLY_PIPELINE_BYTES, OUTPUT_PAUSE_BYTES,
+    OUTPUT_PER_TURN_BYTES, PACED_POLL, PACED_POLLS_PER_MS, PACED_TURN_BYTES, READ_AHEAD_RATIO, SMALL_OUTPUT_BYTES,
+    STALLED_INPUT_BYTES, STALLED_MS, TICK_HOLD_MS,
 };
 use crate::shard::{Env, Shard, ShardIo};
 
@@ -78,15 +78,19 @@ impl Pacer {
         self.tick_bytes = 0;
     }
 
-    /// Begins a tick. After a full tick, it first waits briefly for the sequenced commands that were sent, whose
-    /// replies would otherwise pile up on a shard that is not running.
+    /// Returns whether the sequenced commands in flight, with replies of `expected_bytes`, leave no room for a turn.
     #[inline]
-    pub(in crate::shard) fn begin_tick(&mut self, now_ms: u64, bundles_in_flight: usize) {
-        let waits = self.is_tick_full()
-            && bundles_in_flight >= TICK_HOLD_BUNDLES
-            && now_ms.abs_diff(self.opened_ms) < TICK_HOLD_MS;
-        if !waits {
-            (self.tick_bytes, self.opened_ms) = (0, now_ms);
+    pub(in crate::shard) fn waits_for_bundles(&self, now_ms: u64, expected_bytes: usize) -> bool {
+        expected_bytes > self.max_tick_bytes && now_ms.abs_diff(self.opened_ms) < TICK_HOLD_MS
+    }
+
+    /// Begins a tick, in which the expected replies of the sequenced commands in flight count as output.
+    #[inline]
+    pub(in crate::shard) fn begin_tick(&mut self, now_ms: u64, expected_bytes: usize) {
+        if self.waits_for_bundles(now_ms, expected_bytes) {
+            self.tick_bytes = expected_bytes;
+        } else {
+            (self.tick_bytes, self.opened_ms) = (expected_bytes.min(self.max_tick_bytes / 2), now_ms);
         }
         self.used_up_ms = self.used_up_ms.filter(|since_ms| now_ms.abs_diff(*since_ms) < BUDGET_USED_UP_MS);
     }
@@ -140,7 +144,8 @@ impl ClientMemory {
     #[inline]
     pub(super) fn max_stalled_input(&self, env: &Env, client: &Client) -> usize {
         let read_ahead = client.output.paced.as_ref().and_then(|paced| paced.read_ahead);
-        if read_ahead.is_some_and(|ahead| ahead.is_growing) && self.may_read_ahead(env, client) {
+        let is_growing = read_ahead.is_some_and(|ahead| ahead.is_growing);
+        if is_growing && client.paused_by.has(PauseReason::OUTPUT) && self.may_read_ahead(env, client) {
             max_read_ahead(env)
         } else {
             STALLED_INPUT_BYTES
@@ -272,12 +277,15 @@ fn read_ahead(
         }
         return false;
     }
-    let first = ReadAhead { base_bytes: buffered + pending, is_growing: true, has_warned: false };
-    paced.read_ahead.get_or_insert(first).is_growing = true;
+    let commands = client.traffic.received_bytes.saturating_sub(buffered as u64);
+    let flow = Flow { commands, replies: client.traffic.sent_bytes + pending as u64 };
+    let base_bytes = buffered.min(MIN_READ_AHEAD_CHARGE_BYTES) + pending;
+    let first = ReadAhead { base_bytes, base_flow: flow, is_growing: true, has_warned: false };
+    let ahead = paced.read_ahead.get_or_insert(first);
+    ahead.is_growing = true;
     // Mostly hold whichever has been smaller so far, commands or replies. The other keeps a share, because the rest of
     // the pipeline may differ.
-    let executed = client.traffic.received_bytes.saturating_sub(buffered as u64);
-    let enough = match client.traffic.sent_bytes + pending as u64 > executed {
+    let enough = match flow.expands(ahead.base_flow) {
         true => pending.max(paced.burst_bytes).saturating_mul(READ_AHEAD_RATIO),
         false => pending / READ_AHEAD_RATIO,
     };

@@ -8,9 +8,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::resp::Args;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::limits::{
-    BUNDLES_IN_FLIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT, SEQUENCED_VALUE_GUESS_BYTES,
-};
+use crate::shard::limits::{BUNDLES_IN_FLIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT};
 use crate::shard::mesh::backpressure;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::call::{Call, Route};
@@ -97,7 +95,7 @@ impl Shard {
         counters.sequenced_commands += self.sequenced.draft.commands().len() as u64;
         counters.sequenced_keys += self.sequenced.draft.keys().len() as u64;
         if !self.sequenced.draft.traits().may_propagate() {
-            self.client_memory.pacer.note_output(self.sequenced.draft.items() * SEQUENCED_VALUE_GUESS_BYTES);
+            self.client_memory.pacer.note_output(self.sequenced.forecast.bytes_for(self.sequenced.draft.keys().len()));
         }
         client.pause_if_too_much_in_flight();
         if self.env.config.notify_keyspace_events.any() {

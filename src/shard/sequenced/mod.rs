@@ -26,6 +26,7 @@
 
 mod bundle;
 mod draft;
+mod forecast;
 mod gathering;
 pub(super) mod omission;
 mod order;
@@ -54,6 +55,7 @@ pub(super) struct Sequenced {
     postponed: Vec<Bundle>,
     /// The number of placed bundles that have not returned.
     in_flight: usize,
+    forecast: forecast::Forecast,
     /// The bundles whose fragments have run here in this tick.
     finished: Vec<Arc<Bundle>>,
     spare: Vec<Bundle>,
@@ -70,8 +72,10 @@ impl Sequenced {
         self.ready.is_empty() && self.postponed.is_empty() && self.in_flight == 0
     }
 
-    pub(super) fn bundles_in_flight(&self) -> usize {
-        self.in_flight
+    /// Returns the estimated size of the replies that the bundles in flight will return.
+    #[inline]
+    pub(super) fn expected_reply_bytes(&self) -> usize {
+        self.forecast.bytes_in_flight()
     }
 
     /// Frees the buffers that are left over from a burst.

@@ -9,6 +9,7 @@ use std::sync::atomic::{Ordering, fence};
 
 use super::bundle::Unit;
 use super::draft::Router;
+use super::forecast::read_keys;
 use super::omission::Rule;
 use super::{Bundle, Sequenced};
 use crate::commands::traits::CombinedFlags;
@@ -72,6 +73,7 @@ impl Shard {
         if is_free {
             bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
             self.sequenced.in_flight += 1;
+            self.sequenced.forecast.on_placed(read_keys(&bundle));
             self.metrics.stats.counters.bundles += 1;
             let others = bundle.participants.iter().filter(|owner| **owner != self.env.id);
             self.metrics.stats.counters.bundle_parts_sent += others.count() as u64;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Bundle;
 use super::bundle::{FragmentResult, Output, Unit};
+use super::forecast::read_keys;
 use crate::commands::Error;
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
@@ -118,12 +119,14 @@ impl Shard {
         self.sequenced.in_flight -= 1;
         let mut joiner = take(&mut self.sequenced.joiner);
         joiner.readers.resize_with(self.env.shards(), Reader::default);
-        let mut log = LogBatch::default();
+        let (mut log, mut reply_bytes) = (LogBatch::default(), 0);
         for &owner in &bundle.participants {
             let output = take(&mut *bundle.parts[owner].output());
             log.extend(&output.prelude);
+            reply_bytes += output.replies.buf.len();
             joiner.readers[owner] = Reader { output, ..Reader::default() };
         }
+        self.sequenced.forecast.on_finished(read_keys(&bundle), reply_bytes);
         for unit in &bundle.units {
             self.answer_unit(&bundle, unit, &mut joiner);
             log.append_block(&joiner.log);
