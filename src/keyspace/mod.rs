@@ -22,6 +22,7 @@ mod compaction;
 mod compression;
 mod directory;
 mod entry;
+mod entry_array;
 mod eviction;
 mod expiry;
 mod export;

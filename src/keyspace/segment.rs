@@ -8,7 +8,7 @@
 //!
 //! Invariants
 //! - A segment has at most [`MAX_SEGMENT_LEN`] entries, unless they all have the same position and cannot be split.
-//! - Both arrays have the same length, and `fingerprints[i]` is the fingerprint of `entries[i]`.
+//! - Each entry is stored with the fingerprint of its tag.
 //! - Growing, shrinking and merging dereference no entry.
 //! - `earliest_ms` is no later than the segment's earliest expiry, and is `NEVER` if there is none.
 //!
@@ -16,18 +16,17 @@
 //! would pay for, and it allocates fingerprints on demand instead of keeping all 112 inline.
 
 use super::entry::Entry;
+use super::entry_array::EntryArray;
 use super::hash::Hasher;
 use super::prefetch;
-use crate::base::memory;
-use crate::types::extendible::{MAX_SEGMENT_LEN, STEP, capacity_for, matches, should_shrink};
+use crate::types::extendible::{MAX_SEGMENT_LEN, STEP, matches};
 
 /// The timestamp that stands for "no expiry".
 pub(super) const NEVER: u64 = u64::MAX;
 
 #[derive(Debug)]
 pub(super) struct Segment {
-    entries: Vec<Entry>,
-    fingerprints: Vec<u8>,
+    array: EntryArray,
     pub earliest_ms: u64,
     /// The epoch (sequence number) of the last snapshot that wrote this segment. A running snapshot with a higher epoch
     /// still has to write it.
@@ -43,15 +42,7 @@ pub(super) struct Segment {
 
 impl Default for Segment {
     fn default() -> Self {
-        Self {
-            entries: Vec::new(),
-            fingerprints: Vec::new(),
-            earliest_ms: NEVER,
-            version: 0,
-            expiry_sum_ms: 0,
-            volatile: 0,
-            depth: 0,
-        }
+        Self { array: EntryArray::default(), earliest_ms: NEVER, version: 0, expiry_sum_ms: 0, volatile: 0, depth: 0 }
     }
 }
 
@@ -88,7 +79,7 @@ impl Segment {
 
     #[inline]
     pub(super) fn len(&self) -> usize {
-        self.entries.len()
+        self.array.len()
     }
 
     #[inline]
@@ -110,7 +101,7 @@ impl Segment {
     #[inline]
     pub(super) fn find_by(&self, tag: u16, mut accept: impl FnMut(&Entry) -> bool) -> Option<usize> {
         let mut is_wanted = |bucket: &usize| {
-            let entry = &self.entries[*bucket];
+            let entry = &self.array.entries()[*bucket];
             entry.tag() == tag && accept(entry)
         };
         self.candidates(tag).find(&mut is_wanted).or_else(|| (MAX_SEGMENT_LEN..self.len()).find(is_wanted))
@@ -121,7 +112,7 @@ impl Segment {
     /// Compares all fingerprints, because stopping at the first match would mispredict a branch in most lookups.
     #[inline(always)]
     pub(super) fn candidates(&self, tag: u16) -> Candidates {
-        let (all, wanted) = (&self.fingerprints[..self.fingerprints.len().min(MAX_SEGMENT_LEN)], fingerprint(tag));
+        let (all, wanted) = (&self.array.fingerprints()[..self.len().min(MAX_SEGMENT_LEN)], fingerprint(tag));
         let Some(last) = all.len().checked_sub(STEP) else {
             return Candidates(all.iter().rev().fold(0, |bits, other| bits << 1 | u128::from(*other == wanted)));
         };
@@ -137,22 +128,24 @@ impl Segment {
     /// Prefetches the array of fingerprints (one hash byte per entry), which a lookup searches first.
     #[inline]
     pub(super) fn prefetch_fingerprints(&self) {
-        let last = self.fingerprints.len().saturating_sub(1);
-        [0, last / 2, last].into_iter().for_each(|at| prefetch::line(self.fingerprints.as_ptr().wrapping_add(at)));
+        let last = self.len().saturating_sub(1);
+        [0, last / 2, last]
+            .into_iter()
+            .for_each(|at| prefetch::line(self.array.fingerprints().as_ptr().wrapping_add(at)));
     }
 
     /// Prefetches the pointers of the first and the last candidate. For one key in seven, the first is a different key.
     #[inline]
     pub(super) fn prefetch_pointers(&self, candidates: Candidates) {
         let bits = candidates.0 | u128::from(candidates.0 == 0);
-        prefetch::line(self.entries.as_ptr().wrapping_add(bits.trailing_zeros() as usize));
-        prefetch::line(self.entries.as_ptr().wrapping_add(bits.ilog2() as usize));
+        prefetch::line(self.array.entries().as_ptr().wrapping_add(bits.trailing_zeros() as usize));
+        prefetch::line(self.array.entries().as_ptr().wrapping_add(bits.ilog2() as usize));
     }
 
     /// Prefetches the pointer at an index, which need not be in use.
     #[inline]
     pub(super) fn prefetch_pointer(&self, bucket: usize) {
-        prefetch::line(self.entries.as_ptr().wrapping_add(bucket));
+        prefetch::line(self.array.entries().as_ptr().wrapping_add(bucket));
     }
 
     /// Prefetches what [`Segment::take`] touches beside the removed pointer.
@@ -165,71 +158,53 @@ impl Segment {
     /// Prefetches the first candidate with this tag, and returns whether there is one.
     #[inline]
     pub(super) fn prefetch_entry(&self, tag: u16, candidates: Candidates) -> bool {
-        let found = candidates.map(|bucket| &self.entries[bucket]).find(|entry| entry.tag() == tag);
+        let found = candidates.map(|bucket| &self.array.entries()[bucket]).find(|entry| entry.tag() == tag);
         found.inspect(|entry| entry.prefetch()).is_some()
     }
 
     #[inline]
     pub(super) fn get(&self, bucket: usize) -> Option<&Entry> {
-        self.entries.get(bucket)
+        self.array.entries().get(bucket)
     }
 
     #[inline]
     pub(super) fn get_mut(&mut self, bucket: usize) -> Option<&mut Entry> {
-        self.entries.get_mut(bucket)
+        self.array.entries_mut().get_mut(bucket)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter()
+        self.array.entries().iter()
     }
 
-    pub(super) fn into_entries(self) -> Vec<Entry> {
-        self.entries
+    pub(super) fn into_entries(self) -> impl Iterator<Item = Entry> {
+        self.array.into_entries()
     }
 
     /// Iterates mutably. The caller must not change keys or expiries.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
-        self.entries.iter_mut()
+        self.array.entries_mut().iter_mut()
     }
 
     /// Inserts an entry whose key is absent, and returns its index.
     #[inline]
     pub(super) fn insert(&mut self, entry: Entry) -> usize {
-        if self.entries.len() == self.entries.capacity() {
-            self.resize(self.entries.len() + 1);
-        }
         if let Some(at_ms) = entry.expire_at_ms() {
             self.note_expiry(at_ms);
         }
         self.push(entry);
-        self.entries.len() - 1
+        self.array.len() - 1
     }
 
     #[inline]
     fn push(&mut self, entry: Entry) {
-        self.fingerprints.push(fingerprint(entry.tag()));
-        self.entries.push(entry);
-    }
-
-    /// Resizes the arrays to hold `len` entries, which must be at least the current number.
-    #[cold]
-    fn resize(&mut self, len: usize) {
-        let capacity = capacity_for(len);
-        let more = capacity - self.len();
-        self.entries.reserve_exact(more);
-        self.entries.shrink_to(capacity);
-        self.fingerprints.reserve_exact(more);
-        self.fingerprints.shrink_to(capacity);
+        let fingerprint = fingerprint(entry.tag());
+        self.array.push(entry, fingerprint);
     }
 
     /// Removes the entry at index `bucket`. The last entry moves into the gap, and the others stay in place.
     #[inline]
     pub(super) fn take(&mut self, bucket: usize) -> Option<Entry> {
-        if bucket >= self.len() {
-            return None;
-        }
-        self.fingerprints.swap_remove(bucket);
-        let entry = self.entries.swap_remove(bucket);
+        let entry = self.array.swap_remove(bucket)?;
         if let Some(at_ms) = entry.expire_at_ms() {
             self.forget_expiry(at_ms);
         }
@@ -256,20 +231,18 @@ impl Segment {
 
     /// Recomputes `earliest_ms` from the entries, turning the lower bound into the exact earliest expiry.
     pub(super) fn recompute_earliest_expiry(&mut self) {
-        self.earliest_ms = self.entries.iter().filter_map(Entry::expire_at_ms).min().unwrap_or(NEVER);
+        self.earliest_ms = self.array.entries().iter().filter_map(Entry::expire_at_ms).min().unwrap_or(NEVER);
     }
 
     /// Shrinks the arrays if a large part of their capacity is unused.
     #[inline]
     pub(super) fn shrink(&mut self) {
-        if should_shrink(self.len(), self.entries.capacity()) {
-            self.resize(self.len());
-        }
+        self.array.shrink();
     }
 
     /// Moves the two arrays out of sparse allocator pages. Returns the bytes moved.
     pub(super) fn relocate(&mut self) -> usize {
-        memory::relocate(&mut self.entries) + memory::relocate(&mut self.fingerprints)
+        self.array.relocate()
     }
 
     /// Returns a mask of the position bits that can differ between the segment's entries.
@@ -282,9 +255,9 @@ impl Segment {
     /// and is the first bit in which the entries' positions can differ.
     pub(super) fn split(&mut self, hasher: &Hasher, bit: u8) -> Segment {
         debug_assert!(self.len() <= MAX_SEGMENT_LEN && bit >= self.depth);
-        self.entries.iter().for_each(Entry::prefetch);
+        self.array.entries().iter().for_each(Entry::prefetch);
         let mut upper_half = 0u128;
-        for (index, entry) in self.entries.iter().enumerate() {
+        for (index, entry) in self.array.entries().iter().enumerate() {
             if hasher.position(entry.key()) << bit >> 63 != 0 {
                 upper_half |= 1 << index;
             }
@@ -300,9 +273,9 @@ impl Segment {
             return upper;
         }
         let mut lower = Segment { version: self.version, depth: self.depth, ..Segment::default() };
-        lower.resize(self.len() - moving);
-        upper.resize(moving);
-        for (index, entry) in std::mem::take(self).entries.into_iter().enumerate() {
+        lower.array.reserve(self.len() - moving);
+        upper.array.reserve(moving);
+        for (index, entry) in (0..self.len()).rev().zip(std::mem::take(self).into_entries()) {
             let half = if upper_half >> index & 1 == 0 { &mut lower } else { &mut upper };
             half.insert(entry);
         }
@@ -312,20 +285,17 @@ impl Segment {
 
     /// Absorbs all entries of a neighbouring segment. The caller sets the new depth.
     pub(super) fn merge(&mut self, other: Segment) {
-        let together = self.len() + other.len();
-        if together > self.entries.capacity() {
-            self.resize(together);
-        }
+        self.array.reserve(self.len() + other.len());
         self.version = self.version.min(other.version);
         self.volatile += other.volatile;
         self.expiry_sum_ms += other.expiry_sum_ms;
         self.earliest_ms = self.earliest_ms.min(other.earliest_ms);
-        other.entries.into_iter().for_each(|entry| self.push(entry));
+        other.into_entries().for_each(|entry| self.push(entry));
     }
 
     /// Returns the size of the two arrays in bytes, excluding the entries' allocations.
     pub(super) fn table_bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<Entry>() + self.fingerprints.capacity()
+        self.array.heap_bytes()
     }
 }
 
@@ -344,11 +314,13 @@ mod tests {
         for n in 0..MAX_SEGMENT_LEN {
             segment.insert(entry(n));
         }
+        let bytes = segment.table_bytes();
+        assert!(bytes <= 1024);
         for n in 0..10_000 {
             segment.take(n * 31 % segment.len());
             segment.shrink();
             segment.insert(entry(MAX_SEGMENT_LEN + n));
-            assert_eq!(segment.table_bytes(), MAX_SEGMENT_LEN * 9);
+            assert_eq!(segment.table_bytes(), bytes);
         }
         assert_eq!(segment.len(), MAX_SEGMENT_LEN);
     }
@@ -384,6 +356,6 @@ mod tests {
 
     #[test]
     fn stays_small() {
-        assert_eq!(size_of::<Segment>(), 80);
+        assert_eq!(size_of::<Segment>(), 48);
     }
 }

@@ -5,6 +5,7 @@ from argparse import Namespace
 from contextlib import closing
 
 from ..programs import BenchError, Program
+from ..servers import encode
 from ..tables import print_table
 from .churn import churn
 from .common import MIB, NUMBER, in_writes, node, numbered, report, shards_name, verdict
@@ -53,10 +54,9 @@ def resident(build: Program, options: Namespace) -> bool:
 
 
 def small_hash(number: int) -> bytes:
-    """The small hash of `cargo bench --bench compare -- --type-memory`."""
-    key, value = b"key:%d" % number, b"value:%d" % number
-    fields = b"".join(b"$7\r\nfield:%d\r\n$%d\r\n%s\r\n" % (field, len(value), value) for field in range(1, 6))
-    return b"*12\r\n$4\r\nHSET\r\n$%d\r\n%s\r\n%s" % (len(key), key, fields)
+    """A hash of five fields whose key and contents take 110 bytes with their lengths and the entry's header."""
+    pairs = (part for field in range(5) for part in (f"field{field}", f"val:{number:06}"))
+    return encode("HSET", f"key:{number:07}", *pairs)
 
 
 def overhead(build: Program, options: Namespace) -> bool:

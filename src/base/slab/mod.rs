@@ -1,4 +1,4 @@
-//! The allocator for keyspace entries, which are most of a cache's memory.
+//! The allocator for keyspace entries and the segments that hold them, which are most of a cache's memory.
 //!
 //! It does three things that the global allocator does not. Its size classes are two to four times finer. Its pages all
 //! have one size, so memory that one value size frees can hold any other. And it knows how full each page is, whichever

@@ -27,12 +27,14 @@ const _: () = assert!(REGION_BYTES / PAGE_BYTES * size_of::<Page>() <= PAGE_BYTE
 static RESIDENT: SegQueue<&'static Page> = SegQueue::new();
 /// Unused pages that are not resident.
 static RELEASED: SegQueue<&'static Page> = SegQueue::new();
-static EXTENT: Mutex<Extent> = Mutex::new(Extent { unused: 0..0, total_bytes: 0 });
+static EXTENT: Mutex<Extent> = Mutex::new(Extent { unused: 0..0, total_bytes: 0, newest_huge: 0..0 });
 
 struct Extent {
     /// The part of the newest region that has not been added to the pool.
     unused: Range<usize>,
     total_bytes: usize,
+    /// The pages that were added last, if they are a huge page.
+    newest_huge: Range<usize>,
 }
 
 /// Returns the descriptor of the page that contains `address`.
@@ -82,8 +84,9 @@ fn grow() {
     // Many shards with a few keys each take many pages and touch little of them. Huge pages would make it all resident.
     let is_huge = extent.total_bytes >= SMALL_PAGES_BYTES && memory::used_bytes() >= extent.total_bytes / 2;
     (extent.unused.start, extent.total_bytes) = (added.end, extent.total_bytes + GROWTH_BYTES);
-    if is_huge {
-        sys::advise(added.clone(), PageAdvice::Huge);
+    let previous = std::mem::replace(&mut extent.newest_huge, if is_huge { added.clone() } else { 0..0 });
+    for addresses in [previous, extent.newest_huge.clone()].into_iter().filter(|addresses| !addresses.is_empty()) {
+        sys::advise(addresses, PageAdvice::Huge);
     }
     let queue = if is_huge { &RESIDENT } else { &RELEASED };
     for start in added.step_by(PAGE_BYTES).filter(|start| start % REGION_BYTES != 0) {
@@ -96,6 +99,11 @@ fn grow() {
 /// being split.
 pub(super) fn release() {
     let mut pages: Vec<&Page> = std::iter::from_fn(|| RESIDENT.pop()).take(RESIDENT.len()).collect();
+    if !pages.is_empty() {
+        // The newest huge page is partly unused. The kernel must not fill it again until the pool has grown past it.
+        let extent = EXTENT.lock().unwrap_or_else(PoisonError::into_inner);
+        sys::advise(extent.newest_huge.clone(), PageAdvice::Small);
+    }
     pages.sort_unstable_by_key(|page| start_of(page));
     // A run ends at a huge page boundary, so that its pages are soon available again.
     let is_same_run = |a: &&Page, b: &&Page| start_of(a) + PAGE_BYTES == start_of(b) && start_of(b) % GROWTH_BYTES != 0;

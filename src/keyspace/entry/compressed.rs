@@ -1,7 +1,7 @@
 //! Compressed string entries, and the flags by which plain strings are chosen for compression.
 //!
-//! A compressed value is stored inline: a [`Header`], then the blocks. The allocator's size classes would waste about a
-//! twelfth of such entries, so an entry is cut to fill a class exactly, and the rest of the blocks is a second, small
+//! A compressed value is stored inline: a [`Header`], then the blocks. The allocator's size classes would waste up to an
+//! eighth of such entries, so an entry is cut to fill a class exactly, and the rest of the blocks is a second, small
 //! allocation: the *tail*.
 //!
 //! Invariants
@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use super::encoding::{Encoding, INCOMPRESSIBLE_BIT, StoredValue};
 use super::{EMBEDDED_BYTES, Entry, MODIFIED_IN_PLACE_BIT, SHARED_BYTES};
 use crate::base::memory::{self, good_size};
+use crate::base::slab;
 use crate::keyspace::{StrRef, ValueRef};
 use crate::types::compressed::CompressedStr;
 
@@ -232,10 +233,10 @@ impl Header {
 /// Returns how many of an entry's `size` bytes to store as a tail, so that the rest fills a size class. Returns 0 if
 /// that saves no memory.
 fn best_tail_bytes(size: usize) -> usize {
-    // There are four size classes per doubling.
-    let tail = size % (1 << size.ilog2().saturating_sub(2));
-    let saves = good_size(size - tail) + good_size(tail) < good_size(size);
-    if saves && u16::try_from(tail).is_ok() { tail } else { 0 }
+    // There are four or eight size classes per doubling.
+    let tails = [0, size % (1 << size.ilog2().saturating_sub(3)), size % (1 << size.ilog2().saturating_sub(2))];
+    let total_bytes = |tail: &usize| slab::block_bytes(size - tail) + if *tail > 0 { good_size(*tail) } else { 0 };
+    tails.into_iter().filter(|tail| u16::try_from(*tail).is_ok()).min_by_key(total_bytes).unwrap_or(0)
 }
 
 /// The compressed strings of the whole process.

@@ -32,7 +32,7 @@ use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
 const MAX_RANDOM_PICKS: usize = 100;
 
 /// Segments whose arrays are compacted each time that one segment grows: all of them while a table grows by 2 %.
-const COMPACTED_SEGMENTS_PER_GROWTH: usize = 12;
+const COMPACTED_SEGMENTS_PER_GROWTH: usize = 6;
 
 /// The location of an entry, valid until the next insertion or removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
