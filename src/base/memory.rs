@@ -27,9 +27,8 @@ const SLOTS: usize = 256;
 /// Size classes up to this size are computed by [`good_size`]. Larger ones are queried from mimalloc.
 const MAX_COMPUTED_CLASS_BYTES: usize = 32 << 10;
 
-/// mimalloc keeps blocks of these sizes in pages of 4 MiB, of which each thread has a partly used one per size class.
-/// Larger blocks have a page of their own.
-const LARGE_PAGE_BLOCK_BYTES: Range<usize> = (80 << 10) + 1..(512 << 10) + 1;
+/// Blocks of these sizes share pages of 512 KiB or 4 MiB, which are rarely empty. Larger blocks have a page each.
+pub(crate) const LARGE_BLOCK_BYTES: Range<usize> = 16 << 10..(512 << 10) + 1;
 
 /// A page is sparse if at most this percentage of its blocks is in use. This bounds what compaction leaves unused.
 pub(super) const SPARSE_PERCENT: usize = 90;
@@ -126,7 +125,7 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         adjust(-(good_size(layout.size()) as i64));
-        if LARGE_PAGE_BLOCK_BYTES.contains(&layout.size()) && RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) {
+        if LARGE_BLOCK_BYTES.contains(&layout.size()) && RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) {
             // SAFETY: the caller gives the block up. Its first page stays, because mimalloc writes a link there.
             unsafe { sys::discard(block.addr() + 1..block.addr() + good_size(layout.size())) };
         }
@@ -139,7 +138,7 @@ unsafe impl GlobalAlloc for Counting {
         // mimalloc shrinks a block in place down to half of its size. The rest would be resident, but neither counted
         // nor visible to compaction. Copying the largest blocks would stall the thread.
         if new_size < layout.size()
-            && layout.size() < LARGE_PAGE_BLOCK_BYTES.end
+            && layout.size() < LARGE_BLOCK_BYTES.end
             && good_size(new_size) != good_size(layout.size())
         {
             // SAFETY: the caller guarantees that the new size is valid with this alignment, and the old block has more.
@@ -319,17 +318,12 @@ pub fn release() {
     mi_collect(true);
 }
 
-/// Sets whether a freed block of 80 to 512 KiB is returned to the operating system at once. That makes its next use
-/// slower, but its page of 4 MiB is rarely empty.
+/// Sets whether a freed block of [`LARGE_BLOCK_BYTES`] is returned to the operating system at once, but for its first
+/// 4 KiB. That makes its next use slower.
 pub(crate) fn release_large_blocks_when_freed(is_on: bool) {
     if RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) != is_on {
         RELEASES_LARGE_BLOCKS.store(is_on, Ordering::Relaxed);
     }
-}
-
-/// Returns whether a block of `bytes` may share its page with other blocks.
-pub(crate) fn shares_page(bytes: usize) -> bool {
-    bytes < LARGE_PAGE_BLOCK_BYTES.end
 }
 
 /// Returns whether `block` is on a sparse page of mimalloc. Compaction moves such blocks so that the page can be freed.
@@ -360,6 +354,8 @@ pub struct DefragStats {
     pub bytes: usize,
     /// The part of `bytes` that was moved without knowing whether its page was sparse.
     pub blind_bytes: usize,
+    /// Set by the caller to leave the largest strings where they are.
+    pub skips_largest: bool,
 }
 
 /// Reallocates `vector` with the same capacity if it is in a mostly empty allocator page. Returns the number of bytes

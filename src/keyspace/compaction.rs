@@ -28,6 +28,11 @@ pub struct Compaction {
 }
 
 impl Compaction {
+    /// Starts a pass. `skips_largest` saves copying strings above 80 KiB, for when freed ones are released anyway.
+    pub fn new(skips_largest: bool) -> Compaction {
+        Compaction { moves: DefragStats { skips_largest, ..DefragStats::default() }, ..Compaction::default() }
+    }
+
     /// Returns the bytes moved out of pages that were known to be sparse.
     pub fn moved_bytes(&self) -> usize {
         self.moves.bytes - self.moves.blind_bytes

@@ -3,10 +3,13 @@
 use bytes::{Bytes, BytesMut};
 
 use super::encoding::Encoding;
-use super::{ADDRESS_MASK, Entry, SHARED_BYTES, tag_pointer};
-use crate::base::memory::{DefragStats, is_sparse, shares_page};
+use super::{ADDRESS_MASK, Entry, tag_pointer};
+use crate::base::memory::{DefragStats, LARGE_BLOCK_BYTES, is_sparse};
 use crate::base::slab;
 use crate::types::Object;
+
+/// The size above which [`DefragStats::skips_largest`] applies. The 4 KiB that a released block keeps are 5 % of it.
+const LARGEST_FROM_BYTES: usize = 80 << 10;
 
 impl Entry {
     /// Reallocates the parts of the entry and its value that are on sparsely used allocator pages. Shared memory is not
@@ -56,7 +59,7 @@ impl Entry {
 /// A large string always moves. It may have been allocated by the shard that received it, or be in a page for large
 /// blocks, and mimalloc does not tell how full those pages are. Moving all of them packs the pages just as well.
 fn begin_move(text: &[u8], capacity: usize, moves: &mut DefragStats) -> bool {
-    let is_blind = capacity >= SHARED_BYTES && shares_page(capacity);
+    let is_blind = LARGE_BLOCK_BYTES.contains(&capacity) && !(moves.skips_largest && capacity > LARGEST_FROM_BYTES);
     let is_moved = is_blind || text.first().is_some_and(is_sparse);
     moves.bytes += if is_moved { text.len() } else { 0 };
     moves.blind_bytes += if is_blind { text.len() } else { 0 };

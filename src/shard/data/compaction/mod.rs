@@ -38,12 +38,17 @@ const MAX_CATCH_UP_STEP: Duration = Duration::from_millis(20);
 const ITEMS_PER_SLICE: usize = 128;
 /// The share of the time for a pass that MEMORY PURGE asked for: it pauses only for the ticks between its steps.
 const PURGE_CPU_PERCENT: u32 = 100;
+/// Under pressure, large blocks are released as they are freed. Only one pass in this many then moves the largest
+/// strings, which fills the blocks that were freed before the pressure began.
+const FULL_PASS_ONE_IN: u32 = 16;
 
 #[derive(Default)]
 pub(crate) struct Compaction {
     settings: Settings,
     pass: Option<Pass>,
     backoff: Backoff,
+    /// The number of passes so far.
+    passes: u32,
     /// The shard's count of changes at the end of the last tick.
     seen_changes: u64,
     /// The node's count of releases when this thread last gave up its empty pages.
@@ -139,14 +144,19 @@ impl Data {
 
     fn start_pass(&mut self, env: &Env, is_purge: bool) {
         let Some((core, tasks)) = env.executor() else { return };
+        let (reading, number) = (env.shared.memory_gauge.reading(), self.compaction.passes);
+        self.compaction.passes = number.wrapping_add(1);
+        let skips_largest = !is_purge
+            && self.compaction.settings.is_under_pressure(reading)
+            && !number.is_multiple_of(FULL_PASS_ONE_IN);
         let pass = Pass {
-            walk: keyspace::Compaction::default(),
+            walk: keyspace::Compaction::new(skips_largest),
             is_complete: false,
             is_purge,
             cpu_percent: if is_purge { PURGE_CPU_PERCENT } else { 0 },
             started: Instant::now(),
             keys_at_start: self.keyspace.evictable(false),
-            resident_at_start: env.shared.memory_gauge.reading().resident,
+            resident_at_start: reading.resident,
         };
         if self.compaction.pass.replace(pass).is_none() {
             tasks.spawn(run_in_background(core));

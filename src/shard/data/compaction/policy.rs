@@ -22,6 +22,8 @@ const FIXED_ALLOWANCE_BYTES: usize = 24 * MIB;
 const PRESSURE_PERCENT: usize = 40;
 /// The share of that allowance by which a pass must be complete. The rest covers the delay until pages are released.
 const DEADLINE_PERCENT: usize = 70;
+/// Under pressure, `active-defrag-threshold-lower` is divided by this, because clients may need the rest of the allowance.
+const PRESSURE_DIVISOR: usize = 3;
 
 /// The interval between releases under pressure.
 const URGENT_RELEASE_INTERVAL_MS: u64 = 10;
@@ -100,7 +102,8 @@ impl Settings {
 
     /// Returns whether the gap is large enough for a pass.
     pub(super) fn is_fragmented(&self, reading: Reading) -> bool {
-        self.is_enabled && reading.gap >= self.ignore_bytes.max(reading.used / 100 * self.threshold_percents.0)
+        let percent = self.threshold_percents.0 / if self.is_under_pressure(reading) { PRESSURE_DIVISOR } else { 1 };
+        self.is_enabled && reading.gap >= self.ignore_bytes.max(reading.used / 100 * percent)
     }
 
     /// Returns whether resident memory nears its bound, and releasing the gap would make a difference.
@@ -206,6 +209,7 @@ mod tests {
         let default = settings(|_| ());
         let gaps = [(10, 3), (10, 5), (1000, 99), (1000, 101)];
         assert_eq!(gaps.map(|(used, gap)| default.is_fragmented(reading(used, gap))), [false, true, false, true]);
+        assert!(settings(|config| config.maxmemory = 900 << 20).is_fragmented(reading(1000, 40)));
         assert!(!settings(|config| config.activedefrag = false).is_fragmented(reading(10, 500)));
         assert!(!settings(|config| config.active_defrag_ignore_bytes = 99 << 20).is_fragmented(reading(10, 98)));
         assert!(!settings(|config| config.active_defrag_threshold_lower = 300).is_fragmented(reading(100, 290)));
