@@ -144,3 +144,19 @@ fn keys_that_changed_their_shard_are_compacted_during_a_snapshot() {
     let mut loaded = restarted.conn();
     assert_eq!([conn.ok("DEBUG DIGEST"), loaded.ok("DEBUG DIGEST")], [digest.clone(), digest]);
 }
+
+/// An evicted key that the snapshot has not reached is copied into its queue, so evicting it frees nothing at first.
+#[test]
+fn a_slow_snapshot_does_not_cause_more_evictions() {
+    let limits = ["--maxmemory", "32mb", "--maxmemory-policy", "allkeys-random", "--rdbcompression", "no"];
+    let (_server, mut conn) = start(2, &limits);
+    let value = vec![b'v'; 4000];
+    for_each_key(&mut conn, "SET", (0..9000).map(|n| format!("old:{n}")), &[&value]);
+    let keys = conn.ok("DBSIZE").int();
+    conn.ok("CONFIG SET rdb-key-save-delay 5000");
+    conn.ok("BGSAVE");
+    for_each_key(&mut conn, "SET", (0..1000).map(|n| format!("new:{n}")), &[&value]);
+    assert_eq!(info_number(&mut conn, "rdb_bgsave_in_progress"), 1);
+    let left = conn.ok("DBSIZE").int();
+    assert!(left > keys * 9 / 10, "{left} of {keys} keys are left");
+}

@@ -28,6 +28,7 @@ use super::segment::Segment;
 use super::space::Garbage;
 use super::table::{EntryPlace, Table};
 use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
+use crate::base::memory::{self, Uncounted};
 use crate::rdb::{Compression, LargeWriter, Piece, SplitMode, is_large, write_record};
 use crate::slots;
 use crate::types::Object;
@@ -116,6 +117,9 @@ pub(super) struct Snapshot {
     /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, and of the
     /// entries in `compressed`.
     queued_bytes: usize,
+    /// The memory of the records that changes have forced. If it counted towards `maxmemory`, evicting a pending key
+    /// would free nothing, and eviction would go on until the snapshot had passed the victims.
+    uncounted: Uncounted,
     stats: SnapshotStats,
     /// The database that the background scan is writing. It has finished all lower-numbered databases.
     walk_db: usize,
@@ -171,6 +175,7 @@ impl Snapshot {
             closed_large: VecDeque::new(),
             mid_record: false,
             queued_bytes: 0,
+            uncounted: Uncounted::default(),
             stats: SnapshotStats::default(),
             walk_db: 0,
             walk: Walk::More,
@@ -341,7 +346,7 @@ impl Snapshot {
     /// Writes the entry at `place` to the snapshot before it is modified, unless it is marked as already written or
     /// new. If the snapshot uses no marks, writes the entry's whole segment.
     fn write_before_change(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
-        let before = self.stats.keys;
+        let (before, allocated) = (self.stats.keys, memory::thread_bytes());
         match self.mark {
             None => drop(self.write_whole_segment(hasher, table, place.segment, cut)),
             Some(mark) => {
@@ -356,6 +361,7 @@ impl Snapshot {
             }
         }
         self.stats.forced_keys += self.stats.keys - before;
+        self.uncounted.add_since(allocated);
     }
 }
 
@@ -420,6 +426,7 @@ impl Keyspace {
         let snapshot = self.snapshot.as_deref_mut()?;
         let chunk = snapshot.take_complete_chunk()?;
         snapshot.queued_bytes -= chunk.bytes.len();
+        snapshot.uncounted.take(memory::good_size(chunk.bytes.capacity()));
         Some(chunk)
     }
 

@@ -11,7 +11,8 @@
 //! - Unacknowledged bytes stay below [`MAX_UNACKNOWLEDGED_BYTES`] plus one chunk.
 //! - Writers wait while more than [`BACKLOG_BYTES`](crate::keyspace::BACKLOG_BYTES) are queued, but only as long as the
 //!   consumer makes progress ([`CONSUMER_STALL_MS`]). Otherwise they resume, and the snapshot is abandoned when it
-//!   reaches its share of the replica output limit.
+//!   reaches its share of the replica output limit. In a container they wait again when the queue fills its share of
+//!   the room above `maxmemory`, and the snapshot is abandoned after [`FULL_STALL_MS`] without progress.
 //! - The last chunk of a complete snapshot is marked as last. An abandoned or aborted snapshot has no such chunk.
 //! - Snapshot ids increase. A snapshot that is aborted before it starts never starts.
 
@@ -58,6 +59,8 @@ const FULL_SPEED_BYTES: usize = BACKLOG_BYTES / 4;
 
 /// How long writers wait for a consumer that makes no progress.
 const CONSUMER_STALL_MS: u64 = 300;
+/// How long they wait for it once the queue has all the memory that the container can spare.
+const FULL_STALL_MS: u64 = 3000;
 
 /// State of the snapshot being sent.
 struct ActiveSnapshot {
@@ -259,18 +262,22 @@ impl Data {
         }
         let queued = self.keyspace.queued_bytes();
         let limit = env.config.client_output_buffer_limit.replica.hard_bytes / env.shared.active_shards() as u64;
+        let holds_writers = self.snapshot_holds_writers(env);
         if limit > 0 && queued as u64 > limit {
-            self.abandon_snapshot(env, counters, io);
-        } else if self.snapshot_holds_writers(env.now_ms) {
+            self.abandon_snapshot(env, counters, io, "'client-output-buffer-limit replica'");
+        } else if holds_writers {
             gates.log_backpressure = true;
+        } else if queued as u64 > affordable_bytes(env) {
+            self.abandon_snapshot(env, counters, io, "the container's memory above maxmemory");
         }
     }
 
     /// Returns whether throttled writers must keep waiting for the snapshot.
-    pub(super) fn snapshot_holds_writers(&self, now_ms: u64) -> bool {
+    pub(super) fn snapshot_holds_writers(&self, env: &Env) -> bool {
         let Some(sending) = &self.snapshots.sending else { return false };
-        let patient = now_ms.saturating_sub(sending.granted_ms) < CONSUMER_STALL_MS;
-        patient && self.keyspace.queued_bytes() >= BACKLOG_BYTES - BACKLOG_BYTES / 8
+        let queued = self.keyspace.queued_bytes();
+        let patience_ms = if queued as u64 > affordable_bytes(env) { FULL_STALL_MS } else { CONSUMER_STALL_MS };
+        env.now_ms.saturating_sub(sending.granted_ms) < patience_ms && queued >= BACKLOG_BYTES - BACKLOG_BYTES / 8
     }
 
     /// Returns the progress of the running snapshot.
@@ -281,16 +288,21 @@ impl Data {
     }
 
     #[cold]
-    fn abandon_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo) {
+    fn abandon_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo, limit: &str) {
         let Some(sending) = &self.snapshots.sending else { return };
         let id = sending.id;
         warn!(
-            "A snapshot was abandoned: writes outran it by more than 'client-output-buffer-limit replica' allows. \
+            "A snapshot was abandoned: writes outran it by more than {limit} allows. \
              Replicas will request a new one; raise the limit if they receive snapshots slowly."
         );
         self.abort_snapshot(env, counters, id);
         send_to_control(io, ControlRequest::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
+}
+
+/// Returns how much a shard may queue without endangering the container. There is no such limit outside one.
+fn affordable_bytes(env: &Env) -> u64 {
+    (env.config.exempt_stream_bytes() / env.shared.active_shards() as u64).max(BACKLOG_BYTES as u64)
 }
 
 /// Returns how long one of several parallel shards sleeps after `keys` keys, so that the node as a whole takes
