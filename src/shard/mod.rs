@@ -387,7 +387,7 @@ impl Shard {
         self.configure_client_memory();
         self.data.update_miss_ratio(&self.env);
         self.set_gates();
-        self.evictor().on_reconfigured(previous.maxmemory_policy);
+        self.evictor().on_reconfigured(&previous);
     }
 
     /// Runs `f` with mutable access to both a connection and the shard. Returns `None` if the client has disconnected.

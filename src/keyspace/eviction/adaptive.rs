@@ -27,7 +27,7 @@ const TIME_BITS: u32 = 19;
 const TIME_MASK: u32 = (1 << TIME_BITS) - 1;
 /// Units of logical time per turnover.
 const TURNOVER: u32 = 1024;
-/// The age at which a key's level no longer counts. Most clocks that another policy wrote read as older than this.
+/// The age at which a key's level no longer counts. The clocks that another policy wrote read as older than this.
 const FORGOTTEN_AGE: u32 = 32 * TURNOVER;
 /// How far a clock may lie in the future, because another shard with a newer copy of the time wrote it.
 const MAX_SKEW: u32 = 2 * TURNOVER;
@@ -223,11 +223,27 @@ impl Totals {
 pub struct AdaptiveNode {
     /// The [`LogicalTime`], which a shard reads once per tick.
     time: AtomicU64,
-    /// No shard waits for this lock. If it is taken, the shard reports later.
+    /// Only a change of policy waits for this lock. A shard that finds it taken reports later.
     totals: Mutex<Totals>,
 }
 
 impl AdaptiveNode {
+    /// Moves the time so that the clocks which the `previous` policy wrote in the last hours read as forgotten. On some
+    /// days they would otherwise read as young and protected. Only the first shard's call has an effect.
+    pub fn take_over_from(&self, previous: &Policy, now_ms: u64) {
+        const PERIOD: u32 = TIME_MASK + 1;
+        let latest = previous.new_clock(now_ms);
+        let far_from_latest = |time: u64| {
+            let age = ((time >> 32) as u32).wrapping_sub(latest) & TIME_MASK;
+            if (PERIOD / 4..PERIOD * 5 / 8).contains(&age) { time } else { u64::from(latest + PERIOD / 2) << 32 }
+        };
+        if let Ok(mut totals) = self.totals.lock() {
+            totals.probation_time = far_from_latest(totals.probation_time);
+            totals.protected_time = far_from_latest(totals.protected_time);
+            self.time.store(totals.time_bits(), Ordering::Relaxed);
+        }
+    }
+
     #[inline]
     fn time(&self) -> LogicalTime {
         let bits = self.time.load(Ordering::Relaxed);

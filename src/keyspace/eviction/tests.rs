@@ -177,7 +177,8 @@ struct Cache {
 
 impl Cache {
     const KEYS: usize = 1000;
-    const NOW_MS: u64 = 20_000 * DAY_MS;
+    /// A moment whose LRU clock reads as that of a protected key at logical time 0.
+    const NOW_MS: u64 = (3430 << 19) * 1000;
 
     fn new(kind: PolicyKind) -> Cache {
         Cache { space: Keyspace::new(0..SLOTS, 1, 77), policy: policy(kind), node: AdaptiveNode::default() }
@@ -241,11 +242,13 @@ fn the_adaptive_policy_takes_over_from_any_other() {
     for kind in [PolicyKind::AllKeysLru, PolicyKind::AllKeysLfu] {
         let mut cache = Cache::new(kind);
         cache.misses(0..Cache::KEYS);
+        cache.node.take_over_from(&cache.policy, Cache::NOW_MS);
         cache.policy.kind = PolicyKind::AllKeysAdaptive;
         cache.report();
-        assert_eq!(cache.misses((0..3).flat_map(|_| 0..HOT)), 0);
-        cache.misses(Cache::KEYS..5 * Cache::KEYS);
-        assert!(cache.misses(0..HOT) < HOT / 20, "after {}", kind.name());
+        let hot = Cache::KEYS..Cache::KEYS + HOT;
+        assert_eq!(cache.misses((0..3).flat_map(|_| hot.clone())), HOT, "the old keys go first");
+        cache.misses(hot.end..5 * Cache::KEYS);
+        assert!(cache.misses(hot) < HOT / 20, "after {}", kind.name());
     }
 }
 

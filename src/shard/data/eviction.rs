@@ -384,8 +384,12 @@ impl Evictor<'_> {
     }
 
     /// Adapts to a new configuration. Scores of different policies cannot be compared.
-    pub(crate) fn on_reconfigured(&mut self, previous: MaxmemoryPolicy) {
-        if previous != self.env.config.maxmemory_policy {
+    pub(crate) fn on_reconfigured(&mut self, previous: &Config) {
+        let previous = policy(previous);
+        if previous.kind != self.data.policy.kind {
+            if self.data.policy.kind.is_adaptive() && !previous.kind.is_adaptive() {
+                self.env.shared.adaptive.take_over_from(&previous, self.env.now_ms);
+            }
             own_report(self.env).set_coldness(Coldness::Unknown);
             self.data.maintain_eviction_policy(self.env);
         }
