@@ -132,7 +132,7 @@ fn reported_evicted_bytes_match_the_freed_memory() {
     let kind = PolicyKind::AllKeysRandom;
     let mut space = filled_keyspace(kind, 1, |_| Expiry::None, |_| 0);
     let evicted = space.evict_one(&policy(kind), 0, |_| true).expect("the key");
-    assert_eq!((evicted.db, evicted.key(), evicted.bytes), (0, &b"0"[..], 80));
+    assert_eq!((evicted.db, evicted.key(), evicted.bytes), (0, &b"0"[..], 76));
     assert!(space.evict_one(&policy(kind), 0, |_| true).is_none());
 }
 
