@@ -106,7 +106,8 @@ pub(super) fn release() {
     }
     pages.sort_unstable_by_key(|page| start_of(page));
     // A run ends at a huge page boundary, so that its pages are soon available again.
-    let is_same_run = |a: &&Page, b: &&Page| start_of(a) + PAGE_BYTES == start_of(b) && start_of(b) % GROWTH_BYTES != 0;
+    let is_same_run =
+        |a: &&Page, b: &&Page| start_of(a) + PAGE_BYTES == start_of(b) && !start_of(b).is_multiple_of(GROWTH_BYTES);
     for run in pages.chunk_by(is_same_run) {
         let start = start_of(run[0]);
         // SAFETY: these pages are unused and in neither queue, so nothing else refers to their memory.

@@ -376,7 +376,7 @@ fn memory_info(env: &Env, used: u64, reports: &[Report], status: &Status) -> Mem
         replication_backlog: stream - beyond_backlog,
         replication_buffers: stream - aof_buffer,
         clients_replicas: beyond_backlog - aof_buffer,
-        not_counted_for_evict: (status.replicas_bytes + memory::uncounted_bytes()) as u64,
+        not_counted_for_evict: beyond_backlog.min(env.config.exempt_stream_bytes()) + memory::uncounted_bytes() as u64,
         replicas: status.replicas.len() as u64,
         clients_normal: reports.iter().map(|report| report.client_bytes).sum(),
         defrag_cpu_percent: reports.iter().filter_map(|report| Some(report.compaction?.0)).max().unwrap_or(0),

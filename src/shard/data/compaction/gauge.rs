@@ -74,7 +74,7 @@ impl Gauge {
         }
         if sampler.releases.is_due(reading, is_under_pressure, now_ms) {
             self.releases.fetch_add(1, Ordering::Relaxed);
-            resident::release_in_background();
+            if settings.is_emergency(reading) { memory::release() } else { resident::release_in_background() }
         }
     }
 }

@@ -20,8 +20,11 @@ const MAX_DOUBLINGS: u32 = 3;
 const FIXED_ALLOWANCE_BYTES: usize = 24 * MIB;
 /// The share of that allowance from which the node is under pressure.
 const PRESSURE_PERCENT: usize = 40;
-/// The share of that allowance by which a pass must be complete. The rest covers the delay until pages are released.
-const DEADLINE_PERCENT: usize = 70;
+/// The share of that allowance by which a pass must be complete. The rest is for bursts of replies, and for the delay
+/// until pages are released.
+const DEADLINE_PERCENT: usize = 55;
+/// The share of that allowance from which shards release pages themselves, as the thread that does so may lack a CPU.
+const EMERGENCY_PERCENT: usize = 75;
 /// Under pressure, `active-defrag-threshold-lower` is divided by this, because clients may need the rest of the allowance.
 const PRESSURE_DIVISOR: usize = 3;
 
@@ -49,20 +52,21 @@ pub(super) struct Reading {
 pub(super) struct Bounds {
     pressure: usize,
     deadline: usize,
+    emergency: usize,
 }
 
 impl Bounds {
     fn of(maxmemory: usize) -> Bounds {
         let allowance = maxmemory / 4 + FIXED_ALLOWANCE_BYTES;
         let at = |percent: usize| maxmemory.saturating_add(allowance / 100 * percent);
-        Bounds { pressure: at(PRESSURE_PERCENT), deadline: at(DEADLINE_PERCENT) }
+        Bounds { pressure: at(PRESSURE_PERCENT), deadline: at(DEADLINE_PERCENT), emergency: at(EMERGENCY_PERCENT) }
     }
 
     /// Returns the share of a pass that must be done, given the resident size at its start and now.
     pub(super) fn due_share(self, at_start: usize, now: usize) -> f64 {
         let from = at_start.max(self.pressure);
         // A pass that starts late still gets some room. Otherwise it would stall the shard until it is complete.
-        let room = self.deadline.saturating_sub(from).max((self.deadline - self.pressure) / 3).max(1);
+        let room = self.deadline.saturating_sub(from).max((self.deadline - self.pressure) / 2).max(1);
         now.saturating_sub(from) as f64 / room as f64
     }
 }
@@ -111,6 +115,10 @@ impl Settings {
         self.bounds.is_some_and(|bounds| reading.resident > bounds.pressure) && reading.gap > worthwhile_bytes(reading)
     }
 
+    pub(super) fn is_emergency(&self, reading: Reading) -> bool {
+        self.is_under_pressure(reading) && self.bounds.is_some_and(|bounds| reading.resident > bounds.emergency)
+    }
+
     /// Returns the share of a shard's time for a pass. As in Redis, it rises linearly between the two thresholds.
     pub(super) fn cpu_percent(&self, reading: Reading) -> u32 {
         let ((lower, upper), (least, most)) = (self.threshold_percents, self.cpu_percents);
@@ -157,7 +165,9 @@ impl Backoff {
     pub(super) fn is_over(&mut self, reading: Reading, is_urgent: bool, changes: u64, keys: usize) -> bool {
         let Some((least_gap, changes_then)) = &mut self.since_pass else { return true };
         *least_gap = reading.gap.min(*least_gap);
-        reading.gap - *least_gap >= worthwhile_bytes(reading) << if is_urgent { 0 } else { self.doublings }
+        let enough =
+            if is_urgent { worthwhile_bytes(reading) / 2 } else { worthwhile_bytes(reading) << self.doublings };
+        reading.gap - *least_gap >= enough
             || changes.abs_diff(*changes_then) >= (keys.max(MIN_CHANGES_PER_PASS) as u64) << self.doublings
     }
 }
@@ -259,7 +269,7 @@ mod tests {
             (0..100).find(|more| after_passes(passes, 10, 0).is_over(reading(100, 30 + more), is_urgent, 500, 100_000))
         };
         assert_eq!([1, 2, 3, 9].map(|passes| growth(passes, false)), [8, 16, 32, 32].map(Some));
-        assert_eq!(growth(9, true), Some(4));
+        assert_eq!(growth(9, true), Some(2));
     }
 
     #[test]
