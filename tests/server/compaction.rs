@@ -160,3 +160,13 @@ fn a_slow_snapshot_does_not_cause_more_evictions() {
     let left = conn.ok("DBSIZE").int();
     assert!(left > keys * 9 / 10, "{left} of {keys} keys are left");
 }
+
+#[test]
+fn a_snapshot_copies_long_strings_one_at_a_time() {
+    let (server, mut conn) = start(1, &[]);
+    for_each_key(&mut conn, "SET", (0..80).map(|n| format!("key:{n}")), &[&vec![b'v'; 1_000_000]]);
+    let before = server.peak_rss();
+    conn.ok("SAVE");
+    let grown = server.peak_rss() - before;
+    assert!(grown < 30 * MIB, "{} MiB", grown / MIB);
+}

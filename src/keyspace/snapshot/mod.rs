@@ -312,11 +312,38 @@ impl Snapshot {
         let mut written = 0;
         if table.is_pending_in_snapshot(number) {
             table.segment(number).iter().for_each(Entry::prefetch);
+            if let Some(written) = self.write_long_string(cut.db, table.segment_mut(number)) {
+                return written;
+            }
             written = self.write_whole_segment(hasher, table, number, cut);
             self.stats.walked_segments += 1;
         }
         table.cut = table.position_after(last).map(|at| SnapshotProgress { at, ..cut });
         written
+    }
+
+    /// Writes and marks one long string of a pending segment, because a copy of all of them at once could be most of the
+    /// node's data. Returns the bytes written, or `None` if there is no such string or the snapshot uses no marks.
+    fn write_long_string(&mut self, db: u32, segment: &mut Segment) -> Option<usize> {
+        let mark = self.mark?;
+        let is_long = |entry: &Entry| match entry.value() {
+            ValueRef::Str(StrRef::Shared(_)) => true,
+            ValueRef::Str(StrRef::Inline(text)) => text.len() >= SHARED_BYTES,
+            ValueRef::Compressed(text) => text.plain_len() >= SHARED_BYTES,
+            ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => false,
+        };
+        let entry = segment.iter_mut().find(|entry| is_long(entry) && entry.mark() != mark && !entry.is_lent())?;
+        let before = self.queued_bytes;
+        self.write_and_mark(db, entry, mark);
+        Some(self.queued_bytes - before)
+    }
+
+    fn write_and_mark(&mut self, db: u32, entry: &mut Entry, mark: u8) {
+        let slot = slots::slot_of(entry.key());
+        let chunk = self.take_open_chunk(db);
+        let chunk = self.write_entry(chunk, &(slot..=slot), entry);
+        self.store_open_chunk(chunk);
+        entry.set_mark(mark);
     }
 
     fn write_whole_segment(&mut self, hasher: &Hasher, table: &mut Table, number: u32, cut: SnapshotProgress) -> usize {
@@ -352,11 +379,7 @@ impl Snapshot {
             Some(mark) => {
                 let entry = table.entry_mut(place);
                 if entry.mark() != mark {
-                    let slot = slots::slot_of(entry.key());
-                    let chunk = self.take_open_chunk(cut.db);
-                    let chunk = self.write_entry(chunk, &(slot..=slot), entry);
-                    self.store_open_chunk(chunk);
-                    entry.set_mark(mark);
+                    self.write_and_mark(cut.db, entry, mark);
                 }
             }
         }

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Data;
+use crate::base::memory;
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::observe::stats::Counters;
@@ -293,7 +294,7 @@ impl Data {
         let id = sending.id;
         warn!(
             "A snapshot was abandoned: writes outran it by more than {limit} allows. \
-             Replicas will request a new one; raise the limit if they receive snapshots slowly."
+             Replicas will request a new one; raise the limit if they, or the disk, take snapshots slowly."
         );
         self.abort_snapshot(env, counters, id);
         send_to_control(io, ControlRequest::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
@@ -302,7 +303,9 @@ impl Data {
 
 /// Returns how much a shard may queue without endangering the container. There is no such limit outside one.
 fn affordable_bytes(env: &Env) -> u64 {
-    (env.config.exempt_stream_bytes() / env.shared.active_shards() as u64).max(BACKLOG_BYTES as u64)
+    let counted = memory::used_bytes().saturating_sub(memory::uncounted_bytes()) as u64;
+    let room = env.config.exempt_stream_bytes().saturating_add(env.config.maxmemory.saturating_sub(counted) / 2);
+    (room / env.shared.active_shards() as u64).max(BACKLOG_BYTES as u64)
 }
 
 /// Returns how long one of several parallel shards sleeps after `keys` keys, so that the node as a whole takes
