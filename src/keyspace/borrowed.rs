@@ -82,7 +82,7 @@ impl Keyspace {
                 self.remove(db, place, hash);
             }
             if self.compressor.is_on {
-                self.compressor.schedule(&entry, db, hash);
+                self.compressor.schedule(&mut entry, db, hash);
             }
             self.insert(db, hash, entry);
         }

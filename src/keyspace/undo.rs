@@ -65,9 +65,9 @@ impl Keyspace {
         if let Some(place) = self.tables[db].find_hash(&self.hasher, hash) {
             self.remove(db, place, hash);
         }
-        if let Some(entry) = entry {
+        if let Some(mut entry) = entry {
             if self.compressor.is_on {
-                self.compressor.schedule(&entry, db, hash);
+                self.compressor.schedule(&mut entry, db, hash);
             }
             self.insert(db, hash, entry);
         }

@@ -38,8 +38,9 @@ const _: () = assert!(HOT_READS <= 1 << READ_COUNT_BITS);
 
 /// The longest string that is compressed by the command that stores it, which takes about half a millisecond.
 const MAX_IMMEDIATE_BYTES: usize = 2 * BLOCK_BYTES;
-/// The number of longer strings that can wait for compression. A pass finds further ones.
-const MAX_QUEUED_KEYS: usize = 1024;
+/// The number of longer strings that can wait for compression. Further ones are compressed by the command that
+/// stores them, or a fast writer would fill the memory with plain values.
+const MAX_QUEUED_KEYS: usize = 8;
 
 /// The limits on the memory that hot values take from the cache. The default allows no value to become hot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -151,13 +152,16 @@ impl Compressor {
         }
     }
 
-    /// Arranges for an entry to be compressed in the background, if it is compressible.
-    pub(super) fn schedule(&mut self, entry: &Entry, db: usize, hash: KeyHash) {
-        let Some(text) = entry.compressible() else { return };
-        if text.len() > MAX_IMMEDIATE_BYTES && !entry.is_used() && self.queue.len() < MAX_QUEUED_KEYS {
+    /// Arranges for an entry to be compressed in the background, if it is compressible. If the background is behind with
+    /// long strings, compresses it now.
+    pub(super) fn schedule(&mut self, entry: &mut Entry, db: usize, hash: KeyHash) {
+        let Some(length) = entry.compressible().map(<[u8]>::len) else { return };
+        if length <= MAX_IMMEDIATE_BYTES || entry.is_used() {
+            self.request_pass();
+        } else if self.queue.len() < MAX_QUEUED_KEYS {
             self.queue.push_back((db, hash));
         } else {
-            self.request_pass();
+            compress(entry, &mut self.stored);
         }
     }
 

@@ -234,17 +234,16 @@ fn a_write_between_the_steps_of_a_job_is_not_lost() {
 }
 
 #[test]
-fn long_values_beyond_the_queue_are_found_by_a_pass() {
+fn long_values_beyond_the_queue_are_compressed_at_once() {
     let (mut cache, value) = (Cache::new(), text(1, MAX_IMMEDIATE_BYTES + 1));
     let shared = Bytes::from(value.clone());
     for _ in 0..MAX_QUEUED_KEYS {
         cache.view().set_string(b"first", NewStr::Take(shared.clone()), Expiry::None);
     }
     cache.set("last", &value);
+    assert!(!cache.is_compressed("first") && cache.is_compressed("last"));
     cache.work();
-    assert!(cache.is_compressed("first") && !cache.is_compressed("last"));
-    cache.next_pass();
-    assert!(cache.is_compressed("last"));
+    assert!(cache.is_compressed("first"));
 }
 
 #[test]
