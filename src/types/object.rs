@@ -165,10 +165,7 @@ impl Object {
     /// Returns the position for the next call. Pass 0 to start a pass; a result of 0 means that the pass is complete.
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         match self {
-            Object::List(list) => {
-                moves.bytes += list.relocate();
-                0
-            }
+            Object::List(list) => list.relocate(position, moves),
             Object::Set(set) => set.relocate(position, moves),
             Object::Zset(zset) => zset.relocate(position, moves),
             Object::Hash(hash) => hash.relocate(position, moves),

@@ -170,3 +170,13 @@ fn a_snapshot_copies_long_strings_one_at_a_time() {
     let grown = server.peak_rss() - before;
     assert!(grown < 30 * MIB, "{} MiB", grown / MIB);
 }
+
+#[test]
+fn long_lists_that_grew_together_are_compacted() {
+    let (server, mut conn) = start(1, &["--list-compress-depth", "0"]);
+    let (empty, element) = (server.rss(), vec![b'v'; 1000]);
+    for_each_key(&mut conn, "RPUSH", (0..48_000).map(|n| format!("list:{}", n % 40)), &[&element]);
+    for_each_key(&mut conn, "DEL", (0..40).filter(|n| n % 5 != 0).map(|n| format!("list:{n}")), &[]);
+    wait_until("memory is compacted", || server.rss() < empty + 26 * MIB);
+    assert!(conn.ok("LRANGE list:5 0 -1").items().iter().map(|item| item.bytes()).eq(vec![element; 1200]));
+}

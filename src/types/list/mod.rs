@@ -32,6 +32,7 @@ pub(crate) use run::Side;
 use run::Tally;
 use tree::{CountBy, Tree};
 
+use crate::base::memory::DefragStats;
 use crate::types::lz4::{CompressionBackoff, Lz4, Packing};
 use crate::types::packed::{self, Item};
 use crate::types::scratch::{Scratch, with_scratch};
@@ -59,10 +60,6 @@ impl CompressDepth {
         if depth == 0 { CompressDepth::All } else { CompressDepth::Nodes(depth) }
     }
 }
-
-/// Lists larger than this many bytes are not defragmented. Such a list fills whole allocator pages, so moving it would
-/// be slow and gain little.
-const MAX_RELOCATED_BYTES: usize = 128 << 10;
 
 /// A large list.
 #[derive(Clone, Debug)]
@@ -115,13 +112,13 @@ impl List {
         self.front.heap_bytes() + self.back.heap_bytes() + self.middle.heap_bytes() as usize
     }
 
-    /// Reallocates the parts of the list that are on mostly empty allocator pages, unless the list is very large.
-    /// Returns the number of bytes moved.
-    pub fn relocate(&mut self) -> usize {
-        if self.heap_bytes() > MAX_RELOCATED_BYTES {
-            return 0;
+    /// Moves the nodes of one branch out of sparse allocator pages, starting at node `position`. Returns the position
+    /// for the next call, or 0 at the end.
+    pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
+        if position == 0 {
+            moves.bytes += self.front.relocate() + self.back.relocate();
         }
-        self.front.relocate() + self.middle.relocate() + self.back.relocate()
+        self.middle.relocate(position, moves)
     }
 
     /// Returns the packed, uncompressed size of the elements.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use super::node::{Node, Totals, allocated_bytes};
 use super::run::Side;
-use crate::base::memory;
+use crate::base::memory::{self, DefragStats};
 
 /// Maximum children per branch. An array of this many list nodes, plus room for two more, takes 1 KiB.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 30 };
@@ -55,15 +55,20 @@ struct Branch {
 }
 
 impl Branch {
-    fn relocate(&mut self) -> usize {
+    /// Relocates the lowest branch that holds node `from`. Returns the number of nodes from there to its end.
+    fn relocate(&mut self, mut from: u64, moves: &mut DefragStats) -> u64 {
+        let rest = self.sum.nodes - from;
         match Arc::get_mut(&mut self.children) {
             Some(Children::Nodes(nodes)) => {
-                memory::relocate(nodes) + nodes.iter_mut().map(Node::relocate).sum::<usize>()
+                moves.seen += nodes.len();
+                moves.bytes += memory::relocate(nodes) + nodes.iter_mut().map(Node::relocate).sum::<usize>();
+                rest
             }
             Some(Children::Branches(branches)) => {
-                memory::relocate(branches) + branches.iter_mut().map(Branch::relocate).sum::<usize>()
+                moves.bytes += memory::relocate(branches);
+                seek(branches, CountBy::Node, &mut from).map_or(rest, |at| branches[at].relocate(from, moves))
             }
-            None => 0,
+            None => rest,
         }
     }
 }
@@ -118,10 +123,12 @@ impl Tree {
         sum.heap_bytes + (sum.nodes * 3 / 2).div_ceil(MAX_CHILDREN as u64) * of_branches as u64
     }
 
-    /// Reallocates the parts of the tree that no clone shares and that are on mostly empty allocator pages. Returns the
-    /// number of bytes moved.
-    pub(super) fn relocate(&mut self) -> usize {
-        self.root.as_mut().map_or(0, Branch::relocate)
+    /// Moves the nodes of the branch at node `position` out of sparse allocator pages, unless a clone shares them.
+    /// Returns the position after that branch, or 0 at the end.
+    pub(super) fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
+        let Some(root) = self.root.as_mut().filter(|root| position < root.sum.nodes) else { return 0 };
+        let next = position + root.relocate(position, moves);
+        if next < root.sum.nodes { next } else { 0 }
     }
 
     /// Returns the node at `position` and the offset within it.
