@@ -147,6 +147,17 @@ fn a_pipeline_that_is_written_before_any_reply_is_read_completes() {
 }
 
 #[test]
+fn writes_are_kept_when_their_client_closes_without_reading() {
+    let server = Server::basalt(&["--shards", "4", "--shards-active", "4", "--maxmemory", "64mb"]);
+    let mut conn = server.conn();
+    for client in 1..=8 {
+        let writes: String = (0..300).map(|key| format!("SET {client}:{key} v\r\n")).collect();
+        server.conn().send_raw(writes.as_bytes()).unwrap();
+        wait_until("all writes have run", || conn.ok("DBSIZE").int() == client * 300);
+    }
+}
+
+#[test]
 fn clients_that_only_write_share_the_reserve_and_are_closed_by_timeout() {
     let (server, mut conn) = full_cache(&["--shards", "1"], 2 * MIB);
     // This client's backlog keeps the next one from being the only one.
