@@ -1,5 +1,6 @@
 //! What the node's budget for client memory knows about one client. `shard/clients/pacing.rs` has the rules.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use super::limits::MAX_PENDING_REPLIES;
@@ -37,6 +38,28 @@ pub(crate) struct Paced {
     /// Whether the client is in the shard's list of sockets to check again.
     pub is_polled: bool,
     pub read_ahead: Option<ReadAhead>,
+    /// The client's input and output when reading ahead was last considered.
+    pub held_bytes: usize,
+    pub long: Option<LongPipeline>,
+}
+
+static HAS_LONG_PIPELINE: AtomicBool = AtomicBool::new(false);
+
+/// The right of one client of the node to a backlog beyond the limit. Pipelines that do not fit side by side would wait
+/// forever. With it, they finish one after another.
+pub(crate) struct LongPipeline(());
+
+impl LongPipeline {
+    /// Returns `None` while another client has the right.
+    pub(crate) fn claim() -> Option<LongPipeline> {
+        if HAS_LONG_PIPELINE.swap(true, Ordering::Relaxed) { None } else { Some(LongPipeline(())) }
+    }
+}
+
+impl Drop for LongPipeline {
+    fn drop(&mut self) {
+        HAS_LONG_PIPELINE.store(false, Ordering::Relaxed);
+    }
 }
 
 /// The state of a paused client whose input is buffered beyond the usual limit, because it may write a whole pipeline

@@ -123,8 +123,9 @@ pub const HEADROOM_DIVISOR: usize = 3;
 pub(crate) const MIN_READ_AHEAD_CHARGE_BYTES: usize = 256 * 1024;
 /// The proportion in which reading ahead holds the smaller and the larger of commands and replies.
 pub(crate) const READ_AHEAD_RATIO: usize = 8;
-/// The room for a long pipeline if it is the node's only backlog. Its replies can then reach [`OUTPUT_PAUSE_BYTES`].
-pub const ONLY_PIPELINE_BYTES: usize = OUTPUT_PAUSE_BYTES + OUTPUT_PAUSE_BYTES / READ_AHEAD_RATIO;
+/// The room for a long pipeline beyond the limit on backlogs, for one client at a time. Its replies can then reach
+/// [`OUTPUT_PAUSE_BYTES`].
+pub const LONG_PIPELINE_BYTES: usize = OUTPUT_PAUSE_BYTES + OUTPUT_PAUSE_BYTES / READ_AHEAD_RATIO;
 
 /// The least effective `maxmemory-clients`, as in Redis. With less, no client could correct the setting.
 pub const MIN_MAXMEMORY_CLIENTS_BYTES: usize = 128 * 1024;

@@ -143,7 +143,7 @@ fn clients() -> Table {
             format!("as much, at least {}", bytes(shard::MIN_BACKLOG_BYTES)),
             "Pipelines wait until their clients read. At half as much again, the node closes the largest clients.",
         )
-        .row("a long pipeline that is the only backlog", bytes(shard::ONLY_PIPELINE_BYTES), "It waits until its client reads.")
+        .row("one long pipeline at a time, beyond the other backlogs", bytes(shard::LONG_PIPELINE_BYTES), "It waits until its client reads.")
         .row("memory of all clients", directive("maxmemory-clients"), "The node closes the largest and logs it.")
         .row("unread replies before `AUTH`", bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES), CLOSED)
         .row(

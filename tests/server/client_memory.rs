@@ -147,6 +147,23 @@ fn a_pipeline_that_is_written_before_any_reply_is_read_completes() {
 }
 
 #[test]
+fn pipelines_that_do_not_fit_side_by_side_complete_one_after_another() {
+    const COMMANDS: usize = 2000;
+    let (server, _) = full_cache(&["--shards", "2"], 4 * MIB);
+    let pipeline = encode(&["ECHO", &value(1)]).repeat(COMMANDS);
+    std::thread::scope(|scope| {
+        for mut client in [(); 2].map(|()| Conn::open_unix(&server.unix_socket()).unwrap()) {
+            let pipeline = &pipeline;
+            scope.spawn(move || {
+                client.set_timeout(Duration::from_secs(20));
+                client.send_raw(pipeline).unwrap();
+                assert!((0..COMMANDS).all(|_| client.read().unwrap().bytes().len() == VALUE_BYTES));
+            });
+        }
+    });
+}
+
+#[test]
 fn writes_are_kept_when_their_client_closes_without_reading() {
     let server = Server::basalt(&["--shards", "4", "--shards-active", "4", "--maxmemory", "64mb"]);
     let mut conn = server.conn();
@@ -158,9 +175,8 @@ fn writes_are_kept_when_their_client_closes_without_reading() {
 }
 
 #[test]
-fn clients_that_only_write_share_the_reserve_and_are_closed_by_timeout() {
+fn clients_that_only_write_are_bounded_and_are_closed_by_timeout() {
     let (server, mut conn) = full_cache(&["--shards", "1"], 2 * MIB);
-    // This client's backlog keeps the next one from being the only one.
     let mut first = Conn::open_unix(&server.unix_socket()).unwrap();
     let request = encode(&["MGET", "1", &"p".repeat(500)]).repeat(2000);
     first.send_raw(&request).unwrap();
@@ -169,7 +185,7 @@ fn clients_that_only_write_share_the_reserve_and_are_closed_by_timeout() {
     wait_until("the node stops reading ahead", || server.log().contains("sends commands without reading"));
     let list = conn.cmd("CLIENT LIST").text();
     let held: usize = list.lines().map(|line| line_field(line, "tot-mem").unwrap().parse::<usize>().unwrap()).sum();
-    assert!((12 * MIB..24 * MIB).contains(&held), "{list}");
+    assert!((64 * MIB..96 * MIB).contains(&held), "{list}");
     conn.ok("CONFIG SET timeout 1");
     wait_until("both are closed", || info_number(&mut conn, "connected_clients") == 1);
     sender.join().unwrap();

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 
 use tracing::info;
 
-use super::memory::{ClientLimits, input_bytes, is_only_long_pipeline, safe_bytes, total_bytes};
+use super::memory::{ClientLimits, input_bytes, safe_bytes, total_bytes};
 use crate::resp::held;
 use crate::runtime::{Core, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection};
@@ -153,7 +153,6 @@ impl Shard {
             let is_exempt = match excess {
                 Excess::Total { .. } => false,
                 Excess::Backlog { .. } if client.output.charge.backlog == 0 => continue,
-                Excess::Backlog { .. } if is_only_long_pipeline(&self.env, client) => true,
                 // A client that still reads gets time to take a burst.
                 Excess::Backlog { bytes, limit } => is_reading && bytes / STALLED_BACKLOG_FACTOR < limit,
                 Excess::Held { .. } if client.output.sending_bytes == 0 && client.output.charge.backlog == 0 => {

@@ -83,16 +83,6 @@ pub(super) fn safe_bytes(env: &Env) -> usize {
     unused_bytes(env).saturating_add(headroom / HEADROOM_DIVISOR)
 }
 
-/// Returns whether the node reads ahead for this client, and no other client has a backlog worth mentioning. A long
-/// pipeline on its own gets as much room as without a budget, because a limit would block it forever.
-pub(super) fn is_only_long_pipeline(env: &Env, client: &Client) -> bool {
-    let others = env.shared.client_totals.backlog_bytes().saturating_sub(client.output.charge.backlog);
-    client.output.charge.backlog > 0
-        && !client.is_listening()
-        && client.tracking.is_none()
-        && others < MIN_READ_AHEAD_CHARGE_BYTES / 2
-}
-
 /// Returns the part of `maxmemory` that is unused.
 fn unused_bytes(env: &Env) -> usize {
     (env.config.maxmemory as usize).saturating_sub(memory::used_bytes().saturating_sub(memory::uncounted_bytes()))
@@ -207,6 +197,7 @@ fn waiting_memory(io: &mut ShardIo, input: &Input, client: &Client) -> Charge {
         // The attachments of pushed messages count themselves.
         values: if client.is_listening() { 0 } else { footprint.attached },
         backlog: match read_ahead {
+            Some(_) if client.output.paced.as_ref().is_some_and(|paced| paced.long.is_some()) => 0,
             Some(ahead) => {
                 (input.bytes.len() + output).saturating_sub(ahead.base_bytes).max(MIN_READ_AHEAD_CHARGE_BYTES)
             }

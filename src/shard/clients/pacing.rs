@@ -19,13 +19,13 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::memory::{ClientMemory, is_only_long_pipeline, safe_bytes};
+use super::memory::{ClientMemory, safe_bytes};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
-use crate::session::pacing::{Flow, Paced, ReadAhead, Window};
+use crate::session::pacing::{Flow, LongPipeline, Paced, ReadAhead, Window};
 use crate::session::table::ClientTable;
 use crate::shard::limits::{
-    BUDGET_USED_UP_MS, MIN_OUTPUT_PER_TICK_BYTES, MIN_READ_AHEAD_CHARGE_BYTES, ONLY_PIPELINE_BYTES, OUTPUT_PAUSE_BYTES,
+    BUDGET_USED_UP_MS, LONG_PIPELINE_BYTES, MIN_OUTPUT_PER_TICK_BYTES, MIN_READ_AHEAD_CHARGE_BYTES, OUTPUT_PAUSE_BYTES,
     OUTPUT_PER_TURN_BYTES, PACED_POLL, PACED_POLLS_PER_MS, PACED_TURN_BYTES, READ_AHEAD_RATIO, SMALL_OUTPUT_BYTES,
     STALLED_INPUT_BYTES, STALLED_MS, TICK_HOLD_MS,
 };
@@ -143,9 +143,9 @@ impl ClientMemory {
     /// Returns the buffered input at which a paused client's socket is no longer read.
     #[inline]
     pub(super) fn max_stalled_input(&self, env: &Env, client: &Client) -> usize {
-        let read_ahead = client.output.paced.as_ref().and_then(|paced| paced.read_ahead);
-        let is_growing = read_ahead.is_some_and(|ahead| ahead.is_growing);
-        if is_growing && client.paused_by.has(PauseReason::OUTPUT) && self.may_read_ahead(env, client) {
+        let may_grow =
+            |paced: &Paced| paced.read_ahead.is_some_and(|ahead| ahead.is_growing) && self.may_read_ahead(env, paced);
+        if client.paused_by.has(PauseReason::OUTPUT) && client.output.paced.as_deref().is_some_and(may_grow) {
             max_read_ahead(env)
         } else {
             STALLED_INPUT_BYTES
@@ -163,11 +163,12 @@ impl ClientMemory {
         }
     }
 
-    fn may_read_ahead(&self, env: &Env, client: &Client) -> bool {
-        let backlog = env.shared.client_totals.backlog_bytes();
-        // A buffer may take twice the size of its content.
-        backlog < self.limits.backlog(env)
-            || is_only_long_pipeline(env, client) && backlog < ONLY_PIPELINE_BYTES.min(safe_bytes(env) / 2)
+    fn may_read_ahead(&self, env: &Env, paced: &Paced) -> bool {
+        match paced.long {
+            // A buffer may take twice the size of its content.
+            Some(_) => paced.held_bytes < LONG_PIPELINE_BYTES.min(safe_bytes(env) / 2).max(self.limits.backlog(env)),
+            None => env.shared.client_totals.backlog_bytes() < self.limits.backlog(env),
+        }
     }
 
     /// Returns whether the budget applies to a client. With `maxmemory-clients`, a client that does not read is closed
@@ -203,8 +204,15 @@ impl Shard {
             }
             if client.output.paced.is_none() && (memory.pacer.used_up_ms.is_some() || pending > OUTPUT_PAUSE_BYTES) {
                 let turn_bytes = *PACED_TURN_BYTES.start();
-                let paced =
-                    Paced { turn_bytes, burst_bytes: pending, paused_since: None, is_polled: false, read_ahead: None };
+                let paced = Paced {
+                    turn_bytes,
+                    burst_bytes: pending,
+                    paused_since: None,
+                    is_polled: false,
+                    read_ahead: None,
+                    held_bytes: 0,
+                    long: None,
+                };
                 (client.output.paced, client.output.is_charged) = (Some(Box::new(paced)), true);
             }
         }
@@ -265,7 +273,11 @@ fn read_ahead(
     if buffered < STALLED_INPUT_BYTES || !(is_growing || is_stalled && io.unread_bytes(client.socket) > 0) {
         return false;
     }
-    if !memory.may_read_ahead(env, client) {
+    paced.held_bytes = buffered + pending;
+    if paced.long.is_none() && !memory.may_read_ahead(env, paced) {
+        paced.long = LongPipeline::claim();
+    }
+    if !memory.may_read_ahead(env, paced) {
         if let Some(ahead) = paced.read_ahead.as_mut().filter(|ahead| !ahead.has_warned) {
             ahead.has_warned = true;
             warn!(
