@@ -110,6 +110,9 @@ pub(crate) const CHARGE_STEP_BYTES: usize = 16 * 1024;
 
 /// The time without progress after which a client counts as not reading, rather than as slow.
 pub const STALLED_MS: u64 = 100;
+/// The time without progress after which such a client may be closed. The kernel reports progress only when a third of
+/// the send buffer is free, so this spares clients that read more than about 1.5 MB per second.
+pub const CLOSABLE_AFTER_MS: u64 = 1000;
 /// The room for the backlogs of subscribers, monitors and long pipelines in a full cache, if the budget is smaller.
 /// Reading ahead stops there, and stalled clients are closed at one and a half times as much.
 pub const MIN_BACKLOG_BYTES: usize = 12 << 20;

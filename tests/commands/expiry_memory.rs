@@ -392,7 +392,12 @@ fn large_values_in_place_of_small_ones_stay_within_the_limit() {
                 .map(|(w, c)| scope.spawn(move || write(w, c)))
                 .collect();
             while writers.iter().any(|writer| !writer.is_finished()) {
-                most = most.max(info_number(&mut conn, "used_memory"));
+                // The input of writers that wait is held for clients, and has its own budget.
+                let info = conn.cmd("INFO memory").text();
+                let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+                let (used, held) = (field("used_memory:").unwrap(), field("mem_not_counted_for_evict:").unwrap());
+                assert!(used < limit + 24 * MIB, "{} MiB above the limit", (used - limit) / MIB);
+                most = most.max(used.saturating_sub(held));
             }
             for writer in writers {
                 assert_eq!(writer.join().unwrap(), 0, "no write is refused");

@@ -20,7 +20,9 @@ use super::memory::{ClientLimits, input_bytes, safe_bytes, total_bytes};
 use crate::resp::held;
 use crate::runtime::{Core, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection};
-use crate::shard::limits::{CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, STALLED_BACKLOG_FACTOR, STALLED_MS};
+use crate::shard::limits::{
+    CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS, STALLED_BACKLOG_FACTOR,
+};
 use crate::shard::mesh::tasks::on_each;
 use crate::shard::pipeline::admission::acl::loggable_line;
 use crate::shard::server::describe_connection;
@@ -149,7 +151,7 @@ impl Shard {
     fn survey_clients(&self, excess: Excess) -> Survey {
         let mut survey = Survey::default();
         for Connection { input, client } in self.clients.iter().filter(|connection| !connection.client.disconnected) {
-            let is_reading = self.env.now_ms.abs_diff(client.output.sent_ms) < STALLED_MS;
+            let is_reading = self.env.now_ms.abs_diff(client.output.sent_ms) < CLOSABLE_AFTER_MS;
             let is_exempt = match excess {
                 Excess::Total { .. } => false,
                 Excess::Backlog { .. } if client.output.charge.backlog == 0 => continue,

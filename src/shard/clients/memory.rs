@@ -189,7 +189,8 @@ fn waiting_memory(io: &mut ShardIo, input: &Input, client: &Client) -> Charge {
     if output == 0 && !client.paused_by.any() && (input.bytes.is_empty() || is_incomplete) {
         return Charge::default();
     }
-    let footprint = client.output.footprint() + io.send_footprint(client.socket);
+    let sending = io.send_footprint(client.socket);
+    let (sending_bytes, footprint) = (sending.buffers, client.output.footprint() + sending);
     let buffers = footprint.buffers.saturating_sub(footprint.notifications);
     let read_ahead = client.output.paced.as_ref().and_then(|paced| paced.read_ahead);
     Charge {
@@ -201,7 +202,9 @@ fn waiting_memory(io: &mut ShardIo, input: &Input, client: &Client) -> Charge {
             Some(ahead) => {
                 (input.bytes.len() + output).saturating_sub(ahead.base_bytes).max(MIN_READ_AHEAD_CHARGE_BYTES)
             }
-            None if client.is_listening() || client.tracking.is_some() => buffers,
+            None if client.is_listening() => buffers,
+            // The send in flight no longer grows, and is mostly replies.
+            None if client.tracking.is_some() => buffers.saturating_sub(sending_bytes),
             None => 0,
         },
         total: 0,
