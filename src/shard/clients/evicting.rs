@@ -152,14 +152,14 @@ impl Shard {
         let mut survey = Survey::default();
         for Connection { input, client } in self.clients.iter().filter(|connection| !connection.client.disconnected) {
             let is_reading = self.env.now_ms.abs_diff(client.output.sent_ms) < CLOSABLE_AFTER_MS;
+            let has_long_pipeline = client.output.paced.as_ref().is_some_and(|paced| paced.long.is_some());
+            let holds_output = client.output.sending_bytes > 0 || client.output.charge.backlog > 0 || has_long_pipeline;
             let is_exempt = match excess {
                 Excess::Total { .. } => false,
                 Excess::Backlog { .. } if client.output.charge.backlog == 0 => continue,
                 // A client that still reads gets time to take a burst.
                 Excess::Backlog { bytes, limit } => is_reading && bytes / STALLED_BACKLOG_FACTOR < limit,
-                Excess::Held { .. } if client.output.sending_bytes == 0 && client.output.charge.backlog == 0 => {
-                    continue;
-                }
+                Excess::Held { .. } if !holds_output => continue,
                 Excess::Held { bytes, limit } => {
                     is_reading && (client.output.charge.backlog == 0 || bytes / STALLED_BACKLOG_FACTOR < limit)
                 }
