@@ -508,8 +508,8 @@ pub mod tests {
             std::thread::spawn(move || drop(std::hint::black_box(block))).join().expect("the thread ends");
             with - used_bytes() as i64 - BYTES as i64
         }));
-        let used = used_bytes();
-        assert!(peak_bytes() >= used);
+        let _block = std::hint::black_box(Vec::<u8>::with_capacity(BYTES));
+        assert!(peak_bytes() >= BYTES);
         assert!(resident_bytes().expect("statm is readable") > 0);
     }
 

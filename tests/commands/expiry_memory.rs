@@ -297,7 +297,7 @@ fn volatile_ttl_evicts_the_shortest_ttls() {
     const KEYS: usize = 12_000;
     // TTLs alternate, so that a key's age does not predict its TTL.
     assert_eq!(fill_with_ttl(&mut conn, "k", KEYS, |i| if i % 2 == 0 { 1_000 } else { 1_000_000 }), 0);
-    assert_eq!(fill_with_ttl(&mut conn, "last", 6000, |_| 2_000_000), 0);
+    assert_eq!(fill_with_ttl(&mut conn, "last", 7000, |_| 2_000_000), 0);
     assert_within_limit(&mut conn);
     let mut left = [0, 0];
     for i in 0..KEYS {
