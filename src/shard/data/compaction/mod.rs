@@ -20,7 +20,7 @@ pub(in crate::shard) use gauge::Gauge;
 use policy::{Backoff, Outcome, Reading, Settings};
 
 use super::Data;
-use crate::base::{huge_pages, memory, resident, slab};
+use crate::base::{huge_pages, memory, resident, slab, sys};
 use crate::config::Config;
 use crate::keyspace;
 use crate::observe::stats::Counters;
@@ -30,12 +30,15 @@ use crate::shard::{Env, Shard};
 /// The age at which a reading is replaced while `maxmemory` is set and keys are written, and otherwise.
 const BUSY_READING_MS: u64 = 2;
 const CALM_READING_MS: u64 = 50;
-/// The duration of one step of a pass, for which clients wait.
+/// The CPU time of one step of a pass, for which clients wait.
 const STEP: Duration = Duration::from_micros(250);
 /// The longest step after a tick with writes. It applies when the whole pass is overdue, and slows the writers down.
 const MAX_CATCH_UP_STEP: Duration = Duration::from_millis(20);
+/// The longest step when resident memory is just below its bound. One tick of large writes can evict so many small keys
+/// that a shorter step falls behind.
+const MAX_EMERGENCY_STEP: Duration = Duration::from_millis(100);
 /// Entries, or elements of large collections, that a step examines between two looks at the clock.
-const ITEMS_PER_SLICE: usize = 128;
+const ITEMS_PER_SLICE: usize = 256;
 /// The share of the time for a pass that MEMORY PURGE asked for: it pauses only for the ticks between its steps.
 const PURGE_CPU_PERCENT: u32 = 100;
 /// Under pressure, large blocks are released as they are freed. Only one pass in this many then moves the largest
@@ -105,7 +108,9 @@ impl Data {
         let done = (pass.walk.visited_keys() as f64 / pass.keys_at_start.max(1) as f64).min(0.9);
         let lag = bounds.due_share(pass.resident_at_start, reading.resident) - done;
         if lag > 0.0 {
-            self.compact_for(env, counters, STEP.max(MAX_CATCH_UP_STEP.mul_f64(lag.min(1.0).powi(2))));
+            let longest =
+                if self.compaction.settings.is_emergency(reading) { MAX_EMERGENCY_STEP } else { MAX_CATCH_UP_STEP };
+            self.compact_for(env, counters, MAX_CATCH_UP_STEP.mul_f64(lag.min(10.0).powi(2)).clamp(STEP, longest));
         }
     }
 
@@ -172,11 +177,10 @@ impl Data {
         let pass = pass.as_mut()?;
         // As in Redis, the effort does not drop while the pass closes the gap.
         pass.cpu_percent = pass.cpu_percent.max(settings.cpu_percent(env.shared.memory_gauge.reading())).max(1);
-        // A step that took much longer than planned has been descheduled, which is not CPU time.
-        Some(spent.min(4 * STEP) * (100 - pass.cpu_percent) / pass.cpu_percent)
+        Some(spent * (100 - pass.cpu_percent) / pass.cpu_percent)
     }
 
-    /// Advances the pass for about `duration`, and returns the time that it took.
+    /// Advances the pass for about `duration` of CPU time, and returns the CPU time that it took.
     fn compact_for(&mut self, env: &Env, counters: &mut Counters, duration: Duration) -> Duration {
         let Compaction { pass, settings, backoff, .. } = &mut self.compaction;
         let Some(pass) = pass.as_mut().filter(|pass| !pass.is_complete) else { return Duration::ZERO };
@@ -184,11 +188,15 @@ impl Data {
             pass.is_complete = true;
             return Duration::ZERO;
         }
-        let (started, before) = (Instant::now(), pass.walk);
+        let (started, before) = (sys::thread_cpu_time().unwrap_or_default(), pass.walk);
+        let spent = || sys::thread_cpu_time().map_or(duration, |now| now.saturating_sub(started));
         // Otherwise a page that other threads have emptied looks nearly full, and is filled again.
         slab::collect();
-        while !pass.is_complete && started.elapsed() < duration {
+        loop {
             pass.is_complete = !self.keyspace.compact_some(&mut pass.walk, ITEMS_PER_SLICE);
+            if pass.is_complete || spent() >= duration {
+                break;
+            }
         }
         if pass.is_complete {
             let reading = env.shared.memory_gauge.reading();
@@ -201,7 +209,7 @@ impl Data {
             memory::collect();
             resident::release_in_background();
         }
-        let spent = started.elapsed();
+        let spent = spent();
         count_step(counters, &before, &pass.walk, spent);
         spent
     }
