@@ -43,7 +43,7 @@ fn config_set(g: &mut Gen) -> Args {
         "CONFIG SET maxmemory -1",
         "CONFIG SET maxmemory-policy allkeys-lru",
         "CONFIG SET maxmemory-policy NoEviction",
-        "CONFIG SET maxmemory-policy nosuch",
+        "CONFIG SET appendfsync nosuch",
         "CONFIG SET maxmemory-samples 7",
         "CONFIG SET maxmemory-samples 0",
         "CONFIG SET maxmemory-samples abc",
