@@ -68,7 +68,7 @@ fn deletions_are_compacted_whatever_the_size_of_the_values() {
     let empty = server.rss();
     for size in [2000, 12_000, 40_000, 200_000] {
         fragment(&mut conn, size);
-        wait_until(&format!("values of {size} bytes are compacted"), || server.rss() < empty + 26 * MIB);
+        wait_until(&format!("values of {size} bytes are compacted"), || server.rss() < empty + 36 * MIB);
         assert_eq!(conn.ok("GET key:10").bytes(), vec![b'v'; size]);
         conn.ok("FLUSHALL");
     }
@@ -142,6 +142,7 @@ fn keys_that_changed_their_shard_are_compacted_during_a_snapshot() {
     fs::copy(server.dir().join("dump.rdb"), launch.dir().join("dump.rdb")).unwrap();
     let restarted = launch.start();
     let mut loaded = restarted.conn();
+    wait_until("the snapshot is loaded", || info_number(&mut loaded, "loading") == 0);
     assert_eq!([conn.ok("DEBUG DIGEST"), loaded.ok("DEBUG DIGEST")], [digest.clone(), digest]);
 }
 

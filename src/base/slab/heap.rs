@@ -108,6 +108,10 @@ pub(super) fn collect() {
     HELD.get().into_iter().for_each(Heap::collect);
 }
 
+pub(super) fn has_remote_frees() -> bool {
+    HELD.get().is_some_and(|heap| !heap.with_remote_frees.is_empty())
+}
+
 impl Heap {
     #[inline]
     fn ring(&self, class: Class) -> &Cell<Option<&'static Page>> {

@@ -113,6 +113,11 @@ pub(crate) fn collect() {
     heap::collect();
 }
 
+/// Returns whether [`collect`] has more to do on the calling thread.
+pub(crate) fn has_remote_frees() -> bool {
+    heap::has_remote_frees()
+}
+
 /// Returns the pool's unused pages to the operating system.
 pub(super) fn release() {
     pool::release();

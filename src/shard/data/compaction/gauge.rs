@@ -51,6 +51,11 @@ impl Gauge {
         self.releases.load(Ordering::Relaxed)
     }
 
+    /// Counts a release, which makes every shard give up its empty pages soon.
+    pub(super) fn note_release(&self) {
+        self.releases.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Takes a new reading if the last one is `max_age_ms` old, and has free pages released if that is due.
     pub(super) fn refresh(&self, settings: &Settings, now_ms: u64, max_age_ms: u64) {
         if now_ms.abs_diff(self.sampled_ms.load(Ordering::Relaxed)) < max_age_ms {
@@ -73,7 +78,7 @@ impl Gauge {
             huge_pages::suspend_until_used(reading.resident);
         }
         if sampler.releases.is_due(reading, is_under_pressure, now_ms) {
-            self.releases.fetch_add(1, Ordering::Relaxed);
+            self.note_release();
             if settings.is_emergency(reading) { memory::release() } else { resident::release_in_background() }
         }
     }

@@ -119,9 +119,12 @@ impl Data {
         slab::collect();
         self.start_pass_if_due(env, CALM_READING_MS);
         let releases = env.shared.memory_gauge.releases();
-        if std::mem::replace(&mut self.compaction.seen_releases, releases) != releases {
+        if self.compaction.seen_releases != releases {
             memory::collect();
             resident::release_in_background();
+            if !slab::has_remote_frees() {
+                self.compaction.seen_releases = releases;
+            }
         }
     }
 
@@ -208,6 +211,8 @@ impl Data {
             }
             memory::collect();
             resident::release_in_background();
+            // The pass may have emptied pages of other threads, which only they can give up.
+            env.shared.memory_gauge.note_release();
         }
         let spent = spent();
         count_step(counters, &before, &pass.walk, spent);
