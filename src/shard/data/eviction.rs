@@ -320,6 +320,10 @@ impl Evictor<'_> {
             if evicted == max_keys {
                 return Stop::StepDone;
             }
+            // Each victim may add to the snapshot's queue: its whole segment, after several aborted snapshots.
+            if self.data.snapshot_holds_writers(env) {
+                return self.stop_without_victim();
+            }
             let turn = self.turn();
             let Data { keyspace, policy, importing, eviction, .. } = &mut *self.data;
             let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
