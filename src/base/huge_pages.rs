@@ -21,8 +21,8 @@ use super::{memory, resident};
 
 /// The address space per shard whose page size this module manages. It is larger than the memory of an empty shard.
 const MANAGED_BYTES_PER_SHARD: usize = 16 << 20;
-/// The number of huge pages, plus one per shard, above which the node counts as holding much data. Untouched regions are
-/// then expected to fill up, so they get a huge page at their first fault.
+/// The number of huge pages, plus one per shard, above which the node counts as holding much data. Untouched regions
+/// are then expected to fill up, so they get a huge page at their first fault.
 const MUCH_DATA_REGIONS: usize = 16;
 /// A memory region becomes a huge page when at least `DENSE_PERCENT` of it is resident. It returns to small pages when
 /// less than `SPARSE_PERCENT` is resident.

@@ -3,8 +3,8 @@
 //!
 //! A segment is two arrays: the entries, and a one-byte fingerprint of each entry's tag. A lookup compares 16
 //! fingerprints at a time, seven times, and then checks the full tag in the pointer, so it rarely dereferences
-//! a wrong entry. This takes 9 bytes per entry plus half a growth step of slack, whereas a hash table with 2^n buckets
-//! takes 10 to 21.
+//! a wrong entry. This takes 9 bytes per entry plus a few spare entries per segment, whereas a hash table with 2^n
+//! buckets takes 10 to 21.
 //!
 //! Invariants
 //! - A segment has at most [`MAX_SEGMENT_LEN`] entries, unless they all have the same position and cannot be split.

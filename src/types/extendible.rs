@@ -1,6 +1,6 @@
 //! Code shared by the two extendible hash tables, the keyspace's and [`Dict`](super::dict::Dict): directory indexing,
-//! segment sizes, the policy for growing and shrinking a `Dict`'s segment, and fingerprint search (one hash byte per element,
-//! compared 16 at a time).
+//! segment sizes, the policy for growing and shrinking a `Dict`'s segment, and fingerprint search (one hash byte per
+//! element, compared 16 at a time).
 //!
 //! Their directories and segments are separate types because ownership differs. A `Dict` is cloned copy-on-write, so
 //! each segment is in an `Arc` that exactly one directory slot holds. The keyspace is never cloned and refers to

@@ -5,7 +5,8 @@
 //! [`background`] work compresses strings that are no longer used, and those too long to compress within a command.
 //!
 //! Invariants
-//! - Compression changes no value, so it is not logged, notifies no client and needs no key lock. It skips lent entries.
+//! - Compression changes no value, so it is not logged, notifies no client and needs no key lock. It skips lent
+//!   entries.
 //! - A single read never changes how a value is stored.
 //! - While compression is on, every compressible string is queued, ahead of a running pass, or `needs_pass` is set.
 //! - Compressed strings stay readable when compression is turned off.

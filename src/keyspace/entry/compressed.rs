@@ -1,7 +1,7 @@
 //! Compressed string entries, and the flags by which plain strings are chosen for compression.
 //!
-//! A compressed value is stored inline: a [`Header`], then the blocks. The allocator's size classes would waste up to an
-//! eighth of such entries, so an entry is cut to fill a class exactly, and the rest of the blocks is a second, small
+//! A compressed value is stored inline: a [`Header`], then the blocks. The allocator's size classes would waste up to
+//! an eighth of such entries, so an entry is cut to fill a class exactly, and the rest of the blocks is a second, small
 //! allocation: the *tail*.
 //!
 //! Invariants

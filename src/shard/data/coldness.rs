@@ -1,8 +1,8 @@
 //! Decides which shards evict, so that the victims are the coldest keys of the node whichever shard received a write.
 //!
-//! Each shard publishes its *cutoff*, the score of the warmest victim in its last two samples. The highest cutoff of the
-//! node, less a margin, is the *bar*, and no shard evicts a key below it. A shard is *cold* if its cutoff reaches the
-//! bar, and *warm* otherwise. With only one sample, the bar would be set by whichever shard was luckiest.
+//! Each shard publishes its *cutoff*, the score of the warmest victim in its last two samples. The highest cutoff of
+//! the node, less a margin, is the *bar*, and no shard evicts a key below it. A shard is *cold* if its cutoff reaches
+//! the bar, and *warm* otherwise. With only one sample, the bar would be set by whichever shard was luckiest.
 //!
 //! Scores often tie: LRU counts seconds, and random eviction has no scores. Each shard therefore also publishes its
 //! *progress*, the sum of the fractions of its keys that its samples were sized to evict. No shard samples while it is

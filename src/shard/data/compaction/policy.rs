@@ -25,7 +25,8 @@ const PRESSURE_PERCENT: usize = 40;
 const DEADLINE_PERCENT: usize = 55;
 /// The share of that allowance from which shards release pages themselves, as the thread that does so may lack a CPU.
 const EMERGENCY_PERCENT: usize = 75;
-/// Under pressure, `active-defrag-threshold-lower` is divided by this, because clients may need the rest of the allowance.
+/// Under pressure, `active-defrag-threshold-lower` is divided by this, because clients may need the rest of the
+/// allowance.
 const PRESSURE_DIVISOR: usize = 3;
 
 /// The interval between releases under pressure.
