@@ -179,6 +179,9 @@ pub(super) struct Releases {
     released_ms: u64,
     /// The smallest gap since the last release.
     least_gap: usize,
+    /// Whether the last release is to be repeated when the node is quiet. What was freed just after it may have
+    /// refilled the gap before the next reading, which then shows no growth.
+    is_repeat_due: bool,
     /// Used memory when it last changed noticeably, and the time of that change.
     steady_since: (usize, u64),
 }
@@ -191,11 +194,13 @@ impl Releases {
         }
         let (grown, waited_ms) = (reading.gap - self.least_gap, now_ms.abs_diff(self.released_ms));
         let is_quiet = now_ms.abs_diff(self.steady_since.1) >= QUIET_MS;
-        let is_due = (is_under_pressure && waited_ms >= URGENT_RELEASE_INTERVAL_MS)
+        let has_rested = is_quiet && waited_ms >= QUIET_RELEASE_INTERVAL_MS;
+        let has_cause = (is_under_pressure && waited_ms >= URGENT_RELEASE_INTERVAL_MS)
             || grown >= BULK_RELEASE_BYTES.max(reading.used / 8)
-            || (grown >= QUIET_RELEASE_BYTES && is_quiet && waited_ms >= QUIET_RELEASE_INTERVAL_MS);
+            || (grown >= QUIET_RELEASE_BYTES && has_rested);
+        let is_due = has_cause || (self.is_repeat_due && has_rested);
         if is_due {
-            (self.released_ms, self.least_gap) = (now_ms, reading.gap);
+            (self.released_ms, self.least_gap, self.is_repeat_due) = (now_ms, reading.gap, has_cause);
         }
         is_due
     }
@@ -274,11 +279,11 @@ mod tests {
     }
 
     #[test]
-    fn a_small_gap_is_released_once_when_the_node_is_quiet() {
+    fn a_small_gap_is_released_twice_when_the_node_is_quiet() {
         let mut releases = Releases::default();
         let mut due = |used, gap, now_ms| releases.is_due(reading(used, gap), false, now_ms);
         assert_eq!([due(50, 2, 5000), due(90, 3, 5100), due(90, 3, 5200)], [false, false, true]);
-        assert!(!due(90, 3, 60_000));
+        assert_eq!([due(90, 3, 5300), due(90, 3, 6200), due(90, 3, 60_000)], [false, true, false]);
         assert!(due(40, 53, 60_100));
     }
 }
