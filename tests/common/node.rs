@@ -18,7 +18,12 @@ use std::time::Duration;
 pub(crate) enum Kind {
     /// Basalt with this many shards.
     Basalt(usize),
+    /// Debian's Redis 7.0.
     Redis,
+    /// Redis 8.8. Only `tests/peers.sh` provides it.
+    Redis8,
+    /// Valkey 9.1. Only `tests/peers.sh` provides it.
+    Valkey,
 }
 
 /// Default directives for all nodes: minimal delays, and a replication timeout of three seconds.
@@ -63,6 +68,8 @@ impl Kind {
         match self {
             Kind::Basalt(_) => Launch::basalt(),
             Kind::Redis => Launch::redis(),
+            Kind::Redis8 => Launch::of(peer_binary("REDIS8_SERVER")),
+            Kind::Valkey => Launch::of(peer_binary("VALKEY_SERVER")),
         }
     }
 
@@ -70,8 +77,13 @@ impl Kind {
         match self {
             Kind::Basalt(_) => Launch::basalt().bare().args(&["--sentinel"]),
             Kind::Redis => Launch::sentinel(),
+            Kind::Redis8 | Kind::Valkey => self.launch().bare().args(&["--sentinel"]),
         }
     }
+}
+
+fn peer_binary(variable: &str) -> PathBuf {
+    std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set: see tests/peers.sh")).into()
 }
 
 impl Node {
@@ -114,7 +126,7 @@ impl Node {
     #[track_caller]
     pub(crate) fn restart(&mut self) {
         self.server = None;
-        if self.kind == Kind::Redis {
+        if !matches!(self.kind, Kind::Basalt(_)) {
             self.wait_for_free_ports();
         }
         let launch = if self.is_sentinel { self.kind.launch_sentinel() } else { self.kind.launch().bare() };

@@ -1,0 +1,12 @@
+#!/bin/sh
+# Runs the tests that need Redis 8.8 or Valkey 9.1: the ignored tests of the modules named `peers`. Extra arguments go
+# to the test binaries.
+#
+# REDIS8_SERVER and VALKEY_SERVER name the two programs. Debian has neither, but conda-forge has both:
+#   micromamba create -p DIR -c conda-forge redis-server=8.8
+#   micromamba create -p OTHER_DIR -c conda-forge valkey-server=9.1
+set -eu
+cd "$(dirname "$0")/.."
+: "${REDIS8_SERVER:?must name the redis-server of Redis 8.8}" "${VALKEY_SERVER:?must name the valkey-server of Valkey 9.1}"
+
+exec cargo test --no-fail-fast --test cluster --test differential --test replication --test server -- --ignored peers:: "$@"
