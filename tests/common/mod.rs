@@ -14,6 +14,7 @@
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
 pub(crate) mod conn;
+pub(crate) mod contents;
 pub(crate) mod link;
 pub(crate) mod node;
 pub(crate) mod proc;

@@ -16,12 +16,14 @@
 //! `BASALT_DIFF_COMMANDS` (default 20000) sets the number of commands per family. `BASALT_TEST_SEED` repeats a run.
 //!
 //! To add a family, write its rules in a file in `families/` and add it to the list at the end of this file.
+//! A family that needs Redis 8.8 or Valkey goes into the list in `peers/mod.rs` instead.
 
 mod acl;
 #[path = "../common/mod.rs"]
 mod common;
 mod families;
 mod generator;
+mod peers;
 mod runner;
 
 use runner::run;

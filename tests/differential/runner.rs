@@ -1,8 +1,9 @@
 //! Runs a script on both servers, compares the results, and shrinks a failing script.
 
 use crate::common::conn::{Conn, Reply, encode, escape};
+use crate::common::contents::Contents;
 use crate::common::server::exchange;
-use crate::common::{Rng, Server, seed};
+use crate::common::{Kind, Rng, Server, seed};
 use crate::families::set::is_newer_encoding;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Step};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,14 @@ const SHOWN_CHARS: usize = 2_000;
 const DATABASES: usize = 16;
 /// Tolerance for times, which two processes read from the clock at different moments.
 const CLOCK_SLACK_MS: i64 = 5_000;
+
+/// The two servers of a run, and the protocol of the script's connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Setup {
+    pub peer: Kind,
+    pub shards: usize,
+    pub resp3: bool,
+}
 
 /// One server and the connection that the script runs on.
 struct Side {
@@ -85,6 +94,7 @@ impl Side {
 }
 
 struct Pair {
+    setup: Setup,
     redis: Side,
     basalt: Side,
     /// How often each intended difference occurred.
@@ -97,7 +107,13 @@ struct Mismatch {
     what: String,
 }
 
+/// Compares Basalt with Redis 7.0.
 pub(crate) fn run(family: &Family, shards: usize) {
+    run_with(family, Setup { peer: Kind::Redis, shards, resp3: false });
+}
+
+pub(crate) fn run_with(family: &Family, setup: Setup) {
+    let shards = setup.shards;
     let commands = match std::env::var("BASALT_DIFF_COMMANDS") {
         Ok(text) => text.parse().expect("BASALT_DIFF_COMMANDS must be a number"),
         Err(_) => DEFAULT_COMMANDS,
@@ -105,7 +121,8 @@ pub(crate) fn run(family: &Family, shards: usize) {
     let seed = seed();
     let debug = ["--enable-debug-command", "yes"];
     let mut pair = Pair {
-        redis: Side::new("redis", Server::redis(&debug)),
+        setup,
+        redis: Side::new("redis", setup.peer.launch().args(&debug).start()),
         basalt: Side::new("basalt", Server::basalt(&[debug[0], debug[1], "--shards", &shards.to_string()])),
         known_differences: BTreeMap::new(),
     };
@@ -178,6 +195,10 @@ impl Pair {
     fn start_over(&mut self) {
         self.redis.start_over();
         self.basalt.start_over();
+        if self.setup.resp3 {
+            self.redis.conn.ok("HELLO 3");
+            self.basalt.conn.ok("HELLO 3");
+        }
     }
 
     fn replay(&mut self, family: &Family, script: &[&Step]) -> Result<(), Mismatch> {
@@ -297,6 +318,9 @@ impl Pair {
     }
 
     fn same_digest(&mut self) -> Result<(), String> {
+        if self.setup.peer != Kind::Redis {
+            return self.same_state_of_databases(false);
+        }
         // Use fresh connections, because the script's may use RESP3 or another database.
         let digest = |server: &Server| {
             let mut conn = server.conn();
@@ -327,7 +351,8 @@ impl Pair {
                 return Err(format!("database {db}: keys on one side only: {differ:?}"));
             }
             for key in &there {
-                let what = same_key(&mut redis, &mut basalt, key, dumps);
+                let same = if self.setup.peer == Kind::Redis { same_key } else { same_contents };
+                let what = same(&mut redis, &mut basalt, key, dumps);
                 what.map_err(|e| format!("database {db}, key {}: {e}", escape(key)))?;
             }
         }
@@ -365,6 +390,23 @@ fn same_key(redis: &mut Conn, basalt: &mut Conn, key: &[u8], dumps: bool) -> Res
         same_dump(redis, basalt, key)?;
     }
     Ok(())
+}
+
+/// Compares a key without digests. With `dumps`, the peer's DUMP must also restore to the same value on Basalt.
+fn same_contents(redis: &mut Conn, basalt: &mut Conn, key: &[u8], dumps: bool) -> Result<(), String> {
+    let there = Contents::of(redis, key);
+    let compare = |here: Contents| there.difference(&here, CLOCK_SLACK_MS.unsigned_abs()).map_or(Ok(()), Err);
+    compare(Contents::of(basalt, key)).map_err(|what| format!("redis and basalt: {what}"))?;
+    if !dumps {
+        return Ok(());
+    }
+    let payload = redis.argv::<&[u8]>(&[b"DUMP", key]).bytes();
+    let expiry = redis.argv::<&[u8]>(&[b"PEXPIRETIME", key]).int().max(0).to_string();
+    let restored = basalt.argv::<&[u8]>(&[b"RESTORE", key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    if restored.is_error() {
+        return Err(format!("the DUMP of redis on basalt: {restored:?}"));
+    }
+    compare(Contents::of(basalt, key)).map_err(|what| format!("redis and its DUMP on basalt: {what}"))
 }
 
 /// Checks that each server's DUMP restores to the same value on the other.
