@@ -333,6 +333,13 @@ fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String
     if config.requirepass.is_set() && users[DEFAULT_USER].takes_any_password() {
         warn!("'requirepass' has no effect: the user 'default' is declared with 'nopass'.");
     }
+    let needs_no_password = users[DEFAULT_USER].is_enabled() && users[DEFAULT_USER].takes_any_password();
+    if config.sentinel.is_none() && config.admits_other_machines() && needs_no_password {
+        warn!(
+            "WARNING: protected mode is off and the default user has no password. Whoever can reach this node's port \
+             can read and change all data. Set 'requirepass', or publish the port only to networks that you trust."
+        );
+    }
     Ok(Change { set: users.into_values().collect(), ..Change::default() })
 }
 

@@ -13,6 +13,9 @@ use super::directives::Config;
 use super::parse::{ConfigError, Reader};
 use crate::types::quote::{quote, split_quoted};
 
+/// The environment variable that holds the default of `protected-mode`. It is meant for container images.
+const PROTECTED_MODE_VARIABLE: &str = "BASALT_DEFAULT_PROTECTED_MODE";
+
 /// The action that the command line requests.
 #[derive(Debug)]
 pub enum Startup {
@@ -175,23 +178,30 @@ fn help_or_version(args: &[Vec<u8>]) -> Result<Startup, CliError> {
     }
 }
 
-/// Removes the `--sentinel` flag from `args` and returns whether it was there. `--sentinel monitor ...` is a directive
-/// and stays.
+/// Returns whether `--sentinel` is among `args`, and removes it where it stands alone. `--sentinel monitor ...` is also
+/// a directive and stays.
 fn take_sentinel_flag(args: &mut Vec<Vec<u8>>) -> bool {
+    let is_sentinel = args.iter().any(|arg| arg == b"--sentinel");
     let is_flag = |(index, arg): (usize, &Vec<u8>)| {
         let is_alone = args.get(index + 1).is_none_or(|next| next.starts_with(b"-"));
         arg == b"--sentinel" && (index == 0 || is_alone)
     };
-    let flag = args.iter().enumerate().position(is_flag);
-    flag.map(|index| args.remove(index)).is_some()
+    if let Some(index) = args.iter().enumerate().position(is_flag) {
+        args.remove(index);
+    }
+    is_sentinel
 }
 
 fn read(args: &[Vec<u8>], is_sentinel: bool, stdin: &mut dyn Read) -> Result<Config, ConfigError> {
     let (file, options) = match args {
-        [first, rest @ ..] if !first.starts_with(b"-") => (Some(first), rest),
+        // An empty first argument is no file, as in Redis. It is what `"$CONFIG_FILE"` gives if the variable is unset.
+        [first, rest @ ..] if !first.starts_with(b"-") => (Some(first).filter(|name| !name.is_empty()), rest),
         _ => (None, args),
     };
     let mut reader = if is_sentinel { Reader::for_sentinel() } else { Reader::new() };
+    if is_open_by_default()? {
+        reader.open_by_default();
+    }
     let mut path = None;
     if let Some(file) = file {
         let given = OsString::from_vec(file.clone());
@@ -208,6 +218,15 @@ fn read(args: &[Vec<u8>], is_sentinel: bool, stdin: &mut dyn Read) -> Result<Con
     let mut config = reader.finish()?;
     config.file = path;
     Ok(config)
+}
+
+/// Returns whether the environment turns protected mode off unless a directive sets it.
+fn is_open_by_default() -> Result<bool, ConfigError> {
+    match std::env::var_os(PROTECTED_MODE_VARIABLE).unwrap_or_default() {
+        value if value.eq_ignore_ascii_case("no") => Ok(true),
+        value if value.eq_ignore_ascii_case("yes") || value.is_empty() => Ok(false),
+        _ => Err(ConfigError::NotYesOrNo { variable: PROTECTED_MODE_VARIABLE }),
+    }
 }
 
 /// The options as lines of a configuration file.

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -85,6 +86,8 @@ macro_rules! directives {
             pub maxmemory: u64,
             /// [`Config::has_tls_core_endpoints`] before the last CONFIG SET.
             pub(super) had_tls_core_endpoints: bool,
+            /// Whether the environment has made `no` the default of `protected-mode`.
+            pub(super) is_open_by_default: bool,
             /// Whether a `save` line has been read. Later `save` lines add to it instead of replacing it.
             pub(super) has_save_points: bool,
             /// The explicitly set values of directives that have no effect.
@@ -121,6 +124,7 @@ macro_rules! directives {
                     imports_from: None,
                     maxmemory: 0,
                     had_tls_core_endpoints: false,
+                    is_open_by_default: false,
                     has_save_points: false,
                     kept: BTreeMap::new(),
                     $($field: Default::default(),)*
@@ -732,6 +736,14 @@ impl Config {
     /// Returns whether the configuration has any address to listen on.
     pub fn listens_anywhere(&self) -> bool {
         (self.main_port() != 0 && !self.bind.is_empty()) || !self.unixsocket.is_empty()
+    }
+
+    /// Returns whether only a password keeps other machines out: protected mode is off, and a port that asks for no
+    /// certificate listens on more than loopback.
+    pub(crate) fn admits_other_machines(&self) -> bool {
+        let is_local = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        let has_open_port = self.port != 0 || (self.tls_port != 0 && self.tls_auth_clients != TlsAuthClients::Yes);
+        !self.protected_mode && has_open_port && !self.bind.iter().all(|address| is_local(&address.host))
     }
 
     /// Returns whether `permission` allows a client that connects from `origin`.

@@ -53,6 +53,7 @@ pub enum ConfigError {
     TooLarge { origin: Origin },
     Encoding { origin: Origin, reason: &'static str },
     Line(Box<LineError>),
+    NotYesOrNo { variable: &'static str },
     NowhereToListen,
     CorePorts,
 }
@@ -86,6 +87,9 @@ impl fmt::Display for ConfigError {
                 write!(f, "Fatal error, the configuration in {origin} cannot be read: {reason}")
             }
             ConfigError::Line(line) => line.fmt(f),
+            ConfigError::NotYesOrNo { variable } => {
+                write!(f, "Fatal error, the environment variable {variable} must be 'yes' or 'no'")
+            }
             ConfigError::NowhereToListen => f.write_str(
                 "Configured to not listen anywhere, exiting. Give a 'port' above 0 and an address in 'bind', or a 'unixsocket'.",
             ),
@@ -178,6 +182,12 @@ impl Reader {
         reader
     }
 
+    /// Makes `no` the default of `protected-mode`. Call this before any source is read.
+    pub(super) fn open_by_default(&mut self) {
+        self.config.is_open_by_default = true;
+        self.config.protected_mode = false;
+    }
+
     /// Parses `lines` from a running node's configuration file as the node would at its next start. Returns the
     /// resulting configuration, and the names of the directives that depend on included files.
     pub(super) fn preview(
@@ -185,6 +195,9 @@ impl Reader {
         lines: &[Vec<u8>],
     ) -> Result<(Config, BTreeSet<&'static str>), ConfigError> {
         let mut reader = if running.sentinel.is_some() { Reader::for_sentinel() } else { Reader::new() };
+        if running.is_open_by_default {
+            reader.open_by_default();
+        }
         reader.config.start_dir.clone_from(&running.start_dir);
         reader.config.dir.clone_from(&running.start_dir);
         reader.lines(&Origin::File(running.file.clone().unwrap_or_default()), lines, 0)?;
@@ -378,6 +391,12 @@ fn first_word(line: &str) -> &str {
 
 fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Reason> {
     let directive = table::find(name).ok_or("Bad directive or wrong number of arguments")?;
+    // A multi-word value may be given as one argument, as in `--bind "127.0.0.1 ::1"` or `--save '""'`.
+    let split = match arguments {
+        [all] if directive.kind.takes_several_words() => split_into_words(&byte_text::decode(all)).ok(),
+        _ => None,
+    };
+    let arguments = split.as_deref().filter(|words| !words.is_empty()).unwrap_or(arguments);
     if directive.name == "save" && std::mem::replace(&mut config.has_save_points, true) {
         // Each `save` line adds save points to those of earlier lines, and `save ""` clears them all. Duplicate save
         // points are dropped, because CONFIG REWRITE may have copied a save point from the command line to the file.
@@ -390,14 +409,7 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
         return Ok(());
     }
     if directive.has_value() {
-        // A multi-word value may be given as one argument, as in `--bind "127.0.0.1 ::1"`.
-        return match arguments {
-            [all] if directive.kind.takes_several_words() && all.contains(' ') => {
-                let words: Vec<String> = all.split(' ').map(str::to_owned).collect();
-                directive.assign(config, &words)
-            }
-            _ => directive.assign(config, arguments),
-        };
+        return directive.assign(config, arguments);
     }
     match (directive.name, arguments) {
         ("rename-command", [old, new]) => {

@@ -10,6 +10,7 @@ mod balancing;
 mod churn;
 mod client_memory;
 mod client_tools;
+mod command_line;
 mod compaction;
 mod config_files;
 mod configuration;

@@ -1,0 +1,91 @@
+//! Command lines as people write them for redis-server, the program's other names, and its environment.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use crate::common::server::{TempDir, basalt_binary};
+use crate::common::{Launch, config, info_field, ok, wait_until};
+
+/// A configuration without anything that the cases below set.
+const FILE: &str = "port {port}\nbind 127.0.0.1\ndir {dir}\n";
+
+/// The expected values are those of Redis 8.8.
+#[test]
+fn options_from_compose_files_are_read_as_in_redis() {
+    for (args, name, expected) in [
+        (&["--save", "60", "1", "--loglevel", "warning"][..], "save", "60 1"),
+        (&["--save 60 1", "--save", "30 2"], "save", "60 1 30 2"),
+        (&["--save", "", "--appendonly", "no"], "save", ""),
+        (&["--save", "\"\""], "save", ""),
+        (&["--save", "''"], "save", ""),
+        (&["--requirepass", ""], "requirepass", ""),
+        (&["--masterauth x"], "masterauth", "x"),
+        (&["--shutdown-on-sigterm", "nosave  now"], "shutdown-on-sigterm", "nosave now"),
+    ] {
+        let server = Launch::basalt().bare().config("node.conf", FILE).args(args).start();
+        assert_eq!(config(&mut server.conn(), name), expected, "{args:?}");
+    }
+    // An unset variable in `--requirepass $PASSWORD` must not start a node without a password.
+    let (status, said) = Launch::basalt().args(&["--requirepass"]).run();
+    assert!(status.code() == Some(1) && said.contains("wrong number of arguments"), "{said}");
+}
+
+#[test]
+fn an_empty_first_argument_is_no_file() {
+    let args = ["", "--port", "{port}", "--bind", "127.0.0.1", "--dir", "{dir}"];
+    let server = Launch::basalt().bare().args(&args).start();
+    assert_eq!(info_field(&mut server.conn(), "config_file").unwrap(), "");
+}
+
+fn link(folder: &TempDir, name: &str) -> PathBuf {
+    let path = folder.path().join(name);
+    symlink(basalt_binary(), &path).unwrap();
+    path
+}
+
+#[test]
+fn a_name_or_an_option_selects_the_sentinel() {
+    let folder = TempDir::new();
+    for launch in [
+        Launch::of(link(&folder, "redis-sentinel")),
+        Launch::of(link(&folder, "valkey-sentinel")),
+        Launch::of(link(&folder, "redis-server")).args(&["--sentinel"]),
+        Launch::basalt().args(&["--sentinel", "announce-port", "1"]),
+    ] {
+        let server = launch.bare().config("sentinel.conf", FILE).start();
+        assert_eq!(info_field(&mut server.conn(), "redis_mode").unwrap(), "sentinel");
+    }
+}
+
+#[test]
+fn the_environment_sets_the_default_of_protected_mode() {
+    const WARNING: &str = "protected mode is off and the default user has no password";
+    // The second address is reserved for documentation, so the node listens on loopback only.
+    let file = "port {port}\nbind 127.0.0.1 -192.0.2.1\ndir {dir}\n";
+    let launch = |value: &str, more: &str| {
+        let variable = format!("BASALT_DEFAULT_PROTECTED_MODE={value}");
+        Launch::basalt().through(&["env", &variable]).bare().config("node.conf", &format!("{file}{more}"))
+    };
+    for (value, more, mode, warns) in [
+        ("no", "", "no", true),
+        ("no", "protected-mode yes", "yes", false),
+        ("no", "bind 127.0.0.1", "no", false),
+        ("no", "requirepass x", "no", false),
+        ("", "", "yes", false),
+    ] {
+        let server = launch(value, more).start();
+        let mut conn = server.conn();
+        conn.cmd("AUTH default x");
+        assert_eq!(config(&mut conn, "protected-mode"), mode, "{value} {more}");
+        wait_until("it is ready", || server.log().contains("Ready to accept"));
+        assert_eq!(server.log().contains(WARNING), warns, "{value} {more}");
+    }
+
+    let server = launch("no", "").start();
+    let mut conn = server.conn();
+    assert_eq!((conn.cmd("CONFIG SET protected-mode yes"), conn.cmd("CONFIG REWRITE")), (ok(), ok()));
+    assert!(std::fs::read_to_string(server.dir().join("node.conf")).unwrap().contains("\nprotected-mode yes\n"));
+
+    let (status, said) = launch("off", "").run();
+    assert!(status.code() == Some(1) && said.contains("BASALT_DEFAULT_PROTECTED_MODE must be"), "{said}");
+}
