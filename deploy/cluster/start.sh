@@ -3,7 +3,7 @@
 #
 #     deploy/cluster/start.sh [DIRECTORY]
 #
-# Started again with the same directory, they go on as they were. BASALT names the binary. Needs redis-cli.
+# Started again with the same directory, they go on as they were. BASALT names the binary.
 set -eu
 
 files=$(cd "$(dirname "$0")" && pwd)
@@ -18,9 +18,7 @@ for port in 7001 7002 7003 7004 7005 7006; do
     "$binary" "$files/node.conf" --port $port --dir "$dir/$port" --daemonize yes --logfile "$dir/$port.log" --pidfile "$dir/$port.pid"
     set -- "$@" 127.0.0.1:$port
 done
-if ! grep -q :7002@ "$dir/7001/nodes.conf"; then
-    redis-cli --cluster create "$@" --cluster-replicas 1 --cluster-yes
-fi
+"$binary" create-cluster --replicas 1 "$@"
 
 cat <<END
 

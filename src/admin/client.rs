@@ -4,8 +4,8 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
-use std::{env, fs};
+use std::time::{Duration, Instant};
+use std::{env, fmt, fs, thread};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use socket2::SockRef;
@@ -14,6 +14,7 @@ use crate::net::tls;
 use crate::resp::reply::{self, Reply};
 use crate::resp::write_command;
 
+const RETRY_PERIOD: Duration = Duration::from_millis(200);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of bytes that the client discards to skip an oversized reply. A longer reply causes an I/O error.
 const MAX_SKIPPED_BYTES: u64 = 64 << 20;
@@ -143,6 +144,30 @@ impl Info {
     }
 }
 
+#[derive(PartialEq)]
+pub(super) struct Address {
+    pub host: String,
+    pub port: u16,
+}
+
+impl Address {
+    /// Parses `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
+    pub(super) fn parse(text: &str, default_port: u16) -> io::Result<Address> {
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()),
+            _ => (text, Some(default_port)),
+        };
+        let port = port.ok_or_else(|| io::Error::other(format!("'{text}' has no valid port")))?;
+        Ok(Address { host: host.trim_matches(['[', ']']).to_ascii_lowercase(), port })
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.host, self.port)
+    }
+}
+
 /// A node's address and credentials, with the same option names as redis-cli. The password is never passed on the
 /// command line.
 #[derive(Clone)]
@@ -208,6 +233,11 @@ impl Options {
         })
     }
 
+    /// Returns these options for another node.
+    pub(super) fn at(&self, address: &Address) -> Options {
+        Options { host: address.host.clone(), port: address.port, socket: None, ..self.clone() }
+    }
+
     pub(crate) fn address(&self) -> String {
         self.socket.clone().unwrap_or_else(|| format!("{}:{}", self.host, self.port))
     }
@@ -240,6 +270,24 @@ impl Options {
             Some(tls) => tls.connect(&self.host, stream).map(Client::from_stream),
             None => Ok(Client::from_stream(stream)),
         }
+    }
+}
+
+/// Repeats `attempt` until it succeeds or `wait` has passed, and prints each new reason for waiting. Gives up at once
+/// on `PermissionDenied` and `Unsupported`, which waiting does not cure.
+pub(super) fn retry<T>(wait: Duration, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let (start, mut reason) = (Instant::now(), String::new());
+    let is_final = |error: &io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported);
+    loop {
+        let error = match attempt() {
+            Err(error) if start.elapsed() < wait && !is_final(&error) => error.to_string(),
+            result => return result,
+        };
+        if error != reason {
+            eprintln!("Waiting: {error}");
+            reason = error;
+        }
+        thread::sleep(RETRY_PERIOD);
     }
 }
 

@@ -1,10 +1,11 @@
-//! Tools for operators: metrics, the web console, `basalt top`, the health check and the Sentinel helpers.
+//! Tools for operators: metrics, the web console, `basalt top`, the health check, and the Sentinel and cluster helpers.
 //!
 //! Every tool is an ordinary RESP client of the node. Access control therefore applies, and the shards do no work for
 //! the tools except answering commands.
 
 pub(crate) mod client;
 mod console;
+mod create_cluster;
 mod healthcheck;
 pub(crate) mod http;
 mod metrics;
@@ -22,6 +23,7 @@ pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode>
         "--join" => (sentinel_tools::join_command(), sentinel_tools::join),
         "--hand-over" => (sentinel_tools::hand_over_command(), sentinel_tools::hand_over),
         "--healthcheck" => (healthcheck::command(), healthcheck::run),
+        "create-cluster" => (create_cluster::command(), create_cluster::run),
         "top" => (top::command(), top::run),
         _ => return None,
     };

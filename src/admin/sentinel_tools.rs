@@ -9,18 +9,17 @@
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
-use std::time::{Duration, Instant};
-use std::{env, process, thread};
+use std::time::Duration;
+use std::{env, process};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::client::{Client, Options, entry, items};
+use super::client::{Address, Client, Options, entry, items, retry};
 use crate::base::sys;
 use crate::resp::reply::Reply;
 
 const NODE_PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
-const RETRY_PERIOD: Duration = Duration::from_millis(200);
 
 pub(crate) fn join_command() -> Command {
     let arguments = Arg::new("arguments").last(true).num_args(0..).value_parser(value_parser!(OsString));
@@ -92,24 +91,6 @@ pub(crate) fn hand_over(matches: &ArgMatches) -> io::Result<()> {
     writeln!(io::stdout(), "The primary is {}:{}", primary.host, primary.port)
 }
 
-#[derive(PartialEq)]
-struct Address {
-    host: String,
-    port: u16,
-}
-
-impl Address {
-    /// Parses `HOST`, `HOST:PORT` or `[IPV6]:PORT`.
-    fn parse(text: &str, default_port: u16) -> io::Result<Address> {
-        let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()),
-            _ => (text, Some(default_port)),
-        };
-        let port = port.ok_or_else(|| io::Error::other(format!("'{text}' has no valid port")))?;
-        Ok(Address { host: host.trim_matches(['[', ']']).to_ascii_lowercase(), port })
-    }
-}
-
 struct Group {
     name: String,
     node: Address,
@@ -131,12 +112,7 @@ impl Group {
     fn of(matches: &ArgMatches) -> io::Result<Group> {
         let text = |name| matches.get_one::<String>(name).map_or("", String::as_str);
         let options = Options::of(matches)?;
-        let sentinel = |address| {
-            let Address { host, port } = Address::parse(address, SENTINEL_PORT)?;
-            let mut options = options.clone();
-            (options.host, options.port, options.socket) = (host, port, None);
-            Ok(options)
-        };
+        let sentinel = |text| Address::parse(text, SENTINEL_PORT).map(|address| options.at(&address));
         Ok(Group {
             name: text("group").to_owned(),
             node: Address::parse(text("node"), NODE_PORT)?,
@@ -145,21 +121,9 @@ impl Group {
         })
     }
 
-    /// Retries `step` with the Sentinels' current view until it succeeds or `--wait` has passed. Prints each new reason
-    /// for waiting.
+    /// Retries `step` with the Sentinels' current view until it succeeds or `--wait` has passed.
     fn retry(&self, step: impl Fn(View) -> io::Result<Address>) -> io::Result<Address> {
-        let (start, mut reason) = (Instant::now(), String::new());
-        loop {
-            let error = match self.newest_view().and_then(&step) {
-                Err(error) if start.elapsed() < self.wait => error.to_string(),
-                result => return result,
-            };
-            if error != reason {
-                eprintln!("Waiting: {error}");
-                reason = error;
-            }
-            thread::sleep(RETRY_PERIOD);
-        }
+        retry(self.wait, || self.newest_view().and_then(&step))
     }
 
     /// Queries all Sentinels and returns the view with the highest configuration epoch. `is_failing_over` and

@@ -148,6 +148,7 @@ Examples:
   basalt --join --help                          how to start a node in the role that Sentinels assign
   basalt --hand-over --help                     how to fail over a primary before stopping it
   basalt --healthcheck ready -p 7777            exits with 0 if that node is ready
+  basalt create-cluster --help                  how to join empty nodes into a cluster
   basalt top -p 7777                            shows what that node is doing
   basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does

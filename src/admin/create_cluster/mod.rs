@@ -1,0 +1,132 @@
+//! `basalt create-cluster`: joins empty nodes into a cluster, or finishes a creation that was interrupted.
+//!
+//! The tool keeps no state. Each round reads all nodes, sends the steps that `plan.rs` finds missing, and checks the
+//! result. It succeeds only in a round that has nothing left to do.
+
+mod plan;
+
+use std::io::{self, ErrorKind, Write};
+use std::time::Duration;
+
+use clap::{Arg, ArgMatches, Command, value_parser};
+
+use super::client::{Address, Client, Info, Options, retry};
+use crate::base::sys;
+use crate::resp::reply::Reply;
+use crate::slots::SLOTS;
+use plan::{Entry, Node, Shape};
+
+const NODE_PORT: u16 = 6379;
+
+pub(super) fn command() -> Command {
+    let number = |name: &'static str| Arg::new(name).long(name).value_parser(value_parser!(u16));
+    Command::new("create-cluster")
+        .bin_name("basalt create-cluster")
+        .about(
+            "Joins empty nodes into a cluster. Run it again to finish an interrupted creation; it does not change a \
+             formed cluster. Exits with 0 once all slots are served and all replicas are synchronised.",
+        )
+        .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
+        .args([
+            Arg::new("nodes").value_name("HOST[:PORT]").required(true).num_args(1..).help("All nodes"),
+            number("replicas").value_name("N").default_value("1").help("The number of replicas of each primary"),
+            number("wait").value_name("SECONDS").default_value("300").help("Fail after this time"),
+        ])
+}
+
+pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
+    // PID 1 in a container receives only the signals for which it has a handler.
+    sys::exit_on_signal(libc::SIGTERM);
+    let number = |name| matches.get_one::<u16>(name).copied().unwrap_or_default();
+    let options = Options::of(matches)?;
+    let addresses = matches.get_many::<String>("nodes").into_iter().flatten();
+    let addresses = addresses.map(|text| Address::parse(text, NODE_PORT)).collect::<io::Result<Vec<_>>>()?;
+    let (count, replicas) = (addresses.len(), usize::from(number("replicas")));
+    let shape = Shape { primaries: count / (replicas + 1), replicas };
+    if !count.is_multiple_of(replicas + 1) || shape.primaries > SLOTS.into() {
+        return Err(io::Error::other(format!("{count} nodes cannot be divided evenly with --replicas {replicas}")));
+    }
+    retry(Duration::from_secs(number("wait").into()), || round(&options, &addresses, shape))?;
+    writeln!(io::stdout(), "The cluster is complete: {count} nodes serve all {SLOTS} slots")
+}
+
+fn round(options: &Options, addresses: &[Address], shape: Shape) -> io::Result<()> {
+    let (mut clients, mut nodes) = (Vec::new(), Vec::new());
+    for address in addresses {
+        let mut client = options.at(address).connect().map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => at(address, error),
+            _ => error,
+        })?;
+        nodes.push(read_node(&mut client, address).map_err(|error| at(address, error))?);
+        clients.push(client);
+    }
+    if let Some(reason) = plan::reason_to_leave_alone(&nodes, shape) {
+        let explain = |problem| io::Error::other(format!("{problem}. Nothing is changed, because {reason}"));
+        return plan::check_complete(&nodes, shape).map_err(explain);
+    }
+    let steps = plan::next_steps(&nodes, shape);
+    for (index, step) in &steps {
+        let address = &addresses[*index];
+        request(&mut clients[*index], step).map_err(|error| at(address, error))?;
+        writeln!(io::stdout(), "{address}: {step}")?;
+    }
+    let outcome =
+        if steps.is_empty() { plan::check_complete(&nodes, shape) } else { Err("the nodes are joining".into()) };
+    outcome.map_err(io::Error::other)
+}
+
+fn read_node<'a>(client: &mut Client, address: &'a Address) -> io::Result<Node<'a>> {
+    let info = Info::of(request(client, "INFO server replication keyspace cluster")?)?;
+    if info.get("cluster_enabled") != Some("1") {
+        return Err(io::Error::new(ErrorKind::Unsupported, "start it with cluster-enabled yes"));
+    }
+    let table = request(client, "CLUSTER NODES")?;
+    let (myself, others) = table.text().and_then(parse_table).ok_or(io::Error::other("CLUSTER NODES is malformed"))?;
+    Ok(Node {
+        address,
+        place: info.get("availability_zone").filter(|zone| !zone.is_empty()).unwrap_or(&address.host).to_owned(),
+        myself,
+        others,
+        has_keys: info.fields().any(|(_, value)| value.starts_with("keys=")),
+        is_synchronised: info.get("master_link_status") == Some("up"),
+        is_up: Info::of(request(client, "CLUSTER INFO")?)?.get("cluster_state") == Some("ok"),
+    })
+}
+
+/// Parses CLUSTER NODES into the node's own entry and the others. Handshakes are skipped: their IDs are made up.
+fn parse_table(text: &str) -> Option<(Entry, Vec<Entry>)> {
+    let (mut myself, mut others) = (None, Vec::new());
+    for line in text.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [id, address, flags, primary, _, _, epoch, _, slots @ ..] = words.as_slice() else { return None };
+        let entry = Entry {
+            id: (*id).to_owned(),
+            bus_port: address.split(['@', ',']).nth(1)?.parse().ok()?,
+            primary: (*primary != "-").then(|| (*primary).to_owned()),
+            has_epoch: *epoch != "0",
+            slots: slots.join(" "),
+        };
+        if flags.contains("myself") {
+            myself = Some(entry);
+        } else if !flags.contains("handshake") {
+            others.push(entry);
+        }
+    }
+    Some((myself?, others))
+}
+
+/// Sends a command whose words are separated by spaces. An error reply is returned as an error.
+fn request(client: &mut Client, line: &str) -> io::Result<Reply> {
+    match client.request(&line.split(' ').collect::<Vec<_>>())? {
+        Reply::Error(text) if text.starts_with("NOAUTH") => {
+            Err(io::Error::new(ErrorKind::PermissionDenied, "it wants a password: use --pass-file or REDISCLI_AUTH"))
+        }
+        Reply::Error(text) if text.starts_with("NOPERM") => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
+        Reply::Error(text) => Err(io::Error::other(text)),
+        reply => Ok(reply),
+    }
+}
+
+fn at(address: &Address, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{address}: {error}"))
+}
