@@ -3,9 +3,9 @@
 /// The Redis version reported to clients. Some clients gate features on it.
 pub(crate) const REDIS_VERSION: &str = "7.4.6";
 
-/// The version that this node announces with `REPLCONF version`, which only Valkey reads. It must not be above 7.2:
-/// Valkey would then assume a Valkey 8 replica, which applies `CLUSTER SETSLOT` from the replication stream.
-pub(crate) const REPLICA_VERSION: &str = "7.2.4";
+/// The version that this node announces with `REPLCONF version`, which only Valkey reads. Valkey refuses to
+/// send a hash with expiring fields to a replica below 9.0.
+pub(crate) const REPLICA_VERSION: &str = "9.0.0";
 
 /// The server mode reported to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

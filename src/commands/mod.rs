@@ -50,7 +50,7 @@ use blocking::Blocking;
 use propagation::Propagation;
 
 use crate::keyspace::{EventClass, KeyView};
-use crate::rdb::Compression;
+use crate::rdb::{Compression, Dialect};
 use crate::resp::Writer;
 use crate::types::Encodings;
 
@@ -66,6 +66,8 @@ pub struct Ctx<'a> {
     pub encodings: &'a Encodings,
     /// `rdbcompression`, which applies to DUMP payloads.
     pub compression: Compression,
+    /// `rdb-dialect`, which applies to DUMP payloads.
+    pub dialect: Dialect,
     /// Number of changes the command made, counted like Redis's `rdb_changes_since_last_save`. Zero means nothing to
     /// replicate.
     pub dirty: u64,
@@ -87,6 +89,7 @@ impl<'a> Ctx<'a> {
             max_bulk_bytes,
             encodings,
             compression,
+            dialect: Dialect::Redis,
             dirty: 0,
             in_script: false,
             blocking: None,

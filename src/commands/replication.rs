@@ -4,6 +4,7 @@ use super::Error;
 use super::error::c_string;
 use super::options::int;
 use crate::config::PrimaryAddress;
+use crate::rdb::Dialect;
 use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 use crate::types::quote::split_quoted;
@@ -29,6 +30,22 @@ pub(crate) struct ReplicaCapabilities {
     pub filtered: bool,
     /// If the replica is a member of a group: the start of the replication ID of the epoch that it follows, and its ID.
     pub group_member: Option<(String, u64)>,
+}
+
+impl ReplicaCapabilities {
+    /// The first major version of Valkey with RDB types of its own.
+    const FIRST_VALKEY_WITH_DIALECT: u32 = 9;
+
+    /// Returns the RDB dialect that the replica reads, or `None` for a client that only stores the snapshot. Redis
+    /// announces no version. Basalt announces one of Valkey's, but loses nothing only in Redis's dialect.
+    pub(crate) fn dialect(&self) -> Option<Dialect> {
+        let major = self.version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        match major {
+            Some(Self::FIRST_VALKEY_WITH_DIALECT..) if !self.frames => Some(Dialect::Valkey),
+            None if self.rdb_only => None,
+            Some(_) | None => Some(Dialect::Redis),
+        }
+    }
 }
 
 /// FAILOVER [TO host port [FORCE]] [TIMEOUT milliseconds]

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use super::events::KeyspaceEvents;
 use super::fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Field, IoDriver,
-    LogLevel, MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoints,
-    Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
+    LogLevel, MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, RdbDialect,
+    SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
 };
 use super::group::GroupLine;
 use super::memory::BytesOrPercent;
@@ -403,6 +403,9 @@ directives! {
     dbfilename: OsString = ("dbfilename", [], Kind::FileName, "dump.rdb", Protected, Persistence),
     /// Whether strings are compressed in snapshots and DUMP payloads.
     rdbcompression: bool = ("rdbcompression", [], Kind::YesNo, "yes", Runtime, Persistence),
+    /// The server whose format is used in snapshot files, the base of the append-only file and DUMP payloads. It
+    /// matters for hashes with expiring fields. Set valkey before you return to Valkey 9 with Basalt's files.
+    rdb_dialect: RdbDialect = ("rdb-dialect", [], Kind::Choice(RdbDialect::NAMES), "redis", Runtime, Persistence),
     /// Whether snapshots carry a checksum.
     rdbchecksum: bool = ("rdbchecksum", [], Kind::YesNo, "yes", Start, Persistence),
     /// Save points: a snapshot is saved when SECONDS have passed and at least CHANGES changes were made. Give one or

@@ -380,6 +380,23 @@ choice_enum! {
 }
 
 choice_enum! {
+    /// The server whose RDB types are written to files.
+    RdbDialect {
+        Redis = "redis",
+        Valkey = "valkey",
+    }
+}
+
+impl From<RdbDialect> for crate::rdb::Dialect {
+    fn from(dialect: RdbDialect) -> Self {
+        match dialect {
+            RdbDialect::Redis => Self::Redis,
+            RdbDialect::Valkey => Self::Valkey,
+        }
+    }
+}
+
+choice_enum! {
     /// When the append-only file is synced to disk.
     AppendFsync {
         Everysec = "everysec",

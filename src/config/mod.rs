@@ -41,8 +41,8 @@ pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
 pub use events::KeyspaceEvents;
 pub use fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, IoDriver, LogLevel,
-    MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, SavePoint,
-    SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
+    MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, RdbDialect,
+    SavePoint, SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
 };
 pub use get_set::{Changed, get, set};
 pub use group::GroupLine;

@@ -229,7 +229,7 @@ mod tests {
         for n in 0..5000 {
             space.view(0, 0, &policy).set_string(format!("old:{n}").as_bytes(), NewStr::Int(n), Expiry::None);
         }
-        space.begin_snapshot(crate::rdb::Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
+        space.begin_snapshot(crate::rdb::RecordFormat::PLAIN, &policy, 0);
         let mut incoming = space.incoming();
         let hash = incoming.hash(b"new");
         assert_eq!(incoming.insert(0, hash, b"new", NewStr::Int(1), None, 0), Ok(()));

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::ModuleId;
 use super::stream::Flaw;
 
 /// The kind of error in RDB data.
@@ -40,10 +41,12 @@ pub enum Reason {
     Trailing,
     /// An unsupported or unknown value type.
     Type(u8),
-    /// Auxiliary module data.
-    ModuleData {
-        id: u64,
-    },
+    /// A key of a module's data type.
+    ModuleKey(ModuleId),
+    /// The metadata that modules of Redis 8.6 can attach to any key.
+    ModuleKeyMetadata,
+    /// An invalid opcode in a module's AUX record.
+    ModuleOpcode(u64),
     /// A function in the format that only release candidates of Redis 7.0 wrote.
     OldFunctions,
     /// An expiry or access time that is not followed by a key.
@@ -78,7 +81,8 @@ impl Reason {
     pub fn is_unsupported(self) -> bool {
         match self {
             Reason::Type(kind) => super::value::type_name(kind).is_some(),
-            _ => matches!(self, Reason::Version(_) | Reason::ModuleData { .. } | Reason::OldFunctions),
+            Reason::Version(_) | Reason::ModuleKey(_) | Reason::ModuleKeyMetadata | Reason::OldFunctions => true,
+            _ => false,
         }
     }
 }
@@ -105,9 +109,9 @@ impl fmt::Display for Reason {
                 Some(name) => write!(f, "{name} values are not supported (RDB type {kind})"),
                 None => write!(f, "unknown RDB type {kind}"),
             },
-            Reason::ModuleData { id } => {
-                write!(f, "data of the module '{}' is not supported", ModuleName(id))
-            }
+            Reason::ModuleKey(id) => write!(f, "keys of the module type '{id}' are not supported"),
+            Reason::ModuleKeyMetadata => f.write_str("keys with the metadata of a module are not supported"),
+            Reason::ModuleOpcode(opcode) => write!(f, "unknown opcode {opcode} in the record of a module"),
             Reason::OldFunctions => f.write_str("functions in a pre-release format are not supported"),
             Reason::NoKey(opcode) => {
                 write!(f, "a key was expected after its expiry or access time, not {opcode:#04x}")
@@ -136,19 +140,6 @@ impl fmt::Display for Reason {
 
 impl std::error::Error for Reason {}
 
-/// A module ID, displayed as the module's name. It holds nine 6-bit characters above a 10-bit version.
-struct ModuleName(u64);
-
-impl fmt::Display for ModuleName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        (0..9).try_for_each(|i| {
-            let index = self.0 >> (10 + 6 * (8 - i)) & 63;
-            write!(f, "{}", char::from(CHARACTERS[index as usize]))
-        })
-    }
-}
-
 /// An error in RDB data and its byte offset from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Error {
@@ -175,12 +166,5 @@ mod tests {
         assert_eq!(text, "RDB: at byte 1234: string length 5000000000 exceeds proto-max-bulk-len 536870912");
         assert_eq!(Reason::Type(18).to_string(), "list values are not supported (RDB type 18)");
         assert_eq!(Reason::Type(99).to_string(), "unknown RDB type 99");
-        // The module ID of RedisJSON.
-        let id = b"ReJSON-RL".iter().fold(0u64, |id, &character| {
-            let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-            id << 6 | alphabet.iter().position(|&other| other == character).unwrap() as u64
-        });
-        let text = Reason::ModuleData { id: id << 10 | 3 }.to_string();
-        assert_eq!(text, "data of the module 'ReJSON-RL' is not supported");
     }
 }

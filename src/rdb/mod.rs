@@ -1,7 +1,8 @@
 //! Redis's RDB format, which serializes values for DUMP, snapshot files and replicas.
 //!
 //! Invariants
-//! - Output is byte-identical to that of Redis 7.0 for the same value.
+//! - Output is byte-identical to that of Redis 7.0 for the same value. A value that Redis 7.0 cannot hold is written in
+//!   the chosen [`Dialect`].
 //! - Input is untrusted. It is decoded or rejected without a panic, and allocation is bounded by what the received
 //!   bytes can expand to.
 //!
@@ -16,6 +17,7 @@
 //! Knows nothing of connections, files or commands.
 
 pub mod crc;
+mod dialect;
 mod dump;
 mod error;
 pub(crate) mod frame;
@@ -24,6 +26,7 @@ mod large;
 pub(crate) mod length;
 mod list;
 pub(crate) mod lzf;
+mod module;
 mod packed_read;
 mod packed_write;
 mod reader;
@@ -35,11 +38,15 @@ pub(crate) mod value;
 mod writer;
 mod zset;
 
+pub use dialect::Dialect;
+pub(crate) use dump::{Portable, dump_in};
 pub use dump::{RestoreError, add_missing_checksum, checked_content, dump, dump_ref, restore, seal};
 pub use error::{Error, Reason};
 pub use large::{LargeWriter, Piece, SplitMode, append, is_large, unpacked};
+pub use module::ModuleId;
 pub use reader::{FUNCTION, Item, Reader, SIGNATURE_BYTES, has_signature, library_name};
-pub use record::{Access, Record, Records, write_record};
+pub(crate) use record::write_record_in;
+pub use record::{Access, Record, RecordFormat, Records, write_record};
 pub use string::{Compression, Text};
 pub use writer::{Header, StreamPosition, StreamWriter};
 

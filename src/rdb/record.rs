@@ -3,9 +3,9 @@
 //!
 //! A batch of records has the same encoding in files, in streams to replicas and in frames.
 
-use super::large::PART;
+use super::large::{PART, SplitMode};
 use super::string::{self, Compression, Text};
-use super::{Reason, length, take_array, value};
+use super::{Dialect, Reason, length, module, take_array, value};
 use crate::types::Encodings;
 use crate::types::value::{Value, ValueRef};
 
@@ -27,7 +27,22 @@ pub enum Access {
     Frequency(u8),
 }
 
-/// Appends the record for one key. Allocates only to grow `out`.
+/// How the records of a snapshot are encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordFormat {
+    pub compression: Compression,
+    pub pieces: SplitMode,
+    pub dialect: Dialect,
+}
+
+impl RecordFormat {
+    /// Whole records without compression.
+    pub const PLAIN: Self = Self { compression: Compression::None, pieces: SplitMode::Whole, dialect: Dialect::Redis };
+    /// The records inside Basalt's own frames, which are compressed as a whole.
+    pub const FRAMES: Self = Self { pieces: SplitMode::Parts, ..Self::PLAIN };
+}
+
+/// Appends the record for one key in Redis's dialect.
 #[inline]
 pub fn write_record<'a>(
     out: &mut Vec<u8>,
@@ -37,11 +52,23 @@ pub fn write_record<'a>(
     access: Access,
     compression: Compression,
 ) {
-    let value = value.into();
+    write_record_in(RecordFormat { compression, ..RecordFormat::PLAIN }, out, key, value.into(), expire_at_ms, access);
+}
+
+/// Appends the record for one key. Allocates only to grow `out`.
+#[inline]
+pub(crate) fn write_record_in(
+    format: RecordFormat,
+    out: &mut Vec<u8>,
+    key: &[u8],
+    value: ValueRef<'_>,
+    expire_at_ms: Option<u64>,
+    access: Access,
+) {
     write_head(out, expire_at_ms, access);
-    out.push(value::type_of(value));
-    string::write_bytes(out, key, compression);
-    value::write(out, value, compression);
+    out.push(format.dialect.type_of(value));
+    string::write_bytes(out, key, format.compression);
+    format.dialect.write(out, value, format.compression);
 }
 
 /// Appends the key's expiry time and LRU or LFU data, which precede the RDB type byte.
@@ -97,6 +124,8 @@ impl<'a> Record<'a> {
                 IDLE => access = Access::IdleSeconds(length::read_plain(input)?),
                 FREQUENCY => access = Access::Frequency(u8::from_le_bytes(take_array(input)?)),
                 FIRST_OPCODE.. => return Err(Reason::NoKey(byte)),
+                PART if !part => return Err(Reason::ModuleKeyMetadata),
+                kind if module::TYPES.contains(&kind) => return Err(module::refuse_key(input, max_string_bytes)),
                 kind => break kind,
             }
         };

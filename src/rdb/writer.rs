@@ -5,9 +5,9 @@
 //!   and the chunk, then the end.
 
 use super::crc::Crc64;
-use super::reader::{AUX, END, FUNCTION, RESIZE, SELECT_DB, SIGNATURE};
+use super::reader::{AUX, END, FUNCTION, RESIZE, SELECT_DB};
 use super::string::{self, Compression};
-use super::{WRITE_VERSION, length};
+use super::{Dialect, length};
 
 /// The metadata at the start of a stream.
 #[derive(Clone, Copy, Debug)]
@@ -49,10 +49,14 @@ impl StreamWriter {
         StreamWriter { checksum: checksum.then(Crc64::new), db: None, sizes: Vec::new() }
     }
 
-    /// Returns the start of the stream.
+    /// Returns the start of a stream in Redis's dialect.
     pub fn header(&mut self, header: &Header<'_>) -> Vec<u8> {
-        let mut out = SIGNATURE.to_vec();
-        out.extend_from_slice(format!("{WRITE_VERSION:04}").as_bytes());
+        self.header_in(Dialect::Redis, header)
+    }
+
+    /// Returns the start of a stream whose records are in `dialect`.
+    pub fn header_in(&mut self, dialect: Dialect, header: &Header<'_>) -> Vec<u8> {
+        let mut out = dialect.magic();
         let mut number = itoa::Buffer::new();
         write_aux(&mut out, "redis-ver", header.redis_version);
         write_aux(&mut out, "redis-bits", "64");

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::{Chunk, SnapshotFormat, SnapshotHeader};
 use crate::commands::identity::REDIS_VERSION;
 use crate::rdb::frame::{Preamble, Totals, library_frame};
-use crate::rdb::{Header, StreamPosition, StreamWriter};
+use crate::rdb::{Dialect, Header, StreamPosition, StreamWriter};
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
 /// How a snapshot reaches its consumers.
@@ -127,9 +127,9 @@ impl Snapshot {
         self.shards_left = header.shards;
         self.offset = position.map(|position| position.offset);
         match self.format {
-            SnapshotFormat::Rdb => {
+            SnapshotFormat::Rdb(dialect) => {
                 let is_base = self.delivery == Delivery::File { is_base: true };
-                let (writer, head) = rdb_head(header, position, is_base, self.has_checksum);
+                let (writer, head) = rdb_head(dialect, header, position, is_base, self.has_checksum);
                 self.framing = Framing::Rdb(writer);
                 self.push(head.into(), None);
             }
@@ -291,20 +291,24 @@ impl Snapshot {
 }
 
 fn rdb_head(
+    dialect: Dialect,
     header: &SnapshotHeader,
     position: Option<StreamPosition<'_>>,
     is_base: bool,
     has_checksum: bool,
 ) -> (Box<StreamWriter>, Vec<u8>) {
     let mut writer = Box::new(StreamWriter::new(has_checksum));
-    let mut head = writer.header(&Header {
-        redis_version: REDIS_VERSION,
-        created_s: header.unix_s,
-        used_memory_bytes: header.used_memory as u64,
-        position,
-        is_base,
-        sizes: &header.sizes,
-    });
+    let mut head = writer.header_in(
+        dialect,
+        &Header {
+            redis_version: REDIS_VERSION,
+            created_s: header.unix_s,
+            used_memory_bytes: header.used_memory as u64,
+            position,
+            is_base,
+            sizes: &header.sizes,
+        },
+    );
     header.libraries.iter().for_each(|code| writer.library(&mut head, code));
     (writer, head)
 }
@@ -312,14 +316,14 @@ fn rdb_head(
 /// Returns an RDB file without keys for the given stream position.
 pub(crate) fn empty_rdb(header: &SnapshotHeader, replication_id: &str, offset: u64) -> Vec<u8> {
     let position = StreamPosition { db: 0, replication_id, offset };
-    let (writer, mut bytes) = rdb_head(header, Some(position), false, true);
+    let (writer, mut bytes) = rdb_head(Dialect::Redis, header, Some(position), false, true);
     bytes.extend(writer.finish());
     bytes
 }
 
 /// Returns an RDB file without keys or a stream position, to be saved after FLUSHALL.
 pub(crate) fn flushed_rdb(header: &SnapshotHeader, has_checksum: bool) -> Vec<u8> {
-    let (writer, mut bytes) = rdb_head(header, None, false, has_checksum);
+    let (writer, mut bytes) = rdb_head(Dialect::Redis, header, None, false, has_checksum);
     bytes.extend(writer.finish());
     bytes
 }
@@ -330,7 +334,7 @@ mod tests {
 
     #[test]
     fn all_readers_get_the_same_bytes_and_the_slowest_limits_the_shards() {
-        let mut snapshot = Snapshot::new(1, SnapshotFormat::Rdb, Delivery::File { is_base: false });
+        let mut snapshot = Snapshot::new(1, SnapshotFormat::Rdb(Dialect::Redis), Delivery::File { is_base: false });
         let sinks = [snapshot.add_sink(), snapshot.add_sink()];
         snapshot.begin(&SnapshotHeader { shards: 1, ..SnapshotHeader::default() }, None);
         let data = Bytes::from_static(b"\x00\x01k\x01v");

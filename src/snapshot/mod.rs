@@ -10,11 +10,13 @@ pub(crate) mod assembly;
 
 use bytes::Bytes;
 
+use crate::rdb::Dialect;
+
 /// The encoding of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotFormat {
     /// Records of an RDB file.
-    Rdb,
+    Rdb(Dialect),
     /// Compressed frames, which shards encode and decode themselves.
     Frames,
 }

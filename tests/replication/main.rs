@@ -12,6 +12,7 @@ mod generator;
 mod busy_scripts;
 mod damage;
 mod deployed;
+mod dialects;
 mod digests;
 mod empty_primary;
 mod failover;

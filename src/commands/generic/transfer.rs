@@ -4,8 +4,9 @@ use super::SAME_OBJECT_ERROR;
 use crate::commands::options::{database, int};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{DetachedValue, EventClass};
-use crate::rdb;
+use crate::rdb::{self, Portable};
 use crate::resp::Args;
+use crate::types::value::Value;
 
 /// The maximum number of bytes by which BITFIELD can make a string exceed the size limit. This happens when a field
 /// starts just before the limit.
@@ -65,7 +66,7 @@ pub(crate) fn dump(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     let copied = if ctx.keys.touch(key) { ctx.keys.copy(key) } else { None };
     match copied {
-        Some(taken) => ctx.out.bulk_shared(&rdb::dump(&taken.value, ctx.compression).into()),
+        Some(taken) => ctx.out.bulk_shared(&rdb::dump_in(ctx.dialect, taken.value.as_ref(), ctx.compression).into()),
         None => ctx.out.null(),
     }
     Ok(())
@@ -133,14 +134,30 @@ impl RestoreOptions {
     }
 }
 
-/// Propagates a RESTORE with a relative TTL as one with an absolute time.
-fn propagate_restore(ctx: &mut Ctx<'_>, args: &Args<'_>, options: &RestoreOptions, expire_at_ms: Option<u64>) {
-    let Some(at_ms) = expire_at_ms.filter(|_| ctx.propagates() && !options.ttl_is_absolute) else { return };
+/// Propagates RESTORE with an absolute expiry, and with a payload that replicas of Redis and of Valkey accept.
+fn propagate_restore(ctx: &mut Ctx<'_>, args: &Args<'_>, value: &Value, relative_expiry_at_ms: Option<u64>) {
+    let portable = Portable::of(value.as_ref(), args.get(3), ctx.compression);
+    if portable.is_none() && relative_expiry_at_ms.is_none() {
+        return;
+    }
     let mut digits = itoa::Buffer::new();
     let mut words: Vec<&[u8]> = args.iter_from(0).collect();
-    words[2] = digits.format(at_ms).as_bytes();
-    words.push(b"ABSTTL");
+    if let Some(at_ms) = relative_expiry_at_ms {
+        words[2] = digits.format(at_ms).as_bytes();
+        words.push(b"ABSTTL");
+    }
+    if let Some(portable) = &portable {
+        words[3] = &portable.payload;
+    }
     ctx.propagate_as(&words);
+    let mut expiries = portable.map_or_else(Vec::new, |portable| portable.field_expiries);
+    expiries.sort_by_key(|(_, at_ms)| *at_ms);
+    for same_time in expiries.chunk_by(|one, next| one.1 == next.1) {
+        let (at_ms, count) = (same_time[0].1.to_string(), same_time.len().to_string());
+        let mut words = vec![&b"HPEXPIREAT"[..], args.get(1), at_ms.as_bytes(), b"FIELDS", count.as_bytes()];
+        words.extend(same_time.iter().map(|(field, _)| field.as_slice()));
+        ctx.propagate_as(&words);
+    }
 }
 
 /// RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
@@ -166,6 +183,9 @@ pub(crate) fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         ctx.changed(removed as u64);
     } else {
+        if ctx.propagates() {
+            propagate_restore(ctx, args, &value, expire_at_ms.filter(|_| !options.ttl_is_absolute));
+        }
         ctx.keys.put(key, DetachedValue { value, raw: false, expire_at_ms });
         match options.access {
             Access::Now => {}
@@ -174,7 +194,6 @@ pub(crate) fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         ctx.event(key, "restore");
         ctx.changed(1);
-        propagate_restore(ctx, args, &options, expire_at_ms);
     }
     ctx.out.ok();
     Ok(())

@@ -282,7 +282,8 @@ impl ControlExecutor {
         let offset = machine.stream().offset();
         let id = machine.begin_saving(in_stream);
         let is_base = purpose == Purpose::Base;
-        let mut snapshot = Snapshot::new(id, SnapshotFormat::Rdb, Delivery::File { is_base });
+        let format = SnapshotFormat::Rdb(self.env.config.rdb_dialect.into());
+        let mut snapshot = Snapshot::new(id, format, Delivery::File { is_base });
         snapshot.has_checksum = self.env.config.rdbchecksum;
         if is_base {
             info!("Background append only file rewriting started");
@@ -309,7 +310,7 @@ impl ControlExecutor {
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| {
             executor.on_save_snapshot_started(io, id, cut)
         };
-        self.take_snapshot(io, CutRequest { id, format: SnapshotFormat::Rdb, logs: in_stream }, Box::new(then));
+        self.take_snapshot(io, CutRequest { id, format, logs: in_stream }, Box::new(then));
     }
 
     fn on_save_snapshot_started(&mut self, io: &mut ShardIo, id: u64, cut: Cut) {

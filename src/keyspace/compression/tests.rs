@@ -2,7 +2,7 @@ use super::background::{MAX_BYTES_PER_STEP, PASS_INTERVAL_MS};
 use super::*;
 use crate::keyspace::entry::compressed::MAX_VALUE_BYTES;
 use crate::keyspace::{Borrowed, Compaction, Expiry, KeyView, Keyspace, NewStr, Policy, Rng, Walk};
-use crate::rdb::{Compression, Records, SplitMode};
+use crate::rdb::{RecordFormat, Records};
 use crate::slots::SLOTS;
 
 const UNLIMITED: HotLimits = HotLimits { ceiling_bytes: usize::MAX, share_bytes: 0, credit_bytes: 0, is_short: false };
@@ -271,7 +271,7 @@ fn a_snapshot_holds_each_original_value_once() {
     let value = |n: usize| text(n, if n.is_multiple_of(5) { 70_000 } else { 1500 });
     let mut cache = Cache::new();
     (0..KEYS).for_each(|n| cache.set(&n.to_string(), &value(n)));
-    cache.space.begin_snapshot(Compression::None, SplitMode::Whole, &cache.policy, cache.now_ms);
+    cache.space.begin_snapshot(RecordFormat::PLAIN, &cache.policy, cache.now_ms);
     for n in (0..KEYS).step_by(2) {
         cache.set(&n.to_string(), &text(n + KEYS, 2000));
         cache.heat(&n.to_string());

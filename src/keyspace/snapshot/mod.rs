@@ -29,7 +29,7 @@ use super::space::Garbage;
 use super::table::{EntryPlace, Table};
 use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
 use crate::base::memory::{self, Uncounted};
-use crate::rdb::{Compression, LargeWriter, Piece, SplitMode, is_large, write_record};
+use crate::rdb::{Compression, LargeWriter, Piece, RecordFormat, is_large, write_record_in};
 use crate::slots;
 use crate::types::Object;
 
@@ -117,8 +117,8 @@ pub(super) struct Snapshot {
     /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, and of the
     /// entries in `compressed`.
     queued_bytes: usize,
-    /// The memory of the records that changes have forced. If it counted towards `maxmemory`, evicting a pending key
-    /// would free nothing, and eviction would go on until the snapshot had passed the victims.
+    /// The memory of the records that were written early because their keys changed. It does not count towards
+    /// `maxmemory`: otherwise evicting a pending key would free nothing, and eviction would not stop.
     uncounted: Uncounted,
     stats: SnapshotStats,
     /// The database that the background scan is writing. It has finished all lower-numbered databases.
@@ -137,8 +137,7 @@ struct LargeValue {
 /// The settings for serialising entries as records.
 #[derive(Debug)]
 struct RecordWriter {
-    compression: Compression,
-    pieces: SplitMode,
+    format: RecordFormat,
     policy: Policy,
     now_ms: u64,
 }
@@ -151,13 +150,14 @@ impl RecordWriter {
             // Compressing a large value would stall the write that triggered its serialisation.
             ValueRef::Str(StrRef::Shared(_)) => Compression::None,
             ValueRef::Str(StrRef::Inline(text)) if text.len() >= SHARED_BYTES => Compression::None,
-            ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.compression,
+            ValueRef::Str(StrRef::Inline(_) | StrRef::Int(_)) => self.format.compression,
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => Compression::None,
-            ValueRef::Compressed(_) | ValueRef::Packed(..) => self.compression,
+            ValueRef::Compressed(_) | ValueRef::Packed(..) => self.format.compression,
             ValueRef::Object(_) => Compression::None,
         };
         let access = self.policy.saved_access(entry.clock(), self.now_ms);
-        write_record(out, entry.key(), value, entry.expire_at_ms(), access, compression);
+        let format = RecordFormat { compression, ..self.format };
+        write_record_in(format, out, entry.key(), value, entry.expire_at_ms(), access);
     }
 }
 
@@ -237,9 +237,8 @@ impl Snapshot {
     /// Captures the current state of a large value, to be written incrementally.
     #[cold]
     fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
-        let RecordWriter { pieces, .. } = self.writer;
         let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
-        let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, pieces);
+        let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, self.writer.format);
         self.large.push_back(LargeValue { db, slot: slots::slot_of(entry.key()), writer });
     }
 
@@ -402,9 +401,8 @@ impl SnapshotChunk {
 
 impl Keyspace {
     /// Starts a snapshot of the keyspace as it is at this moment. The cost is independent of the number of keys. No
-    /// other shard may be borrowing a key for writing, and no other snapshot may be running. `pieces` selects how large
-    /// values are written.
-    pub fn begin_snapshot(&mut self, compression: Compression, pieces: SplitMode, policy: &Policy, now_ms: u64) {
+    /// other shard may be borrowing a key for writing, and no other snapshot may be running.
+    pub fn begin_snapshot(&mut self, format: RecordFormat, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
         debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
         self.epoch += 1;
@@ -413,7 +411,7 @@ impl Keyspace {
         }
         let ambiguous = self.stale_marks.is_some_and(|oldest| self.epoch - oldest >= MARK_VALUE_COUNT);
         let mark = (!ambiguous).then_some((self.epoch % MARK_VALUE_COUNT) as u8 + 1);
-        let writer = RecordWriter { compression, pieces, policy: *policy, now_ms };
+        let writer = RecordWriter { format, policy: *policy, now_ms };
         self.snapshot = Some(Box::new(Snapshot::new(writer, mark)));
     }
 

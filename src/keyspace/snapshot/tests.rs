@@ -9,6 +9,7 @@ use crate::slots::{SLOTS, slot_of};
 use crate::types::set::Set;
 
 const DATABASES: usize = 3;
+const COMPRESSED: RecordFormat = RecordFormat { compression: Compression::Lzf, ..RecordFormat::PLAIN };
 const NOW_MS: u64 = 1_000_000;
 
 /// Values and expiries by database and key.
@@ -249,7 +250,7 @@ impl World {
         self.check_in_all();
         self.lent = lent;
         self.cut = Some((contents(&self.space), Contents::new()));
-        self.space.begin_snapshot(Compression::Lzf, crate::rdb::SplitMode::Whole, &self.policy, self.now_ms);
+        self.space.begin_snapshot(COMPRESSED, &self.policy, self.now_ms);
         assert_eq!(self.space.snapshot_stats(), SnapshotStats::default(), "the cut writes nothing");
         self.unmarked += usize::from(self.space.snapshot.as_ref().is_some_and(|snapshot| snapshot.mark.is_none()));
     }
@@ -303,7 +304,7 @@ fn filled_keyspace(keys: usize) -> Keyspace {
 #[test]
 fn starting_a_snapshot_touches_no_segment_and_empty_databases_finish_at_once() {
     let mut space = filled_keyspace(20_000);
-    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+    space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     assert_eq!((space.queued_bytes(), space.snapshot_stats()), (0, SnapshotStats::default()));
     for table in &space.tables {
         let unwritten = (0..table.segments() as u32).filter(|number| table.is_pending_in_snapshot(*number)).count();
@@ -312,11 +313,11 @@ fn starting_a_snapshot_touches_no_segment_and_empty_databases_finish_at_once() {
     }
     assert_eq!(finish(&mut space).len(), 20_000);
     // Abort a snapshot before it has written anything.
-    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+    space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     assert!(!space.end_snapshot().drop_some(1));
     assert_eq!(contents(&space).len(), 20_000);
     let mut empty = Keyspace::new(0..SLOTS, DATABASES, 7);
-    empty.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+    empty.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     assert_eq!(empty.snapshot_some(1 << 20), Walk::Done);
     assert!(empty.take_chunk().is_none());
 }
@@ -325,7 +326,7 @@ fn starting_a_snapshot_touches_no_segment_and_empty_databases_finish_at_once() {
 fn a_flushed_table_is_written_and_freed_incrementally() {
     let mut space = filled_keyspace(20_000);
     let before = contents(&space);
-    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+    space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     space.snapshot_some(100_000);
     let mut garbage = space.flush_all();
     while garbage.drop_some(1000) {}
@@ -355,7 +356,7 @@ fn open_chunks_are_bounded_with_many_databases() {
         space.view(n % 100, 0, &policy).set_string(format!("key:{n}").as_bytes(), NewStr::Int(1), Expiry::None);
     }
     let before = contents(&space);
-    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
+    space.begin_snapshot(RecordFormat::PLAIN, &policy, 0);
     for n in 0..1000 {
         space.view(n % 100, 0, &policy).set_string(format!("key:{n}").as_bytes(), NewStr::Int(2), Expiry::None);
     }
@@ -371,7 +372,7 @@ fn access_data_is_saved_only_if_the_policy_uses_it() {
         let policy = Policy { kind, ..Policy::default() };
         let mut space = Keyspace::new(0..SLOTS, 1, 7);
         space.view(0, NOW_MS, &policy).set_string(b"key", NewStr::Int(1), Expiry::None);
-        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, now_ms);
+        space.begin_snapshot(RecordFormat::PLAIN, &policy, now_ms);
         while space.snapshot_some(1000) == Walk::More {}
         let chunk = space.take_chunk().expect("a key");
         let record = Records::new(&chunk.bytes, u64::MAX).next().expect("a key").expect("sound");
@@ -393,7 +394,7 @@ fn a_slow_consumer_causes_backpressure() {
     for n in 0..20 {
         space.view(0, 0, &policy).set_string(format!("key:{n}").as_bytes(), NewStr::Copy(&value), Expiry::None);
     }
-    space.begin_snapshot(Compression::Lzf, crate::rdb::SplitMode::Whole, &policy, 0);
+    space.begin_snapshot(COMPRESSED, &policy, 0);
     for n in 0..4 {
         assert!(!space.snapshot_backlogged());
         assert!(space.view(0, 0, &policy).remove(format!("key:{n}").as_bytes()));
@@ -417,7 +418,7 @@ fn overwrite(space: &mut Keyspace, keys: usize) {
 fn a_change_makes_the_snapshot_write_only_the_changed_key() {
     let mut space = filled_keyspace(10_000);
     let before = contents(&space);
-    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+    space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     for _ in 0..3 {
         overwrite(&mut space, 100);
         assert_eq!((space.snapshot_stats().forced_keys, space.snapshot_stats().keys), (100, 100));
@@ -431,7 +432,7 @@ fn stale_marks_are_never_mistaken_for_current_ones() {
     let mut space = filled_keyspace(5000);
     let mut with_marks = Vec::new();
     for _ in 0..8 {
-        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+        space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
         with_marks.push(space.snapshot.as_ref().is_some_and(|snapshot| snapshot.mark.is_some()));
         overwrite(&mut space, 1000);
         drop(space.end_snapshot());
@@ -439,13 +440,13 @@ fn stale_marks_are_never_mistaken_for_current_ones() {
     assert_eq!(with_marks, [true, true, true, false, false, false, false, false]);
     for _ in 0..4 {
         let before = contents(&space);
-        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+        space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
         overwrite(&mut space, 2000);
         assert_eq!(finish(&mut space), before);
     }
     assert_eq!(space.stale_marks, None);
     // An entry that is lent to another shard when the snapshot's scan reaches it keeps its snapshot mark.
-    space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+    space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     overwrite(&mut space, 1);
     let hash = space.hasher().hash(b"key:0");
     let visit = space.check_out(0, hash, b"key:0", 0, false);
@@ -455,7 +456,7 @@ fn stale_marks_are_never_mistaken_for_current_ones() {
     space.end_lending(0, hash, b"key:0");
     for _ in 0..4 {
         let before = contents(&space);
-        space.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &Policy::default(), 0);
+        space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
         assert_eq!(finish(&mut space), before);
     }
 }
@@ -500,7 +501,7 @@ fn read_large(chunks: Vec<SnapshotChunk>) -> HashMap<(u32, Vec<u8>), Value> {
 #[test]
 fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
     let policy = Policy::default();
-    for pieces in [SplitMode::Whole, SplitMode::Parts] {
+    for format in [RecordFormat::PLAIN, RecordFormat::FRAMES] {
         let mut space = filled_keyspace(500);
         let sizes = [("a", 30_000), ("b", 20_000), ("c", 10_000), ("gone", 15_000)];
         sizes.iter().for_each(|(key, members)| large_set(&mut space, 0, key, *members));
@@ -511,7 +512,7 @@ fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
                 expected.insert((db as u32, key.to_vec()), digest(value));
             });
         }
-        space.begin_snapshot(Compression::None, pieces, &policy, 0);
+        space.begin_snapshot(format, &policy, 0);
         let (mut chunks, mut turn, mut largest) = (Vec::new(), 0, 0);
         loop {
             let walk = space.snapshot_some(1);
@@ -540,7 +541,7 @@ fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
         let found = read_large(chunks);
         assert_eq!(found.len(), expected.len());
         for (name, value) in &found {
-            assert_eq!(digest(value.as_ref()), expected[name], "{pieces:?} {name:?}");
+            assert_eq!(digest(value.as_ref()), expected[name], "{format:?} {name:?}");
         }
     }
 }
@@ -551,7 +552,7 @@ fn keys_moved_from_another_shard_are_all_in_the_next_snapshot() {
     for earlier in 0..=MARK_VALUE_COUNT {
         let [mut giver, mut taker] = [(); 2].map(|()| Keyspace::new(0..SLOTS, 1, 7));
         for _ in 0..=earlier {
-            giver.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
+            giver.begin_snapshot(RecordFormat::PLAIN, &policy, 0);
             giver.snapshot_some(200);
             for n in 0..2000 {
                 giver.view(0, NOW_MS, &policy).set_string(format!("{n}").as_bytes(), NewStr::Int(n), Expiry::None);
@@ -560,7 +561,7 @@ fn keys_moved_from_another_shard_are_all_in_the_next_snapshot() {
         }
         taker.attach_slots(giver.take_slots(&(0..SLOTS)));
         for _ in 0..2 {
-            taker.begin_snapshot(Compression::None, crate::rdb::SplitMode::Whole, &policy, 0);
+            taker.begin_snapshot(RecordFormat::PLAIN, &policy, 0);
             assert_eq!(finish(&mut taker).len(), 2000);
         }
     }

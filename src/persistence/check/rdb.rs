@@ -72,12 +72,13 @@ pub fn check(name: &str, source: &mut Source<'_>, now_ms: u64, out: &mut dyn Wri
                 let (key, value) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&value));
                 writeln!(out, "[offset {end_offset}] AUX FIELD {key} = '{value}'")?;
             }
+            Ok(Some(Item::ModuleAux(id))) => writeln!(out, "[offset {end_offset}] MODULE AUX for: {id} (not loaded)")?,
             Ok(Some(Item::SelectDb(db))) => writeln!(out, "[offset {end_offset}] Selecting DB ID {db}")?,
             Ok(Some(
                 Item::Version(_)
                 | Item::Resize { .. }
                 | Item::SlotInfo { .. }
-                | Item::SlotImport
+                | Item::SlotImport { .. }
                 | Item::FunctionLibrary { .. },
             )) => {}
             Ok(None) => {

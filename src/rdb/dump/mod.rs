@@ -1,7 +1,7 @@
 //! DUMP payloads: `[type][value][RDB version, 2 bytes][CRC-64, 8 bytes]`, the last two little-endian.
 
 use super::reader::VALKEY_VERSION;
-use super::{Compression, MAX_READ_VERSION, WRITE_VERSION, crc, decode_value, value};
+use super::{Compression, Dialect, MAX_READ_VERSION, WRITE_VERSION, crc, decode_value, hash, string};
 use crate::types::Encodings;
 use crate::types::value::{Value, ValueRef};
 
@@ -41,10 +41,43 @@ pub fn dump(value: &Value, compression: Compression) -> Vec<u8> {
 
 /// Returns the DUMP payload of a borrowed value.
 pub fn dump_ref(value: ValueRef<'_>, compression: Compression) -> Vec<u8> {
-    let mut payload = vec![value::type_of(value)];
-    value::write(&mut payload, value, compression);
+    dump_in(Dialect::Redis, value, compression)
+}
+
+/// Returns a DUMP payload in `dialect`. Its version is the same in both dialects, because RESTORE accepts every type
+/// that the server knows under any version that is not too new.
+pub(crate) fn dump_in(dialect: Dialect, value: ValueRef<'_>, compression: Compression) -> Vec<u8> {
+    let mut payload = vec![dialect.type_of(value)];
+    dialect.write(&mut payload, value, compression);
     seal(&mut payload, WRITE_VERSION);
     payload
+}
+
+/// A value in a form that both Redis and Valkey can restore.
+pub(crate) struct Portable {
+    pub payload: Vec<u8>,
+    /// The hash fields that have an expiry, with its Unix time. The payload has the fields without it.
+    pub field_expiries: Vec<(Vec<u8>, u64)>,
+}
+
+impl Portable {
+    /// Returns the portable form of `value`, or `None` if `payload`, from which it was restored, is portable already.
+    pub(crate) fn of(value: ValueRef<'_>, payload: &[u8], compression: Compression) -> Option<Portable> {
+        let mut field_expiries = Vec::new();
+        if !hash::has_expiring_fields(value) {
+            let version = payload.last_chunk::<{ VERSION_BYTES + CRC_BYTES }>().map(|end| [end[0], end[1]])?;
+            let is_too_new = u16::from_le_bytes(version) > WRITE_VERSION;
+            return is_too_new.then(|| Portable { payload: dump_ref(value, compression), field_expiries });
+        }
+        let mut payload = vec![hash::TYPE_PLAIN];
+        hash::write_fields(&mut payload, value, |out, name, value, expire_at_ms| {
+            string::write_bytes(out, name, compression);
+            string::write_bytes(out, value, compression);
+            field_expiries.extend(expire_at_ms.map(|at_ms| (name.to_vec(), at_ms)));
+        });
+        seal(&mut payload, WRITE_VERSION);
+        Some(Portable { payload, field_expiries })
+    }
 }
 
 /// Decodes the value in a DUMP payload, allowing strings of at most `max_bulk_bytes`.

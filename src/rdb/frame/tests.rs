@@ -232,7 +232,7 @@ fn invalid_headers_are_refused_before_their_payload() {
         reason(stream_with_one_frame(|header| (header.mark, header.records_len) = (MARK | FLAG_LZ4, 50), record)),
         Reason::Lz4
     );
-    assert_eq!(reason(stream_with_one_frame(|_| {}, b"\x06\x01k\x01v")), Reason::Type(6));
+    assert_eq!(reason(stream_with_one_frame(|_| {}, b"\x08\x01k\x01v")), Reason::Type(8));
     assert_eq!(reason(b"REDIS0010 and so on, for more than a preamble".to_vec()), Reason::FrameMagic);
 }
 

@@ -12,7 +12,7 @@
 //! | 22 | per field: field, value, 8-byte expiry (-1: none) | Valkey 9 |
 //!
 //! The 7.4 release candidates wrote a different format as type 22. Basalt writes types 4 and 16. For hashes with
-//! expiring fields it writes 24 and 25, which Redis 7.0 cannot read.
+//! expiring fields it writes 24 and 25, or 22 in Valkey's dialect.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -23,14 +23,14 @@ use super::string::{self, Compression};
 use super::{Reason, length, take, take_array};
 use crate::types::hash::{Hash, Limits, MAX_EXPIRE_AT_MS, Pair, compact};
 use crate::types::packed::Item;
-use crate::types::value::{Kind, Value};
+use crate::types::value::{Kind, Value, ValueRef};
 use crate::types::{Encodings, Object, dict};
 
-const TYPE_PLAIN: u8 = 4;
+pub(super) const TYPE_PLAIN: u8 = 4;
 const TYPE_ZIPMAP: u8 = 9;
 const TYPE_ZIPLIST: u8 = 13;
 const TYPE_LISTPACK: u8 = 16;
-const TYPE_EXPIRING_VALKEY: u8 = 22;
+pub(super) const TYPE_EXPIRING_VALKEY: u8 = 22;
 const TYPE_EXPIRING_LISTPACK_PRERELEASE: u8 = 23;
 const TYPE_EXPIRING: u8 = 24;
 const TYPE_EXPIRING_LISTPACK: u8 = 25;
@@ -109,6 +109,56 @@ pub(super) fn write_pair(out: &mut Vec<u8>, pair: &Pair, earliest_ms: Option<u64
     }
     string::write_bytes(out, pair.field(), compression);
     string::write_bytes(out, pair.value(), compression);
+}
+
+/// Returns whether `value` is a hash in which a field has an expiry.
+#[inline]
+pub(super) fn has_expiring_fields(value: ValueRef<'_>) -> bool {
+    match value {
+        ValueRef::Packed(Kind::Hash, bytes) => compact::earliest_expiry(bytes).is_some(),
+        ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry().is_some(),
+        _ => false,
+    }
+}
+
+/// Appends the field count of a hash in either encoding, and calls `write_field` with the name, value and expiry of
+/// each field.
+pub(super) fn write_fields(
+    out: &mut Vec<u8>,
+    value: ValueRef<'_>,
+    mut write_field: impl FnMut(&mut Vec<u8>, &[u8], &[u8], Option<u64>),
+) {
+    match value {
+        ValueRef::Packed(Kind::Hash, bytes) => {
+            length::write(out, compact::len(bytes) as u64);
+            for field in compact::fields(bytes) {
+                write_field(out, field.name.text(&mut [0; _]), field.value.text(&mut [0; _]), field.expire_at_ms);
+            }
+        }
+        ValueRef::Object(Object::Hash(hash)) => {
+            length::write(out, hash.len() as u64);
+            hash.iter().for_each(|pair| write_field(out, pair.field(), pair.value(), pair.expire_at_ms()));
+        }
+        _ => unreachable!("only a hash has fields"),
+    }
+}
+
+/// Appends a hash as type 22.
+pub(super) fn write_for_valkey(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
+    write_fields(out, value, |out, name, value, at_ms| write_field_for_valkey(out, name, value, at_ms, compression));
+}
+
+/// Appends one field of a hash of type 22.
+pub(super) fn write_field_for_valkey(
+    out: &mut Vec<u8>,
+    name: &[u8],
+    value: &[u8],
+    expire_at_ms: Option<u64>,
+    compression: Compression,
+) {
+    string::write_bytes(out, name, compression);
+    string::write_bytes(out, value, compression);
+    out.extend_from_slice(&expire_at_ms.unwrap_or(u64::MAX).to_le_bytes());
 }
 
 /// Skips a hash in `input` without decoding it.

@@ -9,15 +9,15 @@
 //! The writer works on a frozen clone of the object, which shares its nodes, so commands can keep modifying the
 //! original.
 
-use super::record::{Access, write_head};
+use super::record::{Access, RecordFormat, write_head};
 use super::string::{self, Compression};
-use super::{Reason, hash, length, packed_write, set, stream};
+use super::{Dialect, Reason, hash, length, packed_write, set, stream};
 use crate::types::hash::{Hash, compact as compact_hash};
 use crate::types::lazy_free;
 use crate::types::list::{List, Side, compact as compact_list};
 use crate::types::set::{Set, SetRef};
 use crate::types::stream::Id;
-use crate::types::value::{Kind, Value};
+use crate::types::value::{Kind, Value, ValueRef};
 use crate::types::zset::{Zset, compact as compact_zset};
 use crate::types::{Encodings, Object};
 
@@ -73,6 +73,7 @@ pub struct LargeWriter {
     /// queue.
     object: Option<Object>,
     pieces: SplitMode,
+    dialect: Dialect,
     cursor: WriteCursor,
     begun: bool,
     /// A buffer for list nodes, and for elements whose count is not known yet.
@@ -90,7 +91,7 @@ impl LargeWriter {
         object: &Object,
         expire_at_ms: Option<u64>,
         access: Access,
-        pieces: SplitMode,
+        format: RecordFormat,
     ) -> LargeWriter {
         let mut head = Vec::new();
         write_head(&mut head, expire_at_ms, access);
@@ -103,7 +104,8 @@ impl LargeWriter {
             head,
             key: key.into(),
             object: Some(object),
-            pieces,
+            pieces: format.pieces,
+            dialect: format.dialect,
             cursor: place,
             begun: false,
             scratch: Vec::new(),
@@ -140,12 +142,13 @@ impl LargeWriter {
             Object::List(_) => QUICKLIST_2,
             Object::Set(set) => set::type_of(set),
             Object::Zset(_) => ZSET_2,
-            Object::Hash(hash) => hash::type_of(hash),
+            Object::Hash(_) => self.dialect.type_of(ValueRef::Object(object)),
             Object::Stream(_) => STREAM_LISTPACKS_2,
         });
         string::write_bytes(out, &self.key, Compression::None);
         // If a hash or set is split into several records, each one carries the earliest expiry of the whole value.
         match object {
+            Object::Hash(_) if self.dialect == Dialect::Valkey => {}
             Object::Hash(hash) => hash::write_earliest_expiry(out, hash),
             Object::Set(set) => set::write_earliest_expiry(out, set),
             Object::List(_) | Object::Zset(_) | Object::Stream(_) => {}
@@ -229,8 +232,14 @@ impl LargeWriter {
             }
             Object::Hash(hash) => {
                 let earliest_ms = hash.earliest_expiry();
+                let is_valkey_type = self.dialect == Dialect::Valkey && earliest_ms.is_some();
                 *at = hash.walk(*at, ELEMENTS_PER_STEP, |pair| {
-                    hash::write_pair(out, pair, earliest_ms, Compression::None);
+                    if is_valkey_type {
+                        let at_ms = pair.expire_at_ms();
+                        hash::write_field_for_valkey(out, pair.field(), pair.value(), at_ms, Compression::None);
+                    } else {
+                        hash::write_pair(out, pair, earliest_ms, Compression::None);
+                    }
                     count += 1;
                 });
                 (count, *at != 0)

@@ -49,7 +49,7 @@ fn digest(value: &Value) -> (String, Vec<(Vec<u8>, u64)>) {
 fn one_record_can_be_written_in_many_pieces() {
     for object in objects_of_every_type() {
         assert!(is_large(&object));
-        let mut writer = LargeWriter::new(b"key", &object, Some(77), Access::IdleSeconds(5), SplitMode::Whole);
+        let mut writer = LargeWriter::new(b"key", &object, Some(77), Access::IdleSeconds(5), RecordFormat::PLAIN);
         let (mut bytes, mut pieces) = (Vec::new(), 1);
         while writer.step(&mut bytes, 1000) == Piece::Open {
             pieces += 1;
@@ -67,7 +67,7 @@ fn one_record_can_be_written_in_many_pieces() {
 #[test]
 fn parts_reassemble_to_the_original() {
     for object in objects_of_every_type() {
-        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, SplitMode::Parts);
+        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, RecordFormat::FRAMES);
         let (mut bytes, mut pieces) = (Vec::new(), 1);
         while writer.step(&mut bytes, 5000) == Piece::Part {
             pieces += 1;
@@ -116,7 +116,7 @@ fn a_part_of_another_type_is_refused() {
 fn the_writer_sees_a_frozen_copy() {
     for object in objects_of_every_type() {
         let expected = digest(&Value::Object(Box::new(object.clone())));
-        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, SplitMode::Whole);
+        let mut writer = LargeWriter::new(b"key", &object, None, Access::Unknown, RecordFormat::PLAIN);
         let mut bytes = Vec::new();
         assert_eq!(writer.step(&mut bytes, 100), Piece::Open);
         let mut changed = object;
@@ -157,7 +157,7 @@ fn parts_of_a_stream_keep_its_metadata() {
     };
     let original = Object::Stream(original);
     for budget in [100, 5000, 50_000] {
-        let mut writer = LargeWriter::new(b"key", &original, None, Access::Unknown, SplitMode::Parts);
+        let mut writer = LargeWriter::new(b"key", &original, None, Access::Unknown, RecordFormat::FRAMES);
         let mut bytes = Vec::new();
         while writer.step(&mut bytes, budget) == Piece::Part {}
         let mut whole: Option<Box<Object>> = None;

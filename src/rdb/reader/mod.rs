@@ -15,25 +15,25 @@ use super::large::PART;
 use super::length;
 use super::record::{FIRST_OPCODE, Record};
 use super::string::{self, Text};
-use super::{Error, MAX_READ_VERSION, Reason, take, take_array};
+use super::{Error, MAX_READ_VERSION, ModuleId, Reason, module, take, take_array};
 
 pub(super) const SLOT_INFO: u8 = FIRST_OPCODE;
 /// The opcode for a slot import in progress. It occurs only in Valkey's files.
 const SLOT_IMPORT: u8 = 0xf3;
 pub const FUNCTION: u8 = 0xf5;
 const OLD_FUNCTION: u8 = 0xf6;
-const MODULE_DATA: u8 = 0xf7;
+const MODULE_AUX: u8 = 0xf7;
 pub(super) const AUX: u8 = 0xfa;
 pub(super) const RESIZE: u8 = 0xfb;
 pub(super) const SELECT_DB: u8 = 0xfe;
 pub(super) const END: u8 = 0xff;
 
 /// The start of every stream, followed by a four-digit version.
-pub(super) const SIGNATURE: &[u8; 5] = b"REDIS";
+pub(super) const SIGNATURE: &[u8] = b"REDIS";
 const VERSION_DIGITS: usize = 4;
 /// The signature since Valkey 9, followed by a three-digit version. Version 80 is version 11 plus hashes with expiring
 /// fields.
-const VALKEY_SIGNATURE: &[u8; 6] = b"VALKEY";
+pub(super) const VALKEY_SIGNATURE: &[u8] = b"VALKEY";
 pub(super) const VALKEY_VERSION: u32 = 80;
 /// The number of bytes that [`has_signature`] needs.
 pub const SIGNATURE_BYTES: usize = VALKEY_SIGNATURE.len();
@@ -62,8 +62,10 @@ pub enum Item<'a> {
     Resize { keys: u64, expires: u64 },
     /// The approximate number of keys in a slot, and of keys with an expiry.
     SlotInfo { slot: u64, keys: u64, expires: u64 },
-    /// A record of a slot import that was in progress when Valkey wrote the file.
-    SlotImport,
+    /// A slot import that was in progress when Valkey wrote the file. `bounds` has the first and last slot of each range.
+    SlotImport { name: Text<'a>, bounds: Vec<u64> },
+    /// A module's own state, such as the definitions of search indexes. Its content is skipped.
+    ModuleAux(ModuleId),
     /// A function library.
     FunctionLibrary { code: Text<'a> },
     /// A key with its value, and the record's byte offset in the RDB stream.
@@ -269,9 +271,10 @@ impl Progress {
             State::Body { version: VALKEY_VERSION } if input.first() == Some(&SLOT_IMPORT) => {
                 parse_non_record_item(input, VALKEY_VERSION, max)
             }
-            // The `PART` marker, which continues a large value, is valid only in Basalt's frames and not in an RDB
-            // stream.
-            State::Body { .. } if input.first() == Some(&PART) => take_array::<1>(input).and(Err(Reason::Type(PART))),
+            // In Basalt's frames this byte continues a large value. In Redis's files it starts the metadata of a key.
+            State::Body { .. } if input.first() == Some(&PART) => {
+                take_array::<1>(input).and(Err(Reason::ModuleKeyMetadata))
+            }
             State::Body { .. } if input.first().is_some_and(|&byte| Record::is_record_start(byte)) => {
                 Ok(Item::Record { offset: self.offset, record: Record::read(input, max)? })
             }
@@ -331,7 +334,7 @@ pub fn has_signature(bytes: &[u8]) -> bool {
 }
 
 fn parse_signature(input: &mut &[u8]) -> Result<u32, Reason> {
-    let (signature, versions): (&[u8], _) = if input.first() == VALKEY_SIGNATURE.first() {
+    let (signature, versions) = if input.first() == VALKEY_SIGNATURE.first() {
         (VALKEY_SIGNATURE, VALKEY_VERSION..=VALKEY_VERSION)
     } else {
         (SIGNATURE, 1..=u32::from(MAX_READ_VERSION))
@@ -360,12 +363,9 @@ fn parse_non_record_item<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Re
             expires: length::read_plain(input)?,
         },
         SLOT_IMPORT => {
-            // Skip the import job's name, then the first and last slot of each range.
-            string::skip(input, max)?;
-            for _ in 0..length::read_plain(input)?.saturating_mul(2) {
-                length::read_plain(input)?;
-            }
-            Item::SlotImport
+            let name = string::read_text(input, max)?;
+            let count = length::read_plain(input)?.saturating_mul(2);
+            Item::SlotImport { name, bounds: (0..count).map(|_| length::read_plain(input)).collect::<Result<_, _>>()? }
         }
         FUNCTION => Item::FunctionLibrary { code: string::read_text(input, max)? },
         END => {
@@ -375,7 +375,7 @@ fn parse_non_record_item<'a>(input: &mut &'a [u8], version: u32, max: u64) -> Re
             Item::End
         }
         OLD_FUNCTION => return Err(Reason::OldFunctions),
-        MODULE_DATA => return Err(Reason::ModuleData { id: length::read_plain(input)? }),
+        MODULE_AUX => Item::ModuleAux(module::skip_aux(input, max)?),
         other => return Err(Reason::Type(other)),
     })
 }

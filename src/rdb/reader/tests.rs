@@ -388,15 +388,19 @@ fn error_of(body: &[u8]) -> String {
 #[test]
 fn unsupported_data_is_refused_by_name() {
     for (body, message) in [
-        (&b"\xfe\x00\x06\x01k\x01\x01a"[..], "RDB: at byte 12: module values are not supported (RDB type 6)"),
-        (b"\x07\x01k", "RDB: at byte 10: module values are not supported (RDB type 7)"),
-        (b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\x07", "RDB: at byte 19: module values are not supported (RDB type 7)"),
-        (b"\x08\x01k", "RDB: at byte 10: unknown RDB type 8"),
-        (b"\xf3", "RDB: at byte 10: unknown RDB type 243"),
         (
-            b"\xf7\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x00",
-            "RDB: at byte 19: data of the module 'ReJSON-RL' is not supported",
+            &b"\xfe\x00\x06\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03"[..],
+            "RDB: at byte 23: keys of the module type 'ReJSON-RL' are not supported",
         ),
+        (
+            b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03",
+            "RDB: at byte 30: keys of the module type 'ReJSON-RL' are not supported",
+        ),
+        (b"\x1c\x01k", "RDB: at byte 10: array values are not supported (RDB type 28)"),
+        (b"\x08\x01k", "RDB: at byte 10: unknown RDB type 8"),
+        (b"\xf3", "RDB: at byte 10: keys with the metadata of a module are not supported"),
+        (b"\xf8\x01\xf3", "RDB: at byte 12: keys with the metadata of a module are not supported"),
+        (b"\xf7\x01\x02\x02\x09", "RDB: at byte 14: unknown opcode 9 in the record of a module"),
         (b"\xf6", "RDB: at byte 10: functions in a pre-release format are not supported"),
         (
             b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\xff",

@@ -39,7 +39,7 @@ use crate::commands::{Ctx, Error, Outcome};
 use crate::config::Config;
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
-use crate::rdb::Compression;
+use crate::rdb::{Compression, Dialect};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
 use crate::types::{Encodings, hash, list, set, stream, zset};
@@ -68,6 +68,7 @@ pub(super) struct Data {
     policy: Policy,
     encodings: Encodings,
     compression: Compression,
+    dialect: Dialect,
     max_bulk_bytes: u64,
 
     // Background work
@@ -99,6 +100,7 @@ impl Data {
             policy: eviction::policy(config),
             encodings: encodings(config),
             compression: Compression::from_directive(config.rdbcompression),
+            dialect: config.rdb_dialect.into(),
             max_bulk_bytes: config.max_bulk_bytes(),
             reply_gate: Default::default(),
             snapshots: Default::default(),
@@ -118,6 +120,7 @@ impl Data {
         self.compaction.configure(config);
         self.encodings = encodings(config);
         self.compression = Compression::from_directive(config.rdbcompression);
+        self.dialect = config.rdb_dialect.into();
         self.max_bulk_bytes = config.max_bulk_bytes();
         self.configure_compression(config);
     }
@@ -141,6 +144,7 @@ impl Data {
                 max_bulk_bytes: if call.applied { MAX_STRING_BYTES } else { self.max_bulk_bytes },
                 encodings: &self.encodings,
                 compression: self.compression,
+                dialect: self.dialect,
                 dirty: 0,
                 in_script: self.in_script,
                 blocking: call.blocks.then_some(&mut self.blocking),

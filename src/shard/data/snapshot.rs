@@ -28,7 +28,7 @@ use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::observe::stats::Counters;
 use crate::rdb::frame::{BatchMetadata, FrameEncoder};
-use crate::rdb::{Compression, SplitMode};
+use crate::rdb::{Compression, RecordFormat};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{CONTROL, Core};
 use crate::shard::control::ControlRequest;
@@ -172,11 +172,12 @@ impl Data {
             return;
         }
         self.end_snapshot(env, counters);
-        let (compression, pieces, encoder) = match format {
-            SnapshotFormat::Rdb => (Compression::from_directive(env.config.rdbcompression), SplitMode::Whole, None),
-            SnapshotFormat::Frames => (Compression::None, SplitMode::Parts, Some(FrameEncoder::new())),
+        let compression = Compression::from_directive(env.config.rdbcompression);
+        let (records, encoder) = match format {
+            SnapshotFormat::Rdb(dialect) => (RecordFormat { compression, dialect, ..RecordFormat::PLAIN }, None),
+            SnapshotFormat::Frames => (RecordFormat::FRAMES, Some(FrameEncoder::new())),
         };
-        self.keyspace.begin_snapshot(compression, pieces, &self.policy, env.now_ms);
+        self.keyspace.begin_snapshot(records, &self.policy, env.now_ms);
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
             encoder,

@@ -8,6 +8,7 @@ use crate::commands::replication::ReplicaCapabilities;
 use crate::config::OutputLimit;
 use crate::journal::log::LogBatch;
 use crate::journal::stream::CutAt;
+use crate::rdb::Dialect;
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::control::{Acknowledged, Durability, WaitFor};
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
@@ -240,6 +241,8 @@ pub(crate) struct Settings {
     pub diskless: bool,
     pub diskless_delay_s: u64,
     pub diskless_max_replicas: usize,
+    /// `rdb-dialect`, for clients that fetch a snapshot as a file.
+    pub file_dialect: Dialect,
     pub min_replicas_max_lag_s: u64,
     pub output_limit: OutputLimit,
 }
@@ -255,6 +258,7 @@ impl Default for Settings {
             diskless: true,
             diskless_delay_s: 5,
             diskless_max_replicas: 0,
+            file_dialect: Dialect::Redis,
             min_replicas_max_lag_s: 10,
             output_limit: OutputLimit { hard_bytes: 256 << 20, soft_bytes: 64 << 20, soft_seconds: 60 },
         }

@@ -24,7 +24,7 @@ impl Primary {
         {
             return;
         }
-        let waiting: Vec<(&Link, u64)> = self
+        let mut waiting: Vec<(&Link, u64)> = self
             .links
             .values()
             .filter_map(|link| match link.phase {
@@ -32,22 +32,28 @@ impl Primary {
                 _ => None,
             })
             .collect();
-        let Some(first_ms) = waiting.iter().map(|(_, since_ms)| *since_ms).min() else { return };
+        let Some(&(first, first_ms)) = waiting.iter().min_by_key(|(link, since_ms)| (*since_ms, link.id)) else {
+            return;
+        };
+        let count = waiting.len();
+        // A snapshot has one dialect. Replicas that need the other one wait for the next snapshot.
+        let dialect_of = |link: &Link| link.handshake.capabilities.dialect().unwrap_or(self.settings.file_dialect);
+        let dialect = dialect_of(first);
+        waiting.retain(|(link, _)| dialect_of(link) == dialect);
         let direct = self.settings.diskless && waiting.iter().all(|(link, _)| link.handshake.capabilities.eof);
         let max = self.settings.diskless_max_replicas;
-        let due =
-            !direct || (max > 0 && waiting.len() >= max) || now_ms - first_ms >= self.settings.diskless_delay_s * 1000;
+        let due = !direct || (max > 0 && count >= max) || now_ms - first_ms >= self.settings.diskless_delay_s * 1000;
         if !due {
             return;
         }
         let frames = direct && waiting.iter().all(|(link, _)| link.handshake.capabilities.frames);
-        let format = if frames { SnapshotFormat::Frames } else { SnapshotFormat::Rdb };
+        let format = if frames { SnapshotFormat::Frames } else { SnapshotFormat::Rdb(dialect) };
         let delivery = if direct { Delivery::Direct { mark: random_hex() } } else { Delivery::Spool };
         let id = self.next_snapshot;
         self.next_snapshot += 1;
         info!("Starting BGSAVE for SYNC with target: {}", if direct { "replicas sockets" } else { "disk" });
         for link in self.links.values_mut() {
-            if matches!(link.phase, Phase::Waiting { .. }) {
+            if matches!(link.phase, Phase::Waiting { .. }) && dialect_of(link) == dialect {
                 link.phase = Phase::AwaitingSnapshot;
             }
         }

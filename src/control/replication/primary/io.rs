@@ -329,6 +329,7 @@ fn settings(config: &Config) -> Settings {
         diskless: config.repl_diskless_sync,
         diskless_delay_s: if is_member { 0 } else { config.repl_diskless_sync_delay.into() },
         diskless_max_replicas: config.repl_diskless_sync_max_replicas as usize,
+        file_dialect: config.rdb_dialect.into(),
         min_replicas_max_lag_s: config.min_replicas_max_lag.into(),
         output_limit: config.replica_output_limit(),
     }

@@ -10,7 +10,7 @@ use crate::config::OutputLimit;
 use crate::journal::log::LogBatch;
 use crate::journal::stream::CutAt;
 use crate::observe::replication::ReplicaState;
-use crate::rdb::{Item, Reader};
+use crate::rdb::{Dialect, Item, Reader};
 use crate::resp::OwnedArgs;
 use crate::shard::control::Durability;
 use crate::snapshot::{Chunk, SnapshotFormat};
@@ -319,7 +319,10 @@ fn record(key: u8) -> Vec<u8> {
 fn a_replica_gets_a_snapshot_and_then_the_stream_from_its_cut_on() {
     let mut world = World::new(settings());
     world.join(1);
-    assert_eq!((world.snapshots.as_slice(), world.state(1)), (&[(1, SnapshotFormat::Rdb)][..], ReplicaState::Waiting));
+    assert_eq!(
+        (world.snapshots.as_slice(), world.state(1)),
+        (&[(1, SnapshotFormat::Rdb(Dialect::Redis))][..], ReplicaState::Waiting)
+    );
     assert_eq!(world.take_text(1), "");
     world.cut();
     assert_eq!(world.state(1), ReplicaState::Sending);
@@ -493,12 +496,25 @@ fn a_snapshot_starts_once_the_expected_replicas_are_waiting() {
 }
 
 #[test]
+fn replicas_of_different_dialects_get_one_snapshot_each() {
+    let mut world = World::new(Settings { diskless_delay_s: 50, diskless_max_replicas: 2, ..settings() });
+    let announcing = |version: &str, frames| ReplicaCapabilities { version: version.into(), frames, ..capabilities() };
+    world.join_as(1, announcing("9.1.0", false), &["PSYNC", "?", "-1"]);
+    world.join_as(2, announcing("9.0.0", true), &["PSYNC", "?", "-1"]);
+    assert_eq!(world.snapshots, [(1, SnapshotFormat::Rdb(Dialect::Valkey))]);
+    world.whole_snapshot();
+    assert!(world.take(1).windows(9).any(|bytes| bytes == b"VALKEY080"));
+    world.join_as(3, announcing("8.1.0", false), &["PSYNC", "?", "-1"]);
+    assert_eq!(world.snapshots.last(), Some(&(2, SnapshotFormat::Rdb(Dialect::Redis))));
+}
+
+#[test]
 fn frames_are_used_only_if_all_replicas_support_them() {
     let mut world = World::new(Settings { diskless_delay_s: 50, diskless_max_replicas: 2, ..settings() });
     let basalt = || ReplicaCapabilities { frames: true, ..capabilities() };
     world.join_as(1, basalt(), &["PSYNC", "?", "-1"]);
     world.join(2);
-    assert_eq!(world.snapshots.last(), Some(&(1, SnapshotFormat::Rdb)));
+    assert_eq!(world.snapshots.last(), Some(&(1, SnapshotFormat::Rdb(Dialect::Redis))));
     world.whole_snapshot();
     world.join_as(3, basalt(), &["PSYNC", "?", "-1"]);
     world.join_as(4, basalt(), &["PSYNC", "?", "-1"]);
@@ -595,7 +611,7 @@ fn a_replica_without_eof_support_gets_the_snapshot_through_a_file() {
     world.join(1);
     world.join_as(2, ReplicaCapabilities::default(), &["SYNC"]);
     // Both replicas share the snapshot, which starts at once.
-    assert_eq!(world.snapshots, [(1, SnapshotFormat::Rdb)]);
+    assert_eq!(world.snapshots, [(1, SnapshotFormat::Rdb(Dialect::Redis))]);
     world.cut();
     world.chunk(0, &record(b'a'), true);
     world.advance_time(1000);

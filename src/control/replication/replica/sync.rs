@@ -481,6 +481,9 @@ impl ControlExecutor {
         self.on_data_replaced(io);
         self.files.on_data_synchronised(&self.env.config);
         self.migrations.forget_inherited(&mut self.replica);
+        if let Some(sync) = &mut self.replica.sync {
+            self.replica.applier.migration_notes.append(&mut sync.loader.slot_imports);
+        }
         self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.replica.reset_stream_to(&self.env.config, offset, database);
         (self.replica.sync, self.replica.has_loaded_data) = (None, true);

@@ -407,7 +407,7 @@ impl Node {
                 let of = SlotMap::even(self.data.len()).range_of(shard);
                 FrameEncoder::new().encode(&BatchMetadata { db, slots: of.start..=of.end - 1, records }, &run)
             }
-            SnapshotFormat::Frames | SnapshotFormat::Rdb => run,
+            SnapshotFormat::Frames | SnapshotFormat::Rdb(_) => run,
         };
         part.credit -= data.len() as i64;
         part.is_over = part.left.is_empty();

@@ -6,6 +6,7 @@
 //! - A key is deleted only after the target has answered its RESTORE with OK. After an I/O error it may exist on both
 //!   nodes.
 //! - No key is sent before the target has accepted AUTH and SELECT.
+//! - The target announces no RDB dialect. A key whose payload it cannot read is sent once more, in Valkey's dialect.
 //! - At most [`MIGRATE_BATCH_BYTES`] plus one value are serialised at a time.
 
 mod pool;
@@ -21,7 +22,7 @@ use crate::commands::generic::migrate::Options;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
 use crate::keyspace::EventClass;
-use crate::rdb::{self, Compression};
+use crate::rdb::{self, Compression, Dialect, RestoreError};
 use crate::resp::{Out, OwnedArgs};
 use crate::shard::Env;
 use crate::shard::data::Data;
@@ -43,8 +44,13 @@ pub(super) async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
     let check = call.slot_check(id);
     call.here(|shard, _| check(shard)).inspect_err(|_| call.unlock(lock))?;
     call.here(|shard, _| shard.migrate_pool.transfers += 1);
-    let mut transfer = Transfer { call: &call, options, lease: None, restored: Vec::new(), refusal: None };
-    let sent = transfer.send_all(group_by_shard(&call, keys)).await;
+    let mut transfer =
+        Transfer { call: &call, options, lease: None, restored: Vec::new(), unreadable: Vec::new(), refusal: None };
+    let mut sent = transfer.send_all(group_by_shard(&call, keys), Dialect::Redis).await;
+    if sent.is_ok() {
+        let unreadable = std::mem::take(&mut transfer.unreadable);
+        sent = transfer.send_all(group_by_shard(&call, unreadable.iter().map(Vec::as_slice)), Dialect::Valkey).await;
+    }
     let Transfer { options, lease, restored, refusal, .. } = transfer;
     if let Some(lease) = lease {
         call.here(|shard, io| shard.migrate_pool.release(io, lease));
@@ -86,6 +92,8 @@ struct Transfer<'a> {
     lease: Option<Lease>,
     /// The keys that the target has accepted.
     restored: Vec<Key>,
+    /// The keys whose payload the target could not read in Redis's dialect.
+    unreadable: Vec<Key>,
     /// The target's first error reply to a RESTORE. The other keys are sent regardless.
     refusal: Option<Error>,
 }
@@ -98,25 +106,25 @@ struct Batch {
 }
 
 impl Transfer<'_> {
-    async fn send_all(&mut self, keys: Vec<(usize, Vec<Key>)>) -> Outcome {
+    async fn send_all(&mut self, keys: Vec<(usize, Vec<Key>)>, dialect: Dialect) -> Outcome {
         let (database, replace) = (self.call.database, self.options.replace);
         for (owner, keys) in keys {
             let mut keys = keys.into_iter();
             while keys.len() > 0 {
                 let dumped = self.call.on(owner, move |shard, _| {
-                    (dump_keys(&shard.env, &mut shard.data, database, &mut keys, replace), keys)
+                    (dump_keys(&shard.env, &mut shard.data, database, &mut keys, replace, dialect), keys)
                 });
                 let batch;
                 (batch, keys) = dumped.await.ok_or(SHUTTING_DOWN)?;
                 if !batch.keys.is_empty() {
-                    self.send(batch).await?;
+                    self.send(batch, dialect).await?;
                 }
             }
         }
         Ok(())
     }
 
-    async fn send(&mut self, batch: Batch) -> Outcome {
+    async fn send(&mut self, batch: Batch, dialect: Dialect) -> Outcome {
         let replies = loop {
             match self.try_send(&batch.commands).await {
                 // The retry loop terminates, because each retry closes one cached link and a newly opened link is never
@@ -128,6 +136,7 @@ impl Transfer<'_> {
         for (key, outcome) in batch.keys.into_iter().zip(replies.outcomes) {
             match outcome {
                 Ok(()) => self.restored.push(key),
+                Err(error) if dialect == Dialect::Redis && is_bad_format(&error) => self.unreadable.push(key),
                 Err(error) => drop(self.refusal.get_or_insert(error)),
             }
         }
@@ -153,6 +162,10 @@ impl Transfer<'_> {
         lease.database = Some(options.database);
         exchange(call, lease, commands, options.timeout).await
     }
+}
+
+fn is_bad_format(refusal: &Error) -> bool {
+    refusal.message().ends_with(RestoreError::BadFormat.message().as_bytes())
 }
 
 /// Returns the target's endpoint, or `None` if the arguments are not a host and a port.
@@ -207,7 +220,14 @@ async fn delete(call: &TaskCall, keys: &[Key]) -> Outcome {
 }
 
 /// Serialises keys from `keys` until a batch is full, skipping those that do not exist.
-fn dump_keys(env: &Env, data: &mut Data, database: usize, keys: &mut vec::IntoIter<Key>, replace: bool) -> Batch {
+fn dump_keys(
+    env: &Env,
+    data: &mut Data,
+    database: usize,
+    keys: &mut vec::IntoIter<Key>,
+    replace: bool,
+    dialect: Dialect,
+) -> Batch {
     let name: &[u8] = if env.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
     let (compression, now_ms) = (Compression::from_directive(env.config.rdbcompression), env.now_ms);
     let mut view = data.view(database, now_ms, false);
@@ -218,7 +238,7 @@ fn dump_keys(env: &Env, data: &mut Data, database: usize, keys: &mut vec::IntoIt
         let Some(taken) = view.exists(&key).then(|| view.copy(&key)).flatten() else { continue };
         // Send a relative TTL, because the target's clock may differ. 0 means no expiry.
         let ttl_ms = taken.expire_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(now_ms).max(1)).to_string();
-        let payload = rdb::dump(&taken.value, compression);
+        let payload = rdb::dump_in(dialect, taken.value.as_ref(), compression);
         let words = [name, &key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
         batch.commands.push(if replace { &words } else { &words[..4] });
         batch.keys.push(key);

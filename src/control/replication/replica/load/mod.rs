@@ -12,11 +12,12 @@
 
 use std::collections::VecDeque;
 
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::journal::history::{ID_LEN, MAX_OFFSET};
 use crate::rdb::frame::{Frame, FrameItem, FrameReader, decode_frame};
 use crate::rdb::{Error, Item, Reader, Reason, Record};
+use crate::resp::OwnedArgs;
 use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::loading::{LIBRARIES_SHARD, Parcel};
 use crate::slots;
@@ -119,6 +120,8 @@ pub(crate) struct Loader {
     /// The replication position from the RDB file's auxiliary fields.
     replication_id: Option<String>,
     replication_offset: Option<u64>,
+    /// The slot imports that were in progress on a Valkey primary, as the commands that announce them in its stream.
+    pub slot_imports: Vec<OwnedArgs>,
     /// A buffer for decoding the frames whose keys belong to several shards.
     scratch: Vec<u8>,
     /// Whether the loader only counts keys. In that mode it writes no log lines.
@@ -145,6 +148,7 @@ impl Loader {
             summary: Summary::default(),
             replication_id: None,
             replication_offset: None,
+            slot_imports: Vec::new(),
             scratch: Vec::new(),
             only_counts: false,
         }
@@ -261,10 +265,15 @@ impl Loader {
         match item {
             Item::Record { offset, record } => self.record(*offset, record),
             Item::SelectDb(database) => self.select(*database, end)?,
-            Item::Aux { .. } if self.only_counts => {}
+            Item::Aux { .. } | Item::ModuleAux(_) if self.only_counts => {}
+            Item::ModuleAux(id) => warn!(
+                "The snapshot has state of the module type '{id}', such as index definitions. It is not loaded, because \
+                 Basalt has no modules. No key is affected."
+            ),
+            Item::SlotImport { name, bounds } => self.slot_imports.push(import_note(name, bounds)),
             Item::Aux { key, value } => self.aux_field(key, value),
             Item::FunctionLibrary { code } => self.libraries.push(code.to_vec()),
-            Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::SlotImport | Item::End => {}
+            Item::Version(_) | Item::Resize { .. } | Item::SlotInfo { .. } | Item::End => {}
         }
         Ok(())
     }
@@ -307,7 +316,7 @@ impl Loader {
                 self.replication_id = Some(text.into_owned())
             }
             b"repl-offset" => self.replication_offset = text.parse().ok().filter(|offset| *offset <= MAX_OFFSET),
-            b"redis-ver" => info!("Loading RDB produced by version {text}"),
+            b"redis-ver" | b"valkey-ver" => info!("Loading RDB produced by version {text}"),
             b"used-mem" => {
                 let bytes: u64 = text.parse().unwrap_or(0);
                 info!("RDB memory usage when created {:.2} Mb", bytes as f64 / (1024.0 * 1024.0));
@@ -373,6 +382,13 @@ impl Loader {
         let parcel = Parcel::Records { database: run.database, bytes, offset: run.offset };
         self.ready.push_back((shard, parcel));
     }
+}
+
+fn import_note(name: &[u8], bounds: &[u64]) -> OwnedArgs {
+    let mut note: OwnedArgs =
+        [&b"CLUSTER"[..], b"SYNCSLOTS", b"ESTABLISH", b"NAME", name, b"SLOTSRANGE"].into_iter().collect();
+    bounds.iter().for_each(|slot| note.push(slot.to_string().as_bytes()));
+    note
 }
 
 #[cfg(test)]

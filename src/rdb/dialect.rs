@@ -1,0 +1,48 @@
+//! The two dialects of RDB. Redis and Valkey share the types up to those of Redis 7.2. For later features each has
+//! types that the other cannot read.
+//!
+//! | value | Redis | Valkey 9 |
+//! |---|---|---|
+//! | a hash with expiring fields | types 24 and 25 | type 22, in a file that starts with `VALKEY080` |
+//!
+//! Basalt reads both dialects at all times, so the dialect matters only for writing.
+
+use super::reader::{SIGNATURE, VALKEY_SIGNATURE, VALKEY_VERSION};
+use super::{Compression, WRITE_VERSION, hash, value};
+use crate::types::value::ValueRef;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    /// Holds everything that Basalt stores.
+    #[default]
+    Redis,
+    Valkey,
+}
+
+impl Dialect {
+    /// Returns the signature and version with which a file starts.
+    pub(super) fn magic(self) -> Vec<u8> {
+        match self {
+            Dialect::Redis => [SIGNATURE, format!("{WRITE_VERSION:04}").as_bytes()].concat(),
+            Dialect::Valkey => [VALKEY_SIGNATURE, format!("{VALKEY_VERSION:03}").as_bytes()].concat(),
+        }
+    }
+
+    /// Returns the RDB type byte of a value.
+    #[inline]
+    pub(super) fn type_of(self, value: ValueRef<'_>) -> u8 {
+        match self {
+            Dialect::Valkey if hash::has_expiring_fields(value) => hash::TYPE_EXPIRING_VALKEY,
+            Dialect::Redis | Dialect::Valkey => value::type_of(value),
+        }
+    }
+
+    /// Appends a value, without its type.
+    #[inline]
+    pub(super) fn write(self, out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
+        match self {
+            Dialect::Valkey if hash::has_expiring_fields(value) => hash::write_for_valkey(out, value, compression),
+            Dialect::Redis | Dialect::Valkey => value::write(out, value, compression),
+        }
+    }
+}
