@@ -3,6 +3,9 @@ x-container: &container
   image: basalt:0.1.0
   pull_policy: never
   restart: unless-stopped
+  # Each container's limits, such as 1.5 and 2g. 0 means none.
+  cpus: "${BASALT_CPUS:-0}"
+  mem_limit: "${BASALT_MEMORY:-0}"
   stop_grace_period: 60s
   read_only: true
   cap_drop: [ALL]
@@ -16,8 +19,6 @@ services:
     <<: *container
     entrypoint: [basalt, /node.conf]
     configs: [node.conf]
-    # Each node's memory limit, such as 2g. 0 means none.
-    mem_limit: "${BASALT_MEMORY:-0}"
     secrets: [node-auth.conf, node-password]
     healthcheck:
       test: [CMD, basalt, --healthcheck, ready, --pass-file, /run/secrets/node-password]
@@ -35,3 +36,10 @@ services:
     secrets: [sentinel-auth.conf, sentinel-password]
     healthcheck:
       test: [CMD, basalt, --healthcheck, ready, -p, "26379", --pass-file, /run/secrets/sentinel-password]
+
+  # A tool that runs until it has succeeded once.
+  job:
+    <<: *container
+    restart: on-failure
+    secrets: [node-password]
+    healthcheck: {disable: true}

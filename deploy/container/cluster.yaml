@@ -26,21 +26,12 @@ services:
     extends: {file: base.yaml, service: node}
     command: --cluster-enabled yes --cluster-announce-hostname node-6
     volumes: ["node-6:/data"]
-  # Assigns slots and replicas, unless that has been done.
+  # Assigns slots and replicas. It finishes an interrupted run, and leaves a formed cluster alone.
   create:
-    image: redis:7.2
-    user: "10001:10001"
-    read_only: true
-    cap_drop: [ALL]
-    restart: on-failure
-    secrets: [node-password]
-    entrypoint:
-      - sh
-      - -ec
-      - |
-        export REDISCLI_AUTH="$$(cat /run/secrets/node-password)"
-        redis-cli -h node-1 cluster info | grep cluster_slots_assigned:16384 ||
-          redis-cli --cluster create $$(seq -f node-%g:6379 6) --cluster-replicas 1 --cluster-yes
+    extends: {file: base.yaml, service: job}
+    command: >-
+      create-cluster --replicas 1 --pass-file /run/secrets/node-password
+      node-1 node-2 node-3 node-4 node-5 node-6
 volumes:
   node-1:
   node-2:
