@@ -1,0 +1,98 @@
+#!/bin/bash
+# install.sh [git] [package] [deb]: installs the last commit in these ways, by default in all three, and checks that
+# each result serves outside the checkout.
+#
+#   git       `cargo install --git`, with the newest dependencies
+#   package   `cargo install --locked` from the unpacked `cargo package`
+#   deb       deploy/debian/build.sh, and then package.sh. Needs root, cargo-deb, debootstrap and systemd-nspawn.
+#
+# Needs redis-cli. PROFILE is the cargo profile, by default release. CARGO_TARGET_DIR keeps the builds for another run.
+# DEBIAN_MIRROR is the mirror for debootstrap, and TREE is the absolute path of an existing tree for package.sh.
+set -Eeuo pipefail
+trap 'echo "FAILED, line $LINENO: $BASH_COMMAND" >&2' ERR
+# crates.io refuses larger packages.
+MAX_PACKAGE_BYTES=$((10 << 20))
+
+profile=${PROFILE:-release}
+work=$(mktemp -d)
+node=
+trap '[ -z "$node" ] || kill "$node"; rm -rf --one-file-system "$work"' EXIT
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$work/target}")
+export CARGO_TARGET_DIR
+git clone --quiet --bare "$(dirname "$0")/../.." "$work/basalt.git"
+cd "$work"
+
+cli() { redis-cli -s "$data/socket" "$@"; }
+
+start() {
+    (cd "$data" && exec "$1" --port 0 --unixsocket socket --logfile log) &
+    node=$!
+    for _ in $(seq 300); do
+        if "$1" --healthcheck -s "$data/socket" >/dev/null 2>&1; then return; fi
+        sleep 0.2
+    done
+    cat "$data/log"
+    false
+}
+
+stop() {
+    kill "$node"
+    wait "$node"
+    node=
+}
+
+# The binary $1 runs a script, and keeps its key across a restart.
+serves() {
+    data=$(mktemp -d -p "$work")
+    start "$1"
+    [ "$(cli eval "return redis.call('set', KEYS[1], 'value')" 1 key)" = OK ]
+    stop
+    start "$1"
+    [ "$(cli get key)" = value ]
+    stop
+    echo "serves: $1"
+}
+
+from_git() {
+    cargo install --quiet --git "file://$work/basalt.git" --profile "$profile" --root git
+    serves "$work/git/bin/basalt"
+}
+
+from_package() {
+    git clone --quiet basalt.git checkout
+    cargo package --quiet --locked --no-verify --manifest-path checkout/Cargo.toml --target-dir packaged
+    rm -rf checkout
+    size=$(stat -c %s packaged/package/basalt-*.crate)
+    echo "the package has $size bytes"
+    [ "$size" -le $MAX_PACKAGE_BYTES ]
+    mkdir unpacked
+    tar -x -f packaged/package/basalt-*.crate -C unpacked --strip-components 1
+    cargo install --quiet --locked --path unpacked --profile "$profile" --root package
+    rm -rf unpacked
+    serves "$work/package/bin/basalt"
+}
+
+from_deb() {
+    git clone --quiet basalt.git checkout
+    checkout/deploy/debian/build.sh --quiet --profile "$profile" --output "$work/basalt.deb"
+    mv checkout/tests/deploy/package.sh .
+    rm -rf checkout
+    dpkg-deb --extract basalt.deb deb
+    grep -q 'Lua.org, PUC-Rio' deb/usr/share/doc/basalt/THIRD-PARTY-NOTICES
+    serves "$work/deb/usr/bin/basalt"
+    [ -n "${TREE-}" ] || debootstrap --variant=minbase --include=systemd,dbus,redis-server bookworm tree \
+        ${DEBIAN_MIRROR:+"$DEBIAN_MIRROR"} >/dev/null
+    ./package.sh "${TREE:-tree}" basalt.deb
+}
+
+[ $# -gt 0 ] || set -- git package deb
+for way; do
+    echo "== $way"
+    case $way in
+    git) from_git ;;
+    package) from_package ;;
+    deb) from_deb ;;
+    *) echo "usage: $0 [git] [package] [deb]" >&2 && exit 2 ;;
+    esac
+done
+echo passed
