@@ -1,4 +1,4 @@
-"""Runs compose files and Kubernetes manifests with runc, in place of a container engine or a kubelet. For topologies.py.
+"""Runs Kubernetes manifests with runc, in place of a kubelet. For topologies.py.
 
 Each container has its own namespaces, the image's read-only root, a non-root user, no capabilities, and a new address at every start.
 A shared hosts file stands in for DNS. Containers of another image (the cluster's creation) get this machine's /usr.
@@ -114,24 +114,6 @@ class Container:
         run("sh", "-ec", f"ip link del {self.link}; ip netns del {self.id}")
         running.remove(self)
         publish_names()
-
-
-def compose(name):
-    program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
-    project = json.loads(run(*program, "-f", f"{name}.yaml", "config", "--format", "json").replace("$$", "$"))
-    for index, (host, service) in enumerate(project["services"].items()):
-        assert service["read_only"] and service["cap_drop"] == ["ALL"]
-        uid, gid = map(int, service.get("user", IMAGE["USER"]).split(":"))
-        mounts = {os.path.join(base, each.get("target", each["source"])): project[kind][each["source"]]["file"]
-                  for kind, base in [("configs", "/"), ("secrets", "/run/secrets")] for each in service.get(kind, [])}
-        profiles = [option.removeprefix("seccomp=") for option in service.get("security_opt", []) if option.startswith("seccomp=")]
-        yield Container(
-            f"compose-{name}", [host], service["image"], service["entrypoint"] + (service.get("command") or []),
-            # A user each stands in for `ulimits`: locked memory counts per user, and even root may be unable to raise its limit.
-            user=[uid + index, gid], mounts=mounts,
-            volume=next((each["target"] for each in service.get("volumes", [])), None),
-            seccomp=json.loads(Path(profiles[0]).read_text()) if profiles else None,
-            probes=[service["healthcheck"]["test"][1:]] if "healthcheck" in service else [])
 
 
 def kubernetes(name):

@@ -33,7 +33,8 @@ class Connection:
         with socket.create_connection((host, port), CONNECT_SECONDS) as stream:
             stream.settimeout(REPLY_SECONDS)
             self.file = stream.makefile("rwb")
-        self.call("AUTH", password)
+        if password:
+            self.call("AUTH", password)
 
     def call(self, *words: str) -> Any:
         self.file.write((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""topologies.py BINARY [compose/NAME | kubernetes/NAME]...: starts the topologies of deploy/, and kills, stops and restarts their primaries.
+"""topologies.py BINARY [kubernetes/NAME]...: starts the topologies of deploy/kubernetes, and kills, stops and restarts their primaries.
 
-Needs root, runc, iproute2, redis-cli, Docker Compose (but no engine) and PyYAML. engine.py says what stands in for the engine.
+Needs root, runc, iproute2, redis-cli and PyYAML. engine.py says what stands in for Kubernetes.
 """
 
 import base64
@@ -97,13 +97,6 @@ class Topology:
             assert ask(node, "".join(f"get {key}\n" for key in KEYS)).split() == KEYS, f"keys are missing at {node.name}"
         print(f"  {step}; primary: {', '.join(node.name for node in self.primaries())}", flush=True)
 
-    def restart_primary(self):
-        primary, *replicas = sorted(self.nodes, key=lambda node: info(node, "role"))
-        primary.stop()
-        wait("a replica is not ready", lambda: not replicas or not all(replica.is_ready() for replica in replicas))
-        primary.start()
-        self.verify("primary restarted")
-
     def fail_over(self):
         old = self.primaries()[0]
         old.kill()
@@ -173,11 +166,6 @@ class Topology:
 
 
 STEPS = {
-    "compose/single": [Topology.restart_primary],
-    "compose/replicas": [Topology.restart_primary],
-    "compose/tree": [Topology.restart_primary],
-    "compose/sentinel": [Topology.fail_over, Topology.lose_volume, Topology.reuse_address, Topology.restart_all],
-    "compose/cluster": [Topology.fail_over, Topology.hand_over, Topology.restart_all],
     "kubernetes/group": [Topology.scrape, Topology.fail_over, Topology.lose_volume, Topology.reuse_address_with_stale_dns,
                          Topology.hand_over, Topology.restart_all],
     "kubernetes/cluster": [Topology.scrape, Topology.fail_over, Topology.hand_over, Topology.restart_all],
@@ -195,11 +183,9 @@ def main():
     engine.prepare(binary)
     for title in sys.argv[2:] or STEPS:
         print(title, flush=True)
-        kind, name = title.split("/")
-        read, driver = {"compose": (engine.compose, "io_uring"), "kubernetes": (engine.kubernetes, "epoll")}[kind]
         try:
-            topology = Topology(list(read(name)))
-            topology.start(driver)
+            topology = Topology(list(engine.kubernetes(title.removeprefix("kubernetes/"))))
+            topology.start("epoll")
             for step in STEPS[title]:
                 step(topology)
         finally:
