@@ -280,7 +280,7 @@ impl Model {
         let earlier = self.take_open_miss(key, now_ms);
         let is_held = self.miniatures.each_mut().map(|miniature| miniature.read(key, now_ms));
         self.count_simulated_misses(is_held, 1.0 / self.rate());
-        // A miss on a key that nobody has stored says nothing about refills: the key may not exist anywhere.
+        // Only a miss on a key that was stored before shows whether clients refill. Other keys may not exist at all.
         if is_held[DOUBLE] && earlier.is_none() {
             self.refilled_share -= self.refilled_share / REFILL_MEMORY;
         }

@@ -73,19 +73,14 @@ impl ClientLimits {
 
     /// Returns the backlog that there is room for now: the reserve, and the part of `maxmemory` that is unused.
     pub(super) fn backlog(self, env: &Env) -> usize {
-        self.reserve().saturating_add(unused_bytes(env))
+        self.reserve().saturating_add(env.unused_bytes())
     }
 }
 
 /// Returns the held memory beyond which the node risks being killed, by the limit of its container or machine.
 pub(super) fn safe_bytes(env: &Env) -> usize {
     let headroom = cgroup::available_bytes().saturating_sub(env.config.maxmemory) as usize;
-    unused_bytes(env).saturating_add(headroom / HEADROOM_DIVISOR)
-}
-
-/// Returns the part of `maxmemory` that is unused.
-fn unused_bytes(env: &Env) -> usize {
-    (env.config.maxmemory as usize).saturating_sub(memory::used_bytes().saturating_sub(memory::uncounted_bytes()))
+    env.unused_bytes().saturating_add(headroom / HEADROOM_DIVISOR)
 }
 
 /// One shard's accounts of client memory.

@@ -525,11 +525,9 @@ pub(crate) fn enforces_maxmemory(env: &Env) -> bool {
         }
 }
 
-/// Returns the bytes in use, excluding replica buffers and invalidations for evicted keys, which eviction would
-/// only increase.
+/// Returns the bytes that count towards `maxmemory`.
 fn counted_bytes(env: &Env) -> usize {
-    let uncounted = env.shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes();
-    memory::used_bytes().saturating_sub(uncounted)
+    memory::used_bytes().saturating_sub(env.uncounted_bytes())
 }
 
 /// Returns the bytes above the limit, which are negative below it. Memory awaiting lazy freeing counts as free.

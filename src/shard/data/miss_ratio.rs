@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use super::Data;
 use super::eviction::enforces_maxmemory;
-use crate::base::memory;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::keyspace::miss_ratio::{Order, Overhead, Rules, Settings};
 use crate::shard::Env;
@@ -25,7 +24,7 @@ impl Data {
         let overhead = Overhead {
             min_bytes: startup,
             max_bytes: (startup + env.shards() as u64 * MAX_SHARD_OVERHEAD_BYTES).saturating_add(backlog),
-            uncounted_bytes: (shared.uncounted_bytes.load(Ordering::Relaxed) + memory::uncounted_bytes()) as u64,
+            uncounted_bytes: env.uncounted_bytes() as u64,
         };
         if env.id == 0 && settings.is_some() {
             shared.miss_ratio.review();

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Data;
-use crate::base::memory;
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::observe::stats::Counters;
@@ -304,8 +303,7 @@ impl Data {
 
 /// Returns how much a shard may queue without endangering the container. There is no such limit outside one.
 fn affordable_bytes(env: &Env) -> u64 {
-    let counted = memory::used_bytes().saturating_sub(memory::uncounted_bytes()) as u64;
-    let room = env.config.exempt_stream_bytes().saturating_add(env.config.maxmemory.saturating_sub(counted) / 2);
+    let room = env.config.exempt_stream_bytes().saturating_add(env.unused_bytes() as u64 / 2);
     (room / env.shared.active_shards() as u64).max(BACKLOG_BYTES as u64)
 }
 

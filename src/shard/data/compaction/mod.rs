@@ -34,8 +34,8 @@ const CALM_READING_MS: u64 = 50;
 const STEP: Duration = Duration::from_micros(250);
 /// The longest step after a tick with writes. It applies when the whole pass is overdue, and slows the writers down.
 const MAX_CATCH_UP_STEP: Duration = Duration::from_millis(20);
-/// The longest step when resident memory is just below its bound. One tick of large writes can evict so many small keys
-/// that a shorter step falls behind.
+/// The longest step when resident memory is just below its bound. A tick with large writes can evict thousands of small
+/// keys, which fragments memory faster than a shorter step compacts it.
 const MAX_EMERGENCY_STEP: Duration = Duration::from_millis(100);
 /// Entries, or elements of large collections, that a step examines between two looks at the clock.
 const ITEMS_PER_SLICE: usize = 256;
