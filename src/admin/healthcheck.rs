@@ -1,8 +1,9 @@
 //! `basalt --healthcheck`: a health probe for container engines, Kubernetes and keepalived.
 
 use std::io::{self, Write};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::client::{Client, Info, Options};
 use super::sample::group_headline;
@@ -13,6 +14,9 @@ ready: its data is loaded, no script blocks it, its cluster is up, and if it is 
   A member of a group also needs a quorum, and must have caught up and got its vote.
 primary: it is ready and is not a replica.";
 
+const SERVICE_HELP: &str = "A StatefulSet's headless Service. While it lists this pod but fewer than --pods, a node \
+that responds counts as ready, so that Kubernetes creates the missing pods.";
+
 pub(super) fn command() -> Command {
     Command::new("healthcheck")
         .bin_name("basalt --healthcheck")
@@ -20,6 +24,15 @@ pub(super) fn command() -> Command {
             "Checks a node or Sentinel. Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.",
         )
         .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS_HELP))
+        .arg(Arg::new("service").long("service").value_name("NAME").requires("pods").help(SERVICE_HELP))
+        .arg(
+            Arg::new("pods")
+                .long("pods")
+                .value_name("N")
+                .requires("service")
+                .value_parser(value_parser!(usize))
+                .help("The number of pods in the StatefulSet"),
+        )
 }
 
 pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
@@ -33,9 +46,26 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let info = read_info(&mut client)?;
     let outcome = check_ready(&mut client, &info)
         .and_then(|()| require(level != "primary" || is_primary(&info), "it is not a primary"));
+    if let (Err(reason), "ready") = (&outcome, level)
+        && let Some((service, pods)) = matches.get_one::<String>("service").zip(matches.get_one("pods"))
+        && are_pods_missing(service, *pods)
+    {
+        return writeln!(io::stdout(), "waiting for other pods: {reason}");
+    }
     let group = describe_group(&info);
     outcome.map_err(|reason| io::Error::other(format!("{reason}{group}")))?;
     writeln!(io::stdout(), "{level}{group}")
+}
+
+/// Whether `service` resolves to this machine, and to fewer than `pods` addresses of that family.
+///
+/// An ordered StatefulSet creates a pod only when those before it are ready, but a node may need the later pods to
+/// become ready. Passing is safe then, because neither an update nor an eviction ends a pod while another is missing.
+/// An answer without this machine proves nothing: it may have been cached while this very pod was the missing one.
+fn are_pods_missing(service: &str, pods: usize) -> bool {
+    let addresses: Vec<SocketAddr> = (service, 0).to_socket_addrs().into_iter().flatten().collect();
+    let own = addresses.iter().find(|address| UdpSocket::bind(address).is_ok());
+    own.is_some_and(|own| addresses.iter().filter(|address| address.is_ipv4() == own.is_ipv4()).count() < pods)
 }
 
 /// Returns the lines that follow the verdict on a member of a group. Each starts with a line break.

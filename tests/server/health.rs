@@ -52,6 +52,17 @@ fn the_healthcheck_knows_roles_and_passwords() {
 }
 
 #[test]
+fn an_unready_node_passes_only_while_other_pods_are_missing() {
+    let alone = Server::basalt(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
+    assert_eq!(check(alone.port, "ready --service 127.0.0.1 --pods 2"), Ok(()));
+    assert_fails(alone.port, "ready --service 127.0.0.1 --pods 1", "cluster is down");
+    assert_fails(alone.port, "primary --service 127.0.0.1 --pods 2", "cluster is down");
+    // An address for documentation, which is not this machine's. Nothing is sent to it.
+    assert_fails(alone.port, "ready --service 192.0.2.1 --pods 2", "cluster is down");
+    assert_fails(free_port(), "ready --service 127.0.0.1 --pods 2", "refused");
+}
+
+#[test]
 fn a_node_with_a_busy_script_is_alive_but_not_ready() {
     let node = Server::basalt(&["--shards", "2", "--busy-reply-threshold", "20"]);
     let (mut runner, mut conn) = (node.conn(), node.conn());
