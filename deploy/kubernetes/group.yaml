@@ -46,7 +46,8 @@ metadata:
 spec:
   serviceName: basalt
   replicas: 3
-  podManagementPolicy: Parallel
+  # With Parallel, an update would end a pod while another is down.
+  podManagementPolicy: OrderedReady
   # Time for the others to notice a restarted pod before an update takes the next one.
   minReadySeconds: 15
   selector:
@@ -101,7 +102,8 @@ spec:
             failureThreshold: 6
           readinessProbe:
             exec:
-              command: [basalt, --healthcheck, ready, --pass-file, /secrets/node-password]
+              # Also passes while other pods are missing, because Kubernetes would not create them otherwise.
+              command: [basalt, --healthcheck, ready, --service, basalt, --pods, "3", --pass-file, /secrets/node-password]
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
@@ -170,7 +172,8 @@ metadata:
 spec:
   serviceName: basalt-sentinel
   replicas: 3
-  podManagementPolicy: Parallel
+  # With Parallel, an update would end a pod while another is down.
+  podManagementPolicy: OrderedReady
   # Time for the others to notice a restarted pod before an update takes the next one.
   minReadySeconds: 15
   selector:

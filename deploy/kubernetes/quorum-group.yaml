@@ -1,5 +1,14 @@
-# A group of three members that elect their primary themselves. The group is named "group".
-# group.yaml is a different topology, with Sentinel processes.
+# A group of three members that elect their primary themselves. group.yaml has Sentinel processes instead.
+# Rendered from the Helm chart by deploy/helm/render.sh.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: basalt-group
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: basalt-group}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,20 +18,18 @@ data:
     include /secrets/node-auth.conf
     dir /data
     appendonly yes
-    # Without this line, a group in which two members crash at once stops until GROUP RECOVER FORCE.
-    # With it, every write waits for the volumes.
-    # appendfsync always
     repl-diskless-sync-delay 0
-    group-primary-port 7379
-    group-sentinel-port 26379
     metrics-port 9121
     # Raise this together with the container's CPUs.
     shards 1
-    # A share of the container's memory limit. A full node refuses writes. For a cache, enable the second line.
+    # A full node refuses writes. For a cache, add: maxmemory-policy allkeys-adaptive
     maxmemory 75%
-    # maxmemory-policy allkeys-adaptive
+    # A group in which two members crash at once stops until GROUP RECOVER FORCE. To avoid that, let every write
+    # wait for the volumes with: appendfsync always
+    group-primary-port 7379
+    group-sentinel-port 26379
 ---
-# Gives each member its host name.
+# Gives each pod its host name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -37,7 +44,7 @@ spec:
     - {name: redis, port: 6379}
     - {name: metrics, port: 9121}
 ---
-# For any client: every ready member leads its connections to the primary.
+# For any client: every ready pod leads its connections to the primary.
 apiVersion: v1
 kind: Service
 metadata:
@@ -57,25 +64,17 @@ spec:
   ports:
     - {name: sentinel, port: 26379, targetPort: sentinel}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: basalt-group
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app: basalt-group}
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: basalt-group
+  labels: {app: basalt-group, app.kubernetes.io/name: basalt, app.kubernetes.io/component: group}
 spec:
   serviceName: basalt-group
-  # The members are the addresses in args below. Scaling does not change them.
+  # The number is also in the readiness probe and in the list of nodes. Scaling changes neither.
   replicas: 3
-  # A first start needs all members, and no pod is ready without a majority.
-  podManagementPolicy: Parallel
+  # With Parallel, an update would end a pod while another is down.
+  podManagementPolicy: OrderedReady
   # Time for the others to notice a restarted pod before an update takes the next one.
   minReadySeconds: 15
   selector:
@@ -83,16 +82,20 @@ spec:
   template:
     metadata:
       labels: {app: basalt-group}
+      annotations:
+        # A change of this value restarts the pods.
+        checksum/config: "b2f950c33f23"
     spec:
-      # A primary hands over on SIGTERM, so no preStop hook is needed.
+      # On SIGTERM a primary hands over to a replica, so no preStop hook is needed.
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 10001
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -101,8 +104,15 @@ spec:
             matchLabels: {app: basalt-group}
       containers:
         - name: basalt
-          image: basalt:0.1.0
+          image: "basalt:0.1.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           env:
+            # For the probes. Unlike a mounted file, it keeps the password with which the node has started.
+            - {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: "basalt", key: node-password}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
           args:
             - /config/basalt.conf
@@ -118,35 +128,34 @@ spec:
             - {name: metrics, containerPort: 9121}
           startupProbe:
             exec:
-              command: [basalt, --healthcheck, alive, --pass-file, /secrets/node-password]
+              command: [basalt, --healthcheck, alive]
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 90
           livenessProbe:
             exec:
-              command: [basalt, --healthcheck, alive, --pass-file, /secrets/node-password]
+              command: [basalt, --healthcheck, alive]
             timeoutSeconds: 5
             failureThreshold: 6
-          # Fails until the member has caught up, which holds back updates and evictions.
           readinessProbe:
             exec:
-              command: [basalt, --healthcheck, ready, --pass-file, /secrets/node-password]
+              # Also passes while other pods are missing, because Kubernetes would not create them otherwise.
+              command: [basalt, --healthcheck, ready, --service, basalt-group, --pods, "3"]
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           volumeMounts:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: data, mountPath: /data}
       volumes:
         - {name: config, configMap: {name: basalt-group}}
-        - {name: secrets, secret: {secretName: basalt}}
+        - {name: secrets, secret: {secretName: "basalt"}}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -53,10 +53,11 @@ class Container:
     def __init__(self, folder, names, image, args, user, mounts, volume, seccomp, env=None, probes=(), pre_stop=None):
         self.name, self.names, self.probes, self.pre_stop = names[0], names, probes, pre_stop
         self.bundle = directory(f"{folder}/{self.name}", {})
-        self.is_job, self.is_sentinel = not image.startswith("basalt:"), "--sentinel" in args
+        self.is_job, self.is_sentinel = "create-cluster" in args or not image.startswith("basalt:"), "--sentinel" in args
         self.user, self.args, self.env, self.seccomp = user, args, env or {}, seccomp
         mounts = {**mounts, "/etc/hosts": Path("hosts").resolve()}
-        if self.is_job:
+        self.root = "image" if image.startswith("basalt:") else "empty"
+        if self.root == "empty":
             mounts.update({path: path for path in ["/usr", "/bin", "/lib", "/lib64"] if os.path.exists(path)})
         self.mounts = [(target, source, "ro") for target, source in mounts.items()]
         self.mounts += [(volume, self.bundle / "data", "rw")] if volume else []
@@ -74,7 +75,7 @@ class Container:
         env = [f"{name}={value}" for name, value in {"PATH": "/usr/bin:/bin", **self.env}.items()]
         return {
             "ociVersion": "1.0.2", "hostname": self.name, "mounts": mounts,
-            "root": {"path": os.path.abspath("empty" if self.is_job else "image"), "readonly": True},
+            "root": {"path": os.path.abspath(self.root), "readonly": True},
             "process": {"args": self.args, "env": env, "cwd": IMAGE["WORKDIR"], "user": dict(zip(["uid", "gid"], self.user)),
                         "noNewPrivileges": True, "capabilities": {}},
             "linux": {"namespaces": namespaces, "seccomp": None if self.is_job else self.seccomp},
@@ -125,7 +126,7 @@ def kubernetes(name):
             yield pod(f"kubernetes-{name}", [title], spec, objects)
         elif kind == "StatefulSet":
             domain, labels = spec["serviceName"], spec["template"]["metadata"]["labels"]
-            assert objects["Service", domain]["publishNotReadyAddresses"] and spec["podManagementPolicy"] == "Parallel"
+            assert objects["Service", domain]["publishNotReadyAddresses"]
             assert objects["Service", domain]["selector"] == objects["PodDisruptionBudget", title]["selector"]["matchLabels"] == labels
             for host in (f"{title}-{index}" for index in range(spec["replicas"])):
                 yield pod(f"kubernetes-{name}", [host, f"{host}.{domain}", f"{host}.{domain}.{NAMESPACE}.svc"], spec, objects)
@@ -140,7 +141,7 @@ def pod(folder, names, workload, objects):
     for variable in container["env"]:
         match variable:
             case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
-                value = {"metadata.name": names[0], "metadata.namespace": NAMESPACE}[path]
+                value = {"metadata.name": names[0], "metadata.namespace": NAMESPACE, "spec.nodeName": "machine"}[path]
             case {"valueFrom": {"secretKeyRef": {"name": secret, "key": key}}}:
                 value = objects["Secret", secret][key]
             case _:

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: basalt
+description: A Redis-protocol cache, as a single node, a group that fails over, or a cluster
+type: application
+version: 0.1.0
+appVersion: "0.1.0"
+kubeVersion: ">=1.27.0-0"

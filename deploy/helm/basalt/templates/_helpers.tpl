@@ -1,0 +1,94 @@
+{{/* The name of the StatefulSet. It leaves room for the suffixes of the Job and of the pods' labels. */}}
+{{- define "basalt.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-basalt" .Release.Name) (contains "basalt" .Release.Name) -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,46}$" $name) -}}
+{{- fail (printf "The name %s must start with a letter, and have no dot and at most 47 characters. Choose another release name." $name) -}}
+{{- end -}}
+{{- $name -}}
+{{- end -}}
+
+{{- define "basalt.pods" -}}
+{{- $cluster := mul .Values.cluster.primaries (add1 .Values.cluster.replicasPerPrimary) -}}
+{{- get (dict "single" 1 "group" .Values.group.members "cluster" $cluster) .Values.mode | int -}}
+{{- end -}}
+
+{{- define "basalt.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end -}}
+
+{{/* The Secret with node-auth.conf and the login for metrics. */}}
+{{- define "basalt.filesSecret" -}}
+{{- if and .Values.auth.existingSecret (not .Values.auth.existingSecretKey) -}}
+{{ .Values.auth.existingSecret }}
+{{- else -}}
+{{ include "basalt.name" . }}-auth
+{{- end -}}
+{{- end -}}
+
+{{/* Where the password is, as a secretKeyRef. */}}
+{{- define "basalt.password" -}}
+{{- if and .Values.auth.existingSecret .Values.auth.existingSecretKey -}}
+{name: {{ .Values.auth.existingSecret | quote }}, key: {{ .Values.auth.existingSecretKey | quote }}}
+{{- else -}}
+{name: {{ include "basalt.filesSecret" . | quote }}, key: node-password}
+{{- end -}}
+{{- end -}}
+
+{{/* What the pods of the StatefulSet and of the Job have in common. */}}
+{{- define "basalt.podSpec" -}}
+automountServiceAccountToken: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{- define "basalt.container" -}}
+image: {{ include "basalt.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end -}}
+
+{{- define "basalt.conf" -}}
+include /secrets/node-auth.conf
+dir /data
+{{- if .Values.persistence.enabled }}
+appendonly yes
+{{- else }}
+save ""
+{{- end }}
+repl-diskless-sync-delay 0
+{{- if .Values.metrics.enabled }}
+metrics-port 9121
+{{- end }}
+# Raise this together with the container's CPUs.
+shards {{ int .Values.shards }}
+# A full node refuses writes. For a cache, add: maxmemory-policy allkeys-adaptive
+maxmemory {{ ternary .Values.maxmemory (int64 .Values.maxmemory) (kindIs "string" .Values.maxmemory) }}
+{{- if eq .Values.mode "group" }}
+# A group in which two members crash at once stops until GROUP RECOVER FORCE. To avoid that, let every write
+# wait for the volumes with: appendfsync always
+group-primary-port 7379
+group-sentinel-port 26379
+{{- else if eq .Values.mode "cluster" }}
+cluster-enabled yes
+cluster-node-timeout 5000
+cluster-preferred-endpoint-type hostname
+cluster-failover-on-sigterm yes
+{{- end }}
+{{- with .Values.config }}
+{{ . | trimPrefix "\ufeff" | replace "\r\n" "\n" | trim }}
+{{- end }}
+{{- end -}}

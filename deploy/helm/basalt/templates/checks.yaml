@@ -1,0 +1,27 @@
+{{- /* Refuses values that cannot work, and upgrades that would lose data. Renders nothing. */ -}}
+{{- if and .Values.auth.password .Values.auth.existingSecret }}
+{{- fail "Set auth.password or auth.existingSecret, not both." }}
+{{- end }}
+{{- if and (eq .Values.mode "cluster") (not .Values.persistence.enabled) }}
+{{- fail "A cluster needs persistence.enabled: a node without its nodes.conf cannot rejoin." }}
+{{- end }}
+{{- if and (hasSuffix "%" (toString .Values.maxmemory)) (not (dig "limits" "memory" "" (.Values.resources | default dict))) }}
+{{- fail "maxmemory is a share of resources.limits.memory. Set that limit, or give maxmemory as a size." }}
+{{- end }}
+{{- if and .Values.metrics.serviceMonitor.enabled (not .Values.metrics.enabled) }}
+{{- fail "metrics.serviceMonitor.enabled needs metrics.enabled." }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "basalt.name" .) }}
+{{- $mode := dig "metadata" "labels" "app.kubernetes.io/component" $.Values.mode . }}
+{{- $old := int .spec.replicas }}
+{{- $new := include "basalt.pods" $ | int }}
+{{- if ne $mode $.Values.mode }}
+{{- fail (printf "This release has the mode %s, which cannot be changed. Install another release." $mode) }}
+{{- else if eq (empty .spec.volumeClaimTemplates) $.Values.persistence.enabled }}
+{{- fail "persistence.enabled cannot be changed. Install another release." }}
+{{- else if and (eq $mode "group") (gt $old 1) (ne $old $new) }}
+{{- fail (printf "This group has %d pods. group.members cannot be changed." $old) }}
+{{- else if gt $old $new }}
+{{- fail (printf "This would remove %d pods. First take their nodes out of the cluster, and scale the StatefulSet." (sub $old $new)) }}
+{{- end }}
+{{- end }}

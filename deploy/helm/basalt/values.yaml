@@ -1,0 +1,72 @@
+# single, group or cluster. It cannot be changed later.
+mode: single
+
+group:
+  # 3 or 5. It cannot be changed later.
+  members: 3
+
+cluster:
+  primaries: 3
+  replicasPerPrimary: 1
+
+image:
+  # The image that you have built from deploy/container and pushed.
+  repository: basalt
+  # Empty means the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+auth:
+  # Empty means a random password, which upgrades keep.
+  password: ""
+  # A Secret of your own, instead of the password above.
+  existingSecret: ""
+  # The key of the password in that Secret. Empty means that the Secret has the files of make-secrets.sh.
+  existingSecretKey: password
+
+persistence:
+  # A volume and an append-only file for each pod. A cluster needs them. These values cannot be changed later.
+  enabled: true
+  size: 8Gi
+  # Empty means the default class.
+  storageClass: ""
+
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+# A size, or a share of resources.limits.memory.
+maxmemory: 75%
+# Raise this together with the container's CPUs.
+shards: 1
+
+# Further lines for basalt.conf, such as "maxmemory-policy allkeys-adaptive". A change restarts the pods.
+config: ""
+
+metrics:
+  enabled: true
+  # Needs the Prometheus Operator.
+  serviceMonitor:
+    enabled: false
+    interval: 15s
+    labels: {}
+
+# For a group or a cluster: an eviction takes one pod at a time.
+podDisruptionBudget:
+  enabled: true
+# For a group or a cluster: how long all pods must have been ready before the next one is created or updated.
+minReadySeconds: 15
+# DoNotSchedule forces the pods to be spread evenly over the machines.
+whenUnsatisfiable: ScheduleAnyway
+
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+# Meets the restricted Pod Security Standard.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  seccompProfile: {type: RuntimeDefault}
