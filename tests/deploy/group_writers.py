@@ -37,7 +37,8 @@ class Connection:
             self.call("AUTH", password)
 
     def call(self, *words: str) -> Any:
-        self.file.write((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
+        request = "".join(f"${len(word.encode())}\r\n{word}\r\n" for word in words)
+        self.file.write(f"*{len(words)}\r\n{request}".encode())
         self.file.flush()
         return self.read()
 
