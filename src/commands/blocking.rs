@@ -64,18 +64,23 @@ pub enum WakeCondition {
     After(Id),
     /// The stream has an entry not yet delivered to this group, or the group does not exist.
     ForGroup(Arc<[u8]>),
+    /// Like `ForGroup`, or the group has a pending entry that has been idle for this many milliseconds. Time alone can
+    /// meet this condition, so it is also checked periodically.
+    ForClaim(Arc<[u8]>, i64),
 }
 
 /// The view of a value against which a [`WakeCondition`] is evaluated.
 pub enum ValueView<'a> {
-    Stream { stream: &'a Stream, last: Option<Id> },
+    Stream { stream: &'a Stream, last: Option<Id>, now_ms: i64 },
     Other,
 }
 
 impl<'a> ValueView<'a> {
-    pub fn of(value: ValueRef<'a>) -> ValueView<'a> {
+    pub fn of(value: ValueRef<'a>, now_ms: u64) -> ValueView<'a> {
         match value {
-            ValueRef::Object(Object::Stream(stream)) => ValueView::Stream { stream, last: stream.log().last_live_id() },
+            ValueRef::Object(Object::Stream(stream)) => {
+                ValueView::Stream { stream, last: stream.log().last_live_id(), now_ms: now_ms as i64 }
+            }
             ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => ValueView::Other,
         }
     }
@@ -86,8 +91,13 @@ impl WakeCondition {
         match (self, value) {
             (WakeCondition::Anything, _) | (_, ValueView::Other) => true,
             (WakeCondition::After(id), ValueView::Stream { last, .. }) => *last > Some(*id),
-            (WakeCondition::ForGroup(name), ValueView::Stream { stream, last }) => {
+            (WakeCondition::ForGroup(name), ValueView::Stream { stream, last, .. }) => {
                 stream.group(name).is_none_or(|group| *last > Some(group.last_id))
+            }
+            (WakeCondition::ForClaim(name, min_idle_ms), ValueView::Stream { stream, last, now_ms }) => {
+                stream.group(name).is_none_or(|group| {
+                    *last > Some(group.last_id) || group.claimable(stream.log(), *min_idle_ms, *now_ms).next().is_some()
+                })
             }
         }
     }

@@ -322,6 +322,10 @@ directives! {
     stream_node_max_bytes: u64 = ("stream-node-max-bytes", [], SIZE, "4096", Runtime, Encodings),
     /// Maximum number of entries in a stream node. 0 means no limit.
     stream_node_max_entries: u64 = ("stream-node-max-entries", [], LONG, "100", Runtime, Encodings),
+    /// Seconds for which a new stream remembers a message of `XADD ... IDMP`. `XCFGSET` changes it for one stream.
+    stream_idmp_duration: u32 = ("stream-idmp-duration", [], Kind::Number { min: 1, max: 86_400 }, "100", Runtime, Encodings),
+    /// Number of messages of `XADD ... IDMP` that a new stream remembers per producer.
+    stream_idmp_maxsize: u32 = ("stream-idmp-maxsize", [], Kind::Number { min: 1, max: 10_000 }, "100", Runtime, Encodings),
 
     /// Minimum severity of the messages that are logged.
     loglevel: LogLevel = ("loglevel", [], Kind::Choice(LogLevel::NAMES), "notice", Runtime, Observability),

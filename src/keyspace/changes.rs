@@ -29,6 +29,8 @@ pub enum EventClass {
 pub enum ChangeKind {
     /// The key was created or deleted, or its value or expiry changed.
     Modified,
+    /// The value may now satisfy a blocked client, although WATCH and client tracking see no change.
+    Ready,
     /// A keyspace event with its class and name.
     Event(EventClass, &'static str),
 }

@@ -141,9 +141,9 @@ impl Keyspace {
                 let place = EntryPlace { segment: number, bucket: *bucket };
                 self.before_change(db, place);
                 let entry = self.tables[db].take(place);
-                if let Some(at_ms) = entry.field_expiry() {
+                if let Some(deadline) = entry.field_expiry() {
                     let hash = self.hasher.hash(entry.key());
-                    self.tables[db].field_expiries.note(hash, Some(at_ms), None);
+                    self.tables[db].field_expiries.note(hash, Some(deadline), None);
                 }
                 self.removals.note(db, entry.key());
                 note_expired(&mut self.changes, &self.hasher, db, entry.key());

@@ -1,7 +1,8 @@
 //! Expiry of hash fields, both lazy (when a command accesses the hash) and by the active expiry cycle. The same code
 //! expires set members, so "hash" and "field" also mean "set" and "member" here.
 //!
-//! Each table has an index of its hashes with expiring fields, ordered by earliest deadline ([`FieldExpiries`]).
+//! Each table has an index of its hashes with expiring fields, ordered by earliest deadline ([`FieldExpiries`]). The
+//! index also holds the streams with idempotent producers, for `producer_expiry.rs`.
 //!
 //! Invariants
 //! - A hash with expiring fields is indexed under a deadline no later than its earliest field expiry.
@@ -26,6 +27,21 @@ use crate::types::{Collection, Object};
 /// Maximum expired fields that a command removes from the hash it accesses, in addition to the fields it names.
 pub(super) const MAX_LAZY_EXPIRED_FIELDS: usize = 256;
 
+/// The earliest time at which something within a value expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Deadline {
+    /// Of a hash field or a set member.
+    Fields(u64),
+    /// Of a record of a stream's idempotent producers.
+    Producers(u64),
+}
+
+impl Deadline {
+    pub(super) fn has_due_fields(self, now_ms: u64) -> bool {
+        matches!(self, Deadline::Fields(at_ms) if is_due(at_ms, now_ms))
+    }
+}
+
 /// The index of a table's hashes that have expiring fields.
 #[derive(Debug)]
 pub(super) struct FieldExpiries {
@@ -33,21 +49,28 @@ pub(super) struct FieldExpiries {
     expiries: BTreeSet<(u64, u16, u64)>,
     /// The earliest deadline in `expiries`, or [`NEVER`] if it is empty.
     earliest_ms: u64,
+    /// The streams with idempotent producers, in the same form as `expiries`.
+    streams: BTreeSet<(u64, u16, u64)>,
 }
 
 impl Default for FieldExpiries {
     fn default() -> Self {
-        Self { expiries: BTreeSet::new(), earliest_ms: NEVER }
+        Self { expiries: BTreeSet::new(), earliest_ms: NEVER, streams: BTreeSet::new() }
     }
 }
 
 impl FieldExpiries {
     pub(super) fn len(&self) -> usize {
+        self.expiries.len() + self.streams.len()
+    }
+
+    /// Returns the number of hashes with expiring fields.
+    pub(super) fn hashes(&self) -> usize {
         self.expiries.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.expiries.is_empty()
+        self.len() == 0
     }
 
     /// Returns whether any field may have expired by `now_ms`.
@@ -58,21 +81,34 @@ impl FieldExpiries {
 
     /// Updates the index after the earliest field expiry of a hash has changed.
     #[inline]
-    pub(super) fn note(&mut self, hash: KeyHash, before: Option<u64>, after: Option<u64>) {
+    pub(super) fn note(&mut self, hash: KeyHash, before: Option<Deadline>, after: Option<Deadline>) {
         if before != after {
             self.replace(hash, before, after);
         }
     }
 
     #[inline(never)]
-    fn replace(&mut self, hash: KeyHash, before: Option<u64>, after: Option<u64>) {
-        if let Some(at_ms) = before {
-            self.expiries.remove(&(at_ms, hash.slot, hash.hash));
+    fn replace(&mut self, hash: KeyHash, before: Option<Deadline>, after: Option<Deadline>) {
+        if let Some((index, at_ms)) = before.map(|deadline| self.index_of(deadline)) {
+            index.remove(&(at_ms, hash.slot, hash.hash));
         }
-        if let Some(at_ms) = after {
-            self.expiries.insert((at_ms, hash.slot, hash.hash));
+        if let Some((index, at_ms)) = after.map(|deadline| self.index_of(deadline)) {
+            index.insert((at_ms, hash.slot, hash.hash));
         }
         self.earliest_ms = self.expiries.first().map_or(NEVER, |deadline| deadline.0);
+    }
+
+    fn index_of(&mut self, deadline: Deadline) -> (&mut BTreeSet<(u64, u16, u64)>, u64) {
+        match deadline {
+            Deadline::Fields(at_ms) => (&mut self.expiries, at_ms),
+            Deadline::Producers(at_ms) => (&mut self.streams, at_ms),
+        }
+    }
+
+    /// Removes and returns the first indexed stream if its deadline has passed.
+    pub(super) fn pop_stream(&mut self, now_ms: u64) -> Option<KeyHash> {
+        self.streams.first().filter(|(at_ms, ..)| is_due(*at_ms, now_ms))?;
+        self.streams.pop_first().map(|(_, slot, hash)| KeyHash { slot, hash })
     }
 
     /// Removes and returns the first index entry if its deadline has passed.
@@ -87,24 +123,25 @@ impl FieldExpiries {
 
     /// Frees up to `budget` index entries of a discarded table. Returns whether any may remain.
     pub(super) fn drop_some(&mut self, budget: usize) -> bool {
-        (0..budget).all(|_| self.expiries.pop_first().is_some())
+        (0..budget).all(|_| self.expiries.pop_first().or_else(|| self.streams.pop_first()).is_some())
     }
 }
 
-/// Returns the earliest expiry among the fields or members of a value, if it has any.
+/// Returns the earliest expiry among the fields, members or producers of a value, if it has any.
 ///
 /// A value type that supports such expiries also needs handling in [`take_expired`], in the keyspace event that
 /// `expire_fields` records, and in `Removals::note_fields`.
 #[inline]
-pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<u64> {
+pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<Deadline> {
     match value {
-        ValueRef::Packed(Kind::Hash, bytes) => compact::earliest_expiry(bytes),
-        ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry(),
-        ValueRef::Object(Object::Set(set)) => set.earliest_expiry(),
+        ValueRef::Packed(Kind::Hash, bytes) => compact::earliest_expiry(bytes).map(Deadline::Fields),
+        ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry().map(Deadline::Fields),
+        ValueRef::Object(Object::Set(set)) => set.earliest_expiry().map(Deadline::Fields),
+        ValueRef::Object(Object::Stream(stream)) => stream.idempotency().next_check_ms().map(Deadline::Producers),
         ValueRef::Str(_)
         | ValueRef::Compressed(_)
         | ValueRef::Packed(Kind::String | Kind::List | Kind::Set | Kind::Zset | Kind::Stream, _)
-        | ValueRef::Object(Object::List(_) | Object::Zset(_) | Object::Stream(_)) => None,
+        | ValueRef::Object(Object::List(_) | Object::Zset(_)) => None,
     }
 }
 
@@ -191,7 +228,7 @@ impl Keyspace {
     ) -> usize {
         let entry = self.tables[db].entry(place);
         let before = entry.field_expiry();
-        let due = before.is_some_and(|at_ms| is_due(at_ms, now_ms));
+        let due = before.is_some_and(|deadline| deadline.has_due_fields(now_ms));
         // An entry lent to another shard cannot change until it is returned.
         if !due || self.expiry_mode != ExpiryMode::Own || entry.is_lent() {
             return 0;
@@ -256,8 +293,8 @@ impl Keyspace {
             }
             complete &= !self.tables[db].field_expiries.any_due(now_ms);
         }
-        for (db, hash, at_ms) in deferred {
-            self.tables[db].field_expiries.note(hash, None, at_ms);
+        for (db, hash, deadline) in deferred {
+            self.tables[db].field_expiries.note(hash, None, deadline);
         }
         complete
     }

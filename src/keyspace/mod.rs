@@ -31,6 +31,7 @@ mod hash;
 mod loading;
 pub mod miss_ratio;
 mod prefetch;
+mod producer_expiry;
 mod removals;
 mod scan;
 mod segment;

@@ -162,7 +162,7 @@ impl Keyspace {
             keys: table.len() + self.checked_out[db],
             expires: table.volatile(),
             average_ttl_ms: table.average_ttl_ms(now_ms),
-            with_expiring_fields: table.field_expiries.len(),
+            with_expiring_fields: table.field_expiries.hashes(),
         }
     }
 

@@ -4,7 +4,6 @@
 //! not copy a large value. The next write to the key pays for what it has to copy ([`UndoCost`]).
 
 use super::entry::Entry;
-use super::expiry::is_due;
 use super::{KeyHash, Keyspace, StrRef, ValueRef};
 
 /// Length from which a string is too expensive to copy for a single write.
@@ -39,7 +38,7 @@ impl Keyspace {
     pub fn has_due(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> bool {
         let table = &self.tables[db];
         table.find(hash, key).map(|place| table.entry(place)).is_some_and(|entry| {
-            entry.is_due(now_ms) || entry.field_expiry().is_some_and(|at_ms| is_due(at_ms, now_ms))
+            entry.is_due(now_ms) || entry.field_expiry().is_some_and(|deadline| deadline.has_due_fields(now_ms))
         })
     }
 

@@ -75,7 +75,7 @@ pub(crate) fn type_of(value: ValueRef<'_>) -> u8 {
         }
         ValueRef::Object(Object::Set(set)) => set::type_of(set),
         ValueRef::Object(Object::Hash(hash)) => hash::type_of(hash),
-        ValueRef::Object(Object::Stream(_)) => stream::LISTPACKS_2,
+        ValueRef::Object(Object::Stream(stream)) => stream::type_of(stream),
     }
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings
         Kind::String => string::read(input, max_string_bytes),
         Kind::Set => set::read(kind, input, max_string_bytes, encodings),
         Kind::Hash => hash::read(kind, input, max_string_bytes, encodings),
-        Kind::Stream => stream::read(kind, input, max_string_bytes),
+        Kind::Stream => stream::read(kind, input, max_string_bytes, encodings.stream_idempotency),
         Kind::List => list::read(kind, input, max_string_bytes, encodings),
         Kind::Zset => zset::read(kind, input, max_string_bytes, encodings),
     }

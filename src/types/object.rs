@@ -60,6 +60,8 @@ pub struct Encodings {
     pub zset: zset::compact::Limits,
     pub hll_sparse_max_bytes: usize,
     pub stream: stream::BlockLimits,
+    /// Not an encoding, but likewise fixed when a stream is created or loaded.
+    pub stream_idempotency: stream::IdempotencyLimits,
 }
 
 impl Default for Encodings {
@@ -73,6 +75,7 @@ impl Default for Encodings {
             zset: zset::compact::Limits::REDIS,
             hll_sparse_max_bytes: 3000,
             stream: stream::BlockLimits::default(),
+            stream_idempotency: stream::IdempotencyLimits::DEFAULT,
         }
     }
 }

@@ -3,6 +3,19 @@
 
 use super::{Conn, Reply};
 
+/// The fields of XINFO that Redis 7.0 lacks.
+pub(crate) const NEWER_STREAM_FIELDS: [&str; 9] = [
+    "inactive",
+    "active-time",
+    "nacked-count",
+    "idmp-duration",
+    "idmp-maxsize",
+    "pids-tracked",
+    "iids-tracked",
+    "iids-added",
+    "iids-duplicates",
+];
+
 #[derive(Debug)]
 pub(crate) struct Contents {
     value: Vec<Reply>,

@@ -130,7 +130,7 @@ fn a_stream_ends_where_it_cannot_be_followed() {
     }
     // Even a writable replica does not skip an unknown option.
     let options =
-        [("SET text x IFNEWER 1", "'set'"), ("XADD s IDMP p i 1-1 f v", "'xadd'"), ("BITOP NAND a b c", "'bitop'")];
+        [("SET text x IFNEWER 1", "'set'"), ("XADD s UNIQUE 1-1 f v", "'xadd'"), ("BITOP NAND a b c", "'bitop'")];
     let cases = cases.into_iter().map(|case| ("yes", case)).chain(options.map(|case| ("no", case)));
     for (read_only, (line, name)) in cases {
         replica.set("replica-read-only", read_only);

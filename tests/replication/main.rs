@@ -22,6 +22,7 @@ mod links;
 mod matrix;
 mod member_expiry;
 mod newer_commands;
+mod newer_streams;
 mod own_sentinel;
 mod pipelines;
 mod rules;

@@ -1,6 +1,7 @@
 //! XADD and XTRIM.
 
 use super::delete::{Effects, ReferencePolicy};
+use super::idempotency::{IdmpOption, Message};
 use super::{INVALID_ID, event, parse_id, stream_for_write, write_id};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
@@ -31,6 +32,20 @@ struct TrimResult {
 enum TrimPropagation {
     Exactly(Keep),
     Effects(Effects),
+}
+
+impl TrimPropagation {
+    /// Propagates the trim as commands of its own.
+    fn propagate(&self, ctx: &mut Ctx<'_>, key: &[u8]) {
+        match self {
+            TrimPropagation::Effects(effects) => effects.propagate(ctx, key),
+            TrimPropagation::Exactly(keep) => {
+                let (mut number, mut text) = (itoa::Buffer::new(), [0; MAX_ID_TEXT]);
+                let [word, operator, value] = exact_trim_args(*keep, &mut number, &mut text);
+                ctx.propagate_as(&[b"XTRIM", key, word, operator, value]);
+            }
+        }
+    }
 }
 
 impl Trim {
@@ -140,6 +155,7 @@ struct AddRequest<'a> {
     id_at: usize,
     options: Options,
     trim: Option<Trim>,
+    idmp: Option<IdmpOption<'a>>,
     args: Args<'a>,
 }
 
@@ -147,7 +163,7 @@ impl<'a> AddRequest<'a> {
     fn parse(args: &Args<'a>, keys: &KeyView<'_>, limits: BlockLimits) -> Result<AddRequest<'a>, Error> {
         let mut options = Options::default();
         let mut i = 2;
-        let mut new = None;
+        let (mut new, mut idmp) = (None, None);
         while i < args.len() && new.is_none() {
             if args.get(i) == b"*" {
                 new = Some(NewId::Auto);
@@ -156,8 +172,15 @@ impl<'a> AddRequest<'a> {
             } else if args.is(i, "nomkstream") {
                 options.no_mkstream = true;
                 i += 1;
+            } else if let Some(taken) = IdmpOption::parse(&mut idmp, args, i)? {
+                i += taken;
             } else {
                 new = Some(NewId::parse(args.get(i)).ok_or(INVALID_ID)?);
+                if idmp.is_some() && !keys.is_from_primary() {
+                    return Err(Error::text(
+                        "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                    ));
+                }
             }
         }
         let trim = options.trim(keys, limits)?;
@@ -168,7 +191,7 @@ impl<'a> AddRequest<'a> {
         if new == NewId::Given(Id::MIN) {
             return Err(Error::text("ERR The ID specified in XADD must be greater than 0-0"));
         }
-        Ok(AddRequest { new, id_at: i, options, trim, args: *args })
+        Ok(AddRequest { new, id_at: i, options, trim, idmp, args: *args })
     }
 
     fn fields(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
@@ -192,27 +215,32 @@ impl<'a> AddRequest<'a> {
 
     /// Propagates XADD with the assigned ID, and with its trim rewritten to remove the same entries on a replica. A
     /// command that needs neither rewrite is propagated verbatim.
-    fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, trimmed: Option<TrimResult>) {
+    fn propagate(&self, ctx: &mut Ctx<'_>, id: Id, message: Option<&Message<'_>>, trimmed: Option<TrimResult>) {
         let Some(propagation) = &mut ctx.propagation else { return };
         if matches!(self.new, NewId::Given(_)) && self.options.can_propagate_verbatim() {
             return;
         }
         let (mut number, mut text) = (itoa::Buffer::new(), [0; MAX_ID_TEXT]);
-        let replay = trimmed.map(|trimmed| trimmed.replay);
-        let trim = match replay {
-            Some(TrimPropagation::Exactly(keep)) => Some(exact_trim_args(keep, &mut number, &mut text)),
-            Some(TrimPropagation::Effects(_)) | None => None,
+        let trim = match trimmed.as_ref().map(|trimmed| &trimmed.replay) {
+            // XIDMPRECORD needs the entry, so the trim must follow it.
+            Some(TrimPropagation::Exactly(keep)) if message.is_none() => {
+                Some(exact_trim_args(*keep, &mut number, &mut text))
+            }
+            Some(_) | None => None,
         };
-        let texts = self.args.iter_from(self.id_at + 1);
+        let (key, texts) = (self.args.get(1), self.args.iter_from(self.id_at + 1));
         let no_mkstream: &[&[u8]] = if self.options.no_mkstream { &[b"NOMKSTREAM"] } else { &[] };
         let trim = trim.as_ref().map_or(&[][..], |words| words);
         let count = 3 + no_mkstream.len() + trim.len() + (self.args.len() - self.id_at - 1);
         let mut id_text = [0; MAX_ID_TEXT];
-        let words = [&b"XADD"[..], self.args.get(1)].into_iter().chain(no_mkstream.iter().copied());
+        let words = [&b"XADD"[..], key].into_iter().chain(no_mkstream.iter().copied());
         let words = words.chain(trim.iter().copied()).chain([id.text(&mut id_text)]);
         propagation.push_all(count, words.chain(texts));
-        if let Some(TrimPropagation::Effects(effects)) = replay {
-            effects.propagate(ctx, self.args.get(1));
+        if let Some(message) = message {
+            message.propagate(ctx, key, id);
+        }
+        if let Some(trimmed) = trimmed.filter(|trimmed| trim.is_empty() && trimmed.entries > 0) {
+            trimmed.replay.propagate(ctx, key);
         }
     }
 }
@@ -225,12 +253,19 @@ fn exact_trim_args<'t>(keep: Keep, number: &'t mut itoa::Buffer, text: &'t mut [
     }
 }
 
-/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field
-/// value [field value ...]
+/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid]
+/// [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]
 pub(crate) fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let limits = ctx.encodings.stream;
     let addition = AddRequest::parse(args, &ctx.keys, limits)?;
     let (key, now_ms) = (args.get(1), ctx.keys.now_ms());
+    let message = addition.idmp.map(|option| option.message(addition.fields()));
+    if let Some(message) = &message
+        && let Some(original) = message.count_duplicate(ctx, key, addition.new)?
+    {
+        write_id(&mut ctx.out, original);
+        return Ok(());
+    }
     let (id, trimmed) = match stream_for_write(&mut ctx.keys, key)? {
         Some(stream) => {
             let done = addition.run(stream, now_ms, limits)?;
@@ -242,19 +277,22 @@ pub(crate) fn xadd(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             return Ok(());
         }
         None => {
-            let mut stream = Stream::new();
+            let mut stream = Stream::with_directives(ctx.encodings.stream_idempotency);
             let done = addition.run(&mut stream, now_ms, limits)?;
             ctx.keys.set_full(key, stream);
             done
         }
     };
+    if let Some(message) = &message {
+        message.record(ctx, key, id)?;
+    }
     write_id(&mut ctx.out, id);
     event(&mut ctx.keys, key, "xadd");
     if trimmed.as_ref().is_some_and(|trimmed| trimmed.entries > 0) {
         event(&mut ctx.keys, key, "xtrim");
     }
     ctx.changed(1);
-    addition.propagate(ctx, id, trimmed);
+    addition.propagate(ctx, id, message.as_ref(), trimmed);
     Ok(())
 }
 
@@ -280,14 +318,8 @@ pub(crate) fn xtrim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.keys.changed(key);
         event(&mut ctx.keys, key, "xtrim");
         ctx.changed(entries);
-        match trimmed.replay {
-            TrimPropagation::Effects(effects) => effects.propagate(ctx, key),
-            TrimPropagation::Exactly(_) if options.can_propagate_verbatim() => {}
-            TrimPropagation::Exactly(keep) => {
-                let (mut number, mut text) = (itoa::Buffer::new(), [0; MAX_ID_TEXT]);
-                let [word, operator, value] = exact_trim_args(keep, &mut number, &mut text);
-                ctx.propagate_as(&[b"XTRIM", key, word, operator, value]);
-            }
+        if !options.can_propagate_verbatim() {
+            trimmed.replay.propagate(ctx, key);
         }
     }
     Ok(())

@@ -63,11 +63,12 @@ impl<'a> ExtendedXpendingArgs<'a> {
             out.array(4);
             write_id(out, id);
             out.bulk(group.consumer(pending.owner).map_or(&[][..], Consumer::name));
-            out.int(now_ms.saturating_sub(pending.delivered_ms).max(0));
-            out.int(pending.deliveries.into());
+            out.int(if pending.is_released() { -1 } else { pending.idle_ms(now_ms) });
+            out.int(pending.deliveries);
             written += 1;
         };
-        let long_enough = |(_, pending): &(Id, Pending)| self.min_idle == 0 || idle(pending, now_ms) >= self.min_idle;
+        let long_enough =
+            |(_, pending): &(Id, Pending)| self.min_idle == 0 || has_idled(pending, self.min_idle, now_ms);
         let count = count_to_limit(self.count);
         match owner.flatten() {
             Some(owner) => {
@@ -79,8 +80,9 @@ impl<'a> ExtendedXpendingArgs<'a> {
     }
 }
 
-fn idle(pending: &Pending, now_ms: i64) -> i64 {
-    now_ms.wrapping_sub(pending.delivered_ms)
+/// Returns whether an entry passes a minimum idle time. A released entry passes any.
+fn has_idled(pending: &Pending, min_idle: i64, now_ms: i64) -> bool {
+    pending.is_released() || pending.idle_ms(now_ms) >= min_idle
 }
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
@@ -127,7 +129,7 @@ struct Claim {
     min_idle: i64,
     delivered_ms: i64,
     /// The delivery count to set. `None` increments it, except with JUSTID.
-    deliveries: Option<u32>,
+    deliveries: Option<i64>,
     /// Whether an entry that is not pending may be claimed.
     force: bool,
     just_id: bool,
@@ -157,7 +159,7 @@ impl Claim {
                 }
                 Some(value) if args.is(i - 1, "retrycount") => {
                     let count = parse_int_or(value, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
-                    claim.deliveries = u64::try_from(count).ok().map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+                    claim.deliveries = Some(count).filter(|count| *count >= 0);
                     i += 1;
                 }
                 Some(value) if args.is(i - 1, "lastid") => {
@@ -200,19 +202,22 @@ fn claim_one(
 ) -> ClaimOutcome {
     let found = group.get_pending(id);
     if !log.contains(id) {
-        let Some(pending) = found else { return ClaimOutcome::Skipped };
-        propagator.claim(group, id, pending);
-        group.acknowledge(id);
+        if !group.acknowledge(id) {
+            return ClaimOutcome::Skipped;
+        }
+        propagator.gone(id);
         return ClaimOutcome::Gone;
     }
     let before = match found {
-        Some(pending) if claim.min_idle > 0 && idle(&pending, now_ms) < claim.min_idle => return ClaimOutcome::Skipped,
+        Some(pending) if claim.min_idle > 0 && !has_idled(&pending, claim.min_idle, now_ms) => {
+            return ClaimOutcome::Skipped;
+        }
         Some(pending) => pending.deliveries,
         // With FORCE, an entry that is not pending is treated as if it had just been delivered once.
         None if claim.force => 1,
         None => return ClaimOutcome::Skipped,
     };
-    let deliveries = claim.deliveries.unwrap_or(before.saturating_add(u32::from(!claim.just_id)));
+    let deliveries = claim.deliveries.unwrap_or(before.saturating_add(i64::from(!claim.just_id)));
     let pending = Pending { delivered_ms: claim.delivered_ms, owner, deliveries };
     group.set_pending(id, pending);
     propagator.claim(group, id, pending);
@@ -261,10 +266,10 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             ClaimOutcome::Taken => {
                 write_claimed(out, log, id, claim);
                 taken += 1;
+                // The propagated XCLAIM carries the group's last delivered ID, so no separate XGROUP SETID is needed.
+                must_propagate_position = false;
             }
         }
-        // The propagated XCLAIM carries the group's last delivered ID, so no separate XGROUP SETID is needed.
-        must_propagate_position = false;
         changes += 1;
     }
     out.array_from(mark, taken);

@@ -81,7 +81,7 @@ pub(crate) fn xgroup_create(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let created = match stream {
         Some(stream) => stream.create_group(name, last_id, options.entries_read_of(stream)),
         None => {
-            let mut stream = Stream::new();
+            let mut stream = Stream::with_directives(ctx.encodings.stream_idempotency);
             let created = stream.create_group(name, last_id, options.entries_read_of(&stream));
             ctx.keys.set_full(key, stream);
             created

@@ -4,7 +4,7 @@ use super::{count_to_limit, no_group_error, now_ms, stream, write_entries, write
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::{Args, Writer};
-use crate::types::stream::{Consumer, Entries, Group, Id, Log, Stream};
+use crate::types::stream::{Consumer, Entries, Group, Id, Idempotency, Log, Stream};
 
 /// The number of stream entries, and of pending entries per group or consumer, that XINFO STREAM FULL shows without
 /// COUNT.
@@ -77,7 +77,7 @@ pub(crate) fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         _ => return Err(Error::subcommand_syntax(args)),
     };
     let (out, log) = (&mut ctx.out, stream.log());
-    out.map(if full.is_some() { 9 } else { 10 });
+    out.map(if full.is_some() { 15 } else { 16 });
     out.bulk_str("length");
     out.int(log.len() as i64);
     out.bulk_str("radix-tree-keys");
@@ -92,11 +92,26 @@ pub(crate) fn xinfo_stream(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     out.int(log.entries_added() as i64);
     out.bulk_str("recorded-first-entry-id");
     write_id(out, log.first_id());
+    write_idempotency(out, stream.idempotency());
     match full {
         Some(count) => write_full(out, stream, count_to_limit(count)),
         None => write_group_count_and_end_entries(out, stream),
     }
     Ok(())
+}
+
+fn write_idempotency(out: &mut Writer<'_>, state: &Idempotency) {
+    for (name, value) in [
+        ("idmp-duration", state.limits().duration_s.into()),
+        ("idmp-maxsize", state.limits().max_size.into()),
+        ("pids-tracked", state.producers().len() as i64),
+        ("iids-tracked", state.records_len() as i64),
+        ("iids-added", state.added as i64),
+        ("iids-duplicates", state.duplicates as i64),
+    ] {
+        out.bulk_str(name);
+        out.int(value);
+    }
 }
 
 fn write_group_count_and_end_entries(out: &mut Writer<'_>, stream: &Stream) {
@@ -119,12 +134,14 @@ fn write_full(out: &mut Writer<'_>, stream: &Stream, shown: usize) {
     out.bulk_str("groups");
     out.array(stream.groups_len());
     for group in stream.groups() {
-        out.map(7);
+        out.map(8);
         out.bulk_str("name");
         out.bulk(group.name());
         write_group_progress(out, group, stream.log());
         out.bulk_str("pel-count");
         out.int(group.pending_len() as i64);
+        out.bulk_str("nacked-count");
+        out.int(group.released_len() as i64);
         out.bulk_str("pending");
         out.array(group.pending_len().min(shown));
         for (id, pending) in group.pending(Id::MIN, Id::MAX).take(shown) {
@@ -132,7 +149,7 @@ fn write_full(out: &mut Writer<'_>, stream: &Stream, shown: usize) {
             write_id(out, id);
             out.bulk(group.consumer(pending.owner).map_or(&[][..], Consumer::name));
             out.int(pending.delivered_ms);
-            out.int(pending.deliveries.into());
+            out.int(pending.deliveries);
         }
         out.bulk_str("consumers");
         out.array(group.consumers_len());
@@ -159,7 +176,7 @@ fn write_consumer(out: &mut Writer<'_>, group: &Group, consumer: &Consumer, show
         write_id(out, id);
         let pending = group.get_pending(id);
         out.int(pending.map_or(0, |pending| pending.delivered_ms));
-        out.int(pending.map_or(0, |pending| pending.deliveries.into()));
+        out.int(pending.map_or(0, |pending| pending.deliveries));
     }
 }
 

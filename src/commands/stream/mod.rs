@@ -9,6 +9,8 @@
 //! - `range`: XRANGE and XREVRANGE
 //! - `read`: XREAD and XREADGROUP, which may block
 //! - `claim`: commands on pending entries
+//! - `release`: XNACK
+//! - `idempotency`: the IDMP options of XADD, XIDMPRECORD and XCFGSET
 //! - `group`: XGROUP
 //! - `info`: XINFO
 //!
@@ -18,9 +20,11 @@ mod add;
 mod claim;
 mod delete;
 mod group;
+mod idempotency;
 mod info;
 mod range;
 mod read;
+mod release;
 
 pub(crate) use add::{xadd, xtrim};
 pub(crate) use claim::{xack, xautoclaim, xclaim, xpending};
@@ -28,9 +32,11 @@ pub(crate) use delete::{xackdel, xdelex};
 pub(crate) use group::{
     xgroup_create, xgroup_createconsumer, xgroup_delconsumer, xgroup_destroy, xgroup_help, xgroup_setid,
 };
+pub(crate) use idempotency::{xcfgset, xidmprecord};
 pub(crate) use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
 pub(crate) use range::{xrange, xrevrange};
 pub(crate) use read::{streams, xread, xreadgroup};
+pub(crate) use release::xnack;
 
 use super::error::c_string;
 use super::options::int;
@@ -121,6 +127,10 @@ fn write_item(out: &mut Writer<'_>, item: Item<'_>) {
 
 fn write_entry(out: &mut Writer<'_>, entry: &Entry<'_>) {
     out.array(2);
+    write_id_and_fields(out, entry);
+}
+
+fn write_id_and_fields(out: &mut Writer<'_>, entry: &Entry<'_>) {
     write_id(out, entry.id);
     out.array(2 * entry.len());
     for (field, value) in entry.fields() {
@@ -190,8 +200,7 @@ impl GroupPropagator<'_, '_> {
         }
     }
 
-    /// Propagates the current pending state of an entry. If the entry was deleted from the stream, the replica drops it
-    /// from the pending list.
+    /// Propagates the current pending state of an entry that has an owner.
     fn claim(&mut self, group: &Group, id: Id, pending: Pending) {
         let Some(propagation) = &mut self.propagation else { return };
         let Some(consumer) = group.consumer(pending.owner) else { return };
@@ -212,6 +221,13 @@ impl GroupPropagator<'_, '_> {
             b"LASTID",
             group.last_id.text(&mut [0; MAX_ID_TEXT]),
         ]);
+    }
+
+    /// Propagates the removal of a pending entry that was deleted from the stream.
+    fn gone(&mut self, id: Id) {
+        if let Some(propagation) = &mut self.propagation {
+            propagation.push(&[b"XACK", self.key, self.group, id.text(&mut [0; MAX_ID_TEXT])]);
+        }
     }
 
     /// Propagates the group's read position.

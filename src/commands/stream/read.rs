@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{
-    GroupPropagator, count_to_limit, event, mark_consumer_active, now_ms, parse_count, parse_id, stream,
-    stream_for_write, touch_consumer, write_entries, write_entry, write_id,
+    GroupPropagator, count_to_limit, event, mark_consumer_active, now_ms, parse_count, parse_id, parse_int_or, stream,
+    stream_for_write, touch_consumer, write_entries, write_entry, write_id, write_id_and_fields,
 };
 use crate::commands::blocking::{Block, TimeoutReply, WakeCondition, deadline_from_millis};
 use crate::commands::error::c_string;
@@ -13,7 +13,7 @@ use crate::commands::keys::KeyRange;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Kind;
 use crate::resp::{Args, OwnedArgs, Proto, Writer};
-use crate::types::stream::{ConsumerId, Entries, Group, Id, Log, MAX_ID_TEXT, Stream};
+use crate::types::stream::{ConsumerId, Entries, Entry, Group, Id, Log, MAX_ID_TEXT, Pending, Stream};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
@@ -41,6 +41,7 @@ struct Reader<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keyword {
     Block,
+    Claim,
     Count,
     Group,
     NoAck,
@@ -51,12 +52,13 @@ enum Keyword {
 impl Keyword {
     /// Returns the option at argument `i` and its minimum operand count, or `None` if it is unknown or lacks operands.
     fn at(args: &Args<'_>, i: usize) -> Option<(Keyword, usize)> {
-        const WORDS: [(&str, Keyword, usize); 5] = [
+        const WORDS: [(&str, Keyword, usize); 6] = [
             ("block", Keyword::Block, 1),
             ("count", Keyword::Count, 1),
             ("streams", Keyword::Streams, 1),
             ("group", Keyword::Group, 2),
             ("noack", Keyword::NoAck, 0),
+            ("claim", Keyword::Claim, 1),
         ];
         let remaining = args.len() - i - 1;
         let found = WORDS.iter().find(|(name, _, operands)| remaining >= *operands && args.is(i, name));
@@ -91,18 +93,25 @@ struct Options<'a> {
     until_ms: Option<Option<u64>>,
     reader: Option<Reader<'a>>,
     no_ack: bool,
+    /// Set by CLAIM: the idle time from which pending entries are delivered again.
+    min_idle_ms: Option<i64>,
     /// Indices of the keys. The same number of IDs follows.
     keys: Range<usize>,
 }
 
 impl<'a> Options<'a> {
     fn parse(args: &Args<'a>, command: Command, now_ms: u64) -> Result<Options<'a>, Error> {
-        let mut options = Options { count: 0, until_ms: None, reader: None, no_ack: false, keys: 0..0 };
+        let mut options =
+            Options { count: 0, until_ms: None, reader: None, no_ack: false, min_idle_ms: None, keys: 0..0 };
         let mut i = 1;
         while i < args.len() {
             let (word, operands) = Keyword::at(args, i).ok_or(Error::Syntax)?;
             match word {
                 Keyword::Block => options.until_ms = Some(deadline_from_millis(args.get(i + 1), now_ms)?),
+                Keyword::Claim => {
+                    require_xreadgroup(command, "CLAIM")?;
+                    options.min_idle_ms = Some(parse_min_idle(args.get(i + 1))?);
+                }
                 Keyword::Count => options.count = parse_count(args.get(i + 1))?,
                 Keyword::Group => {
                     options.reader = Some(Reader { group: args.get(i + 1), consumer: args.get(i + 2) });
@@ -132,6 +141,11 @@ impl<'a> Options<'a> {
     fn id_at(&self, key: usize) -> usize {
         key + self.keys.len()
     }
+}
+
+fn parse_min_idle(arg: &[u8]) -> Result<i64, Error> {
+    let ms = parse_int_or(arg, "ERR min-idle-time is not an integer or out of range")?;
+    if ms < 0 { Err(Error::text("ERR min-idle-time must be a positive integer")) } else { Ok(ms) }
 }
 
 fn unbalanced_streams_error(command: Command) -> Error {
@@ -234,7 +248,8 @@ impl Writer<'_> {
     }
 }
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]
+/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS
+/// key [key ...] id [id ...]
 pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let options = Options::parse(args, Command::Xreadgroup, ctx.keys.now_ms())?;
     let Some(reader) = options.reader else { return Err(Error::Syntax) };
@@ -260,7 +275,11 @@ pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         ctx.out.null_array();
         return Ok(());
     };
-    let conditions = vec![WakeCondition::ForGroup(Arc::from(reader.group)); options.keys.len()];
+    let condition = match options.min_idle_ms {
+        Some(min_idle_ms) => WakeCondition::ForClaim(Arc::from(reader.group), min_idle_ms),
+        None => WakeCondition::ForGroup(Arc::from(reader.group)),
+    };
+    let conditions = vec![condition; options.keys.len()];
     let block = Block::on(options.keys.clone(), Kind::Stream, until_ms, TimeoutReply::NullArray);
     // Also wake the client if the stream is deleted. That deletes the group, so no entry could ever arrive for it.
     ctx.block_for(block.with_wake_conditions(conditions).waking_on_delete());
@@ -280,7 +299,7 @@ fn xreadgroup_no_group_error(key: &[u8], group: &[u8]) -> Error {
 /// The position from which a consumer reads.
 #[derive(Clone, Copy)]
 enum ReadFrom {
-    /// `>`: entries not yet delivered to any consumer of the group.
+    /// `>`: entries not yet delivered to any consumer of the group, preceded by idle ones with CLAIM.
     New,
     /// The consumer's own pending entries after this ID.
     History(Id),
@@ -330,14 +349,24 @@ fn read_for_group(
             write_history(out, log, group, owner, id, count, now_ms);
             true
         }
-        ReadFrom::New if log.last_live_id() > Some(group.last_id) => {
-            begin_stream(out, key);
-            let acknowledged = if options.no_ack { AckMode::Immediately } else { AckMode::Later };
-            let delivery = Delivery { log, owner, now_ms, acknowledged };
-            delivery.write(out, group, count, &mut propagator);
-            true
+        ReadFrom::New => {
+            let mut claimed = Vec::new();
+            if let Some(min_idle_ms) = options.min_idle_ms {
+                group.order_by_time();
+                claimed.extend(group.claimable(log, min_idle_ms, now_ms).take(count));
+            }
+            let has_entries = !claimed.is_empty() || log.last_live_id() > Some(group.last_id);
+            if has_entries {
+                begin_stream(out, key);
+                let acknowledged = if options.no_ack { AckMode::Immediately } else { AckMode::Later };
+                let delivery = Delivery { log, owner, now_ms, acknowledged, claims: options.min_idle_ms.is_some() };
+                let mark = out.mark();
+                delivery.write_claimed(out, group, &claimed, &mut propagator);
+                let new = delivery.write_new(out, group, count - claimed.len(), &mut propagator);
+                out.array_from(mark, claimed.len() + new);
+            }
+            has_entries
         }
-        ReadFrom::New => false,
     };
     if is_new {
         event(keys, key, "xgroup-createconsumer");
@@ -390,24 +419,64 @@ enum AckMode {
     Later,
 }
 
-/// The delivery of a group's new entries to one of its consumers.
+/// The delivery of a group's entries to one of its consumers.
 struct Delivery<'l> {
     log: &'l Log,
     owner: ConsumerId,
     now_ms: i64,
     acknowledged: AckMode,
+    /// Whether the command has CLAIM, with which the reply has an idle time and a delivery count for each entry.
+    claims: bool,
 }
 
 impl Delivery<'_> {
-    fn write(&self, out: &mut Writer<'_>, group: &mut Group, count: usize, propagator: &mut GroupPropagator<'_, '_>) {
-        let (mark, mut written) = (out.mark(), 0);
-        let Some(start) = group.last_id.next() else { return out.array(0) };
+    fn write_entry(&self, out: &mut Writer<'_>, entry: &Entry<'_>, idle_ms: i64, deliveries: i64) {
+        out.array(if self.claims { 4 } else { 2 });
+        write_id_and_fields(out, entry);
+        if self.claims {
+            out.int(idle_ms);
+            out.int(deliveries);
+        }
+    }
+
+    /// Transfers pending entries to the consumer. They stay pending even with NOACK.
+    fn write_claimed(
+        &self,
+        out: &mut Writer<'_>,
+        group: &mut Group,
+        claimed: &[(Id, Pending)],
+        propagator: &mut GroupPropagator<'_, '_>,
+    ) {
+        for &(id, before) in claimed {
+            if let Some(entry) = self.log.range(id, id).next() {
+                self.write_entry(out, &entry, before.idle_ms(self.now_ms), before.deliveries);
+            }
+            let deliveries = before.deliveries.saturating_add(1);
+            let pending = Pending { delivered_ms: self.now_ms, owner: self.owner, deliveries };
+            group.set_pending(id, pending);
+            propagator.claim(group, id, pending);
+        }
+        if !claimed.is_empty() {
+            mark_consumer_active(group, self.owner, self.now_ms);
+        }
+    }
+
+    /// Delivers up to `count` entries that are new to the group, and returns their number.
+    fn write_new(
+        &self,
+        out: &mut Writer<'_>,
+        group: &mut Group,
+        count: usize,
+        propagator: &mut GroupPropagator<'_, '_>,
+    ) -> usize {
+        let mut written = 0;
+        let Some(start) = group.last_id.next() else { return 0 };
         let mut entries = self.log.range(start, Id::MAX);
         while written < count
             && let Some(entry) = entries.next()
         {
             group.advance(self.log, entry.id);
-            write_entry(out, &entry);
+            self.write_entry(out, &entry, 0, 0);
             if self.acknowledged == AckMode::Later {
                 group.deliver(entry.id, self.owner, self.now_ms);
                 if let Some(pending) = group.get_pending(entry.id) {
@@ -416,12 +485,12 @@ impl Delivery<'_> {
             }
             written += 1;
         }
-        out.array_from(mark, written);
         if written > 0 {
             propagator.position(group);
             if self.acknowledged == AckMode::Later {
                 mark_consumer_active(group, self.owner, self.now_ms);
             }
         }
+        written
     }
 }

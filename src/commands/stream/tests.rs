@@ -128,7 +128,7 @@ fn streams_in_resp3() {
     node.proto = Proto::Resp3;
     assert!(node.ask("XREAD COUNT 1 STREAMS s 0").starts_with("%1\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n1-0\r\n"));
     assert_eq!(node.ask("XREAD STREAMS s $"), "_\r\n");
-    assert!(node.ask("XINFO STREAM s").starts_with("%10\r\n$6\r\nlength\r\n:5\r\n"));
+    assert!(node.ask("XINFO STREAM s").starts_with("%16\r\n$6\r\nlength\r\n:5\r\n"));
     node.run("XGROUP CREATE s g 0");
     assert!(node.ask("XINFO GROUPS s").starts_with("*1\r\n%6\r\n"));
     node.run("XREADGROUP GROUP g alice STREAMS s >");
@@ -164,7 +164,7 @@ fn events() {
         let changes = node.keyspace.changes.take();
         let names = changes.iter().filter_map(|(change, _)| match change.what {
             crate::keyspace::ChangeKind::Event(_, name) => Some(name),
-            crate::keyspace::ChangeKind::Modified => None,
+            crate::keyspace::ChangeKind::Modified | crate::keyspace::ChangeKind::Ready => None,
         });
         names.collect::<Vec<_>>().join(" ")
     };

@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RW_UPDATE.or(KeyAccess::DELETE))]),
     command("xadd", -5, stream::xadd)
         .about("5.0.0", "O(1), and O(N) for N trimmed entries.", "Appends an entry to a stream, creating the key if it is missing.")
-        .syntax("key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]")
+        .syntax("key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP <pid iid>] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]")
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE).notes("Options may trim the stream, so this is more than an insertion.")])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
@@ -52,6 +52,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_FAST)
         .keys(&[first(RW_DELETE)])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
+    command("xcfgset", -2, stream::xcfgset)
+        .about("8.6.0", COMPLEXITY_O1, "Sets how long and how many messages of idempotent producers a stream remembers.")
+        .syntax("key [IDMP-DURATION idmp-duration] [IDMP-MAXSIZE idmp-maxsize]")
+        .flags(WRITE_FAST)
+        .keys(&[first(RW_UPDATE)]),
     command("xclaim", -6, stream::xclaim)
         .about("5.0.0", "O(log N) per ID where N is the number of pending entries.", "Transfers specific pending entries to a consumer.")
         .syntax("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]")
@@ -98,6 +103,11 @@ pub(super) const COMMANDS: &[Command] = &[
                 .keys(&[KeySpec::one(2, RW_UPDATE)]),
             help(Group::Stream, Handler::Data(stream::xgroup_help), "5.0.0").acl(Acl::STREAM),
         ]),
+    command("xidmprecord", 5, stream::xidmprecord)
+        .about("8.6.2", COMPLEXITY_O1, "Records an existing entry as a message of an idempotent producer.")
+        .syntax("key pid iid stream-id")
+        .flags(WRITE_OOM_FAST)
+        .keys(&[first(RW_UPDATE)]),
     container("xinfo")
         .about("5.0.0", COMPLEXITY_DEPENDS_ON_SUBCOMMAND, "Commands that inspect streams, groups and consumers.")
         .subcommands(&[
@@ -124,6 +134,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .syntax("key")
         .flags(READ_FAST)
         .keys(&[first(RO)]),
+    command("xnack", -7, stream::xnack)
+        .about("8.8.0", COMPLEXITY_BY_IDS, "Releases pending entries, so that any consumer can claim them at once.")
+        .syntax("key group <SILENT | FAIL | FATAL> IDS <numids id [id ...]> [RETRYCOUNT count] [FORCE]")
+        .flags(WRITE_FAST)
+        .keys(&[first(RW_UPDATE)]),
     command("xpending", -3, stream::xpending)
         .about("5.0.0", "O(N) where N is the number of returned elements, or passed over for IDLE.", "Summarizes or lists the pending entries of a group.")
         .syntax("key group [[IDLE min-idle-time] start end count [consumer]]")
@@ -142,7 +157,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[streams(1, RO_ACCESS)]),
     command("xreadgroup", -7, stream::xreadgroup)
         .about("5.0.0", COMPLEXITY_BY_RETURNED_ENTRIES, "Delivers a group's new entries to a consumer, or returns its pending entries.")
-        .syntax("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS <key [key ...] id [id ...]>")
+        .syntax("GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS <key [key ...] id [id ...]>")
         .flags(XREADGROUP_FLAGS)
         .keys(&[streams(4, RO_ACCESS.or(KeyAccess::CHANGED))]),
     command("xrevrange", -4, stream::xrevrange)

@@ -99,9 +99,9 @@ impl Encoding {
     #[inline]
     pub(super) fn allows_field_expiry(self) -> bool {
         match self {
-            Self::PackedHash | Self::Hash | Self::Set => true,
+            Self::PackedHash | Self::Hash | Self::Set | Self::Stream => true,
             Self::Int | Self::Inline | Self::Shared | Self::Growing | Self::Compressed => false,
-            Self::PackedList | Self::PackedSet | Self::PackedZset | Self::List | Self::Zset | Self::Stream => false,
+            Self::PackedList | Self::PackedSet | Self::PackedZset | Self::List | Self::Zset => false,
         }
     }
 }

@@ -202,9 +202,9 @@ impl Entry {
         Encoding::of(self.header_word()).kind()
     }
 
-    /// Returns the earliest expiry among the fields of a hash or the members of a set.
+    /// Returns the earliest expiry among the fields of a hash, the members of a set or the producers of a stream.
     #[inline]
-    pub fn field_expiry(&self) -> Option<u64> {
+    pub(super) fn field_expiry(&self) -> Option<super::field_expiry::Deadline> {
         let may_have = Encoding::of(self.header_word()).allows_field_expiry();
         if may_have { super::field_expiry::earliest_field_expiry(self.value()) } else { None }
     }

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use super::{EntryPlace, Table, position_bounds};
 use crate::keyspace::entry::Entry;
+use crate::keyspace::field_expiry::Deadline;
 use crate::keyspace::hash::{Hasher, KeyHash, first_position};
 use crate::keyspace::segment::Segment;
 use crate::slots::{SLOT_BITS, SlotSet, slot_of};
@@ -19,7 +20,7 @@ pub(crate) struct DetachedKeys {
     /// Whole segments, each with the first position that it covers.
     segments: Vec<(u64, Segment)>,
     /// The earliest field expiry of hashes in those segments.
-    field_expiries: Vec<(KeyHash, u64)>,
+    field_expiries: Vec<(KeyHash, Deadline)>,
     /// Individual entries from segments that also cover other slots.
     entries: Vec<Entry>,
 }
@@ -91,13 +92,13 @@ impl Table {
         }
     }
 
-    fn detach_field_expiries(&mut self, hasher: &Hasher, segment: &Segment, expiries: &mut Vec<(KeyHash, u64)>) {
+    fn detach_field_expiries(&mut self, hasher: &Hasher, segment: &Segment, expiries: &mut Vec<(KeyHash, Deadline)>) {
         segment.iter().for_each(Entry::prefetch);
         for entry in segment.iter() {
-            if let Some(at_ms) = entry.field_expiry() {
+            if let Some(deadline) = entry.field_expiry() {
                 let hash = hasher.hash(entry.key());
-                self.field_expiries.note(hash, Some(at_ms), None);
-                expiries.push((hash, at_ms));
+                self.field_expiries.note(hash, Some(deadline), None);
+                expiries.push((hash, deadline));
             }
         }
     }
@@ -114,8 +115,8 @@ impl Table {
                 None => entries.extend(segment.into_entries()),
             }
         }
-        for (hash, at_ms) in field_expiries {
-            self.field_expiries.note(hash, None, Some(at_ms));
+        for (hash, deadline) in field_expiries {
+            self.field_expiries.note(hash, None, Some(deadline));
         }
         for entry in entries {
             self.insert(hasher, hasher.hash(entry.key()), entry);

@@ -5,7 +5,7 @@ use super::claims::KeyLocation;
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::expiry::ExpiryMode;
-use crate::keyspace::field_expiry::MAX_LAZY_EXPIRED_FIELDS;
+use crate::keyspace::field_expiry::{Deadline, MAX_LAZY_EXPIRED_FIELDS};
 use crate::types::Collection;
 use crate::types::value::{CollectionMut, CollectionRef, NewCollection, ValueRef, WrongType};
 
@@ -102,7 +102,13 @@ impl KeyView<'_> {
     /// values, [`Self::set_packed`] updates the index.
     pub fn field_expiry_changed(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
         let hash = self.hash(key);
-        self.table().field_expiries.note(hash, before, after);
+        self.table().field_expiries.note(hash, before.map(Deadline::Fields), after.map(Deadline::Fields));
+    }
+
+    /// Updates the same index after the time at which a stream's idempotent producers are next checked has changed.
+    pub fn producer_expiry_changed(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
+        let hash = self.hash(key);
+        self.table().field_expiries.note(hash, before.map(Deadline::Producers), after.map(Deadline::Producers));
     }
 
     /// Stores a packed collection. An existing value is replaced and its expiry kept.

@@ -257,6 +257,15 @@ impl KeyView<'_> {
         self.borrowed.is_some() || self.space.changes.is_recording()
     }
 
+    /// Offers the key to the clients that are blocked on it. [`Self::changed`] includes this. Call it alone for a change
+    /// that WATCH ignores.
+    pub fn wake_blocked(&mut self, key: &[u8]) {
+        if self.is_watched() {
+            let (hash, db) = (self.hash(key), self.db);
+            self.space().changes.note(db, hash, key, ChangeKind::Ready);
+        }
+    }
+
     /// Records a keyspace event for a key.
     #[inline]
     pub fn event(&mut self, key: &[u8], class: EventClass, name: &'static str) {

@@ -35,7 +35,6 @@ const ELEMENTS_PER_STEP: usize = 64;
 const LIST: u8 = 1;
 const ZSET_2: u8 = 5;
 const QUICKLIST_2: u8 = 18;
-const STREAM_LISTPACKS_2: u8 = 19;
 
 /// How a large value is written: as one RDB record (`Whole`), or as several records with some elements each (`Parts`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +142,7 @@ impl LargeWriter {
             Object::Set(set) => set::type_of(set),
             Object::Zset(_) => ZSET_2,
             Object::Hash(_) => self.dialect.type_of(ValueRef::Object(object)),
-            Object::Stream(_) => STREAM_LISTPACKS_2,
+            Object::Stream(stream) => stream::type_of(stream),
         });
         string::write_bytes(out, &self.key, Compression::None);
         // If a hash or set is split into several records, each one carries the earliest expiry of the whole value.

@@ -1,9 +1,10 @@
 //! Reads streams of the RDB types 15, 19, 21, 26 and 27.
 //!
 //! Input is untrusted. It is rejected unless commands could have produced the stream: IDs ascend, counts match, and
-//! each pending entry has one owner. No memory is reserved based on declared counts.
+//! each pending entry has one owner or is released. No memory is reserved based on declared counts.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{LISTPACKS, LISTPACKS_2, LISTPACKS_3, LISTPACKS_4, LISTPACKS_5};
@@ -12,7 +13,7 @@ use crate::rdb::{Reason, length, string, take, take_array};
 use crate::types::Object;
 use crate::types::packed::Item;
 use crate::types::stream::load::{Block, Delta, Fields, State, read_flags};
-use crate::types::stream::{Group, Id, Log, Stream, entries_added_up_to};
+use crate::types::stream::{Group, Id, Idempotency, IdempotencyLimits, Log, Stream, entries_added_up_to};
 use crate::types::value::Value;
 
 /// The reason why a stream is rejected.
@@ -34,9 +35,11 @@ pub enum Flaw {
     Pending,
     /// A consumer owns an entry that is not pending.
     Owner,
-    /// The stream has XADD IDMP state, which would be lost.
+    /// A limit for idempotent producers is out of range.
+    Limits,
+    /// The ID of a producer or of one of its messages is empty or repeated.
     Producers,
-    /// The stream has XNACK state, which would be lost.
+    /// A released entry is not pending, has an owner, or is released twice.
     Released,
 }
 
@@ -51,8 +54,9 @@ impl fmt::Display for Flaw {
             Flaw::Duplicate => "two consumer groups or consumers of a stream have the same name",
             Flaw::Pending => "an entry of a stream is pending twice or without a consumer",
             Flaw::Owner => "a consumer has an entry that is not pending",
-            Flaw::Producers => "streams with idempotent producers (IDMP) are not supported",
-            Flaw::Released => "streams with entries released by XNACK are not supported",
+            Flaw::Limits => "the IDMP duration or size of a stream is out of range",
+            Flaw::Producers => "an idempotent producer of a stream has an empty or repeated ID",
+            Flaw::Released => "an entry released by XNACK is not pending, has a consumer, or is listed twice",
         })
     }
 }
@@ -94,29 +98,25 @@ pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result
                 take(input, 16)?;
             }
         }
-        expect_none_released(kind, input)?;
+        if kind >= LISTPACKS_5 {
+            for _ in 0..length::read_plain(input)? {
+                take(input, 16)?;
+            }
+        }
     }
-    expect_no_producers(kind, input)
+    if kind >= LISTPACKS_4 { skip_idempotency(input, max_string_bytes) } else { Ok(()) }
 }
 
-/// Reads the last field of a consumer group, which is the number of its pending entries without a consumer. Fails
-/// unless that number is zero.
-fn expect_none_released(kind: u8, input: &mut &[u8]) -> Result<(), Reason> {
-    if kind >= LISTPACKS_5 && length::read_plain(input)? > 0 { Err(Flaw::Released.into()) } else { Ok(()) }
-}
-
-/// Reads the end of a stream: two settings for idempotent producers, the producers, and two statistics. Fails if there
-/// are producers.
-fn expect_no_producers(kind: u8, input: &mut &[u8]) -> Result<(), Reason> {
-    if kind < LISTPACKS_4 {
-        return Ok(());
+fn skip_idempotency(input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+    let (_duration, _max_size) = (length::read_plain(input)?, length::read_plain(input)?);
+    for _ in 0..length::read_plain(input)? {
+        string::skip(input, max_string_bytes)?;
+        for _ in 0..length::read_plain(input)? {
+            string::skip(input, max_string_bytes)?;
+            read_id(input)?;
+        }
     }
-    let mut next = || length::read_plain(input);
-    let (_duration, _max_size, producers) = (next()?, next()?, next()?);
-    if producers > 0 {
-        return Err(Flaw::Producers.into());
-    }
-    let (_added, _duplicates) = (next()?, next()?);
+    let (_added, _duplicates) = (length::read_plain(input)?, length::read_plain(input)?);
     Ok(())
 }
 
@@ -128,14 +128,26 @@ fn check_stream_type(kind: u8) -> Result<u8, Reason> {
     }
 }
 
-/// Reads a stream of type `kind` from `input`. An empty stream is valid.
-pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
-    let stream = read_stream(check_stream_type(kind)?, input, max_string_bytes)?;
+/// Reads a stream of type `kind` from `input`. An empty stream is valid. A type before 26 has no limits for idempotent
+/// producers, and takes `directives`.
+pub(crate) fn read(
+    kind: u8,
+    input: &mut &[u8],
+    max_string_bytes: u64,
+    directives: IdempotencyLimits,
+) -> Result<Value, Reason> {
+    let stream = read_stream(kind, input, max_string_bytes, directives)?;
     Ok(Value::Object(Box::new(Object::Stream(stream))))
 }
 
-pub(super) fn read_stream(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<Stream, Reason> {
-    let mut stream = Stream::new();
+pub(super) fn read_stream(
+    kind: u8,
+    input: &mut &[u8],
+    max_string_bytes: u64,
+    directives: IdempotencyLimits,
+) -> Result<Stream, Reason> {
+    check_stream_type(kind)?;
+    let mut stream = Stream::with_directives(directives);
     for _ in 0..length::read_plain(input)? {
         let key = string::read_text(input, max_string_bytes)?;
         let base = Id::from_bytes((*key).try_into().map_err(|_| Flaw::BlockId)?);
@@ -153,8 +165,46 @@ pub(super) fn read_stream(kind: u8, input: &mut &[u8], max_string_bytes: u64) ->
             return Err(Flaw::Duplicate.into());
         }
     }
-    expect_no_producers(kind, input)?;
+    if kind >= LISTPACKS_4 {
+        let state = read_idempotency(input, max_string_bytes, directives)?;
+        if state.is_used() {
+            stream.replace_idempotency(state);
+        }
+    }
     Ok(stream)
+}
+
+/// Reads the state for idempotent producers. Redis stores limits with every stream, so they count as the stream's own
+/// only if they differ from `directives`. Expired records are loaded too, and left to the active expiry cycle.
+fn read_idempotency(
+    input: &mut &[u8],
+    max_string_bytes: u64,
+    directives: IdempotencyLimits,
+) -> Result<Idempotency, Reason> {
+    let mut read_limit = |range: RangeInclusive<u32>| -> Result<u32, Reason> {
+        Ok(u32::try_from(length::read_plain(input)?).ok().filter(|limit| range.contains(limit)).ok_or(Flaw::Limits)?)
+    };
+    let duration_s = read_limit(IdempotencyLimits::DURATIONS_S)?;
+    let limits = IdempotencyLimits { duration_s, max_size: read_limit(IdempotencyLimits::MAX_SIZES)? };
+    let mut state = Idempotency::new(directives);
+    if limits != directives {
+        state = state.with_limits(limits);
+    }
+    for _ in 0..length::read_plain(input)? {
+        let producer = string::read_text(input, max_string_bytes)?;
+        if producer.is_empty() || state.has_producer(&producer) {
+            return Err(Flaw::Producers.into());
+        }
+        for _ in 0..length::read_plain(input)? {
+            let iid = string::read_text(input, max_string_bytes)?;
+            if iid.is_empty() || state.find(&producer, &iid).is_some() {
+                return Err(Flaw::Producers.into());
+            }
+            state.record(&producer, &iid, read_id(input)?, 0);
+        }
+    }
+    (state.added, state.duplicates) = (length::read_plain(input)?, length::read_plain(input)?);
+    Ok(state)
 }
 
 fn read_id(input: &mut &[u8]) -> Result<Id, Reason> {
@@ -313,10 +363,15 @@ fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> 
     for _ in 0..length::read_plain(input)? {
         owned += read_consumer(kind, input, max_string_bytes, &mut group)?;
     }
-    expect_none_released(kind, input)?;
-    // No pending entry can have two owners. If the consumers own as many entries as are pending, every entry therefore
-    // has exactly one owner.
-    if owned == group.pending_len() { Ok(group) } else { Err(Flaw::Pending.into()) }
+    if kind >= LISTPACKS_5 {
+        for _ in 0..length::read_plain(input)? {
+            if !group.load_released(Id::from_bytes(take_array(input)?)) {
+                return Err(Flaw::Released.into());
+            }
+        }
+    }
+    // No pending entry can be owned or released twice. If the counts add up, none has therefore been left out.
+    if owned + group.released_len() == group.pending_len() { Ok(group) } else { Err(Flaw::Pending.into()) }
 }
 
 /// Reads a consumer and returns the number of pending entries that it owns.

@@ -4,13 +4,13 @@ use proptest::prelude::*;
 
 use super::read::read_stream;
 use super::write::write_block;
-use super::{Flaw, LISTPACKS_2, read, skip, write};
+use super::{Flaw, LISTPACKS_2, read, skip, type_of, write, write_part, write_stream_as_type_19};
 use crate::rdb::string::Compression;
 use crate::rdb::{Reason, length, string};
 use crate::types::stream::tests::{
     LIMITS, apply, assert_matches_model, build_stream_and_model, model_of, op, pairs, texts_of, with_entries,
 };
-use crate::types::stream::{Entries, Id, Keep, NewId, Precision, Stream};
+use crate::types::stream::{Entries, Id, IdempotencyLimits, Keep, NewId, Pending, Precision, Stream};
 
 fn encode_stream(stream: &Stream, compression: Compression) -> Vec<u8> {
     let mut out = Vec::new();
@@ -19,10 +19,11 @@ fn encode_stream(stream: &Stream, compression: Compression) -> Vec<u8> {
 }
 
 const MAX_STRING: u64 = 1 << 20;
+const DIRECTIVES: IdempotencyLimits = IdempotencyLimits::DEFAULT;
 
 fn decode_stream(bytes: &[u8]) -> Result<Stream, Reason> {
     let mut input = bytes;
-    let stream = read_stream(LISTPACKS_2, &mut input, MAX_STRING)?;
+    let stream = read_stream(LISTPACKS_2, &mut input, MAX_STRING, DIRECTIVES)?;
     let mut skipped = bytes;
     skip(LISTPACKS_2, &mut skipped, MAX_STRING).expect("what can be read can be skipped");
     assert_eq!(skipped.len(), input.len());
@@ -77,7 +78,7 @@ proptest! {
             }
         }
         let _ = skip(kind, &mut &bytes[..], MAX_STRING);
-        if let Ok(mut stream) = read_stream(kind, &mut &bytes[..], MAX_STRING) {
+        if let Ok(mut stream) = read_stream(kind, &mut &bytes[..], MAX_STRING, DIRECTIVES) {
             stream.check();
             let all: Vec<Id> = stream.log().range(Id::MIN, Id::MAX).map(|entry| texts_of(&entry).len().min(1)).map(|_| Id::MIN).collect();
             prop_assert_eq!(all.len() as u64, stream.len());
@@ -121,7 +122,7 @@ fn encode_as_type(kind: u8, stream: &Stream) -> Vec<u8> {
         for (id, entry) in group.pending(Id::MIN, Id::MAX) {
             out.extend(id.to_bytes());
             out.extend(entry.delivered_ms.to_le_bytes());
-            length::write(&mut out, entry.deliveries.into());
+            length::write(&mut out, entry.deliveries as u64);
         }
         length::write(&mut out, group.consumers_len() as u64);
         for consumer in group.consumers() {
@@ -157,7 +158,7 @@ fn older_and_newer_rdb_stream_types_are_read() {
     for (kind, active_ms) in [(15, 1234), (19, 1234), (21, 99)] {
         let bytes = encode_as_type(kind, &stream);
         let (mut input, mut skipped) = (&bytes[..], &bytes[..]);
-        let again = read_stream(kind, &mut input, MAX_STRING).unwrap();
+        let again = read_stream(kind, &mut input, MAX_STRING, DIRECTIVES).unwrap();
         skip(kind, &mut skipped, MAX_STRING).unwrap();
         assert!(input.is_empty() && skipped.is_empty());
         let mut model = model_of(&stream);
@@ -171,7 +172,61 @@ fn older_and_newer_rdb_stream_types_are_read() {
         assert_eq!(group.entries_read, Some(if kind == 15 { 18 } else { 20 }));
         assert_eq!(again.group(b"other").unwrap().entries_read, Some(0));
     }
-    assert_eq!(read(18, &mut &b""[..], MAX_STRING).err(), Some(Reason::Type(18)));
+    assert_eq!(read(18, &mut &b""[..], MAX_STRING, DIRECTIVES).err(), Some(Reason::Type(18)));
+}
+
+/// Returns a stream of type 27, with two producers, one owned entry and two released ones.
+fn with_newer_state() -> Stream {
+    let mut stream = with_entries(20);
+    stream.create_group(b"group", Id::MIN, None);
+    let group = stream.group_mut(b"group").unwrap();
+    let owner = group.create_consumer(b"consumer", 5).unwrap();
+    group.deliver(Id::new(1, 0), owner, 77);
+    for ms in [3, 2] {
+        group.set_pending(Id::new(ms, 0), Pending::released(i64::MAX));
+    }
+    for (producer, iid) in [(b"p", b"i"), (b"p", b"j"), (b"q", b"i")] {
+        stream.idempotency_mut().record(producer, iid, Id::new(4, 0), 0);
+    }
+    stream
+}
+
+#[test]
+fn damaged_newer_state_is_refused_or_loads_a_valid_stream() {
+    let bytes = encode_stream(&with_newer_state(), Compression::None);
+    let mut flaws = Vec::new();
+    for at in 0..bytes.len() {
+        assert!(matches!(skip(27, &mut &bytes[..at], MAX_STRING), Err(Reason::Incomplete { .. })), "cut at {at}");
+        for byte in [0, 1, 2, b'i', b'p', 0x81, 0xff] {
+            let mut damaged = bytes.clone();
+            damaged[at] = byte;
+            match read_stream(27, &mut &damaged[..], MAX_STRING, DIRECTIVES) {
+                Ok(stream) => stream.check(),
+                Err(reason) => flaws.push(reason),
+            }
+        }
+    }
+    for flaw in [Flaw::Limits, Flaw::Producers, Flaw::Released, Flaw::Pending] {
+        assert!(flaws.contains(&flaw.into()), "{flaw:?}");
+    }
+}
+
+#[test]
+fn newer_state_survives_parts_and_converts_for_older_peers() {
+    let stream = with_newer_state();
+    let (mut whole, mut older, mut next) = (Stream::new(), Stream::new(), Some(Id::MIN));
+    while let Some(from) = next {
+        let (mut part, mut converted) = (Vec::new(), Vec::new());
+        next = write_part(&mut part, &stream, from, 1, Compression::None);
+        assert!(whole.append(&read_stream(27, &mut &part[..], MAX_STRING, DIRECTIVES).unwrap()));
+        write_stream_as_type_19(&mut converted, 27, &part, Compression::None).unwrap();
+        assert!(older.append(&decode_stream(&converted).unwrap()));
+    }
+    assert_eq!(encode_stream(&whole, Compression::None), encode_stream(&stream, Compression::None));
+    older.check();
+    assert_eq!((type_of(&older), older.len()), (19, 20));
+    let owned: Vec<_> = older.group(b"group").unwrap().consumers().map(|c| (c.name(), c.pending_len())).collect();
+    assert_eq!(owned, [(&b"consumer"[..], 1), (&b"released-by-xnack"[..], 2)]);
 }
 
 /// Redis keeps deleted entries in place when XSETID moves the last ID below them.

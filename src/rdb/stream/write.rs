@@ -1,14 +1,25 @@
-//! Writes streams as RDB type 19, which Redis 7.0 writes and every later version reads.
+//! Writes streams as RDB type 19, which every Redis since 7.0 reads, or as 26 or 27 if their state needs it.
 //!
-//! The output is byte-identical to that of Redis 7.0, except for entries that Redis keeps out of order after XSETID,
-//! and delivery counts over 32 bits.
+//! Type 19 is byte-identical to the output of Redis 7.0, except for entries that Redis keeps out of order after XSETID.
 
+use super::{LISTPACKS_2, LISTPACKS_3, LISTPACKS_4, LISTPACKS_5};
 use crate::rdb::length;
 use crate::rdb::packed_write::ListpackWriter;
 use crate::rdb::string::{self, Compression};
 use crate::types::packed::Item;
 use crate::types::stream::load::{Block, Delta, Fields, flags};
-use crate::types::stream::{Group, Id, Stream};
+use crate::types::stream::{Group, Id, Idempotency, Stream};
+
+/// Returns the oldest RDB type that holds the state of a stream.
+pub(crate) fn type_of(stream: &Stream) -> u8 {
+    if stream.groups().any(|group| group.released_len() > 0) {
+        LISTPACKS_5
+    } else if stream.idempotency().is_used() {
+        LISTPACKS_4
+    } else {
+        LISTPACKS_2
+    }
+}
 
 /// Appends a stream, without its type.
 pub(crate) fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression) {
@@ -18,7 +29,8 @@ pub(crate) fn write(out: &mut Vec<u8>, stream: &Stream, compression: Compression
 }
 
 /// Appends about `budget` bytes of a stream's entry blocks, starting at ID `from`, encoded as a self-contained stream.
-/// The last such part carries the stream's counters and groups. Returns the ID at which the next part starts, if any.
+/// All parts have the type of the whole stream, and the last one carries its counters, groups and producers. Returns
+/// the ID at which the next part starts, if any.
 pub(crate) fn write_part(
     out: &mut Vec<u8>,
     stream: &Stream,
@@ -45,6 +57,9 @@ pub(crate) fn write_part(
     [last_id, from, Id::MIN].into_iter().for_each(|id| write_id(out, id));
     length::write(out, entries);
     length::write(out, 0);
+    if type_of(stream) >= LISTPACKS_4 {
+        write_idempotency(out, &Idempotency::new(stream.idempotency().limits()), compression);
+    }
     next
 }
 
@@ -71,17 +86,20 @@ pub(crate) fn write_blocks(
     None
 }
 
-/// Appends the counters and consumer groups that follow a stream's entry blocks. `entries` is the number of entries in
-/// those blocks.
+/// Appends the counters, consumer groups and producers that follow a stream's entry blocks. `entries` is the number of
+/// entries in those blocks.
 pub(crate) fn write_metadata(out: &mut Vec<u8>, stream: &Stream, entries: u64, compression: Compression) {
-    let log = stream.log();
+    let (log, kind) = (stream.log(), type_of(stream));
     length::write(out, entries);
     write_id(out, log.last_id());
     write_id(out, log.first_id());
     write_id(out, log.max_deleted_id());
     length::write(out, log.entries_added());
     length::write(out, stream.groups_len() as u64);
-    stream.groups().for_each(|group| write_group(out, group, compression));
+    stream.groups().for_each(|group| write_group(out, kind, group, compression));
+    if kind >= LISTPACKS_4 {
+        write_idempotency(out, stream.idempotency(), compression);
+    }
 }
 
 /// Appends a block of stream entries in Redis's listpack layout.
@@ -114,7 +132,7 @@ fn write_id(out: &mut Vec<u8>, id: Id) {
     length::write(out, id.seq);
 }
 
-fn write_group(out: &mut Vec<u8>, group: &Group, compression: Compression) {
+fn write_group(out: &mut Vec<u8>, kind: u8, group: &Group, compression: Compression) {
     string::write_bytes(out, group.name(), compression);
     write_id(out, group.last_id);
     length::write(out, group.entries_read.unwrap_or(-1) as u64);
@@ -122,13 +140,36 @@ fn write_group(out: &mut Vec<u8>, group: &Group, compression: Compression) {
     for (id, entry) in group.pending(Id::MIN, Id::MAX) {
         out.extend_from_slice(&id.to_bytes());
         out.extend_from_slice(&entry.delivered_ms.to_le_bytes());
-        length::write(out, entry.deliveries.into());
+        length::write(out, entry.deliveries as u64);
     }
     length::write(out, group.consumers_len() as u64);
     for consumer in group.consumers() {
         string::write_bytes(out, consumer.name(), compression);
         out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
+        if kind >= LISTPACKS_3 {
+            out.extend_from_slice(&consumer.active_ms.to_le_bytes());
+        }
         length::write(out, consumer.pending_len() as u64);
         consumer.pending_ids(Id::MIN, Id::MAX).for_each(|id| out.extend_from_slice(&id.to_bytes()));
     }
+    if kind >= LISTPACKS_5 {
+        length::write(out, group.released_len() as u64);
+        group.released().for_each(|(id, _)| out.extend_from_slice(&id.to_bytes()));
+    }
+}
+
+fn write_idempotency(out: &mut Vec<u8>, state: &Idempotency, compression: Compression) {
+    length::write(out, state.limits().duration_s.into());
+    length::write(out, state.limits().max_size.into());
+    length::write(out, state.producers().len() as u64);
+    for (name, producer) in state.producers() {
+        string::write_bytes(out, name, compression);
+        length::write(out, producer.records().len() as u64);
+        for (iid, id) in producer.records() {
+            string::write_bytes(out, iid, compression);
+            write_id(out, id);
+        }
+    }
+    length::write(out, state.added);
+    length::write(out, state.duplicates);
 }

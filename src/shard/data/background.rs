@@ -166,6 +166,7 @@ impl Shard {
         self.scripts.maintain();
         self.data.maintain_compression(&self.env);
         self.migrate_pool.close_timed_out_links(io);
+        self.wake_claiming_readers();
         self.transactions.blocked.set_timer(&self.env, &self.pauses);
         // Request another tick, which flushes the clients that `sweep_clients` has marked.
         io.tick_again();
@@ -176,12 +177,14 @@ impl Shard {
         if self.pauses.is_data_frozen(&self.transactions) || self.data.upkeep.active_expiry_disabled {
             return false;
         }
+        let locks = self.transactions.lock_table();
+        let is_unlocked = |hash| locks.is_free(lock_key(hash), Mode::Exclusive);
+        let has_more_producers = self.data.keyspace.expire_producers(now_ms, entries, is_unlocked);
         if self.env.role.is_replica() {
-            return self.expire_locally_written_keys(io, now_ms, entries);
+            return self.expire_locally_written_keys(io, now_ms, entries) || has_more_producers;
         }
         // Follow the locking rules of a read: expire a key that is unlocked or share-locked, but not one whose lock
         // holder may have written it.
-        let locks = self.transactions.lock_table();
         let progress = self.data.keyspace.expire_some(now_ms, entries, |hash| {
             locks.is_free(lock_key(hash), Mode::Shared) && !self.data.importing.contains(hash.slot)
         });
@@ -189,6 +192,6 @@ impl Shard {
             // Process the changes now, so that they are not attributed to the next command.
             self.process_key_changes(io, None);
         }
-        !progress.complete && progress.expired + progress.fields > 0
+        has_more_producers || (!progress.complete && progress.expired + progress.fields > 0)
     }
 }

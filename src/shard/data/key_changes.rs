@@ -65,6 +65,7 @@ impl Shard {
                         self.rounds().key_changed(usize::from(change.db), change.hash);
                     }
                 }
+                ChangeKind::Ready => self.rounds().key_changed(usize::from(change.db), change.hash),
                 ChangeKind::Event(class, name) => self.publisher().publish_event(io, change.db, class, name, key),
             }
         }

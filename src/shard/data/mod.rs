@@ -423,6 +423,10 @@ fn encodings(config: &Config) -> Encodings {
             max_bytes: size(config.stream_node_max_bytes),
             max_entries: u32::try_from(config.stream_node_max_entries).unwrap_or(u32::MAX),
         },
+        stream_idempotency: stream::IdempotencyLimits {
+            duration_s: config.stream_idmp_duration,
+            max_size: config.stream_idmp_maxsize,
+        },
     }
 }
 

@@ -22,7 +22,8 @@ use super::rounds::ReadyKeys;
 use crate::commands::blocking::ValueView;
 use crate::shard::limits::READERS_PER_VISIT;
 use crate::shard::{Env, Message, Notice, Shard, ShardIo};
-use crate::transaction::checkout::{CheckOut, Plan};
+use crate::transaction::checkout::{CheckOut, Plan, lock_key};
+use crate::transaction::locks::Mode;
 use crate::transaction::waiters::{KeyId, Turn};
 
 /// A key that has received data, on its way to a blocked client's shard and back.
@@ -61,6 +62,25 @@ impl Serving {
 }
 
 impl Shard {
+    /// Starts a round for each stream in which a pending entry has become idle enough for a blocked XREADGROUP ...
+    /// CLAIM. A locked stream is left for the next call.
+    pub(in crate::shard) fn wake_claiming_readers(&mut self) {
+        if self.pauses.is_data_frozen(&self.transactions) {
+            return;
+        }
+        for name in self.transactions.waiters.timed_keys() {
+            let (waiters, hash, now_ms) = (&self.transactions.waiters, name.key_hash(), self.env.now_ms);
+            let is_due = self.transactions.lock_table().is_free(lock_key(hash), Mode::Shared)
+                && waiters
+                    .key(name)
+                    .and_then(|key| self.data.keyspace().peek(name.db, hash, key, now_ms))
+                    .is_some_and(|(_, value)| waiters.has_due_waiter(name, &ValueView::of(value, now_ms)));
+            if is_due {
+                self.rounds().key_changed(name.db, hash);
+            }
+        }
+    }
+
     /// Continues offering a ready key to its blocked clients: serves the next client if it is local, lends the key to
     /// that client's shard otherwise, or stops if no client is left to serve.
     pub(super) fn continue_round(&mut self, io: &mut ShardIo, name: KeyId) {
@@ -73,7 +93,8 @@ impl Shard {
             .waiters
             .key(name)
             .and_then(|key| self.data.keyspace().peek(name.db, name.key_hash(), key, self.env.now_ms));
-        let (kind, value) = value.map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value)));
+        let (kind, value) =
+            value.map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value, self.env.now_ms)));
         let Some(turn) = self.transactions.waiters.next_turn(name, kind, &value) else { return self.end_round(name) };
         if turn.waiter.shard == self.env.id {
             return self.take_turn(io, Serving { turn, name, offer: None });

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 use super::locks::Mode;
 use super::summary::LockSummary;
@@ -82,6 +82,11 @@ impl WaitCondition {
         kind == Some(self.kind) || self.wakes_when_gone
     }
 
+    /// Returns whether time alone can meet the condition.
+    fn is_timed(&self) -> bool {
+        matches!(self.news, WakeCondition::ForClaim(..))
+    }
+
     /// Returns whether the waiter leaves the value unchanged.
     fn only_reads(&self) -> bool {
         matches!(self.news, WakeCondition::After(_))
@@ -131,6 +136,8 @@ pub(crate) struct WaiterTable {
     /// For each waiter, the queues that it is in and its arrival number in each.
     positions: HashMap<Waiter, Vec<(KeyId, u64)>>,
     arrivals: u64,
+    /// The keys whose queue has had a waiter with [`WakeCondition::ForClaim`] since [`Self::timed_keys`] last ran.
+    timed: HashSet<KeyId>,
     /// Has a [`QUEUE_MARK`] for each queue.
     summary: Arc<LockSummary>,
 }
@@ -168,6 +175,9 @@ impl WaiterTable {
         if queue.waiting.last_key_value().is_some_and(|(_, last)| last.turn.waiter == turn.waiter) {
             return;
         }
+        if want.is_timed() {
+            self.timed.insert(name);
+        }
         self.arrivals += 1;
         queue.waiting.insert(self.arrivals, QueuedWaiter { turn, want });
         self.positions.entry(turn.waiter).or_default().push((name, self.arrivals));
@@ -194,6 +204,22 @@ impl WaiterTable {
         let wants =
             |queue: &Queue| queue.round.is_none() && queue.waiting.values().any(|waiting| waiting.want.is_met_by(kind));
         self.queues.get(&name).is_some_and(wants)
+    }
+
+    /// Returns the keys with a waiter whose condition time alone can meet.
+    pub(crate) fn timed_keys(&mut self) -> Vec<KeyId> {
+        let is_timed = |queue: &Queue| queue.waiting.values().any(|waiting| waiting.want.is_timed());
+        self.timed.retain(|name| self.queues.get(name).is_some_and(is_timed));
+        self.timed.iter().copied().collect()
+    }
+
+    /// Returns whether `value` meets the condition of such a waiter.
+    pub(crate) fn has_due_waiter(&self, name: KeyId, value: &ValueView<'_>) -> bool {
+        let waiters = self.queues.get(&name).into_iter().flat_map(|queue| queue.waiting.values());
+        // The consumers of a group usually wait with the same condition, which is then evaluated once.
+        let mut previous = None;
+        let mut wants = waiters.map(|waiting| &waiting.want).filter(|want| want.is_timed());
+        wants.any(|want| previous.replace(want) != Some(want) && want.news.is_met_by(value))
     }
 
     /// Returns all keys of a database that have a queue.

@@ -2,8 +2,8 @@
 //! entries.
 //!
 //! Invariants
-//! - Each pending entry is owned by one existing consumer and appears in that consumer's list. Each ID in a consumer's
-//!   list is pending.
+//! - Each pending entry is released, or is owned by one existing consumer and appears in that consumer's list. Each ID
+//!   in a consumer's list is pending.
 //! - A consumer keeps its number until it is deleted. `by_name` holds all consumer numbers in name order.
 //!
 //! A group stores each pending entry once, with its owner's number, and a consumer's list holds only IDs. Both are
@@ -17,28 +17,11 @@ use std::sync::Arc;
 use super::id::Id;
 use super::id_map::IdMap;
 use super::log::Log;
+use super::pending::{ConsumerId, Pending, PendingList};
 use super::sorted_list::{ItemPosition, SortedList};
 
 /// Size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
-
-/// A consumer's number within its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConsumerId(u32);
-
-impl ConsumerId {
-    /// A placeholder for an unknown owner while a group is being loaded.
-    pub(super) const NONE: Self = Self(u32::MAX);
-}
-
-/// An entry that was delivered but not yet acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
-    pub delivered_ms: i64,
-    pub owner: ConsumerId,
-    /// Delivery count. Saturates at `u32::MAX`.
-    pub deliveries: u32,
-}
 
 #[derive(Clone)]
 pub struct Consumer {
@@ -77,7 +60,7 @@ pub struct Group {
     /// The group's read counter: the number of entries ever added to the stream up to and including `last_id`, or
     /// `None` if unknown.
     pub entries_read: Option<i64>,
-    pending: IdMap<Pending>,
+    pending: PendingList,
     /// Consumers, indexed by [`ConsumerId`]. `None` marks the unused number of a deleted consumer.
     consumers: Vec<Option<Arc<Consumer>>>,
     by_name: SortedList<u32>,
@@ -87,7 +70,7 @@ pub struct Group {
 impl Group {
     pub fn new(name: &[u8], last_id: Id, entries_read: Option<i64>) -> Self {
         let (consumers, by_name, vacant) = (Vec::new(), SortedList::default(), Vec::new());
-        Self { name: name.into(), last_id, entries_read, pending: IdMap::default(), consumers, by_name, vacant }
+        Self { name: name.into(), last_id, entries_read, pending: PendingList::default(), consumers, by_name, vacant }
     }
 
     #[inline]
@@ -172,7 +155,7 @@ impl Group {
                 self.pending.remove(id);
             }
         } else {
-            self.pending.retain(|_, entry| entry.owner != ConsumerId(number));
+            self.pending.remove_owned_by(ConsumerId(number));
         }
         Some(pending)
     }
@@ -205,31 +188,68 @@ impl Group {
 
     /// Returns the lowest and highest pending ID.
     pub fn pending_bounds(&self) -> Option<(Id, Id)> {
-        Some((self.pending.first()?.0, self.pending.last()?.0))
+        self.pending.bounds()
     }
 
     /// Iterates over the pending entries in `start..=end`. To resume later, start after the last ID returned.
     #[inline]
     pub fn pending(&self, start: Id, end: Id) -> impl Iterator<Item = (Id, Pending)> + '_ {
-        self.pending.range(start, end).map(|(id, &entry)| (id, entry))
+        self.pending.range(start, end)
     }
 
     /// Iterates over one consumer's pending entries in `start..=end`.
     #[inline]
     pub fn pending_of(&self, owner: ConsumerId, start: Id, end: Id) -> impl Iterator<Item = (Id, Pending)> + '_ {
         let ids = self.consumer(owner).into_iter().flat_map(move |consumer| consumer.pending_ids(start, end));
-        ids.filter_map(|id| Some((id, *self.pending.get(id)?)))
+        ids.filter_map(|id| Some((id, self.pending.get(id)?)))
     }
 
     #[inline]
     pub fn get_pending(&self, id: Id) -> Option<Pending> {
-        self.pending.get(id).copied()
+        self.pending.get(id)
     }
 
-    /// Adds or updates a pending entry, transferring it if the owner changes. The owner must exist.
+    /// Returns the number of pending entries that XNACK has released.
+    pub fn released_len(&self) -> usize {
+        self.pending.released_len()
+    }
+
+    /// Iterates over the released entries in order of release.
+    pub fn released(&self) -> impl Iterator<Item = (Id, Pending)> + '_ {
+        self.pending.queued().take(self.released_len())
+    }
+
+    /// Transfers all released entries to a consumer, which is created if necessary.
+    pub(super) fn assign_released(&mut self, name: &[u8]) {
+        let Some(owner) = self.find_consumer(name).or_else(|| self.create_consumer(name, 0)) else { return };
+        for (id, entry) in self.released().collect::<Vec<_>>() {
+            self.set_pending(id, Pending { owner, ..entry });
+        }
+    }
+
+    /// Starts to keep the pending entries in order of delivery, for [`Self::claimable`].
+    pub fn order_by_time(&mut self) {
+        self.pending.order_by_time();
+    }
+
+    /// Iterates over the entries that XREADGROUP ... CLAIM may take, in the order in which it takes them. As in Redis,
+    /// entries that were deleted from the stream are passed over and stay pending. Before [`Self::order_by_time`], only
+    /// released entries are found.
+    pub fn claimable<'a>(
+        &'a self,
+        log: &'a Log,
+        min_idle_ms: i64,
+        now_ms: i64,
+    ) -> impl Iterator<Item = (Id, Pending)> + 'a {
+        let idle = self.pending.queued().take_while(move |(_, entry)| entry.idle_ms(now_ms) >= min_idle_ms);
+        idle.filter(|(id, _)| log.contains(*id))
+    }
+
+    /// Adds or updates a pending entry, transferring it if the owner changes. The owner must exist, unless the entry is
+    /// released.
     #[inline]
     pub fn set_pending(&mut self, id: Id, entry: Pending) {
-        debug_assert!(self.consumer(entry.owner).is_some());
+        debug_assert!(entry.is_released() || self.consumer(entry.owner).is_some());
         let old = self.pending.insert(id, entry);
         match old {
             Some(old) if old.owner == entry.owner => return,
@@ -250,9 +270,9 @@ impl Group {
 
     /// Records another delivery of a pending entry.
     pub fn redeliver(&mut self, id: Id, now_ms: i64) {
-        if let Some(entry) = self.pending.get_mut(id) {
-            entry.delivered_ms = now_ms;
-            entry.deliveries = entry.deliveries.saturating_add(1);
+        if let Some(entry) = self.pending.get(id) {
+            let deliveries = entry.deliveries.saturating_add(1);
+            self.pending.insert(id, Pending { delivered_ms: now_ms, deliveries, ..entry });
         }
     }
 
@@ -273,18 +293,22 @@ impl Group {
     /// Loads a pending entry whose owner is set later. Returns whether the ID is new.
     #[must_use]
     pub fn load_pending(&mut self, id: Id, delivered_ms: i64, deliveries: u64) -> bool {
-        let deliveries = u32::try_from(deliveries).unwrap_or(u32::MAX);
-        self.pending.insert(id, Pending { delivered_ms, owner: ConsumerId::NONE, deliveries }).is_none()
+        let deliveries = i64::try_from(deliveries).unwrap_or(i64::MAX);
+        self.pending.insert(id, Pending { delivered_ms, owner: ConsumerId::UNKNOWN, deliveries }).is_none()
     }
 
     /// Sets the owner of a loaded pending entry. Returns whether the entry existed and had no owner.
     #[must_use]
     pub fn load_owner(&mut self, id: Id, owner: ConsumerId) -> bool {
-        let Some(entry) = self.pending.get_mut(id).filter(|entry| entry.owner == ConsumerId::NONE) else {
-            return false;
-        };
-        entry.owner = owner;
-        self.consumer_mut(owner).is_some_and(|consumer| consumer.pending.insert(id, ()).is_none())
+        self.pending.load_owner(id, owner)
+            && self.consumer_mut(owner).is_some_and(|consumer| consumer.pending.insert(id, ()).is_none())
+    }
+
+    /// Releases a loaded pending entry. Returns whether the entry existed and had no owner.
+    #[must_use]
+    pub fn load_released(&mut self, id: Id) -> bool {
+        let ownerless = self.pending.get(id).filter(|entry| entry.owner == ConsumerId::UNKNOWN);
+        ownerless.and_then(|entry| self.pending.insert(id, Pending::released(entry.deliveries))).is_some()
     }
 
     /// Frees about `budget` pending entries and consumers, and returns the number freed. The group is unusable
@@ -314,7 +338,7 @@ impl Group {
         self.name.len()
             + self.pending.heap_bytes()
             // Each pending ID is also stored in the list of the consumer that owns it.
-            + self.pending.len() * size_of::<Id>()
+            + (self.pending.len() - self.released_len()) * size_of::<Id>()
             + self.consumers.capacity() * size_of::<Option<Arc<Consumer>>>()
             + self.vacant.capacity() * size_of::<u32>()
             + self.by_name.heap_bytes(consumer)
@@ -324,8 +348,8 @@ impl Group {
     pub(super) fn check(&self) {
         self.pending.check();
         let owned: usize = self.consumers().map(Consumer::pending_len).sum();
-        assert_eq!(owned, self.pending.len());
-        for (id, entry) in self.pending(Id::MIN, Id::MAX) {
+        assert_eq!(owned + self.released_len(), self.pending.len());
+        for (id, entry) in self.pending(Id::MIN, Id::MAX).filter(|(_, entry)| !entry.is_released()) {
             let owner = self.consumer(entry.owner).expect("an owner");
             assert_eq!(owner.pending_ids(id, id).next(), Some(id));
         }

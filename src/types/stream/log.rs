@@ -83,7 +83,7 @@ pub struct Log {
     first_id: Id,
     last_id: Id,
     max_deleted_id: Id,
-    first_at: usize,
+    first_at: u32,
     pub(super) sealed: IdMap<SealedBlock>,
     tail: Option<Arc<Block>>,
     /// Heap size of the sealed blocks: all stream blocks except the last one.
@@ -465,19 +465,20 @@ impl Log {
                 (at, before) = (head.end, head.id);
             }
         });
-        (self.first_id, self.first_at) = first.unwrap_or_default();
+        let (id, at) = first.unwrap_or_default();
+        (self.first_id, self.first_at) = (id, at as u32);
     }
 
     /// Returns the offset of the first live entry in the first block.
     #[inline]
     pub(super) fn first_at(&self) -> usize {
-        self.first_at
+        self.first_at as usize
     }
 
     /// Returns the head of the first live entry.
     #[inline]
     fn first_head(&self) -> Option<Head> {
-        let mut head = self.block(self.front()?)?.head(self.first_at, self.first_id)?;
+        let mut head = self.block(self.front()?)?.head(self.first_at(), self.first_id)?;
         // IDs are stored as deltas, and the previous entry's ID is unknown, so replace the decoded ID with the cached
         // one.
         head.id = self.first_id;
@@ -608,6 +609,6 @@ impl Log {
         assert!(self.sealed.first().is_none_or(|(_, block)| !block.is_compressed()));
         let first = self.front().and_then(|place| self.block(place)?.heads().find(|head| head.state == State::Live));
         assert_eq!(self.first_id, first.map_or(Id::MIN, |head| head.id));
-        assert_eq!(self.first_at, first.map_or(0, |head| head.at));
+        assert_eq!(self.first_at(), first.map_or(0, |head| head.at));
     }
 }

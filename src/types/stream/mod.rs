@@ -1,7 +1,8 @@
 //! The stream type: a log of entries, each with an ID and field-value pairs, and the consumer groups that read it.
 //!
 //! - [`Log`] holds the counters and the entries, in [`block`]s of about a hundred. [`iter`] iterates over them.
-//! - [`Group`] holds the state of a consumer group.
+//! - [`Group`] holds the state of a consumer group, and [`pending`] its unacknowledged entries.
+//! - [`idempotency`] remembers the messages of idempotent producers.
 //! - [`references`] determines which entries the groups still need.
 //! - [`sealed`] compresses the blocks between the first and the last few.
 //! - [`id_map`] is the map keyed by ID that logs and groups are built on.
@@ -12,7 +13,8 @@
 //! Guarantees
 //! - A clone costs one pointer per about ten thousand entries and one per group. Afterwards a write copies a block, a
 //!   leaf or a group's list of leaves, never the whole stream.
-//! - Only trimming and deleting a consumer take time that grows with the amount of data.
+//! - Only trimming, deleting a consumer, and a group's first read with CLAIM, take time that grows with the amount
+//!   of data.
 //!
 //! Knows nothing about commands, replies or files.
 
@@ -20,9 +22,11 @@ mod block;
 mod group;
 mod id;
 mod id_map;
+mod idempotency;
 mod iter;
 mod listpack;
 mod log;
+mod pending;
 mod references;
 mod sealed;
 mod sorted_list;
@@ -30,10 +34,12 @@ mod sorted_list;
 pub(crate) mod tests;
 
 pub(crate) use block::{BlockLimits, Entry};
-pub(crate) use group::{Consumer, ConsumerId, Group, Pending, entries_added_up_to};
+pub(crate) use group::{Consumer, Group, entries_added_up_to};
 pub(crate) use id::{BoundError, Id, MAX_ID_TEXT, NewId};
+pub(crate) use idempotency::{Idempotency, IdempotencyLimits, automatic_iid};
 pub(crate) use iter::Entries;
 pub(crate) use log::{AppendError, Keep, Log, Precision, SetIdError};
+pub(crate) use pending::{ConsumerId, Pending};
 
 /// Block internals, for serialising and loading streams.
 pub(crate) mod load {
@@ -52,11 +58,51 @@ pub struct Stream {
     log: Log,
     /// Consumer groups in name order.
     groups: SortedList<Arc<Group>>,
+    /// `None` stands for [`idempotency::UNUSED`].
+    idempotency: Option<Arc<Idempotency>>,
 }
+
+// A stream is the largest `Object`, so its size class is that of every collection.
+const _: () = assert!(size_of::<Stream>() <= 192);
 
 impl Stream {
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a stream that takes its limits for idempotent producers from the directives.
+    pub fn with_directives(limits: IdempotencyLimits) -> Self {
+        let idempotency = (limits != IdempotencyLimits::DEFAULT).then(|| Arc::new(Idempotency::new(limits)));
+        Self { idempotency, ..Self::default() }
+    }
+
+    #[inline]
+    pub fn idempotency(&self) -> &Idempotency {
+        self.idempotency.as_deref().unwrap_or(&idempotency::UNUSED)
+    }
+
+    pub fn idempotency_mut(&mut self) -> &mut Idempotency {
+        Arc::make_mut(self.idempotency.get_or_insert_with(|| Arc::new(idempotency::UNUSED.clone())))
+    }
+
+    /// Replaces the state for idempotent producers. Returns the old state wrapped in an otherwise empty stream, so that
+    /// it can be freed lazily.
+    pub fn replace_idempotency(&mut self, new: Idempotency) -> Stream {
+        Stream { idempotency: self.idempotency.replace(Arc::new(new)), ..Stream::default() }
+    }
+
+    /// Removes the state that Redis before 8.6 and Valkey cannot hold. Idempotent producers are forgotten. Released
+    /// entries stay pending under a placeholder consumer, with the longest idle time, so any claim takes them.
+    pub fn drop_newer_state(&mut self) {
+        const PLACEHOLDER: &[u8] = b"released-by-xnack";
+        self.idempotency = None;
+        let concerned = self.groups().filter(|group| group.released_len() > 0);
+        let names: Vec<Vec<u8>> = concerned.map(|group| group.name().to_vec()).collect();
+        for name in names {
+            if let Some(group) = self.group_mut(&name) {
+                group.assign_released(PLACEHOLDER);
+            }
+        }
     }
 
     /// Returns the log of entries.
@@ -123,11 +169,12 @@ impl Stream {
         true
     }
 
-    /// Appends the entries and groups of `part`, a later piece of the same stream, and takes over the counters of
-    /// `part`. Returns `false` if the IDs in `part` are not above the existing IDs, or if one of its groups already
-    /// exists.
+    /// Appends the entries and groups of `part`, a later piece of the same stream, and takes over its counters and
+    /// idempotent producers. Returns `false` if the IDs in `part` are not above the existing IDs, or if one of its
+    /// groups already exists.
     #[must_use]
     pub fn append(&mut self, part: &Stream) -> bool {
+        self.idempotency.clone_from(&part.idempotency);
         let (log, end) = (&mut self.log, &part.log);
         part.log.blocks_from(Id::MIN).all(|block| log.load_block(Block::clone(&block)))
             && log.load_counters(end.last_id(), end.max_deleted_id(), end.entries_added())
@@ -137,7 +184,7 @@ impl Stream {
     /// Removes a group, and returns it wrapped in an otherwise empty stream so that it can be freed lazily.
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Stream> {
         let group = self.groups.remove(self.find_group_position(name).ok()?)?;
-        Some(Stream { log: Log::default(), groups: SortedList::of(group) })
+        Some(Stream { groups: SortedList::of(group), ..Stream::default() })
     }
 
     /// Frees about `budget` entries, including pending ones, and returns whether more remain. The stream is unusable
@@ -153,19 +200,24 @@ impl Stream {
                 self.groups.pop();
             }
         }
-        self.log.blocks() > 0 || !self.groups.is_empty()
+        self.log.blocks() > 0
+            || !self.groups.is_empty()
+            || self.idempotency.as_mut().and_then(Arc::get_mut).is_some_and(|state| state.drop_some(budget))
     }
 
     /// Estimates the heap size from a sample of the groups and consumers.
     pub fn heap_bytes(&self) -> usize {
         let group = |group: &Arc<Group>| 16 + size_of::<Group>() + group.heap_bytes();
-        self.log.heap_bytes() + self.groups.heap_bytes(group)
+        self.log.heap_bytes()
+            + self.groups.heap_bytes(group)
+            + self.idempotency.as_deref().map_or(0, Idempotency::heap_bytes)
     }
 
     #[cfg(test)]
     pub(crate) fn check(&self) {
         self.log.check();
         self.groups.check();
+        self.idempotency().check();
         self.groups().for_each(Group::check);
         assert!(self.groups().map(Group::name).is_sorted_by(|a, b| a < b));
     }

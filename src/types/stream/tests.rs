@@ -21,7 +21,7 @@ pub(crate) struct Model {
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(crate) struct ModelGroup {
     last_id: Id,
-    pending: BTreeMap<Id, (Vec<u8>, i64, u32)>,
+    pending: BTreeMap<Id, (Vec<u8>, i64, i64)>,
     consumers: BTreeMap<Vec<u8>, i64>,
 }
 

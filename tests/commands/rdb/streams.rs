@@ -1,5 +1,6 @@
 //! Stream DUMP compatibility: payloads are identical byte for byte, and restore on either server.
 
+use crate::common::contents::NEWER_STREAM_FIELDS;
 use crate::common::{Conn, Reply, Rng, Server, seed};
 
 const STREAMS: usize = 40;
@@ -37,12 +38,14 @@ fn fill(redis: &mut Conn, rng: &mut Rng, key: &str) {
     }
 }
 
-/// Removes the consumers' `active-time` field, which Redis 7.2 added.
-fn without_active_time(reply: Reply) -> Reply {
+/// Removes the fields of XINFO that Redis 7.0 lacks.
+fn without_newer_fields(reply: Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply };
-    let mut items: Vec<Reply> = items.into_iter().map(without_active_time).collect();
-    if let Some(at) = items.iter().position(|item| *item == Reply::Bulk(b"active-time".to_vec())) {
-        items.drain(at..at + 2);
+    let mut items: Vec<Reply> = items.into_iter().map(without_newer_fields).collect();
+    for field in NEWER_STREAM_FIELDS {
+        if let Some(at) = items.iter().position(|item| *item == Reply::Bulk(field.into())) {
+            items.drain(at..at + 2);
+        }
     }
     Reply::Array(items)
 }
@@ -62,7 +65,7 @@ fn there_and_back() {
         assert_eq!(again.escape_ascii().to_string(), payload.escape_ascii().to_string());
         assert_eq!(redis.argv::<&[u8]>(&[b"RESTORE", b"copy", b"0", &again, b"REPLACE"]).text(), "OK");
         for line in [format!("XINFO STREAM {key} FULL COUNT 0"), format!("DEBUG DIGEST-VALUE {key}")] {
-            assert_eq!(without_active_time(basalt.cmd(&line)), redis.cmd(&line), "{line}");
+            assert_eq!(without_newer_fields(basalt.cmd(&line)), redis.cmd(&line), "{line}");
         }
     }
 }
@@ -77,7 +80,7 @@ fn long_streams_change_alike() {
     let (redis, basalt) = (Server::redis(&options), Server::basalt(&options));
     let (mut redis, mut basalt) = (redis.conn(), basalt.conn());
     let mut both = |line: &str| {
-        let (there, here) = (redis.cmd(line), basalt.cmd(line));
+        let (there, here) = (redis.cmd(line), without_newer_fields(basalt.cmd(line)));
         assert_eq!(here, there, "{line}");
     };
     let (mut first, mut last) = (1, 0u64);

@@ -8,6 +8,7 @@ pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod list;
+pub(crate) mod newer_stream;
 pub(crate) mod pubsub;
 pub(crate) mod script;
 pub(crate) mod server;

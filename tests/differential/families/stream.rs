@@ -2,6 +2,7 @@
 
 use super::set_some_value;
 use crate::common::conn::Reply;
+use crate::common::contents::NEWER_STREAM_FIELDS;
 use crate::generator::{Args, Compare, Family, Gen, KnownDifference, Rule, Step, rule, rule_with, with, words};
 
 pub(crate) const FAMILY: Family =
@@ -389,7 +390,7 @@ fn xsetid(g: &mut Gen) -> Args {
     delete
 }
 
-/// Removes idle and delivery times from a reply, along with the fields that Redis 7.2 added and the counters that
+/// Removes idle and delivery times from a reply, along with the fields that Redis 7.0 lacks and the counters that
 /// [`counted_reads`] compares.
 fn timeless(reply: Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply };
@@ -400,7 +401,7 @@ fn timeless(reply: Reply) -> Reply {
         _ => {}
     }
     let is = |item: &Reply, name: &str| matches!(item, Reply::Bulk(text) if text == name.as_bytes());
-    for added in ["inactive", "active-time"] {
+    for added in NEWER_STREAM_FIELDS {
         if let Some(at) = items.iter().position(|item| is(item, added)) {
             items.drain(at..at + 2);
         }

@@ -29,4 +29,5 @@ macro_rules! peer_tests {
 
 peer_tests! {
     bitmap_of_redis: Kind::Redis8, families::bitmap::FAMILY;
+    newer_stream_of_redis: Kind::Redis8, families::newer_stream::FAMILY;
 }
