@@ -11,23 +11,38 @@ use super::{Compiler, DEFAULT_USER, User, Users};
 use crate::config::{self, Config, LineOrigin, UserLine, text};
 use crate::types::quote::quote_if_needed;
 
+/// The number of errors that are kept. It bounds their memory if the file is no ACL file.
+const MAX_ERRORS: usize = 1000;
+
 /// All users of a node by name, including the default user.
 pub(crate) type DeclaredUsers = BTreeMap<String, User>;
 
 /// Loads the users that the configuration declares, either directly or through `aclfile`.
 pub(crate) fn load(compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
+    let mut errors = Vec::new();
+    let users = load_valid(compiler, &mut errors);
+    errors.into_iter().next().map_or(Ok(users), Err)
+}
+
+/// Loads the valid declarations, and adds an error to `errors` for each other one, up to [`MAX_ERRORS`].
+pub(crate) fn load_valid(compiler: Compiler<'_>, errors: &mut Vec<String>) -> DeclaredUsers {
     let Config { aclfile, users, .. } = compiler.config;
-    match (aclfile.is_empty(), users.is_empty()) {
-        (true, _) => compile(users, compiler),
-        (false, true) => compile(&read(Path::new(aclfile))?, compiler),
-        (false, false) => {
-            Err("There are both 'user' directives and an 'aclfile': declare all users in one place".into())
-        }
+    if aclfile.is_empty() {
+        return compile(users, compiler, errors);
     }
+    if !users.is_empty() {
+        errors.push("There are both 'user' directives and an 'aclfile': declare all users in one place".into());
+    }
+    let lines = read(Path::new(aclfile), errors).map_err(|error| errors.push(error)).unwrap_or_default();
+    compile(&lines, compiler, errors)
+}
+
+fn add_error(errors: &mut Vec<String>, error: String) {
+    errors.extend((errors.len() < MAX_ERRORS).then_some(error));
 }
 
 /// Parses the ACL file. Unlike the configuration file, it does not support quoting.
-fn read(file: &Path) -> Result<Vec<UserLine>, String> {
+fn read(file: &Path, errors: &mut Vec<String>) -> Result<Vec<UserLine>, String> {
     let path = file.display();
     let mut bytes = Vec::new();
     File::open(file)
@@ -52,7 +67,7 @@ fn read(file: &Path) -> Result<Vec<UserLine>, String> {
             }
             _ => {
                 let error = format!("{path}:{number} should start with user keyword followed by the username");
-                return Err(with_hint(error, hint.as_deref()));
+                add_error(errors, with_hint(error, hint.as_deref()));
             }
         }
     }
@@ -69,24 +84,27 @@ fn with_hint(error: String, hint: Option<&str>) -> String {
 /// Compiles user declarations. A file may declare a user only once. If several files declare the same user, the last
 /// declaration wins. This is needed because CONFIG REWRITE copies the users of included files and of the command line
 /// into the main file.
-fn compile(lines: &[UserLine], compiler: Compiler<'_>) -> Result<DeclaredUsers, String> {
+fn compile(lines: &[UserLine], compiler: Compiler<'_>, errors: &mut Vec<String>) -> DeclaredUsers {
     let mut users = DeclaredUsers::from([(DEFAULT_USER.to_owned(), User::default_with(&compiler.config.requirepass))]);
     let mut seen = BTreeSet::new();
     for line in lines {
-        let at_line = |error: String| {
-            with_hint(format!("{}:{}: {error}", line.origin, line.number), line.hint_for_directive.as_deref())
-        };
-        let user = compiler.new_user(&line.name).map_err(at_line)?;
-        if !seen.insert((line.origin.to_string(), &line.name)) {
-            return Err(at_line(format!("Duplicate user '{}' found", user.name())));
-        }
-        let user = compiler.apply(user, line.rules.iter().map(Vec::as_slice)).map_err(at_line)?;
-        users.insert(user.name().to_owned(), user);
-        if users.len() > MAX_USERS {
-            return Err(at_line(format!("There can be at most {MAX_USERS} users")));
+        let declared = compiler.new_user(&line.name).and_then(|user| {
+            if !seen.insert((line.origin.to_string(), &line.name)) {
+                return Err(format!("Duplicate user '{}' found", user.name()));
+            }
+            let user = compiler.apply(user, line.rules.iter().map(Vec::as_slice))?;
+            if users.len() == MAX_USERS && !users.contains_key(user.name()) {
+                return Err(format!("There can be at most {MAX_USERS} users"));
+            }
+            users.insert(user.name().to_owned(), user);
+            Ok(())
+        });
+        if let Err(error) = declared {
+            let error = format!("{}:{}: {error}", line.origin, line.number);
+            add_error(errors, with_hint(error, line.hint_for_directive.as_deref()));
         }
     }
-    Ok(users)
+    users
 }
 
 /// Replaces the ACL file with the given users.

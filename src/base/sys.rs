@@ -4,12 +4,13 @@
 //! Every function except [`fork`] and [`discard`] is safe. `rustix` would not replace this module: it has no stable
 //! `fork`, `signalfd`, `getrusage` or `localtime_r`.
 
-use std::ffi::{c_char, c_int, c_short};
+use std::ffi::{CString, OsStr, c_char, c_int, c_short};
 use std::fs::File;
 use std::marker::PhantomData;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{io, mem, ptr, slice};
@@ -62,6 +63,34 @@ pub(crate) fn local_time(unix_seconds: u64) -> CalendarTime {
         libc::localtime_r(&raw const seconds, &raw mut calendar);
         calendar
     }
+}
+
+/// Looks up a group in the system's group database.
+pub(crate) fn group_id(name: &OsStr) -> io::Result<Option<u32>> {
+    /// The entry includes the names of all members. This is enough for tens of thousands.
+    const MAX_ENTRY_BYTES: usize = 1 << 20;
+    let name = CString::new(name.as_encoded_bytes())?;
+    let mut buffer: Vec<c_char> = vec![0; MAX_ENTRY_BYTES];
+    let mut found = ptr::null_mut();
+    // SAFETY: all zeroes is a valid `group`. All pointers refer to local variables, and the length is the buffer's.
+    let (errno, id) = unsafe {
+        let mut group: libc::group = mem::zeroed();
+        let errno = libc::getgrnam_r(name.as_ptr(), &raw mut group, buffer.as_mut_ptr(), buffer.len(), &raw mut found);
+        (errno, group.gr_gid)
+    };
+    match errno {
+        0 => Ok((!found.is_null()).then_some(id)),
+        // There is no /etc/group.
+        libc::ENOENT => Ok(None),
+        errno => Err(io::Error::from_raw_os_error(errno)),
+    }
+}
+
+/// Fails if this process may not write to the file or directory. Opens nothing.
+pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
+    let path = CString::new(path.as_os_str().as_encoded_bytes())?;
+    // SAFETY: the string is terminated, and outlives the call.
+    check_errno(unsafe { libc::access(path.as_ptr(), libc::W_OK) }).map(drop)
 }
 
 // Process control and resource usage

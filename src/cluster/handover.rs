@@ -92,6 +92,11 @@ impl Cluster {
         self.myself().is_primary() && self.handover.manual.is_some()
     }
 
+    /// Returns whether this node is a primary with slots, and so has a vote in the cluster.
+    pub(crate) fn is_voting_primary(&self) -> bool {
+        self.myself().is_voter()
+    }
+
     /// Whether a manual failover waits for this replica's append-only file, which must then be synced immediately.
     pub(crate) fn awaits_disk(&self) -> bool {
         matches!(self.handover.manual, Some((ManualStep::CatchingUp { .. }, _)))

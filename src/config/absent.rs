@@ -1,11 +1,13 @@
 //! Redis directives that Basalt accepts but does not implement.
 //!
 //! - `kept`: tunes something that Basalt does differently or not at all. Any valid value is accepted, reported and
-//!   rewritten.
-//! - `off`: controls a feature that Basalt lacks. Only a value that disables the feature is accepted.
+//!   rewritten. A value other than the default is logged with the row's reason (`no_effect.rs`).
+//! - `off`: controls a feature that Basalt lacks, and whose silent absence would lose data, protection or a way to
+//!   reach the node. Only a value that disables the feature is accepted.
+//! - `obsolete`: like `kept`, but only for files, because Redis no longer has the directive.
 //! - `line`: has no stored value.
 
-use super::table::Change::{Runtime, Start};
+use super::table::Change::{Protected, Runtime, Start};
 use super::table::Feature::*;
 use super::table::{Change, Directive, Feature, Off, Storage};
 use super::values::Kind;
@@ -13,6 +15,7 @@ use super::values::Kind;
 const YES_NO: Kind = Kind::YesNo;
 const TEXT: Kind = Kind::Text;
 const INT: Kind = Kind::Number { min: 0, max: i32::MAX as i64 };
+const LONG: Kind = Kind::Number { min: 0, max: i64::MAX };
 
 type Names = &'static [&'static str];
 
@@ -41,6 +44,11 @@ const fn off(
     row(names, kind, values[0], change, feature, needs, Storage::Off(Off { values, needs }))
 }
 
+/// Defines a directive that only old files have. `default` is the value that they have by default.
+const fn obsolete(names: Names, default: &'static str, feature: Feature, doc: &'static str) -> Directive {
+    row(names, TEXT, default, Start, feature, doc, Storage::Obsolete)
+}
+
 const fn line(names: Names, syntax: &'static str, feature: Feature, doc: &'static str) -> Directive {
     row(names, Kind::Line(syntax), "", Start, feature, doc, Storage::Line)
 }
@@ -66,53 +74,75 @@ pub(super) static ABSENT: &[Directive] = &[
     line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Rejected: modules are not supported."),
     line(&["sentinel"], "sentinel ...", Sentinel, "Configures what a Sentinel monitors. Valid only with `basalt --sentinel`."),
 
-    line(&["list-max-ziplist-entries"], "list-max-ziplist-entries COUNT", Encodings, "No effect: Redis 3.2 dropped it."),
-    line(&["list-max-ziplist-value"], "list-max-ziplist-value BYTES", Encodings, "No effect: Redis 3.2 dropped it."),
-    line(&["lua-replicate-commands"], "lua-replicate-commands yes|no", Scripting, "No effect: the effects of scripts are always replicated."),
+    obsolete(&["list-max-ziplist-entries"], "512", Encodings, "No effect: Redis 3.2 dropped it."),
+    obsolete(&["list-max-ziplist-value"], "64", Encodings, "No effect: Redis 3.2 dropped it."),
+    obsolete(&["lua-replicate-commands"], "yes", Scripting, "No effect: the effects of scripts are always replicated."),
 
     kept(&["array-slice-size"], INT, "4096", Runtime, Encodings, "No effect: there is no array type."),
     kept(&["array-sparse-kmax"], INT, "10", Runtime, Encodings, "No effect: there is no array type."),
     kept(&["array-sparse-kmin"], INT, "5", Runtime, Encodings, "No effect: there is no array type."),
+    kept(&["vset-force-single-threaded-execution"], YES_NO, "no", Runtime, Encodings, "No effect: there is no vector set type."),
 
-    kept(&["io-threads"], Kind::Number { min: 1, max: 128 }, "1", Start, Threads, "No effect: use `shards` instead."),
-    kept(&["events-per-io-thread"], INT, "2", Runtime, Threads, "No effect."),
+    kept(&["io-threads"], Kind::Number { min: 1, max: 256 }, "1", Runtime, Threads, "No effect: use `shards` instead."),
+    kept(&["io-threads-always-active"], YES_NO, "no", Runtime, Threads, "No effect: use `shards-active` instead."),
+    kept(&["min-io-threads-avoid-copy-reply"], INT, "7", Runtime, Threads, "No effect: every shard does its own I/O."),
+    kept(&["min-string-size-avoid-copy-reply"], INT, "16384", Runtime, Threads, "No effect: the size from which replies are not copied is fixed."),
+    kept(&["min-string-size-avoid-copy-reply-threaded"], INT, "65536", Runtime, Threads, "No effect: every shard does its own I/O."),
+    kept(&["prefetch-batch-max-size"], Kind::Number { min: 0, max: 128 }, "16", Runtime, Threads, "No effect: prefetching needs no tuning."),
+    kept(&["lookahead"], Kind::Number { min: 1, max: i32::MAX as i64 }, "16", Runtime, Threads, "No effect: prefetching needs no tuning."),
+    kept(&["events-per-io-thread"], INT, "2", Runtime, Threads, "No effect: every shard does its own I/O."),
     kept(&["io-threads-do-reads"], YES_NO, "no", Start, Threads, "No effect: every shard does its own I/O."),
-    off(&["server_cpulist"], TEXT, &[""], Start, Threads, "CPU lists (use taskset instead: shards run on the CPUs of the affinity mask)"),
-    off(&["bio_cpulist"], TEXT, &[""], Start, Threads, "background I/O threads"),
-    off(&["aof_rewrite_cpulist"], TEXT, &[""], Start, Threads, "a child process that rewrites the append-only file"),
-    off(&["bgsave_cpulist"], TEXT, &[""], Start, Threads, "a child process that saves"),
+    kept(&["bio-cpulist", "bio_cpulist"], TEXT, "", Start, Threads, "No effect: `server-cpulist` applies to all threads."),
+    kept(&["aof-rewrite-cpulist", "aof_rewrite_cpulist"], TEXT, "", Start, Threads, "No effect: no child process rewrites the append-only file."),
+    kept(&["bgsave-cpulist", "bgsave_cpulist"], TEXT, "", Start, Threads, "No effect: no child process saves snapshots."),
 
     off(&["socket-mark-id"], Kind::Number { min: 0, max: u32::MAX as i64 }, &["0"], Start, Network, "marks on sockets"),
+    off(&["rdma-port"], Kind::Number { min: 0, max: u16::MAX as i64 }, &["0"], Runtime, Network, "RDMA"),
+    kept(&["rdma-bind"], Kind::Addresses, "", Runtime, Network, "No effect: there is no RDMA."),
+    kept(&["rdma-rx-size"], Kind::Number { min: 64 << 10, max: 16 << 20 }, "1048576", Start, Network, "No effect: there is no RDMA."),
+    kept(&["rdma-completion-vector"], Kind::Number { min: -1, max: 1024 }, "-1", Start, Network, "No effect: there is no RDMA."),
+    kept(&["mptcp"], YES_NO, "no", Start, Network, "No effect: clients that offer Multipath TCP fall back to TCP."),
+    kept(&["max-new-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "10", Runtime, Network, "No effect: connections are accepted as they arrive."),
+    kept(&["extended-redis-compatibility"], YES_NO, "no", Runtime, Clients, "No effect: replies always use the names that Redis uses."),
 
     kept(&["activerehashing"], YES_NO, "yes", Runtime, Memory, "No effect: tables grow by segments and never rehash."),
     kept(&["active-defrag-max-scan-fields"], Kind::Number { min: 1, max: i64::MAX }, "1000", Runtime, Memory, "No effect: compaction visits every collection in steps."),
+    kept(&["active-defrag-cycle-us"], Kind::Number { min: 0, max: 100_000 }, "500", Runtime, Memory, "No effect: a step of compaction has a fixed length."),
+    kept(&["hash-seed"], TEXT, "", Start, Memory, "No effect: the seed is random, so a SCAN cursor is valid on one node only."),
+    kept(&["key-memory-histograms"], YES_NO, "no", Runtime, Memory, "No effect: INFO has no histograms of key sizes in bytes."),
+    kept(&["lazyexpire-nested-arbitrary-keys"], YES_NO, "yes", Runtime, Expiry, "No effect: it is not configurable which commands remove expired keys."),
     kept(&["jemalloc-bg-thread"], YES_NO, "yes", Runtime, Memory, "No effect: Basalt does not use jemalloc."),
     kept(&["disable-thp"], YES_NO, "yes", Start, Memory, "No effect: Basalt does not fork for snapshots, so huge pages cause no copy-on-write cost."),
 
-    off(&["syslog-enabled"], YES_NO, &["no"], Start, Observability, "logging to syslog"),
-    kept(&["syslog-ident"], TEXT, "basalt", Start, Observability, "No effect."),
-    kept(&["syslog-facility"], Kind::Choice(&["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"]), "local0", Start, Observability, "No effect."),
     kept(&["crash-log-enabled"], YES_NO, "yes", Runtime, Observability, "No effect: a panic is always reported."),
-    kept(&["crash-memcheck-enabled"], YES_NO, "yes", Runtime, Observability, "No effect."),
-    kept(&["ignore-warnings"], TEXT, "", Runtime, Observability, "No effect."),
-    kept(&["enable-debug-assert"], YES_NO, "no", Start, Observability, "No effect."),
-    kept(&["use-exit-on-panic"], YES_NO, "no", Runtime, Observability, "No effect."),
+    kept(&["crash-memcheck-enabled"], YES_NO, "yes", Runtime, Observability, "No effect: memory is not tested after a crash."),
+    kept(&["ignore-warnings"], TEXT, "", Runtime, Observability, "No effect: no warning stops the start."),
+    kept(&["enable-debug-assert"], YES_NO, "no", Start, Observability, "No effect: assertions are chosen when the program is built."),
+    kept(&["use-exit-on-panic"], YES_NO, "no", Runtime, Observability, "No effect: a panic always aborts the process."),
     kept(&["hide-user-data-from-log"], YES_NO, "yes", Runtime, Observability, "No effect: no keys or values are logged."),
+    kept(&["watchdog-period"], INT, "0", Runtime, Observability, "No effect: use `latency-monitor-threshold`, or the watchdog of systemd."),
+    kept(&["debug-context"], TEXT, "", Runtime, Observability, "No effect: a crash report has no context."),
 
-    off(&["locale-collate"], TEXT, &[""], Runtime, Process, "collation by locale"),
+    kept(&["lua-enable-insecure-api", "lua-enable-deprecated-api"], YES_NO, "no", Protected, Scripting, "No effect: scripts never have getfenv, setfenv or newproxy."),
 
-    kept(&["loading-process-events-interval-bytes"], Kind::Bytes { min: 1024, max: i32::MAX as u64 }, "2mb", Runtime, Persistence, "No effect."),
-    kept(&["rdb-del-sync-files"], YES_NO, "no", Runtime, Persistence, "No effect."),
+    kept(&["loading-process-events-interval-bytes"], Kind::Bytes { min: 1024, max: i32::MAX as u64 }, "2mb", Runtime, Persistence, "No effect: clients are answered throughout a load."),
+    kept(&["rdb-del-sync-files"], YES_NO, "no", Runtime, Persistence, "No effect: the temporary files of a full sync are always removed."),
     kept(&["sanitize-dump-payload"], Kind::Choice(&["no", "yes", "clients"]), "no", Runtime, Persistence, "No effect: payloads are always checked."),
     kept(&["aof-use-rdb-preamble"], YES_NO, "yes", Runtime, Persistence, "No effect: the append-only file always begins with RDB data."),
     kept(&["aof-rewrite-incremental-fsync"], YES_NO, "yes", Runtime, Persistence, "No effect: `rdb-save-incremental-fsync` applies instead."),
-    kept(&["aof-disable-auto-gc"], YES_NO, "no", Runtime, Persistence, "No effect."),
+    kept(&["aof-disable-auto-gc"], YES_NO, "no", Runtime, Persistence, "No effect: replaced parts of the append-only file are always removed."),
+    kept(&["aof-load-corrupt-tail-max-size"], LONG, "0", Runtime, Persistence, "No effect: a damaged file stops the start until `basalt check-aof --fix` has cut it."),
+    kept(&["rdb-version-check"], Kind::Choice(&["strict", "relaxed"]), "strict", Runtime, Persistence, "No effect: the formats of both Redis and Valkey are read, and unknown versions never."),
 
     kept(&["dual-channel-replication-enabled"], YES_NO, "no", Runtime, Replication, "No effect: a full sync needs no second connection."),
+    kept(&["repl-rdb-channel"], YES_NO, "yes", Runtime, Replication, "No effect: a full sync needs no second connection."),
+    kept(&["replica-full-sync-buffer-limit"], Kind::Bytes { min: 0, max: i64::MAX as u64 }, "0", Runtime, Replication, "No effect: the primary holds the writes made during a full sync."),
+    kept(&["repl-mptcp"], YES_NO, "no", Start, Replication, "No effect: replication uses TCP."),
     kept(&["repl-diskless-sync-period"], INT, "0", Runtime, Replication, "No effect: use `repl-diskless-sync-delay` instead."),
 
-    kept(&["cluster-compatibility-sample-ratio"], Kind::Number { min: 0, max: 100 }, "0", Runtime, Cluster, "No effect."),
+    kept(&["cluster-compatibility-sample-ratio"], Kind::Number { min: 0, max: 100 }, "0", Runtime, Cluster, "No effect: commands are not sampled for their use of slots."),
     kept(&["cluster-config-save-behavior"], Kind::Choice(&["sync", "best-effort"]), "sync", Runtime, Cluster, "No effect: a node that cannot save its node table keeps serving, and does not vote."),
+    kept(&["cluster-message-gossip-perc"], Kind::Number { min: 1, max: 100 }, "10", Runtime, Cluster, "No effect: the amount of gossip in a message is fixed."),
 
     kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: modules are not supported."),
 

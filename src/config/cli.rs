@@ -10,7 +10,8 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{self, Path};
 
 use super::directives::Config;
-use super::parse::{ConfigError, Reader};
+use super::error::ConfigError;
+use super::parse::{Reader, Review};
 use crate::types::quote::{quote, split_quoted};
 
 /// The environment variable that holds the default of `protected-mode`. It is meant for container images.
@@ -25,6 +26,8 @@ pub enum Startup {
     Print(String),
     /// Run a file checker with these arguments.
     Check(Checker, Vec<OsString>),
+    /// Report on this configuration instead of starting a node.
+    CheckConfig(Box<Review>),
 }
 
 /// A file checker, selected by a subcommand (`basalt check-rdb`) or by the suffix of the binary's name
@@ -60,7 +63,7 @@ impl Checker {
 #[derive(Debug)]
 pub enum CliError {
     Config(ConfigError),
-    /// Invalid use of `--help` or `--version`. Holds clap's message.
+    /// Invalid use of `--help`, `--version` or `check-config`. Holds the message.
     Usage(String),
 }
 
@@ -120,14 +123,35 @@ fn take_role(args: impl IntoIterator<Item = OsString>) -> (Role, Vec<Vec<u8>>) {
 
 fn parse(args: impl IntoIterator<Item = OsString>, stdin: &mut dyn Read) -> Result<Startup, CliError> {
     let (role, args) = take_role(args);
-    if let Role::Checker(checker) = role {
-        return Ok(Startup::Check(checker, args.into_iter().map(OsString::from_vec).collect()));
-    }
-    match args.first().map(Vec::as_slice) {
-        Some(b"-h" | b"--help" | b"-v" | b"--version") => help_or_version(&args),
-        _ => Ok(Startup::Serve(Box::new(read(&args, role == Role::Sentinel, stdin)?))),
+    let mut reader = match role {
+        Role::Checker(checker) => {
+            return Ok(Startup::Check(checker, args.into_iter().map(OsString::from_vec).collect()));
+        }
+        Role::Sentinel => Reader::for_sentinel(),
+        Role::Node => Reader::new(),
+    };
+    let is_help = |arg: &[u8]| matches!(arg, b"-h" | b"--help");
+    match &args[..] {
+        [first, ..] if is_help(first) || first == b"-v" || first == b"--version" => help_or_version(&args),
+        [first, rest @ ..] if first == CHECK_CONFIG => match rest {
+            [] => Err(CliError::Usage(CHECK_CONFIG_USAGE.trim_end().to_owned())),
+            [first, ..] if is_help(first) => Ok(Startup::Print(CHECK_CONFIG_USAGE.to_owned())),
+            _ => Ok(Startup::CheckConfig(Box::new(reader.review(|reader| read(reader, rest, stdin))))),
+        },
+        _ => {
+            read(&mut reader, &args, stdin)?;
+            Ok(Startup::Serve(Box::new(reader.finish()?)))
+        }
     }
 }
+
+const CHECK_CONFIG: &[u8] = b"check-config";
+const CHECK_CONFIG_USAGE: &str = "\
+Usage: basalt check-config [FILE] [--DIRECTIVE VALUE...]... [-]
+
+Reads the configuration of a node or a Sentinel as a start would, and prints every error and every directive
+that has no effect. It starts nothing and writes no file. The exit status is 1 if there is an error, otherwise 0.
+";
 
 /// Returns the output of `--version`, in redis-server's format.
 pub fn version_line() -> String {
@@ -150,6 +174,7 @@ Examples:
   basalt --healthcheck ready -p 7777            exits with 0 if that node is ready
   basalt create-cluster --help                  how to join empty nodes into a cluster
   basalt top -p 7777                            shows what that node is doing
+  basalt check-config /etc/redis/redis.conf     lists errors and directives without effect, and starts nothing
   basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does
   basalt check-aof --fix appendonly.aof         checks an append-only file or its manifest, as redis-check-aof does
 ";
@@ -185,7 +210,8 @@ fn take_sentinel_flag(args: &mut Vec<Vec<u8>>) -> bool {
     let is_sentinel = args.iter().any(|arg| arg == b"--sentinel");
     let is_flag = |(index, arg): (usize, &Vec<u8>)| {
         let is_alone = args.get(index + 1).is_none_or(|next| next.starts_with(b"-"));
-        arg == b"--sentinel" && (index == 0 || is_alone)
+        let is_first = index == usize::from(args[0] == CHECK_CONFIG);
+        arg == b"--sentinel" && (is_first || is_alone)
     };
     if let Some(index) = args.iter().enumerate().position(is_flag) {
         args.remove(index);
@@ -193,32 +219,28 @@ fn take_sentinel_flag(args: &mut Vec<Vec<u8>>) -> bool {
     is_sentinel
 }
 
-fn read(args: &[Vec<u8>], is_sentinel: bool, stdin: &mut dyn Read) -> Result<Config, ConfigError> {
+/// Passes the file, standard input and the options to `reader`.
+fn read(reader: &mut Reader, args: &[Vec<u8>], stdin: &mut dyn Read) -> Result<(), ConfigError> {
     let (file, options) = match args {
         // An empty first argument is no file, as in Redis. It is what `"$CONFIG_FILE"` gives if the variable is unset.
         [first, rest @ ..] if !first.starts_with(b"-") => (Some(first).filter(|name| !name.is_empty()), rest),
         _ => (None, args),
     };
-    let mut reader = if is_sentinel { Reader::for_sentinel() } else { Reader::new() };
     if is_open_by_default()? {
         reader.open_by_default();
     }
-    let mut path = None;
     if let Some(file) = file {
         let given = OsString::from_vec(file.clone());
         let absolute =
             path::absolute(Path::new(&given)).map_err(|error| ConfigError::Open { path: given.into(), error })?;
+        reader.set_main_file(absolute.clone());
         reader.file(&absolute)?;
-        path = Some(absolute);
     }
     let options = Options::from_args(options, file.is_none());
     if options.reads_stdin {
         reader.stdin(stdin)?;
     }
-    reader.options(options.lines.as_slice())?;
-    let mut config = reader.finish()?;
-    config.file = path;
-    Ok(config)
+    reader.options(options.lines.as_slice())
 }
 
 /// Returns whether the environment turns protected mode off unless a directive sets it.

@@ -2,7 +2,7 @@
 //!
 //! Each row gives the field and its type, followed by the name in redis.conf, aliases, kind, default, when it may
 //! change, and feature. A row's doc comment is also its user documentation in `deploy/basalt.conf`. It must be a single
-//! paragraph, and must begin with "No effect" if no code reads the field.
+//! paragraph, and must begin with "No effect: " and the reason if no code reads the field.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,9 +12,10 @@ use std::path::PathBuf;
 
 use super::events::KeyspaceEvents;
 use super::fields::{
-    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Field, IoDriver,
-    LogLevel, MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress, PropagationErrors, RdbDialect,
-    SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
+    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Field, Flags, IoDriver,
+    LogFormat, LogLevel, LogTimestamp, MaxmemoryPolicy, OomScoreAdj, OutputLimits, Permission, PrimaryAddress,
+    PropagationErrors, RdbDialect, SavePoints, Secret, Supervised, SyslogFacility, TlsAuthClients, TlsUserField,
+    ValueCompression,
 };
 use super::group::GroupLine;
 use super::memory::BytesOrPercent;
@@ -52,7 +53,8 @@ const MAXMEMORY_CLIENTS: Kind =
     Kind::BytesOrPercent { min_percent: 0, malformed: "argument must be a memory or percent value" };
 /// `0%` is refused, because it would turn the limit off.
 const MAXMEMORY: Kind = Kind::BytesOrPercent { min_percent: 1, malformed: "argument must be a memory value" };
-const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force", "failover"]);
+const SIGNAL: Kind = Kind::Choices(&["default", "save", "nosave", "now", "force", "safe", "failover"]);
+const SLOT_STATS: Kind = Kind::Choices(&["no", "yes", "cpu", "net", "mem"]);
 
 macro_rules! directives {
     ($(
@@ -156,6 +158,9 @@ directives! {
     shards_max_poll_interval: u32 = ("shards-max-poll-interval", [], Kind::Number { min: 0, max: 10_000 }, "1500", Runtime, Threads),
     /// Whether to pin each shard's thread to one CPU. Use it only if nothing else runs on those CPUs.
     pin: bool = ("pin", [], Kind::YesNo, "no", Start, Threads),
+    /// CPUs on which all threads of the process run, such as 0-3,8 or 0-7:2 for every second one. The default of
+    /// `shards` follows their number. Empty means the CPUs of the affinity mask.
+    server_cpulist: String = ("server-cpulist", ["server_cpulist"], Kind::CpuList, "", Start, Threads),
     /// The I/O backend. auto selects io_uring if the kernel is Linux 6.1 or later and permits it, and epoll otherwise.
     io_driver: IoDriver = ("io-driver", [], Kind::Choice(IoDriver::NAMES), "auto", Start, Threads),
     /// Whether every shard also listens on its own port (a core endpoint). CLUSTER SLOTS and CLUSTER SHARDS advertise
@@ -173,6 +178,8 @@ directives! {
     unixsocket: OsString = ("unixsocket", [], Kind::Text, "", Start, Network),
     /// File permissions of the Unix socket. 0 leaves them to the umask.
     unixsocketperm: u32 = ("unixsocketperm", [], Kind::Octal { max: 0o777 }, "0", Start, Network),
+    /// Group that owns the Unix socket, by name or number. Empty means the group of the process.
+    unixsocketgroup: OsString = ("unixsocketgroup", [], Kind::Text, "", Start, Network),
     /// Whether to accept only local clients while no password is set.
     protected_mode: bool = ("protected-mode", [], Kind::YesNo, "yes", Runtime, Network),
     /// Maximum number of connections waiting to be accepted, per listening socket.
@@ -232,7 +239,7 @@ directives! {
     /// slower.
     maxmemory_samples: u32 =
         ("maxmemory-samples", [], Kind::Number { min: 1, max: i32::MAX as i64 }, "5", Runtime, Memory),
-    /// No effect yet. How long one eviction run may delay commands, from 0 (shortest) to 100 (unlimited).
+    /// No effect: the time for which eviction may delay commands is fixed.
     maxmemory_eviction_tenacity: u32 =
         ("maxmemory-eviction-tenacity", [], Kind::Number { min: 0, max: 100 }, "10", Runtime, Memory),
     /// Whether a node that has maxmemory and an eviction policy estimates its miss ratio at half and at twice that
@@ -263,20 +270,21 @@ directives! {
     /// Percentage of a shard's time for background compaction at the upper threshold.
     active_defrag_cycle_max: u32 =
         ("active-defrag-cycle-max", [], Kind::Number { min: 1, max: 99 }, "25", Runtime, Memory),
-    /// No effect yet. Whether evicted values are freed in the background.
+    /// No effect: how evicted values are freed is not configurable.
     lazyfree_lazy_eviction: bool = ("lazyfree-lazy-eviction", [], Kind::YesNo, "no", Runtime, Memory),
-    /// No effect yet. Whether expired values are freed in the background.
+    /// No effect: how expired values are freed is not configurable.
     lazyfree_lazy_expire: bool = ("lazyfree-lazy-expire", [], Kind::YesNo, "no", Runtime, Memory),
-    /// No effect yet. Whether values that a command such as RENAME overwrites are freed in the background.
+    /// No effect: how overwritten values are freed is not configurable.
     lazyfree_lazy_server_del: bool = ("lazyfree-lazy-server-del", [], Kind::YesNo, "no", Runtime, Memory),
-    /// No effect yet. Whether DEL frees memory in the background, as UNLINK does.
+    /// No effect: how DEL frees values is not configurable.
     lazyfree_lazy_user_del: bool = ("lazyfree-lazy-user-del", [], Kind::YesNo, "no", Runtime, Memory),
     /// Whether FLUSHALL and FLUSHDB free memory in the background if neither SYNC nor ASYNC is given.
     lazyfree_lazy_user_flush: bool = ("lazyfree-lazy-user-flush", [], Kind::YesNo, "no", Runtime, Memory),
-    /// No effect yet. Whether the process's OOM killer score is set relative to its initial score (relative or yes) or
-    /// as an absolute value.
+    /// Whether `oom-score-adj-values` sets the process's score for the OOM killer, relative to its initial score
+    /// (relative or yes) or as an absolute value. Lowering the score below the initial one needs CAP_SYS_RESOURCE.
     oom_score_adj: OomScoreAdj = ("oom-score-adj", [], Kind::Choice(OomScoreAdj::NAMES), "no", Runtime, Memory),
-    /// No effect yet. OOM killer scores of a primary, a replica and a background child process.
+    /// OOM killer scores of a primary, a replica and a background child process. The third is unused, because no child
+    /// process saves data.
     oom_score_adj_values: [i32; 3] = ("oom-score-adj-values", [], Kind::OomScores, "0 200 800", Runtime, Memory),
 
     /// Maximum number of keys tracked for client-side caching on the whole node. 0 means no limit.
@@ -284,7 +292,7 @@ directives! {
 
     /// Number of times per second that background tasks run. The value is clamped to between 1 and 500.
     hz: u32 = ("hz", [], INT, "10", Runtime, Expiry),
-    /// No effect yet. Whether background tasks run more often when many clients are connected.
+    /// No effect: background tasks always run `hz` times per second.
     dynamic_hz: bool = ("dynamic-hz", [], Kind::YesNo, "yes", Runtime, Expiry),
     /// Effort spent on finding expired keys, from 1 (lowest) to 10.
     active_expire_effort: u32 =
@@ -331,7 +339,19 @@ directives! {
     loglevel: LogLevel = ("loglevel", [], Kind::Choice(LogLevel::NAMES), "notice", Runtime, Observability),
     /// File to append the log to. Empty means standard output.
     logfile: OsString = ("logfile", [], Kind::Text, "", Start, Observability),
-    /// No effect yet. Whether to print the logo even if standard output is not a terminal.
+    /// Format of a log line: legacy is that of Redis, and logfmt and json have the fields of Valkey.
+    log_format: LogFormat = ("log-format", [], Kind::Choice(LogFormat::NAMES), "legacy", Runtime, Observability),
+    /// Format of the time in a log line. milliseconds is Unix time; the others are in the machine's time zone.
+    log_timestamp_format: LogTimestamp =
+        ("log-timestamp-format", [], Kind::Choice(LogTimestamp::NAMES), "legacy", Runtime, Observability),
+    /// Whether the log also goes to the system logger at /dev/log.
+    syslog_enabled: bool = ("syslog-enabled", [], Kind::YesNo, "no", Start, Observability),
+    /// Program name in messages to the system logger.
+    syslog_ident: String = ("syslog-ident", [], Kind::Text, "basalt", Start, Observability),
+    /// Facility of messages to the system logger.
+    syslog_facility: SyslogFacility =
+        ("syslog-facility", [], Kind::Choice(SyslogFacility::NAMES), "local0", Start, Observability),
+    /// No effect: there is no logo.
     always_show_logo: bool = ("always-show-logo", [], Kind::YesNo, "no", Start, Observability),
     /// Execution time in microseconds at or above which a command enters the slow log. 0 logs every command; -1
     /// disables the log.
@@ -340,6 +360,12 @@ directives! {
     /// Maximum number of entries in the slow log.
     slowlog_max_len: u64 =
         ("slowlog-max-len", ["commandlog-slow-execution-max-len"], LONG, "128", Runtime, Observability),
+    /// Maximum number of arguments in an entry of the slow log or of COMMANDLOG, including the note on omitted ones.
+    slowlog_entry_max_argc: u32 =
+        ("slowlog-entry-max-argc", [], Kind::Number { min: 2, max: i32::MAX as i64 }, "32", Runtime, Observability),
+    /// Length in bytes at which an argument is cut in an entry of the slow log or of COMMANDLOG.
+    slowlog_entry_max_string_len: u64 =
+        ("slowlog-entry-max-string-len", [], Kind::Number { min: 1, max: i64::MAX }, "128", Runtime, Observability),
     /// Request size in bytes at or above which a command enters COMMANDLOG. 0 logs every command; -1 disables the log.
     /// Valkey's default is 1048576.
     commandlog_request_larger_than: i64 =
@@ -384,16 +410,19 @@ directives! {
     pidfile: OsString = ("pidfile", [], Kind::Text, "", Start, Process),
     /// Working directory.
     dir: PathBuf = ("dir", [], Kind::Directory, ".", Protected, Process),
-    /// No effect yet. Whether the process title shows the address and mode.
+    /// No effect: the process title is always the command line.
     set_proc_title: bool = ("set-proc-title", [], Kind::YesNo, "yes", Start, Process),
-    /// No effect yet. Template for the process title.
+    /// No effect: the process title is always the command line.
     proc_title_template: String =
         ("proc-title-template", [], Kind::TitleTemplate, "{title} {listen-addr} {server-mode}", Runtime, Process),
-    /// How the node shuts down on SIGINT. default saves a snapshot if `save` is configured; save, nosave, now and force
-    /// mean the same as for SHUTDOWN.
-    shutdown_on_sigint: ShutdownOptions = ("shutdown-on-sigint", [], SIGNAL, "default", Runtime, Process),
+    /// Locale in which SORT and scripts compare strings. They always compare bytes, as the locales C, POSIX and C.UTF-8
+    /// do; any other locale has no effect.
+    locale_collate: String = ("locale-collate", [], Kind::Name(Name::Locale), "", Runtime, Process),
+    /// How the node shuts down on SIGINT. default saves a snapshot if `save` is configured; the other values mean the
+    /// same as for SHUTDOWN. With safe, a primary that has slots in a cluster keeps running.
+    shutdown_on_sigint: Flags = ("shutdown-on-sigint", [], SIGNAL, "default", Runtime, Process),
     /// How the node shuts down on SIGTERM. The values are the same as for `shutdown-on-sigint`.
-    shutdown_on_sigterm: ShutdownOptions = ("shutdown-on-sigterm", [], SIGNAL, "default", Runtime, Process),
+    shutdown_on_sigterm: Flags = ("shutdown-on-sigterm", [], SIGNAL, "default", Runtime, Process),
     /// Seconds that a shutdown waits for replicas to catch up.
     shutdown_timeout: u32 = ("shutdown-timeout", [], INT, "10", Runtime, Process),
 
@@ -475,7 +504,7 @@ directives! {
     /// Whether a replica ignores `maxmemory` and leaves eviction to its primary.
     replica_ignore_maxmemory: bool =
         ("replica-ignore-maxmemory", ["slave-ignore-maxmemory"], Kind::YesNo, "yes", Runtime, Replication),
-    /// No effect yet. Whether a replica keeps running when it cannot write to disk.
+    /// No effect: what a replica does when it cannot write to disk is not configurable.
     replica_ignore_disk_write_errors: bool =
         ("replica-ignore-disk-write-errors", [], Kind::YesNo, "no", Runtime, Replication),
     /// What a replica does when a replicated command fails: ignore drops the link and performs a full sync; the other
@@ -492,7 +521,7 @@ directives! {
         ("repl-diskless-sync-max-replicas", [], INT, "0", Runtime, Replication),
     /// How a replica loads a snapshot. disabled writes it to a file first. on-empty-db loads it directly from the
     /// socket if the replica has no data. swapdb always loads it from the socket, and serves the old data until it is
-    /// done.
+    /// done. flushdb, or flush-before-load, deletes the old data and then loads it from the socket.
     repl_diskless_load: DisklessLoad =
         ("repl-diskless-load", [], Kind::Choice(DisklessLoad::NAMES), "on-empty-db", Runtime, Replication),
     /// Whether to disable TCP_NODELAY on replica links, so that data may be delayed to fill packets.
@@ -635,8 +664,9 @@ directives! {
     /// Maximum size of a cluster bus link's send buffer, above which the link is closed. 0 means 1gb.
     cluster_link_sendbuf_limit: u64 =
         ("cluster-link-sendbuf-limit", [], Kind::Bytes { min: 0, max: u64::MAX }, "0", Runtime, Cluster),
-    /// Whether CLUSTER SLOT-STATS also counts CPU time and network bytes.
-    cluster_slot_stats_enabled: bool = ("cluster-slot-stats-enabled", [], Kind::YesNo, "no", Runtime, Cluster),
+    /// Whether CLUSTER SLOT-STATS also counts CPU time and network bytes. cpu and net each turn on both; mem has no
+    /// effect.
+    cluster_slot_stats_enabled: Flags = ("cluster-slot-stats-enabled", [], SLOT_STATS, "no", Runtime, Cluster),
     /// Type of address that identifies nodes in redirections and CLUSTER SLOTS.
     cluster_preferred_endpoint_type: EndpointType =
         ("cluster-preferred-endpoint-type", [], Kind::Choice(EndpointType::NAMES), "ip", Runtime, Cluster),

@@ -2,8 +2,6 @@
 
 use super::table::{self, Change, Directive, Feature};
 
-/// The prefix that marks the description of a directive without effect.
-const NO_EFFECT: &str = "No effect";
 /// The maximum width of a comment line.
 const MAX_COLUMNS: usize = 120;
 
@@ -36,12 +34,10 @@ pub fn file() -> String {
         append_wrapped_comment(&mut text, &format!("{}: {}.", all_names(directive), directive.doc));
     }
     text.push_str("\n\n######## Accepted without effect\n\n");
-    for feature in Feature::ALL {
-        let names: Vec<String> =
-            directives_of(feature).filter(|directive| directive.has_no_effect()).map(all_names).collect();
-        if !names.is_empty() {
-            append_wrapped_comment(&mut text, &format!("{}: {}", feature.title(), names.join(", ")));
-        }
+    text.push_str("# Any valid value of these is accepted. The log warns about a value other than the default.\n\n");
+    for directive in Feature::ALL.into_iter().flat_map(directives_of).filter(|directive| directive.has_no_effect()) {
+        let default = if directive.default.is_empty() { "empty" } else { directive.default };
+        append_wrapped_comment(&mut text, &format!("{} (default {default}). {}", all_names(directive), directive.doc));
     }
     text
 }
@@ -51,11 +47,6 @@ fn directives_of(feature: Feature) -> impl Iterator<Item = &'static Directive> {
 }
 
 impl Directive {
-    /// Returns whether the directive is documented as having no effect.
-    pub fn has_no_effect(&self) -> bool {
-        self.doc.starts_with(NO_EFFECT)
-    }
-
     fn is_documented_in_full(&self) -> bool {
         !self.is_absent() && !self.has_no_effect()
     }

@@ -168,17 +168,20 @@ impl Field for SavePoints {
     }
 }
 
-/// The value of `shutdown-on-sigint` or `shutdown-on-sigterm`: SHUTDOWN options, or `default`.
+/// The words of a `Kind::Choices`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ShutdownOptions(Vec<String>);
+pub struct Flags(Vec<String>);
 
-impl ShutdownOptions {
+/// The value of `shutdown-on-sigint` or `shutdown-on-sigterm`: SHUTDOWN options, or `default`.
+pub type ShutdownOptions = Flags;
+
+impl Flags {
     pub fn has(&self, word: &str) -> bool {
         self.0.iter().any(|has| has == word)
     }
 }
 
-impl Field for ShutdownOptions {
+impl Field for Flags {
     fn load(&mut self, setting: &Setting) {
         let Setting::Words(words) = setting else { kind_mismatch(setting) };
         self.0.clone_from(words);
@@ -417,6 +420,39 @@ choice_enum! {
 }
 
 choice_enum! {
+    /// The layout of a log line.
+    LogFormat {
+        Legacy = "legacy",
+        Logfmt = "logfmt",
+        Json = "json",
+    }
+}
+
+choice_enum! {
+    /// The form of the time in a log line.
+    LogTimestamp {
+        Legacy = "legacy",
+        Iso8601 = "iso8601",
+        Milliseconds = "milliseconds",
+    }
+}
+
+choice_enum! {
+    /// The class of programs under which the system logger files messages.
+    SyslogFacility {
+        User = "user",
+        Local0 = "local0",
+        Local1 = "local1",
+        Local2 = "local2",
+        Local3 = "local3",
+        Local4 = "local4",
+        Local5 = "local5",
+        Local6 = "local6",
+        Local7 = "local7",
+    }
+}
+
+choice_enum! {
     /// Which clients may use a command or change a setting that could harm the machine.
     Permission {
         No = "no",
@@ -463,11 +499,13 @@ choice_enum! {
 }
 
 choice_enum! {
-    /// How a replica loads a snapshot of its primary.
+    /// How a replica loads a snapshot of its primary. `flush-before-load` is Valkey's name for `flushdb`.
     DisklessLoad {
         Disabled = "disabled",
         OnEmptyDb = "on-empty-db",
         Swapdb = "swapdb",
+        Flushdb = "flushdb",
+        FlushBeforeLoad = "flush-before-load",
     }
 }
 

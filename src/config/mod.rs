@@ -7,7 +7,8 @@
 //! Invariants
 //! - A `Config` holds only values within their bounds. `set` applies all changes to a new `Config`, or none.
 //! - Parsing a file that `rewrite` wrote gives the same values.
-//! - A directive that would enable an unsupported feature is rejected, never ignored.
+//! - No directive is ignored silently. One that has no effect is logged (`no_effect`), or rejected if the node would
+//!   otherwise lose data or protection (`absent`).
 //! - Secrets appear only in CONFIG GET and CONFIG REWRITE.
 //!
 //! A value may contain any bytes. It is parsed as text (`types::byte_text`), and paths and passwords are decoded again
@@ -17,14 +18,17 @@
 
 mod absent;
 pub mod cli;
+mod cpu_list;
 mod directives;
 pub mod document;
+mod error;
 mod events;
 mod fields;
 mod get_set;
 mod group;
 mod memory;
 mod names;
+mod no_effect;
 mod parse;
 mod paths;
 pub(crate) mod proc_title;
@@ -38,17 +42,19 @@ mod tls;
 mod values;
 
 pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
+pub use error::{ConfigError, LineError, Origin as LineOrigin};
 pub use events::KeyspaceEvents;
 pub use fields::{
-    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, IoDriver, LogLevel,
-    MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission, PrimaryAddress, PropagationErrors, RdbDialect,
-    SavePoint, SavePoints, Secret, ShutdownOptions, Supervised, TlsAuthClients, TlsUserField, ValueCompression,
+    AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Flags, IoDriver,
+    LogFormat, LogLevel, LogTimestamp, MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission,
+    PrimaryAddress, PropagationErrors, RdbDialect, SavePoint, SavePoints, Secret, ShutdownOptions, Supervised,
+    SyslogFacility, TlsAuthClients, TlsUserField, ValueCompression,
 };
 pub use get_set::{Changed, get, set};
 pub use group::GroupLine;
 pub use memory::BytesOrPercent;
 pub use names::Name;
-pub use parse::{ConfigError, LineError, Origin as LineOrigin, Reader, SentinelLine, UserLine};
+pub use parse::{Reader, Review, SentinelLine, UserLine};
 pub use replace::replace;
 pub use rewrite::{rewrite, rewrite_sentinel, rewrite_to};
 pub use values::{Kind, Reason, Setting};

@@ -1,4 +1,5 @@
 //! Names and addresses that a node announces. They appear unquoted in `nodes.conf`, in redirections and in the log.
+//! Also the names of locales.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -15,6 +16,7 @@ pub enum Name {
     Ipv4,
     Ipv6,
     Label,
+    Locale,
 }
 
 impl Name {
@@ -34,6 +36,7 @@ impl Name {
             Name::Ipv6 if text.parse::<Ipv6Addr>().is_err() => Err("Invalid IPv6 address"),
             Name::Label if text.len() > MAX_NAME_BYTES => Err("Announced names must be less than 256 characters"),
             Name::Label if !has_only(b"-._:/") => Err("Announced name contained invalid character"),
+            Name::Locale if !is_locale(text) || !has_only(b"-._@") => Err("Invalid locale name"),
             _ => Ok(()),
         }
     }
@@ -45,6 +48,14 @@ impl Name {
             Name::Ipv4 => "an IPv4 address",
             Name::Ipv6 => "an IPv6 address",
             Name::Label => "letters, digits and -._:/",
+            Name::Locale => "the name of a locale",
         }
     }
+}
+
+/// Returns whether the text begins as the name of a locale does: `language[_TERRITORY][.codeset][@modifier]`.
+fn is_locale(text: &str) -> bool {
+    let language = text.split(['_', '.', '@']).next().unwrap_or_default();
+    let is_code = (2..=3).contains(&language.len()) && language.bytes().all(|byte| byte.is_ascii_lowercase());
+    is_code || matches!(language, "C" | "POSIX")
 }

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - Each line is applied as it is read, so the last line for a directive wins.
-//! - Parsing stops at the first invalid line. The error gives its location and the allowed values.
+//! - Parsing stops at the first invalid line, except in a [`Review`]. The error gives the line's location and the
+//!   allowed values.
 //! - Include depth and file size are bounded.
 
 use std::collections::BTreeSet;
@@ -11,10 +12,11 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
 use super::directives::Config;
+use super::error::{ConfigError, LineError, Origin};
 use super::paths;
-use super::table::{self, Directive};
+use super::table::{self, Directive, Storage};
 use super::text;
-use super::values::{Kind, Reason, system_error};
+use super::values::{Kind, Reason};
 use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
@@ -22,95 +24,12 @@ use crate::types::quote::split_quoted;
 const MAX_INCLUDE_DEPTH: usize = 16;
 /// The maximum size of a configuration file. It is far above any real configuration, and limits the memory used if the
 /// path names a device by mistake.
-const MAX_FILE_BYTES: u64 = 16 << 20;
+pub(super) const MAX_FILE_BYTES: u64 = 16 << 20;
+/// The number of errors after which a review stops reading, because the file is probably no configuration.
+const MAX_REVIEWED_ERRORS: usize = 1000;
 const SENTINEL_PORT: u16 = 26379;
 /// The maximum edit distance at which an unknown name is treated as a typo of a directive.
 const MAX_SUGGESTION_DISTANCE: usize = 2;
-
-/// The source of a configuration line.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
-    File(PathBuf),
-    StandardInput,
-    CommandLine,
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Origin::File(path) => write!(f, "{}", path.display()),
-            Origin::StandardInput => f.write_str("standard input"),
-            Origin::CommandLine => f.write_str("command line"),
-        }
-    }
-}
-
-/// Why the configuration could not be read.
-#[derive(Debug)]
-pub enum ConfigError {
-    Open { path: PathBuf, error: io::Error },
-    StandardInput(io::Error),
-    TooLarge { origin: Origin },
-    Encoding { origin: Origin, reason: &'static str },
-    Line(Box<LineError>),
-    NotYesOrNo { variable: &'static str },
-    NowhereToListen,
-    CorePorts,
-}
-
-/// An error in one configuration line.
-#[derive(Debug)]
-pub struct LineError {
-    pub origin: Origin,
-    /// The line number, starting at 1.
-    pub number: usize,
-    /// The line's text, with possible secrets redacted.
-    pub text: String,
-    pub reason: Reason,
-    /// The directive's allowed values, or the name that was probably meant.
-    pub hint_for_directive: Option<String>,
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConfigError::Open { path, error } => {
-                write!(f, "Fatal error, can't open config file '{}': {}", path.display(), system_error(error))
-            }
-            ConfigError::StandardInput(error) => {
-                write!(f, "Fatal error, can't read the configuration from standard input: {}", system_error(error))
-            }
-            ConfigError::TooLarge { origin } => {
-                write!(f, "Fatal error, the configuration in {origin} is larger than {MAX_FILE_BYTES} bytes")
-            }
-            ConfigError::Encoding { origin, reason } => {
-                write!(f, "Fatal error, the configuration in {origin} cannot be read: {reason}")
-            }
-            ConfigError::Line(line) => line.fmt(f),
-            ConfigError::NotYesOrNo { variable } => {
-                write!(f, "Fatal error, the environment variable {variable} must be 'yes' or 'no'")
-            }
-            ConfigError::NowhereToListen => f.write_str(
-                "Configured to not listen anywhere, exiting. Give a 'port' above 0 and an address in 'bind', or a 'unixsocket'.",
-            ),
-            ConfigError::CorePorts => f.write_str(
-                "The ports of the core endpoints would be above 65535: lower 'core-port-base', or set 'core-endpoints no'.",
-            ),
-        }
-    }
-}
-
-impl fmt::Display for LineError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "\n*** FATAL CONFIG FILE ERROR (Basalt {}) ***", env!("CARGO_PKG_VERSION"))?;
-        writeln!(f, "Reading the configuration file, at line {} ({})", self.number, self.origin)?;
-        writeln!(f, ">>> '{}'", self.text)?;
-        write!(f, "{}", self.reason)?;
-        self.hint_for_directive.as_ref().map_or(Ok(()), |hint| write!(f, "\n{hint}"))
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// A `sentinel` directive, which the Sentinel interprets later.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,12 +85,34 @@ pub struct Reader {
     /// The names of the directives whose values come from included files. It also contains `dir` if an `include` has a
     /// relative path, because that path is resolved against `dir`.
     included: BTreeSet<&'static str>,
+    /// The directive and `FILE:LINE` of each line that was applied, in order.
+    places: Vec<(&'static str, String)>,
+    /// The errors of a review so far. `None` if the first error ends the reading.
+    errors: Option<Vec<String>>,
+}
+
+/// A configuration that was read to its end despite errors, for `check-config`.
+#[derive(Debug)]
+pub struct Review {
+    /// The result of all valid lines.
+    pub config: Config,
+    /// One line of text per error.
+    pub errors: Vec<String>,
+    places: Vec<(&'static str, String)>,
+}
+
+impl Review {
+    /// Iterates over the `FILE:LINE` of the valid lines that have this directive, in order.
+    pub fn places_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.places.iter().filter(move |(known, _)| *known == name).map(|(_, place)| place.as_str())
+    }
 }
 
 impl Reader {
     pub fn new() -> Reader {
         let config = Config::default();
-        Reader { config: Config { start_dir: config.dir.clone(), ..config }, included: BTreeSet::new() }
+        let config = Config { start_dir: config.dir.clone(), ..config };
+        Reader { config, included: BTreeSet::new(), places: Vec::new(), errors: None }
     }
 
     /// Creates a reader with Sentinel defaults: port 26379, and protected mode off because remote peers must reach it.
@@ -223,15 +164,56 @@ impl Reader {
     }
 
     /// Runs the checks that involve several directives and returns the configuration.
-    pub fn finish(self) -> Result<Config, ConfigError> {
-        let config = self.config;
+    pub fn finish(mut self) -> Result<Config, ConfigError> {
+        self.conclude().map(|()| self.config)
+    }
+
+    /// Runs `read`, and the checks of [`Reader::finish`], without stopping at invalid lines. A `sentinel` line makes
+    /// the configuration a Sentinel's.
+    pub(super) fn review(mut self, read: impl FnOnce(&mut Reader) -> Result<(), ConfigError>) -> Review {
+        self.errors = Some(Vec::new());
+        let (read, concluded) = (read(&mut self), self.conclude());
+        let mut errors = self.errors.unwrap_or_default();
+        errors.extend([read, concluded].into_iter().filter_map(Result::err).map(|error| error.summary()));
+        Review { config: self.config, errors, places: self.places }
+    }
+
+    /// Records the file that CONFIG REWRITE updates.
+    pub(super) fn set_main_file(&mut self, path: PathBuf) {
+        self.config.file = Some(path);
+    }
+
+    fn conclude(&mut self) -> Result<(), ConfigError> {
+        let config = &mut self.config;
+        // Only the last line of a directive counts.
+        let mut seen = BTreeSet::new();
+        let last_lines = self.places.iter().rev().filter(|(name, _)| seen.insert(*name));
+        let warning = |(name, place): &(&str, String)| {
+            Some(format!("{place}: {}", table::find(name)?.no_effect_warning(config)?))
+        };
+        let warnings: Vec<String> = last_lines.filter_map(warning).collect();
+        config.warnings.extend(warnings.into_iter().rev());
         if !config.listens_anywhere() {
             return Err(ConfigError::NowhereToListen);
         }
         if config.core_endpoints && config.core_port(config.shards.saturating_sub(1)).is_none() {
             return Err(ConfigError::CorePorts);
         }
-        Ok(config)
+        Ok(())
+    }
+
+    /// Records the error of a line if this is a review. Otherwise returns the error, which ends the reading.
+    fn tolerate(&mut self, error: ConfigError, origin: &Origin, number: usize) -> Result<(), ConfigError> {
+        let Some(errors) = &mut self.errors else { return Err(error) };
+        if errors.len() == MAX_REVIEWED_ERRORS {
+            return Err(ConfigError::TooManyErrors);
+        }
+        errors.push(match error {
+            ConfigError::Line(_) => error.summary(),
+            // The line includes a file that cannot be read.
+            _ => format!("{origin}:{number}: {}", error.summary()),
+        });
+        Ok(())
     }
 
     fn files(&mut self, path: &Path, depth: usize) -> Result<(), ConfigError> {
@@ -262,7 +244,10 @@ impl Reader {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            self.line(origin, number, line, depth)?;
+            if let Err(error) = self.line(origin, number, line, depth) {
+                self.tolerate(error, origin, number)?;
+                continue;
+            }
             if let Some(character) = text::misleading_character(line) {
                 let advice = "It is taken as a part of the value; if that is intended, put the value in quotes.";
                 self.config.warnings.push(format!("{origin}:{number}: {character} {advice}"));
@@ -289,6 +274,7 @@ impl Reader {
             }))
         };
         let words = split_into_words(line).map_err(|reason| at_line(reason, None))?;
+        let takes_sentinel_lines = self.config.sentinel.is_some() || self.errors.is_some();
         match words.split_first() {
             None => Ok(()),
             Some((name, [path])) if name.eq_ignore_ascii_case("include") => {
@@ -300,7 +286,7 @@ impl Reader {
                 self.files(&self.config.dir.join(byte_text::decode_os(path)), depth + 1)
             }
             Some((name, [path])) if name.eq_ignore_ascii_case("dir") && is_current_dir(&self.config, path) => Ok(()),
-            Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && self.config.sentinel.is_some() => {
+            Some((name, words)) if name.eq_ignore_ascii_case("sentinel") && takes_sentinel_lines => {
                 let line =
                     SentinelLine { origin: origin.clone(), number, words: words.to_vec(), hint_for_directive: cause };
                 if words.is_empty() {
@@ -312,23 +298,28 @@ impl Reader {
             Some((name, arguments)) => {
                 self.included.extend(table::find(name).filter(|_| depth > 0).map(|directive| directive.name));
                 apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint_for_directive(name)))?;
-                if is_size_without_digits(name, arguments) {
-                    self.config
-                        .warnings
-                        .push(format!("{origin}:{number}: The value of '{name}' has no number and counts as 0."));
+                let place = format!("{origin}:{number}");
+                if let Some(meaning) = meaning_of_missing_value(name, arguments) {
+                    self.config.warnings.push(format!("{place}: The value of '{name}' {meaning}."));
                 }
+                self.places.extend(table::find(name).map(|directive| (directive.name, place)));
                 Ok(())
             }
         }
     }
 }
 
-/// Returns whether a size directive has a value without digits, such as `""` or `mb`. This happens when a shell script
+/// Says how a value counts that lacks its main part, such as the size `""` or `mb`. This happens when a shell script
 /// expands an unset variable.
-fn is_size_without_digits(name: &str, arguments: &[String]) -> bool {
-    table::find(name)
-        .is_some_and(|directive| matches!(directive.kind, Kind::Bytes { .. } | Kind::BytesOrPercent { .. }))
-        && !arguments.concat().contains(|character: char| character.is_ascii_digit())
+fn meaning_of_missing_value(name: &str, arguments: &[String]) -> Option<&'static str> {
+    let value = arguments.concat();
+    match table::find(name)?.kind {
+        Kind::Bytes { .. } | Kind::BytesOrPercent { .. } if !value.bytes().any(|byte| byte.is_ascii_digit()) => {
+            Some("has no number and counts as 0")
+        }
+        Kind::Master if value.is_empty() => Some("is empty and counts as 'no one'"),
+        _ => None,
+    }
 }
 
 /// Returns whether the relative path `dir` names the directory that is already configured, so that it must not be
@@ -408,7 +399,7 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
         }
         return Ok(());
     }
-    if directive.has_value() {
+    if !matches!(directive.storage, Storage::Line) {
         return directive.assign(config, arguments);
     }
     match (directive.name, arguments) {
@@ -416,8 +407,12 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
             config.rename_command.push((byte_text::decode(old), byte_text::decode(new)));
             Ok(())
         }
-        ("list-max-ziplist-entries" | "list-max-ziplist-value" | "lua-replicate-commands", [_]) => Ok(()),
-        ("loadmodule", [_, ..]) => Err("modules are not in this version of Basalt: leave 'loadmodule' out".into()),
+        ("loadmodule", [path, ..]) => Err(format!(
+            "the module '{}' cannot be loaded: Basalt has neither modules nor their commands. If no client uses them, \
+             leave 'loadmodule' out",
+            path.rsplit('/').next().unwrap_or_default().escape_debug()
+        )
+        .into()),
         ("sentinel", _) => {
             Err("sentinel directive while not in sentinel mode: start it as 'basalt --sentinel FILE', or leave it out"
                 .into())
@@ -436,6 +431,8 @@ pub(super) fn parse_user_line(line: &[u8]) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
 /// Returns a hint for an invalid line: the allowed values, or a similar directive name.
 fn hint_for_directive(name: &str) -> Option<String> {
     match table::find(name) {
+        // The reason has said what to do.
+        Some(directive) if directive.is_absent() || ["loadmodule", "sentinel"].contains(&directive.name) => None,
         Some(directive) => Some(format!("{} takes {}", directive.name, directive.kind.allowed())),
         None => most_similar_directive(name).map(|directive| format!("Did you mean '{}'?", directive.name)),
     }

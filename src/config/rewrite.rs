@@ -14,7 +14,8 @@ use std::{fs, io};
 use tracing::warn;
 
 use super::directives::Config;
-use super::parse::{ConfigError, Reader, parse_user_line, split_into_words};
+use super::error::ConfigError;
+use super::parse::{Reader, parse_user_line, split_into_words};
 use super::replace::replace;
 use super::table::{self, Directive};
 use super::text;
@@ -227,7 +228,7 @@ fn format_directive_lines(directive: &Directive, value: &Setting) -> VecDeque<St
 fn is_default_always_omitted(kind: Kind, default: &Setting) -> bool {
     match (kind, default) {
         (Kind::Addresses | Kind::Master | Kind::Group, _) => true,
-        (Kind::Text | Kind::IpAddress | Kind::Name(_), Setting::Text(text)) => text.is_empty(),
+        (Kind::Text | Kind::IpAddress | Kind::Name(_) | Kind::CpuList, Setting::Text(text)) => text.is_empty(),
         (Kind::Secret, _) => true,
         _ => false,
     }

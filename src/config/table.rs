@@ -124,6 +124,8 @@ pub(super) enum Storage {
     /// The directive controls an unsupported feature and accepts only values that disable the feature. The value is
     /// stored in `Config::kept`.
     Off(Off),
+    /// As `Kept`, but only a file can set the directive: CONFIG GET and CONFIG SET do not know it.
+    Obsolete,
     /// No value is stored. The parser executes or rejects the line directly.
     Line,
 }
@@ -160,7 +162,7 @@ impl Directive {
 
     /// Returns whether the directive stores a value and is therefore visible to CONFIG GET and SET.
     pub fn has_value(&self) -> bool {
-        !matches!(self.storage, Storage::Line)
+        !matches!(self.storage, Storage::Line | Storage::Obsolete)
     }
 
     /// Returns whether the directive controls an unsupported feature and accepts only values that disable it.
@@ -172,7 +174,7 @@ impl Directive {
     pub fn value(&self, config: &Config) -> Setting {
         match self.storage {
             Storage::Field { store, .. } => store(config),
-            Storage::Kept | Storage::Off(_) => {
+            Storage::Kept | Storage::Off(_) | Storage::Obsolete => {
                 config.kept.get(self.name).cloned().unwrap_or_else(|| self.default_value())
             }
             Storage::Line => Setting::Words(Vec::new()),
@@ -199,7 +201,7 @@ impl Directive {
         }
         match self.storage {
             Storage::Field { load, .. } => load(config, &setting),
-            Storage::Kept | Storage::Off(_) => {
+            Storage::Kept | Storage::Off(_) | Storage::Obsolete => {
                 config.kept.insert(self.name, setting);
             }
             Storage::Line => return Err("Bad directive or wrong number of arguments".into()),

@@ -50,6 +50,7 @@ fn start(args: &[&str]) -> Result<Config, String> {
     match from_args(args).map_err(|error| error.to_string())? {
         Startup::Serve(config) => Ok(*config),
         Startup::Print(text) => Err(text),
+        Startup::CheckConfig(review) => Err(review.errors.join("\n")),
         Startup::Check(checker, args) => Err(format!("{checker:?} {args:?}")),
     }
 }
@@ -177,6 +178,8 @@ fn values_are_read_as_redis_reads_them() {
         ("slave-read-only no", "replica-read-only", "no"),
         ("list-max-ziplist-size -1", "list-max-listpack-size", "-1"),
         ("shutdown-on-sigterm now save", "shutdown-on-sigterm", "save now"),
+        ("shutdown-on-sigterm default safe", "shutdown-on-sigterm", "safe"),
+        ("cluster-slot-stats-enabled no net cpu", "cluster-slot-stats-enabled", "cpu net"),
         ("loglevel nothing", "loglevel", "nothing"),
         ("  # comment\n\n\tPORT   17393  \r\n", "port", "17393"),
         ("save \"\"", "save", ""),
@@ -252,7 +255,9 @@ fn errors_include_the_location_and_reason() {
         ("replicaof a x", "Invalid master port"),
         ("bind-source-addr localhost", "argument must be an IP address"),
         ("repl-timeout 0", "argument must be between 1 and 2147483647 inclusive"),
-        ("repl-diskless-load yes", "argument(s) must be one of the following: disabled, on-empty-db, swapdb"),
+        ("repl-diskless-load yes", "argument(s) must be one of the following: disabled, on-empty-db, swapdb, flushdb"),
+        ("server-cpulist all", "argument must be a list of CPUs"),
+        ("locale-collate invalid", "Invalid locale name"),
         ("shutdown-on-sigint save nosave", "shutdown options SAVE and NOSAVE can't be used simultaneously"),
     ];
     for (line, reason) in cases {
@@ -283,8 +288,8 @@ fn errors_say_what_is_allowed() {
 #[test]
 fn unsupported_features_are_rejected_with_an_alternative() {
     let cases = [
-        ("syslog-enabled yes", "needs logging to syslog", "write 'syslog-enabled no'"),
-        ("loadmodule /a.so", "modules", "leave 'loadmodule' out"),
+        ("rdma-port 6379", "needs RDMA", "write 'rdma-port 0'"),
+        ("loadmodule /a.so", "the module 'a.so'", "leave 'loadmodule' out"),
         ("sentinel monitor m 127.0.0.1 1 2", "sentinel mode", "leave it out"),
     ];
     for (line, reason, alternative) in cases {
@@ -604,6 +609,8 @@ fn any_line() -> impl Strategy<Value = String> {
         "replicaof 10.0.0.1 6380",
         "repl-diskless-load swapdb",
         "loglevel debug",
+        "server_cpulist 0-7:2",
+        "io-threads 4",
         "logfile \"\"",
         "logfile \"a b\"",
         "daemonize yes",

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::path::Path;
 
+use super::cpu_list;
 use super::events::KeyspaceEvents;
 use super::fields::{OutputLimit, OutputLimits, Secret};
 use super::names::Name;
@@ -51,7 +52,7 @@ pub enum Kind {
     },
     /// Exactly one of the listed words.
     Choice(&'static [&'static str]),
-    /// One or more of the listed words.
+    /// One or more of the listed words. The first stands for none of the others.
     Choices(&'static [&'static str]),
     Text,
     /// An IP address, or empty.
@@ -63,6 +64,8 @@ pub enum Kind {
     /// An existing directory.
     Directory,
     TitleTemplate,
+    /// Numbers and ranges of CPUs, or empty.
+    CpuList,
     Secret,
     Addresses,
     OutputLimits,
@@ -137,6 +140,8 @@ impl Kind {
                 Err("template format is invalid or contains unknown variables".into())
             }
             Kind::TitleTemplate => Ok(Setting::Text(word.to_owned())),
+            Kind::CpuList if cpu_list::parse(word).is_none() => Err("argument must be a list of CPUs".into()),
+            Kind::CpuList => Ok(Setting::Text(word.to_owned())),
             Kind::Secret => Ok(Setting::Secret(Secret::new(&decode(word)))),
             Kind::KeyspaceEvents => match KeyspaceEvents::parse(word) {
                 Some(events) => Ok(Setting::Text(events.letters())),
@@ -231,6 +236,7 @@ impl Kind {
             Kind::TitleTemplate => {
                 format!("text with the variables {}", proc_title::VARIABLES.map(wrap_in_braces).join(", "))
             }
+            Kind::CpuList => "numbers, FIRST-LAST or FIRST-LAST:STEP, separated by commas; empty for all".to_owned(),
             Kind::Secret => "a password; empty for none".to_owned(),
             Kind::Addresses => {
                 format!("up to {MAX_BIND_ADDRESSES} addresses; * and ::* stand for all, a leading - makes one optional")
@@ -324,14 +330,17 @@ fn read_choice(word: &str, names: &'static [&'static str]) -> Result<&'static st
     name.ok_or_else(|| format!("argument(s) must be one of the following: {}", names.join(", ")).into())
 }
 
-/// Parses a `Kind::Choices` value. Only the `shutdown-on-*` directives use this kind.
+/// Parses a `Kind::Choices` value.
 fn read_choices(words: &[String], names: &'static [&'static str]) -> Result<Setting, Reason> {
     if words.is_empty() {
         return Err("wrong number of arguments".into());
     }
-    let chosen: Vec<&str> = words.iter().map(|word| read_choice(word, names)).collect::<Result<_, _>>()?;
+    let mut chosen: Vec<&str> = words.iter().map(|word| read_choice(word, names)).collect::<Result<_, _>>()?;
     if chosen.contains(&"save") && chosen.contains(&"nosave") {
         return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".into());
+    }
+    if chosen.iter().any(|word| *word != names[0]) {
+        chosen.retain(|word| *word != names[0]);
     }
     let in_table_order = names.iter().filter(|name| chosen.contains(name)).map(|&name| name.to_owned());
     Ok(Setting::Words(in_table_order.collect()))
@@ -438,6 +447,10 @@ fn read_save_points(words: &[String]) -> Result<Setting, Reason> {
 }
 
 fn read_master(words: &[String]) -> Result<Setting, Reason> {
+    // CONFIG GET shows a primary's value as the empty string.
+    if matches!(words, [word] if word.is_empty()) {
+        return Ok(Setting::Words(Vec::new()));
+    }
     let [host, port] = words else { return Err("wrong number of arguments".into()) };
     if host.eq_ignore_ascii_case("no") && port.eq_ignore_ascii_case("one") {
         return Ok(Setting::Words(Vec::new()));

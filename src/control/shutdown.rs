@@ -117,8 +117,16 @@ impl ControlExecutor {
     }
 
     /// Shuts down once the replicas have caught up or `shutdown-timeout` has passed, and the files are written.
-    /// `answer` is sent only if the shutdown is aborted.
+    /// `answer` is sent only if the shutdown is refused or aborted.
     pub(crate) fn shut_down(&mut self, io: &mut ShardIo, how: Shutdown, answer: Option<Answer<bool>>) {
+        if how.safe && self.cluster.as_ref().is_some_and(|cluster| cluster.machine.is_voting_primary()) {
+            const RISK: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
+            if !how.force {
+                warn!("{RISK} Can't exit. Run CLUSTER FAILOVER on a replica first, or use SHUTDOWN without SAFE.");
+                return answer.into_iter().for_each(|answer| answer.send(io, false));
+            }
+            warn!("{RISK} Exit anyway.");
+        }
         if how.saves == Some(false) && self.env.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
             return self.shut_down_during_script(io, how, answer);
         }
@@ -311,8 +319,9 @@ fn shutdown_for(signal: Signal, config: &Config, cluster: Option<&ClusterSide>) 
     let saves = words.has("save").then_some(true).or(words.has("nosave").then_some(false));
     let now = words.has("now");
     let by_default = signal == Signal::Terminate && config.cluster_failover_on_sigterm && !now;
-    let is_safe = || cluster.is_none_or(|cluster| cluster.machine.has_durable_successor());
-    Shutdown { saves, now, force: words.has("force"), fails_over: words.has("failover") || (by_default && is_safe()) }
+    let keeps_data = || cluster.is_none_or(|cluster| cluster.machine.has_durable_successor());
+    let fails_over = words.has("failover") || (by_default && keeps_data());
+    Shutdown { saves, now, force: words.has("force"), safe: words.has("safe"), fails_over }
 }
 
 /// Returns the options of a shutdown in progress after a `later` request has joined it.
@@ -355,7 +364,7 @@ fn online_replicas(status: &Status) -> impl Iterator<Item = &ReplicaStatus> {
 mod tests {
     use super::*;
 
-    const PLAIN: Shutdown = Shutdown { saves: None, now: false, force: false, fails_over: false };
+    const PLAIN: Shutdown = Shutdown { saves: None, now: false, force: false, safe: false, fails_over: false };
 
     #[test]
     fn a_second_shutdown_request_can_add_now_but_not_failover() {

@@ -172,7 +172,12 @@ fn has_unix_listener(path: &Path) -> io::Result<bool> {
 }
 
 /// Opens a UNIX listener; a stale socket file is replaced.
-pub(crate) fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedFd, ListenError> {
+pub(crate) fn listen_unix(
+    path: &Path,
+    permissions: u32,
+    group: Option<u32>,
+    backlog: i32,
+) -> Result<OwnedFd, ListenError> {
     let open = || -> io::Result<OwnedFd> {
         if !has_unix_listener(path)? {
             match std::fs::remove_file(path) {
@@ -183,7 +188,12 @@ pub(crate) fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result
         }
         let socket = Socket::new(Domain::UNIX, Type::STREAM.cloexec(), None)?;
         socket.bind(&SockAddr::unix(path)?)?;
-        // Set the permissions before any client can connect.
+        // Set the group and the permissions before any client can connect.
+        if let Some(group) = group {
+            std::os::unix::fs::chown(path, None, Some(group)).map_err(|error| {
+                io::Error::new(error.kind(), format!("it cannot be given to 'unixsocketgroup': {error}"))
+            })?;
+        }
         if permissions != 0 {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(permissions))?;
         }
@@ -213,13 +223,13 @@ mod tests {
     #[test]
     fn a_unix_socket_with_a_full_accept_queue_is_not_treated_as_stale() {
         let path = std::env::temp_dir().join(format!("basalt-listen-{}", std::process::id()));
-        let busy = listen_unix(&path, 0o600, 0).unwrap();
+        let busy = listen_unix(&path, 0o600, None, 0).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let _waits = std::os::unix::net::UnixStream::connect(&path).unwrap();
-        let error = listen_unix(&path, 0, 1).unwrap_err();
+        let error = listen_unix(&path, 0, None, 1).unwrap_err();
         assert_eq!(error.error.kind(), io::ErrorKind::AddrInUse);
         drop(busy);
-        drop(listen_unix(&path, 0, 1).unwrap());
+        drop(listen_unix(&path, 0, None, 1).unwrap());
         std::fs::remove_file(&path).unwrap();
     }
 

@@ -5,7 +5,8 @@
 //! - Entries are stored in logging order, with ascending IDs.
 //! - Each [`Kind`] of log has one node-wide ID counter, so IDs are unique across shards and the newest entry has the
 //!   highest ID.
-//! - An entry holds at most 32 arguments, each truncated to 128 bytes plus a `... (n more bytes)` suffix.
+//! - An entry holds at most `slowlog-entry-max-argc` arguments, each truncated to `slowlog-entry-max-string-len` bytes
+//!   plus a `... (n more bytes)` suffix.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,10 +17,8 @@ use crate::commands::redaction::RedactedArgs;
 use crate::resp::Writer;
 use crate::types::numbers::parse_i64;
 
-/// The maximum number of arguments stored per entry.
-pub(crate) const MAX_ENTRY_ARGS: usize = 32;
-/// The length at which arguments and the client name are truncated.
-pub(crate) const MAX_ARG_BYTES: usize = 128;
+/// The length at which the client name is truncated.
+const MAX_NAME_BYTES: usize = 128;
 /// The number of entries that SLOWLOG GET returns by default.
 const DEFAULT_GET_COUNT: usize = 10;
 
@@ -66,23 +65,43 @@ pub(crate) struct Sender<'a> {
     pub name: &'a [u8],
 }
 
+/// How much of a command an entry keeps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EntryLimits {
+    /// The number of arguments, including the note on omitted ones. At least 1.
+    pub args: usize,
+    pub arg_bytes: usize,
+}
+
+impl Default for EntryLimits {
+    fn default() -> EntryLimits {
+        EntryLimits { args: 32, arg_bytes: 128 }
+    }
+}
+
 /// One shard's log of the commands that reached a threshold.
 #[derive(Debug)]
 pub(crate) struct CommandLog {
     entries: VecDeque<Entry>,
     max_len: usize,
     threshold: i64,
+    entry_limits: EntryLimits,
     ids: Arc<AtomicU64>,
 }
 
 impl CommandLog {
     /// Creates a log. `ids` is the node-wide ID counter. A negative `threshold` logs nothing, and 0 logs everything.
     pub(crate) fn new(ids: Arc<AtomicU64>, threshold: i64, max_len: usize) -> CommandLog {
-        CommandLog { entries: VecDeque::new(), max_len, threshold, ids }
+        CommandLog { entries: VecDeque::new(), max_len, threshold, entry_limits: EntryLimits::default(), ids }
     }
 
     pub(crate) fn set_threshold(&mut self, threshold: i64) {
         self.threshold = threshold;
+    }
+
+    /// Sets the limits for later entries.
+    pub(crate) fn set_entry_limits(&mut self, limits: EntryLimits) {
+        self.entry_limits = limits;
     }
 
     pub(crate) fn max_len(&self) -> usize {
@@ -108,9 +127,9 @@ impl CommandLog {
             id,
             unix_time_seconds,
             value,
-            args: truncate_arguments(args),
+            args: truncate_arguments(args, self.entry_limits),
             client_addr: sender.addr.to_owned(),
-            client_name: truncated(sender.name, MAX_ARG_BYTES),
+            client_name: truncated(sender.name, MAX_NAME_BYTES),
         });
         self.trim();
     }
@@ -131,9 +150,9 @@ impl CommandLog {
     }
 }
 
-fn truncate_arguments(args: &RedactedArgs<'_>) -> Vec<Vec<u8>> {
-    let kept = if args.len() > MAX_ENTRY_ARGS { MAX_ENTRY_ARGS - 1 } else { args.len() };
-    let mut shown: Vec<Vec<u8>> = (0..kept).map(|i| truncated(args.get(i), MAX_ARG_BYTES)).collect();
+fn truncate_arguments(args: &RedactedArgs<'_>, limits: EntryLimits) -> Vec<Vec<u8>> {
+    let kept = if args.len() > limits.args { limits.args - 1 } else { args.len() };
+    let mut shown: Vec<Vec<u8>> = (0..kept).map(|i| truncated(args.get(i), limits.arg_bytes)).collect();
     if kept < args.len() {
         shown.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
@@ -218,13 +237,13 @@ mod tests {
         let words: Vec<String> =
             (0..40).map(|i| if i % 2 == 1 { format!("k{i}") } else { "v".repeat(8 * i) }).collect();
         let command: OwnedArgs = std::iter::once("mset").chain(words.iter().map(String::as_str)).collect();
-        let shown = truncate_arguments(&plain(&command));
+        let shown = truncate_arguments(&plain(&command), EntryLimits::default());
         assert_eq!(shown.len(), 32);
         assert_eq!(shown[17], "v".repeat(128).into_bytes());
         assert_eq!(shown[19], format!("{}... (16 more bytes)", "v".repeat(128)).into_bytes());
         assert_eq!(shown[31], b"... (10 more arguments)");
         let exact: OwnedArgs = (0..32).map(|i| i.to_string()).collect();
-        assert_eq!(truncate_arguments(&plain(&exact))[31], b"31");
+        assert_eq!(truncate_arguments(&plain(&exact), EntryLimits::default())[31], b"31");
     }
 
     #[test]

@@ -1,8 +1,5 @@
-//! Logging (`loglevel`, `logfile`): writes `tracing` events in Redis's log format to standard output or a file.
-//!
-//! ```text
-//! PID:ROLE DD Mon YYYY HH:MM:SS.mmm LEVEL message
-//! ```
+//! Logging (`loglevel`, `logfile`): writes `tracing` events to standard output or a file, and to the system logger
+//! (`syslog.rs`). `log_line.rs` has the formats.
 //!
 //! | macro | level of redis.conf | mark |
 //! |---|---|---|
@@ -18,33 +15,31 @@
 //!
 //! Knows nothing about what is logged.
 
-use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use tracing::{Event, Level, Subscriber};
-use tracing_subscriber::Registry;
+use tracing::{Event, Subscriber, warn};
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
-use tracing_subscriber::fmt::{FmtContext, MakeWriter};
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::reload;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, Registry, reload};
 
+use super::log_line::Record;
+use super::syslog::{self, Syslog};
 use crate::base::sys;
-use crate::config::LogLevel;
+use crate::config::{Config, LogFormat, LogLevel, LogTimestamp};
 
 /// The minimum interval between checks whether the log file has been rotated.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The role of the process, shown as a letter in each log line.
+/// The role of the process, shown in each log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Master,
@@ -52,20 +47,19 @@ pub(crate) enum Role {
     Sentinel,
 }
 
-impl Role {
-    fn letter(self) -> u8 {
-        match self {
-            Role::Master => b'M',
-            Role::Replica => b'S',
-            Role::Sentinel => b'X',
-        }
-    }
+/// The settings that apply to every line and can change at run time.
+#[derive(Clone, Copy)]
+struct Style {
+    role: Role,
+    format: LogFormat,
+    timestamp: LogTimestamp,
 }
 
 /// Why the log could not be set up.
 #[derive(Debug)]
 pub(crate) enum LogError {
     Open { path: PathBuf, error: io::Error },
+    Syslog(io::Error),
     AlreadySetUp,
 }
 
@@ -77,6 +71,7 @@ impl fmt::Display for LogError {
                 "Can't open the log file {}: {error}. Create its directory and let this user write there, or set 'logfile'.",
                 path.display()
             ),
+            LogError::Syslog(error) => write!(f, "Can't log to syslog: {error}."),
             LogError::AlreadySetUp => f.write_str("The log has already been set up in this process."),
         }
     }
@@ -84,22 +79,59 @@ impl fmt::Display for LogError {
 
 impl std::error::Error for LogError {}
 
-static ROLE: AtomicU8 = AtomicU8::new(b'M');
+static STYLE: Mutex<Style> =
+    Mutex::new(Style { role: Role::Master, format: LogFormat::Legacy, timestamp: LogTimestamp::Legacy });
+static SYSLOG: OnceLock<Syslog> = OnceLock::new();
 static LOST_LINES: AtomicU64 = AtomicU64::new(0);
 static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
 /// Sends the events of all threads to `logfile`, or to standard output if it is empty. Call this once per process, and
 /// after daemonizing, which closes standard output.
-pub(crate) fn init(level: LogLevel, logfile: &OsStr) -> Result<(), LogError> {
-    let sink = match logfile.is_empty() {
+pub(crate) fn init(config: &Config) -> Result<(), LogError> {
+    let sink = match config.logfile.is_empty() {
         true => Sink::Stdout,
-        false => Sink::File(Mutex::new(LogFile::open(Path::new(logfile))?)),
+        false => Sink::File(Mutex::new(LogFile::open(Path::new(&config.logfile))?)),
     };
-    let (filter, handle) = reload::Layer::new(filter(level));
-    let lines = tracing_subscriber::fmt::layer().event_format(RedisLogFormat).with_ansi(false).with_writer(sink);
-    let subscriber = tracing_subscriber::registry().with(filter).with(lines);
-    subscriber.try_init().map_err(|_| LogError::AlreadySetUp)?;
+    set_style(config);
+    if config.syslog_enabled {
+        let syslog = Syslog::start(&config.syslog_ident, config.syslog_facility).map_err(LogError::Syslog)?;
+        SYSLOG.set(syslog).map_err(|_| LogError::AlreadySetUp)?;
+    }
+    let (filter, handle) = reload::Layer::new(filter(config.loglevel));
+    tracing_subscriber::registry().with(filter).with(sink).try_init().map_err(|_| LogError::AlreadySetUp)?;
+    if config.syslog_enabled && !Path::new(syslog::SOCKET_PATH).exists() {
+        warn!("'syslog-enabled' has no effect until a system logger listens at {}.", syslog::SOCKET_PATH);
+    }
     LEVEL.set(handle).map_err(|_| LogError::AlreadySetUp)
+}
+
+/// Fails if [`init`] could not open `logfile`. Creates nothing.
+pub(crate) fn check_file(config: &Config) -> Result<(), LogError> {
+    let path = Path::new(&config.logfile);
+    let checked = match path.parent() {
+        _ if config.logfile.is_empty() => Ok(()),
+        _ if path.is_dir() => Err(io::Error::from_raw_os_error(libc::EISDIR)),
+        Some(folder) if !path.exists() => sys::check_writable(&folder.join(".")),
+        _ => sys::check_writable(path),
+    };
+    checked.map_err(|error| LogError::Open { path: path.to_owned(), error })
+}
+
+/// Gives the system logger a moment to take the last lines. Call this before the process exits.
+pub(crate) fn flush() {
+    if let Some(syslog) = SYSLOG.get() {
+        syslog.flush();
+    }
+}
+
+fn style() -> MutexGuard<'static, Style> {
+    STYLE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Applies `log-format` and `log-timestamp-format` to subsequent lines.
+pub(crate) fn set_style(config: &Config) {
+    let mut style = style();
+    (style.format, style.timestamp) = (config.log_format, config.log_timestamp_format);
 }
 
 /// Changes the log level of the whole process. Has no effect before `init`.
@@ -110,9 +142,9 @@ pub(crate) fn set_level(level: LogLevel) {
     }
 }
 
-/// Changes the role letter for subsequent lines.
+/// Changes the role for subsequent lines.
 pub(crate) fn set_role(role: Role) {
-    ROLE.store(role.letter(), Ordering::Relaxed);
+    style().role = role;
 }
 
 /// Returns the number of lines that could not be written since start-up.
@@ -131,73 +163,30 @@ fn filter(level: LogLevel) -> LevelFilter {
     }
 }
 
-struct RedisLogFormat;
-
-impl<S, N> FormatEvent<S, N> for RedisLogFormat
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-{
-    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let role = char::from(ROLE.load(Ordering::Relaxed));
-        let mark = mark(event.metadata().level());
-        write!(writer, "{}:{role} {} {mark} ", std::process::id(), LocalTime::of(SystemTime::now()))?;
-        context.field_format().format_fields(writer.by_ref(), event)?;
-        writeln!(writer)
-    }
-}
-
-fn mark(level: &Level) -> char {
-    match *level {
-        Level::ERROR | Level::WARN => '#',
-        Level::INFO => '*',
-        Level::DEBUG => '-',
-        Level::TRACE => '.',
-    }
-}
-
-/// A time in the machine's time zone, printed as `21 Nov 2026 00:39:10.983`.
-struct LocalTime {
-    calendar: sys::CalendarTime,
-    milliseconds: u32,
-}
-
-impl LocalTime {
-    fn of(moment: SystemTime) -> LocalTime {
-        let since_epoch = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
-        let calendar = sys::local_time(since_epoch.as_secs());
-        LocalTime { calendar, milliseconds: since_epoch.subsec_millis() }
-    }
-}
-
-impl fmt::Display for LocalTime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-        let time = &self.calendar;
-        let month = usize::try_from(time.tm_mon).ok().and_then(|month| MONTHS.get(month)).unwrap_or(&"???");
-        let year = i64::from(time.tm_year) + 1900;
-        let (day, hour, minute, second) = (time.tm_mday, time.tm_hour, time.tm_min, time.tm_sec);
-        write!(f, "{day:02} {month} {year} {hour:02}:{minute:02}:{second:02}.{:03}", self.milliseconds)
-    }
-}
-
 /// The destination of log lines.
 enum Sink {
     Stdout,
     File(Mutex<LogFile>),
 }
 
-impl<'a> MakeWriter<'a> for Sink {
-    type Writer = &'a Sink;
-
-    fn make_writer(&'a self) -> &'a Sink {
-        self
+impl<S: Subscriber> Layer<S> for Sink {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut message = String::new();
+        // This fails only if a `Display` implementation does. The line then has the text up to that point.
+        let _ = DefaultFields::new().format_fields(Writer::new(&mut message), event);
+        let (level, time) =
+            (*event.metadata().level(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let Style { role, format, timestamp } = *style();
+        self.write(Record { role, level, time, message: &message }.line(format, timestamp).as_bytes());
+        if let Some(syslog) = SYSLOG.get() {
+            syslog.send(level, time, &message);
+        }
     }
 }
 
-impl Write for &Sink {
+impl Sink {
     /// Writes a whole line. A failure is counted but not returned, because callers could not handle it.
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+    fn write(&self, line: &[u8]) {
         let written = match self {
             Sink::Stdout => io::stdout().lock().write_all(line).and_then(|()| io::stdout().lock().flush()),
             Sink::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).append(line, Instant::now()),
@@ -205,11 +194,6 @@ impl Write for &Sink {
         if written.is_err() {
             LOST_LINES.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -273,8 +257,7 @@ mod tests {
         let _ = std::fs::remove_file(&path);
         let sink = Sink::File(Mutex::new(LogFile::open(&path).unwrap()));
         let (filter_layer, handle) = reload::Layer::new(filter(level));
-        let lines = tracing_subscriber::fmt::layer().event_format(RedisLogFormat).with_ansi(false).with_writer(sink);
-        let subscriber = tracing_subscriber::registry().with(filter_layer).with(lines);
+        let subscriber = tracing_subscriber::registry().with(filter_layer).with(sink);
         tracing::subscriber::with_default(subscriber, || log(&|level| handle.reload(filter(level)).unwrap()));
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::remove_dir_all(&folder).unwrap();
@@ -338,7 +321,7 @@ mod tests {
         let before = lost_lines();
         let log = LogFile::open(Path::new("/dev/full")).unwrap();
         let sink = Sink::File(Mutex::new(log));
-        assert_eq!((&sink).write(b"line\n").unwrap(), 5);
+        sink.write(b"line\n");
         assert_eq!(lost_lines(), before + 1);
     }
 

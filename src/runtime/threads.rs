@@ -141,15 +141,21 @@ fn park_on_panic_at_start() {
 
 /// Binds this thread to some of the [`available_cpus`](super::available_cpus).
 pub fn bind_to(cpus: &[usize]) {
+    if let Err(error) = set_affinity(cpus) {
+        warn!("An executor cannot be bound to its CPU: {error}");
+    }
+}
+
+/// Restricts this thread, and the threads that it starts later, to those of `cpus` that the cgroup allows. Fails if it
+/// allows none.
+pub(crate) fn set_affinity(cpus: &[usize]) -> io::Result<()> {
     // SAFETY: an all-zero set is a valid one, and `CPU_SET` checks its index. The kernel reads the set only.
     let result = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
         libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set)
     };
-    if result != 0 {
-        warn!("An executor cannot be bound to its CPU: {}", io::Error::last_os_error());
-    }
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 #[cfg(test)]

@@ -75,18 +75,20 @@ fn epoch(value: &str) -> Result<u64, &'static str> {
 }
 
 impl Sentinel {
-    /// Loads directives, each without the leading word `sentinel`. An error comes with the index of the offending line.
-    pub(crate) fn load(&mut self, lines: &[Vec<String>]) -> Result<(), (usize, String)> {
+    /// Loads the valid directives, each without the leading word `sentinel`. Each error comes with the index of its
+    /// line.
+    pub(crate) fn load(&mut self, lines: &[Vec<String>]) -> Result<(), Vec<(usize, String)>> {
+        let mut errors = Vec::new();
         for pass in 0..=2 {
             for (index, words) in lines.iter().enumerate() {
                 let words: Vec<&str> = words.iter().map(String::as_str).collect();
                 if words.first().is_some_and(|name| load_pass(name) == pass) {
-                    self.load_line(&words).map_err(|error| (index, error))?;
+                    errors.extend(self.load_line(&words).err().map(|error| (index, error)));
                 }
             }
         }
         self.unsaved = false;
-        Ok(())
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
     }
 
     fn load_line(&mut self, words: &[&str]) -> Result<(), String> {

@@ -18,7 +18,7 @@ use super::store::Store;
 use super::{Action, Event, Sentinel};
 use crate::base::random::{random_hex, random_u64};
 use crate::commands::Error;
-use crate::config::Config;
+use crate::config::{Config, ConfigError, SentinelLine};
 use crate::net::{Links, Resolver, Target, resolver};
 use crate::observe::daemon::{Signals, with_default_signals};
 use crate::resp::reply::{self, MAX_REPLY_BYTES};
@@ -71,12 +71,9 @@ pub(crate) struct Watcher {
 pub(crate) fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String> {
     let Some(lines) = &config.sentinel else { return Ok(None) };
     let (store, directives) = Store::open(config, lines)?;
-    let line = |words: &Vec<String>| lines.iter().find(|line| line.words == *words);
-    let mut machine = Sentinel::new(random_u64(), 0);
-    machine.load(&directives).map_err(|(index, error)| match line(&directives[index]) {
-        Some(line) => line.error(error).to_string(),
-        None => format!("Invalid line 'sentinel {} ...' in the saved state: {error}", directives[index][0]),
-    })?;
+    store.check_writable(config)?;
+    let mut machine = load_directives(lines, &directives, ConfigError::to_string).map_err(|mut all| all.remove(0))?;
+    store.create()?;
     machine.log_level = config.loglevel;
     let identity = &mut machine.identity;
     identity.port = config.replication_port();
@@ -93,6 +90,34 @@ pub(crate) fn load(config: &Config) -> Result<Option<(Sentinel, Store)>, String>
         );
     }
     Ok(Some((machine, store)))
+}
+
+/// Returns all errors that [`load`] could report, one line each. Writes nothing.
+pub(crate) fn check(config: &Config) -> Vec<String> {
+    let Some(lines) = &config.sentinel else { return Vec::new() };
+    let (store, directives) = match Store::open(config, lines) {
+        Ok(opened) => opened,
+        Err(error) => return vec![error],
+    };
+    let mut errors = load_directives(lines, &directives, ConfigError::summary).err().unwrap_or_default();
+    errors.extend(store.check_writable(config).err());
+    errors
+}
+
+/// Builds the state machine from `directives`, or fails with at least one error. `show` formats the error of a
+/// directive that is one of the configuration's `lines`.
+fn load_directives(
+    lines: &[SentinelLine],
+    directives: &[Vec<String>],
+    show: fn(&ConfigError) -> String,
+) -> Result<Sentinel, Vec<String>> {
+    let describe = |(index, error): (usize, String)| match lines.iter().find(|line| line.words == directives[index]) {
+        Some(line) => show(&line.error(error)),
+        None => format!("Invalid line 'sentinel {} ...' in the saved state: {error}", directives[index][0]),
+    };
+    let mut machine = Sentinel::new(random_u64(), 0);
+    machine.load(directives).map_err(|errors| errors.into_iter().map(describe).collect::<Vec<_>>())?;
+    Ok(machine)
 }
 
 /// Starts monitoring.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
 use super::directives::is_group_directive;
+use crate::base::sys;
 use crate::config::{self, Config, LineOrigin, SentinelLine};
 use crate::types::byte_text;
 use crate::types::quote::split_quoted;
@@ -32,22 +33,33 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens the store, and returns it with the initial directives, each without the leading word `sentinel`. The error
-    /// text is for the operator.
+    /// Reads the store, and returns it with the initial directives, each without the leading word `sentinel`. Writes
+    /// nothing. The error text is for the operator.
     pub(crate) fn open(config: &Config, lines: &[SentinelLine]) -> Result<(Store, Vec<Vec<String>>), String> {
         let configured = deduplicate(config.file.as_deref(), lines);
         let path = configured.iter().rev().find_map(|words| match &words[..] {
             [name, path] if name.eq_ignore_ascii_case("state-file") => Some(PathBuf::from(byte_text::decode_os(path))),
             _ => None,
         });
-        let Some(path) = path else {
-            check_writable(config)?;
-            return Ok((Store::default(), configured));
-        };
-        let kept = read(&path).map_err(|error| format!("The state file {} cannot be used: {error}", path.display()))?;
+        let Some(path) = path else { return Ok((Store::default(), configured)) };
+        let kept = read(&path).map_err(|error| unusable(&path, &error))?;
         let store = Store { state_file: Some(path), configured };
         let directives = store.merge(kept);
         Ok((store, directives))
+    }
+
+    /// Checks that the state can be saved. Writes nothing.
+    pub(crate) fn check_writable(&self, config: &Config) -> Result<(), String> {
+        let Some(path) = &self.state_file else { return check_config_file_is_writable(config) };
+        let new_in = path.parent().filter(|_| !path.exists());
+        new_in.map_or(Ok(()), |folder| sys::check_writable(&folder.join("."))).map_err(|error| unusable(path, &error))
+    }
+
+    /// Creates a missing state file with mode 0600, because it may come to hold passwords.
+    pub(crate) fn create(&self) -> Result<(), String> {
+        let Some(path) = self.state_file.as_ref().filter(|path| !path.exists()) else { return Ok(()) };
+        let created = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
+        created.map(drop).map_err(|error| unusable(path, &error))
     }
 
     /// Returns whether the configuration overrides this directive.
@@ -99,12 +111,15 @@ impl Store {
     }
 }
 
-/// Checks that the configuration file is writable.
-fn check_writable(config: &Config) -> Result<(), String> {
+fn unusable(state_file: &Path, error: &io::Error) -> String {
+    format!("The state file {} cannot be used: {error}", state_file.display())
+}
+
+fn check_config_file_is_writable(config: &Config) -> Result<(), String> {
     let Some(file) = &config.file else {
         return Err("Sentinel needs config file on disk to save state. Exiting... Start it as: basalt --sentinel /path/to/sentinel.conf".to_owned());
     };
-    OpenOptions::new().append(true).open(file).map(drop).map_err(|error| {
+    sys::check_writable(file).map_err(|error| {
         format!(
             "Sentinel config file {} is not writable: {error}. Exiting... Let this user write to it, or name a \
              'sentinel state-file'.",
@@ -158,11 +173,10 @@ fn words(line: &str) -> Option<Vec<String>> {
     Some(words.collect()).filter(|words: &Vec<String>| !words.is_empty())
 }
 
-/// Reads the directives of a state file. A missing file is created with mode 0600, because it may come to hold
-/// passwords.
+/// Reads the directives of a state file. A missing file has none.
 fn read(path: &Path) -> io::Result<Vec<Vec<String>>> {
     if !path.try_exists()? {
-        OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        return Ok(Vec::new());
     }
     let text = fs::read_to_string(path)?;
     let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

@@ -100,8 +100,11 @@ fn directives_without_effect_say_so() {
     sources(&root().join("src"), &mut files);
     files.retain(|path| !path.ends_with("config/tests.rs"));
     let text: String = files.iter().map(|path| fs::read_to_string(path).expect("a source")).collect();
+    let with_fields = fs::read_to_string(root().join("src/config/directives.rs")).expect("a source");
     for directive in table::all().filter(|directive| directive.has_value() && !directive.is_absent()) {
-        let is_read = reads(&text, &directive.name.replace('-', "_"));
+        // Other structs may have a field that is named like a directive without one.
+        let has_field = with_fields.contains(&format!("(\"{}\",", directive.name));
+        let is_read = has_field && reads(&text, &directive.name.replace('-', "_"));
         assert_eq!(!is_read, directive.has_no_effect(), "{}: {}", directive.name, directive.doc);
     }
 }

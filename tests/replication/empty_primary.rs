@@ -59,7 +59,12 @@ fn wait_for_refusal(replica: &Node) {
 
 #[test]
 fn a_watched_replica_keeps_its_data_until_it_is_told_to_copy() {
-    let cases = vec![(Basalt(2), "disabled", 0), (Basalt(1), "swapdb", 3), (Redis, "on-empty-db", 3)];
+    let cases = vec![
+        (Basalt(2), "disabled", 0),
+        (Basalt(1), "swapdb", 3),
+        (Basalt(1), "flushdb", 3),
+        (Redis, "on-empty-db", 3),
+    ];
     in_parallel(cases, |&(kind, load, writes)| {
         let (mut primary, replica) = group(kind, &[("repl-diskless-load", load)]);
         let (_sentinel, before) = (watch(&replica), replica.info());

@@ -98,18 +98,18 @@ fn basalts_own_options_are_checked() {
     }
 }
 
-/// An unimplemented feature may be configured off, but not on.
+/// A missing feature whose absence would lose protection may be configured off, but not on.
 #[test]
 fn features_that_are_missing_are_refused_when_switched_on() {
-    let launch = Launch::basalt().args(&["--bio_cpulist", "0"]);
+    let launch = Launch::basalt().args(&["--socket-mark-id", "7"]);
     if launch.flavour() == Flavour::Redis {
         crate::common::skip("a redis-server plays Basalt here, and has all its features");
         return;
     }
     let (status, said) = launch.run();
     assert_eq!(status.code(), Some(1), "{said}");
-    assert!(said.contains("bio_cpulist"), "{said}");
-    Server::basalt(&["--bio_cpulist", "", "--appendonly", "no", "--save", ""]).assert_healthy();
+    assert!(said.contains("socket-mark-id"), "{said}");
+    Server::basalt(&["--socket-mark-id", "0", "--appendonly", "no", "--save", ""]).assert_healthy();
 }
 
 #[test]

@@ -189,7 +189,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(SYNC_FLAGS),
     command("shutdown", -1, Server::Shutdown)
         .about("1.0.0", "O(N) when saving, where N is the number of keys; otherwise O(1).", "Shuts down the server.")
-        .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [FAILOVER]")
+        .syntax("[NOSAVE | SAVE] [NOW] [FORCE] [ABORT] [SAFE] [FAILOVER]")
         .flags(ADMIN.or(Flags::NO_MULTI).or(Flags::ALLOW_BUSY).or(Flags::BARRIER)),
     replicaof("slaveof")
         .about("1.0.0", COMPLEXITY_O1, "Makes the server a replica of another, or a primary.")

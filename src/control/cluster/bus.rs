@@ -67,12 +67,15 @@ fn send_limit_bytes(config: &Config) -> usize {
     }
 }
 
+/// Returns the port of the bus. The error is a message for the operator.
+pub(super) fn port(config: &Config) -> Result<u16, &'static str> {
+    config.bus_port().ok_or("The port of the cluster bus, 10000 above that for clients, would lie above 65535. Use a port up to 55535, or set 'cluster-port'.")
+}
+
 impl Bus {
     /// Binds the bus port. The error is a message for the operator.
     pub(super) fn open(config: &Config) -> Result<Bus, String> {
-        let port = config.bus_port().ok_or(
-            "The port of the cluster bus, 10000 above that for clients, would lie above 65535. Use a port up to 55535, or set 'cluster-port'.",
-        )?;
+        let port = port(config)?;
         Ok(Bus {
             port,
             listeners: listeners::open_single(config, port, LISTENER_TOKEN)?,

@@ -394,7 +394,7 @@ impl ClusterSide {
 }
 
 /// Checks that the other directives are compatible with cluster mode.
-fn check_config(config: &Config) -> Result<(), &'static str> {
+pub(crate) fn check_config(config: &Config) -> Result<(), &'static str> {
     if config.sentinel.is_some() {
         Err("A Sentinel cannot be a node of a cluster: remove 'cluster-enabled yes'.")
     } else if config.replicaof.is_some() {
@@ -402,7 +402,7 @@ fn check_config(config: &Config) -> Result<(), &'static str> {
     } else if (if config.tls_cluster { config.tls_port } else { config.port }) == 0 {
         Err("A node of a cluster needs a 'port', or a 'tls-port' together with 'tls-cluster yes'.")
     } else {
-        Ok(())
+        bus::port(config).map(drop)
     }
 }
 

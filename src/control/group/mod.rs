@@ -79,9 +79,7 @@ impl GroupSide {
             }
             return Ok(None);
         };
-        if config.cluster_enabled || config.sentinel.is_some() {
-            return Err("The 'group' directive is not allowed in cluster or Sentinel mode.".into());
-        }
+        check_config(config)?;
         let (file, saved) = StateFile::open(&line, startup::finds_log(config))?;
         let is_outside =
             |primary: &PrimaryAddress| saved.raft.is_none() && !line.addresses.contains(&primary.to_member());
@@ -214,6 +212,14 @@ impl GroupSide {
             warn!("Group: {problem}");
         }
     }
+}
+
+/// Checks that the other directives allow the node to be a member of a group.
+pub(crate) fn check_config(config: &Config) -> Result<(), &'static str> {
+    if config.cluster_enabled || config.sentinel.is_some() {
+        return Err("The 'group' directive is not allowed in cluster or Sentinel mode.");
+    }
+    Ok(())
 }
 
 fn settings(config: &Config, line: &GroupLine) -> Settings {

@@ -1,5 +1,6 @@
 //! The node's listening sockets: the `bind` addresses with `port` and `tls-port`, shared by all shards; one port per
-//! shard with `core-endpoints`; and `unixsocket` with `unixsocketperm`. Applies `tcp-backlog` and `tcp-keepalive`.
+//! shard with `core-endpoints`; and `unixsocket` with `unixsocketperm` and `unixsocketgroup`. Applies `tcp-backlog` and
+//! `tcp-keepalive`.
 //! Connections are accepted or refused in `accepting.rs`.
 //!
 //! A configuration change opens missing listeners and closes unwanted ones. The rest are untouched, so clients that
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
+use crate::base::sys;
 use crate::config::Config;
 use crate::net::{self, ListenError, OwnListener};
 use crate::runtime::SocketId;
@@ -45,6 +47,18 @@ pub(crate) struct NewListeners {
     pub wanted: Vec<(u32, SocketAddr)>,
 }
 
+/// Returns the ID of `unixsocketgroup`, if the node has a Unix socket. A number needs no entry in /etc/group.
+pub(crate) fn unix_socket_group(config: &Config) -> Result<Option<u32>, String> {
+    let name = &config.unixsocketgroup;
+    if name.is_empty() || config.unixsocket.is_empty() {
+        return Ok(None);
+    }
+    let failed = |reason: String| format!("The 'unixsocketgroup' {} cannot be used: {reason}.", name.display());
+    let named = sys::group_id(name).map_err(|error| failed(error.to_string()))?;
+    let id = named.or_else(|| name.to_str()?.parse().ok());
+    id.map(Some).ok_or_else(|| failed("there is no such group. Give a name from /etc/group, or a number".to_owned()))
+}
+
 /// Opens the node's initial listening sockets and returns them grouped by shard.
 pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, String> {
     let nothing: Vec<_> = (0..shards).map(|_| Vec::new()).collect();
@@ -53,8 +67,9 @@ pub(crate) fn open(config: &Config, shards: usize) -> Result<Vec<Listeners>, Str
     let mut listeners = open_tcp(config, &nothing, ADDRESS_RELEASE_TIMEOUT).map_err(aborting)?.opened;
     if !config.unixsocket.is_empty() {
         let backlog = config.tcp_backlog as i32;
-        let fd = net::listen_unix(Path::new(&config.unixsocket), config.unixsocketperm, backlog)
-            .map_err(|error| error.to_string())?;
+        let fd =
+            net::listen_unix(Path::new(&config.unixsocket), config.unixsocketperm, unix_socket_group(config)?, backlog)
+                .map_err(|error| error.to_string())?;
         listeners[0].push((LISTENER_UNIX, fd));
     }
     if listeners.iter().all(Vec::is_empty) {

@@ -15,7 +15,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::redaction::RedactedArgs;
 use crate::commands::{Command, Flags, keys};
 use crate::config::Config;
-use crate::observe::commandlog::{CommandLog, Kind, Sender};
+use crate::observe::commandlog::{CommandLog, EntryLimits, Kind, Sender};
 use crate::observe::hotkeys::{Cost, HotKeys, Times};
 use crate::observe::latency::LatencyMonitor;
 use crate::observe::slot_stats::{SlotStats, Usage};
@@ -84,6 +84,7 @@ impl Metrics {
     }
 
     pub(crate) fn configure(&mut self, config: &Config) {
+        let (args, arg_bytes) = (config.slowlog_entry_max_argc as usize, config.slowlog_entry_max_string_len as usize);
         for (kind, threshold, max_len) in [
             (Kind::Slow, config.slowlog_log_slower_than, config.slowlog_max_len),
             (Kind::LargeRequest, config.commandlog_request_larger_than, config.commandlog_large_request_max_len),
@@ -91,9 +92,11 @@ impl Metrics {
         ] {
             self.log(kind).set_threshold(threshold);
             self.log(kind).set_max_len(max_len as usize);
+            self.log(kind).set_entry_limits(EntryLimits { args, arg_bytes });
         }
         self.latency.set_threshold_ms(config.latency_monitor_threshold);
-        self.slots.set_enabled(config.cluster_slot_stats_enabled && (config.cluster_enabled || config.core_endpoints));
+        let counts_slots = ["yes", "cpu", "net"].iter().any(|word| config.cluster_slot_stats_enabled.has(word));
+        self.slots.set_enabled(counts_slots && (config.cluster_enabled || config.core_endpoints));
         self.logged_from_nanoseconds = logged_from_nanoseconds(config);
         self.update_threshold();
         self.stats.set_latency_tracking(if config.latency_tracking {

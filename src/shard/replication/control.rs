@@ -67,6 +67,8 @@ pub(crate) struct Shutdown {
     pub now: bool,
     /// Exit even if saving fails.
     pub force: bool,
+    /// A primary that has slots in a cluster refuses to exit, unless `force` is set.
+    pub safe: bool,
     /// A primary in a cluster first hands its slots to a replica.
     pub fails_over: bool,
 }

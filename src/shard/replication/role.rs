@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::config::Config;
-use crate::observe::logging;
+use crate::observe::{logging, oom_score};
 use crate::runtime::time_slice;
 use crate::runtime::time_slice::Work;
 use crate::session::client::Client;
@@ -116,6 +116,9 @@ impl Shard {
         if self.env.config.sentinel.is_none() {
             let is_replica = if role == Role::Restoring { Role::of(&self.env.config) } else { role }.is_replica();
             logging::set_role(if is_replica { logging::Role::Replica } else { logging::Role::Master });
+            if self.env.id == 0 {
+                oom_score::set_role(is_replica);
+            }
         }
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();

@@ -21,7 +21,7 @@ use crate::base::{cgroup, memory};
 use crate::config::table::{self, Feature};
 use crate::config::{self, Config, Origin, PrimaryAddress};
 use crate::net::tls;
-use crate::observe::logging;
+use crate::observe::{logging, oom_score};
 use crate::runtime::{Core, file_limit};
 use crate::shard::control::ControlRequest;
 use crate::shard::limits::THREAD_POLL;
@@ -79,9 +79,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             false => None,
         };
         // Change directory even if the value is unchanged: the directory may have been replaced.
-        if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")) {
-            std::env::set_current_dir(&new.dir).map_err(|error| config_set_error_text("dir", &error.to_string()))?;
-        }
+        configure_process(&current, &new, pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")))?;
         // Nothing fails from here on.
         if newcomers.is_some() {
             balancing::start(&core);
@@ -92,6 +90,9 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
         if is_changed("loglevel") {
             logging::set_level(new.loglevel);
         }
+        logging::set_style(&new);
+        let warnings = changed.iter().filter_map(|change| change.directive.no_effect_warning(&new));
+        warnings.for_each(|warning| warn!("CONFIG SET: {warning}"));
         if is_changed("maxmemory") {
             new.log_maxmemory();
             warn_of_lower_limit(&new);
@@ -103,6 +104,23 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
         Ok(())
     });
     set.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
+}
+
+/// Applies the OOM score and the working directory, both or neither. On failure, returns the error reply.
+fn configure_process(current: &Config, new: &Config, sets_dir: bool) -> Result<(), String> {
+    let sets_mode = new.oom_score_adj != current.oom_score_adj;
+    let sets_score = sets_mode || new.oom_score_adj_values != current.oom_score_adj_values;
+    if sets_score && !oom_score::configure(new) {
+        let name = if sets_mode { "oom-score-adj" } else { "oom-score-adj-values" };
+        return Err(config_set_error_text(name, "Failed to set current oom_score_adj. Check server logs."));
+    }
+    if sets_dir && let Err(error) = std::env::set_current_dir(&new.dir) {
+        if sets_score {
+            oom_score::configure(current);
+        }
+        return Err(config_set_error_text("dir", &error.to_string()));
+    }
+    Ok(())
 }
 
 /// Opens the configured listeners for newly added shards. The error text is meant for the operator.

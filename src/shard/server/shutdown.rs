@@ -18,7 +18,8 @@ use crate::shard::{Message, Shard, ShardIo};
 pub(super) async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
     let has = |word: &str| (1..args.len()).any(|i| args.is(i, word));
-    let known = |i: usize| ["save", "nosave", "now", "force", "failover", "abort"].iter().any(|word| args.is(i, word));
+    let known =
+        |i: usize| ["save", "nosave", "now", "force", "safe", "failover", "abort"].iter().any(|word| args.is(i, word));
     if !(1..args.len()).all(known) || (has("save") && has("nosave")) || (has("abort") && args.len() > 2) {
         return Err(Error::Syntax);
     }
@@ -34,7 +35,7 @@ pub(super) async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
     }
     warn!("User requested shutdown...");
     let saves = has("save").then_some(true).or(has("nosave").then_some(false));
-    let how = Shutdown { saves, now: has("now"), force: has("force"), fails_over: has("failover") };
+    let how = Shutdown { saves, now: has("now"), force: has("force"), safe: has("safe"), fails_over: has("failover") };
     let ends = ask_control(&call.core, |answer| ControlRequest::ShutDown { how, answer });
     // An answer means that the shutdown failed. Otherwise the connection ends with the process.
     ends.await.map_or(Ok(Out::default()), |_| Err(Error::text("ERR Errors trying to SHUTDOWN. Check logs.")))

@@ -216,6 +216,11 @@ impl ReplicaSide {
             DisklessLoad::Disabled => false,
             DisklessLoad::OnEmptyDb => keys == 0,
             DisklessLoad::Swapdb => true,
+            // Keep the old keys while they may be the only copy: the primary may have restarted empty, or a group may
+            // need them for its majority.
+            DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad => {
+                keys == 0 || !(self.guard.is_inspecting() || config.group.is_some())
+            }
         };
         let to = if from_socket { "to parser" } else { "to disk" };
         match size {

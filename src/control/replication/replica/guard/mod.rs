@@ -113,6 +113,11 @@ impl Guard {
         *self = Guard { watched_ms, recent_until_ms: now_ms + RECENT_SYNC_WINDOW_MS, ..Guard::default() };
     }
 
+    /// Returns whether the snapshot that is arriving may still be refused.
+    pub(crate) fn is_inspecting(&self) -> bool {
+        self.inspection.is_some()
+    }
+
     pub(crate) fn refusal(&self, now_ms: u64) -> Option<SyncRefusal> {
         let fails_over = now_ms <= self.refusal.as_ref()?.fails_over_until_ms;
         Some(if fails_over { SyncRefusal::EmptyPrimary } else { SyncRefusal::Diverged })

@@ -3,8 +3,10 @@
 //! Opens the listeners, starts one executor per shard plus the control executor, adds shards on request, and waits for
 //! all executors to exit.
 //!
-//! Applies the start-up directives, such as `dir`, `shards`, `pin`, `io-driver` and `rename-command`, and lowers
-//! `maxclients` to fit the limit on open files.
+//! Applies the start-up directives, such as `dir`, `shards`, `server-cpulist`, `pin`, `io-driver` and
+//! `rename-command`, and lowers `maxclients` to fit the limit on open files.
+
+mod check_config;
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -14,6 +16,7 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use tracing::{error, info, warn};
 
+use crate::acl::file::DeclaredUsers;
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
@@ -26,8 +29,9 @@ use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::control::group::GroupSide;
 use crate::control::persistence::{self as data, StartupFiles};
 use crate::control::{ControlExecutor, Opened};
+use crate::net::tls;
 use crate::observe::daemon::{self, ParentPipe, PidFile, Signals, Supervisor};
-use crate::observe::logging;
+use crate::observe::{logging, oom_score};
 use crate::persistence::check;
 use crate::ports::OpenPorts;
 use crate::runtime;
@@ -64,13 +68,14 @@ pub fn main() -> ExitCode {
         Ok(Startup::Check(checker, args)) => {
             return if check::main(checker, &args) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
         }
+        Ok(Startup::CheckConfig(review)) => return check_config::main(&review),
         Err(error) => {
             eprintln!("{error}");
             return ExitCode::from(error.exit_code());
         }
     };
     let mut launcher = None;
-    match serve(config, &mut launcher) {
+    let code = match serve(config, &mut launcher) {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             error!("{message}");
@@ -80,16 +85,20 @@ pub fn main() -> ExitCode {
             }
             ExitCode::FAILURE
         }
-    }
+    };
+    logging::flush();
+    code
 }
 
 /// Serves until shutdown. The error message is meant for the operator. If the process daemonizes, `launcher` is set to
 /// a pipe to the parent process, so that the caller can forward the error.
 fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), String> {
     daemon::ignore_signals();
-    let commands = renamed_commands(&config)?;
-    std::env::set_current_dir(&config.dir)
-        .map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.display()))?;
+    let (commands, errors) = renamed_commands(&config);
+    errors.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))?;
+    enter_dir(&config)?;
+    // Threads inherit their CPUs, so this must happen before any is started.
+    let cpu_warning = keep_to_listed_cpus(&config);
     let supervisor = Supervisor::detect(config.supervised);
     let in_background = config.daemonize && !supervisor.is_present();
     if in_background {
@@ -98,8 +107,13 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     }
     // From here on, SIGINT and SIGTERM cause a clean shutdown, whatever the process is doing.
     let signals = Signals::take().map_err(|error| format!("signalfd: {error}"))?;
-    logging::init(config.loglevel, &config.logfile).map_err(|error| error.to_string())?;
-    config.warnings.iter().for_each(|warning| warn!("{warning}"));
+    if config.sentinel.is_some() {
+        logging::set_role(logging::Role::Sentinel);
+    }
+    logging::init(&config).map_err(|error| error.to_string())?;
+    config.warnings.iter().chain(&cpu_warning).for_each(|warning| warn!("{warning}"));
+    // As in Redis, the node also starts if the kernel refuses the score.
+    oom_score::configure(&config);
     let users = Arc::new(declared_users(&config, &commands)?);
     let cpus = runtime::available_cpus();
     let placement = placement(&config, &cpus);
@@ -125,7 +139,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         warn!("No config file given, using the default config. To give one, use: basalt /path/to/basalt.conf");
     }
     config.log_maxmemory();
-    config.tls = config.load_tls().map_err(|reason| format!("Failed to configure TLS. {reason}"))?;
+    config.tls = load_tls(&config)?;
     let listeners = listeners::open(&config, shards)?;
     let pidfile = config
         .pidfile_path(in_background)
@@ -140,9 +154,6 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     // A node with data to load reports readiness only after loading.
     let restores = found.has_data();
     let listens = if restores { "Listening on" } else { "Ready to accept connections" };
-    if watcher.is_some() {
-        logging::set_role(logging::Role::Sentinel);
-    }
     let config = Arc::new(config);
     let (starter, requests) = mpsc::channel();
     let mut shared = Shared::new(shards, id, starter);
@@ -330,27 +341,52 @@ fn with_locked<T, R>(shared: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
 fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String> {
     let users = acl::file::load(Compiler { commands, config })
         .map_err(|error| format!("Aborting startup because of ACL errors: {error}"))?;
-    if config.requirepass.is_set() && users[DEFAULT_USER].takes_any_password() {
-        warn!("'requirepass' has no effect: the user 'default' is declared with 'nopass'.");
-    }
-    let needs_no_password = users[DEFAULT_USER].is_enabled() && users[DEFAULT_USER].takes_any_password();
-    if config.sentinel.is_none() && config.admits_other_machines() && needs_no_password {
-        warn!(
-            "WARNING: protected mode is off and the default user has no password. Whoever can reach this node's port \
-             can read and change all data. Set 'requirepass', or publish the port only to networks that you trust."
-        );
-    }
+    password_warnings(config, &users).iter().for_each(|warning| warn!("{warning}"));
     Ok(Change { set: users.into_values().collect(), ..Change::default() })
 }
 
-fn renamed_commands(config: &Config) -> Result<Commands, String> {
-    let mut commands = if config.sentinel.is_some() { Commands::for_sentinel() } else { Commands::for_node() };
-    for (old, new) in &config.rename_command {
-        commands
-            .rename(old, new)
-            .map_err(|error| format!("rename-command {} {}: {error}", Quoted(old), Quoted(new)))?;
+/// Returns the warnings about a default user who needs no password.
+fn password_warnings(config: &Config, users: &DeclaredUsers) -> Vec<&'static str> {
+    let user = &users[DEFAULT_USER];
+    let mut warnings = Vec::new();
+    if user.takes_any_password() && config.requirepass.is_set() {
+        warnings.push("'requirepass' has no effect: the user 'default' is declared with 'nopass'.");
     }
-    Ok(commands)
+    if user.takes_any_password() && user.is_enabled() && config.sentinel.is_none() && config.admits_other_machines() {
+        warnings.push(
+            "WARNING: protected mode is off and the default user has no password. Whoever can reach this node's port \
+             can read and change all data. Set 'requirepass', or publish the port only to networks that you trust.",
+        );
+    }
+    warnings
+}
+
+/// Returns the commands after all valid `rename-command` lines, and the index and error of each other line.
+fn renamed_commands(config: &Config) -> (Commands, Vec<(usize, String)>) {
+    let mut commands = if config.sentinel.is_some() { Commands::for_sentinel() } else { Commands::for_node() };
+    let mut errors = Vec::new();
+    for (index, (old, new)) in config.rename_command.iter().enumerate() {
+        if let Err(error) = commands.rename(old, new) {
+            errors.push((index, format!("rename-command {} {}: {error}", Quoted(old), Quoted(new))));
+        }
+    }
+    (commands, errors)
+}
+
+fn enter_dir(config: &Config) -> Result<(), String> {
+    std::env::set_current_dir(&config.dir)
+        .map_err(|error| format!("Can't chdir to '{}': {error}", config.dir.display()))
+}
+
+fn load_tls(config: &Config) -> Result<Option<tls::Context>, String> {
+    config.load_tls().map_err(|reason| format!("Failed to configure TLS. {reason}"))
+}
+
+/// Applies `server-cpulist` to this thread. Returns a warning if that fails; as in Redis, the node then starts anyway.
+fn keep_to_listed_cpus(config: &Config) -> Option<String> {
+    let cpus = Some(config.listed_cpus()).filter(|cpus| !cpus.is_empty())?;
+    let error = runtime::set_affinity(&cpus).err()?;
+    Some(format!("'server-cpulist' has no effect: this process cannot run on any of those CPUs: {error}."))
 }
 
 /// Returns the default number of shards: the number of CPUs minus one, which leaves a CPU for the control executor and

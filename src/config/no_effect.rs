@@ -1,0 +1,35 @@
+//! Tells the operator about a directive that is set but has no effect. Start-up, `check-config` and CONFIG SET use the
+//! same text.
+
+use super::directives::Config;
+use super::table::Directive;
+
+/// The prefix that marks the description of a directive without effect. The reason follows after a colon.
+const NO_EFFECT: &str = "No effect";
+
+impl Directive {
+    /// Returns whether the directive is documented as having no effect.
+    pub fn has_no_effect(&self) -> bool {
+        self.doc.starts_with(NO_EFFECT)
+    }
+
+    /// Returns the line to log if the directive's value in `config` is not the default and has no effect. The line does
+    /// not contain the value, which could be a secret.
+    pub(crate) fn no_effect_warning(&self, config: &Config) -> Option<String> {
+        let rest = match self.name {
+            "locale-collate" if !compares_bytes(&config.locale_collate) => {
+                ": strings are compared by their bytes, as in the C locale."
+            }
+            "cluster-slot-stats-enabled" if config.cluster_slot_stats_enabled.has("mem") => {
+                " for mem: memory is not counted per slot."
+            }
+            _ => self.doc.strip_prefix(NO_EFFECT).filter(|_| self.value(config) != self.default_value())?,
+        };
+        Some(format!("'{}' has no effect{rest}", self.name))
+    }
+}
+
+/// Returns whether the locale orders strings by their bytes. UTF-8 keeps the order of code points, so C.UTF-8 does too.
+fn compares_bytes(locale: &str) -> bool {
+    matches!(locale.split('.').next(), Some("" | "C" | "POSIX"))
+}
