@@ -443,11 +443,14 @@ const ARGUMENT_TYPE_OVERRIDES: &[((&str, &str), Kind)] = &[
     (("bzpopmax", "timeout"), Kind::Double),
     (("bzpopmin", "timeout"), Kind::Double),
     (("xautoclaim", "start"), Kind::String),
+    (("xcfgset", "idmp-duration"), Kind::Integer),
+    (("xcfgset", "idmp-maxsize"), Kind::Integer),
     (("xpending", "end"), Kind::String),
     (("xpending", "min-idle-time"), Kind::Integer),
     (("xpending", "start"), Kind::String),
     (("xrange", "end"), Kind::String),
     (("xrange", "start"), Kind::String),
+    (("xreadgroup", "min-idle-time"), Kind::Integer),
     (("xrevrange", "end"), Kind::String),
     (("xrevrange", "start"), Kind::String),
     (("zincrby", "increment"), Kind::Double),
@@ -461,6 +464,8 @@ const CHOICE_NAMES: &[(&str, &str)] = &[
     ("IFEQ|", "condition"),
     ("MNX|", "condition"),
     ("KEEPREF|", "condition"),
+    ("IDMPAUTO|", "idmp"),
+    ("SILENT|", "mode"),
     ("BYFLOAT|", "increment"),
     ("GT|", "comparison"),
     ("BYSCORE|", "sortby"),
@@ -518,6 +523,7 @@ const BLOCK_NAMES: &[(&str, &str)] = &[
     ("field", "data"),
     ("GROUP", "group-block"),
     ("IDS", "ids"),
+    ("IDMP", "idmp"),
     ("IDLE", "filters"),
     ("MAXLEN", "trim"),
     ("MEMBERS", "members"),
@@ -663,6 +669,7 @@ mod tests {
         assert_eq!(
             of("xadd", ""),
             "key:key#0 nomkstream:pure-token? condition:oneof(keepref:pure-token delref:pure-token acked:pure-token)? \
+             idmp:oneof(pid:string=IDMPAUTO idmp:block=IDMP(pid:string iid:string))? \
              trim:block(strategy:oneof(maxlen:pure-token minid:pure-token) \
              operator:oneof(equal:pure-token approximately:pure-token)? threshold:string count:integer=LIMIT?)? \
              id-selector:oneof(auto-id:pure-token id:string) data:block(field:string value:string)*"
@@ -670,7 +677,7 @@ mod tests {
         assert_eq!(
             of("xreadgroup", ""),
             "group-block:block=GROUP(group:string consumer:string) count:integer=COUNT? milliseconds:integer=BLOCK? \
-             noack:pure-token? streams:block=STREAMS(key:key#0* id:string*)"
+             min-idle-time:integer=CLAIM? noack:pure-token? streams:block=STREAMS(key:key#0* id:string*)"
         );
     }
 

@@ -251,7 +251,7 @@ impl Writer<'_> {
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS
 /// key [key ...] id [id ...]
 pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let options = Options::parse(args, Command::Xreadgroup, ctx.keys.now_ms())?;
+    let mut options = Options::parse(args, Command::Xreadgroup, ctx.keys.now_ms())?;
     let Some(reader) = options.reader else { return Err(Error::Syntax) };
     let wanted = ctx.candidates(options.keys.clone());
     for at in wanted.clone() {
@@ -266,6 +266,10 @@ pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     for at in wanted {
         let from = ReadFrom::parse(args.get(options.id_at(at)))?;
         served += usize::from(read_for_group(ctx, args.get(at), reader, from, &options)?);
+        // As in Redis, reading the history of one stream turns CLAIM off for the streams after it.
+        if matches!(from, ReadFrom::History(_)) {
+            options.min_idle_ms = None;
+        }
     }
     if served > 0 {
         ctx.out.map_of_streams(mark, served);

@@ -101,7 +101,7 @@ fn claims_are_propagated_with_their_delivery_times() {
     node.run("XDEL s 2-0");
     let logged = node.propagated("XAUTOCLAIM s g bob 100 0 JUSTID");
     assert_eq!(logged.len(), 2);
-    assert!(logged[0].starts_with("XCLAIM s g alice 0 2-0 TIME"), "{logged:?}");
+    assert_eq!(logged[0], "XACK s g 2-0");
     assert!(logged[1].starts_with("XCLAIM s g bob 0 3-0 TIME"), "{logged:?}");
     assert_eq!(node.propagated("XCLAIM s g bob 0 9-9 LASTID 4-0"), ["XGROUP SETID s g 4-0 ENTRIESREAD 3"]);
     assert_eq!(node.propagated("XCLAIM s g bob 0 9-9"), [""; 0]);

@@ -111,7 +111,10 @@ const NEWER: &[&str] = &[
     "trimslots",
     "waitaof",
     "xackdel",
+    "xcfgset",
     "xdelex",
+    "xidmprecord",
+    "xnack",
 ];
 
 const COLUMNS: [&str; 8] = ["arity", "flags", "first", "last", "step", "categories", "tips", "keys"];
