@@ -27,6 +27,7 @@ KERNEL_SETTINGS += " kernel/keys/root_maxkeys kernel/keys/root_maxbytes"
 WAIT_SECONDS = 600
 PROGRAMS = "etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy kubectl helm coredns cnitool"
 PROGRAMS += " containerd ctr runc ip iptables openssl"
+daemons: list[subprocess.Popen[bytes]] = []
 
 
 def run(*words: str, stdin: str = "") -> str:
@@ -69,7 +70,7 @@ def write(name: str, content: Any) -> str:
 def spawn(line: str) -> None:
     words = line.split()
     with open(f"{words[0]}.log", "w") as log:
-        subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        daemons.append(subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
 
 
 def isolate() -> None:
@@ -184,6 +185,10 @@ def start(binary: str, image: str) -> None:
 
 def stop() -> None:
     """Deletes the containers, whose control groups would outlast the namespaces."""
+    # First the kubelet, which would start them again.
+    for daemon in reversed(daemons):
+        daemon.kill()
+        daemon.wait()
     runc = ["runc", "--root", "/run/containerd/runc/k8s.io"]
     for container in run(*runc, "list", "--quiet").split():
         subprocess.run([*runc, "delete", "--force", container], check=False, capture_output=True)
