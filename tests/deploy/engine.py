@@ -1,7 +1,7 @@
 """Runs Kubernetes manifests with runc, in place of a kubelet. For topologies.py.
 
 Each container has its own namespaces, the image's read-only root, a non-root user, no capabilities, and a new address at every start.
-A shared hosts file stands in for DNS. Containers of another image (the cluster's creation) get this machine's /usr.
+A shared hosts file stands in for DNS.
 """
 
 import itertools
@@ -33,7 +33,6 @@ def prepare(binary):
     shutil.copytree(DEPLOY / "container", ".", dirs_exist_ok=True, ignore=shutil.ignore_patterns("secrets"))
     run("./rootfs.sh", binary, "image")
     run("./make-secrets.sh")
-    os.mkdir("empty")
 
 
 def publish_names():
@@ -50,15 +49,12 @@ def directory(path, files):
 
 
 class Container:
-    def __init__(self, folder, names, image, args, user, mounts, volume, seccomp, env=None, probes=(), pre_stop=None):
+    def __init__(self, folder, names, args, user, mounts, volume, seccomp, env=None, probes=(), pre_stop=None):
         self.name, self.names, self.probes, self.pre_stop = names[0], names, probes, pre_stop
         self.bundle = directory(f"{folder}/{self.name}", {})
-        self.is_job, self.is_sentinel = "create-cluster" in args or not image.startswith("basalt:"), "--sentinel" in args
+        self.is_job, self.is_sentinel = "create-cluster" in args, "--sentinel" in args
         self.user, self.args, self.env, self.seccomp = user, args, env or {}, seccomp
         mounts = {**mounts, "/etc/hosts": Path("hosts").resolve()}
-        self.root = "image" if image.startswith("basalt:") else "empty"
-        if self.root == "empty":
-            mounts.update({path: path for path in ["/usr", "/bin", "/lib", "/lib64"] if os.path.exists(path)})
         self.mounts = [(target, source, "ro") for target, source in mounts.items()]
         self.mounts += [(volume, self.bundle / "data", "rw")] if volume else []
         self.empty_volume()
@@ -75,10 +71,10 @@ class Container:
         env = [f"{name}={value}" for name, value in {"PATH": "/usr/bin:/bin", **self.env}.items()]
         return {
             "ociVersion": "1.0.2", "hostname": self.name, "mounts": mounts,
-            "root": {"path": os.path.abspath(self.root), "readonly": True},
+            "root": {"path": os.path.abspath("image"), "readonly": True},
             "process": {"args": self.args, "env": env, "cwd": IMAGE["WORKDIR"], "user": dict(zip(["uid", "gid"], self.user)),
                         "noNewPrivileges": True, "capabilities": {}},
-            "linux": {"namespaces": namespaces, "seccomp": None if self.is_job else self.seccomp},
+            "linux": {"namespaces": namespaces, "seccomp": self.seccomp},
         }
 
     def start(self, address=None):
@@ -156,7 +152,7 @@ def pod(folder, names, workload, objects):
     next(rule for rule in seccomp["syscalls"] if "io_uring_setup" in rule["names"])["action"] = "SCMP_ACT_ERRNO"
     args = container.get("command", json.loads(IMAGE["ENTRYPOINT"])) + container.get("args", [])
     return Container(
-        folder, names, container["image"], [expand(word) for word in args], env=env, mounts=mounts, seccomp=seccomp,
+        folder, names, [expand(word) for word in args], env=env, mounts=mounts, seccomp=seccomp,
         user=[spec["securityContext"][key] for key in ["runAsUser", "runAsGroup"]],
         volume=next((targets[claim["metadata"]["name"]] for claim in workload.get("volumeClaimTemplates", [])), None),
         probes=[probe["exec"]["command"] for key, probe in container.items() if key.endswith("Probe")],
