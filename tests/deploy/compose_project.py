@@ -75,6 +75,11 @@ class Project:
         for service in services:
             assert self.inspect(service)["State"]["ExitCode"] == 0, f"{service} has not ended in order"
 
+    def down(self) -> None:
+        """Keeps the named volumes. `down` alone would also leave the anonymous ones behind."""
+        self.compose("rm", "--stop", "--force", "--volumes")
+        self.compose("down")
+
     def container(self, service: str) -> str:
         return f"{self.name}-{service}-1"
 

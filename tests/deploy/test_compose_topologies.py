@@ -193,7 +193,7 @@ class Topology:
 
     def down_and_up(self):
         """All are removed and created again"""
-        self.project.compose("down")
+        self.project.down()
         self.start()
 
 

@@ -14,6 +14,7 @@ The images basalt-stand-in and basalt-test are kept.
 
 import argparse
 import fnmatch
+import signal
 import sys
 import tempfile
 import traceback
@@ -54,6 +55,8 @@ def build(options):
 
 
 def main():
+    # So that the containers are removed then too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     tests = all_tests()
     parser = argparse.ArgumentParser(
         description=__doc__, epilog="tests:\n  " + "\n  ".join(tests), formatter_class=argparse.RawTextHelpFormatter

@@ -73,7 +73,7 @@ def one_run(project, password, number, is_basalt):
     traits["process"] = re.findall(r"^(?:Uid|Gid|Umask):.*", status, re.MULTILINE)
     project.compose("stop")
     traits["exit"] = {service: project.inspect(service)["State"]["ExitCode"] for service in project.services}
-    project.compose("down")
+    project.down()
     return traits
 
 
