@@ -102,7 +102,7 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["rdma-rx-size"], Kind::Number { min: 64 << 10, max: 16 << 20 }, "1048576", Start, Network, "No effect: there is no RDMA."),
     kept(&["rdma-completion-vector"], Kind::Number { min: -1, max: 1024 }, "-1", Start, Network, "No effect: there is no RDMA."),
     kept(&["mptcp"], YES_NO, "no", Start, Network, "No effect: clients that offer Multipath TCP fall back to TCP."),
-    kept(&["max-new-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "10", Runtime, Network, "No effect: connections are accepted as they arrive."),
+    kept(&["max-new-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "10", Runtime, Network, "No effect: how many connections are accepted at once is not configurable."),
     kept(&["extended-redis-compatibility"], YES_NO, "no", Runtime, Clients, "No effect: replies always use the names that Redis uses."),
 
     kept(&["activerehashing"], YES_NO, "yes", Runtime, Memory, "No effect: tables grow by segments and never rehash."),
