@@ -7,6 +7,7 @@
 use super::Error;
 use super::error::c_string;
 use super::options::{TimeForm, int, keyword};
+use crate::keyspace::KeyView;
 use crate::resp::Args;
 use crate::types::hash::MAX_EXPIRE_AT_MS;
 
@@ -31,6 +32,8 @@ pub(super) struct FieldKeywords {
     add_width: usize,
     if_all: &'static str,
     if_none: &'static str,
+    /// Whether that command takes NX and XX, which Valkey has for hashes.
+    has_key_conditions: bool,
 }
 
 pub(super) const FIELDS: FieldKeywords = FieldKeywords {
@@ -40,6 +43,7 @@ pub(super) const FIELDS: FieldKeywords = FieldKeywords {
     add_width: 2,
     if_all: "FXX",
     if_none: "FNX",
+    has_key_conditions: true,
 };
 pub(super) const MEMBERS: FieldKeywords = FieldKeywords {
     keyword: "members",
@@ -48,6 +52,7 @@ pub(super) const MEMBERS: FieldKeywords = FieldKeywords {
     add_width: 1,
     if_all: "MXX",
     if_none: "MNX",
+    has_key_conditions: false,
 };
 
 impl FieldKeywords {
@@ -60,7 +65,7 @@ impl FieldKeywords {
     }
 
     /// Returns the number in `FIELDS numfields` at argument `at`, if it is positive.
-    fn count(&self, args: &Args<'_>, at: usize) -> Result<Option<usize>, Error> {
+    pub(super) fn count(&self, args: &Args<'_>, at: usize) -> Result<Option<usize>, Error> {
         if at >= args.len() || !args.is(at, self.keyword) {
             let word = self.keyword.to_ascii_uppercase();
             return Err(Error::with(format!("ERR Mandatory argument {word} is missing or not at the right position")));
@@ -73,14 +78,21 @@ impl FieldKeywords {
     }
 }
 
-/// Parses a field's expiry into Unix milliseconds.
-pub(super) fn parse_field_expiry_ms(form: TimeForm, amount: &[u8], now_ms: u64, command: &str) -> Result<u64, Error> {
+/// Parses a field's expiry into Unix milliseconds. Valkey accepts later times than Redis, so a time from the primary is
+/// reduced to the latest one that can be stored.
+pub(super) fn parse_field_expiry_ms(
+    form: TimeForm,
+    amount: &[u8],
+    keys: &KeyView<'_>,
+    command: &str,
+) -> Result<u64, Error> {
     let amount = int(amount)?;
     if amount < 0 {
         return Err(Error::text("ERR invalid expire time, must be >= 0"));
     }
-    let at_ms = form.at_ms(amount, now_ms).map(|at_ms| at_ms as u64).filter(|at_ms| *at_ms <= MAX_EXPIRE_AT_MS);
-    at_ms.ok_or_else(|| Error::invalid_expire(command))
+    let at_ms = form.at_ms(amount, keys.now_ms()).map(|at_ms| at_ms as u64);
+    let at_ms = at_ms.filter(|at_ms| *at_ms <= MAX_EXPIRE_AT_MS || keys.is_from_primary());
+    at_ms.map(|at_ms| at_ms.min(MAX_EXPIRE_AT_MS)).ok_or_else(|| Error::invalid_expire(command))
 }
 
 /// An NX, XX, GT or LT condition, which a field's current expiry must meet to be replaced.
@@ -167,6 +179,8 @@ pub(super) struct AddOptions<'a> {
     args: Args<'a>,
     /// `Some(true)` for FXX (all fields must exist), `Some(false)` for FNX (none may exist).
     must_exist: Option<bool>,
+    /// `Some(true)` for XX (the key must exist), `Some(false)` for NX (it must not).
+    pub key_must_exist: Option<bool>,
     pub lifetime: Lifetime,
     /// The argument index of the first field. `len` is the total number of field and value arguments. `width` is the
     /// number of arguments per field.
@@ -176,38 +190,51 @@ pub(super) struct AddOptions<'a> {
 }
 
 impl<'a> AddOptions<'a> {
-    pub(super) fn parse(args: &Args<'a>, family: &FieldKeywords, now_ms: u64) -> Result<Self, Error> {
+    pub(super) fn parse(args: &Args<'a>, family: &FieldKeywords, keys: &KeyView<'_>) -> Result<Self, Error> {
         let width = family.add_width;
-        let mut options =
-            AddOptions { args: *args, must_exist: None, lifetime: Lifetime::Unspecified, first: 0, len: 0, width };
+        let mut options = AddOptions {
+            args: *args,
+            must_exist: None,
+            key_must_exist: None,
+            lifetime: Lifetime::Unspecified,
+            first: 0,
+            len: 0,
+            width,
+        };
         let mut i = 2;
         while i < args.len() {
-            i += options.parse_option(i, family, now_ms)?;
+            i += options.parse_option(i, family, keys)?;
         }
         if options.len > 0 && i == args.len() { Ok(options) } else { Err(Error::arity(family.add_command)) }
     }
 
     /// Parses the option at argument `i`. Returns the number of arguments it consumes.
-    fn parse_option(&mut self, i: usize, family: &FieldKeywords, now_ms: u64) -> Result<usize, Error> {
+    fn parse_option(&mut self, i: usize, family: &FieldKeywords, keys: &KeyView<'_>) -> Result<usize, Error> {
         let FieldKeywords { keyword, add_command, if_all, if_none, .. } = *family;
         let args = self.args;
         let time = TimeForm::from_word(args.get(i));
+        // Valkey accepts a repeated option, and passes it on to its replicas.
+        let may_repeat = keys.is_from_primary();
         if time.is_some() || args.is(i, "keepttl") {
-            if self.lifetime != Lifetime::Unspecified {
+            if self.lifetime != Lifetime::Unspecified && !may_repeat {
                 return Err(Error::text("ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"));
             }
             self.lifetime = Lifetime::Keep;
             let Some(form) = time else { return Ok(1) };
             let amount = args.opt(i + 1).ok_or(Error::text("ERR missing expire time"))?;
-            self.lifetime = Lifetime::At(parse_field_expiry_ms(form, amount, now_ms, add_command)?);
+            self.lifetime = Lifetime::At(parse_field_expiry_ms(form, amount, keys, add_command)?);
             Ok(2)
         } else if args.is(i, if_all) || args.is(i, if_none) {
             match self.must_exist.replace(args.is(i, if_all)) {
                 None => Ok(1),
+                Some(_) if may_repeat => Ok(1),
                 Some(_) => {
                     Err(Error::with(format!("ERR Only one of {if_all} or {if_none} arguments can be specified")))
                 }
             }
+        } else if family.has_key_conditions && (args.is(i, "nx") || args.is(i, "xx")) {
+            let wanted = args.is(i, "xx");
+            if self.key_must_exist.replace(wanted) == Some(!wanted) { Err(Error::Syntax) } else { Ok(1) }
         } else if self.len == 0 && !args.is(i, keyword) {
             Err(Error::concat(&[b"ERR unknown argument: ", c_string(args.get(i))]))
         } else if self.len > 0 || i + 2 + self.width > args.len() {

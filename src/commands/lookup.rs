@@ -11,7 +11,7 @@
 
 use super::error::{MAX_QUOTED_BYTES_IN_ERROR, c_string, clipped};
 use super::redaction::RedactedArgs;
-use super::{Acl, Command, Error, Flags, Group, table};
+use super::{Acl, Command, Error, Flags, Group, left_out, table};
 use crate::resp::Args;
 
 /// The dense index of a command or subcommand.
@@ -64,7 +64,7 @@ const SENTINEL_COMMANDS: [&str; 17] = [
 ];
 
 /// Subcommands of [`SENTINEL_COMMANDS`] that are unavailable in Sentinel mode.
-const SENTINEL_EXCLUDED_SUBCOMMANDS: [&str; 1] = ["client|no-touch"];
+const SENTINEL_EXCLUDED_SUBCOMMANDS: [&str; 2] = ["client|import-source", "client|no-touch"];
 
 struct Entry {
     command: &'static Command,
@@ -288,7 +288,9 @@ fn unknown_command(args: &RedactedArgs<'_>) -> Error {
         shown.extend_from_slice(b"' ");
     }
     let name = clipped(args.get(0));
-    Error::concat(&[b"ERR unknown command '", name, b"', with args beginning with: ", &shown])
+    // Redis's text already ends with a space.
+    let note = left_out::note(name).trim_start().as_bytes();
+    Error::concat(&[b"ERR unknown command '", name, b"', with args beginning with: ", &shown, note])
 }
 
 fn unknown_subcommand(args: &Args<'_>) -> Error {

@@ -19,6 +19,7 @@ pub(crate) mod hyperloglog;
 pub(crate) mod identity;
 pub(crate) mod introspect;
 pub(crate) mod keys;
+pub(crate) mod left_out;
 pub(crate) mod list;
 pub mod lookup;
 pub(crate) mod options;

@@ -380,8 +380,8 @@ directives! {
     /// Maximum number of entries in the large-reply log.
     commandlog_large_reply_max_len: u64 =
         ("commandlog-large-reply-max-len", [], LONG, "128", Runtime, Observability),
-    /// Keyspace notifications to publish. K selects keyspace channels and E keyevent channels; the letters
-    /// Ag$lshzxetdmn select the event classes.
+    /// Keyspace notifications to publish. K selects keyspace channels, E keyevent channels, and S, T, I and V the subkey
+    /// channels, which name the fields of a hash. The letters Ag$lshzxetdamnoc select the event classes.
     notify_keyspace_events: KeyspaceEvents =
         ("notify-keyspace-events", [], Kind::KeyspaceEvents, "", Runtime, Notifications),
 
@@ -501,6 +501,9 @@ directives! {
     /// Port that a replica announces to its primary. 0 means `port`.
     replica_announce_port: u16 =
         ("replica-announce-port", ["slave-announce-port"], PORT, "0", Runtime, Replication),
+    /// Whether a primary suspends expiry and eviction, while a tool copies another server's data into it. Expired keys
+    /// stay hidden, except from a connection that has sent `CLIENT IMPORT-SOURCE ON`.
+    import_mode: bool = ("import-mode", [], Kind::YesNo, "no", Runtime, Replication),
     /// Whether a replica ignores `maxmemory` and leaves eviction to its primary.
     replica_ignore_maxmemory: bool =
         ("replica-ignore-maxmemory", ["slave-ignore-maxmemory"], Kind::YesNo, "yes", Runtime, Replication),

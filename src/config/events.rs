@@ -1,54 +1,76 @@
-//! Parses and prints the flags of `notify-keyspace-events`: the event classes, and keyspace or keyevent channels.
-//! `shard/push/pubsub/publish.rs` applies them.
+//! Parses and prints the flags of `notify-keyspace-events`: the event classes, and the kinds of channels.
+//! `shard/push/pubsub/events.rs` applies them.
 
 use super::fields::Field;
 use super::values::Setting;
-use crate::keyspace::EventClass;
+use crate::keyspace::{EventClass, EventDetails};
 
-/// The flag letter of each keyspace event class, in the order in which CONFIG GET shows them.
-const CLASSES: [(char, EventClass); 12] = [
-    ('g', EventClass::Generic),
-    ('$', EventClass::String),
-    ('l', EventClass::List),
-    ('s', EventClass::Set),
-    ('h', EventClass::Hash),
-    ('z', EventClass::SortedSet),
-    ('x', EventClass::Expired),
-    ('e', EventClass::Evicted),
-    ('t', EventClass::Stream),
-    ('d', EventClass::Module),
-    ('n', EventClass::New),
-    ('m', EventClass::KeyMiss),
-];
-
-const fn bit(class: EventClass) -> u16 {
-    1 << class as u16
+/// A kind of channel on which events are published. The name of such a channel begins with `__keyspace@` and so on.
+#[derive(Clone, Copy, Debug)]
+pub enum EventChannel {
+    Keyspace,
+    Keyevent,
+    Subkeyspace,
+    Subkeyevent,
+    SubkeyspaceItem,
+    SubkeyspaceEvent,
 }
 
-const KEYSPACE: u16 = 1 << 14;
-const KEYEVENT: u16 = 1 << 15;
-/// The classes that the letter `A` selects: all except new-key and key-miss events.
-const CLASSES_OF_FLAG_A: u16 = {
+const fn class(class: EventClass) -> u32 {
+    1 << class as u32
+}
+
+const FIRST_CHANNEL_BIT: u32 = 24;
+
+const fn channel(channel: EventChannel) -> u32 {
+    1 << (FIRST_CHANNEL_BIT + channel as u32)
+}
+
+/// The letter and bit of each flag, in the order in which CONFIG GET shows them.
+const FLAGS: [(char, u32); 21] = [
+    ('g', class(EventClass::Generic)),
+    ('$', class(EventClass::String)),
+    ('l', class(EventClass::List)),
+    ('s', class(EventClass::Set)),
+    ('h', class(EventClass::Hash)),
+    ('z', class(EventClass::SortedSet)),
+    ('x', class(EventClass::Expired)),
+    ('e', class(EventClass::Evicted)),
+    ('t', class(EventClass::Stream)),
+    ('d', class(EventClass::Module)),
+    ('a', class(EventClass::Array)),
+    ('n', class(EventClass::New)),
+    ('o', class(EventClass::Overwritten)),
+    ('c', class(EventClass::TypeChanged)),
+    ('K', channel(EventChannel::Keyspace)),
+    ('E', channel(EventChannel::Keyevent)),
+    ('m', class(EventClass::KeyMiss)),
+    ('S', channel(EventChannel::Subkeyspace)),
+    ('T', channel(EventChannel::Subkeyevent)),
+    ('I', channel(EventChannel::SubkeyspaceItem)),
+    ('V', channel(EventChannel::SubkeyspaceEvent)),
+];
+
+/// The classes that the letter `A` selects: the first ten flags, `g` to `d`.
+const CLASSES_OF_FLAG_A: u32 = {
     let (mut all, mut i) = (0, 0);
-    while i < CLASSES.len() {
-        all |= bit(CLASSES[i].1);
+    while i < 10 {
+        all |= FLAGS[i].1;
         i += 1;
     }
-    all & !bit(EventClass::New) & !bit(EventClass::KeyMiss)
+    all
 };
 
 /// The event classes to publish, and the channel types to publish them on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyspaceEvents(u16);
+pub struct KeyspaceEvents(u32);
 
 impl KeyspaceEvents {
     /// Parses the flag letters of `notify-keyspace-events`. Returns `None` if a letter is unknown.
     pub(super) fn parse(letters: &str) -> Option<KeyspaceEvents> {
         let bits = |letter: char| match letter {
             'A' => Some(CLASSES_OF_FLAG_A),
-            'K' => Some(KEYSPACE),
-            'E' => Some(KEYEVENT),
-            _ => CLASSES.iter().find(|(known, _)| *known == letter).map(|(_, class)| bit(*class)),
+            _ => FLAGS.iter().find(|(known, _)| *known == letter).map(|(_, bit)| *bit),
         };
         letters.chars().try_fold(0, |all, letter| bits(letter).map(|bits| all | bits)).map(KeyspaceEvents)
     }
@@ -56,42 +78,38 @@ impl KeyspaceEvents {
     /// Returns the letters of all enabled flags, abbreviated with `A` where possible.
     pub(super) fn letters(self) -> String {
         let has_alias = self.0 & CLASSES_OF_FLAG_A == CLASSES_OF_FLAG_A;
-        let mut letters: String = if has_alias { "A".into() } else { String::new() };
-        let is_shown =
-            |class: EventClass| self.0 & bit(class) != 0 && !(has_alias && CLASSES_OF_FLAG_A & bit(class) != 0);
-        letters.extend(CLASSES.iter().filter(|(letter, class)| *letter != 'm' && is_shown(*class)).map(|(l, _)| *l));
-        for (form, letter) in [(KEYSPACE, 'K'), (KEYEVENT, 'E'), (bit(EventClass::KeyMiss), 'm')] {
-            if self.0 & form != 0 {
-                letters.push(letter);
-            }
-        }
-        letters
+        let shown = if has_alias { self.0 & !CLASSES_OF_FLAG_A } else { self.0 };
+        let letters = FLAGS.iter().filter(|(_, bit)| shown & bit != 0).map(|(letter, _)| *letter);
+        has_alias.then_some('A').into_iter().chain(letters).collect()
     }
 
-    /// Returns the flag letters as CONFIG GET reports them. As in Redis, the flag `n` is omitted if the flag `A` is
-    /// present.
+    /// Returns the flag letters as CONFIG GET reports them. As in Redis, `A` hides every class but `m`.
     pub(super) fn to_config_get_string(self) -> String {
         let letters = self.letters();
-        if letters.starts_with('A') { letters.replace('n', "") } else { letters }
+        if letters.starts_with('A') { letters.replace(['a', 'n', 'o', 'c'], "") } else { letters }
     }
 
-    /// Returns whether keyspace or keyevent notifications are enabled.
+    /// Returns whether any kind of channel is enabled.
     pub fn any(self) -> bool {
-        self.has_keyspace() || self.has_keyevent()
+        self.0 >> FIRST_CHANNEL_BIT != 0
     }
 
-    pub fn has(self, class: EventClass) -> bool {
-        self.0 & bit(class) != 0
+    pub fn has(self, wanted: EventClass) -> bool {
+        self.0 & class(wanted) != 0
     }
 
-    /// Returns whether `K` is set: the event name is published on the key's channel.
-    pub fn has_keyspace(self) -> bool {
-        self.0 & KEYSPACE != 0
+    pub fn uses(self, wanted: EventChannel) -> bool {
+        self.0 & channel(wanted) != 0
     }
 
-    /// Returns whether `E` is set: the key is published on the event's channel.
-    pub fn has_keyevent(self) -> bool {
-        self.0 & KEYEVENT != 0
+    /// Returns what the keyspace must record for these flags.
+    pub fn details(self) -> EventDetails {
+        use EventChannel::{Subkeyevent, Subkeyspace, SubkeyspaceEvent, SubkeyspaceItem};
+        let subkey_channels = [Subkeyspace, Subkeyevent, SubkeyspaceItem, SubkeyspaceEvent];
+        EventDetails {
+            overwrites: self.any() && (self.has(EventClass::Overwritten) || self.has(EventClass::TypeChanged)),
+            fields: self.has(EventClass::Hash) && subkey_channels.into_iter().any(|kind| self.uses(kind)),
+        }
     }
 }
 
@@ -137,7 +155,7 @@ mod tests {
 
     #[test]
     fn letters_round_trip() {
-        for set in ["KEAmn", "n", "gmn", "", "A"] {
+        for set in ["KEAmn", "n", "gmn", "", "A", "AaocSTIV"] {
             let events = KeyspaceEvents::parse(set).unwrap();
             assert_eq!(KeyspaceEvents::parse(&events.letters()), Some(events), "{set}");
         }

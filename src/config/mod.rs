@@ -43,7 +43,7 @@ mod values;
 
 pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
 pub use error::{ConfigError, LineError, Origin as LineOrigin};
-pub use events::KeyspaceEvents;
+pub use events::{EventChannel, KeyspaceEvents};
 pub use fields::{
     AppendFsync, Balance, BindAddress, ChannelsDefault, DisklessLoad, Durability, EndpointType, Flags, IoDriver,
     LogFormat, LogLevel, LogTimestamp, MaxmemoryPolicy, OomScoreAdj, OutputLimit, OutputLimits, Permission,

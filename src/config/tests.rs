@@ -247,7 +247,7 @@ fn errors_include_the_location_and_reason() {
             "latency-tracking-info-percentiles parameters should sit between [0.0,100.0]",
         ),
         ("latency-tracking-info-percentiles x", "Invalid latency-tracking-info-percentiles parameters"),
-        ("notify-keyspace-events q", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
+        ("notify-keyspace-events q", "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'."),
         ("rename-command GET", "Bad directive or wrong number of arguments"),
         ("replicaof a", "wrong number of arguments"),
         ("replicaof a b c", "wrong number of arguments"),

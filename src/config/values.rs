@@ -25,7 +25,7 @@ pub type Reason = Cow<'static, str>;
 /// The maximum number of addresses in `bind`, as in Redis.
 const MAX_BIND_ADDRESSES: usize = 16;
 const OOM_SCORE_LIMIT: i32 = 2000;
-const KEYSPACE_EVENT_CLASSES: &str = "Ag$lshzxeKEtmdn";
+const KEYSPACE_EVENT_CLASSES: &str = "Ag$lshzxeKEtmdnocaSTIV";
 
 /// The form of a directive's value, with its bounds.
 #[derive(Clone, Copy, Debug)]

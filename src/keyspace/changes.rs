@@ -23,6 +23,10 @@ pub enum EventClass {
     Evicted,
     KeyMiss,
     New,
+    /// Basalt has no arrays, so it only accepts this class in the configuration.
+    Array,
+    Overwritten,
+    TypeChanged,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +37,18 @@ pub enum ChangeKind {
     Ready,
     /// A keyspace event with its class and name.
     Event(EventClass, &'static str),
+    /// A hash field that the key's next event is about. The record holds the field in place of the key.
+    Field,
+}
+
+/// The records that only some settings of `notify-keyspace-events` need. They cost extra, so WATCH and the other hooks
+/// do not turn them on.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EventDetails {
+    /// The events `overwritten` and `type_changed`.
+    pub overwrites: bool,
+    /// [`ChangeKind::Field`].
+    pub fields: bool,
 }
 
 /// One recorded change. Its key is stored in the enclosing [`Changes`].
@@ -49,6 +65,7 @@ pub struct Change {
 #[derive(Debug, Default)]
 pub struct Changes {
     recording: bool,
+    pub details: EventDetails,
     list: Vec<Change>,
     keys: Vec<u8>,
     /// Number of changes that [`Changes::unseen`] has returned.
@@ -117,7 +134,7 @@ impl Changes {
 
     /// Removes and returns all recorded changes.
     pub fn take(&mut self) -> Changes {
-        let empty = Changes { recording: self.recording, ..Changes::default() };
+        let empty = Changes { recording: self.recording, details: self.details, ..Changes::default() };
         std::mem::replace(self, empty)
     }
 

@@ -36,6 +36,16 @@ pub enum ExpiryMode {
     Hidden,
     /// An expired key is treated as live. For commands replicated from the primary.
     Ignored,
+    /// An expired key is treated as live, but the command is checked like any client's. For CLIENT IMPORT-SOURCE.
+    Imported,
+}
+
+impl ExpiryMode {
+    /// Returns whether expired keys and fields count as live.
+    #[inline]
+    pub(super) fn keeps_expired(self) -> bool {
+        matches!(self, ExpiryMode::Ignored | ExpiryMode::Imported)
+    }
 }
 
 /// Weight of the previous value in the moving average for `expired_stale_perc`. As in Redis, each cycle contributes
@@ -188,7 +198,7 @@ impl Keyspace {
                 true
             }
             ExpiryMode::Hidden => true,
-            ExpiryMode::Ignored => false,
+            ExpiryMode::Ignored | ExpiryMode::Imported => false,
         }
     }
 

@@ -245,6 +245,9 @@ impl Keyspace {
             let (class, name) =
                 if entry.kind() == Kind::Set { (EventClass::Set, "sexpired") } else { (EventClass::Hash, "hexpired") };
             self.changes.note(db, hash, entry.key(), ChangeKind::Modified);
+            if self.changes.details.fields && class == EventClass::Hash {
+                gone.iter().for_each(|field| self.changes.note(db, hash, field, ChangeKind::Field));
+            }
             self.changes.note(db, hash, entry.key(), ChangeKind::Event(class, name));
             if left == RemainingFields::None {
                 self.changes.note(db, hash, entry.key(), ChangeKind::Event(EventClass::Generic, "del"));

@@ -47,7 +47,7 @@ pub use crate::types::value::{
     WrongType,
 };
 pub use borrowed::Borrowed;
-pub use changes::{Change, ChangeKind, Changes, EventClass};
+pub use changes::{Change, ChangeKind, Changes, EventClass, EventDetails};
 pub use compaction::Compaction;
 pub use compression::{CompressionStep, Compressor, HotLimits};
 pub use entry::compressed::CompressionTotals;

@@ -300,6 +300,8 @@ impl Client {
         now_ms: u64,
     ) -> Client {
         let is_ipv6 = ends.peer.is_some_and(|peer| peer.ip().to_canonical().is_ipv6());
+        let routing =
+            Routing::default().with(Routing::IPV6, is_ipv6).with(Routing::IMPORT_SOURCE, session.import_source);
         let identity = Identity {
             ends,
             unix_path,
@@ -347,7 +349,7 @@ impl Client {
             is_subscribing: false,
             tracking: None,
             tracks: false,
-            routing: Routing::default().with(Routing::IPV6, is_ipv6),
+            routing,
             wrote: false,
             disconnected: false,
             replica_handover: None,
@@ -489,6 +491,12 @@ impl Client {
         // still suppresses that reply.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;
         self.session = Session { modes: self.session.modes, ..Session::new(users) };
+        self.set_import_source(false);
+    }
+
+    pub(crate) fn set_import_source(&mut self, on: bool) {
+        self.session.import_source = on;
+        self.routing = self.routing.with(Routing::IMPORT_SOURCE, on);
     }
 }
 

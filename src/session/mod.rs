@@ -47,8 +47,8 @@ impl Modes {
     }
 }
 
-/// The client flags that determine how a command is redirected in cluster mode. They are sent along with a command that
-/// is forwarded to another shard.
+/// The client flags that determine how a command is redirected in cluster mode, and which keys it sees. They are sent
+/// along with a command that is forwarded to another shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Routing(u8);
 
@@ -58,6 +58,7 @@ impl Routing {
     /// The client uses TLS. This flag and `IPV6` select which address of another node a redirection gives.
     pub(crate) const TLS: Routing = Routing(1 << 2);
     pub(crate) const IPV6: Routing = Routing(1 << 3);
+    pub(crate) const IMPORT_SOURCE: Routing = Routing(1 << 4);
 
     #[inline]
     pub(crate) fn has(self, flag: Routing) -> bool {
@@ -84,6 +85,8 @@ pub(crate) struct Session<U = Rc<User>> {
     needs_acl_check: bool,
     pub no_evict: bool,
     pub no_touch: bool,
+    /// CLIENT IMPORT-SOURCE: in `import-mode`, the session sees expired keys. Set it with `Client::set_import_source`.
+    pub import_source: bool,
     /// The READONLY flag: a replica serves the session's reads instead of redirecting them.
     pub read_only: bool,
     /// The ASKING flag: the next command or MULTI block may use a slot that is being imported.
@@ -96,7 +99,7 @@ pub(crate) struct Session<U = Rc<User>> {
 impl<U> Session<U> {
     fn with_user<V>(&self, user: Option<V>) -> Session<V> {
         let Session { database, proto, authenticated, logged_in, needs_acl_check: is_checked, .. } = *self;
-        let Session { no_evict, no_touch, read_only, asking, reply_mode, modes, .. } = *self;
+        let Session { no_evict, no_touch, import_source, read_only, asking, reply_mode, modes, .. } = *self;
         Session {
             database,
             proto,
@@ -106,6 +109,7 @@ impl<U> Session<U> {
             needs_acl_check: is_checked,
             no_evict,
             no_touch,
+            import_source,
             read_only,
             asking,
             reply_mode,
@@ -141,6 +145,7 @@ impl Session {
             needs_acl_check: false,
             no_evict: false,
             no_touch: false,
+            import_source: false,
             read_only: false,
             asking: false,
             reply_mode: ReplyMode::On,

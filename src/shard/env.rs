@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::resp::Args;
 use crate::runtime::task::Tasks;
 use crate::runtime::{Core, ExecutorId};
+use crate::session::Routing;
 use crate::slots::SlotMap;
 
 /// A shard's view of the node. [`Shard`] updates it between commands and lends it to its parts, which only read it.
@@ -34,6 +35,21 @@ pub(crate) struct Env {
 }
 
 impl Env {
+    /// Returns whether `import-mode` is in effect, which it is only on a primary.
+    pub(crate) fn is_in_import_mode(&self) -> bool {
+        self.config.import_mode && !self.role.is_replica()
+    }
+
+    /// Returns whether a client with these flags sees expired keys.
+    pub(crate) fn shows_expired_to(&self, client: Routing) -> bool {
+        client.has(Routing::IMPORT_SOURCE) && self.is_in_import_mode()
+    }
+
+    /// Returns the time at which a key must be unexpired to be listed for a client with these flags.
+    pub(crate) fn listing_ms(&self, client: Routing) -> u64 {
+        if self.shows_expired_to(client) { 0 } else { self.now_ms }
+    }
+
     /// Returns the environment of a primary that is not yet installed on an executor.
     pub(crate) fn new(
         id: ExecutorId,

@@ -386,6 +386,9 @@ impl Shard {
         let previous = std::mem::replace(&mut self.env.config, config);
         self.configure_client_memory();
         self.data.update_miss_ratio(&self.env);
+        if previous.import_mode != self.env.config.import_mode {
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
+        }
         self.set_gates();
         self.evictor().on_reconfigured(&previous);
     }

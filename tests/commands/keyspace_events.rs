@@ -329,7 +329,7 @@ fn the_setting_is_checked_and_shown_as_in_redis() {
         assert_eq!(conn.cmd("CONFIG GET notify-keyspace-events").items()[1].text(), shown);
     }
     let refused = conn.cmd("CONFIG SET notify-keyspace-events q").text();
-    assert!(refused.ends_with("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."), "{refused}");
+    assert!(refused.ends_with("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'."), "{refused}");
 }
 
 /// Every subscriber receives every change, in order per key, whatever the write rate and the number of subscribers.
@@ -419,5 +419,45 @@ fn events_of_ones_own_commands() {
             assert_eq!(replies.len(), 5, "{replies:?}");
             assert_eq!(replies[4], Reply::Array(vec![ok.clone(), ok.clone(), ok.clone()]));
         }
+    }
+}
+
+/// The messages are those of Redis 8.8.
+#[test]
+fn overwrites_and_fields_are_announced() {
+    let server = Server::basalt(&["--shards", "2"]);
+    if !server.is_basalt_or_skip("the event classes of Redis 8.8") {
+        return;
+    }
+    let (mut conn, mut subscriber) = (server.conn(), server.conn());
+    subscriber.ok("PSUBSCRIBE __*");
+    let all_forms = [
+        "subkeyspace@0__:h hset|1:a,2:bb",
+        "subkeyevent@0__:hset 1:h|1:a,2:bb",
+        "subkeyspaceitem@0__:h\na hset",
+        "subkeyspaceitem@0__:h\nbb hset",
+        "subkeyspaceevent@0__:hset|h 1:a,2:bb",
+    ];
+    let steps: [(&str, &str, &[&str]); 8] = [
+        ("KAoc", "SADD k 1", &["keyspace@0__:k sadd"]),
+        ("KAoc", "SET k 1", &["keyspace@0__:k overwritten", "keyspace@0__:k type_changed", "keyspace@0__:k set"]),
+        ("KAoc", "INCR k", &["keyspace@0__:k incrby"]),
+        ("Ko", "MSET k 1 b 1", &["keyspace@0__:k overwritten"]),
+        ("Koc", "RENAME b k", &["keyspace@0__:k overwritten"]),
+        ("hSTIV", "HSET h a 1 bb 2", &all_forms),
+        ("hS", "HDEL h missing a", &["subkeyspace@0__:h hdel|1:a"]),
+        ("hS", "HPEXPIRE h 100 FIELDS 1 bb", &["subkeyspace@0__:h hexpire|2:bb", "subkeyspace@0__:h hexpired|2:bb"]),
+    ];
+    for (flags, command, messages) in steps {
+        conn.ok(&format!("CONFIG SET notify-keyspace-events {flags}"));
+        conn.ok(command);
+        for expected in messages {
+            let items = subscriber.read().unwrap().items();
+            assert_eq!(format!("{} {}", items[2].text(), items[3].text()), format!("__{expected}"), "{command}");
+        }
+    }
+    for (set, shown) in [("VITSmEKconadtexzhsl$", "$lshzxetdanocKEmSTIV"), ("AaoKS", "AKS")] {
+        conn.ok(&format!("CONFIG SET notify-keyspace-events {set}"));
+        assert_eq!(conn.cmd("CONFIG GET notify-keyspace-events").items()[1].text(), shown);
     }
 }

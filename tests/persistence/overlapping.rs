@@ -320,3 +320,39 @@ fn key_delays_hold_up_a_full_synchronisation() {
         assert!(!replica.info().link_up(), "{directive}");
     }
 }
+
+#[test]
+fn bgsave_cancel_ends_only_a_background_save() {
+    const NOTHING: &str = "ERR Background saving is currently not in progress or scheduled";
+    let node = Node::start(Kind::Basalt(2), &[]);
+    if !node.server().is_basalt_or_skip("BGSAVE CANCEL") {
+        return;
+    }
+    let (mut conn, mut saver) = (node.conn(), node.conn());
+    let saved = || std::fs::read(node.file.with_file_name("dump.rdb")).expect("a snapshot");
+    conn.ok("SAVE");
+    let before = saved();
+    conn.ok("DEBUG POPULATE 20000");
+    conn.ok("CONFIG SET rdb-key-save-delay 5000");
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING);
+
+    conn.ok("BGSAVE");
+    wait_until("the file is open", || node.files().iter().any(|name| name.starts_with("temp-")));
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), "Background saving cancelled");
+    wait_until("the file is removed", || node.files().iter().all(|name| !name.starts_with("temp-")));
+    let info = node.info();
+    assert_eq!((info.number("rdb_bgsave_in_progress"), info.text("rdb_last_bgsave_status")), (0, "ok"));
+    assert_eq!(saved(), before);
+
+    saver.send(&["SAVE"]).unwrap();
+    wait_until("SAVE runs", || node.info().number("rdb_bgsave_in_progress") == 1);
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING);
+    conn.ok("FLUSHALL");
+
+    conn.ok("DEBUG POPULATE 20000");
+    conn.ok("BGREWRITEAOF");
+    assert_eq!(conn.cmd("BGSAVE SCHEDULE").text(), "Background saving scheduled");
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), "Scheduled background saving cancelled");
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING);
+    assert_eq!(node.info().number("aof_rewrite_in_progress"), 1);
+}

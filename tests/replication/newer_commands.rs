@@ -1,7 +1,10 @@
-//! Commands that Redis 7.0 lacks: their replies, which are those of Redis 8.8, and that a Redis 7.0 can replicate their
-//! effects.
+//! Commands that Redis 7.0 lacks: their replies, which are those of Redis 8.8 or Valkey 9.1, and that a Redis 7.0 can
+//! replicate their effects.
 
-use crate::common::{Kind, Node};
+use crate::common::conn::encode;
+use crate::common::{Kind, Node, wait_until};
+use crate::generator::words;
+use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync, take_snapshot};
 use crate::support::{expect_replies, wait_synced};
 
 const STRINGS: &str = r#"
@@ -46,6 +49,36 @@ const STRINGS: &str = r#"
     BITOP diff z x => -ERR BITOP DIFF must be called with at least two source keys.
 "#;
 
+const COLLECTIONS: &str = r#"
+    ZADD scores 5 a 7 b => :2
+    SADD names b c => :2
+    ZUNION 2 scores names AGGREGATE COUNT WITHSCORES => ["a", "1", "c", "1", "b", "2"]
+    ZINTER 2 scores names WEIGHTS 2 0.5 AGGREGATE count WITHSCORES => ["b", "2.5"]
+    ZUNIONSTORE union 2 scores names AGGREGATE COUNT => :3
+    ZINTERSTORE scores 2 scores missing AGGREGATE COUNT => :0
+    GEOADD map 1 1 in 3 1 notch 3 3.5 top 9 9 out => :4
+    GEOSEARCH map BYPOLYGON 6 0 0 2 0 2 3 4 3 4 4 0 4 ASC WITHDIST => [["top", "170756.2332"], ["in", "185412.9564"]]
+    GEOSEARCHSTORE found map BYPOLYGON 6 0 0 2 0 2 3 4 3 4 4 0 4 STOREDIST => :2
+    GEOSEARCH map BYPOLYGON 3 0 0 1 1 2 => -ERR GEOSEARCH BYPOLYGON must have at least 3 vertices
+    GEOSEARCH map BYPOLYGON x 0 0 1 1 2 0 => -ERR invalid number of vertices
+    GEOSEARCH map BYPOLYGON 3 0 0 1 1 2 0 FROMMEMBER in => -ERR syntax error
+    HSETEX hash XX FIELDS 1 a 1 => :0
+    HSETEX hash NX FXX FIELDS 1 a 1 => :0
+    HSETEX hash NX FIELDS 1 a 1 => :1
+    HSETEX hash NX FIELDS 1 b 1 => :0
+    HSETEX hash XX FNX FIELDS 1 b 2 => :1
+    HSETEX hash NX XX FIELDS 1 b 1 => -ERR syntax error
+    HGETEX hash FIELDS 2 a c PXAT 1 => ["1", $-1]
+    HGETALL hash => ["b", "2"]
+"#;
+
+const LEFT_OUT: &str = r#"
+    arset k 0 => -ERR unknown command \'arset\', with args beginning with: \'k\' \'0\' (Basalt does not support arrays)
+    VSIM => -ERR unknown command \'VSIM\', with args beginning with: (Basalt does not support vector sets)
+    FT._LIST => -ERR unknown command \'FT._LIST\', with args beginning with: (Basalt does not support search)
+    ts.add => -ERR unknown command \'ts.add\', with args beginning with: (Basalt does not support time series)
+"#;
+
 /// For a stream of the entries 1 to 12, of which 1 to 10 are pending in the groups `g` and `h`.
 const STREAMS: &str = r#"
     XDELEX s ACKED IDS 2 1 12 => [:2, :2]
@@ -77,6 +110,7 @@ fn older_replicas_follow_newer_commands() {
     wait_synced(&primary, &replicas);
     let mut conn = primary.conn();
     expect_replies(&mut conn, STRINGS);
+    expect_replies(&mut conn, COLLECTIONS);
     for id in 1..=12 {
         conn.ok(&format!("XADD s {id} f v"));
     }
@@ -92,6 +126,46 @@ fn older_replicas_follow_newer_commands() {
         }
         assert_eq!(replica.info().number("unexpected_error_replies"), 0);
     }
+}
+
+/// Starts a replica of an empty primary that then sends `commands`. Returns `None` if the test is skipped.
+fn replica_of_stream(commands: &[&str]) -> Option<(Node, FakePrimary)> {
+    let replica = Node::start(Kind::Basalt(2), &[]);
+    if !replica.server().is_basalt_or_skip("commands of Redis 8 and Valkey") {
+        return None;
+    }
+    let empty = take_snapshot(Node::start(Kind::Redis, &[]).port).expect("a snapshot of a redis-server");
+    let stream: Vec<u8> = commands.iter().flat_map(|line| encode(&words(line))).collect();
+    let bytes = full_resync(0, SnapshotFraming::Length, &empty, &stream);
+    let primary = FakePrimary::start(move |_, _| Answer { bytes: bytes.clone(), hang_up: false });
+    replica.replicate(primary.port);
+    Some((replica, primary))
+}
+
+/// The peers propagate these forms, which Basalt refuses from a client.
+#[test]
+fn repeated_options_and_distant_times_of_a_primary_are_applied() {
+    let Some((replica, _primary)) = replica_of_stream(&[
+        "HSETEX h EX 5 PXAT 4000000000000 FIELDS 1 a 1",
+        "HSETEX h KEEPTTL KEEPTTL FIELDS 1 a 2",
+        "HSETEX h PXAT 9223372036854775000 FIELDS 1 b 1",
+        "MSETEX 1 last 1 NX NX EX 5 PXAT 4000000000000",
+    ]) else {
+        return;
+    };
+    wait_until("all is applied", || replica.info().link_up() && replica.conn().cmd("HLEN h").int() == 2);
+    wait_until("MSETEX is applied", || replica.conn().cmd("PEXPIRETIME last").int() == 4_000_000_000_000);
+    expect_replies(&mut replica.conn(), "HPEXPIRETIME h FIELDS 2 a b => [:4000000000000, :70368744177663]");
+}
+
+#[test]
+fn families_that_are_left_out_are_named() {
+    let Some((replica, _primary)) = replica_of_stream(&["VADD points VALUES 1 1 a"]) else { return };
+    wait_until("the log names the family", || replica.log().contains("'VADD' (Basalt does not support vector sets)"));
+    let mut conn = replica.conn();
+    expect_replies(&mut conn, LEFT_OUT);
+    let error = conn.argv(&["EVAL", "return redis.call('TS.GET', 'k')", "0"]).text();
+    assert!(error.contains("called from script (Basalt does not support time series)"), "{error}");
 }
 
 #[test]

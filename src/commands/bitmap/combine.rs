@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::commands::options::keyword;
 use crate::commands::string::bytes_of;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::keyspace::{EMBEDDED_BYTES, Expiry, NewStr};
+use crate::keyspace::{EMBEDDED_BYTES, Expiry, Kind, NewStr};
 use crate::resp::Args;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,6 +62,7 @@ pub(crate) fn bitop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
     }
     if len > 0 {
+        ctx.keys.announce_overwrite(destination, Kind::String);
         store_raw_string(ctx, destination, result)?;
         ctx.string_event(destination, "set");
         ctx.changed(1);

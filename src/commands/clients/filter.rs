@@ -11,9 +11,9 @@ use crate::commands::error::c_string;
 use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 
-/// Client flag letters that a filter accepts although no client of this server has them. Valkey uses them for import
-/// sources and slot migrations.
-const VALKEY_ONLY_FLAG_LETTERS: &[u8] = b"IiE";
+/// Client flag letters that a filter accepts although no client of this server has them. Valkey uses them for slot
+/// migrations.
+const VALKEY_ONLY_FLAG_LETTERS: &[u8] = b"iE";
 
 /// The server state that filter values are validated against.
 pub(crate) struct FilterContext<'a> {

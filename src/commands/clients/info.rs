@@ -32,9 +32,10 @@ impl ClientFlags {
     pub(crate) const READONLY: ClientFlags = ClientFlags(1 << 14);
     pub(crate) const NO_EVICT: ClientFlags = ClientFlags(1 << 15);
     pub(crate) const NO_TOUCH: ClientFlags = ClientFlags(1 << 16);
+    pub(crate) const IMPORT_SOURCE: ClientFlags = ClientFlags(1 << 17);
 
     /// The flag letters, in the order in which CLIENT LIST prints them.
-    const LETTERS: [(ClientFlags, char); 17] = [
+    const LETTERS: [(ClientFlags, char); 18] = [
         (ClientFlags::MONITOR, 'O'),
         (ClientFlags::REPLICA, 'S'),
         (ClientFlags::MASTER, 'M'),
@@ -52,6 +53,7 @@ impl ClientFlags {
         (ClientFlags::READONLY, 'r'),
         (ClientFlags::NO_EVICT, 'e'),
         (ClientFlags::NO_TOUCH, 'T'),
+        (ClientFlags::IMPORT_SOURCE, 'I'),
     ];
 
     pub(crate) const fn has(self, other: ClientFlags) -> bool {

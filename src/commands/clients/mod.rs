@@ -42,7 +42,7 @@ fn parse_word(word: &[u8], yes: &str, no: &str) -> Result<bool, Error> {
     }
 }
 
-/// The argument of CLIENT NO-EVICT and CLIENT NO-TOUCH.
+/// The argument of CLIENT NO-EVICT, NO-TOUCH and IMPORT-SOURCE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Switch {
     On,

@@ -104,9 +104,11 @@ fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) {
         return;
     }
     if let Some(taken) = ctx.keys.take(from) {
+        let old = ctx.keys.kind_to_replace(to);
         ctx.keys.put(to, taken);
         ctx.event(from, "rename_from");
         ctx.event(to, "rename_to");
+        ctx.keys.announce_replaced(to, old);
         ctx.changed(1);
     }
 }

@@ -32,8 +32,10 @@ pub(crate) fn copy(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.out.int(copied.is_some() as i64);
     if let Some(copied) = copied {
         let mut target = ctx.keys.in_db(target);
+        let old = target.kind_to_replace(to);
         target.put(to, copied);
         target.event(to, EventClass::Generic, "copy_to");
+        target.announce_replaced(to, old);
         ctx.changed(1);
     }
     Ok(())
@@ -186,6 +188,7 @@ pub(crate) fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         if ctx.propagates() {
             propagate_restore(ctx, args, &value, expire_at_ms.filter(|_| !options.ttl_is_absolute));
         }
+        let old = ctx.keys.kind_to_replace(key);
         ctx.keys.put(key, DetachedValue { value, raw: false, expire_at_ms });
         match options.access {
             Access::Now => {}
@@ -193,6 +196,7 @@ pub(crate) fn restore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             Access::Frequency(frequency) => ctx.keys.set_frequency(key, frequency),
         }
         ctx.event(key, "restore");
+        ctx.keys.announce_replaced(key, old);
         ctx.changed(1);
     }
     ctx.out.ok();

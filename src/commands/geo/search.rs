@@ -8,10 +8,10 @@ use super::{point, unit, write_distance, write_point};
 use crate::commands::error::c_string;
 use crate::commands::keys::KeyRange;
 use crate::commands::options::int;
-use crate::commands::zset::{MemberList, lookup, store};
+use crate::commands::zset::{MemberList, lookup, propagate_result, store};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::{Args, Writer};
-use crate::types::geo::{GeoShape, Point, Unit};
+use crate::types::geo::{Cells, GeoShape, Point, Polygon, Unit};
 use crate::types::numbers::parse_f64;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::zset::{ScoreBound, ZsetRef};
@@ -114,6 +114,8 @@ pub(crate) fn georadiusbymember_store_key(args: &Args<'_>) -> Option<KeyRange> {
 struct Request<'a> {
     centre: Centre,
     figure: Option<(GeoShape, Unit)>,
+    /// BYPOLYGON, which takes the place of both `centre` and `figure`.
+    polygon: Option<Polygon>,
     with_distance: bool,
     with_hash: bool,
     with_coordinates: bool,
@@ -150,6 +152,16 @@ fn parse_rectangle(args: &Args<'_>, at: usize) -> Result<(GeoShape, Unit), Error
     Ok((GeoShape::Box { width, height }, unit(args.get(at + 2))?))
 }
 
+/// Parses the number of vertices at argument `at`, and the vertices after it.
+fn parse_vertices(args: &Args<'_>, at: usize) -> Result<Vec<Point>, Error> {
+    let count = int(args.get(at)).ok().and_then(|count| i32::try_from(count).ok());
+    let count = usize::try_from(count.ok_or(Error::text("ERR invalid number of vertices"))?).unwrap_or(0);
+    if count < Polygon::MIN_VERTICES || count > (args.len() - at - 1) / 2 {
+        return Err(Error::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"));
+    }
+    (0..count).map(|vertex| point(args, at + 1 + 2 * vertex)).collect()
+}
+
 /// Returns the location of a member.
 fn location_of(set: ZsetRef<'_>, member: &[u8]) -> Result<Point, Error> {
     set.score(member).map(Point::of_score).ok_or(NO_SUCH_MEMBER)
@@ -165,6 +177,7 @@ impl<'a> Request<'a> {
         let mut request = Request {
             centre: Centre::Unspecified,
             figure: None,
+            polygon: None,
             with_distance: false,
             with_hash: false,
             with_coordinates: false,
@@ -250,6 +263,19 @@ impl<'a> Request<'a> {
         set: Option<ZsetRef<'_>>,
     ) -> Result<usize, Error> {
         let remaining = args.len() - at - 1;
+        if target == ResultDestination::First && args.is(at, "storedist") {
+            self.stores_distance = true;
+            return Ok(1);
+        }
+        if remaining >= 2 && args.is(at, "bypolygon") && self.centre == Centre::Unspecified && self.figure.is_none() {
+            let vertices = parse_vertices(args, at + 1)?;
+            let taken = 2 + 2 * vertices.len();
+            self.polygon = Some(Polygon::new(vertices));
+            return Ok(taken);
+        }
+        if self.polygon.is_some() {
+            return Err(Error::Syntax);
+        }
         if remaining >= 1 && args.is(at, "frommember") && !matches!(self.centre, Centre::Place(_)) {
             self.centre = match set {
                 Some(set) => Centre::Member(location_of(set, args.get(at + 1))?),
@@ -270,10 +296,6 @@ impl<'a> Request<'a> {
             self.figure = Some(parse_rectangle(args, at + 1)?);
             return Ok(4);
         }
-        if target == ResultDestination::First && args.is(at, "storedist") {
-            self.stores_distance = true;
-            return Ok(1);
-        }
         Err(Error::Syntax)
     }
 
@@ -291,10 +313,11 @@ impl<'a> Request<'a> {
         let exactly_one = |what: &[u8]| {
             Error::concat(&[b"ERR exactly one of ", what, b" can be specified for ", c_string(args.get(0))])
         };
-        if form == SearchSyntax::Search && matches!(self.centre, Centre::Unspecified) {
+        let needs_figure = form == SearchSyntax::Search && self.polygon.is_none();
+        if needs_figure && self.centre == Centre::Unspecified {
             return Err(exactly_one(b"FROMMEMBER or FROMLONLAT"));
         }
-        if form == SearchSyntax::Search && self.figure.is_none() {
+        if needs_figure && self.figure.is_none() {
             return Err(exactly_one(b"BYRADIUS and BYBOX"));
         }
         if self.any && self.count.is_none() {
@@ -320,11 +343,15 @@ struct Hit<'s> {
     discovery_index: usize,
 }
 
-/// Returns the members inside the search area, by checking each geohash cell that the area overlaps. Stops after
-/// `limit` hits.
-fn search<'s>(set: ZsetRef<'s>, figure: GeoShape, unit: Unit, centre: Point, limit: usize) -> Vec<Hit<'s>> {
+/// Returns the members in `cells` for which `distance_within` returns a distance. Stops after `limit` hits.
+fn search<'s>(
+    set: ZsetRef<'s>,
+    cells: Cells,
+    distance_within: impl Fn(Point) -> Option<f64>,
+    limit: usize,
+) -> Vec<Hit<'s>> {
     let mut found = Vec::new();
-    for cell in figure.cells(unit, centre) {
+    for cell in cells {
         if found.len() >= limit {
             break;
         }
@@ -333,7 +360,7 @@ fn search<'s>(set: ZsetRef<'s>, figure: GeoShape, unit: Unit, centre: Point, lim
                 return ControlFlow::Break(());
             }
             let point = Point::of_score(score);
-            if let Some(distance_m) = figure.distance_within(unit, centre, point) {
+            if let Some(distance_m) = distance_within(point) {
                 found.push(Hit { name, score, point, distance_m, discovery_index: found.len() });
             }
             if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -365,11 +392,16 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: SearchSyntax, target: ResultDes
     let request = Request::parse(args, form, target, set)?;
     let unit = request.figure.map_or(Unit::Metres, |(_, unit)| unit);
     let limit = request.count.filter(|_| request.any).unwrap_or(usize::MAX);
-    let mut found = match (set, request.centre.point(), request.figure) {
-        (Some(set), Some(centre), Some((figure, unit))) => search(set, figure, unit, centre, limit),
+    let mut found = match (set, &request.polygon, request.centre.point().zip(request.figure)) {
+        (Some(set), Some(polygon), _) => search(set, polygon.cells(), |place| polygon.distance_within(place), limit),
+        (Some(set), None, Some((centre, (figure, unit)))) => {
+            search(set, figure.cells(unit, centre), |place| figure.distance_within(unit, centre, place), limit)
+        }
         (_, _, _) => Vec::new(),
     };
     let count = request.count.unwrap_or(usize::MAX);
+    // Redis has no BYPOLYGON. Where COUNT drops members, servers may keep different ones of those at equal distance.
+    let logs_result = request.polygon.is_some() || found.len() > count;
     match request.order() {
         Some(order) => sort(&mut found, order, count),
         None => found.truncate(count),
@@ -379,6 +411,9 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: SearchSyntax, target: ResultDes
             let name = if form == SearchSyntax::Search { "geosearchstore" } else { "georadiusstore" };
             let result = to_sorted_set(&found, unit, request.stores_distance);
             store(ctx, key, &result, name, result.len() as u64);
+            if logs_result {
+                propagate_result(ctx, key, &result);
+            }
         }
         None => reply(out, &found, &request, unit),
     }
@@ -420,8 +455,9 @@ fn reply(out: &mut Writer<'_>, found: &[Hit<'_>], request: &Request<'_>, unit: U
     }
 }
 
-/// GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude
-/// BYRADIUS radius M | KM | FT | MI | BYBOX width height M | KM | FT | MI
+/// GEOSEARCH key [FROMMEMBER member | FROMLONLAT longitude latitude]
+/// BYRADIUS radius M | KM | FT | MI | BYBOX width height M | KM | FT | MI |
+/// BYPOLYGON num-vertices longitude latitude ...
 /// [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]
 pub(crate) fn geosearch(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, SearchSyntax::Search, ResultDestination::Reply)

@@ -181,8 +181,14 @@ impl Ctx<'_> {
     }
 
     /// Emits the keyspace event `name` for a modified hash, followed by `del` if the key was removed.
-    pub(super) fn notify_hash_change(&mut self, key: &[u8], name: &'static str, key_effect: KeyEffect) {
-        self.hash_event(key, name);
+    pub(super) fn notify_hash_change(
+        &mut self,
+        key: &[u8],
+        name: &'static str,
+        fields: &[&[u8]],
+        key_effect: KeyEffect,
+    ) {
+        self.hash_event(key, name, fields.iter().copied());
         if key_effect == KeyEffect::Removed {
             self.event(key, "del");
         }

@@ -33,7 +33,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let key = args.get(1);
     // The type is checked before the arguments.
     ctx.keys.collection_for_write::<Hash>(key)?;
-    let at_ms = parse_field_expiry_ms(form, args.get(2), ctx.keys.now_ms(), command)?;
+    let at_ms = parse_field_expiry_ms(form, args.get(2), &ctx.keys, command)?;
     let options = ExpireOptions::parse(args, &FIELDS)?;
     let ends = FieldExpiry::at(ctx, at_ms);
     let mut touched = ChangedFields::new(ctx);
@@ -56,14 +56,19 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
 /// The fields that a command has changed.
 pub(super) struct ChangedFields<'a> {
     pub count: u64,
-    /// The changed fields. Only collected if the command is propagated.
+    /// The changed fields. Only collected if propagation or a keyspace event needs them.
     pub fields: Vec<&'a [u8]>,
     collects_fields: bool,
 }
 
 impl<'a> ChangedFields<'a> {
     pub(super) fn new(ctx: &Ctx<'_>) -> Self {
-        Self { count: 0, fields: Vec::new(), collects_fields: ctx.propagates() }
+        Self { count: 0, fields: Vec::new(), collects_fields: ctx.propagates() || ctx.keys.announces_fields() }
+    }
+
+    /// Creates the list for a command whose propagation does not need the fields.
+    pub(super) fn for_events(ctx: &Ctx<'_>) -> Self {
+        Self { count: 0, fields: Vec::new(), collects_fields: ctx.keys.announces_fields() }
     }
 
     pub(super) fn add(&mut self, field: &'a [u8]) {
@@ -107,11 +112,11 @@ impl FieldExpiry {
         }
         match self {
             FieldExpiry::Now => {
-                ctx.notify_hash_change(key, "hdel", effect);
+                ctx.notify_hash_change(key, "hdel", &touched.fields, effect);
                 ctx.propagate_fields(&[b"HDEL", key], &touched.fields);
             }
             FieldExpiry::At(at_ms) => {
-                ctx.hash_event(key, "hexpire");
+                ctx.hash_event(key, "hexpire", touched.fields.iter().copied());
                 ctx.propagate_field_expiry(key, at_ms, &touched.fields);
             }
         }
@@ -138,6 +143,7 @@ pub(crate) fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
+    let mut touched = ChangedFields::for_events(ctx);
     let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
         for field in args.iter_from(first) {
@@ -146,6 +152,7 @@ pub(crate) fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
                 Some(FieldState { expire_at_ms: None }) => NO_EXPIRY,
                 Some(_) => {
                     hash.set_expiry(field, None);
+                    touched.add(field);
                     EXPIRY_UPDATED
                 }
             });
@@ -153,7 +160,7 @@ pub(crate) fn hpersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Ok(())
     })?;
     if effect != KeyEffect::Unchanged {
-        ctx.hash_event(key, "hpersist");
+        ctx.hash_event(key, "hpersist", touched.fields);
         ctx.changed(1);
     }
     Ok(())

@@ -1,8 +1,11 @@
 //! HGETDEL, HGETEX and HSETEX, which combine field access with deletion or expiry, as in Redis 8.0.
 
+use std::ops::Range;
+
 use super::draft::{HashEditor, KeyEffect};
 use super::expiry::{ChangedFields, FieldExpiry};
 use super::{Ctx, Outcome};
+use crate::commands::Error;
 use crate::commands::field_options::{AddOptions, FIELDS, Lifetime, parse_field_expiry_ms};
 use crate::commands::options::TimeForm;
 use crate::resp::{Args, Writer};
@@ -20,19 +23,21 @@ pub(crate) fn hgetdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
     let first = FIELDS.first(args, 2)?;
-    let (deleted, effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
+    let mut deleted = ChangedFields::for_events(ctx);
+    let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
         out.array(args.len() - first);
-        let mut deleted = 0;
         for field in args.iter_from(first) {
             write_field(hash, out, field);
-            deleted += u64::from(hash.delete(field));
+            if hash.delete(field) {
+                deleted.add(field);
+            }
         }
-        Ok(deleted)
+        Ok(())
     })?;
-    if deleted > 0 {
-        ctx.notify_hash_change(key, "hdel", effect);
+    if deleted.count > 0 {
+        ctx.notify_hash_change(key, "hdel", &deleted.fields, effect);
         ctx.propagate_fields(&[b"HDEL", key], &args.iter_from(first).collect::<Vec<_>>());
-        ctx.changed(deleted);
+        ctx.changed(deleted.count);
     }
     Ok(())
 }
@@ -45,24 +50,44 @@ enum AfterRead {
     Expire(FieldExpiry),
 }
 
+impl AfterRead {
+    /// Parses the option at argument `at`, if there is one. Also returns the index of the argument after it.
+    fn parse(ctx: &Ctx<'_>, args: &Args<'_>, at: usize) -> Result<(AfterRead, usize), Error> {
+        match (args.opt(at).and_then(TimeForm::from_word), args.opt(at + 1)) {
+            (Some(form), Some(amount)) => {
+                let at_ms = parse_field_expiry_ms(form, amount, &ctx.keys, "hgetex")?;
+                Ok((AfterRead::Expire(FieldExpiry::at(ctx, at_ms)), at + 2))
+            }
+            _ if at < args.len() && args.is(at, "persist") => Ok((AfterRead::Persist, at + 1)),
+            _ => Ok((AfterRead::Nothing, at)),
+        }
+    }
+}
+
+/// Returns the option of HGETEX, which may precede or follow the fields, and the arguments that are fields.
+fn parse_hgetex(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<(AfterRead, Range<usize>), Error> {
+    let (then, at) = AfterRead::parse(ctx, args, 2)?;
+    if let (AfterRead::Nothing, Some(count)) = (then, FIELDS.count(args, at)?) {
+        let fields = at + 2..at + 2 + count;
+        let (then, end) = AfterRead::parse(ctx, args, fields.end)?;
+        if end == args.len() {
+            return Ok((then, fields));
+        }
+    }
+    Ok((then, FIELDS.first(args, at)?..args.len()))
+}
+
 /// HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]
 /// FIELDS numfields field [field ...]
 pub(crate) fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     ctx.keys.collection_for_write::<Hash>(key)?;
-    let (then, at) = match TimeForm::from_word(args.get(2)) {
-        Some(form) => {
-            let at_ms = parse_field_expiry_ms(form, args.get(3), ctx.keys.now_ms(), "hgetex")?;
-            (AfterRead::Expire(FieldExpiry::at(ctx, at_ms)), 4)
-        }
-        None if args.is(2, "persist") => (AfterRead::Persist, 3),
-        None => (AfterRead::Nothing, 2),
-    };
-    let first = FIELDS.first(args, at)?;
+    let (then, listed) = parse_hgetex(ctx, args)?;
+    let fields = || args.iter_from(listed.start).take(listed.len());
     let mut touched = ChangedFields::new(ctx);
-    let ((), effect) = ctx.change_hash(key, args.iter_from(first), |hash, out| {
-        out.array(args.len() - first);
-        for field in args.iter_from(first) {
+    let ((), effect) = ctx.change_hash(key, fields(), |hash, out| {
+        out.array(listed.len());
+        for field in fields() {
             write_field(hash, out, field);
             let Some(prior) = hash.field_state(field) else { continue };
             match then {
@@ -81,7 +106,7 @@ pub(crate) fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     match then {
         AfterRead::Nothing => {}
         AfterRead::Persist => {
-            ctx.hash_event(key, "hpersist");
+            ctx.hash_event(key, "hpersist", touched.fields.iter().copied());
             let mut count = itoa::Buffer::new();
             let count = count.format(touched.fields.len()).as_bytes();
             ctx.propagate_fields(&[b"HPERSIST", key, b"FIELDS", count], &touched.fields);
@@ -92,11 +117,18 @@ pub(crate) fn hgetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds |
-/// KEEPTTL] FIELDS numfields field value [field value ...]
+/// HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds |
+/// PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]
 pub(crate) fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let options = AddOptions::parse(args, &FIELDS, ctx.keys.now_ms())?;
+    let options = AddOptions::parse(args, &FIELDS, &ctx.keys)?;
+    if let Some(must_exist) = options.key_must_exist {
+        ctx.keys.expire_fields(key, options.fields());
+        if ctx.keys.collection_for_write::<Hash>(key)?.is_some() != must_exist {
+            ctx.out.int(0);
+            return Ok(());
+        }
+    }
     let ending = match options.lifetime {
         Lifetime::At(at_ms) => Some(FieldExpiry::at(ctx, at_ms)),
         Lifetime::Unspecified | Lifetime::Keep => None,
@@ -126,7 +158,7 @@ pub(crate) fn hsetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if !sets {
         return Ok(());
     }
-    ctx.hash_event(key, "hset");
+    ctx.hash_event(key, "hset", options.fields());
     // Propagate HSET and an expiry command instead of HSETEX, which older replicas lack. Fields that expired
     // immediately need no HSET.
     if propagates && ending != Some(FieldExpiry::Now) {

@@ -33,9 +33,10 @@ use crate::types::packed::Item;
 type HashView<'a> = CollectionRef<'a, Hash>;
 
 impl Ctx<'_> {
-    /// Emits a keyspace event of the hash class.
+    /// Emits a keyspace event of the hash class, about `fields`.
     #[inline]
-    fn hash_event(&mut self, key: &[u8], name: &'static str) {
+    fn hash_event<'f>(&mut self, key: &[u8], name: &'static str, fields: impl IntoIterator<Item = &'f [u8]>) {
+        self.keys.announce_fields(key, fields);
         self.keys.event(key, EventClass::Hash, name);
     }
 }

@@ -1,5 +1,6 @@
 //! The basic hash writes: HSET, HMSET, HSETNX, HDEL, HINCRBY and HINCRBYFLOAT.
 
+use super::expiry::ChangedFields;
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
@@ -35,7 +36,7 @@ fn set_pairs(ctx: &mut Ctx<'_>, args: &Args<'_>, command: &str) -> Result<usize,
         let set = |i: usize| hash.set(args.get(i), args.get(i + 1), Ttl::Drop).is_none();
         Ok((2..args.len()).step_by(2).map(set).filter(|is_new| *is_new).count())
     })?;
-    ctx.hash_event(key, "hset");
+    ctx.hash_event(key, "hset", args.iter_from(2).step_by(2));
     ctx.changed(pairs as u64);
     Ok(created)
 }
@@ -51,7 +52,7 @@ pub(crate) fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         Ok(sets)
     })?;
     if sets {
-        ctx.hash_event(key, "hset");
+        ctx.hash_event(key, "hset", [field]);
         ctx.changed(1);
     }
     ctx.out.int(sets as i64);
@@ -61,14 +62,16 @@ pub(crate) fn hsetnx(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// HDEL key field [field ...]
 pub(crate) fn hdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let (deleted, effect) = ctx.change_hash(key, args.iter_from(2), |hash, _| {
-        Ok(args.iter_from(2).filter(|field| hash.delete(field)).count())
+    let mut deleted = ChangedFields::for_events(ctx);
+    let ((), effect) = ctx.change_hash(key, args.iter_from(2), |hash, _| {
+        args.iter_from(2).filter(|field| hash.delete(field)).for_each(|field| deleted.add(field));
+        Ok(())
     })?;
-    if deleted > 0 {
-        ctx.notify_hash_change(key, "hdel", effect);
-        ctx.changed(deleted as u64);
+    if deleted.count > 0 {
+        ctx.notify_hash_change(key, "hdel", &deleted.fields, effect);
+        ctx.changed(deleted.count);
     }
-    ctx.out.int(deleted as i64);
+    ctx.out.int(deleted.count as i64);
     Ok(())
 }
 
@@ -83,7 +86,7 @@ pub(crate) fn hincrby(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         hash.set(field, itoa::Buffer::new().format(sum).as_bytes(), Ttl::Keep);
         Ok(sum)
     })?;
-    ctx.hash_event(key, "hincrby");
+    ctx.hash_event(key, "hincrby", [field]);
     ctx.changed(1);
     ctx.out.int(sum);
     Ok(())
@@ -106,7 +109,7 @@ pub(crate) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         let prior = hash.set(field, text.as_bytes(), Ttl::Keep);
         Ok((text, prior.and_then(|prior| prior.expire_at_ms)))
     })?;
-    ctx.hash_event(key, "hincrbyfloat");
+    ctx.hash_event(key, "hincrbyfloat", [field]);
     ctx.changed(1);
     // Propagate the sum itself, because another machine might round differently.
     ctx.propagate_as(&[b"HSET", key, field, sum.as_bytes()]);

@@ -2,7 +2,7 @@
 
 use super::{Ctx, Error, Outcome, event, found, put, read, write_member};
 use crate::commands::options::int;
-use crate::keyspace::{KeyView, WrongType};
+use crate::keyspace::{KeyView, Kind, WrongType};
 use crate::resp::{Args, Writer};
 use crate::types::packed::Item;
 use crate::types::set::compact::{self, Limits};
@@ -293,6 +293,7 @@ fn write_all(out: &mut Writer<'_>, result: &Draft) {
 fn store(ctx: &mut Ctx<'_>, key: &[u8], result: Draft, name: &'static str) {
     let len = result.as_ref().len();
     if len > 0 {
+        ctx.keys.announce_overwrite(key, Kind::Set);
         put(&mut ctx.keys, key, result);
         if let Some(Some(_)) = ctx.keys.expire_at_ms(key) {
             ctx.keys.set_expire_at_ms(key, None);

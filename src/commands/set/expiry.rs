@@ -65,7 +65,7 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let key = args.get(1);
     // The type is checked before the arguments.
     ctx.keys.collection_for_write::<Set>(key)?;
-    let at_ms = parse_field_expiry_ms(form, args.get(2), ctx.keys.now_ms(), command)?;
+    let at_ms = parse_field_expiry_ms(form, args.get(2), &ctx.keys, command)?;
     let options = ExpireOptions::parse(args, &MEMBERS)?;
     ctx.keys.expire_fields(key, options.fields());
     let is_past = ctx.keys.is_past(at_ms);
@@ -117,7 +117,7 @@ pub(crate) fn spersist(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// KEEPTTL] MEMBERS nummembers member [member ...]
 pub(crate) fn saddex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
-    let options = AddOptions::parse(args, &MEMBERS, ctx.keys.now_ms())?;
+    let options = AddOptions::parse(args, &MEMBERS, &ctx.keys)?;
     ctx.keys.expire_fields(key, options.fields());
     ctx.keys.collection_for_write::<Set>(key)?;
     let set = found(&ctx.keys, key).unwrap_or(SetRef::NONE);

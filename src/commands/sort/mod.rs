@@ -541,6 +541,7 @@ pub(crate) fn propagated_command_count(key: &[u8], result: &StringList) -> usize
 pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &StringList) {
     let len = result.len();
     if len > 0 {
+        ctx.keys.announce_overwrite(key, Kind::List);
         let mut list = List::new(ctx.encodings.list_compress_depth);
         (0..len).for_each(|index| list.push(Side::Back, result.element(index)));
         list.after_loading(ctx.encodings.list);

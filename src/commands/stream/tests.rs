@@ -164,7 +164,9 @@ fn events() {
         let changes = node.keyspace.changes.take();
         let names = changes.iter().filter_map(|(change, _)| match change.what {
             crate::keyspace::ChangeKind::Event(_, name) => Some(name),
-            crate::keyspace::ChangeKind::Modified | crate::keyspace::ChangeKind::Ready => None,
+            crate::keyspace::ChangeKind::Modified
+            | crate::keyspace::ChangeKind::Ready
+            | crate::keyspace::ChangeKind::Field => None,
         });
         names.collect::<Vec<_>>().join(" ")
     };

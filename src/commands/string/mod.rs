@@ -30,7 +30,7 @@ pub(crate) use set::{msetex, psetex, set, setex, setnx};
 use super::options::Lifetime;
 use super::split::Split;
 use super::{Ctx, Error, Outcome};
-use crate::keyspace::{Expiry, NewStr, StrRef};
+use crate::keyspace::{Expiry, Kind, NewStr, StrRef};
 use crate::resp::{Args, Writer};
 
 /// Returns argument `i` as a value to store. A large argument keeps the allocation it was received in.
@@ -102,12 +102,19 @@ pub(crate) fn getdel(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// Stores a string in place of any value, with the events of SET.
+#[inline(always)]
+fn overwrite(ctx: &mut Ctx<'_>, key: &[u8], value: NewStr<'_>, expiry: Expiry) {
+    ctx.keys.announce_overwrite(key, Kind::String);
+    ctx.keys.set_string(key, value, expiry);
+    ctx.string_event(key, "set");
+}
+
 /// GETSET key value
 pub(crate) fn getset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let key = args.get(1);
     reply_with_string(ctx, key)?;
-    ctx.keys.set_string(key, new_string(args, 2), Expiry::None);
-    ctx.string_event(key, "set");
+    overwrite(ctx, key, new_string(args, 2), Expiry::None);
     ctx.changed(1);
     ctx.propagate_as(&[b"SET", key, args.get(2)]);
     Ok(())
@@ -205,8 +212,7 @@ fn check_pairs(args: &Args<'_>, command: &str) -> Outcome {
 #[inline]
 pub(super) fn set_one(ctx: &mut Ctx<'_>, args: &Args<'_>, index: usize) -> bool {
     let key = args.get(index);
-    ctx.keys.set_string(key, new_string(args, index + 1), Expiry::None);
-    ctx.string_event(key, "set");
+    overwrite(ctx, key, new_string(args, index + 1), Expiry::None);
     ctx.changed(1);
     true
 }

@@ -1,6 +1,6 @@
 //! SET, the older commands that it generalises, and MSETEX, which shares its options.
 
-use super::{Comparison, new_string, reply_with_string};
+use super::{Comparison, new_string, overwrite, reply_with_string};
 use crate::commands::options::{Lifetime, TimeArg, TimeForm, int};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Expiry;
@@ -13,8 +13,7 @@ pub(crate) fn set(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return set_with_options(ctx, args);
     }
     let key = args.get(1);
-    ctx.keys.set_string(key, new_string(args, 2), Expiry::None);
-    ctx.string_event(key, "set");
+    overwrite(ctx, key, new_string(args, 2), Expiry::None);
     ctx.changed(1);
     ctx.out.ok();
     Ok(())
@@ -46,8 +45,7 @@ pub(crate) fn psetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 fn set_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str) -> Outcome {
     let at_ms = TimeArg { form, amount: args.get(2) }.at_ms(ctx.keys.now_ms(), command)?;
     let key = args.get(1);
-    ctx.keys.set_string(key, new_string(args, 3), Expiry::AtMs(at_ms));
-    ctx.string_event(key, "set");
+    overwrite(ctx, key, new_string(args, 3), Expiry::AtMs(at_ms));
     ctx.event(key, "expire");
     ctx.changed(1);
     ctx.propagate_with_number(&[b"SET", key, args.get(3), b"PXAT"], at_ms);
@@ -94,8 +92,9 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses the options, starting at argument `first`.
-    fn parse(args: &Args<'a>, first: usize) -> Result<Options<'a>, Error> {
+    /// Parses the options, starting at argument `first`. Of two times in an MSETEX, Redis and Valkey make only the last
+    /// one absolute for their replicas, so from a primary the last time counts whatever its form.
+    fn parse(args: &Args<'a>, first: usize, is_from_primary: bool) -> Result<Options<'a>, Error> {
         let mut options = Options {
             condition: Condition::Always,
             comparison: None,
@@ -104,6 +103,9 @@ impl<'a> Options<'a> {
         };
         let mut i = first;
         while i < args.len() {
+            if is_from_primary && TimeForm::from_word(args.get(i)).is_some() {
+                options.lifetime = Lifetime::Unspecified;
+            }
             i += options.parse_option(args, i).ok_or(Error::Syntax)?;
         }
         Ok(options)
@@ -149,7 +151,7 @@ impl<'a> Options<'a> {
 }
 
 fn set_with_options(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let options = Options::parse(args, 3)?;
+    let options = Options::parse(args, 3, ctx.keys.is_from_primary())?;
     let expiry = options.lifetime.expiry(ctx.keys.now_ms(), "set")?;
     let key = args.get(1);
     // Evaluate the conditions before writing any reply, because a comparison may return an error.
@@ -184,7 +186,7 @@ pub(crate) fn msetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if end > args.len() {
         return Err(Error::text("ERR wrong number of key-value pairs"));
     }
-    let options = Options::parse(args, end)?;
+    let options = Options::parse(args, end, ctx.keys.is_from_primary())?;
     if !options.is_plain() {
         return Err(Error::Syntax);
     }
@@ -208,8 +210,7 @@ pub(crate) fn msetex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 #[inline]
 fn store(ctx: &mut Ctx<'_>, args: &Args<'_>, i: usize, expiry: Expiry) {
     let key = args.get(i);
-    ctx.keys.set_string(key, new_string(args, i + 1), expiry);
-    ctx.string_event(key, "set");
+    overwrite(ctx, key, new_string(args, i + 1), expiry);
     if let Expiry::AtMs(_) = expiry {
         ctx.event(key, "expire");
     }

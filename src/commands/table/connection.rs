@@ -73,6 +73,9 @@ const CLIENT: &[Command] = &[
         "Returns the ID of the client that receives this connection's invalidation messages.",
     ),
     client("id", 2).about("5.0.0", COMPLEXITY_O1, "Returns the ID of this connection."),
+    client("import-source", 3)
+        .about("8.1.0", COMPLEXITY_O1, "Lets this connection see expired keys while the server is in import mode.")
+        .syntax("<ON | OFF>"),
     client("info", 2).about("6.2.0", COMPLEXITY_O1, "Describes this connection.").tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
     client("kill", -3)
         .about("2.4.0", COMPLEXITY_BY_CLIENTS, "Closes the connections that match an address or all of the filters.")

@@ -79,16 +79,16 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     command("geosearch", -7, geo::geosearch)
-        .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Returns the locations in a circle or a box.")
+        .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Returns the locations in a circle, a box or a polygon.")
         .syntax(
-            "key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+            "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices <longitude latitude ...>> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         )
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geosearchstore", -8, geo::geosearchstore)
-        .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Stores the locations in a circle or a box.")
+        .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Stores the locations in a circle, a box or a polygon.")
         .syntax(
-            "destination source <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
+            "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices <longitude latitude ...>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         )
         .flags(WRITE_OOM)
         .keys(&[first(OW_UPDATE), KeySpec::one(2, RO_ACCESS)]),

@@ -138,7 +138,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("hsetex", -6, hash::hsetex)
         .about("8.0.0", COMPLEXITY_BY_FIELDS, "Sets fields of a hash and their expiry.")
         .syntax(
-            "key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
+            "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
         )
         .flags(WRITE_OOM_FAST)
         .keys(&[first(RW_UPDATE)]),

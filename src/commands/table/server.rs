@@ -112,8 +112,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("1.0.0", COMPLEXITY_O1, "Rewrites the append-only file in the background.")
         .flags(SAVE_FLAGS),
     command("bgsave", -1, Server::BgSave)
-        .about("1.0.0", COMPLEXITY_O1, "Saves a snapshot in the background.")
-        .syntax("[SCHEDULE]")
+        .about("1.0.0", COMPLEXITY_O1, "Saves a snapshot in the background, or cancels that.")
+        .syntax("[SCHEDULE | CANCEL]")
         .flags(SAVE_FLAGS),
     command("dbsize", 1, Server::DbSize)
         .about("1.0.0", COMPLEXITY_O1, "Counts the keys of the database.")

@@ -89,7 +89,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RW_ACCESS_UPDATE)]),
     command("zinter", -3, zset::zinter)
         .about("6.2.0", COMPLEXITY_INTERSECTION, "Returns the intersection of several sorted sets.")
-        .syntax("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]")
+        .syntax(
+            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
+        )
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zintercard", -3, zset::zintercard)
@@ -103,7 +105,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zinterstore", -4, zset::zinterstore)
         .about("2.0.0", COMPLEXITY_INTERSECTION, "Stores the intersection of several sorted sets.")
-        .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]")
+        .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]")
         .flags(WRITE_MOVABLE)
         .keys(&[first(OW_UPDATE), KeySpec::counted(2, RO_ACCESS)]),
     command("zlexcount", 4, zset::zlexcount)
@@ -256,12 +258,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)]),
     command("zunion", -3, zset::zunion)
         .about("6.2.0", COMPLEXITY_UNION, "Returns the union of several sorted sets.")
-        .syntax("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]")
+        .syntax(
+            "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
+        )
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zunionstore", -4, zset::zunionstore)
         .about("2.0.0", COMPLEXITY_UNION, "Stores the union of several sorted sets.")
-        .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>]")
+        .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]")
         .flags(WRITE_MOVABLE)
         .keys(&[first(OW_UPDATE), KeySpec::counted(2, RO_ACCESS)]),
 ];

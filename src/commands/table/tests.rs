@@ -50,6 +50,7 @@ const DIFFERENCES_FROM_REDIS_7_0: &[(&str, &str, &str)] = &[
 /// Commands that Redis 7.0.15 does not have or does not list.
 const NEWER: &[&str] = &[
     "client|capa",
+    "client|import-source",
     "client|no-touch",
     "client|setinfo",
     "clusterscan",

@@ -5,12 +5,12 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::member_list::{Index, MemberList, store};
+use super::member_list::{Index, MemberList, propagate_result, store};
 use super::{ReplyShape, write_name};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{CollectionRef, KeyView, Kind, ValueRef};
-use crate::resp::{Args, DoubleText};
+use crate::resp::Args;
 use crate::types::Object;
 use crate::types::numbers::parse_f64;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
@@ -45,19 +45,31 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the keys that have the member. Scores are ignored.
+    Count,
 }
 
 impl Aggregate {
     fn parse(word: &[u8]) -> Option<Aggregate> {
-        [(&b"sum"[..], Aggregate::Sum), (b"min", Aggregate::Min), (b"max", Aggregate::Max)]
-            .into_iter()
-            .find(|(known, _)| word.eq_ignore_ascii_case(known))
-            .map(|(_, aggregate)| aggregate)
+        [
+            (&b"sum"[..], Aggregate::Sum),
+            (b"min", Aggregate::Min),
+            (b"max", Aggregate::Max),
+            (b"count", Aggregate::Count),
+        ]
+        .into_iter()
+        .find(|(known, _)| word.eq_ignore_ascii_case(known))
+        .map(|(_, aggregate)| aggregate)
+    }
+
+    /// Returns what a member with this score in `source` contributes to the result.
+    fn weighted(self, source: &Source<'_>, score: f64) -> f64 {
+        if self == Aggregate::Count { source.weight } else { source.weight * score }
     }
 
     fn of(self, score: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum => number_or_zero(score + other),
+            Aggregate::Sum | Aggregate::Count => number_or_zero(score + other),
             Aggregate::Min if other < score => other,
             Aggregate::Max if other > score => other,
             Aggregate::Min | Aggregate::Max => score,
@@ -236,15 +248,11 @@ fn combine(ctx: &mut Ctx<'_>, mut request: Request<'_>, operation: Operation) ->
     Ok(result)
 }
 
-fn weighted_score(source: &Source<'_>, score: f64) -> f64 {
-    number_or_zero(source.weight * score)
-}
-
 /// Returns the elements of one source, with its weight applied.
-fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>) -> Result<MemberList, Error> {
+fn collect(ctx: &mut Ctx<'_>, source: &Source<'_>, aggregate: Aggregate) -> Result<MemberList, Error> {
     let mut all = MemberList::default();
     if let Some(members) = members(ctx, source.key)? {
-        members.for_each(|name, score| all.push(name, weighted_score(source, score)));
+        members.for_each(|name, score| all.push(name, number_or_zero(aggregate.weighted(source, score))));
     }
     Ok(all)
 }
@@ -255,13 +263,15 @@ fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> 
     if let Some(last) = request.sources.last()
         && sources.clone().count() == 1
     {
-        return collect(ctx, last);
+        return collect(ctx, last, aggregate);
     }
     let (mut all, mut index) = (MemberList::default(), Index::default());
     sources.try_for_each(|source| {
         if let Some(members) = members(ctx, source.key)? {
             members.for_each(|name, score| {
-                index.merge(&mut all, name, weighted_score(source, score), |a, b| aggregate.of(a, b));
+                index.merge(&mut all, name, number_or_zero(aggregate.weighted(source, score)), |a, b| {
+                    aggregate.of(a, b)
+                });
             });
         }
         Ok::<_, Error>(())
@@ -274,10 +284,11 @@ fn inter(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> 
     if first.len == 0 {
         return Ok(MemberList::default());
     }
-    let mut all = collect(ctx, first)?;
+    let mut all = collect(ctx, first, request.aggregate)?;
     for source in others {
         let Some(members) = members(ctx, source.key)? else { return Ok(MemberList::default()) };
-        all.retain(|name, score| members.score(name).map(|found| request.aggregate.of(score, found * source.weight)));
+        let aggregate = request.aggregate;
+        all.retain(|name, score| Some(aggregate.of(score, aggregate.weighted(source, members.score(name)?))));
     }
     Ok(all)
 }
@@ -303,7 +314,7 @@ fn count_intersection(keys: &KeyView<'_>, request: &Request<'_>) -> usize {
 
 fn diff(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> {
     let Some((first, others)) = request.sources.split_first() else { return Ok(MemberList::default()) };
-    let mut all = collect(ctx, first)?;
+    let mut all = collect(ctx, first, request.aggregate)?;
     for source in others {
         if all.len() == 0 {
             break;
@@ -321,10 +332,12 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
     match form.purpose {
         ResultUsage::Count => ctx.out.int(count_intersection(&ctx.keys, &request) as i64),
         ResultUsage::Store => {
-            let depends_on_time = request.sources.iter().any(|source| source.has_expiries);
+            // Only Redis 8.8 has COUNT, and a replica still sees expired members that are not yet removed.
+            let logs_result =
+                request.aggregate == Aggregate::Count || request.sources.iter().any(|source| source.has_expiries);
             let result = combine(ctx, request, form.operation)?;
             store(ctx, args.get(1), &result, form.name, 1);
-            if depends_on_time {
+            if logs_result {
                 propagate_result(ctx, args.get(1), &result);
             }
         }
@@ -337,14 +350,6 @@ fn run(ctx: &mut Ctx<'_>, args: &Args<'_>, form: &CombineCommand) -> Outcome {
     Ok(())
 }
 
-/// Propagates the stored result instead of the command. A replica that ran the command could compute a different
-/// result, because it still sees expired members that are not yet removed.
-fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList) {
-    let words = result.iter().flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
-    ctx.propagate_as(&[b"DEL", key]);
-    ctx.propagate_in_chunks(&[b"ZADD", key], words);
-}
-
 fn reply(ctx: &mut Ctx<'_>, result: &MemberList, with_scores: bool) {
     let shape = ReplyShape::with_scores(with_scores, ctx.out.proto());
     shape.begin(&mut ctx.out, result.len());
@@ -354,12 +359,12 @@ fn reply(ctx: &mut Ctx<'_>, result: &MemberList, with_scores: bool) {
     });
 }
 
-/// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+/// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
 pub(crate) fn zunion(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zunion", operation: Operation::Union, purpose: ResultUsage::Reply })
 }
 
-/// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+/// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]
 pub(crate) fn zinter(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zinter", operation: Operation::Inter, purpose: ResultUsage::Reply })
 }
@@ -369,12 +374,12 @@ pub(crate) fn zdiff(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zdiff", operation: Operation::Diff, purpose: ResultUsage::Reply })
 }
 
-/// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]
+/// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT]
 pub(crate) fn zunionstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zunionstore", operation: Operation::Union, purpose: ResultUsage::Store })
 }
 
-/// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]
+/// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX | COUNT]
 pub(crate) fn zinterstore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     run(ctx, args, &CombineCommand { name: "zinterstore", operation: Operation::Inter, purpose: ResultUsage::Store })
 }

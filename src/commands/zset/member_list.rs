@@ -4,6 +4,8 @@ use hashbrown::HashTable;
 
 use crate::commands::Ctx;
 use crate::commands::scratch::with_scratch;
+use crate::keyspace::Kind;
+use crate::resp::DoubleText;
 use crate::types::dict::hash;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
 use crate::types::zset::{Zset, compact};
@@ -101,6 +103,13 @@ pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'
     ctx.out.int(result.len() as i64);
 }
 
+/// Propagates a stored result instead of the command, where a replica could not compute the same result.
+pub(crate) fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList) {
+    let words = result.iter().flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
+    ctx.propagate_as(&[b"DEL", key]);
+    ctx.propagate_in_chunks(&[b"ZADD", key], words);
+}
+
 fn put(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) {
     if result.len() == 0 {
         if ctx.keys.discard(key) {
@@ -109,6 +118,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, c
         }
         return;
     }
+    ctx.keys.announce_overwrite(key, Kind::Zset);
     let limits = ctx.encodings.zset;
     if result.len() <= limits.entries && result.entries.iter().all(|entry| entry.len <= limits.value) {
         with_scratch(|run| {

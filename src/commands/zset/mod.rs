@@ -26,7 +26,7 @@ mod remove;
 pub(super) use add::{Conditions, Pairs, add};
 pub(crate) use add::{zadd, zincrby};
 pub(crate) use combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
-pub(super) use member_list::{MemberList, store};
+pub(super) use member_list::{MemberList, propagate_result, store};
 pub(crate) use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
 pub(crate) use random_scan::{zrandmember, zscan};
 pub(crate) use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};

@@ -256,6 +256,11 @@ impl Files {
 }
 
 impl Saving {
+    /// Returns whether this is a save of `dump.rdb` that no client waits for.
+    pub(super) fn is_background_save(&self) -> bool {
+        self.purpose == Purpose::Rdb && self.answers.is_empty()
+    }
+
     /// Logs why the save ends early, and aborts its snapshot on all shards. The previous file stays.
     fn abort(&self, io: &mut ShardIo, failure: &Failure) {
         let (id, error) = (self.id, failure.text());

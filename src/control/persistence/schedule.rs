@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use tracing::info;
 
+use super::saving::Saving;
 use super::{Files, Purpose, Saved};
 use crate::base::clock;
 use crate::commands::Error;
@@ -24,6 +25,7 @@ use crate::shard::mesh::tasks::Answer;
 use crate::shard::{ShardIo, Shared, WritePauseReason};
 
 const SAVE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background save already in progress");
+const NOTHING_TO_CANCEL_ERROR: Error = Error::text("ERR Background saving is currently not in progress or scheduled");
 const REWRITE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background append only file rewriting already in progress");
 const REWRITE_FAILED_ERROR: Error =
     Error::text("ERR Can't execute an AOF background rewriting. Please check the server logs for more information.");
@@ -100,9 +102,12 @@ impl Files {
 impl ControlExecutor {
     /// Handles BGSAVE and BGREWRITEAOF, which are answered once started or scheduled.
     pub(crate) fn on_save(&mut self, io: &mut ShardIo, order: SaveOrder, answer: Answer<Result<&'static str, Error>>) {
-        self.preempt_automatic_save(io);
+        if order != SaveOrder::Cancel {
+            self.preempt_automatic_save(io);
+        }
         let may_begin = self.files.may_save(&self.primary, &self.replica);
         let reply = match (order, &self.files.saving) {
+            (SaveOrder::Cancel, _) => self.cancel_background_save(io),
             (SaveOrder::Save { .. }, Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVE_IN_PROGRESS_ERROR),
             (SaveOrder::Rewrite, Some(saving)) if saving.purpose == Purpose::Base => Err(REWRITE_IN_PROGRESS_ERROR),
             (SaveOrder::Save { schedules: false }, _) if !may_begin => Err(SNAPSHOT_BUSY_ERROR),
@@ -123,6 +128,20 @@ impl ControlExecutor {
             }
         };
         answer.send(io, reply);
+    }
+
+    /// Handles BGSAVE CANCEL. It leaves a snapshot alone that SAVE, a shutdown, a rewrite or a replica waits for.
+    fn cancel_background_save(&mut self, io: &mut ShardIo) -> Result<&'static str, Error> {
+        if self.shutdown.awaits_final_snapshot() {
+            Err(NOTHING_TO_CANCEL_ERROR)
+        } else if self.files.saving.as_ref().is_some_and(Saving::is_background_save) {
+            self.cancel_save(io, "a client sent BGSAVE CANCEL");
+            Ok("Background saving cancelled")
+        } else if std::mem::take(&mut self.files.is_save_scheduled) {
+            Ok("Scheduled background saving cancelled")
+        } else {
+            Err(NOTHING_TO_CANCEL_ERROR)
+        }
     }
 
     /// Handles SAVE, or DEBUG RELOAD if `reloads` is set. Answers on completion.

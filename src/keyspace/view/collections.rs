@@ -4,7 +4,6 @@ use super::KeyView;
 use super::claims::KeyLocation;
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
-use crate::keyspace::expiry::ExpiryMode;
 use crate::keyspace::field_expiry::{Deadline, MAX_LAZY_EXPIRED_FIELDS};
 use crate::types::Collection;
 use crate::types::value::{CollectionMut, CollectionRef, NewCollection, ValueRef, WrongType};
@@ -95,7 +94,7 @@ impl KeyView<'_> {
     /// Returns the current time for checking field expiry: fields that expire before this time are invisible. Returns 0
     /// for commands from a primary, because the primary deletes expired fields explicitly.
     pub fn fields_now_ms(&self) -> u64 {
-        if self.space.expiry_mode == ExpiryMode::Ignored { 0 } else { self.now_ms }
+        if self.space.expiry_mode.keeps_expired() { 0 } else { self.now_ms }
     }
 
     /// Updates the index of field expiries after the earliest expiry in an unpacked hash or set has changed. For packed

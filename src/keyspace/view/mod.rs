@@ -3,6 +3,7 @@
 mod any_type;
 mod claims;
 mod collections;
+mod event_details;
 mod sampling;
 mod strings;
 
@@ -88,7 +89,7 @@ impl<'v> KeyView<'v> {
     }
 
     /// Adds the keys borrowed from other shards to the view. Copies this keyspace's expiry mode, and its settings for
-    /// recording removals and for compression, to `borrowed`.
+    /// recording and for compression, to `borrowed`.
     pub fn with_borrowed(mut self, borrowed: &'v mut Keyspace) -> Self {
         self.add_borrowed(borrowed);
         self
@@ -98,6 +99,7 @@ impl<'v> KeyView<'v> {
     #[inline]
     pub fn add_borrowed(&mut self, borrowed: &'v mut Keyspace) {
         borrowed.expiry_mode = self.space.expiry_mode;
+        borrowed.changes.details = self.space.changes.details;
         borrowed.removals.set_enabled(self.space.removals.is_enabled());
         borrowed.compressor.set_on(self.space.compressor.is_on);
         (self.borrowed, self.is_mixed) = (Some(borrowed), true);
@@ -115,7 +117,7 @@ impl KeyView<'_> {
     /// Always false for commands from a primary, even if they are applied late. A later command may extend the expiry,
     /// and the primary sends deletions explicitly.
     pub fn is_past(&self, at_ms: u64) -> bool {
-        at_ms <= self.now_ms && self.space.expiry_mode != ExpiryMode::Ignored
+        at_ms <= self.now_ms && !self.space.expiry_mode.keeps_expired()
     }
 
     /// Returns whether the commands come from a primary. The primary has validated them, so they may use syntax that is

@@ -220,9 +220,14 @@ impl Evictor<'_> {
         Ok(())
     }
 
+    /// Returns whether the policy and `import-mode` allow eviction.
+    fn may_evict(&self) -> bool {
+        self.data.policy.kind != PolicyKind::NoEviction && !self.env.is_in_import_mode()
+    }
+
     /// Evicts before a command. Returns whether memory is, or soon will be, within the limit.
     fn evict_for_command(&mut self) -> bool {
-        if self.data.policy.kind == PolicyKind::NoEviction {
+        if !self.may_evict() {
             return false;
         }
         self.data.eviction.is_wanted = true;
@@ -261,7 +266,7 @@ impl Evictor<'_> {
         let kind = self.data.policy.kind;
         // Above the limit, a volatile policy must not publish a guessed count. Each shard would admit writes of keys
         // without a TTL because of the other shards' guesses, although nothing can be evicted.
-        if kind != PolicyKind::NoEviction && !(kind.is_volatile() && is_above_limit(self.env, *self.gates)) {
+        if self.may_evict() && !(kind.is_volatile() && is_above_limit(self.env, *self.gates)) {
             evictable.store(1, Ordering::Relaxed);
             self.data.eviction.published_ms = 0;
         }
@@ -313,7 +318,7 @@ impl Evictor<'_> {
     /// Evicts up to `max_keys` keys while memory is above the limit.
     fn evict(&mut self, max_keys: usize) -> Stop {
         let (env, mut evicted, mut samples) = (self.env, 0, 0);
-        if self.pauses.is_data_frozen(self.transactions) {
+        if self.pauses.is_data_frozen(self.transactions) || env.is_in_import_mode() {
             return self.stop_without_victim();
         }
         while self.data.eviction.estimate.is_above_limit(env) {
@@ -412,7 +417,7 @@ impl Evictor<'_> {
     }
 
     fn must_evict(&self) -> bool {
-        self.data.policy.kind != PolicyKind::NoEviction && is_above_limit(self.env, *self.gates)
+        self.may_evict() && is_above_limit(self.env, *self.gates)
     }
 
     fn start_evicting(&mut self) {
@@ -428,10 +433,7 @@ impl Evictor<'_> {
     /// Publishes this shard's number of evictable keys plus objects awaiting lazy freeing.
     fn publish_evictable(&mut self) {
         self.data.eviction.published_ms = self.env.now_ms;
-        let keys = match self.data.policy.kind {
-            PolicyKind::NoEviction => 0,
-            kind => self.data.keyspace.evictable(kind.is_volatile()),
-        };
+        let keys = if self.may_evict() { self.data.keyspace.evictable(self.data.policy.kind.is_volatile()) } else { 0 };
         own_report(self.env).evictable.store(keys + self.data.upkeep.pending_frees(), Ordering::Relaxed);
     }
 

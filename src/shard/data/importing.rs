@@ -68,8 +68,8 @@ impl Data {
 
     /// Picks a key for RANDOMKEY. If the first pick is hidden by an import, picks a random visible slot and takes a key
     /// from that slot or a later one.
-    pub(crate) fn random_visible_key(&mut self, env: &Env, db: usize) -> Option<Vec<u8>> {
-        let key = self.keyspace.random_key(db, env.now_ms)?.to_vec();
+    pub(crate) fn random_visible_key(&mut self, db: usize, now_ms: u64) -> Option<Vec<u8>> {
+        let key = self.keyspace.random_key(db, now_ms)?.to_vec();
         if !self.importing.hides(&key) {
             return Some(key);
         }
@@ -82,6 +82,6 @@ impl Data {
             .map(|slots| start.max(*slots.start())..=*slots.end());
         from_start
             .chain(visible.ranges())
-            .find_map(|slots| keyspace.live_key_in_slots(db, slots, env.now_ms).map(<[u8]>::to_vec))
+            .find_map(|slots| keyspace.live_key_in_slots(db, slots, now_ms).map(<[u8]>::to_vec))
     }
 }

@@ -1,12 +1,13 @@
 //! Key-change hooks, run on the shard that owns the keys. A change marks the key for WATCH (`transaction/watch.rs`),
 //! invalidates it for CLIENT TRACKING, wakes blocked clients, and raises a keyspace notification, which
-//! `shard/push/pubsub/publish.rs` filters and publishes.
+//! `shard/push/pubsub/events.rs` filters and publishes.
 //!
 //! While any hook is active, the keyspace records each change. The records are processed in order after the command
 //! that made them.
 
 use crate::keyspace::{Change, ChangeKind, Changes, EventClass};
 use crate::runtime::{ExecutorId, SocketId};
+use crate::shard::push::pubsub::KeyEvent;
 use crate::shard::push::tracking::Cause;
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::Place;
@@ -56,6 +57,7 @@ impl Shard {
 
     /// Runs the key-change hooks: WATCH, tracking (`track`), blocked clients and keyspace events.
     fn run_hooks(&mut self, io: &mut ShardIo, changes: &Changes, track: impl Fn(&mut Shard, &[u8], Cause)) {
+        let mut fields = Vec::new();
         for (change, key, cause) in with_causes(changes.iter()) {
             match change.what {
                 ChangeKind::Modified => {
@@ -66,7 +68,11 @@ impl Shard {
                     }
                 }
                 ChangeKind::Ready => self.rounds().key_changed(usize::from(change.db), change.hash),
-                ChangeKind::Event(class, name) => self.publisher().publish_event(io, change.db, class, name, key),
+                ChangeKind::Field => fields.push(key),
+                ChangeKind::Event(class, name) => {
+                    self.publisher().publish_event(io, &KeyEvent { db: change.db, class, name, key, fields: &fields });
+                    fields.clear();
+                }
             }
         }
     }

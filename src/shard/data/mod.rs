@@ -284,9 +284,9 @@ impl Data {
 
     /// Restores the default handling of expired keys, which applies to commands that do not come from a primary. On a
     /// replica, expired keys are hidden but not removed. The same holds during a client pause, because a removal would
-    /// advance the replication offset that a failover waits for.
+    /// advance the replication offset that a failover waits for, and in `import-mode`.
     pub(super) fn reset_expiry_mode(&mut self, env: &Env, pauses: &Pauses) {
-        let stays = env.role.is_replica() || pauses.is_paused();
+        let stays = env.role.is_replica() || pauses.is_paused() || env.config.import_mode;
         self.keyspace.set_expiry_mode(if stays { ExpiryMode::Hidden } else { ExpiryMode::Own });
     }
 

@@ -109,16 +109,24 @@ impl Shard {
 
     /// Sets the expiry mode for one command, if it differs from the shard's. Returns whether it does.
     ///
-    /// Replicas and paused nodes normally do not delete expired keys. For a command from the primary, even a read that
-    /// caches state in a value, keys never count as expired. A client's write deletes expired keys as usual, both on a
-    /// writable replica and if it was admitted just before the pause.
+    /// Replicas, paused nodes and nodes in `import-mode` normally do not delete expired keys. For a command from the
+    /// primary or an import source, even a read that caches state in a value, keys never count as expired. Any other
+    /// client's write deletes expired keys as usual, so that its effect is the same on a replica.
     #[inline]
     pub(in crate::shard) fn override_expiry_mode(&mut self, call: &Call) -> bool {
-        let is_suspended = self.env.role.is_replica() || self.gates.paused;
-        let overrides = is_suspended && (call.applied || self.env.commands.get(call.id).flags.has(Flags::WRITE));
-        if overrides {
-            self.data.keyspace_mut().set_expiry_mode(if call.applied { ExpiryMode::Ignored } else { ExpiryMode::Own });
+        if !(self.env.role.is_replica() | self.gates.paused | self.gates.import_mode) {
+            return false;
         }
-        overrides
+        let mode = if call.applied {
+            ExpiryMode::Ignored
+        } else if self.env.shows_expired_to(call.routing) {
+            ExpiryMode::Imported
+        } else if self.env.commands.get(call.id).flags.has(Flags::WRITE) {
+            ExpiryMode::Own
+        } else {
+            return false;
+        };
+        self.data.keyspace_mut().set_expiry_mode(mode);
+        true
     }
 }

@@ -54,6 +54,8 @@ pub(crate) struct Acknowledged {
 pub(crate) enum SaveOrder {
     /// Save a snapshot. If `schedules` is set, the save may be scheduled to start later.
     Save { schedules: bool },
+    /// BGSAVE CANCEL.
+    Cancel,
     /// A rewrite of the append-only file.
     Rewrite,
 }

@@ -29,6 +29,7 @@ pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32,
         (client.session.read_only, ClientFlags::READONLY),
         (client.session.no_evict, ClientFlags::NO_EVICT),
         (client.session.no_touch, ClientFlags::NO_TOUCH),
+        (client.session.import_source, ClientFlags::IMPORT_SOURCE),
         (client.paused_by.has(PauseReason::PAUSE) || client.blocked.is_some(), ClientFlags::BLOCKED),
         (client.paused_by.has(PauseReason::ENDING), ClientFlags::CLOSE_AFTER_REPLY),
     ] {

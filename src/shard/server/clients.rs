@@ -106,6 +106,13 @@ fn client_attribute(env: &Env, client: &mut Client, id: CommandId, args: &Args<'
             client.session.no_touch = Switch::parse(args.get(2))? == Switch::On;
             writer.ok();
         }
+        "import-source" => {
+            if !env.config.import_mode && !args.is(2, "off") {
+                return Err(Error::text("ERR Server is not in import mode"));
+            }
+            client.set_import_source(Switch::parse(args.get(2))? == Switch::On);
+            writer.ok();
+        }
         "capa" => {
             // Unknown capabilities are ignored, so that a newer client can name them.
             client.identity.follows_redirects |= (2..args.len()).any(|at| args.is(at, "redirect"));

@@ -130,9 +130,11 @@ impl Shard {
 
 pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
     let pattern = call.args().get(1).to_vec();
-    let database = call.database;
+    let (database, client) = (call.database, call.routing);
     let lock = call.lock_all(Mode::Shared).await?;
-    let found = call.on_live(move |shard, _| matching_keys(&shard.data, shard.env.now_ms, database, &pattern)).await;
+    let found =
+        call.on_live(move |shard, _| matching_keys(&shard.data, shard.env.listing_ms(client), database, &pattern));
+    let found = found.await;
     call.unlock(lock);
     build_reply(call.proto, |writer| {
         writer.array(found.iter().map(Vec::len).sum());
@@ -163,7 +165,7 @@ fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> V
 }
 
 pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let database = call.database;
+    let (database, client) = (call.database, call.routing);
     let lock = call.lock_all(Mode::Shared).await?;
     let live = call.live();
     let sizes = call.on_each(&live, move |shard, _| shard.data.visible_keys(database)).await;
@@ -178,7 +180,8 @@ pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
         }
         // The chosen shard may hold only expired keys. In that case, take a key from any other shard.
         for shard in (0..sizes.len()).map(|i| live[(chosen + i) % sizes.len()]) {
-            let found = call.on(shard, move |shard, _| shard.data.random_visible_key(&shard.env, database));
+            let found =
+                call.on(shard, move |shard, _| shard.data.random_visible_key(database, shard.env.listing_ms(client)));
             key = found.await.flatten();
             if key.is_some() {
                 break;
@@ -265,13 +268,13 @@ pub(super) async fn scan_range(
     options: ScanOptions,
 ) -> Result<(Option<u64>, Vec<Vec<u8>>), Error> {
     let (slots, database, options) = (call.slots(), call.database, Arc::new(options));
-    let mut left = options.count;
+    let (mut left, client) = (options.count, call.routing);
     let mut found = Vec::new();
     while left > 0 {
         let (owner, run_end) = slots.run_from(slot_at(cursor));
         let options = options.clone();
         let work = move |shard: &mut Shard, _: &mut ShardIo| {
-            scan_page(&mut shard.data, shard.env.now_ms, database, cursor, run_end.min(end), left, &options)
+            scan_page(&mut shard.data, shard.env.listing_ms(client), database, cursor, run_end.min(end), left, &options)
         };
         // Lock the owning shard's keys. Otherwise the scan would miss keys that it has lent to another shard.
         let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;

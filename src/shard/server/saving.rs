@@ -14,14 +14,16 @@ pub(super) async fn save(call: Rc<TaskCall>) -> Result<Out, Error> {
     call.ok()
 }
 
-/// BGSAVE [SCHEDULE]
+/// BGSAVE [SCHEDULE | CANCEL]
 pub(super) async fn save_in_background(call: Rc<TaskCall>) -> Result<Out, Error> {
     let args = call.args();
-    let schedules = args.len() == 2 && args.is(1, "schedule");
-    if args.len() > 1 && !schedules {
-        return Err(Error::Syntax);
-    }
-    begin(&call, SaveOrder::Save { schedules }).await
+    let order = match args.len() {
+        1 => SaveOrder::Save { schedules: false },
+        2 if args.is(1, "schedule") => SaveOrder::Save { schedules: true },
+        2 if args.is(1, "cancel") => SaveOrder::Cancel,
+        _ => return Err(Error::Syntax),
+    };
+    begin(&call, order).await
 }
 
 /// BGREWRITEAOF

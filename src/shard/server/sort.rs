@@ -13,6 +13,7 @@ use crate::journal::log::LogBatch;
 use crate::keyspace::ExpiryMode;
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::SocketId;
+use crate::session::Routing;
 use crate::session::client::Client;
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
@@ -30,8 +31,14 @@ impl Shard {
         // On a replica, a SORT that writes ignores expiry, like any write from the primary. Otherwise expired keys are
         // hidden, and their removal is left to active expiry, because this task may be part of a MULTI block that wrote
         // those keys and is not logged yet.
-        let applies = task.writes && self.env.role.is_replica();
-        self.data.keyspace_mut().set_expiry_mode(if applies { ExpiryMode::Ignored } else { ExpiryMode::Hidden });
+        let mode = if task.writes && self.env.role.is_replica() {
+            ExpiryMode::Ignored
+        } else if self.env.shows_expired_to(task.client) {
+            ExpiryMode::Imported
+        } else {
+            ExpiryMode::Hidden
+        };
+        self.data.keyspace_mut().set_expiry_mode(mode);
         let result = f(&self.env, &mut self.data);
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         if !self.data.keyspace().changes.is_empty() {
@@ -53,6 +60,7 @@ impl Shard {
 #[derive(Clone, Copy)]
 struct Task {
     author: (usize, SocketId),
+    client: Routing,
     database: usize,
     writes: bool,
 }
@@ -65,7 +73,7 @@ pub(super) async fn sort(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error
     let writes = name == "sort";
     let lock = call.lock_all(if writes { Mode::Exclusive } else { Mode::Shared }).await;
     let lock = lock.map_err(|refusal| call.redirection_or(id, refusal))?;
-    let task = Task { author: call.sender, database: call.database, writes };
+    let task = Task { author: call.sender, client: call.routing, database: call.database, writes };
     let outcome = run(&call, id, task, query).await;
     call.unlock(lock);
     outcome

@@ -95,14 +95,7 @@ impl GeoShape {
                 (metres * x, metres * y, (x * x + y * y).sqrt() * metres)
             }
         };
-        let bounds = bounds(centre, half_width, half_height);
-        let mut steps = precision_for_radius(reach, centre.latitude);
-        let mut cell = Cell::of(centre, steps, (MIN_LATITUDE, MAX_LATITUDE));
-        if steps > 1 && !neighbours_cover_bounds(cell, &bounds) {
-            steps -= 1;
-            cell = Cell::of(centre, steps, (MIN_LATITUDE, MAX_LATITUDE));
-        }
-        Cells::around(cell, &bounds)
+        Cells::covering(centre, reach, &bounds(centre, half_width, half_height))
     }
 }
 
@@ -158,6 +151,16 @@ pub(crate) struct Cells {
 }
 
 impl Cells {
+    /// Returns the cells for a shape within `bounds` whose points are at most `reach_m` from `centre`.
+    pub(super) fn covering(centre: Point, reach_m: f64, bounds: &Bounds) -> Self {
+        let steps = precision_for_radius(reach_m, centre.latitude);
+        let mut cell = Cell::of(centre, steps, (MIN_LATITUDE, MAX_LATITUDE));
+        if steps > 1 && !neighbours_cover_bounds(cell, bounds) {
+            cell = Cell::of(centre, steps - 1, (MIN_LATITUDE, MAX_LATITUDE));
+        }
+        Self::around(cell, bounds)
+    }
+
     fn around(cell: Cell, bounds: &Bounds) -> Self {
         let borders = cell.borders();
         let needed = |east: i32, north: i32| {

@@ -10,12 +10,14 @@
 //! Knows nothing about keys, commands or how sorted sets are stored.
 
 mod area;
+mod polygon;
 #[cfg(test)]
 mod tests;
 
 use std::ops::Range;
 
-pub(crate) use area::{GeoShape, Unit};
+pub(crate) use area::{Cells, GeoShape, Unit};
+pub(crate) use polygon::Polygon;
 
 pub(crate) const MIN_LONGITUDE: f64 = -180.0;
 pub(crate) const MAX_LONGITUDE: f64 = 180.0;

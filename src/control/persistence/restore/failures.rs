@@ -13,6 +13,7 @@ use tracing::warn;
 use super::{Restore, exit_with_error};
 use crate::base::sys::MappedFile;
 use crate::commands::clipped;
+use crate::commands::left_out;
 use crate::config::Config;
 use crate::control::persistence::Files;
 use crate::control::replication::replica::apply::FollowError;
@@ -141,7 +142,8 @@ impl Files {
             FollowError::Unknown(command)
             | FollowError::NotReplicated(command)
             | FollowError::Failed { command, .. } => {
-                let what = format!("at byte {at}, it has the command '{command}', which Basalt cannot replay");
+                let note = left_out::note(command.as_bytes());
+                let what = format!("at byte {at}, it has the command '{command}'{note}, which Basalt cannot replay");
                 let advice =
                     "Check 'rename-command', or rewrite the file with the server that wrote it (BGREWRITEAOF).";
                 restore.refuse_commands(&what, advice)

@@ -11,6 +11,8 @@ pub(crate) struct Gates {
     /// Clients of this shard have tracking on.
     pub tracking: bool,
     pub paused: bool,
+    /// `import-mode` is on, so expired keys stay. It needs no check before a command, so `any` leaves it out.
+    pub import_mode: bool,
     /// `maxmemory` is set.
     pub memory_limit: bool,
     /// Memory is too far above `maxmemory`, so commands that may allocate wait.
@@ -58,6 +60,7 @@ impl Shard {
             monitors: self.monitors.any(),
             tracking: self.tracking.client_count() > 0,
             paused: self.pauses.is_paused(),
+            import_mode: self.env.config.import_mode,
             memory_limit: enforces_maxmemory(&self.env),
             full: self.gates.full,
             locks: !self.transactions.lock_table().is_idle(),
@@ -71,6 +74,8 @@ impl Shard {
         };
         self.data.reply_gate_mut().is_on = self.gates.holds_replies;
         let watches = self.has_key_change_hooks();
-        self.data.keyspace_mut().changes.set_recording(watches);
+        let changes = &mut self.data.keyspace_mut().changes;
+        changes.set_recording(watches);
+        changes.details = self.env.config.notify_keyspace_events.details();
     }
 }

@@ -13,6 +13,7 @@
 
 mod batch;
 mod deferred;
+mod events;
 mod publish;
 mod subscriptions;
 mod unconfirmed;
@@ -20,6 +21,7 @@ mod unconfirmed;
 use slab::Slab;
 
 pub(crate) use batch::Publications;
+pub(crate) use events::KeyEvent;
 pub(crate) use publish::Publisher;
 pub(crate) use subscriptions::{announce_to_others, confirm_from_task};
 

@@ -1,15 +1,11 @@
 //! Publishing (PUBLISH, SPUBLISH and keyspace notifications): writes a message to this shard's subscribers, and batches
 //! it for each other shard that has subscribers.
-//!
-//! `shard/data/key_changes.rs` raises the keyspace notifications. This file filters them by `notify-keyspace-events`
-//! and names their `__keyspace@` and `__keyevent@` channels.
 
 use bytes::Bytes;
 
 use super::batch::Payload;
 use super::{PendingPublish, PubSub, Publications, index};
 use crate::base::memory::good_size;
-use crate::keyspace::EventClass;
 use crate::observe::slot_stats::{SlotStats, Usage};
 use crate::pubsub::Kind;
 use crate::resp::{ATTACH_MIN_BYTES, Args, BLOCK_BYTES, Out, Proto, Writer, held};
@@ -66,22 +62,6 @@ impl Publisher<'_> {
         self.publish_elsewhere(io, kind, channel, payload, None);
         let others = self.pubsub.reach.iter().enumerate().filter(|(shard, _)| *shard != self.env.id);
         receivers + others.map(|(_, count)| i64::from(*count)).sum::<i64>()
-    }
-
-    /// Publishes a keyspace event, if `notify-keyspace-events` enables it.
-    pub(crate) fn publish_event(&mut self, io: &mut ShardIo, db: u16, class: EventClass, name: &str, key: &[u8]) {
-        let wanted = self.env.config.notify_keyspace_events;
-        if !wanted.has(class) || self.pubsub.registry.is_empty() {
-            return;
-        }
-        let channel =
-            |form: &str, rest: &[u8]| [form.as_bytes(), b"@", db.to_string().as_bytes(), b"__:", rest].concat();
-        if wanted.has_keyspace() {
-            self.publish_now(io, Kind::Channel, &channel("__keyspace", key), name.as_bytes());
-        }
-        if wanted.has_keyevent() {
-            self.publish_now(io, Kind::Channel, &channel("__keyevent", name.as_bytes()), key);
-        }
     }
 
     /// Delivers another shard's publications to this shard's subscribers.

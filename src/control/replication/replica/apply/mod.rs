@@ -21,6 +21,7 @@ use std::sync::Arc;
 use tracing::{error, warn};
 
 use super::stream::{Block, Stream, StreamError, Unit};
+use crate::commands::left_out;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
@@ -69,9 +70,10 @@ impl std::fmt::Display for FollowError {
         match self {
             FollowError::Stream(error) => error.fmt(f),
             FollowError::Unknown(command) => {
+                let note = left_out::note(command.as_bytes());
                 write!(
                     f,
-                    "it has sent the command '{command}', which is not known here in this form or under this name"
+                    "it has sent the command '{command}'{note}, which is not known here in this form or under this name"
                 )
             }
             FollowError::NotReplicated(command) => {

@@ -1,0 +1,57 @@
+//! The command families of Redis that Basalt leaves out. Their commands are unknown like any other, but the error names
+//! the family.
+
+const ARRAYS: [&str; 18] = [
+    "arcount",
+    "ardel",
+    "ardelrange",
+    "arget",
+    "argetrange",
+    "argrep",
+    "arinfo",
+    "arinsert",
+    "arlastitems",
+    "arlen",
+    "armget",
+    "armset",
+    "arnext",
+    "arop",
+    "arring",
+    "arscan",
+    "arseek",
+    "arset",
+];
+const VECTOR_SETS: [&str; 13] = [
+    "vadd",
+    "vcard",
+    "vdim",
+    "vemb",
+    "vgetattr",
+    "vinfo",
+    "vismember",
+    "vlinks",
+    "vrandmember",
+    "vrange",
+    "vrem",
+    "vsetattr",
+    "vsim",
+];
+
+/// Returns the text to append to a message about the unknown command `name`. It is empty unless the command belongs to
+/// a family that is left out. Clients recognise an unknown command by Redis's text, so that text stays whole.
+pub(crate) fn note(name: &[u8]) -> &'static str {
+    let is = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
+    let has_prefix =
+        |prefix: &str| name.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix.as_bytes()));
+    if ARRAYS.iter().any(is) {
+        " (Basalt does not support arrays)"
+    } else if VECTOR_SETS.iter().any(is) {
+        " (Basalt does not support vector sets)"
+    } else if has_prefix("ft.") || has_prefix("_ft.") {
+        " (Basalt does not support search)"
+    } else if has_prefix("ts.") {
+        " (Basalt does not support time series)"
+    } else {
+        ""
+    }
+}
