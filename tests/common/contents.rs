@@ -21,6 +21,8 @@ pub(crate) struct Contents {
     value: Vec<Reply>,
     /// The expiry time of the key, and then those of a hash's fields. -1 means none.
     expiries_ms: Vec<i64>,
+    /// The group and name of each consumer of a stream.
+    consumers: Vec<(Reply, Reply)>,
 }
 
 impl Contents {
@@ -29,17 +31,23 @@ impl Contents {
         let mut key = Key { conn, name: key };
         let kind = key.ask("TYPE", &[]);
         let mut expiries_ms = vec![key.ask("PEXPIRETIME", &[]).int()];
+        let mut consumers = Vec::new();
         let mut value = match kind.text().as_str() {
             "string" => vec![key.ask("GET", &[])],
             "list" => key.ask("LRANGE", &[b"0", b"-1"]).items(),
             "set" => sorted(key.ask("SMEMBERS", &[]).items(), 1),
             "zset" => key.scores(),
             "hash" => key.fields(&mut expiries_ms),
-            "stream" => key.stream(),
+            "stream" => key.stream(&mut consumers),
             _ => Vec::new(),
         };
         value.insert(0, kind);
-        Contents { value, expiries_ms }
+        Contents { value, expiries_ms, consumers }
+    }
+
+    /// Leaves out the consumers without pending entries. A claim that finds nothing creates one only on the primary.
+    pub(crate) fn without_idle_consumers(self) -> Contents {
+        Contents { consumers: Vec::new(), ..self }
     }
 
     /// Describes the first difference, if there is one. Expiry times may differ by `slack_ms`.
@@ -48,6 +56,9 @@ impl Contents {
         if let Some(at) = (0..len).find(|&at| self.value.get(at) != other.value.get(at)) {
             let (before, here, there) = (self.value.get(at.saturating_sub(1)), self.value.get(at), other.value.get(at));
             return Some(format!("{:?}, after {before:?}: {here:?} and {there:?}", self.value[0]));
+        }
+        if self.consumers != other.consumers {
+            return Some(format!("consumers: {:?} and {:?}", self.consumers, other.consumers));
         }
         let mut pairs = self.expiries_ms.iter().zip(&other.expiries_ms);
         let at = pairs.position(|(&a, &b)| a != b && (a < 0 || b < 0 || a.abs_diff(b) > slack_ms))?;
@@ -91,7 +102,7 @@ impl Key<'_> {
     }
 
     /// The entries, the counters, and each group with its consumers and pending entries. Idle times are left out.
-    fn stream(&mut self) -> Vec<Reply> {
+    fn stream(&mut self, consumers: &mut Vec<(Reply, Reply)>) -> Vec<Reply> {
         let named = |reply: &Reply, names: &[&str]| -> Vec<Reply> {
             let pair = |name: &&str| [Reply::Simple(name.as_bytes().to_vec()), reply.get(name).expect(name)];
             names.iter().flat_map(pair).collect()
@@ -102,7 +113,7 @@ impl Key<'_> {
             all.extend(named(&group, &["name", "last-delivered-id"]));
             let name = group.get("name").expect("a group's name").bytes();
             for consumer in self.ask("XINFO CONSUMERS", &[&name]).items() {
-                all.extend(named(&consumer, &["name", "pending"]));
+                consumers.push((Reply::Bulk(name.clone()), consumer.get("name").expect("a consumer's name")));
             }
             for entry in self.ask("XPENDING", &[&name, b"-", b"+", b"1000000"]).items() {
                 let mut parts = entry.items();

@@ -1,14 +1,18 @@
 //! The command families. Each file defines the commands to generate, how replies are compared, and the intended
 //! differences.
 
+pub(crate) mod aggregate;
 pub(crate) mod bitmap;
 pub(crate) mod connection;
+pub(crate) mod field_expiry;
 pub(crate) mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod newer_stream;
+pub(crate) mod polygon;
 pub(crate) mod pubsub;
 pub(crate) mod script;
 pub(crate) mod server;

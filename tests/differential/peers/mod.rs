@@ -3,6 +3,8 @@
 //! A family's rules are in `families/`, where the replication suite finds them too. Each family runs with one shard in
 //! RESP2 and with two shards in RESP3. Values are compared by reading them, because the peers' digests differ.
 
+mod events;
+
 use crate::common::Kind;
 use crate::families;
 use crate::runner::{Setup, run_with};
@@ -28,6 +30,10 @@ macro_rules! peer_tests {
 }
 
 peer_tests! {
-    bitmap_of_redis: Kind::Redis8, families::bitmap::FAMILY;
+    aggregate: Kind::Redis8, families::aggregate::FAMILY;
+    field_expiry_of_redis: Kind::Redis8, families::field_expiry::OF_REDIS;
+    field_expiry_of_valkey: Kind::Valkey, families::field_expiry::OF_VALKEY;
+    import: Kind::Valkey, families::import::FAMILY;
+    polygon: Kind::Valkey, families::polygon::FAMILY;
     newer_stream_of_redis: Kind::Redis8, families::newer_stream::FAMILY;
 }
