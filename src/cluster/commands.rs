@@ -14,7 +14,7 @@ use super::wire::Address;
 use super::{Cluster, Request};
 use crate::commands::options::int;
 use crate::commands::{Error, Outcome, clipped};
-use crate::config::{BUS_PORT_OFFSET, Name};
+use crate::config::{BUS_PORT_OFFSET, Name, Secret};
 use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
 
@@ -73,6 +73,10 @@ impl Cluster {
                 self.record_transient_change();
             }
             ("close-cluster-link-on-packet-drop", 3) => self.bus.closes_on_drop = int(args.get(2))? != 0,
+            ("assume-internal-secret", 3) => {
+                self.assumed_secret = Some(Secret::new(args.get(2))).filter(Secret::is_set);
+                self.record_transient_change();
+            }
             ("clusterlink", 5) if args.is(2, "kill") => self.kill_links(args)?,
             _ => return Err(Error::subcommand_syntax(args)),
         }

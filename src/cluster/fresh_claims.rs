@@ -6,6 +6,10 @@
 //!
 //! A source that restarts has forgotten its grant. The target does not claim the slots once it has received a message
 //! from the new process. The source does not serve until every primary has answered it or the grant has expired.
+//!
+//! A Redis target acts on a grant however late it reads it, for example after a stall. A source that has reclaimed the
+//! slots and accepted writes again defends them in the same way, until one node timeout after the target's next
+//! message.
 
 use tracing::info;
 
@@ -22,6 +26,8 @@ pub(super) struct FreshImport {
     source: NodeId,
     slots: SlotSet,
     until_ms: u64,
+    /// Whether the slots were reclaimed from an export instead. `source` is then its target.
+    is_reclaim: bool,
 }
 
 impl Cluster {
@@ -31,10 +37,21 @@ impl Cluster {
         self.claim_slots(slots);
         if let Some(key) = source {
             let until_ms = self.now() + self.node_timeout();
-            self.fresh_imports.push(FreshImport { source: self.table[key].id, slots: slots.clone(), until_ms });
+            self.fresh_imports.push(FreshImport {
+                source: self.table[key].id,
+                slots: slots.clone(),
+                until_ms,
+                is_reclaim: false,
+            });
             // Ping the source: its reply shows whether it has accepted the claim.
             self.ping(key, Vec::new());
         }
+    }
+
+    pub(super) fn defend_reclaim(&mut self, slots: &SlotSet, target: &str) {
+        self.forget_imports(slots);
+        let defence = |source| FreshImport { source, slots: slots.clone(), until_ms: u64::MAX, is_reclaim: true };
+        self.fresh_imports.extend(NodeId::parse(target.as_bytes()).map(defence));
     }
 
     /// Takes the pending events that make slot migrations unsafe (elections and restarts of other nodes). The driver
@@ -58,7 +75,9 @@ impl Cluster {
     /// Returns whether the source of a recent slot import could still claim the slots back from this node.
     pub(super) fn has_contestable_import(&self) -> bool {
         let is_primary = |id| self.table.find(id).is_some_and(|key| self.table[key].is_primary());
-        self.fresh_imports.iter().any(|import| import.until_ms > self.now() && is_primary(&import.source))
+        self.fresh_imports
+            .iter()
+            .any(|import| !import.is_reclaim && import.until_ms > self.now() && is_primary(&import.source))
     }
 
     pub(super) fn forget_imports(&mut self, slots: &SlotSet) {
@@ -69,11 +88,16 @@ impl Cluster {
     /// before applying the slot claim of that node.
     pub(super) fn contested_imports(&mut self, key: Key, claimed: &Ranges) -> Ranges {
         let (id, now_ms, mut contested) = (self.table[key].id, self.now(), Ranges::default());
+        let until_ms = now_ms + self.node_timeout();
+        for import in self.fresh_imports.iter_mut().filter(|import| import.is_reclaim && import.source == id) {
+            import.until_ms = import.until_ms.min(until_ms);
+        }
         let is_contested = |slot: &u16| {
             claimed.contains(*slot) && self.table.owner(*slot) == Some(MYSELF) && !self.open_slots.contains_key(slot)
         };
         self.fresh_imports.retain(|import| {
-            import.until_ms > now_ms && (import.source != id || import.slots.iter().any(|slot| is_contested(&slot)))
+            import.until_ms > now_ms
+                && (import.source != id || import.is_reclaim || import.slots.iter().any(|slot| is_contested(&slot)))
         });
         for import in self.fresh_imports.iter().filter(|import| import.source == id) {
             import.slots.iter().filter(is_contested).for_each(|slot| contested.insert(slot));

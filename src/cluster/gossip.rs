@@ -201,6 +201,7 @@ impl Cluster {
                 .filter(|(_, ttl_s)| *ttl_s > 0)
                 .collect(),
             open_slots: is_my_replica.then(|| self.open_slots.clone()),
+            secret: None,
         };
         self.send_on(id, &Body::Heartbeat(kind, Box::new(heartbeat)));
     }

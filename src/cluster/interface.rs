@@ -7,7 +7,8 @@
 //! - `take_topology_changed() -> bool`, `topology() -> Topology`, `primary_address() -> Option<PrimaryAddress>`,
 //!   `reset_stats()`
 //! - `has_chosen_primary() -> bool`, `take_chosen_primary() -> bool`
-//! - for slot migration: `take_interruptions()`, `is_failing_over() -> bool`, `wanted_drain() -> Option<Drain>`
+//! - for slot migration: `take_interruptions()`, `is_failing_over() -> bool`, `wanted_drain() -> Option<Drain>`,
+//!   `replicas_take_task_notes() -> bool`, `set_migration_fields(fields)`
 //!
 //! At the end of each tick the driver saves `nodes.conf`, then sends the topology and role to the shards, then carries
 //! out the actions.
@@ -56,6 +57,8 @@ pub(crate) enum Event<'a> {
     ClaimSlots(&'a SlotSet),
     /// An atomic migration of these slots to another node begins.
     Exporting(&'a SlotSet),
+    /// This node has taken back slots that it had granted to the Redis node `target`, which may still claim them.
+    Reclaimed { slots: &'a SlotSet, target: &'a str },
     /// The slot migration work that `Cluster::wanted_drain` asked to wait for has finished.
     Drained,
     /// The process is shutting down, so a primary hands its slots to a replica. Always answered by

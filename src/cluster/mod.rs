@@ -41,7 +41,7 @@ use std::mem::take;
 
 use tracing::info;
 
-use crate::config::{Config, PrimaryAddress};
+use crate::config::{Config, PrimaryAddress, Secret};
 use crate::types::rng::Rng;
 pub(crate) use interface::*;
 use node::{Node, NodeId, OpenSlots, Profile, Role};
@@ -78,6 +78,10 @@ pub(crate) struct Cluster {
     fresh_imports: Vec<fresh_claims::FreshImport>,
     /// Events that abort migrations and have not been taken by the driver. At most two per node.
     interruptions: BTreeSet<Interruption>,
+    /// The secret of DEBUG ASSUME-INTERNAL-SECRET, for the nodes that announce none.
+    assumed_secret: Option<Secret>,
+    /// The driver's fields for CLUSTER INFO.
+    migration_fields: Vec<(&'static str, u64)>,
     /// The blacklist: nodes that gossip must not add again, each with its expiry time.
     forgotten: BTreeMap<NodeId, u64>,
     bus: bus::Bus,
@@ -149,6 +153,8 @@ impl Cluster {
             open_slots: OpenSlots::new(),
             fresh_imports: Vec::new(),
             interruptions: BTreeSet::new(),
+            assumed_secret: None,
+            migration_fields: Vec::new(),
             forgotten: BTreeMap::new(),
             bus: bus::Bus::default(),
             state: failure::State::default(),
@@ -250,6 +256,7 @@ impl Cluster {
             }
             Event::ClaimSlots(slots) => self.claim_import(slots),
             Event::Exporting(slots) => self.forget_imports(slots),
+            Event::Reclaimed { slots, target } => self.defend_reclaim(slots, target),
             Event::Drained => self.on_drained(),
             Event::Leave => self.begin_shutdown_handover(),
             Event::Stay => self.cancel_shutdown_handover(),
@@ -335,6 +342,17 @@ impl Cluster {
     fn primary_endpoint(&self) -> Option<(&str, u16)> {
         let primary = &self.table[self.myself().primary()?];
         Some((&primary.address.ip, self.reachable_port(primary, self.config.tls_replication)))
+    }
+
+    pub(crate) fn set_migration_fields(&mut self, fields: Vec<(&'static str, u64)>) {
+        self.migration_fields = fields;
+    }
+
+    /// Whether to log `CLUSTER SYNCSLOTS CONF ASM-TASK`: a replica is Redis 8, and none is Valkey or an older Redis.
+    pub(crate) fn replicas_take_task_notes(&self) -> bool {
+        let replicas = || self.myself().replicas.iter().map(|key| &self.table[*key]);
+        replicas().any(|node| node.secret.is_some())
+            && replicas().all(|node| node.secret.is_some() || node.mark.is_some())
     }
 
     pub(crate) fn reset_stats(&mut self) {

@@ -10,6 +10,7 @@ use super::limits::MAX_NAME_BYTES;
 use super::ranges::Ranges;
 use super::table::Key;
 use super::wire::{Address, Dialect, Mark, flag};
+use crate::config::Secret;
 use crate::slots::CoreEndpoint;
 use crate::types::rng::Rng;
 
@@ -127,6 +128,8 @@ pub(super) struct Node {
     pub dialect: Dialect,
     /// The Basalt-specific header fields of the node's newest heartbeat. `None` for Redis and Valkey nodes.
     pub mark: Option<Mark>,
+    /// The internal password that a Redis 8 node has last announced. It is not saved.
+    pub secret: Option<Secret>,
     pub offset: u64,
     pub no_failover: bool,
     /// Whether the node should have replicas, which makes it a target for replica migration.
@@ -171,6 +174,7 @@ impl Node {
             profile: None,
             dialect: Dialect::default(),
             mark: None,
+            secret: None,
             offset: 0,
             no_failover: false,
             wants_replicas: false,

@@ -199,6 +199,10 @@ impl Cluster {
                 node.no_failover = no_failover;
                 self.record_persistent_change();
             }
+            if is_complete && self.table[sender].secret != heartbeat.secret {
+                self.table[sender].secret.clone_from(&heartbeat.secret);
+                self.has_topology_changed = true;
+            }
             self.learn_role_and_slots(link, sender, header, heartbeat);
         }
         self.learn_forgotten(sender, &heartbeat.forgotten);

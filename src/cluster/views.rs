@@ -90,6 +90,7 @@ impl Cluster {
             client_tls_port: profile.client_tls_port,
             core_endpoints: profile.cores,
             core_endpoints_use_tls: self.shard_endpoints_use_tls(node),
+            secret: node.secret.clone().or_else(|| self.assumed_secret.clone()),
         }
     }
 
@@ -316,6 +317,7 @@ impl Cluster {
             field(&format!("stats_pubsub_bytes_{direction}"), bytes(kind::PUBLISH) + bytes(kind::PUBLISH_SHARD));
             field(&format!("stats_module_bytes_{direction}"), bytes(kind::MODULE));
         }
-        text + &format!("total_cluster_links_buffer_limit_exceeded:{}\r\n", stats.overflows)
+        text += &format!("total_cluster_links_buffer_limit_exceeded:{}\r\n", stats.overflows);
+        self.migration_fields.iter().fold(text, |text, (name, value)| text + &format!("cluster_{name}:{value}\r\n"))
     }
 }

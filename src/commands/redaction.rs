@@ -29,6 +29,9 @@ impl<'a> RedactedArgs<'a> {
             Some((Handler::Server(Server::Migrate), _)) => migrate::secret_arg_indices(args),
             Some((Handler::Server(Server::Config), "set")) => config_set_secrets(args),
             Some((Handler::Server(Server::Acl), "setuser" | "getuser" | "deluser")) => (2..args.len()).collect(),
+            Some((Handler::Server(Server::Debug), _)) if args.len() > 1 && args.is(1, "assume-internal-secret") => {
+                (2..args.len()).collect()
+            }
             // The command given to ACL DRYRUN may contain a password.
             Some((Handler::Server(Server::Acl), "dryrun")) => (4..args.len()).collect(),
             _ => Vec::new(),

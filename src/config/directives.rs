@@ -636,6 +636,17 @@ directives! {
     /// Maximum number of finished slot migrations that CLUSTER GETSLOTMIGRATIONS and CLUSTER MIGRATION STATUS list.
     cluster_slot_migration_log_max_len: u32 =
         ("cluster-slot-migration-log-max-len", ["cluster-slot-migration-max-archived-tasks"], INT, "1000", Runtime, Cluster),
+    /// Maximum number of bytes by which the target of a slot migration to or from Redis may lag when writes are paused.
+    cluster_slot_migration_handoff_max_lag_bytes: u64 =
+        ("cluster-slot-migration-handoff-max-lag-bytes", [], SIZE, "1mb", Runtime, Cluster),
+    /// Milliseconds for which a slot migration to or from Redis may pause writes before the hand-over. Use the same
+    /// value on all nodes.
+    cluster_slot_migration_write_pause_timeout: u64 =
+        ("cluster-slot-migration-write-pause-timeout", [], LONG, "10000", Runtime, Cluster),
+    /// Milliseconds in which the target of a slot migration to or from Redis must catch up after the snapshot. It gets
+    /// at least twice the duration of the snapshot.
+    cluster_slot_migration_sync_buffer_drain_timeout: u64 =
+        ("cluster-slot-migration-sync-buffer-drain-timeout", [], LONG, "60000", Runtime, Cluster),
     /// Maximum number of unsent bytes at which a slot migration may pause writes and transfer ownership. -1 means no
     /// limit.
     slot_migration_max_failover_repl_bytes: i64 =

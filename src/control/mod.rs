@@ -278,6 +278,7 @@ impl Service for ControlExecutor {
                     self.drive_migrations(io);
                     self.migrations.accept_import(io, &self.env, *handover);
                 }
+                HandoverPeer::SlotTarget => self.migrations.accept_caller(io, *handover),
                 HandoverPeer::Member => {
                     if let Some(group) = &mut self.group {
                         group.accept_link(io, &self.env, *handover);

@@ -130,7 +130,8 @@ fn is_flush_syntax(args: &Args<'_>) -> bool {
     args.len() == 2 || (args.len() == 3 && (args.is(2, "sync") || args.is(2, "async")))
 }
 
-fn dump(libraries: &Libraries) -> Vec<u8> {
+/// Returns the payload of FUNCTION DUMP.
+pub(crate) fn dump(libraries: &Libraries) -> Vec<u8> {
     let mut payload = Vec::new();
     for code in libraries.codes() {
         payload.push(rdb::FUNCTION);

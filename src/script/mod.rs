@@ -44,6 +44,7 @@ mod string_table;
 mod tests;
 mod vm;
 
+pub(crate) use commands::dump as dump_libraries;
 pub(crate) use engine::{Engine, Source};
 pub(crate) use libraries::Libraries;
 pub(crate) use registry::{Registry, RegistryStats};

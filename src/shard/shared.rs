@@ -48,6 +48,9 @@ pub(crate) struct Shared {
     all_clients: AtomicUsize,
     pub(super) transit: MoveExclusion,
     pub next_client_id: AtomicU64,
+    /// The number of keys that background removals of slots have found, and that they have removed.
+    pub slot_keys_found: AtomicU64,
+    pub slot_keys_removed: AtomicU64,
     /// The next entry id for each kind of command log.
     pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
     /// Orders the writes of all shards.
@@ -148,6 +151,8 @@ impl Shared {
             all_clients: AtomicUsize::new(0),
             transit: MoveExclusion::default(),
             next_client_id: AtomicU64::new(1),
+            slot_keys_found: AtomicU64::new(0),
+            slot_keys_removed: AtomicU64::new(0),
             next_log_ids: Default::default(),
             sequencer: Sequencer::default(),
             tickets: Tickets::default(),

@@ -66,6 +66,8 @@ pub struct Endpoint {
     /// The per-shard ports of a Basalt node with `core-endpoints` enabled.
     pub core_endpoints: Vec<CoreEndpoint>,
     pub core_endpoints_use_tls: bool,
+    /// The password with which a Redis 8 node logs in to other nodes, and that it accepts from them.
+    pub secret: Option<crate::config::Secret>,
 }
 
 /// A shard's own port and its slot range. The shard serves only the slots of that range that its node owns.

@@ -8,6 +8,7 @@ mod empty_primary;
 mod failover;
 mod lost_slots;
 mod migration;
+mod migration_redis;
 mod migration_safety;
 mod node;
 mod pubsub;

@@ -10,11 +10,11 @@ use crate::support::{Cluster, Router, cluster_info, key_in, line_of, repeating};
 const SLOTS: &str = "2000 5999";
 const BASALT: Kind = Kind::Basalt(3);
 
-fn size(variable: &str, default: usize) -> usize {
+pub(crate) fn size(variable: &str, default: usize) -> usize {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-fn pipeline(conn: &mut Conn, lines: impl Iterator<Item = String>) {
+pub(crate) fn pipeline(conn: &mut Conn, lines: impl Iterator<Item = String>) {
     for lines in lines.collect::<Vec<_>>().chunks(1000) {
         let mut bytes = Vec::new();
         lines.iter().for_each(|line| encode_into(&mut bytes, &line.split(' ').collect::<Vec<_>>()));
@@ -70,7 +70,7 @@ pub(crate) fn restart(node: &mut Node) {
     wait_until("a node has loaded its files", || info_number(&mut node.conn(), "loading") == 0);
 }
 
-fn digest(node: &Node) -> String {
+pub(crate) fn digest(node: &Node) -> String {
     node.conn().ok("DEBUG DIGEST").text()
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn start_node(kind: Kind, directives: &[(&str, &str)]) -> Node {
     let port = free_port();
     let (bus, cores) = ((port + BUS_PORT_OFFSET).to_string(), (port + 1).to_string());
     let mut all = vec![("cluster-enabled", "yes"), ("cluster-port", &bus), ("repl-timeout", "60")];
-    if kind != Kind::Redis {
+    if matches!(kind, Kind::Basalt(_)) {
         all.push(("core-port-base", &cores));
     }
     all.extend(directives);

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::FLUSHED;
 use super::values::{CollectionSnapshot, write_key};
+use super::{FLUSHED, Protocol};
 use crate::commands::lookup::Commands;
 use crate::commands::{Flags, Handler, Server, keys};
 use crate::journal::log::LogBatch;
@@ -27,6 +27,7 @@ use crate::keyspace::{Hasher, Keyspace, first_position, slot_at};
 use crate::resp::parser::{Limits, MAX_BULK_BYTES, Parsed, Parser};
 use crate::resp::{Args, write_command};
 use crate::slots::{SLOTS, SlotSet, slot_of};
+use crate::types::Object;
 use crate::types::numbers::parse_u64;
 use crate::types::value::ValueRef;
 
@@ -85,10 +86,13 @@ pub(crate) struct Part {
 struct Contents {
     commands: LogBatch,
     large: Vec<CollectionSnapshot>,
+    has_expiring_members: bool,
 }
 
 impl Contents {
     fn add(&mut self, db: usize, key: &[u8], value: ValueRef<'_>, expire_at_ms: Option<u64>) {
+        self.has_expiring_members |=
+            matches!(value, ValueRef::Object(Object::Set(set)) if set.earliest_expiry().is_some());
         self.large.extend(write_key(&mut self.commands, db, key, value, expire_at_ms));
     }
 
@@ -148,6 +152,7 @@ enum ReadState {
 
 pub(crate) struct Feed {
     slots: SlotSet,
+    protocol: Protocol,
     commands: Arc<Commands>,
     /// The shards' key hasher. `None` until the first snapshot part has been emitted.
     hasher: Option<Hasher>,
@@ -168,15 +173,18 @@ pub(crate) struct Feed {
     selected: Option<u16>,
     /// The databases in which the target may have keys.
     used: BTreeSet<u16>,
+    /// Whether a set with expiring members has been emitted.
+    has_expiring_members: bool,
 }
 
 impl Feed {
     /// Creates the source's output stream for migrating `slots`. The caller must pass it every journal batch from
     /// `next_number` on.
-    pub(crate) fn new(slots: SlotSet, commands: Arc<Commands>, next_number: u64) -> Feed {
+    pub(crate) fn new(slots: SlotSet, protocol: Protocol, commands: Arc<Commands>, next_number: u64) -> Feed {
         let cursor = slots.iter().next().map(first_position);
         Feed {
             slots,
+            protocol,
             commands,
             hasher: None,
             cursor,
@@ -190,6 +198,7 @@ impl Feed {
             largest_part_bytes: 0,
             selected: None,
             used: BTreeSet::new(),
+            has_expiring_members: false,
         }
     }
 
@@ -227,6 +236,20 @@ impl Feed {
     /// Whether the output includes every write before journal batch `number`.
     pub(crate) fn has_reached(&self, number: u64) -> bool {
         self.is_synced() && self.next_number >= number
+    }
+
+    /// Checks that the target can store everything in the output. A Redis target only logs a command that fails, so it
+    /// would take the slots without those keys.
+    pub(crate) fn check_storable(&self) -> Result<(), &'static str> {
+        match self.protocol {
+            Protocol::Redis if self.used.last().is_some_and(|db| *db > 0) => {
+                Err("The slots have keys outside database 0, which a Redis cluster cannot store")
+            }
+            Protocol::Redis if self.has_expiring_members => {
+                Err("The slots have a set with expiring members, which Redis cannot store")
+            }
+            Protocol::Redis | Protocol::Valkey => Ok(()),
+        }
     }
 
     pub(crate) fn needs_pause(&self) -> bool {
@@ -314,6 +337,7 @@ impl Feed {
         self.emit_keys(out, &removals);
         self.emit_keys(out, &contents.commands);
         self.hasher = Some(hasher);
+        self.has_expiring_members |= contents.has_expiring_members;
         if !contents.large.is_empty() {
             self.reading = ReadState::Large(contents.large);
         }
@@ -353,9 +377,9 @@ impl Feed {
     /// imported keys from its clients.
     fn should_forward(&mut self, args: &Args<'_>) -> Result<bool, &'static str> {
         const UNKNOWN: &str = "A write cannot be forwarded, as its command is renamed or its keys are not known";
-        if args.is(0, "ping") {
-            // A PING in the journal announces a slot import or a key removal to replicas (see `inherited.rs`) and is
-            // not forwarded. It is always named PING, even if `rename-command` has changed the command.
+        if args.is(0, "ping") || args.is(0, "cluster") {
+            // These announce a slot migration or a key removal to replicas (see `inherited.rs`) and are not forwarded.
+            // They keep their names, even if `rename-command` has changed the commands.
             return Ok(false);
         }
         let command = self.commands.get(self.commands.lookup(args).ok_or(UNKNOWN)?);
@@ -373,6 +397,8 @@ impl Feed {
         if synced_slot.is_none() {
             return Ok(false);
         }
+        // Send the keys again instead of a command that the target would skip.
+        is_mixed |= self.protocol == Protocol::Redis && is_unknown_to_redis(command.name, args);
         if is_mixed && command.flags.has(Flags::WRITE) {
             keys::for_each_key(command, args, |index| self.mark_stale(args.get(index))).map_err(|_| UNKNOWN)?;
         }
@@ -400,5 +426,18 @@ impl Feed {
 
     fn has_cursor_passed_slot(&self, slot: u16) -> bool {
         self.cursor.is_none_or(|cursor| slot < slot_at(cursor))
+    }
+}
+
+/// Whether a command of the journal has a name or an option that Redis 8.8 lacks.
+fn is_unknown_to_redis(name: &str, args: &Args<'_>) -> bool {
+    let has = |word: &str| args.iter_from(2).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    match name {
+        "saddex" | "sexpire" | "sexpireat" | "spexpire" | "spexpireat" | "spersist" => true,
+        "geosearchstore" => has("bypolygon"),
+        "hsetex" => has("nx") || has("xx"),
+        // The payload may have a type that only Basalt or Valkey knows.
+        "restore" | "restore-asking" => true,
+        _ => false,
     }
 }

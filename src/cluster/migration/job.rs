@@ -33,6 +33,13 @@ pub(crate) enum Direction {
     Import,
 }
 
+/// The node-to-node protocol of a job. Basalt nodes use Valkey's with each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Valkey,
+    Redis,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Success,
@@ -65,6 +72,8 @@ pub(crate) enum Phase {
     Preparing,
     AwaitingAck,
     Receiving,
+    /// The target runs the writes that a Redis source has sent beside its snapshot.
+    CatchingUp,
     ReplicatingSnapshot,
     AwaitingPause,
     ReplicatingRest,
@@ -135,7 +144,7 @@ pub(crate) enum Input<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Send(Subcommand),
-    /// Answer ESTABLISH.
+    /// Tell the source to send the snapshot.
     Accept,
     /// Remove the keys of the job's slots that this node does not own, then report [`Input::Done`].
     Purge,
@@ -153,20 +162,35 @@ pub(crate) struct Timeouts {
     silence_ms: u64,
     pub pause_ms: u64,
     node_ms: u64,
+    grant_ms: u64,
+    /// The minimum time that a target gets to catch up with the writes after the snapshot.
+    drain_ms: u64,
 }
 
 impl Timeouts {
     pub(crate) fn of(config: &Config) -> Timeouts {
-        Timeouts {
-            silence_ms: u64::from(config.repl_timeout) * 1000,
-            pause_ms: config.cluster_manual_failover_timeout,
-            node_ms: node_timeout_ms(config),
-        }
+        Timeouts::with(Protocol::Valkey, config)
     }
 
-    /// Returns how long after sending REQUEST-FAILOVER the target still acts on FAILOVER-GRANTED.
+    pub(crate) fn with(protocol: Protocol, config: &Config) -> Timeouts {
+        let (silence_ms, node_ms) = (u64::from(config.repl_timeout) * 1000, node_timeout_ms(config));
+        let (pause_ms, grant_ms, drain_ms) = match protocol {
+            Protocol::Valkey => {
+                let pause_ms = config.cluster_manual_failover_timeout;
+                (pause_ms, pause_ms.min(node_ms), u64::MAX)
+            }
+            // The other half of the source's pause is left for saving the claim and announcing it.
+            Protocol::Redis => {
+                let pause_ms = config.cluster_slot_migration_write_pause_timeout;
+                (pause_ms, pause_ms / 2, config.cluster_slot_migration_sync_buffer_drain_timeout)
+            }
+        };
+        Timeouts { silence_ms, pause_ms, node_ms, grant_ms, drain_ms }
+    }
+
+    /// Returns how long after its request the target still acts on FAILOVER-GRANTED.
     pub(in crate::cluster) fn grant_ms(self) -> u64 {
-        self.pause_ms.min(self.node_ms)
+        self.grant_ms
     }
 }
 
@@ -177,6 +201,9 @@ pub(crate) struct Job {
     /// IMPORT before the source had chosen a name.
     pub id: String,
     pub direction: Direction,
+    pub protocol: Protocol,
+    /// The number of earlier attempts.
+    pub retries: u32,
     pub slots: SlotSet,
     pub source: String,
     pub target: String,
@@ -190,6 +217,8 @@ pub(crate) struct Job {
     pub(super) updated_ms: u64,
     pub(super) paused_ms: Option<u64>,
     phase: Phase,
+    /// When the target sent the request from which the source's grant may count.
+    requested_ms: u64,
     acknowledged_ms: u64,
     ticked_ms: u64,
 }
@@ -210,6 +239,8 @@ impl Job {
             id: name.clone(),
             name,
             direction,
+            protocol: Protocol::Valkey,
+            retries: 0,
             slots,
             source,
             target,
@@ -224,9 +255,26 @@ impl Job {
                 Direction::Export => Phase::Establishing,
                 Direction::Import => Phase::Inviting,
             },
+            requested_ms: now_ms,
             acknowledged_ms: now_ms,
             ticked_ms: now_ms,
         }
+    }
+
+    /// Sets the protocol of a new job.
+    pub(crate) fn speaking(self, protocol: Protocol, config: &Config) -> Job {
+        Job { protocol, timeouts: Timeouts::with(protocol, config), ..self }
+    }
+
+    /// Records that the source has refused the import. Returns whether to ask again, which lasts for `repl-timeout`.
+    /// Redis refuses while it runs another migration, removes keys, or has not learned of a change to the cluster.
+    pub(crate) fn retry_after(&mut self, refusal: &str, now_ms: u64) -> bool {
+        let is_unsupported = refusal.contains("unknown subcommand") || refusal.contains("unknown command");
+        let retries = !is_unsupported && now_ms.saturating_sub(self.created_ms) < self.timeouts.silence_ms;
+        if retries {
+            (self.retries, self.message) = (self.retries + 1, refusal.to_owned());
+        }
+        retries
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -282,7 +330,10 @@ impl Job {
             Input::Received(None) => self.fail("Unknown SYNCSLOTS subcommand used"),
             Input::LinkLost => {
                 let other = self.peer_role();
-                self.fail(&format!("Connection lost to {other}. Check CLUSTER GETSLOTMIGRATIONS on the {other} node for more information."));
+                let status = if self.protocol == Protocol::Redis { "MIGRATION STATUS" } else { "GETSLOTMIGRATIONS" };
+                self.fail(&format!(
+                    "Connection lost to {other}. Check CLUSTER {status} on the {other} node for more information."
+                ));
             }
             Input::Done => self.advance(now_ms),
             Input::Topology(topology) => self.check_owners(topology),
@@ -331,6 +382,9 @@ impl Job {
         match (self.phase, word) {
             (Phase::AwaitingAck, Subcommand::Ack) => self.phase = Phase::Receiving,
             (_, Subcommand::Ack | Subcommand::Capa) => {}
+            (Phase::Receiving, Subcommand::SnapshotEof) if self.protocol == Protocol::Redis => {
+                self.phase = Phase::CatchingUp;
+            }
             (Phase::Receiving, Subcommand::SnapshotEof) => {
                 self.enter(Phase::ReplicatingSnapshot, Step::Replicate { timeout_ms: None });
             }
@@ -343,7 +397,7 @@ impl Job {
                 self.enter(Phase::Granted { patience_ms }, Step::Send(Subcommand::FailoverGranted));
             }
             (Phase::AwaitingGrant, Subcommand::FailoverGranted) => {
-                if now_ms.saturating_sub(self.updated_ms) > self.timeouts.grant_ms() {
+                if now_ms.saturating_sub(self.requested_ms) > self.timeouts.grant_ms() {
                     return self.fail("The failover was granted too late");
                 }
                 self.enter(Phase::Claiming, Step::Claim);
@@ -361,8 +415,18 @@ impl Job {
                 self.end(End::Failed, "Unpaused before migration completed: the target did not claim the slots")
             }
             Phase::Preparing => self.enter(Phase::AwaitingAck, Step::Accept),
-            Phase::ReplicatingSnapshot => self.enter(Phase::AwaitingPause, Step::Send(Subcommand::RequestPause)),
-            Phase::ReplicatingRest => self.enter(Phase::AwaitingGrant, Step::Send(Subcommand::RequestFailover)),
+            Phase::CatchingUp => self.enter(Phase::ReplicatingSnapshot, Step::Replicate { timeout_ms: None }),
+            Phase::ReplicatingSnapshot => {
+                self.requested_ms = now_ms;
+                self.enter(Phase::AwaitingPause, Step::Send(Subcommand::RequestPause));
+            }
+            Phase::ReplicatingRest => {
+                // A Redis source does not learn of this request. Its timeout has been running since its pause.
+                if self.protocol == Protocol::Valkey {
+                    self.requested_ms = now_ms;
+                }
+                self.enter(Phase::AwaitingGrant, Step::Send(Subcommand::RequestFailover));
+            }
             // The claim has failed: a successful one would already have ended the job through a topology change.
             Phase::Claiming => self.end(End::Failed, "The slots could not be claimed"),
             Phase::CleaningUp(end) => self.phase = Phase::Ended(end),
@@ -411,6 +475,18 @@ impl Job {
                 if since(self.updated_ms) > self.timeouts.silence_ms =>
             {
                 self.fail("Timed out before the append-only file and the replicas had the keys");
+            }
+            // As in Redis, catching up may always take twice as long as the snapshot did.
+            Phase::Streaming | Phase::CatchingUp
+                if since(self.updated_ms)
+                    > self.timeouts.drain_ms.max(2 * self.updated_ms.saturating_sub(self.created_ms)) =>
+            {
+                self.fail("Sync buffer drain timeout");
+            }
+            Phase::AwaitingPause | Phase::ReplicatingRest | Phase::AwaitingGrant
+                if self.protocol == Protocol::Redis && since(self.requested_ms) > self.timeouts.grant_ms =>
+            {
+                self.fail("Timed out before streaming completed");
             }
             _ if self.paused_ms.is_some_and(|at_ms| since(at_ms) > self.timeouts.pause_ms) => {
                 self.fail("Timed out before streaming completed");

@@ -1,8 +1,8 @@
 //! Atomic slot migration: slots move to another node as a snapshot, the writes that follow it, and one hand-over.
 //! `control/cluster/migration/mod.rs` drives it. Key-by-key migration is `shard/server/migrate/mod.rs`.
 //!
-//! The source connects to the target's client port and speaks Valkey 9's `CLUSTER SYNCSLOTS`, so either side
-//! may be a Valkey node:
+//! The source connects to the target's client port and speaks Valkey 9's `CLUSTER SYNCSLOTS`, so either side may be a
+//! Valkey node:
 //!
 //! ```text
 //! source                                      target
@@ -18,8 +18,8 @@
 //!
 //! [`Job`] runs this exchange, [`Feed`] produces the source's output and [`Intake`] validates it on the target. None of
 //! them has sockets or a clock: the driver is `control/cluster/migration`. Redis's `CLUSTER MIGRATION IMPORT`
-//! asks the source to start the same exchange. Redis's own node-to-node protocol is not supported. With a Redis peer
-//! the job fails immediately, and slots must be moved with MIGRATE.
+//! asks the source to start the same exchange. With a Redis node on the other side, the same job runs over Redis's
+//! protocol, which [`redis`] maps to these steps.
 //!
 //! Failures
 //! - Until the grant, the source has all data and serves it. The job fails on a lost link, silence for `repl-timeout`,
@@ -45,6 +45,7 @@ mod feed;
 mod inherited;
 mod intake;
 mod job;
+pub(crate) mod redis;
 pub(crate) mod requests;
 pub(crate) mod status;
 mod values;
@@ -52,4 +53,4 @@ mod values;
 pub(crate) use feed::{Feed, Part, PartRequest};
 pub(crate) use inherited::{Inherited, Note, is_note};
 pub(crate) use intake::Intake;
-pub(crate) use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Step, Subcommand, Timeouts};
+pub(crate) use job::{Direction, End, FLUSHED, Input, Job, OUT_OF_MEMORY, Phase, Protocol, Step, Subcommand, Timeouts};

@@ -93,7 +93,51 @@ pub(crate) fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) 
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|migration"));
     }
-    let slots = parse_trailing_ranges(args)?;
+    let slots = parse_trailing_ranges(args, 3)?;
+    let peer = owner_for_import(&slots, topology, importing)?.filter(|source| *source != Topology::MYSELF);
+    Ok(Move { slots, peer: peer.ok_or(Error::text("ERR this node is already the owner of the slot range"))? })
+}
+
+/// Parses `CLUSTER SYNCSLOTS CONF NODE-ID id [CAPA name ...]`, with which a Redis target names itself.
+pub(crate) fn target_id(args: &Args<'_>, topology: &Topology) -> Result<String, Error> {
+    let mut id = None;
+    for at in (3..args.len()).step_by(2) {
+        let value = args.opt(at + 1).ok_or(Error::arity("cluster|syncslots"))?;
+        if args.is(at, "node-id") {
+            let unknown = || Error::concat(&[b"ERR Node ", clipped(value), b" not found in cluster"]);
+            id = Some(find_node(topology, value).filter(|node| *node != Topology::MYSELF).ok_or_else(unknown)?);
+        } else if !args.is(at, "capa") {
+            return Err(Error::concat(&[b"ERR Unknown option ", clipped(args.get(at))]));
+        }
+    }
+    Ok(topology.nodes[usize::from(id.ok_or(Error::Syntax)?)].id.clone())
+}
+
+/// Parses `CLUSTER SYNCSLOTS SYNC id first last [first last ...]`, with which the node `peer` asks for slots. Returns
+/// the job's name and its slots.
+pub(crate) fn sync(args: &Args<'_>, topology: &Topology, peer: NodeIndex) -> Result<(String, Move), Error> {
+    if args.len() < 6 || !args.len().is_multiple_of(2) {
+        return Err(Error::arity("cluster|syncslots"));
+    }
+    let (name, slots) = (args.get(3), parse_trailing_ranges(args, 4)?);
+    let target = &topology.nodes[usize::from(peer)];
+    if name.len() != NAME_BYTES || !name.iter().all(u8::is_ascii_alphanumeric) {
+        Err(Error::text("ERR Invalid task id"))
+    } else if owner_for_import(&slots, topology, &SlotSet::default())? != Some(Topology::MYSELF) {
+        Err(Error::text("ERR This node is not the owner of the slots"))
+    } else if !target.is_primary {
+        Err(Error::with(format!("ERR Destination node {} is not a master", target.id)))
+    } else if topology.is_down {
+        // A Redis target retries by itself. It must not get the slots from a source that has just restarted, because
+        // that source may have lost keys that its replica still has.
+        Err(Error::text("CLUSTERDOWN The cluster is down"))
+    } else {
+        Ok((name.escape_ascii().to_string(), Move { slots, peer }))
+    }
+}
+
+/// Makes the checks that Redis makes on both sides of an import. Returns the owner of the slots.
+fn owner_for_import(slots: &SlotSet, topology: &Topology, importing: &SlotSet) -> Result<Option<NodeIndex>, Error> {
     if !is_primary(topology) {
         return Err(Error::text("ERR slot migration not allowed on replica."));
     }
@@ -114,8 +158,7 @@ pub(crate) fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) 
             return Err(Error::text("ERR slots belong to different source nodes"));
         }
     }
-    let peer = source.filter(|source| *source != Topology::MYSELF);
-    Ok(Move { slots, peer: peer.ok_or(Error::text("ERR this node is already the owner of the slot range"))? })
+    Ok(source)
 }
 
 /// Parses `TRIMSLOTS RANGES count first last [first last ...]`.
@@ -127,7 +170,7 @@ pub(crate) fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     if count.checked_mul(2) != Some(args.len() as i64 - 3) {
         return Err(Error::text("ERR invalid number of ranges"));
     }
-    parse_trailing_ranges(args)
+    parse_trailing_ranges(args, 3)
 }
 
 /// Parses the selector of CLUSTER MIGRATION STATUS and CANCEL: `ID id`, or `ALL`, which returns `None`.
@@ -201,10 +244,10 @@ fn parse_ranges_of_one_owner(args: &Args<'_>, at: &mut usize, topology: &Topolog
     })
 }
 
-/// Parses Redis's range syntax: pairs of slots from the fourth argument to the end.
-fn parse_trailing_ranges(args: &Args<'_>) -> Result<SlotSet, Error> {
+/// Parses Redis's range syntax: pairs of slots from the argument at `from` to the end.
+fn parse_trailing_ranges(args: &Args<'_>, from: usize) -> Result<SlotSet, Error> {
     let mut slots = SlotSet::default();
-    for at in (4..args.len()).step_by(2) {
+    for at in (from + 1..args.len()).step_by(2) {
         let (first, last) = (slot(args.get(at - 1))?, slot(args.get(at))?);
         if first > last {
             return Err(Error::with(format!("ERR start slot number {first} is greater than end slot number {last}")));

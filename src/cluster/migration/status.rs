@@ -21,6 +21,7 @@ fn state_names(phase: Phase) -> (&'static str, &'static str) {
         Phase::Inviting => ("connecting", "connecting"),
         Phase::Preparing | Phase::AwaitingAck => ("waiting-for-ack", "syncslots-reply"),
         Phase::Receiving | Phase::ReplicatingSnapshot => ("receiving-snapshot", "accumulate-buffer"),
+        Phase::CatchingUp => ("receiving-snapshot", "streaming-buffer"),
         Phase::AwaitingPause | Phase::ReplicatingRest => ("waiting-for-paused", "wait-stream-eof"),
         Phase::AwaitingGrant => ("failover-requested", "wait-stream-eof"),
         Phase::Claiming => ("failover-granted", "takeover"),
@@ -30,6 +31,14 @@ fn state_names(phase: Phase) -> (&'static str, &'static str) {
         Phase::Ended(End::Cancelled) => ("cancelled", "canceled"),
         Phase::Ended(End::Failed) => ("failed", "failed"),
     }
+}
+
+pub(super) fn redis_state(phase: Phase) -> &'static str {
+    state_names(phase).1
+}
+
+pub(super) fn redis_operation(job: &Job) -> &'static str {
+    if job.direction == Direction::Import { "import" } else { "migrate" }
 }
 
 /// Writes one element of the GETSLOTMIGRATIONS reply.
@@ -57,11 +66,10 @@ pub(crate) fn write_task(out: &mut Writer<'_>, job: &Job) {
     text(out, "slots", &ranges_text(&job.slots));
     text(out, "source", &job.source);
     text(out, "dest", &job.target);
-    text(out, "operation", if job.direction == Direction::Import { "import" } else { "migrate" });
-    text(out, "state", state_names(job.phase()).1);
+    text(out, "operation", redis_operation(job));
+    text(out, "state", redis_state(job.phase()));
     text(out, "last_error", &job.message);
-    // A failed job is not retried.
-    number(out, "retries", 0);
+    number(out, "retries", job.retries.into());
     number(out, "create_time", job.created_ms as i64);
     number(out, "start_time", job.created_ms as i64);
     number(out, "end_time", if job.has_ended() { job.updated_ms as i64 } else { -1 });

@@ -66,6 +66,7 @@ impl InputGenerator {
             shard: Some(self.id()),
             forgotten: (self.rng.below(30) == 0).then(|| (self.id(), self.pick(&[0, u64::MAX]))).into_iter().collect(),
             open_slots: Some([(7, (self.pick(&[Direction::Importing, Direction::Migrating]), self.id()))].into()),
+            secret: None,
         }
     }
 

@@ -159,6 +159,8 @@ impl<'a> Reader<'a> {
             let rest = self.bytes(length.checked_sub(8).filter(|length| length % 8 == 0)?)?;
             if number <= extension::SHARD || header.flags & flag::LIGHT_PUBLISH != 0 {
                 Reader { rest, is_compact: self.is_compact }.extension(number, &mut heartbeat)?;
+            } else if number == extension::SECRET {
+                heartbeat.secret = rest.get(..SECRET_BYTES).map(Secret::new);
             }
         }
         Some(heartbeat)

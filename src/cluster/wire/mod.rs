@@ -26,11 +26,13 @@ pub(super) use encode::{encode, encode_light, encode_short_heartbeat};
 
 use super::node::{NodeId, OpenSlots, Profile};
 use super::ranges::Ranges;
+use crate::config::Secret;
 
 const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 const PREFIX_BYTES: usize = 16;
 const IP_BYTES: usize = 46;
+const SECRET_BYTES: usize = 40;
 /// The number of reserved header bytes before Basalt's [`Mark`]. They stay unused, because Redis and Valkey add new
 /// fields at the start of the reserved area.
 const RESERVED_BYTES: usize = 14;
@@ -77,8 +79,9 @@ mod extension {
     pub(super) const HUMAN_NAME: u16 = 1;
     pub(super) const FORGOTTEN: u16 = 2;
     pub(super) const SHARD: u16 = 3;
-    /// The extension numbers from here to `ZONE` are defined by Valkey. Redis 8 uses number 4 for its internal secret
-    /// instead.
+    /// Sent by Redis 8. Valkey uses the same number for `CLIENT_IPV4`.
+    pub(super) const SECRET: u16 = 4;
+    /// The extension numbers from here to `ZONE` are defined by Valkey.
     pub(super) const CLIENT_IPV4: u16 = 4;
     pub(super) const CLIENT_IPV6: u16 = 5;
     pub(super) const CLIENT_PORT: u16 = 6;
@@ -198,6 +201,8 @@ pub(super) struct Heartbeat {
     pub forgotten: Vec<(NodeId, u64)>,
     /// The slots that are migrating or importing key by key. Only sent by a primary to its replicas.
     pub open_slots: Option<OpenSlots>,
+    /// The password with which Redis 8 nodes log in to each other. Basalt never sends it on the bus.
+    pub secret: Option<Secret>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

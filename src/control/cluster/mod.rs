@@ -436,6 +436,11 @@ impl ControlExecutor {
             // be removed.
             self.migrations.inherited.slots().for_each(|slot| slots.remove(slot));
         }
+        if let (ClusterControl::Command { command, .. }, Some(cluster)) = (&control, &mut self.cluster)
+            && command.name == "info"
+        {
+            cluster.machine.set_migration_fields(self.migrations.info_fields(&self.env.shared));
+        }
         let Some(cluster) = self.updated_cluster() else {
             return error!("Received a cluster message from a shard, but cluster mode is off.");
         };
@@ -485,7 +490,9 @@ impl ControlExecutor {
                 Action::ResumeWrites => {
                     cluster.set_failover_write_pause(io, &mut self.primary, &mut self.barriers, false)
                 }
-                Action::DropSlots(slots) => order_all(io, || Order::DropSlots(slots.clone())),
+                Action::DropSlots(slots) => self
+                    .migrations
+                    .count_trim(io, &self.env.shared, |io| order_all(io, || Order::DropSlots(slots.clone()))),
                 Action::Deliver(publication) => publications.push(publication),
                 Action::MayLeave => {
                     if self.shutdown.end_hand_over() {

@@ -1,5 +1,5 @@
-//! Hands connections over to the control executor when they become replicas or links between members, or import
-//! migrating slots. A connection on which another member forwards a client starts anew instead.
+//! Hands connections over to the control executor when they become replicas or links between members, or
+//! migrate slots. A connection on which another member forwards a client starts anew instead.
 //!
 //! A connection is handed over once nothing is in flight: all its replies are sent and its receive has ended. Any input
 //! after the PSYNC is passed along. `ClientTable::hand_over` starts the handover.
@@ -33,6 +33,7 @@ pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) -> Opt
     let handover = Handover {
         peer: match handler {
             Some(Handler::Server(Server::SlotMigration)) => HandoverPeer::SlotSource,
+            Some(Handler::Server(Server::Auth)) => HandoverPeer::SlotTarget,
             Some(Handler::Server(Server::ReplConf)) => HandoverPeer::Member,
             _ => HandoverPeer::Replica,
         },

@@ -6,10 +6,15 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use subtle::{Choice, ConstantTimeEq};
+
 use super::{NOT_ENABLED, drop_slots};
+use crate::acl::log::Context;
+use crate::acl::{Denial, Reason};
+use crate::cluster::migration::redis::INTERNAL_USER;
 use crate::cluster::migration::{OUT_OF_MEMORY, Part, PartRequest, Subcommand, requests};
 use crate::commands::lookup::CommandId;
-use crate::commands::{Error, Outcome, clipped};
+use crate::commands::{Error, Handler, Outcome, Server, clipped};
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, OwnedArgs, Proto};
@@ -35,6 +40,8 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum MigrationOrder {
     /// Replaces the set of slots being imported, whose keys are hidden from clients.
     Hide(SlotSet),
+    /// Logs the state of a job for Redis replicas. Sent to the first shard.
+    Announce(String),
     /// Removes the keys of these slots on all shards. Sent to the first shard.
     Purge {
         task: u64,
@@ -105,7 +112,35 @@ pub(crate) async fn trim_slots(call: Rc<TaskCall>) -> Result<Out, Error> {
     call.ok()
 }
 
+/// Whether an AUTH command is the login of a Redis node.
+pub(crate) fn is_internal_login(args: &Args<'_>) -> bool {
+    args.len() == 3 && args.get(1) == INTERNAL_USER.as_bytes()
+}
+
 impl Shard {
+    /// Runs the AUTH of a Redis node. It accepts the secrets that the cluster's Redis nodes have announced, so it fails
+    /// in a cluster without any. The connection then leaves for the control executor, and gains no client's rights.
+    pub(in crate::shard) fn internal_login(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+    ) {
+        let secrets = self.cluster.topology().nodes.iter().filter_map(|node| node.secret.as_ref());
+        let is_known = secrets.fold(Choice::from(0), |found, secret| found | secret.expose().ct_eq(args.get(2)));
+        let error = if !self.env.config.cluster_enabled {
+            Error::text("ERR Cannot authenticate as an internal connection on non-cluster instances")
+        } else if bool::from(is_known) && !client.session.modes.any() && !client.subscribed {
+            return self.clients.hand_over(client, args, Default::default());
+        } else {
+            Error::text("WRONGPASS invalid internal password")
+        };
+        let denial = Denial::new(Reason::Auth, args.get(1), args.get(0));
+        self.authorizer().deny(Some(io), client, denial, Context::TopLevel);
+        self.answer(client, id, args, |_, _, _| Err(error));
+    }
+
     pub(in crate::shard) fn migration_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let name = self.env.commands.get(id).name;
         if name != "syncslots" || !self.env.config.cluster_enabled {
@@ -126,7 +161,7 @@ impl Shard {
             )),
             None if args.is(2, "finish") => Error::text("ERR No such slot migration job"),
             None if ["conf", "sync", "rdbchannel"].iter().any(|word| args.is(2, word)) => {
-                Error::text("ERR Redis's slot migration protocol is not supported: move the slots with MIGRATE")
+                Error::text("ERR CLUSTER SYNCSLOTS subcommands are only allowed for internal clients")
             }
             None => Error::Syntax,
         };
@@ -139,6 +174,7 @@ impl Shard {
         };
         match order {
             MigrationOrder::Hide(slots) => self.data.set_importing(&self.env, &self.pauses, slots),
+            MigrationOrder::Announce(task) => self.data.log_task_note(&self.env, &self.pauses, &task),
             MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
                 drop_slots(&core, slots).await;
                 report(&core, Report::Purged { task });
@@ -205,6 +241,12 @@ impl Shard {
         let mut reply = Out::default();
         for request in &batch.requests {
             reply.clear();
+            if matches!(self.env.commands.get(request.command).handler, Handler::Server(Server::Function)) {
+                self.restore_functions(io, &batch.args(request)).map_err(|error| {
+                    format!("The source's functions cannot be loaded: {}", clipped(error.message()).escape_ascii())
+                })?;
+                continue;
+            }
             self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Ignored);
             let response = self.run_request(io, CONTROL, request, &batch.args(request), &mut reply);
             if reply.buf.starts_with(b"-OOM") {

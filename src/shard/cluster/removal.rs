@@ -14,6 +14,7 @@
 //! any later write to that slot.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 
 use tracing::info;
 
@@ -126,6 +127,7 @@ impl Removal {
             let keys = data.remove_from_slot(slot, budget, env.now_ms);
             data.log_deletions(&keys);
             self.removed_keys += keys.len();
+            env.shared.slot_keys_removed.fetch_add(keys.len() as u64, Ordering::Relaxed);
             budget -= keys.len();
             if budget == 0 {
                 break;
@@ -226,6 +228,11 @@ impl Shard {
     /// Starts removing this shard's keys of these slots.
     pub(in crate::shard) fn begin_removal(&mut self, io: &mut ShardIo, slots: &SlotSet) {
         let removal = &mut self.cluster.removal;
+        let keyspace = self.data.keyspace();
+        let added = slots.difference(&removal.pending).intersection(keyspace.slots());
+        let count = |db| added.ranges().map(|range| keyspace.count_in_slots(db, range)).sum::<usize>();
+        let found: usize = (0..keyspace.databases()).filter(|db| keyspace.len(*db) > 0).map(count).sum();
+        self.env.shared.slot_keys_found.fetch_add(found as u64, Ordering::Relaxed);
         removal.pending.extend(slots.iter());
         if removal.state == State::Idle {
             removal.state = State::Unlocked;

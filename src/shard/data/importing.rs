@@ -6,6 +6,7 @@ use crate::cluster::migration::Note;
 use crate::shard::clients::pauses::Pauses;
 use crate::shard::control::ControlRequest;
 use crate::shard::migration::Report;
+use crate::shard::role::Role;
 use crate::shard::{Env, ShardIo, WritePauseReason, send_to_control};
 use crate::slots::SlotSet;
 
@@ -57,6 +58,14 @@ impl Data {
         importing.note_at_ms = importing.slots.as_ref().map(|_| env.now_ms + IMPORT_LOG_INTERVAL_MS);
         let slots = importing.slots.clone().unwrap_or_default();
         self.log_slot_note(Note::Importing, &slots);
+    }
+
+    /// Logs the state of a migration job as Redis does, unless the replication stream must not grow.
+    pub(crate) fn log_task_note(&mut self, env: &Env, pauses: &Pauses, task: &str) {
+        if self.log.is_on() && env.role == Role::Primary && !pauses.is_paused_except_for(WritePauseReason::Migration) {
+            self.log
+                .enter(1, |batch| batch.words(0, &[b"CLUSTER", b"SYNCSLOTS", b"CONF", b"ASM-TASK", task.as_bytes()]));
+        }
     }
 
     /// Returns the number of keys in a database, excluding those being imported.

@@ -191,6 +191,8 @@ pub(crate) enum HandoverPeer {
     Replica,
     /// The source of a slot migration.
     SlotSource,
+    /// A Redis node that has logged in with the cluster's internal secret, to import slots.
+    SlotTarget,
     /// A member of the group.
     Member,
 }
@@ -207,7 +209,7 @@ pub(crate) struct Handover {
     /// The capabilities that the peer announced with REPLCONF.
     pub capabilities: ReplicaCapabilities,
     pub peer: HandoverPeer,
-    /// The command that caused the handover: PSYNC, SYNC, CLUSTER SYNCSLOTS ESTABLISH or REPLCONF group-link.
+    /// The command that caused the handover: PSYNC, SYNC, AUTH, CLUSTER SYNCSLOTS ESTABLISH or REPLCONF group-link.
     pub request: OwnedArgs,
     /// The input that followed the request.
     pub rest: Vec<u8>,

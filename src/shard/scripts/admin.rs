@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::long::Stage;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
-use crate::resp::{Args, Out, Writer};
+use crate::resp::{Args, Out, Proto, Writer};
 use crate::session::client::Client;
-use crate::shard::Shard;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::transactions::busy::ScriptKind;
+use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
 
 const NOT_BUSY_ERROR: Error = Error::text("NOTBUSY No scripts in execution right now.");
@@ -25,6 +25,16 @@ impl Shard {
         self.answer(client, id, args, |shard, client, out| {
             shard.scripts.engine.script_command(args, &mut Writer::new(out, client.session.proto))
         });
+    }
+
+    /// Runs the FUNCTION RESTORE of a slot import. The caller has locked this shard's keys. That excludes other library
+    /// changes and the start of a snapshot, which lock all shards.
+    pub(in crate::shard) fn restore_functions(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Outcome {
+        build_reply(Proto::Resp2, |out| self.scripts.engine.function_command(args, out))?;
+        self.data.add_changes(1);
+        self.data.log_command(0, args);
+        self.close_log(io);
+        Ok(())
     }
 
     pub(in crate::shard) fn function_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {

@@ -57,6 +57,7 @@ pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
         (b"close-cluster-link-on-packet-drop", 3) => {
             ask_cluster_state_machine(&call, "close-cluster-link-on-packet-drop").await
         }
+        (b"assume-internal-secret", 3) => ask_cluster_state_machine(&call, "assume-internal-secret").await,
         (b"clusterlink", 5) => ask_cluster_state_machine(&call, "clusterlink").await,
         (b"slotmigration", 4) => crate::shard::migration::command(call.clone(), "slotmigration").await,
         (b"error", 3) => Err(Error::with(args.get(2))),
@@ -72,6 +73,8 @@ const HELP: &[&str] = &[
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "CLOSE-CLUSTER-LINK-ON-PACKET-DROP <0|1>",
     "    Also close the link on which a packet is dropped.",
+    "ASSUME-INTERNAL-SECRET <secret>",
+    "    Migrate slots as if the other nodes were Redis nodes with this secret; an empty one ends that.",
     "CLUSTERLINK KILL <to|from|all> <node-id>",
     "    Close the bus links with a node.",
     "CORE-SLOTS [<count of the first core> <of the second> ... [PIN <slot> <core> ...]]",

@@ -102,6 +102,7 @@ impl Shard {
                 Writer::new(out, client.session.proto).bulk(args.get(1));
                 Ok(())
             }),
+            Server::Auth if super::migration::is_internal_login(args) => self.internal_login(io, client, id, args),
             Server::Auth => self.answer(client, id, args, |shard, client, out| {
                 session::auth(&mut shard.authorizer(), io, client, args, out)
             }),

@@ -6,13 +6,12 @@ use super::link::Link;
 use super::task::{Export, Import, Side, Task};
 use crate::base::random::random_hex;
 use crate::cluster::migration::requests::{self, Move, write_with_ranges};
-use crate::cluster::migration::{Direction, Feed, Input, Intake, Job, Timeouts, status};
+use crate::cluster::migration::{Direction, Input, Job, Protocol, Timeouts, status};
 use crate::commands::options::int;
 use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::control::Env;
 use crate::control::cluster::ClusterSide;
-use crate::control::replication::replica::stream::Stream;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
@@ -22,7 +21,7 @@ use crate::slots::{SlotSet, Topology};
 const REJECT_AFTER_CANCEL_MS: u64 = 5000;
 
 impl Migrations {
-    fn slots(&self, direction: Direction) -> SlotSet {
+    pub(super) fn slots(&self, direction: Direction) -> SlotSet {
         self.tasks
             .iter()
             .filter(|task| task.job.direction == direction)
@@ -36,7 +35,7 @@ impl Migrations {
         running.chain(self.ended.iter().map(|job| (job, 0)))
     }
 
-    fn add(&mut self, job: Job, link: Link, side: Side) {
+    pub(super) fn add(&mut self, job: Job, link: Link, side: Side) {
         self.last_task += 1;
         self.tasks.push(Task::new(self.last_task, job, link, side));
     }
@@ -67,7 +66,7 @@ impl Migrations {
         out: &mut Writer<'_>,
     ) -> Outcome {
         match name {
-            "migration" => return self.redis_migration_command(io, &env.config, args, out),
+            "migration" => return self.redis_migration_command(io, env, args, out),
             "getslotmigrations" => {
                 out.array(self.jobs().count());
                 self.jobs().for_each(|(job, unsent_bytes)| status::write_migration(out, job, unsent_bytes));
@@ -99,7 +98,7 @@ impl Migrations {
     fn redis_migration_command(
         &mut self,
         io: &mut ShardIo,
-        config: &Config,
+        env: &Env,
         args: &Args<'_>,
         out: &mut Writer<'_>,
     ) -> Outcome {
@@ -107,11 +106,7 @@ impl Migrations {
             || requests::selection(args).map(|id| move |job: &Job| id.is_none_or(|id| id == job.id.as_bytes()));
         if args.is(2, "import") {
             let wanted = requests::import(args, &self.topology, &self.slots(Direction::Import))?;
-            let (job, mut link) = self.connect_job(io, config, Direction::Import, wanted);
-            write_with_ranges(&mut link.unsent, &["CLUSTER", "MIGRATESLOTS"], &job.slots, &["NODE", &job.target]);
-            out.bulk_str(&job.id);
-            self.withdrawn.retain(|(slots, _)| *slots != job.slots);
-            self.add(job, link, Side::Invitation);
+            out.bulk_str(&self.begin_import(io, env, wanted));
         } else if args.is(2, "status") {
             let is_selected = selected()?;
             let jobs: Vec<&Job> = self.jobs().map(|(job, _)| job).filter(|job| is_selected(job)).collect();
@@ -125,7 +120,13 @@ impl Migrations {
         Ok(())
     }
 
-    fn new_job(&self, config: &Config, direction: Direction, name: String, Move { slots, peer }: Move) -> Job {
+    pub(super) fn new_job(
+        &self,
+        config: &Config,
+        direction: Direction,
+        name: String,
+        Move { slots, peer }: Move,
+    ) -> Job {
         let nodes = if direction == Direction::Export { [Topology::MYSELF, peer] } else { [peer, Topology::MYSELF] };
         let nodes = nodes.map(|node| self.topology.nodes[usize::from(node)].id.as_str());
         Job::new(direction, name, slots, nodes, Timeouts::of(config), self.now_ms())
@@ -137,12 +138,30 @@ impl Migrations {
         (self.new_job(config, direction, random_hex(), wanted), link)
     }
 
+    /// Asks the owner of the slots for them, in its protocol. Returns the job's ID.
+    fn begin_import(&mut self, io: &mut ShardIo, env: &Env, wanted: Move) -> String {
+        let (job, link, side) = if self.topology.nodes[usize::from(wanted.peer)].secret.is_some() {
+            let job = self.new_job(&env.config, Direction::Import, random_hex(), wanted);
+            let job = job.speaking(Protocol::Redis, &env.config);
+            let import = Import::new(env, &job, io.shards());
+            (job, Link::default(), Side::Import(import))
+        } else {
+            let (job, mut link) = self.connect_job(io, &env.config, Direction::Import, wanted);
+            write_with_ranges(&mut link.unsent, &["CLUSTER", "MIGRATESLOTS"], &job.slots, &["NODE", &job.target]);
+            self.withdrawn.retain(|(slots, _)| *slots != job.slots);
+            (job, link, Side::Invitation)
+        };
+        let id = job.id.clone();
+        self.add(job, link, side);
+        id
+    }
+
     fn begin_export(&mut self, io: &mut ShardIo, env: &Env, wanted: Move) {
         let (job, mut link) = self.connect_job(io, &env.config, Direction::Export, wanted);
         let words = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", &job.source, "NAME", &job.name];
         write_with_ranges(&mut link.unsent, &words, &job.slots, &[]);
-        let feed = Feed::new(job.slots.clone(), env.commands.clone(), env.shared.sequencer.next());
-        self.add(job, link, Side::Export(Box::new(Export { feed, repairs_since_ms: None })));
+        let export = Export::new(env, &job);
+        self.add(job, link, Side::Export(export));
     }
 
     /// Takes over a client connection that has sent CLUSTER SYNCSLOTS ESTABLISH. Call `drive_migrations` first, so that
@@ -159,11 +178,9 @@ impl Migrations {
             }
         };
         job.handle(Input::Established, self.now_ms());
-        let mut stream = Stream::new(0, 0);
-        stream.set_databases(u16::try_from(env.config.databases).unwrap_or(u16::MAX));
-        stream.feed(&handover.rest);
-        let intake = Intake::new(env.commands.clone(), job.slots.clone(), io.shards());
-        self.add(job, Link::accepted(socket), Side::Import(Box::new(Import { stream, intake, word: None })));
+        let mut import = Import::new(env, &job, io.shards());
+        import.stream.feed(&handover.rest);
+        self.add(job, Link::accepted(socket), Side::Import(import));
         self.hidden_is_outdated = true;
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::task::{Side, Task};
-use crate::cluster::migration::{Input, Subcommand};
+use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::Config;
 use crate::net::{Links, Target};
 use crate::resp::reply::{self, Reply};
@@ -19,8 +19,10 @@ pub(super) struct Link {
     /// Whether the peer has disconnected. Data received earlier is still processed.
     pub is_lost: bool,
     is_outgoing: bool,
-    /// The bytes of a partly received reply. Only outgoing links use this buffer.
-    received: Vec<u8>,
+    /// The bytes of a partly received reply, or of a Redis target's command.
+    pub received: Vec<u8>,
+    /// The number of bytes that have left `unsent`.
+    sent: u64,
     owed_replies: usize,
 }
 
@@ -29,8 +31,7 @@ impl Link {
         Link { socket: Some(socket), ..Link::default() }
     }
 
-    /// Connects and authenticates as a replica would. The caller must append exactly one command that expects a reply.
-    pub(super) fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
+    pub(super) fn connect(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
         let tls = config.replication_tls();
         let target = Target {
             host: node.ip.clone(),
@@ -41,8 +42,12 @@ impl Link {
             max_unsent_bytes: usize::MAX,
             tls,
         };
-        let mut link =
-            Link { socket: Some(links.open(io, target)), is_outgoing: true, owed_replies: 1, ..Link::default() };
+        Link { socket: Some(links.open(io, target)), is_outgoing: true, ..Link::default() }
+    }
+
+    /// Connects and authenticates as a replica would. The caller must append exactly one command that expects a reply.
+    pub(super) fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
+        let mut link = Link { owed_replies: 1, ..Link::connect(links, io, node, config) };
         if config.masterauth.is_set() {
             let mut words = vec![b"AUTH", config.masteruser.as_encoded_bytes(), config.masterauth.expose()];
             words.retain(|word| !word.is_empty());
@@ -50,6 +55,20 @@ impl Link {
             link.owed_replies += 1;
         }
         link
+    }
+
+    /// Returns the number of bytes written to the link, sent or not.
+    pub(super) fn written(&self) -> u64 {
+        self.sent + self.unsent.len() as u64
+    }
+
+    /// Starts or stops reading from a connected link.
+    pub(super) fn set_receiving(&self, io: &mut ShardIo, receives: bool) {
+        match self.socket.filter(|_| !self.is_lost) {
+            Some(socket) if receives => io.start_receiving(socket),
+            Some(socket) => io.stop_receiving(socket),
+            None => {}
+        }
     }
 
     /// Starts sending the unsent bytes. Returns whether a send has begun.
@@ -60,6 +79,7 @@ impl Link {
             return false;
         };
         let bytes = std::mem::take(&mut self.unsent);
+        self.sent += bytes.len() as u64;
         if self.is_outgoing {
             self.is_lost = !links.send(io, socket, &bytes);
         } else {
@@ -77,6 +97,7 @@ impl Link {
 
 impl Task {
     pub(super) fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>, now_ms: u64) {
+        let is_main = event.socket() == self.link.socket;
         match event {
             Event::Connected { socket, error: None } => io.start_receiving(socket),
             Event::Connected { error: Some(error), .. } => {
@@ -85,6 +106,15 @@ impl Task {
                     now_ms,
                 );
             }
+            Event::Received { data, .. } if self.job.protocol == Protocol::Redis => {
+                if let Err(message) = self.receive_on_channel(is_main, data, now_ms) {
+                    self.job.handle(Input::Fail(message), now_ms);
+                }
+            }
+            // A Redis target sends nothing during the snapshot. That it reads is its sign of life.
+            Event::Sent { .. } | Event::SentPart { .. } if !is_main && self.job.phase() == Phase::Snapshotting => {
+                self.job.last_received_ms = now_ms;
+            }
             Event::Received { data, .. } => {
                 self.job.last_received_ms = now_ms;
                 match &mut self.side {
@@ -92,7 +122,8 @@ impl Task {
                     Side::Export(_) | Side::Invitation => self.read_replies(data, now_ms),
                 }
             }
-            Event::Ended { .. } | Event::SendFailed { .. } => self.link.is_lost = true,
+            Event::Ended { .. } | Event::SendFailed { .. } if is_main => self.link.is_lost = true,
+            Event::Ended { .. } | Event::SendFailed { .. } => self.snapshot_link.is_lost = true,
             // Other events need no handling: `drive_task` continues sending and receiving at the end of the tick.
             _ => {}
         }
@@ -122,9 +153,13 @@ impl Task {
         Some(match (owed, reply) {
             (2, Reply::Error(error)) => Input::Fail(format!("Failed to AUTH to {peer} node: -{error}")),
             (1, Reply::Error(error)) => {
-                let is_redis = error.starts_with("ERR unknown subcommand") || error.contains("internal");
-                let hint =
-                    if is_redis { " (atomic slot migration needs Basalt or Valkey 9 on both sides)" } else { "" };
+                let hint = if error.contains("internal") {
+                    " (to move slots to Redis, send CLUSTER MIGRATION IMPORT to the target)"
+                } else if error.starts_with("ERR unknown subcommand") {
+                    " (atomic slot migration needs Basalt, Valkey 9 or Redis 8.4 on both sides)"
+                } else {
+                    ""
+                };
                 Input::Fail(format!("Received error during handshake to {peer}: -{error}{hint}"))
             }
             (1, Reply::Simple(_)) if matches!(self.side, Side::Export(_)) => Input::Established,

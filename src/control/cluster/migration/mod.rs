@@ -9,10 +9,13 @@
 //! - Jobs learn of a failover before their next step, and a failover pauses writes only after that.
 //! - Slots do not move between shards during an import.
 
+mod callers;
 mod commands;
 mod inherited;
 mod link;
+mod redis;
 mod task;
+mod trims;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -21,6 +24,7 @@ use std::time::Instant;
 
 use super::ClusterSide;
 use crate::base::clock;
+use crate::cluster::migration::redis::task_note;
 use crate::cluster::migration::{FLUSHED, Inherited, Input, Job, Timeouts};
 use crate::cluster::{self, Drain};
 use crate::config::Config;
@@ -43,6 +47,10 @@ const DNS_RESOLVED_TOKEN: u32 = 24;
 const INHERITED_PURGE_TASK_ID: u64 = 0;
 /// The reserved task ID that a planned failover uses to wait until the shards have finished removing the keys of slots.
 const FAILOVER_DRAIN_TASK_ID: u64 = u64::MAX;
+/// The reserved task ID that reports the end of a removal of lost slots.
+const TRIM_TASK_ID: u64 = u64::MAX - 1;
+/// How often the state of a running job is logged again, for Redis replicas that have connected since.
+const ANNOUNCE_INTERVAL_MS: u64 = 1000;
 
 /// Whether the shards have finished the key removals that a planned failover waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,6 +78,8 @@ pub(crate) struct Migrations {
     /// The finished jobs, newest first. At most `cluster-slot-migration-log-max-len`.
     ended: VecDeque<Job>,
     links: Links,
+    callers: Vec<callers::Caller>,
+    trims: trims::Trims,
     /// Connections to close once their error reply has been sent.
     refused: Vec<SocketId>,
     /// The imports that were cancelled before their source node connected. Each entry has the slots and the time until
@@ -102,6 +112,8 @@ impl Migrations {
             last_task: INHERITED_PURGE_TASK_ID,
             ended: VecDeque::new(),
             links: Links::new(DNS_RESOLVED_TOKEN),
+            callers: Vec::new(),
+            trims: trims::Trims::default(),
             refused: Vec::new(),
             withdrawn: Vec::new(),
             topology: Arc::default(),
@@ -145,8 +157,10 @@ impl Migrations {
 
     /// Returns the number of bytes that imports have received but not yet passed to the shards.
     pub(crate) fn received_bytes(&self) -> usize {
-        let received =
-            |task: &Task| if let Side::Import(import) = &task.side { import.stream.pending_bytes() } else { 0 };
+        let received = |task: &Task| match &task.side {
+            Side::Import(import) => import.stream.pending_bytes() + import.channels.backlog_bytes(),
+            Side::Export(_) | Side::Invitation => 0,
+        };
         self.tasks.iter().map(received).sum()
     }
 
@@ -172,7 +186,12 @@ impl Migrations {
             io.close(self.refused.swap_remove(at));
             return None;
         }
-        let Some(at) = self.tasks.iter().position(|task| task.link.socket == Some(socket)) else {
+        if let Some(caller) = self.callers.iter_mut().find(|caller| caller.link.socket == Some(socket)) {
+            caller.on_event(&event);
+            return None;
+        }
+        let has_socket = |task: &Task| [task.link.socket, task.snapshot_link.socket].contains(&Some(socket));
+        let Some(at) = self.tasks.iter().position(has_socket) else {
             return Some(event);
         };
         let now_ms = self.now_ms();
@@ -184,13 +203,13 @@ impl Migrations {
     pub(crate) fn on_timer(&mut self, io: &mut ShardIo, config: &Config, cluster: Option<&mut ClusterSide>) -> bool {
         self.ended.truncate(config.cluster_slot_migration_log_max_len as usize);
         if self.tasks.is_empty() {
-            return false;
+            return !self.callers.is_empty();
         }
         let cluster_is_down = !cluster.is_some_and(|cluster| self.update_topology(cluster)) || self.topology.is_down;
         let now_ms = self.now_ms();
         self.links.check_timeouts(io, Instant::now());
         for task in &mut self.tasks {
-            task.job.timeouts = Timeouts::of(config);
+            task.job.timeouts = Timeouts::with(task.job.protocol, config);
             task.job.handle(Input::Tick { cluster_is_down }, now_ms);
         }
         true
@@ -210,6 +229,17 @@ impl Migrations {
         let pause = BarrierWork::HoldWrites { why: WritePauseReason::Migration, hold };
         self.set_switch(io, barriers, |all| &mut all.pause, hold, pause);
         self.set_switch(io, barriers, |all| &mut all.journal, logs, BarrierWork::LogForExport(logs));
+    }
+
+    /// Logs the state of the jobs for Redis replicas, which then remove the keys that a failover leaves behind.
+    fn announce(&self, io: &mut ShardIo, cluster: &ClusterSide, tasks: &mut [Task]) {
+        let now_ms = self.now_ms();
+        for task in tasks.iter_mut().filter(|task| task.announces_at_ms <= now_ms || task.job.has_ended()) {
+            task.announces_at_ms = now_ms + ANNOUNCE_INTERVAL_MS;
+            if cluster.machine.replicas_take_task_notes() {
+                send_migration_order(io, 0, MigrationOrder::Announce(task_note(&task.job)));
+            }
+        }
     }
 
     /// Aborts the jobs that a failover or a shutdown makes unsafe.
@@ -320,6 +350,7 @@ impl ControlExecutor {
                 (migrations.purging, migrations.hidden_is_outdated) = (None, true)
             }
             Report::Purged { task: FAILOVER_DRAIN_TASK_ID } => migrations.removals = Removals::Finished,
+            Report::Purged { task: TRIM_TASK_ID } => migrations.trims.finish(self.roles.is_replica(&self.replica)),
             Report::Purged { task } => migrations.on_done(io, task),
             Report::Read { task, part } => {
                 if let Some(Side::Export(export)) = migrations.side(task) {
@@ -348,6 +379,7 @@ impl ControlExecutor {
         self.migrations.read_slot_notes(&mut self.replica);
         let Some(cluster) = &mut self.cluster else { return };
         self.migrations.update_topology(cluster);
+        self.migrations.serve_callers(io, &self.env, cluster);
         self.migrations.abort_jobs_on_failover(cluster, self.shutdown.is_pending());
         if !self.files.is_restoring() && !self.roles.is_replica(&self.replica) && !self.roles.is_changing() {
             self.migrations.purge_inherited(io, cluster);
@@ -356,6 +388,9 @@ impl ControlExecutor {
         self.migrations.hide_importing_slots(io);
         let mut tasks = mem::take(&mut self.migrations.tasks);
         tasks.iter_mut().for_each(|task| self.drive_task(io, task));
+        if let Some(cluster) = &self.cluster {
+            self.migrations.announce(io, cluster, &mut tasks);
+        }
         self.migrations.finish_task_round(io, &mut self.barriers, tasks);
         if let Some(cluster) = &mut self.cluster {
             self.migrations.drain_for_failover(io, cluster);

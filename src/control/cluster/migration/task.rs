@@ -1,16 +1,18 @@
 //! A running migration job with its link and buffers, and the work it does in each tick.
 
 use super::link::Link;
+use super::redis::{Channels, Progress};
 use super::{Switch, send_migration_order};
 use crate::cluster;
-use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Step, Subcommand};
+use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Protocol, Step, Subcommand};
 use crate::config::Config;
-use crate::control::ControlExecutor;
 use crate::control::cluster::{ClusterSide, Migrations};
 use crate::control::replication::primary::io::{PrimarySide, WaitRequester};
 use crate::control::replication::replica::apply::origin;
 use crate::control::replication::replica::io::ReplicaSide;
 use crate::control::replication::replica::stream::{Stream, Unit};
+use crate::control::{ControlExecutor, Env};
+use crate::net::Links;
 use crate::shard::ShardIo;
 use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
@@ -23,7 +25,11 @@ pub(super) struct Task {
     pub id: u64,
     pub job: Job,
     pub link: Link,
+    /// The second connection of Redis's protocol, which carries the snapshot.
+    pub snapshot_link: Link,
     pub side: Side,
+    /// When the job's state is next logged for Redis replicas.
+    pub announces_at_ms: u64,
     /// The job phase that started asynchronous operations, and the number of operations that have not completed.
     awaited: Option<(Phase, usize)>,
     /// The IDs of the pending waits for replica acknowledgements and for the append-only file.
@@ -41,7 +47,16 @@ pub(super) enum Side {
 pub(super) struct Export {
     pub feed: Feed,
     /// The time since which this export has needed client writes to be paused.
-    pub repairs_since_ms: Option<u64>,
+    repairs_since_ms: Option<u64>,
+    /// Only used with Redis's protocol.
+    pub progress: Progress,
+}
+
+impl Export {
+    pub(super) fn new(env: &Env, job: &Job) -> Box<Export> {
+        let feed = Feed::new(job.slots.clone(), job.protocol, env.commands.clone(), env.shared.sequencer.next());
+        Box::new(Export { feed, repairs_since_ms: None, progress: Progress::default() })
+    }
 }
 
 pub(super) struct Import {
@@ -49,11 +64,27 @@ pub(super) struct Import {
     pub intake: Intake,
     /// A received SYNCSLOTS subcommand, which is handled only after the commands before it have run.
     pub word: Option<Subcommand>,
+    /// Only used with Redis's protocol.
+    pub channels: Channels,
 }
 
 impl Task {
     pub(super) fn new(id: u64, job: Job, link: Link, side: Side) -> Task {
-        Task { id, job, link, side, awaited: None, waits: Vec::new() }
+        Task {
+            id,
+            job,
+            link,
+            snapshot_link: Link::default(),
+            side,
+            announces_at_ms: 0,
+            awaited: None,
+            waits: Vec::new(),
+        }
+    }
+
+    /// Starts sending on both links. Returns whether a send has begun.
+    fn flush(&mut self, links: &mut Links, io: &mut ShardIo) -> bool {
+        self.link.flush(links, io) | self.snapshot_link.flush(links, io)
     }
 
     pub(super) fn awaits_replicas_or_aof(&self) -> bool {
@@ -65,7 +96,9 @@ impl Task {
     }
 
     pub(super) fn buffered_bytes(&self) -> usize {
-        self.link.unsent.len() + if let Side::Export(export) = &self.side { export.feed.held_bytes() } else { 0 }
+        self.link.unsent.len()
+            + self.snapshot_link.unsent.len()
+            + if let Side::Export(export) = &self.side { export.feed.held_bytes() } else { 0 }
     }
 
     /// Removes this task's completed operations from `done` and counts them. Returns the IDs of the replication waits
@@ -115,7 +148,13 @@ impl Migrations {
         task: &mut Task,
         now_ms: u64,
     ) -> Result<(), String> {
-        let Task { id, job, link, side: Side::Export(export), .. } = task else { return Ok(()) };
+        let Task { id, job, link, snapshot_link, side: Side::Export(export), .. } = task else { return Ok(()) };
+        let link =
+            if job.protocol == Protocol::Redis && job.phase() == Phase::Snapshotting { snapshot_link } else { link };
+        if link.is_lost {
+            job.handle(Input::LinkLost, now_ms);
+            return Ok(());
+        }
         let limit = config.client_output_buffer_limit.replica.hard_bytes;
         let buffered = export.feed.held_bytes() + link.unsent.len().saturating_sub(export.feed.snapshot_allowance());
         if limit > 0 && buffered as u64 > limit {
@@ -132,6 +171,7 @@ impl Migrations {
                 MigrationOrder::Read { task: *id, wanted },
             );
         }
+        export.feed.check_storable()?;
         export.repairs_since_ms = export.feed.needs_pause().then(|| export.repairs_since_ms.unwrap_or(now_ms));
         if export.repairs_since_ms.is_some_and(|since_ms| now_ms - since_ms > job.timeouts.pause_ms) {
             return Err("Timed out before streaming completed".to_owned());
@@ -163,7 +203,7 @@ impl Migrations {
         is_current: bool,
         now_ms: u64,
     ) -> Result<(), String> {
-        let Task { id, job, link, side: Side::Import(import), .. } = task else { return Ok(()) };
+        let Task { id, job, link, snapshot_link, side: Side::Import(import), .. } = task else { return Ok(()) };
         let is_starved = loop {
             if import.intake.is_full() {
                 post_batches(io, *id, &mut import.intake);
@@ -178,7 +218,9 @@ impl Migrations {
                     break false;
                 }
                 job.handle(Input::Received(import.word.take()), now_ms);
-            } else if !import.take_unit(job, replica.applier.slots(), now_ms)? {
+            } else if !import.take_unit(job, replica.applier.slots(), now_ms)?
+                && !import.channels.refill(&mut import.stream)
+            {
                 break true;
             }
         };
@@ -187,21 +229,31 @@ impl Migrations {
         if is_starved && import.stream.pending_bytes() as u64 > config.client_query_buffer_limit {
             return Err("The source sent a command larger than 'client-query-buffer-limit'".to_owned());
         }
-        match link.socket.filter(|_| !link.is_lost) {
-            Some(socket) if is_starved || import.stream.pending_bytes() < MAX_PENDING_INPUT_BYTES => {
-                io.start_receiving(socket)
+        let has_room = is_starved || import.stream.pending_bytes() < MAX_PENDING_INPUT_BYTES;
+        match (job.protocol, job.phase()) {
+            (Protocol::Valkey, _) => link.set_receiving(io, has_room),
+            // A Redis source closes the snapshot channel after its last byte, which may not have been parsed yet.
+            (Protocol::Redis, Phase::AwaitingAck | Phase::Receiving) if snapshot_link.is_lost && is_starved => {
+                job.handle(Input::LinkLost, now_ms);
             }
-            Some(socket) => io.stop_receiving(socket),
-            None => {}
+            (Protocol::Redis, Phase::Receiving) => snapshot_link.set_receiving(io, has_room),
+            (Protocol::Redis, _) => {}
         }
         Ok(())
     }
 }
 
 impl Import {
+    pub(super) fn new(env: &Env, job: &Job, shards: usize) -> Box<Import> {
+        let mut stream = Stream::new(0, 0);
+        stream.set_databases(u16::try_from(env.config.databases).unwrap_or(u16::MAX));
+        let intake = Intake::new(env.commands.clone(), job.slots.clone(), job.protocol, shards);
+        Box::new(Import { stream, intake, word: None, channels: Channels::default() })
+    }
+
     /// Processes the next complete command or MULTI block. Returns whether there was one.
     fn take_unit(&mut self, job: &mut Job, slot_map: &SlotMap, now_ms: u64) -> Result<bool, String> {
-        let Import { stream, intake, word } = self;
+        let Import { stream, intake, word, channels } = self;
         match stream.unit().map_err(|error| format!("The source cannot be followed: {error}"))? {
             None => return Ok(false),
             Some(Unit::Nothing | Unit::GetAck) => {}
@@ -212,12 +264,21 @@ impl Import {
         }
         stream.consume();
         for note in stream.migration_notes.drain(..) {
-            *word = note.args().opt(2).and_then(Subcommand::parse);
+            let name = note.args().opt(2).unwrap_or_default();
+            *word = match job.protocol {
+                Protocol::Valkey => Subcommand::parse(name),
+                // CONF SLOT-INFO gives the size of a slot, which Redis uses to size its tables.
+                Protocol::Redis if name.eq_ignore_ascii_case(b"conf") => continue,
+                Protocol::Redis if name.eq_ignore_ascii_case(b"stream-eof") => Some(Subcommand::Paused),
+                Protocol::Redis => Subcommand::parse(name).filter(|word| *word == Subcommand::SnapshotEof),
+            };
             if word.is_none() {
                 job.handle(Input::Received(None), now_ms);
             }
         }
-        if *word == Some(Subcommand::SnapshotEof) {
+        if *word == Some(Subcommand::SnapshotEof) && job.protocol == Protocol::Redis {
+            channels.end_snapshot(stream);
+        } else if *word == Some(Subcommand::SnapshotEof) {
             // After its snapshot, a Valkey source sends writes for database 0 without a SELECT, even if the snapshot
             // ended in another database.
             stream.select(0);
@@ -236,7 +297,8 @@ impl ControlExecutor {
             self.migrations.advance_job_if_ready(cluster, task, now_ms);
         }
         self.run_job_steps(io, task);
-        task.link.flush(&mut self.migrations.links, io);
+        task.flush(&mut self.migrations.links, io);
+        task.follow_acknowledgements(&self.env.config, now_ms);
         let is_current =
             self.cluster.as_ref().is_some_and(|cluster| self.migrations.jobs_have_current_topology(cluster));
         let (migrations, config) = (&self.migrations, &self.env.config);
@@ -247,6 +309,9 @@ impl ControlExecutor {
         {
             task.job.handle(Input::Fail(message), now_ms);
         }
+        if task.job.protocol == Protocol::Redis && task.job.needs_link() {
+            self.migrations.drive_channels(io, &self.env.config, task, now_ms);
+        }
         if task.link.is_lost {
             task.job.handle(Input::LinkLost, now_ms);
         }
@@ -254,7 +319,10 @@ impl ControlExecutor {
         if task.link.is_lost || !task.job.needs_link() {
             task.link.close(&mut self.migrations.links, io);
         }
-        if task.link.flush(&mut self.migrations.links, io) {
+        if !task.job.needs_link() {
+            task.snapshot_link.close(&mut self.migrations.links, io);
+        }
+        if task.flush(&mut self.migrations.links, io) {
             // The send has emptied the link's buffer, so run another tick to produce more output.
             io.tick_again();
         }
@@ -270,10 +338,21 @@ impl ControlExecutor {
         {
             task.job.steps.pop_front();
             let phase = task.job.phase();
+            let is_redis = task.job.protocol == Protocol::Redis;
             match step {
+                Step::Send(word) if is_redis => {
+                    task.send_on_channel(word);
+                    io.tick_again();
+                }
+                Step::Accept if is_redis => {
+                    let now_ms = self.migrations.now_ms();
+                    self.migrations.open_channel(io, &self.env.config, task, now_ms);
+                }
                 Step::Send(word) => word.write(&mut task.link.unsent),
                 Step::Accept => task.link.unsent.extend_from_slice(b"+OK\r\n"),
                 Step::Purge => {
+                    // An import from Redis starts to hide its slots here, before it asks for their keys.
+                    self.migrations.hidden_is_outdated = true;
                     self.migrations.purge(io, task.id, task.job.slots.iter());
                     task.awaited = Some((phase, 1));
                 }
@@ -288,6 +367,10 @@ impl ControlExecutor {
                 }
                 Step::Claim => {
                     cluster.claim(&task.job.slots, cluster::node_timeout_ms(&self.env.config));
+                    if is_redis && phase == Phase::Reclaiming {
+                        cluster
+                            .send_event(cluster::Event::Reclaimed { slots: &task.job.slots, target: &task.job.target });
+                    }
                     task.awaited = Some((phase, 0));
                     io.tick_again();
                 }

@@ -387,7 +387,8 @@ impl ControlExecutor {
     pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);
-        let stream_bytes = self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes();
+        let stream_bytes =
+            self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes() + self.migrations.received_bytes();
         let uncounted_bytes = stream_bytes.min(self.env.config.exempt_stream_bytes() as usize);
         self.env.shared.uncounted_bytes.store(uncounted_bytes, Ordering::Relaxed);
         self.env.shared.replicas.store(self.primary.links.len(), Ordering::Relaxed);

@@ -120,7 +120,7 @@ pub(crate) struct Loader {
     /// The replication position from the RDB file's auxiliary fields.
     replication_id: Option<String>,
     replication_offset: Option<u64>,
-    /// The slot imports that were in progress on a Valkey primary, as the commands that announce them in its stream.
+    /// The slot imports in progress on a Valkey or Redis primary, as the commands that announce them in its stream.
     pub slot_imports: Vec<OwnedArgs>,
     /// A buffer for decoding the frames whose keys belong to several shards.
     scratch: Vec<u8>,
@@ -316,6 +316,9 @@ impl Loader {
                 self.replication_id = Some(text.into_owned())
             }
             b"repl-offset" => self.replication_offset = text.parse().ok().filter(|offset| *offset <= MAX_OFFSET),
+            b"cluster-asm-task" => self
+                .slot_imports
+                .push([&b"CLUSTER"[..], b"SYNCSLOTS", b"CONF", b"ASM-TASK", value].into_iter().collect()),
             b"redis-ver" | b"valkey-ver" => info!("Loading RDB produced by version {text}"),
             b"used-mem" => {
                 let bytes: u64 = text.parse().unwrap_or(0);
