@@ -106,10 +106,7 @@ pub(crate) async fn trim_slots(call: Rc<TaskCall>) -> Result<Out, Error> {
             None => Ok(()),
         }
     })?;
-    for slot in slots.iter() {
-        super::removal::flush(&call, slot).await?;
-    }
-    call.ok()
+    super::removal::flush(&call, slots).await
 }
 
 /// Whether an AUTH command is the login of a Redis node.

@@ -188,30 +188,44 @@ pub(crate) async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
     if args.len() > 4 || args.len() == 4 && !args.is(3, "sync") && !args.is(3, "async") {
         return Err(Error::Syntax);
     }
-    flush(&call, slot).await
+    flush(&call, [slot].into_iter().collect()).await
 }
 
-pub(super) async fn flush(call: &TaskCall, slot: u16) -> Result<Out, Error> {
+/// Removes the keys of `slots` in steps, while the whole node is locked.
+pub(super) async fn flush(call: &TaskCall, mut slots: SlotSet) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
-    let (owner, author) = (call.slots().shard_of(slot), call.sender);
-    let step = move |shard: &mut Shard, io: &mut ShardIo| {
-        if shard.data.importing().contains(slot) {
-            shard.data.importing().fail_all(io);
-        }
-        let keys = shard.data.remove_from_slot(slot, KEYS_REMOVED_PER_STEP, shard.env.now_ms);
-        for (db, key) in &keys {
-            shard.data.view(*db, shard.env.now_ms, false).event(key, EventClass::Generic, "del");
-        }
-        shard.process_key_changes(io, Some(author));
-        keys
-    };
+    let author = call.sender;
     let outcome = loop {
-        let Some(keys) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
+        let Some(first) = slots.iter().next() else { break call.ok() };
+        let mut left = slots.clone();
+        let step = move |shard: &mut Shard, io: &mut ShardIo| {
+            let own = left.intersection(shard.data.keyspace().slots());
+            let mut keys = Vec::new();
+            let others = own.iter().filter(|slot| *slot != first);
+            for slot in std::iter::once(first).chain(others).take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP) {
+                if shard.data.importing().contains(slot) {
+                    shard.data.importing().fail_all(io);
+                }
+                let budget = KEYS_REMOVED_PER_STEP - keys.len();
+                keys.append(&mut shard.data.remove_from_slot(slot, budget, shard.env.now_ms));
+                if keys.len() == KEYS_REMOVED_PER_STEP {
+                    break;
+                }
+                left.remove(slot);
+            }
+            for (db, key) in &keys {
+                shard.data.view(*db, shard.env.now_ms, false).event(key, EventClass::Generic, "del");
+            }
+            shard.process_key_changes(io, Some(author));
+            (keys, left)
+        };
+        let owner = call.slots().shard_of(first);
+        let Some((keys, left)) = call.on(owner, step).await else { break Err(SHUTTING_DOWN) };
         call.here(|shard, _| shard.data.log_for_call(&mut shard.clients, call, |data| data.log_deletions(&keys)));
-        if keys.len() < KEYS_REMOVED_PER_STEP {
-            break call.ok();
+        slots = left;
+        if !slots.is_empty() {
+            call.core.tasks.turn().await;
         }
-        call.core.tasks.turn().await;
     };
     call.unlock(lock);
     outcome
