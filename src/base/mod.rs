@@ -1,4 +1,4 @@
-//! Low-level utilities for all other modules: the clock, random numbers, the allocators and their accounting,
+//! Low-level utilities for all other modules: the clock, random numbers, secrets, the allocators and their accounting,
 //! prefetching, the container's memory limit and system calls.
 //!
 //! Knows nothing about Redis, and depends on no other module.
@@ -10,5 +10,6 @@ pub mod memory;
 pub(crate) mod prefetch;
 pub(crate) mod random;
 pub(crate) mod resident;
+pub(crate) mod secret;
 pub(crate) mod slab;
 pub(crate) mod sys;

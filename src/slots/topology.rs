@@ -67,7 +67,7 @@ pub struct Endpoint {
     pub core_endpoints: Vec<CoreEndpoint>,
     pub core_endpoints_use_tls: bool,
     /// The password with which a Redis 8 node logs in to other nodes, and that it accepts from them.
-    pub secret: Option<crate::config::Secret>,
+    pub secret: Option<crate::base::secret::Secret>,
 }
 
 /// A shard's own port and its slot range. The shard serves only the slots of that range that its node owns.
