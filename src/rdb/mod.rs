@@ -47,7 +47,6 @@ pub use module::ModuleId;
 pub use reader::{FUNCTION, Item, Reader, SIGNATURE_BYTES, has_signature, library_name};
 pub(crate) use record::write_record_in;
 pub use record::{Access, Record, RecordFormat, Records, write_record};
-pub use stream::write_stream_as_type_19;
 pub use string::{Compression, Text};
 pub use writer::{Header, StreamPosition, StreamWriter};
 

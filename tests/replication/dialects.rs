@@ -33,6 +33,32 @@ fn fill(conn: &mut Conn) {
     }
 }
 
+/// One stream that is written at once, and one that is written in pieces.
+const STREAMS: [(&str, i64); 2] = [("short", 3), ("long", 3000)];
+
+/// Adds streams with an idempotent producer, and with two pending entries of which one is released.
+fn fill_streams(conn: &mut Conn) {
+    for (key, entries) in STREAMS {
+        let script = "for i = 2, ARGV[1] do redis.call('XADD', KEYS[1], i .. '-0', 'f', i) end";
+        assert!(conn.argv(&["EVAL", script, "1", key, &entries.to_string()]).is_nil());
+        conn.ok(&format!("XADD {key} IDMP producer message * f 1"));
+        conn.ok(&format!("XGROUP CREATE {key} g 0"));
+        conn.ok(&format!("XREADGROUP GROUP g c COUNT 2 STREAMS {key} >"));
+        assert_eq!(conn.cmd(&format!("XNACK {key} g FAIL IDS 1 2-0")).int(), 1);
+    }
+}
+
+#[track_caller]
+fn assert_streams_converted(node: &Node) {
+    let mut conn = node.conn();
+    for (key, entries) in STREAMS {
+        assert_eq!(conn.cmd(&format!("XLEN {key}")).int(), entries);
+        let pending = conn.cmd(&format!("XPENDING {key} g - + 10")).items();
+        let owners: Vec<String> = pending.iter().map(|entry| entry.items()[1].text()).collect();
+        assert_eq!(owners, ["released-by-xnack", "c"]);
+    }
+}
+
 #[track_caller]
 fn assert_filled(node: &Node) {
     wait_until("the node has loaded", || node.try_info().is_ok_and(|info: Info| info.number("loading") == 0));
@@ -56,6 +82,7 @@ fn restore(conn: &mut Conn, key: &str, payload: &[u8]) {
 fn restart_from_valkey_file(next: Kind) {
     let mut node = Node::start(Kind::Basalt(2), &[]);
     fill(&mut node.conn());
+    fill_streams(&mut node.conn());
     node.set("rdb-dialect", "valkey");
     node.conn().ok("SAVE");
     node.stop();
@@ -65,6 +92,7 @@ fn restart_from_valkey_file(next: Kind) {
     node.write_file(&node.config_file().replace("shards 2\n", ""));
     node.restart();
     assert_filled(&node);
+    assert_streams_converted(&node);
 }
 
 #[test]

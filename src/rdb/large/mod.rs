@@ -94,7 +94,7 @@ impl LargeWriter {
     ) -> LargeWriter {
         let mut head = Vec::new();
         write_head(&mut head, expire_at_ms, access);
-        let object = object.clone();
+        let object = format.dialect.representable(object);
         let place = match object {
             Object::Stream(_) => WriteCursor::Blocks(Some(Id::MIN)),
             Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) => WriteCursor::At(0),

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::read::read_stream;
 use super::write::write_block;
-use super::{Flaw, LISTPACKS_2, read, skip, type_of, write, write_part, write_stream_as_type_19};
+use super::{Flaw, LISTPACKS_2, read, skip, type_of, write, write_part};
 use crate::rdb::string::Compression;
 use crate::rdb::{Reason, length, string};
 use crate::types::stream::tests::{
@@ -214,15 +214,15 @@ fn damaged_newer_state_is_refused_or_loads_a_valid_stream() {
 #[test]
 fn newer_state_survives_parts_and_converts_for_older_peers() {
     let stream = with_newer_state();
-    let (mut whole, mut older, mut next) = (Stream::new(), Stream::new(), Some(Id::MIN));
+    let (mut whole, mut next) = (Stream::new(), Some(Id::MIN));
     while let Some(from) = next {
-        let (mut part, mut converted) = (Vec::new(), Vec::new());
+        let mut part = Vec::new();
         next = write_part(&mut part, &stream, from, 1, Compression::None);
         assert!(whole.append(&read_stream(27, &mut &part[..], MAX_STRING, DIRECTIVES).unwrap()));
-        write_stream_as_type_19(&mut converted, 27, &part, Compression::None).unwrap();
-        assert!(older.append(&decode_stream(&converted).unwrap()));
     }
     assert_eq!(encode_stream(&whole, Compression::None), encode_stream(&stream, Compression::None));
+    whole.drop_newer_state();
+    let older = decode_stream(&encode_stream(&whole, Compression::None)).unwrap();
     older.check();
     assert_eq!((type_of(&older), older.len()), (19, 20));
     let owned: Vec<_> = older.group(b"group").unwrap().consumers().map(|c| (c.name(), c.pending_len())).collect();
