@@ -123,6 +123,19 @@ fn a_payload_of_a_newer_server_reaches_every_replica() {
     assert_eq!(basalt.conn().cmd("HPEXPIRETIME h FIELDS 2 a b"), Reply::Array(vec![Reply::Int(AT_MS), Reply::Int(-1)]));
 }
 
+#[test]
+fn a_long_key_is_not_repeated_for_each_restored_field() {
+    let (primary, replica) = (Node::start(Kind::Basalt(1), &[]), Node::start(Kind::Basalt(1), &[]));
+    let mut conn = primary.conn();
+    fill(&mut conn);
+    replica.replicate(primary.port);
+    wait_synced(&primary, &[&replica]);
+    let (payload, before) = (conn.cmd("DUMP large").bytes(), primary.info().offset());
+    restore(&mut conn, &"k".repeat(20_000), &payload);
+    wait_synced(&primary, &[&replica]);
+    assert!(primary.info().offset() - before < 1 << 20);
+}
+
 /// Redis 8.8 wrote the file, with a module that saves one item of each kind before the keys and after them.
 #[test]
 fn the_aux_records_of_a_module_are_skipped_and_logged() {

@@ -12,6 +12,10 @@ use crate::types::value::Value;
 /// starts just before the limit.
 const MAX_BITFIELD_OVERHANG_BYTES: u64 = 8;
 
+/// The limit on the key's length times the number of expiring fields, up to which a restored hash is propagated in a
+/// portable form. That form repeats the key for each field. Above the limit, the client's payload is propagated.
+const MAX_REPEATED_KEY_BYTES: usize = 32 << 20;
+
 /// The policy for a destination key that already exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfExists {
@@ -138,7 +142,8 @@ impl RestoreOptions {
 
 /// Propagates RESTORE with an absolute expiry, and with a payload that replicas of Redis and of Valkey accept.
 fn propagate_restore(ctx: &mut Ctx<'_>, args: &Args<'_>, value: &Value, relative_expiry_at_ms: Option<u64>) {
-    let portable = Portable::of(value.as_ref(), args.get(3), ctx.compression);
+    let is_affordable = |form: &Portable| form.field_expiries.len() * args.get(1).len() <= MAX_REPEATED_KEY_BYTES;
+    let portable = Portable::of(value.as_ref(), args.get(3), ctx.compression).filter(is_affordable);
     if portable.is_none() && relative_expiry_at_ms.is_none() {
         return;
     }
