@@ -16,6 +16,9 @@ use crate::resp::reply::Reply;
 use crate::slots::SLOTS;
 use plan::{Entry, Node, Shape};
 
+/// With fewer primaries, those that survive a failure are no majority.
+const MIN_PRIMARIES_FOR_FAILOVER: usize = 3;
+
 const NODE_PORT: u16 = 6379;
 
 pub(super) fn command() -> Command {
@@ -45,6 +48,9 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let shape = Shape { primaries: count / (replicas + 1), replicas };
     if !count.is_multiple_of(replicas + 1) || shape.primaries > SLOTS.into() {
         return Err(io::Error::other(format!("{count} nodes cannot be divided evenly with --replicas {replicas}")));
+    }
+    if shape.primaries < MIN_PRIMARIES_FOR_FAILOVER && replicas > 0 {
+        writeln!(io::stderr(), "Warning: automatic failover needs at least {MIN_PRIMARIES_FOR_FAILOVER} primaries")?;
     }
     retry(Duration::from_secs(number("wait").into()), || round(&options, &addresses, shape))?;
     writeln!(io::stdout(), "The cluster is complete: {count} nodes serve all {SLOTS} slots")
