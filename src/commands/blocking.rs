@@ -96,7 +96,10 @@ impl WakeCondition {
             }
             (WakeCondition::ForClaim(name, min_idle_ms), ValueView::Stream { stream, last, now_ms }) => {
                 stream.group(name).is_none_or(|group| {
-                    *last > Some(group.last_id) || group.claimable(stream.log(), *min_idle_ms, *now_ms).next().is_some()
+                    // A group that has replaced the reader's own is put in order when the command runs again.
+                    *last > Some(group.last_id)
+                        || !group.is_ordered_by_time()
+                        || group.claimable(stream.log(), *min_idle_ms, *now_ms).next().is_some()
                 })
             }
         }

@@ -211,6 +211,7 @@ fn records_expire_on_every_node_and_free_their_memory() {
         wait_until("the records expire", || idempotency(&mut node.conn(), "moved") == [1, 100, 0, 0, 300, 0]);
     }
     assert!(conn.ok("MEMORY USAGE moved").int() < 1000);
+    assert_eq!(conn.ok("DUMP moved").bytes()[0], 19, "the RDB type of Redis 7.0");
 }
 
 /// Replicates a message that the primary has forgotten and the replica has not, and a duplicate of the opposite kind.
@@ -233,6 +234,37 @@ fn a_replica_with_other_limits_has_the_same_entries() {
     for size in ["1", "3"] {
         the_primary_decides_what_is_a_duplicate(Kind::Basalt(1), Kind::Basalt(2), size);
     }
+}
+
+#[test]
+fn a_duplicate_adds_no_entry_on_a_replica_after_xsetid() {
+    let Some(primary) = basalt(1) else { return };
+    let replica = Node::start(Kind::Basalt(1), &[("stream-idmp-maxsize", "1")]);
+    replica.replicate(primary.port);
+    wait_synced(&primary, &[&replica]);
+    let mut conn = primary.conn();
+    for line in
+        ["XADD s IDMP p 1 * f 1", "XADD s IDMP p 2 * f 1", "XTRIM s MAXLEN 0", "XSETID s 5-0", "XADD s IDMP p 1 * f 1"]
+    {
+        conn.ok(line);
+    }
+    wait_synced(&primary, &[&replica]);
+    assert_eq!(replica.conn().ok("XLEN s").int(), 0);
+}
+
+#[test]
+fn a_blocked_claim_wakes_after_its_stream_is_replaced() {
+    let Some(node) = basalt(2) else { return };
+    let (mut admin, mut reader) = (node.conn(), node.conn());
+    for line in ["XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATE t g 0 MKSTREAM", "XADD t 1 f v"] {
+        admin.ok(line);
+    }
+    reader.send(&["XREADGROUP", "GROUP", "g", "d", "BLOCK", "0", "CLAIM", "200", "STREAMS", "s", ">"]).unwrap();
+    wait_until("the client is blocked", || info_number(&mut admin, "blocked_clients") == 1);
+    for line in ["MULTI", "XREADGROUP GROUP g c STREAMS t >", "RENAME t s", "EXEC"] {
+        admin.ok(line);
+    }
+    assert_eq!(claimed(&reader.read().unwrap()), ["1-0"]);
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Message<'_> {
         let (found, last_id) = (self.find(stream), stream.log().last_id());
         // A primary sends a new entry with its ID. Redis sends a duplicate with `*`, and Basalt with the original ID.
         let original = match new {
-            NewId::Given(id) if is_from_primary => Some(id).filter(|id| *id <= last_id || found == Some(*id)),
+            NewId::Given(id) if is_from_primary => Some(id).filter(|id| *id <= last_id),
             _ if is_from_primary => found.or(Some(last_id)),
             _ => found,
         };
@@ -76,6 +76,11 @@ impl Message<'_> {
         state.duplicates = state.duplicates.wrapping_add(1);
         ctx.keys.touch_modified(key);
         ctx.changed(1);
+        if id > last_id {
+            // XSETID has made the old ID valid again, so a replica would add an entry.
+            ctx.propagate_nothing();
+            return Ok(Some(id));
+        }
         // A Redis replica that has forgotten the message refuses the old ID, so the fields are never stored.
         let mut text = [0; MAX_ID_TEXT];
         ctx.propagate_as(&[

@@ -167,7 +167,7 @@ pub(super) fn read_stream(
     }
     if kind >= LISTPACKS_4 {
         let state = read_idempotency(input, max_string_bytes, directives)?;
-        if state.is_used() {
+        if state.is_used() || state.added > 0 {
             stream.replace_idempotency(state);
         }
     }

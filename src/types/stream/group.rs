@@ -232,6 +232,10 @@ impl Group {
         self.pending.order_by_time();
     }
 
+    pub fn is_ordered_by_time(&self) -> bool {
+        self.pending.is_ordered_by_time()
+    }
+
     /// Iterates over the entries that XREADGROUP ... CLAIM may take, in the order in which it takes them. As in Redis,
     /// entries that were deleted from the stream are passed over and stay pending. Before [`Self::order_by_time`], only
     /// released entries are found.

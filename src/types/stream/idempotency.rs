@@ -137,9 +137,10 @@ impl Idempotency {
         self.limits
     }
 
-    /// Returns whether there is any state that a file must keep.
+    /// Returns whether there is any state that a file must keep. The counters alone are no reason to write a type that
+    /// older servers cannot load.
     pub fn is_used(&self) -> bool {
-        self.has_own_limits || self.records > 0 || self.added > 0 || self.duplicates > 0
+        self.has_own_limits || self.records > 0
     }
 
     /// Returns a state with other limits, the same counters and no records.

@@ -155,6 +155,10 @@ impl PendingList {
         }
     }
 
+    pub(super) fn is_ordered_by_time(&self) -> bool {
+        self.queues_all
+    }
+
     #[inline]
     fn is_queued(&self, stored: &Stored) -> bool {
         self.queues_all || stored.pending().is_released()
