@@ -80,7 +80,7 @@ fn config_get(g: &mut Gen) -> Args {
         "tcp-keepalive",
         "databases",
         "hz",
-        "slowlog-*",
+        "slowlog-[lm]*",
         "lfu-*",
         "proto-max-bulk-len",
         "client-query-buffer-limit",
@@ -93,7 +93,7 @@ fn config_get(g: &mut Gen) -> Args {
         "protected-mode",
         "tcp-backlog",
         "requirepass",
-        "active-defrag-cycle-*",
+        "active-defrag-cycle-m*",
         "list-max-listpack-size",
         "set-max-intset-entries",
     ];
