@@ -48,7 +48,7 @@ impl SentinelLine {
     /// Builds the error to report if the directive is invalid.
     pub fn error(&self, reason: String) -> ConfigError {
         let all = self.words.join(" ");
-        let holds_secret = first_word(&all).to_ascii_lowercase().ends_with("-pass");
+        let holds_secret = first_word(&all).to_ascii_lowercase().contains("pass");
         let shown = if holds_secret { format!("{} (redacted)", first_word(&all)) } else { all };
         ConfigError::Line(Box::new(LineError {
             origin: self.origin.clone(),
@@ -367,17 +367,23 @@ fn without_secrets(line: &[u8]) -> String {
     let name = first_word(&line);
     let bare = name.trim_matches(['"', '\'']);
     let meant = table::find(bare).or_else(|| most_similar_directive(bare));
+    // An option that lacks its value takes the next option, and that one's value, into its line.
+    let is_secret_option =
+        |word: &str| word.strip_prefix("--").and_then(table::find).is_some_and(|directive| directive.is_secret());
     // Also redact lines that contain NUL. They are probably UTF-16, in which the directive name cannot be recognised.
     let holds_secret = meant.is_some_and(|directive| directive.is_secret() || directive.name == "user")
+        || bare.to_ascii_lowercase().contains("pass")
+        || line.split(['"', '=']).any(is_secret_option)
         || line.contains('\0')
         || (bare.eq_ignore_ascii_case("sentinel") && line.to_ascii_lowercase().contains("-pass"));
     if holds_secret { format!("{name} (redacted)") } else { line.into_owned() }
 }
 
-/// Returns the first word of a line. Any character other than visible ASCII ends the word. A password that follows a
-/// no-break space is therefore never printed as part of the directive name.
+/// Returns the first word of a line. `=` and any character other than visible ASCII end the word. A password that
+/// follows one of them, such as a no-break space, is therefore never printed as part of the directive name.
 fn first_word(line: &str) -> &str {
-    line.split(|character: char| !character.is_ascii_graphic()).find(|word| !word.is_empty()).unwrap_or_default()
+    let ends_word = |character: char| character == '=' || !character.is_ascii_graphic();
+    line.split(ends_word).find(|word| !word.is_empty()).unwrap_or_default()
 }
 
 fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Reason> {
@@ -434,6 +440,7 @@ fn hint_for_directive(name: &str) -> Option<String> {
         // The reason has said what to do.
         Some(directive) if directive.is_absent() || ["loadmodule", "sentinel"].contains(&directive.name) => None,
         Some(directive) => Some(format!("{} takes {}", directive.name, directive.kind.allowed())),
+        None if name.contains('=') => Some("Write a space, not '=', between a directive and its value.".to_owned()),
         None => most_similar_directive(name).map(|directive| format!("Did you mean '{}'?", directive.name)),
     }
 }

@@ -69,6 +69,22 @@ fn every_error_is_reported_with_its_place() {
 }
 
 #[test]
+fn a_mistyped_line_does_not_show_its_password() {
+    let file = "REDIS_PASSWORD=s3cret\nsentinel auth_pass m s3cret\n";
+    for args in [
+        &["--masterauth=s3cret"][..],
+        &["--maxmemory", "--requirepass", "s3cret"],
+        &["--appendonly=yes", "--requirepass=s3cret"],
+        &["a.conf"],
+    ] {
+        let (code, report) = check(&[("a.conf", file)], args);
+        assert!(code == 1 && report[0].contains("(redacted)") && !report.concat().contains("s3cret"), "{report:#?}");
+    }
+    let (_, report) = check(&[], &["--appendonly=yes"]);
+    assert!(report[0].contains("'appendonly=yes'") && report[0].contains("Write a space, not '='"), "{report:#?}");
+}
+
+#[test]
 fn the_acl_file_is_checked_too() {
     let (code, report) = check(&[("acl", "usr a\nuser b +nope\nuser c on\n")], &["--aclfile", "acl"]);
     assert_eq!(code, 1);
