@@ -197,6 +197,8 @@ fn lines_for(directive: &Directive, config: &Config, unconfigured: &Config, in_f
     let is_default = match directive.kind {
         // Always write `dir`, because its default depends on the directory in which the server is started.
         Kind::Directory => false,
+        // The file must not keep a node open outside the environment that opened it.
+        _ if directive.name == "protected-mode" && config.sentinel.is_none() => value == directive.value(unconfigured),
         _ => value == directive.default_value() && value == directive.value(unconfigured),
     };
     if is_default && (!in_file || is_default_always_omitted(directive.kind, &value)) {

@@ -83,6 +83,8 @@ fn the_environment_sets_the_default_of_protected_mode() {
 
     let server = launch("no", "").start();
     let mut conn = server.conn();
+    conn.ok("CONFIG REWRITE");
+    assert!(!std::fs::read_to_string(server.dir().join("node.conf")).unwrap().contains("protected-mode"));
     assert_eq!((conn.cmd("CONFIG SET protected-mode yes"), conn.cmd("CONFIG REWRITE")), (ok(), ok()));
     assert!(std::fs::read_to_string(server.dir().join("node.conf")).unwrap().contains("\nprotected-mode yes\n"));
 
