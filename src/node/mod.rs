@@ -112,8 +112,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     }
     logging::init(&config).map_err(|error| error.to_string())?;
     config.warnings.iter().chain(&cpu_warning).for_each(|warning| warn!("{warning}"));
-    // As in Redis, the node also starts if the kernel refuses the score.
-    oom_score::configure(&config);
+    oom_score::init(&config);
     let users = Arc::new(declared_users(&config, &commands)?);
     let cpus = runtime::available_cpus();
     let placement = placement(&config, &cpus);

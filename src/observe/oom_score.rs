@@ -32,7 +32,15 @@ fn state() -> MutexGuard<'static, State> {
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Applies the directives. Returns whether that succeeded, and logs the reason if not.
+/// Applies the directives at the start. If the kernel refuses the score, that is logged, and a later role gets its own.
+pub(crate) fn init(config: &Config) {
+    let [primary, replica, _] = config.oom_score_adj_values;
+    let is_replica = config.replicaof.is_some();
+    let new = State { mode: config.oom_score_adj, values: [primary, replica], is_replica, initial: None };
+    *state() = new.apply().inspect_err(log_failure).unwrap_or(new);
+}
+
+/// Applies changed directives. Returns whether that succeeded, and logs the reason if not.
 pub(crate) fn configure(config: &Config) -> bool {
     let [primary, replica, _] = config.oom_score_adj_values;
     let mut state = state();

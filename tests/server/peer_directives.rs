@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use crate::common::{Launch, Server, config, free_port, info_field, ok, pong, skip, wait_until};
+use crate::common::{Launch, Server, config, free_port, info_field, ok, pong, skip, skip_part, wait_until};
 
 fn lines_with(server: &Server, text: &str) -> Vec<String> {
     wait_until("it is ready", || server.log().contains("Ready to accept"));
@@ -108,6 +108,16 @@ fn the_oom_score_follows_the_role() {
     wait_until("it has a primary's score", || score(server.pid()) == 600);
     conn.ok("CONFIG SET oom-score-adj no");
     assert_eq!(score(server.pid()), initial);
+
+    // In a user namespace of its own, the node may not lower its score to that of a primary.
+    let unshare = ["unshare", "--user", "--map-root-user"];
+    if !std::process::Command::new(unshare[0]).args(&unshare[1..]).arg("true").status().is_ok_and(|end| end.success()) {
+        return skip_part("there are no user namespaces");
+    }
+    let scores = ["--oom-score-adj", "absolute", "--oom-score-adj-values", "-1000 700 800"];
+    let server = Launch::basalt().through(&unshare).args(&scores).start();
+    server.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    wait_until("it has a replica's score", || score(server.pid()) == 700);
 }
 
 #[test]
