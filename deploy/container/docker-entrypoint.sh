@@ -41,6 +41,9 @@ grant_sentinel_file() {
 
 grant_files() {
     grant_data
+    if [ "${2-}" = --sentinel ] && [ -f "${3-}" ]; then
+        set -- redis-sentinel "$3"
+    fi
     [ -f "${2-}" ] || return 0
     case "${1##*/} $* " in
     redis-sentinel\ * | valkey-sentinel\ * | *" --sentinel "*) grant_sentinel_file "$2" ;;

@@ -106,6 +106,9 @@ def ownership():
             stops_in_order()
         for words in [["redis-check-rdb", "dump.rdb"], ["redis-check-aof", "appendonlydir/appendonly.aof.manifest"]]:
             assert once(mount, COMPATIBLE_IMAGE, *words).returncode == 0, words
+        Path(data, "sentinel.conf").write_text("port 6379\n")
+        with started(mount, COMPATIBLE_IMAGE, "basalt", "--sentinel", "/data/sentinel.conf"):
+            assert "sentinel myid" in inside("cat sentinel.conf")
 
 
 def without_a_writable_directory():
