@@ -650,7 +650,7 @@ directives! {
     /// Maximum number of unsent bytes at which a slot migration may pause writes and transfer ownership. -1 means no
     /// limit.
     slot_migration_max_failover_repl_bytes: i64 =
-        ("slot-migration-max-failover-repl-bytes", [], Kind::Number { min: -1, max: i64::MAX }, "0", Runtime, Cluster),
+        ("slot-migration-max-failover-repl-bytes", [], Kind::BytesOrUnlimited, "0", Runtime, Cluster),
     /// Whether a primary fails over to a replica before it shuts down on SIGTERM.
     cluster_failover_on_sigterm: bool = ("cluster-failover-on-sigterm", [], Kind::YesNo, "yes", Runtime, Cluster),
     /// Seconds for which a node cannot rejoin after CLUSTER FORGET.

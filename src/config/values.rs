@@ -40,6 +40,8 @@ pub enum Kind {
         min: u64,
         max: u64,
     },
+    /// A size as in `Bytes`, or -1 for no limit.
+    BytesOrUnlimited,
     /// A size as in `Bytes`, or a whole percentage such as `75%`.
     BytesOrPercent {
         min_percent: u8,
@@ -124,6 +126,8 @@ impl Kind {
             Kind::YesNo => read_flag(word),
             Kind::Number { min, max } => read_number(word, min, max),
             Kind::Bytes { min, max } => read_bytes(word, min, max),
+            Kind::BytesOrUnlimited if word.starts_with('-') => read_number(word, -1, i64::MAX),
+            Kind::BytesOrUnlimited => read_bytes(word, 0, MAX_SIGNED_SIZE),
             Kind::BytesOrPercent { min_percent, malformed } => read_bytes_or_percent(word, min_percent, malformed),
             Kind::Octal { max } => read_octal(word, max),
             Kind::Choice(names) => read_choice(word, names).map(Setting::Choice),
@@ -222,6 +226,7 @@ impl Kind {
                 format!("a size of {min} bytes or more, or with a unit: 1k = 1000, 1kb = 1024, likewise m, mb, g, gb")
             }
             Kind::Bytes { min, max } => format!("a size from {min} to {max} bytes, or with a unit such as 64kb"),
+            Kind::BytesOrUnlimited => "a size in bytes, or with a unit such as 64kb; or -1".to_owned(),
             Kind::BytesOrPercent { min_percent, .. } => {
                 format!("{}; or {min_percent}% to 100%", Kind::Bytes { min: 0, max: u64::MAX }.allowed())
             }

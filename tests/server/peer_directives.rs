@@ -63,6 +63,17 @@ fn a_value_without_effect_is_logged_once() {
 }
 
 #[test]
+fn the_backlog_of_a_slot_migration_takes_a_unit() {
+    const NAME: &str = "slot-migration-max-failover-repl-bytes";
+    let server = Server::basalt(&[&format!("--{NAME}"), "1mb"]);
+    let mut conn = server.conn();
+    assert_eq!(config(&mut conn, NAME), "1048576");
+    conn.ok(&format!("CONFIG SET {NAME} -1"));
+    assert_ne!(conn.cmd(&format!("CONFIG SET {NAME} -2")), ok());
+    assert_eq!(config(&mut conn, NAME), "-1");
+}
+
+#[test]
 fn slow_log_entries_are_cut_as_configured() {
     let server = Server::basalt(&["--slowlog-entry-max-argc", "3", "--slowlog-log-slower-than", "0"]);
     let mut conn = server.conn();
