@@ -107,7 +107,8 @@ impl Options {
 fn name(kind: Kind) -> String {
     match kind {
         Kind::Basalt(shards) => format!("basalt, {shards} shards"),
-        Kind::Redis => "redis-server".to_owned(),
+        Kind::Redis | Kind::Redis8 => "redis-server".to_owned(),
+        Kind::Valkey => "valkey-server".to_owned(),
     }
 }
 

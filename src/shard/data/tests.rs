@@ -16,7 +16,7 @@ fn imported_keys_are_hidden() {
     data.set_importing(&env, &Pauses::default(), [slot_of(b"a")].into_iter().collect());
     assert_eq!((data.key_count(), data.visible_keys(0)), (3, 1));
     for _ in 0..20 {
-        assert_eq!(data.random_visible_key(&env, 0), Some(b"b".to_vec()));
+        assert_eq!(data.random_visible_key(0, env.now_ms), Some(b"b".to_vec()));
     }
     data.set_importing(&env, &Pauses::default(), SlotSet::default());
     assert_eq!(data.visible_keys(0), 3);
