@@ -447,3 +447,26 @@ fn redis_rs_follows_slots_there_and_back() {
         });
     }
 }
+
+mod peers {
+    use super::*;
+
+    /// Valkey records an import that is in progress in its snapshot, and not again in its stream.
+    #[test]
+    #[ignore = "needs Redis 8.8 or Valkey 9.1: run tests/peers.sh"]
+    fn a_replica_learns_of_valkeys_import_from_a_full_sync() {
+        let mut cluster = Cluster::start(&[Kind::Valkey, Kind::Valkey], &[Kind::Valkey, BASALT], &[]);
+        cluster.nodes[3].kill();
+        let mut source = cluster.nodes[0].conn();
+        pipeline(&mut source, (0..100).map(|n| format!("SET {{b}}{n} v")));
+        source.ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        source.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOTS} NODE {}", cluster.ids[1]));
+        wait_until("the target has the keys", || cluster.nodes[1].info().number("rdb_changes_since_last_save") >= 100);
+        cluster.nodes[3].restart();
+        wait_until("the replica is synchronised", || cluster.nodes[3].info().link_up());
+        cluster.nodes[1].kill();
+        cluster.nodes[3].conn().ok("CLUSTER FAILOVER TAKEOVER");
+        wait_until("the imported keys are removed", || cluster.nodes[3].log().contains("slots was interrupted"));
+        assert_eq!(source.ok("DBSIZE").int(), 100);
+    }
+}
