@@ -56,7 +56,7 @@ impl Channels {
 
     /// Passes the next piece of the main channel to the parser. Returns whether there was one.
     pub(super) fn refill(&mut self, stream: &mut Stream) -> bool {
-        let Some(piece) = self.backlog.pop_front_if(|_| self.is_streaming) else { return false };
+        let Some(piece) = self.is_streaming.then(|| self.backlog.pop_front()).flatten() else { return false };
         self.backlog_bytes -= piece.len();
         stream.drain(|_| {});
         stream.feed(&piece);
