@@ -11,6 +11,9 @@ const VALKEY_9_HASH: &[u8] =
     b"\x16\x02\x01a\xc0\x01\x00@\x94R\xa3\x03\x00\x00\x01b\xc0\x02\xff\xff\xff\xff\xff\xff\xff\xffP\x00\xd7\xc8\xef\xadKc+\xce";
 /// The DUMP payload of the string `x` from Redis 8.8, with RDB version 14.
 const REDIS_8_STRING: &[u8] = b"\x00\x01x\x0e\x00P\xdb^ \xee\xdb\\\xa1";
+/// The FUNCTION DUMP payload of one library from Redis 8.8.
+const REDIS_8_LIBRARY: &[u8] =
+    b"\xf5@B#!lua name=a\nredis.register_function('f', function() return 7 end)\x0e\x00\t\x13\x02K6\xc7\xb9e";
 const AT_MS: i64 = 4_000_000_000_000;
 const TRAILER_BYTES: usize = 10;
 
@@ -116,7 +119,9 @@ fn a_payload_of_a_newer_server_reaches_every_replica() {
     [&redis, &basalt].iter().for_each(|replica| replica.replicate(primary.port));
     wait_synced(&primary, &[&redis, &basalt]);
     restore(&mut primary.conn(), "s", REDIS_8_STRING);
+    assert_eq!(primary.conn().argv(&[&b"FUNCTION"[..], b"RESTORE", REDIS_8_LIBRARY, b"REPLACE"]).text(), "OK");
     wait_synced(&primary, &[&redis, &basalt]);
+    assert_eq!(redis.conn().cmd("FUNCTION LIST").items().len(), 1);
     assert_eq!(redis.conn().cmd("GET s").text(), "x");
     restore(&mut primary.conn(), "h", VALKEY_9_HASH);
     wait_synced(&primary, &[&basalt]);

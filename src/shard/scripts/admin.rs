@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::long::Stage;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Outcome};
-use crate::resp::{Args, Out, Proto, Writer};
+use crate::rdb;
+use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::session::client::Client;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::transactions::busy::ScriptKind;
@@ -32,7 +33,7 @@ impl Shard {
     pub(in crate::shard) fn restore_functions(&mut self, io: &mut ShardIo, args: &Args<'_>) -> Outcome {
         build_reply(Proto::Resp2, |out| self.scripts.engine.function_command(args, out))?;
         self.data.add_changes(1);
-        self.data.log_command(0, args);
+        self.data.log_command(0, &portable(args).args());
         self.close_log(io);
         Ok(())
     }
@@ -65,11 +66,22 @@ async fn change_libraries(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Erro
     let reply = call.here(|shard, _| {
         let reply = build_reply(call.proto, |out| shard.scripts.engine.function_command(&call.args(), out))?;
         shard.data.add_changes(1);
-        shard.data.log_call(&mut shard.clients, &call);
+        let logged = portable(&call.args());
+        shard.data.log_for_call(&mut shard.clients, &call, |data| data.log_command(call.database, &logged.args()));
         Ok(reply)
     });
     call.unlock(lock);
     reply
+}
+
+/// Returns a library change in a form that every replica accepts. Libraries have the same encoding in all RDB versions,
+/// but a server refuses a payload whose version is newer than its own.
+fn portable(args: &Args<'_>) -> OwnedArgs {
+    let payload = args.opt(2).filter(|_| args.is(1, "restore"));
+    let Some(content) = payload.and_then(rdb::checked_content) else { return args.iter_from(0).collect() };
+    let mut payload = content.to_vec();
+    rdb::seal(&mut payload, rdb::WRITE_VERSION);
+    [args.get(0), args.get(1), payload.as_slice()].into_iter().chain(args.iter_from(3)).collect()
 }
 
 /// For CLIENT PAUSE: waits until running scripts that may write have ended, or until the pause would be over. Fails
