@@ -93,8 +93,9 @@ impl Inherited {
             && let [_, _, _, b"import", state, ranges] = task.splitn(6, |byte| *byte == b':').collect::<Vec<_>>()[..]
         {
             let is_over = matches!(state, b"completed" | b"failed" | b"canceled");
-            // The import needs no name, because Redis runs one migration task at a time.
-            self.set(b"", if is_over { SlotSet::default() } else { parse_ranges(ranges) });
+            // One name is enough, because Redis runs one task at a time. It differs from that of `Note::Importing`,
+            // because a Basalt primary logs both, and only its own note lists all of its imports.
+            self.set(b"asm-task", if is_over { SlotSet::default() } else { parse_ranges(ranges) });
         }
     }
 
@@ -134,4 +135,27 @@ fn parse_ranges(text: &[u8]) -> SlotSet {
 fn from_bounds<'a>(words: impl Iterator<Item = &'a [u8]>) -> SlotSet {
     let mut bounds = words.map_while(|word| slot(word).ok());
     std::iter::from_fn(|| Some(bounds.next()?..=bounds.next()?)).flatten().take(crate::slots::SLOTS.into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::OwnedArgs;
+
+    #[test]
+    fn the_record_of_one_redis_task_leaves_the_other_imports_known() {
+        let mut inherited = Inherited::default();
+        for (note, slots) in [
+            ("PING importing-slots:1-2", &[1_u16, 2][..]),
+            ("CLUSTER SYNCSLOTS CONF ASM-TASK id:source:target:import:accumulate-buffer:1-1", &[1, 2][..]),
+            ("CLUSTER SYNCSLOTS CONF ASM-TASK id:source:target:import:failed:1-1", &[1, 2][..]),
+            ("CLUSTER SYNCSLOTS CONF ASM-TASK id:source:target:import:connecting:3-3", &[1, 2, 3][..]),
+            ("PING importing-slots:", &[][..]),
+        ] {
+            let args: OwnedArgs = note.split(' ').collect();
+            inherited.take_note(&args.args());
+            let known: SlotSet = inherited.slots().collect();
+            assert_eq!(known.iter().collect::<Vec<u16>>(), slots, "{note}");
+        }
+    }
 }
