@@ -159,6 +159,17 @@ fn repeated_options_and_distant_times_of_a_primary_are_applied() {
 }
 
 #[test]
+fn a_primarys_lset_index_is_cut_to_32_bits() {
+    let commands = ["RPUSH l a b c", "LSET l 4294967296 x", "LSET l 9223372036854775807 z", "RPUSH l d"];
+    let Some((replica, _primary)) = replica_of_stream(&commands) else { return };
+    wait_until("all is applied", || replica.info().link_up() && replica.conn().cmd("LLEN l").int() == 4);
+    let mut conn = replica.conn();
+    expect_replies(&mut conn, r#"LRANGE l 0 -1 => ["x", "b", "z", "d"]"#);
+    conn.ok("REPLICAOF NO ONE");
+    expect_replies(&mut conn, "LSET l 4294967296 y => -ERR index out of range");
+}
+
+#[test]
 fn families_that_are_left_out_are_named() {
     let Some((replica, _primary)) = replica_of_stream(&["VADD points VALUES 1 1 a"]) else { return };
     wait_until("the log names the family", || replica.log().contains("'VADD' (Basalt does not support vector sets)"));

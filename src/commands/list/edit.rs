@@ -18,7 +18,9 @@ pub(crate) fn lset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let len = len_for_write(ctx, key)?.ok_or(Error::NoSuchKey)?;
     let index = int(args.get(2))?;
     before_growing(ctx, key, text.len(), 1)?;
-    let index = position(index, len).ok_or(Error::OutOfRange)?;
+    // Redis 8 and Valkey use only the low 32 bits of the index, but propagate all of it.
+    let truncated = || position(i64::from(index as i32), len).filter(|_| ctx.keys.is_from_primary());
+    let index = position(index, len).or_else(truncated).ok_or(Error::OutOfRange)?;
     with_scratch(|out| {
         match ctx.keys.collection_for_write::<List>(key)? {
             None => {}
