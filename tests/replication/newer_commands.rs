@@ -169,6 +169,14 @@ fn a_primarys_lset_index_is_cut_to_32_bits() {
     expect_replies(&mut conn, "LSET l 4294967296 y => -ERR index out of range");
 }
 
+/// Valkey sends this in `import-mode`.
+#[test]
+fn a_primarys_negative_expiry_does_not_delete_the_key() {
+    let commands = ["SET k 1", "PEXPIREAT k -5", "PERSIST k", "APPEND k 2"];
+    let Some((replica, _primary)) = replica_of_stream(&commands) else { return };
+    wait_until("the key is kept", || replica.info().link_up() && replica.conn().cmd("STRLEN k").int() == 2);
+}
+
 #[test]
 fn families_that_are_left_out_are_named() {
     let Some((replica, _primary)) = replica_of_stream(&["VADD points VALUES 1 1 a"]) else { return };

@@ -79,18 +79,16 @@ fn set_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, form: TimeForm, command: &str)
     let at_ms = form.at_ms(amount, now_ms).ok_or_else(|| Error::invalid_expire(command))?;
     let applies = ctx.keys.expire_at_ms(key).is_some_and(|old_ms| conditions.are_met(old_ms, at_ms));
     if applies {
-        match u64::try_from(at_ms) {
-            Ok(at_ms) if !ctx.keys.is_past(at_ms) => {
-                ctx.keys.set_expire_at_ms(key, Some(at_ms));
-                ctx.event(key, "expire");
-                ctx.propagate_with_number(&[b"PEXPIREAT", key], at_ms);
-            }
-            // The time is in the past, so the key is deleted immediately.
-            Ok(_) | Err(_) => {
-                ctx.keys.remove(key);
-                ctx.event(key, "del");
-                ctx.propagate_as(&[b"DEL", key]);
-            }
+        // Where expired keys stay, as for an import source, a time before 1970 is stored as 0.
+        let at_ms = u64::try_from(at_ms).unwrap_or(0);
+        if ctx.keys.is_past(at_ms) {
+            ctx.keys.remove(key);
+            ctx.event(key, "del");
+            ctx.propagate_as(&[b"DEL", key]);
+        } else {
+            ctx.keys.set_expire_at_ms(key, Some(at_ms));
+            ctx.event(key, "expire");
+            ctx.propagate_with_number(&[b"PEXPIREAT", key], at_ms);
         }
         ctx.changed(1);
     }
