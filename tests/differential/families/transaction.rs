@@ -150,9 +150,19 @@ fn touch(g: &mut Gen, steps: &mut Vec<Step>) {
     steps.push(Step::Aside(args, compare));
 }
 
+/// A command of a block, sent outside one. Rules are mutated, which could turn `MULTI x` into a MULTI that stays open.
+fn unqueued(g: &mut Gen) -> Args {
+    loop {
+        let args = queued(g);
+        if args[0] != b"MULTI" {
+            return args;
+        }
+    }
+}
+
 const RULES: &[Rule] = &[
     rule(10, set_some_value),
-    rule(4, queued),
+    rule(4, unqueued),
     rule(2, |_| words("EXEC")),
     rule(1, |_| words("DISCARD")),
     rule(1, |_| words("UNWATCH")),
