@@ -81,7 +81,7 @@ impl CallGenerator<'_> {
                 self.numkeys = Some(self.call.len());
                 "1".to_owned()
             }
-            (_, "id" | "last-id" | "lastid" | "threshold") => self.one_of(&["0", "1-1", ">", "9-9"]),
+            (_, "id" | "stream-id" | "last-id" | "lastid" | "threshold") => self.one_of(&["0", "1-1", ">", "9-9"]),
             (_, "min" | "max" | "start" | "end" | "stop") => self.one_of(&["0", "1", "-1", "-", "+", "[a", "9"]),
             (_, "encoding") => self.one_of(&["u8", "i4"]),
             (_, "numfields" | "min-idle-time") => self.one_of(&["1", "2"]),
