@@ -15,6 +15,11 @@ const MIN_CHANGES_PER_PASS: usize = 1 << 16;
 const FRUITLESS_ONE_IN: usize = 64;
 /// Each fruitless pass in a row doubles the growth of the gap that starts the next, up to this many times.
 const MAX_DOUBLINGS: u32 = 3;
+/// A gap of this many times the used memory is worth further passes although nothing has changed. A few large values
+/// can keep it open, if the last pass moved them into pages that were sparse too.
+const LARGE_GAP_FACTOR: usize = 2;
+/// The maximum number of such passes in a row.
+const MAX_REPEATS: u32 = 4;
 
 /// Resident memory may exceed `maxmemory` by a quarter plus this: the program, stacks, and partly filled pages.
 const FIXED_ALLOWANCE_BYTES: usize = 24 * MIB;
@@ -151,6 +156,8 @@ pub(super) struct Backoff {
     /// The smallest gap since the last pass, and the shard's count of changes at its end. `None` if a pass may start.
     since_pass: Option<(usize, u64)>,
     doublings: u32,
+    /// The passes since the last change that only a large gap has started.
+    repeats: u32,
 }
 
 impl Backoff {
@@ -162,8 +169,19 @@ impl Backoff {
         self.doublings = if is_fruitless { MAX_DOUBLINGS.min(self.doublings + 1) } else { 0 };
     }
 
-    /// Returns whether the gap has grown, or the shard has had as many changes as it has keys, since the last pass.
+    /// Returns whether the next pass may start.
     pub(super) fn is_over(&mut self, reading: Reading, is_urgent: bool, changes: u64, keys: usize) -> bool {
+        if self.has_changed(reading, is_urgent, changes, keys) {
+            self.repeats = 0;
+            return true;
+        }
+        let repeats = reading.gap / LARGE_GAP_FACTOR > reading.used && self.repeats < MAX_REPEATS;
+        self.repeats += u32::from(repeats);
+        repeats
+    }
+
+    /// Returns whether the gap has grown, or the shard has had as many changes as it has keys, since the last pass.
+    fn has_changed(&mut self, reading: Reading, is_urgent: bool, changes: u64, keys: usize) -> bool {
         let Some((least_gap, changes_then)) = &mut self.since_pass else { return true };
         *least_gap = reading.gap.min(*least_gap);
         let enough =
@@ -267,6 +285,13 @@ mod tests {
         assert!(is_over(little, 34, 500) && is_over(little, 30, 100_500));
         assert!(is_over(after_passes(1, 90_000, 20), 30, 500));
         assert!(!little.is_over(reading(100, 11), false, 500, 100_000) && is_over(little, 15, 500));
+    }
+
+    #[test]
+    fn a_large_gap_gets_a_limited_number_of_further_passes() {
+        let mut backoff = after_passes(1, 10_000, 1);
+        let passes = (0..10).filter(|_| backoff.is_over(reading(6, 30), false, 500, 100_000)).count();
+        assert_eq!(passes, MAX_REPEATS as usize);
     }
 
     #[test]
