@@ -67,9 +67,11 @@ fn priorities_choose_the_primary() {
     }
     let mut group = group.started();
     group.primary_among(&[2]);
-    let writers = Writers::on(&group);
+    // Without writes both replicas are level, so that their priorities decide the election.
+    group.settle();
     group[2].kill();
     group.primary_among(&[1]);
+    let writers = Writers::on(&group);
     // Soon after a failover that was not planned, the better member gets the role back.
     group[2].start();
     group.primary_among(&[2]);
