@@ -179,7 +179,7 @@ mod tests {
                     Object::Set(set) => set.contains(&name(n)),
                     Object::Zset(zset) => zset.score(&name(n)) == Some(score(n)),
                     Object::Hash(hash) => hash.get(&name(n), 0) == Some(&name(n + 1)),
-                    Object::List(_) | Object::Stream(_) => false,
+                    _ => false,
                 });
             }
         }

@@ -138,10 +138,7 @@ pub(super) fn earliest_field_expiry(value: ValueRef<'_>) -> Option<Deadline> {
         ValueRef::Object(Object::Hash(hash)) => hash.earliest_expiry().map(Deadline::Fields),
         ValueRef::Object(Object::Set(set)) => set.earliest_expiry().map(Deadline::Fields),
         ValueRef::Object(Object::Stream(stream)) => stream.idempotency().next_check_ms().map(Deadline::Producers),
-        ValueRef::Str(_)
-        | ValueRef::Compressed(_)
-        | ValueRef::Packed(Kind::String | Kind::List | Kind::Set | Kind::Zset | Kind::Stream, _)
-        | ValueRef::Object(Object::List(_) | Object::Zset(_)) => None,
+        ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) | ValueRef::Object(_) => None,
     }
 }
 

@@ -8,13 +8,13 @@
 use sha1::{Digest as _, Sha1};
 
 use crate::keyspace::{Kind, StrRef, ValueRef};
-use crate::types::Object;
 use crate::types::hash::compact;
 use crate::types::list::{Side, compact as compact_list};
 use crate::types::numbers;
 use crate::types::set::SetRef;
 use crate::types::stream::{Entries, Id, Stream};
 use crate::types::zset::compact as compact_zset;
+use crate::types::{Object, never_packed};
 
 /// The marker added to the digest of a key that has an expiry time. The expiry time is not included, because it differs
 /// between nodes.
@@ -107,7 +107,7 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
                 mix_hash_field(digest, name.text(&mut [0; _]), value.text(&mut [0; _]), field.expire_at_ms.into());
             }
         }
-        ValueRef::Packed(kind @ (Kind::String | Kind::Stream), _) => {
+        ValueRef::Packed(kind @ never_packed!(), _) => {
             unreachable!("no packed form of a {}", kind.name())
         }
         ValueRef::Object(Object::List(list)) => {

@@ -6,7 +6,7 @@
 use super::string::{self, Compression};
 use super::{Reason, hash, list, set, stream, zset};
 use crate::types::value::{Kind, StrRef, Value, ValueRef};
-use crate::types::{Encodings, Object};
+use crate::types::{Encodings, Object, never_packed};
 
 pub(crate) const STRING: u8 = 0;
 
@@ -70,7 +70,7 @@ pub(crate) fn type_of(value: ValueRef<'_>) -> u8 {
         ValueRef::Object(Object::Zset(_)) => zset::ZSET_2,
         ValueRef::Packed(Kind::Set, bytes) => set::type_of_packed(bytes),
         ValueRef::Packed(Kind::Hash, bytes) => hash::type_of_packed(bytes),
-        ValueRef::Packed(kind @ (Kind::String | Kind::Stream), _) => {
+        ValueRef::Packed(kind @ never_packed!(), _) => {
             unreachable!("no packed form of a {}", kind.name())
         }
         ValueRef::Object(Object::Set(set)) => set::type_of(set),
@@ -91,7 +91,7 @@ pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
         ValueRef::Packed(Kind::Set, bytes) => set::write_packed(out, bytes, compression),
         ValueRef::Packed(Kind::Zset, bytes) => zset::write_packed(out, bytes, compression),
         ValueRef::Packed(Kind::Hash, bytes) => hash::write_packed(out, bytes, compression),
-        ValueRef::Packed(kind @ (Kind::String | Kind::Stream), _) => {
+        ValueRef::Packed(kind @ never_packed!(), _) => {
             unreachable!("no packed form of a {}", kind.name())
         }
         ValueRef::Object(Object::List(list)) => list::write(out, list, compression),

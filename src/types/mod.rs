@@ -34,4 +34,5 @@ pub(crate) mod stream;
 pub mod value;
 pub(crate) mod zset;
 
+pub(crate) use object::never_packed;
 pub use object::{Collection, Encodings, Kind, Object, packed_encoding};

@@ -43,6 +43,14 @@ kinds! {
     Stream = "stream",
 }
 
+/// A pattern for the kinds that have no packed form.
+macro_rules! never_packed {
+    () => {
+        $crate::types::Kind::String | $crate::types::Kind::Stream
+    };
+}
+pub(crate) use never_packed;
+
 impl Kind {
     /// Returns the type with this name, ignoring case.
     pub fn named(name: &[u8]) -> Option<Kind> {
@@ -193,6 +201,6 @@ pub fn packed_encoding(kind: Kind, bytes: &[u8]) -> &'static str {
         Kind::Set => set::compact::encoding(bytes),
         Kind::Hash if hash::compact::keeps_expiries(bytes) => "listpackex",
         Kind::Hash | Kind::List | Kind::Zset => "listpack",
-        Kind::String | Kind::Stream => unreachable!("a {} has no packed encoding", kind.name()),
+        never_packed!() => unreachable!("a {} has no packed encoding", kind.name()),
     }
 }

@@ -4,28 +4,73 @@ use bytes::{Bytes, BytesMut};
 
 use super::{SHARED_BYTES, parse_canonical};
 use crate::keyspace::{Kind, NewCollection, NewStr};
-use crate::types::Object;
+use crate::types::{Object, never_packed};
 
-/// Declares [`Encoding`] together with its decoder, so that every encoding that is written can be read.
+/// Declares [`Encoding`] with everything that lists the encodings: its decoder, the conversions from and to [`Kind`],
+/// and the patterns `any_packed!()` and `any_object!()`. A new type is therefore one line per form.
 macro_rules! encodings {
-    ($($(#[$doc:meta])* $variant:ident = $code:literal $(| $flagged:literal)?,)*) => {
+    (
+        strings { $($(#[$doc:meta])* $string:ident = $string_code:literal $(| $flagged:literal)?,)* }
+        packed { $($packed:ident($packed_kind:ident) = $packed_code:literal,)* }
+        objects { $($object:ident = $object_code:literal,)* }
+    ) => {
         /// The value's encoding, stored from bit 24 of the first header word.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) enum Encoding {
-            $($(#[$doc])* $variant = $code,)*
+            $($(#[$doc])* $string = $string_code,)*
+            $($packed = $packed_code,)*
+            $($object = $object_code,)*
         }
 
         const _: () = {
-            let all_bits = $(Encoding::$variant as u32)|*;
+            let collection_bits = $($packed_code |)* $($object_code)|*;
+            let all_bits = $($string_code |)* collection_bits;
             assert!(all_bits <= Encoding::MASK >> Encoding::SHIFT, "a code does not fit in the header");
         };
+
+        /// A pattern for every encoding that stores the bytes of a small collection in the entry.
+        macro_rules! any_packed {
+            () => { $(Encoding::$packed)|* };
+        }
+
+        /// A pattern for every encoding that stores a `Box<Object>`.
+        macro_rules! any_object {
+            () => { $(Encoding::$object)|* };
+        }
+
+        pub(super) use {any_object, any_packed};
 
         impl Encoding {
             #[inline]
             pub(super) fn of(word: u32) -> Self {
                 match (word & Self::MASK) >> Self::SHIFT {
-                    $($code $(| $flagged)? => Self::$variant,)*
+                    $($string_code $(| $flagged)? => Self::$string,)*
+                    $($packed_code => Self::$packed,)*
+                    $($object_code => Self::$object,)*
                     other => unreachable!("invalid value encoding {other}"),
+                }
+            }
+
+            pub(super) fn packed(kind: Kind) -> Self {
+                match kind {
+                    $(Kind::$packed_kind => Self::$packed,)*
+                    never_packed!() => unreachable!("a {} has no packed encoding", kind.name()),
+                }
+            }
+
+            pub(super) fn unpacked(kind: Kind) -> Self {
+                match kind {
+                    $(Kind::$object => Self::$object,)*
+                    Kind::String => unreachable!("a string has no object encoding"),
+                }
+            }
+
+            #[inline]
+            pub(super) fn kind(self) -> Kind {
+                match self {
+                    $(Self::$string)|* => Kind::String,
+                    $(Self::$packed => Kind::$packed_kind,)*
+                    $(Self::$object => Kind::$object,)*
                 }
             }
         }
@@ -37,72 +82,39 @@ macro_rules! encodings {
 pub(super) const INCOMPRESSIBLE_BIT: u32 = 16 << Encoding::SHIFT;
 
 encodings! {
-    Int = 0,
-    Inline = 1 | 17,
-    /// A string stored as a `Bytes`, which replies can share without copying.
-    Shared = 2 | 18,
-    /// A `BytesMut`, for a string that is growing.
-    Growing = 3 | 19,
-    /// The bytes of a small collection.
-    PackedList = 4,
-    PackedSet = 5,
-    PackedZset = 6,
-    PackedHash = 7,
-    /// A list stored as a `Box<Object>`. The encodings below it store the other variants of `Object` in the same way.
-    List = 8,
-    Set = 9,
-    Zset = 10,
-    Hash = 11,
-    Stream = 12,
-    /// A compressed string. See [`compressed`](super::compressed).
-    Compressed = 13,
+    strings {
+        Int = 0,
+        Inline = 1 | 17,
+        /// A string stored as a `Bytes`, which replies can share without copying.
+        Shared = 2 | 18,
+        /// A `BytesMut`, for a string that is growing.
+        Growing = 3 | 19,
+        /// A compressed string. See [`compressed`](super::compressed).
+        Compressed = 13,
+    }
+    packed {
+        PackedList(List) = 4,
+        PackedSet(Set) = 5,
+        PackedZset(Zset) = 6,
+        PackedHash(Hash) = 7,
+    }
+    objects {
+        List = 8,
+        Set = 9,
+        Zset = 10,
+        Hash = 11,
+        Stream = 12,
+    }
 }
 
 impl Encoding {
     pub(super) const SHIFT: u32 = 24;
     pub(super) const MASK: u32 = 0x1f << Self::SHIFT;
 
-    pub(super) fn packed(kind: Kind) -> Self {
-        match kind {
-            Kind::List => Self::PackedList,
-            Kind::Set => Self::PackedSet,
-            Kind::Zset => Self::PackedZset,
-            Kind::Hash => Self::PackedHash,
-            Kind::String | Kind::Stream => unreachable!("a {} has no packed encoding", kind.name()),
-        }
-    }
-
-    pub(super) fn unpacked(kind: Kind) -> Self {
-        match kind {
-            Kind::List => Self::List,
-            Kind::Set => Self::Set,
-            Kind::Zset => Self::Zset,
-            Kind::Hash => Self::Hash,
-            Kind::Stream => Self::Stream,
-            Kind::String => unreachable!("a string has no object encoding"),
-        }
-    }
-
-    #[inline]
-    pub(super) fn kind(self) -> Kind {
-        match self {
-            Self::Int | Self::Inline | Self::Shared | Self::Growing | Self::Compressed => Kind::String,
-            Self::PackedList | Self::List => Kind::List,
-            Self::PackedSet | Self::Set => Kind::Set,
-            Self::PackedZset | Self::Zset => Kind::Zset,
-            Self::PackedHash | Self::Hash => Kind::Hash,
-            Self::Stream => Kind::Stream,
-        }
-    }
-
     /// Returns whether a value in this encoding can have fields or members that expire.
     #[inline]
     pub(super) fn allows_field_expiry(self) -> bool {
-        match self {
-            Self::PackedHash | Self::Hash | Self::Set | Self::Stream => true,
-            Self::Int | Self::Inline | Self::Shared | Self::Growing | Self::Compressed => false,
-            Self::PackedList | Self::PackedSet | Self::PackedZset | Self::List | Self::Zset => false,
-        }
+        matches!(self, Self::PackedHash | Self::Hash | Self::Set | Self::Stream)
     }
 }
 

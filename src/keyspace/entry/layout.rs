@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::encoding::Encoding;
+use super::encoding::{Encoding, any_object, any_packed};
 use crate::types::Object;
 
 const HEADER_BYTES: usize = 8;
@@ -108,15 +108,8 @@ impl EntryLayout {
         let key_end = key_at + key_length;
         let (value_at, value_size) = match form {
             Encoding::Int => (key_end, size_of::<i64>()),
-            Encoding::Inline
-            | Encoding::Compressed
-            | Encoding::PackedList
-            | Encoding::PackedSet
-            | Encoding::PackedZset
-            | Encoding::PackedHash => (key_end, value_length),
-            Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
-                (key_end, size_of::<Box<Object>>())
-            }
+            Encoding::Inline | Encoding::Compressed | any_packed!() => (key_end, value_length),
+            any_object!() => (key_end, size_of::<Box<Object>>()),
             Encoding::Shared => (key_end.next_multiple_of(ALIGN), size_of::<Bytes>()),
             Encoding::Growing => (key_end.next_multiple_of(ALIGN), size_of::<BytesMut>()),
         };

@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
 
-use encoding::{Encoding, StoredValue};
+use encoding::{Encoding, StoredValue, any_object, any_packed};
 use layout::{EntryLayout, Lengths};
 pub(super) use lent::Lent;
 
@@ -260,12 +260,8 @@ impl Entry {
                 Encoding::Shared => ValueRef::Str(StrRef::Shared(&*value.cast::<Bytes>())),
                 Encoding::Growing => ValueRef::Str(StrRef::Inline(&*value.cast::<BytesMut>())),
                 Encoding::Compressed => ValueRef::Compressed(self.compressed()),
-                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
-                    ValueRef::Packed(form.kind(), inline(value))
-                }
-                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
-                    ValueRef::Object(&*value.cast::<*mut Object>().read_unaligned())
-                }
+                any_packed!() => ValueRef::Packed(form.kind(), inline(value)),
+                any_object!() => ValueRef::Object(&*value.cast::<*mut Object>().read_unaligned()),
             }
         }
     }
@@ -277,13 +273,13 @@ impl Entry {
         self.assert_not_lent();
         let shape = self.shape();
         match Encoding::of(self.header_word()) {
-            Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+            any_object!() => {
                 // SAFETY: this encoding stores the pointer of a box that the entry owns, and `&mut self` makes the
                 // access exclusive.
                 Some(unsafe { &mut *self.block().add(shape.value_at).cast::<*mut Object>().read_unaligned() })
             }
             Encoding::Int | Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => None,
-            Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => None,
+            any_packed!() => None,
         }
     }
 
@@ -411,15 +407,13 @@ impl Entry {
             Encoding::Int => "int",
             Encoding::Inline if word & MODIFIED_IN_PLACE_BIT == 0 && self.lengths().value <= EMBEDDED_BYTES => "embstr",
             Encoding::Inline | Encoding::Shared | Encoding::Growing | Encoding::Compressed => RAW_ENCODING_NAME,
-            Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {
-                match self.value() {
-                    ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
-                    ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Object(_) => {
-                        unreachable!("a packed encoding holds bytes")
-                    }
+            any_packed!() => match self.value() {
+                ValueRef::Packed(kind, bytes) => crate::types::packed_encoding(kind, bytes),
+                ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Object(_) => {
+                    unreachable!("a packed encoding holds bytes")
                 }
-            }
-            Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => match self.value() {
+            },
+            any_object!() => match self.value() {
                 ValueRef::Object(object) => object.encoding(),
                 ValueRef::Str(_) | ValueRef::Compressed(_) | ValueRef::Packed(..) => {
                     unreachable!("a full encoding holds an object")
@@ -436,8 +430,8 @@ impl Entry {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.header_word()) {
                 Encoding::Int | Encoding::Inline => 0,
-                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => 0,
-                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                any_packed!() => 0,
+                any_object!() => {
                     good_size(size_of::<Object>()) + (*value.cast::<*mut Object>().read_unaligned()).heap_bytes()
                 }
                 Encoding::Compressed => self.tail_heap_bytes(),
@@ -480,13 +474,11 @@ impl Entry {
                     self.drop_compressed();
                     StoredValue::Shared(text.into())
                 }
-                form @ (Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash) => {
+                form @ any_packed!() => {
                     let bytes = std::slice::from_raw_parts(value, shape.size - shape.value_at);
                     StoredValue::PackedOwned(form.kind(), Bytes::copy_from_slice(bytes))
                 }
-                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
-                    StoredValue::Object(Box::from_raw(value.cast::<*mut Object>().read_unaligned()))
-                }
+                any_object!() => StoredValue::Object(Box::from_raw(value.cast::<*mut Object>().read_unaligned())),
             };
             self.forget_value(shape);
             taken
@@ -628,8 +620,8 @@ impl Entry {
             let value = self.block().add(shape.value_at);
             match Encoding::of(self.header_word()) {
                 Encoding::Int | Encoding::Inline => {}
-                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {}
-                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                any_packed!() => {}
+                any_object!() => {
                     lazy_free::free_later(Box::from_raw(value.cast::<*mut Object>().read_unaligned()));
                 }
                 Encoding::Compressed => self.drop_compressed(),

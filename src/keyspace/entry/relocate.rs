@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::encoding::Encoding;
+use super::encoding::{Encoding, any_object, any_packed};
 use super::{ADDRESS_MASK, Entry, tag_pointer};
 use crate::base::memory::{DefragStats, LARGE_BLOCK_BYTES, is_sparse};
 use crate::base::slab;
@@ -32,8 +32,8 @@ impl Entry {
                 Encoding::Shared => relocate_shared(&mut *value.cast::<Bytes>(), moves),
                 Encoding::Growing => relocate_growing(&mut *value.cast::<BytesMut>(), moves),
                 Encoding::Int | Encoding::Inline => {}
-                Encoding::PackedList | Encoding::PackedSet | Encoding::PackedZset | Encoding::PackedHash => {}
-                Encoding::List | Encoding::Set | Encoding::Zset | Encoding::Hash | Encoding::Stream => {
+                any_packed!() => {}
+                any_object!() => {
                     let mut object = Box::from_raw(value.cast::<*mut Object>().read_unaligned());
                     next = object.relocate(position, moves);
                     if is_sparse(&*object) {

@@ -19,7 +19,7 @@ use crate::types::set::{Set, SetRef};
 use crate::types::stream::Id;
 use crate::types::value::{Kind, Value, ValueRef};
 use crate::types::zset::{Zset, compact as compact_zset};
-use crate::types::{Encodings, Object};
+use crate::types::{Encodings, Object, never_packed};
 
 /// The first byte of a record that continues the value of an earlier record for the same key. Used only in the snapshot
 /// frames between Basalt nodes.
@@ -288,7 +288,7 @@ pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
         Kind::Set => Object::Set(Set::from_compact(bytes)),
         Kind::Zset => Object::Zset(Zset::from_compact(bytes)),
         Kind::Hash => Object::Hash(Hash::from_compact(bytes)),
-        Kind::String | Kind::Stream => unreachable!("no packed form of a {}", kind.name()),
+        never_packed!() => unreachable!("no packed form of a {}", kind.name()),
     }
 }
 
