@@ -113,7 +113,11 @@ impl Command {
 
     /// Returns all ACL categories: the explicit ones and those derived from flags and group.
     pub const fn categories(&self) -> Acl {
-        let mut acl = self.acl.or(if self.flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW });
+        let mut acl = self.acl;
+        // Redis derives neither category for a module's command, so a rule such as `-@slow` does not cover it.
+        if self.group.module().is_none() {
+            acl = acl.or(if self.flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW });
+        }
         let derived = [
             (Flags::WRITE, Acl::WRITE),
             (Flags::READONLY, Acl::READ),
@@ -141,6 +145,8 @@ impl Command {
             Group::Stream => acl.or(Acl::STREAM),
             Group::Geo => acl.or(Acl::GEO),
             Group::HyperLogLog => acl.or(Acl::HYPERLOGLOG),
+            Group::Json => acl.or(Acl::JSON),
+            Group::Bloom => acl.or(Acl::BLOOM),
             Group::Scripting => acl.or(Acl::SCRIPTING).without(Acl::READ),
             Group::Transactions => acl.or(Acl::TRANSACTION),
             Group::Generic | Group::Connection | Group::Server | Group::Cluster | Group::PubSub | Group::Sentinel => {
@@ -288,6 +294,8 @@ impl Flags {
     pub const NO_MULTI: Flags = Flags(1 << 17);
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 18);
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 19);
+    /// Marks a command that belongs to a module in Redis.
+    pub const MODULE: Flags = Flags(1 << 20);
     /// Marks a command that is meant for the server's developers. COMMAND DOCS shows it as `syscmd`, and COMMAND INFO
     /// omits it.
     pub const SYSCMD: Flags = Flags(1 << 29);
@@ -319,6 +327,7 @@ const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::WRITE, "write"),
     (Flags::READONLY, "readonly"),
     (Flags::DENYOOM, "denyoom"),
+    (Flags::MODULE, "module"),
     (Flags::ADMIN, "admin"),
     (Flags::PUBSUB, "pubsub"),
     (Flags::NOSCRIPT, "noscript"),
@@ -372,6 +381,8 @@ impl Acl {
     pub const GEO: Acl = Acl(1 << 18);
     pub const STREAM: Acl = Acl(1 << 19);
     pub const SCRIPTING: Acl = Acl(1 << 20);
+    pub const JSON: Acl = Acl(1 << 21);
+    pub const BLOOM: Acl = Acl(1 << 22);
 
     pub const fn without(self, other: Acl) -> Acl {
         Acl(self.0 & !other.0)
@@ -418,6 +429,8 @@ const ACL_NAMES: &[(Acl, &str)] = &[
     (Acl::CONNECTION, "connection"),
     (Acl::TRANSACTION, "transaction"),
     (Acl::SCRIPTING, "scripting"),
+    (Acl::JSON, "json"),
+    (Acl::BLOOM, "bloom"),
 ];
 
 /// The documentation group of a command.
@@ -433,6 +446,8 @@ pub enum Group {
     Stream,
     Geo,
     HyperLogLog,
+    Json,
+    Bloom,
     Connection,
     Transactions,
     Scripting,
@@ -443,6 +458,15 @@ pub enum Group {
 }
 
 impl Group {
+    /// Returns the name of the module that has these commands in Redis.
+    pub const fn module(self) -> Option<&'static str> {
+        match self {
+            Group::Json => Some("ReJSON"),
+            Group::Bloom => Some("bf"),
+            _ => None,
+        }
+    }
+
     /// Returns the name that COMMAND DOCS prints.
     pub const fn name(self) -> &'static str {
         match self {
@@ -456,6 +480,8 @@ impl Group {
             Group::Stream => "stream",
             Group::Geo => "geo",
             Group::HyperLogLog => "hyperloglog",
+            Group::Json => "json",
+            Group::Bloom => "bloom",
             Group::Connection => "connection",
             Group::Scripting => "scripting",
             Group::Transactions => "transactions",

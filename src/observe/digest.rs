@@ -8,13 +8,14 @@
 use sha1::{Digest as _, Sha1};
 
 use crate::keyspace::{Kind, StrRef, ValueRef};
+use crate::types::bloom::Bloom;
 use crate::types::hash::compact;
 use crate::types::list::{Side, compact as compact_list};
 use crate::types::numbers;
 use crate::types::set::SetRef;
 use crate::types::stream::{Entries, Id, Stream};
 use crate::types::zset::compact as compact_zset;
-use crate::types::{Object, never_packed};
+use crate::types::{Object, module_kind, never_packed};
 
 /// The marker added to the digest of a key that has an expiry time. The expiry time is not included, because it differs
 /// between nodes.
@@ -82,6 +83,7 @@ fn type_number(value: ValueRef<'_>) -> u32 {
         Kind::Set => 2,
         Kind::Zset => 3,
         Kind::Hash => 4,
+        module_kind!() => 5,
         Kind::Stream => 6,
     }
 }
@@ -121,7 +123,17 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
             hash.iter().for_each(|pair| mix_hash_field(digest, pair.field(), pair.value(), pair.expire_at_ms().into()));
         }
         ValueRef::Object(Object::Stream(stream)) => mix_stream(digest, stream),
+        ValueRef::Object(Object::Bloom(filter)) => mix_bloom(digest, filter),
     }
+}
+
+/// Adds a filter's parameters and bits. Redis digests only the type of a filter, so its result differs.
+fn mix_bloom(digest: &mut Digest, filter: &Bloom) {
+    let mut contents = Sha1::new_with_prefix(filter.outline().encode());
+    for span in filter.spans() {
+        filter.read_chunk(span.start, span.len(), |piece| contents.update(piece));
+    }
+    digest.mix(&contents.finalize());
 }
 
 fn mix_set(digest: &mut Digest, set: SetRef<'_>) {

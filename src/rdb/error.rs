@@ -41,11 +41,17 @@ pub enum Reason {
     Trailing,
     /// An unsupported or unknown value type.
     Type(u8),
-    /// A key of a module's data type.
+    /// A key of a module type that Basalt does not have.
     ModuleKey(ModuleId),
+    /// A value of a built-in module type in an encoding version that Basalt does not read.
+    ModuleVersion(ModuleId),
+    /// A value of a built-in module type that exceeds a limit of Basalt.
+    ModuleLimit(ModuleId),
+    /// An inconsistent value of a built-in module type.
+    ModuleValue(ModuleId),
     /// The metadata that modules of Redis 8.6 can attach to any key.
     ModuleKeyMetadata,
-    /// An invalid opcode in a module's AUX record.
+    /// An invalid opcode in a module's value or AUX record.
     ModuleOpcode(u64),
     /// A function in the format that only release candidates of Redis 7.0 wrote.
     OldFunctions,
@@ -82,6 +88,7 @@ impl Reason {
         match self {
             Reason::Type(kind) => super::value::type_name(kind).is_some(),
             Reason::Version(_) | Reason::ModuleKey(_) | Reason::ModuleKeyMetadata | Reason::OldFunctions => true,
+            Reason::ModuleVersion(_) | Reason::ModuleLimit(_) => true,
             _ => false,
         }
     }
@@ -110,6 +117,11 @@ impl fmt::Display for Reason {
                 None => write!(f, "unknown RDB type {kind}"),
             },
             Reason::ModuleKey(id) => write!(f, "keys of the module type '{id}' are not supported"),
+            Reason::ModuleVersion(id) => {
+                write!(f, "version {} of the module type '{id}' is not supported", id.version())
+            }
+            Reason::ModuleLimit(id) => write!(f, "a value of the module type '{id}' exceeds Basalt's limits"),
+            Reason::ModuleValue(id) => write!(f, "a value of the module type '{id}' is damaged"),
             Reason::ModuleKeyMetadata => f.write_str("keys with the metadata of a module are not supported"),
             Reason::ModuleOpcode(opcode) => write!(f, "unknown opcode {opcode} in the record of a module"),
             Reason::OldFunctions => f.write_str("functions in a pre-release format are not supported"),

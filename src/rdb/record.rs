@@ -125,7 +125,7 @@ impl<'a> Record<'a> {
                 FREQUENCY => access = Access::Frequency(u8::from_le_bytes(take_array(input)?)),
                 FIRST_OPCODE.. => return Err(Reason::NoKey(byte)),
                 PART if !part => return Err(Reason::ModuleKeyMetadata),
-                kind if module::TYPES.contains(&kind) => return Err(module::refuse_key(input, max_string_bytes)),
+                module::OLD_TYPE => return Err(module::refuse_old_key(input, max_string_bytes)),
                 kind => break kind,
             }
         };

@@ -1,16 +1,16 @@
 //! Dispatches reading and writing of RDB values by their type byte.
 //!
-//! Each type that the keyspace supports has a module, and a match arm in each function here. Other types are rejected
-//! by name.
+//! Each type that the keyspace supports has a module, and a match arm in each function here. The module types of
+//! Redis share one arm, and [`module`] tells them apart. Other types are rejected by name.
 
 use super::string::{self, Compression};
-use super::{Reason, hash, list, set, stream, zset};
+use super::{Reason, hash, list, module, set, stream, zset};
 use crate::types::value::{Kind, StrRef, Value, ValueRef};
-use crate::types::{Encodings, Object, never_packed};
+use crate::types::{Encodings, Object, module_kind, module_object, never_packed};
 
 pub(crate) const STRING: u8 = 0;
 
-/// Returns the type bytes that are read as a value of this kind.
+/// Returns the type bytes that only values of this kind have.
 const fn type_bytes(kind: Kind) -> &'static [u8] {
     match kind {
         Kind::String => &[STRING],
@@ -19,6 +19,7 @@ const fn type_bytes(kind: Kind) -> &'static [u8] {
         Kind::Zset => &[3, 5, 12, 17],
         Kind::Hash => &[4, 9, 13, 16, 22, 23, 24, 25],
         Kind::Stream => &[15, 19, 21, 26, 27],
+        module_kind!() => &[],
     }
 }
 
@@ -43,21 +44,17 @@ pub(crate) fn type_name(kind: u8) -> Option<&'static str> {
     match (KIND_BY_TYPE_BYTE[usize::from(kind)], kind) {
         (Some(Kind::Zset), _) => Some("sorted set"),
         (Some(known), _) => Some(known.name()),
-        (None, 6 | 7) => Some("module"),
+        (None, module::OLD_TYPE | module::TYPE) => Some("module"),
         (None, 28) => Some("array"),
         (None, _) => None,
     }
 }
 
-/// Returns the kind of value that a type byte encodes.
-fn value_kind(kind: u8) -> Result<Kind, Reason> {
-    KIND_BY_TYPE_BYTE[usize::from(kind)].ok_or(Reason::Type(kind))
-}
-
 /// Fails unless values of this type can be read.
 #[inline]
 pub(crate) fn check(kind: u8) -> Result<(), Reason> {
-    value_kind(kind).map(drop)
+    let is_known = KIND_BY_TYPE_BYTE[usize::from(kind)].is_some() || kind == module::TYPE;
+    if is_known { Ok(()) } else { Err(Reason::Type(kind)) }
 }
 
 /// Returns the RDB type byte of a value.
@@ -70,6 +67,7 @@ pub(crate) fn type_of(value: ValueRef<'_>) -> u8 {
         ValueRef::Object(Object::Zset(_)) => zset::ZSET_2,
         ValueRef::Packed(Kind::Set, bytes) => set::type_of_packed(bytes),
         ValueRef::Packed(Kind::Hash, bytes) => hash::type_of_packed(bytes),
+        ValueRef::Object(module_object!()) => module::TYPE,
         ValueRef::Packed(kind @ never_packed!(), _) => {
             unreachable!("no packed form of a {}", kind.name())
         }
@@ -99,6 +97,7 @@ pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
         ValueRef::Object(Object::Set(set)) => set::write(out, set, compression),
         ValueRef::Object(Object::Hash(hash)) => hash::write(out, hash, compression),
         ValueRef::Object(Object::Stream(stream)) => stream::write(out, stream, compression),
+        ValueRef::Object(module_object!()) => module::write(out, value, compression),
     }
 }
 
@@ -106,25 +105,30 @@ pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
 #[inline]
 pub(crate) fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result<&'a [u8], Reason> {
     let all = *input;
-    match value_kind(kind)? {
-        Kind::String => string::skip(input, max_string_bytes)?,
-        Kind::Set => set::skip(kind, input, max_string_bytes)?,
-        Kind::Hash => hash::skip(kind, input, max_string_bytes)?,
-        Kind::Stream => stream::skip(kind, input, max_string_bytes)?,
-        Kind::List => list::skip(kind, input, max_string_bytes)?,
-        Kind::Zset => zset::skip(kind, input, max_string_bytes)?,
+    match KIND_BY_TYPE_BYTE[usize::from(kind)] {
+        Some(Kind::String) => string::skip(input, max_string_bytes)?,
+        Some(Kind::Set) => set::skip(kind, input, max_string_bytes)?,
+        Some(Kind::Hash) => hash::skip(kind, input, max_string_bytes)?,
+        Some(Kind::Stream) => stream::skip(kind, input, max_string_bytes)?,
+        Some(Kind::List) => list::skip(kind, input, max_string_bytes)?,
+        Some(Kind::Zset) => zset::skip(kind, input, max_string_bytes)?,
+        Some(module_kind!()) | None => {
+            check(kind)?;
+            module::skip(input, max_string_bytes)?;
+        }
     }
     Ok(&all[..all.len() - input.len()])
 }
 
 /// Reads a value from `input`.
 pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
-    match value_kind(kind)? {
-        Kind::String => string::read(input, max_string_bytes),
-        Kind::Set => set::read(kind, input, max_string_bytes, encodings),
-        Kind::Hash => hash::read(kind, input, max_string_bytes, encodings),
-        Kind::Stream => stream::read(kind, input, max_string_bytes, encodings.stream_idempotency),
-        Kind::List => list::read(kind, input, max_string_bytes, encodings),
-        Kind::Zset => zset::read(kind, input, max_string_bytes, encodings),
+    match KIND_BY_TYPE_BYTE[usize::from(kind)] {
+        Some(Kind::String) => string::read(input, max_string_bytes),
+        Some(Kind::Set) => set::read(kind, input, max_string_bytes, encodings),
+        Some(Kind::Hash) => hash::read(kind, input, max_string_bytes, encodings),
+        Some(Kind::Stream) => stream::read(kind, input, max_string_bytes, encodings.stream_idempotency),
+        Some(Kind::List) => list::read(kind, input, max_string_bytes, encodings),
+        Some(Kind::Zset) => zset::read(kind, input, max_string_bytes, encodings),
+        Some(module_kind!()) | None => check(kind).and_then(|()| module::read(input, max_string_bytes)),
     }
 }

@@ -9,6 +9,7 @@
 //! Knows nothing about keys, commands, replies or configuration.
 
 pub(crate) mod bits;
+pub(crate) mod bloom;
 pub(crate) mod byte_text;
 pub(crate) mod compressed;
 pub(crate) mod dict;
@@ -23,6 +24,7 @@ pub(crate) mod list;
 pub(crate) mod long_double;
 mod lz4;
 mod member;
+mod murmur;
 pub mod numbers;
 mod object;
 pub(crate) mod packed;
@@ -34,5 +36,5 @@ pub(crate) mod stream;
 pub mod value;
 pub(crate) mod zset;
 
-pub(crate) use object::never_packed;
 pub use object::{Collection, Encodings, Kind, Object, packed_encoding};
+pub(crate) use object::{module_kind, module_object, never_packed};

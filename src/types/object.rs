@@ -1,6 +1,7 @@
 //! Types common to all collections: their kinds, the limits of their compact encodings, and the [`Object`] enum for
 //! large ones.
 
+use super::bloom::Bloom;
 use super::hash::{self, Hash};
 use super::list::{self, List};
 use super::set::{self, Set};
@@ -41,15 +42,31 @@ kinds! {
     Zset = "zset",
     Hash = "hash",
     Stream = "stream",
+    Bloom = "MBbloom--",
 }
 
 /// A pattern for the kinds that have no packed form.
 macro_rules! never_packed {
     () => {
-        $crate::types::Kind::String | $crate::types::Kind::Stream
+        $crate::types::Kind::String | $crate::types::Kind::Stream | $crate::types::Kind::Bloom
     };
 }
-pub(crate) use never_packed;
+
+/// A pattern for the kinds that are module types in Redis. They share a type number and an RDB type byte.
+macro_rules! module_kind {
+    () => {
+        $crate::types::Kind::Bloom
+    };
+}
+
+/// A pattern for the objects of the kinds in `module_kind!()`.
+macro_rules! module_object {
+    () => {
+        $crate::types::Object::Bloom(_)
+    };
+}
+
+pub(crate) use {module_kind, module_object, never_packed};
 
 impl Kind {
     /// Returns the type with this name, ignoring case.
@@ -96,6 +113,7 @@ pub enum Object {
     Zset(Zset),
     Hash(Hash),
     Stream(Stream),
+    Bloom(Bloom),
 }
 
 /// A full collection type that can be stored in an [`Object`].
@@ -132,7 +150,7 @@ macro_rules! collections {
                 }
             }
 
-            /// Returns the number of elements, fields or entries.
+            /// Returns the number of elements, fields, entries or layers.
             pub fn len(&self) -> usize {
                 match self {
                     $(Object::$variant(collection) => collection.len() as usize,)*
@@ -160,7 +178,7 @@ macro_rules! collections {
     };
 }
 
-collections! { List Set Zset Hash Stream }
+collections! { List Set Zset Hash Stream Bloom }
 
 impl std::fmt::Debug for Object {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -181,6 +199,7 @@ impl Object {
             Object::Zset(zset) => zset.relocate(position, moves),
             Object::Hash(hash) => hash.relocate(position, moves),
             Object::Stream(_) => 0,
+            Object::Bloom(filter) => filter.relocate(position, moves),
         }
     }
 
@@ -191,6 +210,7 @@ impl Object {
             Object::Zset(_) => "skiplist",
             Object::Set(_) | Object::Hash(_) => "hashtable",
             Object::Stream(_) => "stream",
+            module_object!() => "raw",
         }
     }
 }

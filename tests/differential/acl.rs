@@ -46,7 +46,9 @@ impl Vocabulary {
             is_plain.then(|| (name.replace('|', " "), if name == "pfmerge" { -3 } else { info[1].int() }))
         });
         let plain = plain.collect();
-        Vocabulary { categories: texts(same(admins, "ACL CAT", "")), names, plain }
+        let [own, categories] = admins.each_mut().map(|admin| texts(admin.ok("ACL CAT")));
+        assert_eq!(own.split_at(categories.len()), (&categories[..], &["json", "bloom"].map(String::from)[..]));
+        Vocabulary { categories, names, plain }
     }
 
     fn rules(&self, rng: &mut Rng) -> String {

@@ -7,12 +7,15 @@ use crate::journal::log::LogBatch;
 use crate::rdb::{self, Compression};
 use crate::resp::{DoubleText, OwnedArgs};
 use crate::types::Object;
+use crate::types::bloom::Bloom;
 use crate::types::hash::{Hash, compact};
 use crate::types::list::Side;
 use crate::types::value::{Kind, StrRef, ValueRef};
 
 /// The number of elements per command.
 const PIECE_ELEMENTS: usize = 128;
+/// The bytes of a Bloom filter per command.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// Appends the commands for one key. A large value is returned instead, to be written in pieces.
 pub(super) fn write_key(
@@ -60,7 +63,7 @@ pub(super) struct CollectionSnapshot {
     key: Box<[u8]>,
     object: Object,
     expire_at_ms: Option<u64>,
-    /// The position of the next piece: a list index, a rank or a scan cursor.
+    /// The position of the next piece: a list index, a rank, a scan cursor or an iterator of BF.SCANDUMP.
     cursor: u64,
 }
 
@@ -111,6 +114,10 @@ impl CollectionSnapshot {
                 *cursor = set.scan(*cursor, PIECE_ELEMENTS, |member| command.push(member));
                 *cursor != 0
             }
+            Object::Bloom(filter) => {
+                begin(b"BF.LOADCHUNK");
+                push_filter_chunk(&mut command, filter, cursor)
+            }
             // Use RESTORE, because ordinary commands cannot recreate the full state of a stream or of a set with
             // expiring members.
             Object::Set(_) | Object::Stream(_) => {
@@ -127,6 +134,26 @@ impl CollectionSnapshot {
         }
         more
     }
+}
+
+/// Appends the iterator and the data of the chunk after `iterator`, unless only zeros remain. Returns whether it did.
+fn push_filter_chunk(command: &mut OwnedArgs, filter: &Bloom, iterator: &mut u64) -> bool {
+    let mut data = Vec::new();
+    // The outline has the iterator 1. A chunk of bits has its end offset plus 1.
+    let end = match iterator.checked_sub(1) {
+        None => {
+            data = filter.outline().encode();
+            0
+        }
+        Some(offset) => match filter.copy_used_chunk(offset as usize, PIECE_BYTES, &mut data) {
+            Some(chunk) => chunk.end,
+            None => return false,
+        },
+    };
+    *iterator = end as u64 + 1;
+    command.push(itoa::Buffer::new().format(*iterator).as_bytes());
+    command.push(&data);
+    true
 }
 
 #[cfg(test)]

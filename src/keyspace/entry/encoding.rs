@@ -104,6 +104,7 @@ encodings! {
         Zset = 10,
         Hash = 11,
         Stream = 12,
+        Bloom = 14,
     }
 }
 

@@ -488,7 +488,7 @@ fn read_large(chunks: Vec<SnapshotChunk>) -> HashMap<(u32, Vec<u8>), Value> {
             let name = (chunk.db, record.key.to_vec());
             if record.part {
                 let Some(Value::Object(whole)) = found.get_mut(&name) else { panic!("a part without a beginning") };
-                crate::rdb::append(whole, &value, &encodings).expect("new members");
+                crate::rdb::append(whole, &record, u64::MAX, &encodings).expect("new members");
             } else {
                 assert!(found.insert(name, value).is_none(), "a key comes twice");
             }

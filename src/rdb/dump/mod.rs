@@ -1,7 +1,7 @@
 //! DUMP payloads: `[type][value][RDB version, 2 bytes][CRC-64, 8 bytes]`, the last two little-endian.
 
 use super::reader::VALKEY_VERSION;
-use super::{Compression, Dialect, MAX_READ_VERSION, WRITE_VERSION, crc, decode_value, hash, string};
+use super::{Compression, Dialect, MAX_READ_VERSION, WRITE_VERSION, crc, decode_value, hash, module, string};
 use crate::types::Encodings;
 use crate::types::value::{Value, ValueRef};
 
@@ -86,6 +86,9 @@ impl Portable {
 pub fn restore(payload: &[u8], max_bulk_bytes: u64, encodings: &Encodings) -> Result<Value, RestoreError> {
     let content = checked_content(payload).ok_or(RestoreError::BadChecksumOrVersion)?;
     let (&kind, value) = content.split_first().ok_or(RestoreError::BadFormat)?;
+    if module::is_part(kind, value) {
+        return Err(RestoreError::BadFormat);
+    }
     decode_value(kind, value, max_bulk_bytes, encodings).map_err(|_| RestoreError::BadFormat)
 }
 

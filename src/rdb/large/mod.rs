@@ -4,14 +4,14 @@
 //! - *whole*: one record in many pieces, for files and non-Basalt peers. Nothing else may be written between the
 //!   pieces.
 //! - *parts*: many records with some of the elements each, for frames. Every record after the first starts with the
-//!   byte [`PART`]. Each record is valid by itself, and they are applied to the key in order.
+//!   byte [`PART`]. The first record is a value by itself, and the others are applied to it in order.
 //!
 //! The writer works on a frozen clone of the object, which shares its nodes, so commands can keep modifying the
 //! original.
 
-use super::record::{Access, RecordFormat, write_head};
+use super::record::{Access, Record, RecordFormat, write_head};
 use super::string::{self, Compression};
-use super::{Dialect, Reason, hash, length, packed_write, set, stream};
+use super::{Dialect, Reason, hash, length, module, packed_write, set, stream};
 use crate::types::hash::{Hash, compact as compact_hash};
 use crate::types::lazy_free;
 use crate::types::list::{List, Side, compact as compact_list};
@@ -19,7 +19,7 @@ use crate::types::set::{Set, SetRef};
 use crate::types::stream::Id;
 use crate::types::value::{Kind, Value, ValueRef};
 use crate::types::zset::{Zset, compact as compact_zset};
-use crate::types::{Encodings, Object, never_packed};
+use crate::types::{Encodings, Object, module_object, never_packed};
 
 /// The first byte of a record that continues the value of an earlier record for the same key. Used only in the snapshot
 /// frames between Basalt nodes.
@@ -61,6 +61,7 @@ enum WriteCursor {
     At(u64),
     /// The ID of the next block of stream entries, or `None` for the stream's metadata, which follows the blocks.
     Blocks(Option<Id>),
+    Module(module::Cursor),
 }
 
 /// An incremental writer for one large value.
@@ -81,7 +82,7 @@ pub struct LargeWriter {
 
 /// Returns whether `object` is large enough to be written in pieces.
 pub fn is_large(object: &Object) -> bool {
-    object.len() >= MIN_LARGE_VALUE_ELEMENTS
+    if matches!(object, module_object!()) { module::is_large(object) } else { object.len() >= MIN_LARGE_VALUE_ELEMENTS }
 }
 
 impl LargeWriter {
@@ -98,6 +99,7 @@ impl LargeWriter {
         let place = match object {
             Object::Stream(_) => WriteCursor::Blocks(Some(Id::MIN)),
             Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) => WriteCursor::At(0),
+            module_object!() => WriteCursor::Module(module::Cursor::new(&object)),
         };
         LargeWriter {
             head,
@@ -119,8 +121,11 @@ impl LargeWriter {
         if !self.begun || parts {
             self.open_record(out, &object, parts);
         }
-        let more =
-            if parts { self.write_part(out, &object, budget) } else { self.continue_record(out, &object, budget) };
+        let more = match &mut self.cursor {
+            WriteCursor::Module(cursor) => cursor.step(out, &object, self.pieces, budget),
+            WriteCursor::At(_) | WriteCursor::Blocks(_) if parts => self.write_part(out, &object, budget),
+            WriteCursor::At(_) | WriteCursor::Blocks(_) => self.continue_record(out, &object, budget),
+        };
         self.begun = true;
         if !more {
             lazy_free::free_later(Box::new(object));
@@ -143,6 +148,7 @@ impl LargeWriter {
             Object::Zset(_) => ZSET_2,
             Object::Hash(_) => self.dialect.type_of(ValueRef::Object(object)),
             Object::Stream(stream) => stream::type_of(stream),
+            module_object!() => module::TYPE,
         });
         string::write_bytes(out, &self.key, Compression::None);
         // If a hash or set is split into several records, each one carries the earliest expiry of the whole value.
@@ -150,13 +156,14 @@ impl LargeWriter {
             Object::Hash(_) if self.dialect == Dialect::Valkey => {}
             Object::Hash(hash) => hash::write_earliest_expiry(out, hash),
             Object::Set(set) => set::write_earliest_expiry(out, set),
-            Object::List(_) | Object::Zset(_) | Object::Stream(_) => {}
+            Object::List(_) | Object::Zset(_) | Object::Stream(_) | module_object!() => {}
         }
         if !parts {
             match object {
                 Object::List(list) => length::write(out, packed_write::list::node_count(list)),
                 Object::Set(_) | Object::Zset(_) | Object::Hash(_) => length::write(out, object.len() as u64),
                 Object::Stream(stream) => length::write(out, stream.log().blocks() as u64),
+                module_object!() => {}
             }
         }
     }
@@ -262,7 +269,7 @@ impl LargeWriter {
                 *at += count;
                 (count, *at < list.len())
             }
-            Object::Stream(_) => (0, false),
+            Object::Stream(_) | module_object!() => (0, false),
         }
     }
 }
@@ -292,8 +299,20 @@ pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
     }
 }
 
-/// Appends the elements of `part`, a later record of a split value, to the object built from the earlier records.
-pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Result<(), Reason> {
+/// Applies `part`, a later record of a split value, to the object built from the earlier records.
+pub fn append(
+    object: &mut Object,
+    part: &Record<'_>,
+    max_string_bytes: u64,
+    encodings: &Encodings,
+) -> Result<(), Reason> {
+    if part.kind == module::TYPE {
+        return module::append(object, part.value, max_string_bytes);
+    }
+    append_elements(object, &part.decode(max_string_bytes, encodings)?, encodings)
+}
+
+fn append_elements(object: &mut Object, part: &Value, encodings: &Encodings) -> Result<(), Reason> {
     match (object, part) {
         (Object::Set(set), Value::Packed(Kind::Set, bytes)) => add_members(set, SetRef::Compact(bytes)),
         (Object::Set(set), Value::Object(part)) => match &**part {
@@ -357,9 +376,10 @@ pub fn append(object: &mut Object, part: &Value, encodings: &Encodings) -> Resul
             }
             _ => Err(Reason::OrphanPart),
         },
-        (Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) | Object::Stream(_), _) => {
-            Err(Reason::OrphanPart)
-        }
+        (
+            Object::List(_) | Object::Set(_) | Object::Zset(_) | Object::Hash(_) | Object::Stream(_) | module_object!(),
+            _,
+        ) => Err(Reason::OrphanPart),
     }
 }
 

@@ -79,7 +79,7 @@ fn parts_reassemble_to_the_original() {
             assert_eq!((&*record.key, record.part), (&b"key"[..], whole.is_some()));
             let value = record.decode(MAX_STRING_BYTES, &Encodings::default()).expect("a value");
             match &mut whole {
-                Some(whole) => append(whole, &value, &Encodings::default()).expect("new elements"),
+                Some(whole) => append(whole, &record, MAX_STRING_BYTES, &Encodings::default()).expect("new elements"),
                 None => {
                     whole = Some(match value {
                         Value::Object(object) => object,
@@ -92,12 +92,12 @@ fn parts_reassemble_to_the_original() {
         let mut whole = whole.expect("some parts");
         let again = Value::Object(Box::new(object.clone()));
         let refused = match &*whole {
-            Object::List(_) => None,
+            Object::List(_) | module_object!() => None,
             Object::Stream(_) => Some(stream::Flaw::Order.into()),
             Object::Set(_) | Object::Zset(_) | Object::Hash(_) => Some(Reason::DuplicateElement),
         };
         if let Some(reason) = refused {
-            assert_eq!(append(&mut whole, &again, &Encodings::default()), Err(reason));
+            assert_eq!(append_elements(&mut whole, &again, &Encodings::default()), Err(reason));
         }
         assert_eq!(digest(&Value::Object(whole)), digest(&again));
     }
@@ -108,7 +108,7 @@ fn a_part_of_another_type_is_refused() {
     let mut objects = objects_of_every_type();
     let set = Value::Object(Box::new(objects.remove(1)));
     let mut list = objects.remove(0);
-    assert_eq!(append(&mut list, &set, &Encodings::default()), Err(Reason::OrphanPart));
+    assert_eq!(append_elements(&mut list, &set, &Encodings::default()), Err(Reason::OrphanPart));
 }
 
 /// Dropping one writer must not free nodes that another writer still uses.
@@ -129,6 +129,7 @@ fn the_writer_sees_a_frozen_copy() {
                 let first = stream.log().first_id();
                 assert!(stream.log_mut().delete(first));
             }
+            module_object!() => unreachable!("module types have their own tests"),
         }
         while writer.step(&mut bytes, 100_000) == Piece::Open {}
         let record = Records::new(&bytes, MAX_STRING_BYTES).next().expect("a record").expect("a sound one");
@@ -165,7 +166,9 @@ fn parts_of_a_stream_keep_its_metadata() {
             let value =
                 record.and_then(|record| record.decode(MAX_STRING_BYTES, &Encodings::default())).expect("a sound part");
             match (&mut whole, value) {
-                (Some(whole), value) => append(whole, &value, &Encodings::default()).expect("a continuation part"),
+                (Some(whole), value) => {
+                    append_elements(whole, &value, &Encodings::default()).expect("a continuation part")
+                }
                 (None, Value::Object(object)) => whole = Some(object),
                 (None, _) => panic!("not a stream"),
             }

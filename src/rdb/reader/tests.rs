@@ -393,8 +393,8 @@ fn unsupported_data_is_refused_by_name() {
             "RDB: at byte 23: keys of the module type 'ReJSON-RL' are not supported",
         ),
         (
-            b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03",
-            "RDB: at byte 30: keys of the module type 'ReJSON-RL' are not supported",
+            b"\xfc\x01\x02\x03\x04\x05\x06\x07\x08\x07\x01k\x81\x30\x16\xe5\xa2\x89\x82\x14\x04",
+            "RDB: at byte 30: keys of the module type 'MBbloomCF' are not supported",
         ),
         (b"\x1c\x01k", "RDB: at byte 10: array values are not supported (RDB type 28)"),
         (b"\x08\x01k", "RDB: at byte 10: unknown RDB type 8"),

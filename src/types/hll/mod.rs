@@ -26,6 +26,7 @@ mod sparse;
 
 pub(crate) use sparse::decode;
 
+use super::murmur::murmur_hash_64a;
 use dense::DENSE_BYTES;
 
 /// Number of hash bits that select an element's register.
@@ -299,27 +300,6 @@ impl RegisterUpdate {
         let pattern = (hash >> INDEX_BITS | 1 << PATTERN_BITS).trailing_zeros() + 1;
         Self { index: hash as usize % REGISTERS, pattern: pattern as u8 }
     }
-}
-
-/// Austin Appleby's MurmurHash64A, little endian.
-fn murmur_hash_64a(key: &[u8], seed: u64) -> u64 {
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    const SHIFT: u32 = 47;
-    let mut hash = seed ^ (key.len() as u64).wrapping_mul(FACTOR);
-    let (words, rest) = key.as_chunks::<8>();
-    for word in words {
-        let mut word = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
-        word ^= word >> SHIFT;
-        hash = (hash ^ word.wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
-    }
-    if !rest.is_empty() {
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(FACTOR);
-    }
-    hash ^= hash >> SHIFT;
-    hash = hash.wrapping_mul(FACTOR);
-    hash ^ hash >> SHIFT
 }
 
 #[cfg(test)]

@@ -307,9 +307,8 @@ fn insert(
     let database = usize::from(run.database);
     let (key, expire_at_ms) = (&record.key, record.expire_at_ms);
     if record.part {
-        let part = record.decode(run.max_string_bytes, run.encodings).map_err(|reason| run.corruption_error(reason))?;
         let unpack = |kind: Kind, bytes: &[u8]| rdb::unpacked(kind, bytes, run.encodings);
-        let append = |whole: &mut Object| rdb::append(whole, &part, run.encodings);
+        let append = |whole: &mut Object| rdb::append(whole, record, run.max_string_bytes, run.encodings);
         let appended = incoming.extend(database, hash, key, unpack, append).unwrap_or(Err(Reason::OrphanPart));
         return appended.map_err(|reason| run.corruption_error(reason));
     }

@@ -1,0 +1,183 @@
+//! Bloom filters in the RDB form of RedisBloom.
+//!
+//! | items | since version |
+//! |---|---|
+//! | the filter's items, its number of layers | 0 |
+//! | options | 2 |
+//! | expansion | 4 |
+//! | per layer: capacity, error rate, hashes, bits per item | 0 |
+//! | bits, logarithm of the bits | 1 |
+//! | the bits as a string, the layer's items | 0 |
+//!
+//! Between Basalt nodes a large filter travels in parts, under the ID [`PARTS`]. The first part is one string, the
+//! filter's [`Outline`]. Each later part is an offset and a string of bits. Pages that were never written are left out.
+
+use super::{ItemReader, ItemWriter, ModuleId};
+use crate::rdb::{Compression, Reason, Text};
+use crate::types::bloom::{Bloom, MAX_LAYERS, Options, Outline, Refusal, Shape};
+
+pub(super) const ID: ModuleId = ModuleId::new(b"MBbloom--", 4);
+const PARTS: ModuleId = ID.with_version(ModuleId::PARTS_VERSION);
+
+const FIRST_VERSION_WITH_BITS: u16 = 1;
+const FIRST_VERSION_WITH_OPTIONS: u16 = 2;
+const FIRST_VERSION_WITH_EXPANSION: u16 = 4;
+/// The expansion of every filter before it was stored.
+const OLD_EXPANSION: u32 = 2;
+
+/// A filter of this size is written in pieces. Compressing a smaller one takes about a millisecond at most.
+const MIN_LARGE_BYTES: usize = 128 << 10;
+
+const DAMAGED: Reason = Reason::ModuleValue(ID);
+
+pub(super) fn is_large(filter: &Bloom) -> bool {
+    filter.bytes() >= MIN_LARGE_BYTES
+}
+
+pub(super) fn write(out: &mut ItemWriter<'_>, filter: &Bloom, compression: Compression) {
+    write_head(out, filter);
+    let mut bits = Vec::new();
+    for ((shape, items), span) in filter.layers().zip(filter.spans()) {
+        write_shape(out, &shape);
+        bits.clear();
+        bits.reserve(span.len());
+        filter.read_chunk(span.start, span.len(), |piece| bits.extend_from_slice(piece));
+        out.string(&bits, compression);
+        out.unsigned(items);
+    }
+    out.end();
+}
+
+fn write_head(out: &mut ItemWriter<'_>, filter: &Bloom) {
+    out.id(ID);
+    out.unsigned(filter.items());
+    out.unsigned(filter.len() as u64);
+    out.unsigned(filter.options().bits().into());
+    out.unsigned(filter.expansion().into());
+}
+
+fn write_shape(out: &mut ItemWriter<'_>, shape: &Shape) {
+    out.unsigned(shape.capacity);
+    out.double(shape.error_rate);
+    out.unsigned(shape.hashes.into());
+    out.double(shape.bits_per_item);
+    out.unsigned(shape.bits);
+    out.unsigned(shape.log_bits.into());
+}
+
+/// The position of the writer of a large filter.
+#[derive(Default)]
+pub(in crate::rdb) struct Cursor {
+    /// The offset of the next bits, or `None` before the first piece.
+    offset: Option<usize>,
+}
+
+impl Cursor {
+    /// Appends up to `budget` more bytes of bits to a single record. Returns whether more remain.
+    pub(super) fn continue_record(&mut self, out: &mut ItemWriter<'_>, filter: &Bloom, budget: usize) -> bool {
+        let offset = self.offset.unwrap_or_else(|| {
+            write_head(out, filter);
+            0
+        });
+        let mut layers = filter.layers().zip(filter.spans());
+        let Some(((shape, items), span)) = layers.find(|(_, span)| span.contains(&offset)) else {
+            out.end();
+            return false;
+        };
+        if offset == span.start {
+            write_shape(out, &shape);
+            out.begin_string(span.len());
+        }
+        self.offset = filter.read_chunk(offset, budget.max(1), |piece| out.continue_string(piece));
+        if self.offset == Some(span.end) {
+            out.unsigned(items);
+        }
+        true
+    }
+
+    /// Appends the value of one part, with up to `budget` bytes of bits. Returns whether more parts follow.
+    pub(super) fn write_part(&mut self, out: &mut ItemWriter<'_>, filter: &Bloom, budget: usize) -> bool {
+        out.id(PARTS);
+        let end = match self.offset {
+            None => {
+                out.string(&filter.outline().encode(), Compression::None);
+                0
+            }
+            Some(from) => {
+                let mut bits = Vec::with_capacity(budget);
+                let chunk = filter.copy_used_chunk(from, budget.max(1), &mut bits);
+                out.unsigned(chunk.as_ref().map_or(0, |chunk| chunk.start as u64));
+                out.string(&bits, Compression::None);
+                chunk.map_or(filter.bytes(), |chunk| chunk.end)
+            }
+        };
+        out.end();
+        self.offset = Some(end);
+        end < filter.bytes()
+    }
+}
+
+/// Reads a whole filter, or the first part of one.
+pub(super) fn read(input: &mut ItemReader<'_, '_>) -> Result<Bloom, Reason> {
+    let version = input.id().version();
+    if input.id() == PARTS {
+        return create(&Outline::decode(&input.string()?).ok_or(DAMAGED)?);
+    }
+    if version > ID.version() {
+        return Err(Reason::ModuleVersion(input.id()));
+    }
+    // The total of items is the sum over the layers.
+    input.unsigned()?;
+    let count = input.unsigned()?;
+    let options = if version >= FIRST_VERSION_WITH_OPTIONS { input.unsigned()? } else { 0 };
+    let expansion = if version >= FIRST_VERSION_WITH_EXPANSION { narrow(input.unsigned()?)? } else { OLD_EXPANSION };
+    if count > MAX_LAYERS as u64 {
+        return Err(DAMAGED);
+    }
+    let mut outline = Outline { options: Options::from_bits(options).ok_or(DAMAGED)?, expansion, layers: Vec::new() };
+    let mut all_bits = Vec::new();
+    for _ in 0..count {
+        let (shape, bits) = read_layer(input, version)?;
+        outline.layers.push((shape, input.unsigned()?));
+        all_bits.push(bits);
+    }
+    let (mut filter, mut offset) = (create(&outline)?, 0);
+    for bits in all_bits {
+        filter.write_chunk(offset, &bits).map_err(|_| DAMAGED)?;
+        offset += bits.len();
+    }
+    Ok(filter)
+}
+
+fn read_layer<'a>(input: &mut ItemReader<'_, 'a>, version: u16) -> Result<(Shape, Text<'a>), Reason> {
+    let (capacity, error_rate) = (input.unsigned()?, input.double()?);
+    let (hashes, bits_per_item) = (narrow(input.unsigned()?)?, input.double()?);
+    let (bits, log_bits) = if version >= FIRST_VERSION_WITH_BITS {
+        (input.unsigned()?, narrow(input.unsigned()?)?)
+    } else {
+        ((capacity as f64 * bits_per_item) as u64, 0)
+    };
+    let shape = Shape { capacity, error_rate, bits_per_item, bits, hashes, log_bits };
+    let text = input.string()?;
+    if text.len() == shape.bytes() { Ok((shape, text)) } else { Err(DAMAGED) }
+}
+
+/// Applies a later part to the filter that the first part created.
+pub(super) fn append(filter: &mut Bloom, input: &mut ItemReader<'_, '_>) -> Result<(), Reason> {
+    if input.id() != PARTS {
+        return Err(Reason::OrphanPart);
+    }
+    let offset = narrow(input.unsigned()?)?;
+    filter.write_chunk(offset, &input.string()?).map_err(|_| DAMAGED)
+}
+
+fn create(outline: &Outline) -> Result<Bloom, Reason> {
+    Bloom::new(outline, |_| true).map_err(|refusal| match refusal {
+        Refusal::TooLarge => Reason::ModuleLimit(ID),
+        Refusal::Invalid | Refusal::Full | Refusal::NoMemory => DAMAGED,
+    })
+}
+
+fn narrow<T: TryFrom<u64>>(number: u64) -> Result<T, Reason> {
+    T::try_from(number).map_err(|_| DAMAGED)
+}

@@ -1,0 +1,249 @@
+//! A scaling Bloom filter with the same bits as RedisBloom's.
+//!
+//! A filter is a list of layers, which Redis calls sub-filters. Items are added to the newest layer and looked up in all.
+//! When the newest layer is full, the next one gets a multiple of its capacity and half its error rate.
+//!
+//! Invariants
+//! - A filter has 1 to [`MAX_LAYERS`] layers with valid shapes, whose bits take at most [`MAX_BYTES`].
+//! - The result of every operation depends only on the filter, never on a setting of the node.
+//! - An *offset* counts bytes through the bits of all layers, oldest first.
+
+mod bits;
+mod outline;
+mod shape;
+
+use std::ops::Range;
+
+use bits::Bits;
+pub(crate) use outline::Outline;
+use shape::ItemHash;
+pub(crate) use shape::{Options, Shape};
+
+use crate::base::memory::{self, DefragStats};
+
+/// The maximum size of a filter's bits. A layer is one string in a snapshot, and strings are shorter than 4 GiB.
+pub(crate) const MAX_BYTES: usize = 4_000_000_000;
+/// The maximum number of layers. Growth ends before that, when the halved error rate is too small for an `f64`.
+pub(crate) const MAX_LAYERS: usize = 1100;
+
+/// The error rate of a layer, relative to the previous layer's.
+const TIGHTENING: f64 = 0.5;
+
+/// Why a filter cannot be created, or cannot take an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// No layer can have these parameters.
+    Invalid,
+    /// The filter would exceed [`MAX_BYTES`].
+    TooLarge,
+    /// The filter does not scale, and has reached its capacity.
+    Full,
+    /// The caller has not allowed the memory.
+    NoMemory,
+}
+
+/// The size of the bits that a filter is about to add, and of all its bits after that.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    pub added_bytes: usize,
+    pub total_bytes: usize,
+}
+
+/// Why a chunk of bits does not fit a filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChunkError {
+    StartsOutside,
+    ExceedsLayer,
+}
+
+#[derive(Clone)]
+pub struct Bloom {
+    layers: Vec<Layer>,
+    options: Options,
+    expansion: u32,
+}
+
+#[derive(Clone)]
+struct Layer {
+    shape: Shape,
+    items: u64,
+    bits: Bits,
+}
+
+impl Layer {
+    fn new(shape: Shape, items: u64) -> Layer {
+        Layer { shape, items, bits: Bits::zeroed(shape.bytes()) }
+    }
+
+    #[inline]
+    fn contains(&self, hash: ItemHash) -> bool {
+        self.bits.has_all(self.shape.positions(hash))
+    }
+}
+
+impl Bloom {
+    /// Returns a filter with no bit set. `has_room` is asked before any memory is taken.
+    pub(crate) fn new(outline: &Outline, has_room: impl FnOnce(Growth) -> bool) -> Result<Bloom, Refusal> {
+        let bytes = outline.checked_bytes()?;
+        if !has_room(Growth { added_bytes: bytes, total_bytes: bytes }) {
+            return Err(Refusal::NoMemory);
+        }
+        let layers = outline.layers.iter().map(|&(shape, items)| Layer::new(shape, items)).collect();
+        Ok(Bloom { layers, options: outline.options, expansion: outline.expansion })
+    }
+
+    pub(crate) fn outline(&self) -> Outline {
+        Outline { options: self.options, expansion: self.expansion, layers: self.layers().collect() }
+    }
+
+    /// Returns the shape of each layer and its number of items, oldest first.
+    pub(crate) fn layers(&self) -> impl Iterator<Item = (Shape, u64)> {
+        self.layers.iter().map(|layer| (layer.shape, layer.items))
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        self.options
+    }
+
+    pub(crate) fn expansion(&self) -> u32 {
+        self.expansion
+    }
+
+    /// Returns the number of layers.
+    pub(crate) fn len(&self) -> usize {
+        self.layers.len()
+    }
+
+    /// Returns the number of items that were new when they were added.
+    pub(crate) fn items(&self) -> u64 {
+        self.layers.iter().map(|layer| layer.items).sum()
+    }
+
+    /// Returns the size of all layers' bits.
+    pub(crate) fn bytes(&self) -> usize {
+        self.layers.iter().map(|layer| layer.shape.bytes()).sum()
+    }
+
+    /// Returns whether `item` may have been added.
+    #[inline]
+    pub(crate) fn contains(&self, item: &[u8]) -> bool {
+        self.contains_hash(ItemHash::of(item, self.options))
+    }
+
+    #[inline]
+    fn contains_hash(&self, hash: ItemHash) -> bool {
+        // The newest layer is the largest, and so the most likely to have the item.
+        self.layers.iter().rev().any(|layer| layer.contains(hash))
+    }
+
+    /// Adds `item`, and returns whether it is new. If that needs another layer, `has_room` is asked first.
+    /// An error leaves the filter unchanged.
+    #[inline]
+    pub(crate) fn add(&mut self, item: &[u8], has_room: impl FnOnce(Growth) -> bool) -> Result<bool, Refusal> {
+        let hash = ItemHash::of(item, self.options);
+        let mut newest = self.layers.len() - 1;
+        let layer = &self.layers[newest];
+        layer.bits.prefetch(layer.shape.positions(hash));
+        if self.contains_hash(hash) {
+            return Ok(false);
+        }
+        if layer.items >= layer.shape.capacity {
+            self.grow(layer.shape, has_room)?;
+            newest += 1;
+        }
+        let layer = &mut self.layers[newest];
+        layer.bits.set_all(layer.shape.positions(hash));
+        layer.items += 1;
+        Ok(true)
+    }
+
+    /// Appends the layer that follows the one with the shape `full`.
+    #[cold]
+    fn grow(&mut self, full: Shape, has_room: impl FnOnce(Growth) -> bool) -> Result<(), Refusal> {
+        if !self.options.scales() {
+            return Err(Refusal::Full);
+        }
+        let capacity = full.capacity.saturating_mul(self.expansion.into());
+        let shape = Shape::fitting(capacity, full.error_rate * TIGHTENING, self.options)?;
+        let total_bytes = self.bytes() + shape.bytes();
+        if self.layers.len() == MAX_LAYERS || total_bytes > MAX_BYTES {
+            return Err(Refusal::TooLarge);
+        }
+        if !has_room(Growth { added_bytes: shape.bytes(), total_bytes }) {
+            return Err(Refusal::NoMemory);
+        }
+        self.layers.reserve_exact(1);
+        self.layers.push(Layer::new(shape, 0));
+        Ok(())
+    }
+
+    /// Returns the index of the layer that contains `offset`, and the offsets of that layer.
+    fn locate(&self, offset: usize) -> Option<(usize, Range<usize>)> {
+        self.spans().enumerate().find(|(_, span)| span.contains(&offset))
+    }
+
+    /// Returns the offsets of each layer.
+    pub(crate) fn spans(&self) -> impl Iterator<Item = Range<usize>> {
+        self.layers.iter().scan(0, |end, layer| {
+            let start = std::mem::replace(end, *end + layer.shape.bytes());
+            Some(start..*end)
+        })
+    }
+
+    /// Passes up to `max_bytes` from `offset` to `visit` in pieces, but stops at the end of the layer. Returns the offset
+    /// after them, or `None` if `offset` is past the last layer.
+    pub(crate) fn read_chunk(&self, offset: usize, max_bytes: usize, visit: impl FnMut(&[u8])) -> Option<usize> {
+        let (index, span) = self.locate(offset)?;
+        let end = span.end.min(offset.saturating_add(max_bytes));
+        self.layers[index].bits.read(offset - span.start..end - span.start, visit);
+        Some(end)
+    }
+
+    /// Works like [`Bloom::read_chunk`], but first skips pages that were never written. Returns the offsets that it
+    /// appended to `out`.
+    pub(crate) fn copy_used_chunk(&self, from: usize, max_bytes: usize, out: &mut Vec<u8>) -> Option<Range<usize>> {
+        let start = self.layers.iter().zip(self.spans()).find_map(|(layer, span)| {
+            Some(span.start + layer.bits.first_allocated(from.saturating_sub(span.start)..span.len())?)
+        })?;
+        Some(start..self.read_chunk(start, max_bytes, |piece| out.extend_from_slice(piece))?)
+    }
+
+    /// Overwrites the bits from `offset`, all of which must be in one layer.
+    pub(crate) fn write_chunk(&mut self, offset: usize, data: &[u8]) -> Result<(), ChunkError> {
+        let (index, span) = self.locate(offset).ok_or(ChunkError::StartsOutside)?;
+        if data.len() > span.end - offset {
+            return Err(ChunkError::ExceedsLayer);
+        }
+        self.layers[index].bits.write(offset - span.start, data);
+        Ok(())
+    }
+
+    /// Returns the memory that the filter counts for, including pages that are reserved but not written yet.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let bits: usize = self.layers.iter().map(|layer| Bits::heap_bytes(layer.shape.bytes())).sum();
+        bits + memory::good_size(self.layers.capacity() * size_of::<Layer>())
+    }
+
+    /// Frees about `budget` pages of a discarded filter. Returns whether more remain.
+    pub(crate) fn drop_some(&mut self, mut budget: usize) -> bool {
+        while budget > 0
+            && let Some(layer) = self.layers.last_mut()
+        {
+            if !layer.bits.drop_some(&mut budget) {
+                self.layers.pop();
+                budget = budget.saturating_sub(1);
+            }
+        }
+        !self.layers.is_empty()
+    }
+
+    /// Defragments the layer with the index `position`. Returns the next position, or 0 after the last layer.
+    pub(crate) fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
+        if position == 0 {
+            moves.bytes += memory::relocate(&mut self.layers);
+        }
+        let Some(layer) = self.layers.get_mut(position as usize) else { return 0 };
+        layer.bits.relocate(moves);
+        (position + 1) % self.layers.len() as u64
+    }
+}
