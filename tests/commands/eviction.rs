@@ -205,3 +205,13 @@ fn lrm_counts_modifications_only() {
         }
     }
 }
+
+#[test]
+fn an_excess_is_evicted_without_a_command_on_keys() {
+    const NAME_BYTES: usize = ROOM_KEYS * VALUE_BYTES / 2;
+    let (_server, mut conn) = limited("allkeys-lru");
+    let stored = keys("key", ROOM_KEYS * 3 / 4, None);
+    write(&mut conn, &stored, Path::Single);
+    assert_eq!(conn.argv(&["CLIENT", "SETNAME", &"n".repeat(NAME_BYTES)]).text(), "OK");
+    wait_until("keys have made room for the name", || conn.cmd("DBSIZE").int() < ROOM_KEYS as i64 * 5 / 8);
+}

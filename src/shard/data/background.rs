@@ -1,5 +1,6 @@
 //! Schedules background work (`hz`): active expiry (`active-expire-effort`, `keyspace/expiry.rs`), lazy freeing,
-//! statistics, the check for compaction, and the sweep for idle and dead clients (`shard/clients/closing.rs`).
+//! statistics, the checks for compaction and eviction, and the sweep for idle and dead clients
+//! (`shard/clients/closing.rs`).
 //!
 //! Each job runs as a task in the background queue and yields after a bounded amount of work.
 
@@ -158,6 +159,7 @@ impl Shard {
         self.data.update_miss_ratio(&self.env);
         self.data.maintain_memory(&self.env);
         self.sweep_clients(io);
+        self.evictor().recheck_maxmemory();
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);

@@ -9,6 +9,7 @@
 //! - Memory exceeds the limit by at most [`OVERSHOOT_BYTES`] plus the work in flight when that was detected: received
 //!   input and, per shard, [`RECOUNT_BYTES`], one command and remote commands worth another `OVERSHOOT_BYTES`.
 //! - Beyond that, commands that may allocate wait until memory drops, or are refused if nothing is evictable.
+//! - An excess that lasts is found by the next housekeeping, even if no command arrives.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -412,6 +413,17 @@ impl Evictor<'_> {
     pub(crate) fn enforce_maxmemory(&mut self) {
         self.sample_time_above_limit();
         if self.must_evict() {
+            self.start_evicting();
+        }
+    }
+
+    /// Starts background eviction from housekeeping, for an excess that no command has noticed.
+    ///
+    /// Eviction ends as soon as a shard finds memory within the limit, and that finding may not last: another shard may
+    /// just have reserved too much as [`Uncounted`](memory::Uncounted). Memory also grows without commands on keys.
+    pub(crate) fn recheck_maxmemory(&mut self) {
+        // During a pause the task could only poll. The end of the pause starts it.
+        if !self.gates.paused && self.must_evict() {
             self.start_evicting();
         }
     }

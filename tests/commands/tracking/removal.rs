@@ -144,7 +144,7 @@ fn invalidations_for_evicted_keys_do_not_empty_the_node() {
             std::mem::replace(&mut left, other.cmd("DBSIZE").int()) == left && left < KEYS
         });
         wait_until("memory is within the limit", || {
-            // The latency histogram of INFO itself can pass the limit, and only a command over keys evicts.
+            // The latency histogram of INFO itself can pass the limit. A command over keys evicts for it at once.
             other.ok("GET missing");
             info_number(&mut other.conn, "used_memory") <= limit
         });
