@@ -182,6 +182,33 @@ fn invalidations_for_evicted_keys_are_uncounted_until_sent() {
     }
 }
 
+/// Invalidations for evicted keys are no backlog, whichever part of a message makes the client's buffer grow.
+#[test]
+fn no_client_is_closed_for_invalidations_of_evicted_keys() {
+    const NAME_BYTES: usize = 6 << 20;
+    let server = launch(Launch::basalt().args(&["--maxmemory-policy", "volatile-ttl"]), "1");
+    let mut clients: Vec<Client> = (0..4).map(|_| Client::tracking(&server, "")).collect();
+    let mut other = Client::resp2(&server);
+    // The first two invalidations fill the buffer but for 10 bytes, so it grows in the head of the third.
+    for (name_bytes, ttl) in [(NAME_BYTES, "1000"), (NAME_BYTES - 10, "2000"), (1, "3000")] {
+        let name = "k".repeat(name_bytes);
+        assert_eq!(other.conn.argv(&["SET", &name, "v", "EX", ttl]).text(), "OK");
+        clients.iter_mut().for_each(|client| assert_eq!(client.conn.argv(&["GET", &name]).text(), "v"));
+    }
+    // The invalidations have to wait for a reply that is larger than the socket buffers.
+    other.ok("SETRANGE large 16000000 x");
+    other.ok("CONFIG RESETSTAT");
+    clients.iter_mut().for_each(|client| client.send("GET large"));
+    wait_until("the replies are on their way", || info_number(&mut other.conn, "keyspace_hits") == 4);
+    other.ok("CONFIG SET maxmemory 1");
+    wait_until("the keys with a TTL are gone", || other.cmd("DBSIZE").int() == 1);
+    for client in &mut clients {
+        assert!(!client.reply().is_error());
+        assert_eq!(client.invalidated_keys(3).len(), 3);
+    }
+    assert_eq!(info_number(&mut other.conn, "evicted_clients"), 0);
+}
+
 /// A client that does not read holds a bounded amount of invalidations. When it resumes, it gets a flush message.
 #[test]
 fn unread_invalidations_are_bounded() {

@@ -9,8 +9,12 @@ use crate::shard::Env;
 use crate::shard::limits::OUTPUT_PAUSE_BYTES;
 use crate::tracking::{Place, Tracker, Value};
 
-/// The channel on which RESP2 clients receive invalidations.
-const INVALIDATION_CHANNEL: &str = "__redis__:invalidate";
+/// The start of an invalidation: a push in RESP3, and a message on a special channel in RESP2.
+///
+/// These are written raw, like the keys. [`Writer::bulk`] would count any growth of the buffer as held for the client,
+/// and that is a backlog for which the client is closed, even if the buffer only reports evicted keys.
+const RESP3_HEAD: &[u8] = b">2\r\n$10\r\ninvalidate\r\n";
+const RESP2_HEAD: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
 
 /// Invalidates all keys for a client that missed invalidations while its output was full. Its commands were paused
 /// during that time too.
@@ -35,7 +39,7 @@ pub(super) fn push_invalidation(
         client.output.missed_invalidations = true;
         return clients.mark_for_flush(client);
     }
-    let (before, counted_before) = (memory::thread_bytes(), client.output.footprint().counted);
+    let before = memory::thread_bytes();
     let ahead = match value {
         Value::Evicted(text) => Some(Uncounted::reserve(client.output_bytes() + 2 * text.len())),
         Value::Text(_) | Value::Anything => None,
@@ -44,25 +48,19 @@ pub(super) fn push_invalidation(
         Value::Text(text) | Value::Evicted(text) => text,
         Value::Anything => null(client.session.proto),
     };
-    if client.session.proto == Proto::Resp3 {
-        push(env, clients, client, place, |out| {
-            out.push(2);
-            out.bulk_str("invalidate");
-            out.raw(value);
-        });
-    } else if client.subscribed {
-        push(env, clients, client, place, |out| {
-            out.array(3);
-            out.bulk_str("message");
-            out.bulk_str(INVALIDATION_CHANNEL);
-            out.raw(value);
-        });
-    }
+    let head = match client.session.proto {
+        Proto::Resp3 => RESP3_HEAD,
+        Proto::Resp2 if client.subscribed => RESP2_HEAD,
+        Proto::Resp2 => return,
+    };
+    push(env, clients, client, place, |out| {
+        out.raw(head);
+        out.raw(value);
+    });
     // Once the output holds invalidations for evicted keys, any growth of the buffer is excluded from `maxmemory`,
-    // whichever message causes it, unless the buffer has counted that growth itself.
+    // whichever message causes it.
     if ahead.is_some() || !client.output.uncounted.is_empty() {
-        let counted = client.output.footprint().counted.saturating_sub(counted_before);
-        client.output.uncounted.add_since(before + counted as i64);
+        client.output.uncounted.add_since(before);
     }
 }
 
