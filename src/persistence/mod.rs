@@ -42,5 +42,5 @@ pub use aof_writer::AofWriter;
 pub use append_only::{AppendOnly, Kind, Part};
 pub use error::Error;
 pub use lock::Lock;
-pub use snapshot_file::{Destination, Destinations, SnapshotFile, Syncs};
+pub use snapshot_file::{Cancellation, Destination, Destinations, SnapshotFile, Syncs};
 pub use storage::{Disk, Storage};

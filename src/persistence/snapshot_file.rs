@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::mem;
 use std::path::{self, Path, PathBuf};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::lock;
@@ -114,6 +115,41 @@ impl Drop for SnapshotFile {
     }
 }
 
+/// Decides the race between cancelling a snapshot and installing it on another thread. At most one of the two succeeds.
+#[derive(Clone, Default)]
+pub struct Cancellation(Arc<AtomicU8>);
+
+impl Cancellation {
+    const UNDECIDED: u8 = 0;
+    const CANCELLED: u8 = 1;
+    const INSTALLING: u8 = 2;
+
+    /// Prevents the snapshot from being installed. Returns false if its installation has already begun.
+    pub fn try_cancel(&self) -> bool {
+        self.decide(Self::CANCELLED)
+    }
+
+    /// Returns an error if the snapshot has been cancelled.
+    pub fn check(&self) -> io::Result<()> {
+        if self.0.load(Ordering::Relaxed) == Self::CANCELLED { Err(Self::error()) } else { Ok(()) }
+    }
+
+    /// Rules out a later cancellation, or returns an error if the snapshot has been cancelled.
+    fn begin_installing(&self) -> io::Result<()> {
+        if self.decide(Self::INSTALLING) { Ok(()) } else { Err(Self::error()) }
+    }
+
+    /// Records `outcome` unless there already is one. Returns whether `outcome` stands.
+    fn decide(&self, outcome: u8) -> bool {
+        let earlier = self.0.compare_exchange(Self::UNDECIDED, outcome, Ordering::Relaxed, Ordering::Relaxed);
+        earlier.is_ok() || earlier == Err(outcome)
+    }
+
+    fn error() -> io::Error {
+        io::Error::other("the save was cancelled")
+    }
+}
+
 /// Orders the snapshots of a node, which different threads write, so that an older one never replaces a newer one.
 #[derive(Default)]
 pub struct Destinations {
@@ -158,9 +194,15 @@ impl Destination {
     }
 
     /// Durably installs the complete file, unless a newer one is already installed. Returns its length.
-    pub fn install(&self, mut file: SnapshotFile) -> io::Result<u64> {
+    pub fn install(&self, file: SnapshotFile) -> io::Result<u64> {
+        self.install_unless_cancelled(file, &Cancellation::default())
+    }
+
+    /// Installs the file like [`Self::install`], or removes it and fails if it is cancelled before it has been synced.
+    pub fn install_unless_cancelled(&self, mut file: SnapshotFile, cancellation: &Cancellation) -> io::Result<u64> {
         file.sync()?;
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
+        cancellation.begin_installing()?;
         if installed.0 > self.number && installed.1 == self.path {
             return Ok(file.written);
         }
@@ -191,6 +233,27 @@ mod tests {
             destination.install(file).unwrap();
         }
         assert_eq!(fs::read(&path).unwrap(), b"newer");
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+        fs::remove_dir_all(&folder).unwrap();
+    }
+
+    #[test]
+    fn a_snapshot_is_either_cancelled_or_installed() {
+        let folder = std::env::temp_dir().join(format!("basalt-cancellation-{}", std::process::id()));
+        fs::create_dir_all(&folder).unwrap();
+        let (path, mut destinations) = (folder.join("dump.rdb"), Destinations::default());
+        let mut install = |text: &[u8], cancellation: &Cancellation| {
+            let destination = destinations.next(&path).unwrap();
+            let mut file = destination.create(Syncs::AtTheEnd).unwrap();
+            file.write(text).unwrap();
+            destination.install_unless_cancelled(file, cancellation)
+        };
+        let (late, early) = (Cancellation::default(), Cancellation::default());
+        install(b"installed", &late).unwrap();
+        assert!(!late.try_cancel());
+        assert!(early.try_cancel() && early.try_cancel());
+        install(b"cancelled", &early).unwrap_err();
+        assert_eq!(fs::read(&path).unwrap(), b"installed");
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
         fs::remove_dir_all(&folder).unwrap();
     }

@@ -1,13 +1,16 @@
 //! Overlapping persistence operations: enabling, disabling, moving and requesting files while others are being written,
 //! and shutting down meanwhile.
 
-use crate::common::{Conn, Kind, Node, seed, wait_until};
+use std::time::Duration;
+
+use crate::common::{Conn, Kind, Node, info_number, seed, wait_until};
 use crate::exchange::{assert_same, contents};
 use crate::support::{Load, Mix, wait_link_up, wait_synced};
 use crate::wait_loaded;
 
 /// Slows snapshots enough that the following commands arrive in the middle of one.
 const SLOW_SAVE: &str = "CONFIG SET rdb-key-save-delay 2000";
+const NOTHING_TO_CANCEL: &str = "ERR Background saving is currently not in progress or scheduled";
 const SAVED: (&str, &str) = ("save", "10000 100000000");
 
 fn fill(node: &Node) {
@@ -323,7 +326,6 @@ fn key_delays_hold_up_a_full_synchronisation() {
 
 #[test]
 fn bgsave_cancel_ends_only_a_background_save() {
-    const NOTHING: &str = "ERR Background saving is currently not in progress or scheduled";
     let node = Node::start(Kind::Basalt(2), &[]);
     if !node.server().is_basalt_or_skip("BGSAVE CANCEL") {
         return;
@@ -334,7 +336,7 @@ fn bgsave_cancel_ends_only_a_background_save() {
     let before = saved();
     conn.ok("DEBUG POPULATE 20000");
     conn.ok("CONFIG SET rdb-key-save-delay 5000");
-    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING);
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING_TO_CANCEL);
 
     conn.ok("BGSAVE");
     wait_until("the file is open", || node.files().iter().any(|name| name.starts_with("temp-")));
@@ -346,13 +348,52 @@ fn bgsave_cancel_ends_only_a_background_save() {
 
     saver.send(&["SAVE"]).unwrap();
     wait_until("SAVE runs", || node.info().number("rdb_bgsave_in_progress") == 1);
-    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING);
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING_TO_CANCEL);
     conn.ok("FLUSHALL");
 
     conn.ok("DEBUG POPULATE 20000");
     conn.ok("BGREWRITEAOF");
     assert_eq!(conn.cmd("BGSAVE SCHEDULE").text(), "Background saving scheduled");
     assert_eq!(conn.cmd("BGSAVE CANCEL").text(), "Scheduled background saving cancelled");
-    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING);
+    assert_eq!(conn.cmd("BGSAVE CANCEL").text(), NOTHING_TO_CANCEL);
     assert_eq!(node.info().number("aof_rewrite_in_progress"), 1);
+}
+
+/// Sends the cancellation at every stage of a save, including the sync and the renaming of its file.
+#[test]
+fn a_save_whose_cancellation_was_confirmed_never_replaces_the_file() {
+    const ROUNDS: u32 = 200;
+    const TOO_LATE: &str = "ERR Background saving is already replacing the snapshot file and cannot be cancelled";
+    let node = Node::start(Kind::Basalt(2), &[("rdbcompression", "no")]);
+    if !node.server().is_basalt_or_skip("BGSAVE CANCEL") {
+        return;
+    }
+    let mut conn = node.conn();
+    let saved = || std::fs::read(node.file.with_file_name("dump.rdb")).expect("a snapshot");
+    conn.ok("SETRANGE large 500000 x");
+    conn.ok("SAVE");
+    // The delay seeks the end of a save: it grows while cancellations succeed, and shrinks when they come too late.
+    let mut delay = Duration::from_micros(500);
+    let mut expected = saved();
+    for round in 0..ROUNDS {
+        conn.ok("INCR round");
+        assert!(saved() == expected, "the file was replaced after round {round}");
+        conn.ok("BGSAVE");
+        std::thread::sleep(delay);
+        let reply = conn.cmd("BGSAVE CANCEL").text();
+        wait_until("the save has ended", || {
+            info_number(&mut conn, "rdb_bgsave_in_progress") == 0
+                && node.files().iter().all(|name| !name.starts_with("temp-"))
+        });
+        let before = std::mem::replace(&mut expected, saved());
+        if reply == "Background saving cancelled" {
+            assert!(expected == before, "the file was replaced in round {round}, cancelled after {delay:?}");
+            delay = delay * 5 / 4 + Duration::from_micros(10);
+        } else {
+            assert!(reply == TOO_LATE || reply == NOTHING_TO_CANCEL, "{reply}");
+            assert!(expected != before, "the file was not replaced in round {round}: {reply}");
+            delay = delay * 3 / 4;
+        }
+    }
+    assert_eq!(node.info().text("rdb_last_bgsave_status"), "ok");
 }

@@ -5,11 +5,11 @@
 //! - Only one save runs at a time, and none while the shards produce a snapshot for replicas.
 //! - The shards get only a bounded amount ahead of the disk.
 //! - The previous file stays until the new one is complete and synced. A failed save leaves nothing behind.
+//! - A save for which [`Saving::try_cancel`] has succeeded never replaces the file.
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use crate::control::{ControlExecutor, Env, order_all};
 use crate::journal::stream::CutAt;
 use crate::persistence::append_only::manifest_name;
 use crate::persistence::schedule::Retry;
-use crate::persistence::{Destination, SnapshotFile, Syncs};
+use crate::persistence::{Cancellation, Destination, SnapshotFile, Syncs};
 use crate::rdb::StreamPosition;
 use crate::runtime::Worker;
 use crate::shard::ShardIo;
@@ -74,8 +74,8 @@ pub(super) struct Saving {
     pub is_preemptible: bool,
     /// Whether `Job::Finish` has been submitted to the writer thread.
     is_finishing: bool,
-    /// Cleared to make the writer thread stop early.
-    is_wanted: Arc<AtomicBool>,
+    /// Makes the writer thread stop early.
+    cancellation: Cancellation,
 }
 
 /// Why a save produced no snapshot.
@@ -98,15 +98,14 @@ impl Failure {
 fn snapshot_job_handler(
     target: Target,
     syncs: Syncs,
-    is_wanted: Arc<AtomicBool>,
+    cancellation: Cancellation,
 ) -> impl FnMut(Job) -> Done + Send + 'static {
     let mut file: Option<SnapshotFile> = None;
     let mut run = move |job: Job| {
-        if !is_wanted.load(Ordering::Relaxed) {
-            file = None;
-            return Ok(Done::Failed("the save was cancelled".to_owned()));
-        }
-        let mut open = match file.take() {
+        // An early return drops the file, which removes it.
+        let begun = file.take();
+        cancellation.check()?;
+        let mut open = match begun {
             Some(open) => open,
             None => match &target {
                 Target::Base(path) => SnapshotFile::at(path, syncs)?,
@@ -119,7 +118,9 @@ fn snapshot_job_handler(
                 file = Some(open);
                 Ok(Done::Written(bytes.len()))
             }
-            (Job::Finish, Target::Snapshot(destination)) => destination.install(open).map(Done::Finished),
+            (Job::Finish, Target::Snapshot(destination)) => {
+                destination.install_unless_cancelled(open, &cancellation).map(Done::Finished)
+            }
             (Job::Finish, Target::Base(_)) => open.finish().map(Done::Finished),
         }
     };
@@ -157,9 +158,9 @@ impl Files {
         if let Target::Snapshot(destination) = &target {
             saving.path.clone_from(&destination.path);
         }
-        let is_wanted = saving.is_wanted.clone();
+        let handler = snapshot_job_handler(target, syncs, saving.cancellation.clone());
         let before = self.previous_save_thread.take();
-        let worker = Worker::start("saving", before, self.signal(io)?, snapshot_job_handler(target, syncs, is_wanted))?;
+        let worker = Worker::start("saving", before, self.signal(io)?, handler)?;
         if let Some(saving) = &mut self.saving {
             saving.file = Some(worker);
         }
@@ -261,6 +262,11 @@ impl Saving {
         self.purpose == Purpose::Rdb && self.answers.is_empty()
     }
 
+    /// Stops the writer thread. Returns false if it is too late, because the thread is already replacing `dump.rdb`.
+    pub(super) fn try_cancel(&self) -> bool {
+        self.cancellation.try_cancel()
+    }
+
     /// Logs why the save ends early, and aborts its snapshot on all shards. The previous file stays.
     fn abort(&self, io: &mut ShardIo, failure: &Failure) {
         let (id, error) = (self.id, failure.text());
@@ -309,7 +315,7 @@ impl ControlExecutor {
             answers,
             is_preemptible: false,
             is_finishing: false,
-            is_wanted: Arc::new(AtomicBool::new(true)),
+            cancellation: Cancellation::default(),
         };
         self.files.saving = Some(saving);
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| {
@@ -388,7 +394,8 @@ impl ControlExecutor {
         }
     }
 
-    /// Cancels the current save, if any.
+    /// Cancels the current save, if any. A file that is already being installed still replaces `dump.rdb`. A caller that
+    /// promises otherwise must first succeed with [`Saving::try_cancel`].
     pub(in crate::control) fn cancel_save(&mut self, io: &mut ShardIo, reason: &str) {
         self.finish_save(io, Err(Failure::Cancelled(reason.to_owned())));
     }
@@ -399,7 +406,7 @@ impl ControlExecutor {
         if let Err(failure) = &result {
             saving.abort(io, failure);
         }
-        saving.is_wanted.store(false, Ordering::Relaxed);
+        saving.try_cancel();
         self.files.previous_save_thread =
             saving.file.take().map(Worker::end).or(self.files.previous_save_thread.take());
         let is_well = result.is_ok();

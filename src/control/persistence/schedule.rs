@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 
 use tracing::info;
 
-use super::saving::Saving;
 use super::{Files, Purpose, Saved};
 use crate::base::clock;
 use crate::commands::Error;
@@ -26,6 +25,8 @@ use crate::shard::{ShardIo, Shared, WritePauseReason};
 
 const SAVE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background save already in progress");
 const NOTHING_TO_CANCEL_ERROR: Error = Error::text("ERR Background saving is currently not in progress or scheduled");
+const TOO_LATE_TO_CANCEL_ERROR: Error =
+    Error::text("ERR Background saving is already replacing the snapshot file and cannot be cancelled");
 const REWRITE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background append only file rewriting already in progress");
 const REWRITE_FAILED_ERROR: Error =
     Error::text("ERR Can't execute an AOF background rewriting. Please check the server logs for more information.");
@@ -134,7 +135,10 @@ impl ControlExecutor {
     fn cancel_background_save(&mut self, io: &mut ShardIo) -> Result<&'static str, Error> {
         if self.shutdown.awaits_final_snapshot() {
             Err(NOTHING_TO_CANCEL_ERROR)
-        } else if self.files.saving.as_ref().is_some_and(Saving::is_background_save) {
+        } else if let Some(saving) = self.files.saving.as_ref().filter(|saving| saving.is_background_save()) {
+            if !saving.try_cancel() {
+                return Err(TOO_LATE_TO_CANCEL_ERROR);
+            }
             self.cancel_save(io, "a client sent BGSAVE CANCEL");
             Ok("Background saving cancelled")
         } else if std::mem::take(&mut self.files.is_save_scheduled) {
