@@ -437,7 +437,8 @@ directives! {
     /// Whether strings are compressed in snapshots and DUMP payloads.
     rdbcompression: bool = ("rdbcompression", [], Kind::YesNo, "yes", Runtime, Persistence),
     /// The server whose format is used in snapshot files, the base of the append-only file and DUMP payloads. Set
-    /// valkey before you return to Valkey 9 with Basalt's files. They then omit the idempotent producers of streams.
+    /// valkey before you return to Valkey 9 with Basalt's files. Streams then lose their idempotent producers, XCFGSET
+    /// settings and XNACK releases, also when Basalt restarts from these files.
     rdb_dialect: RdbDialect = ("rdb-dialect", [], Kind::Choice(RdbDialect::NAMES), "redis", Runtime, Persistence),
     /// Whether snapshots carry a checksum.
     rdbchecksum: bool = ("rdbchecksum", [], Kind::YesNo, "yes", Start, Persistence),

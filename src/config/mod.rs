@@ -28,7 +28,6 @@ mod get_set;
 mod group;
 mod memory;
 mod names;
-mod no_effect;
 mod parse;
 mod paths;
 pub(crate) mod proc_title;
@@ -40,6 +39,7 @@ mod tests;
 pub(crate) mod text;
 mod tls;
 mod values;
+mod warnings;
 
 pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
 pub use error::{ConfigError, LineError, Origin as LineOrigin};

@@ -188,9 +188,8 @@ impl Reader {
         // Only the last line of a directive counts.
         let mut seen = BTreeSet::new();
         let last_lines = self.places.iter().rev().filter(|(name, _)| seen.insert(*name));
-        let warning = |(name, place): &(&str, String)| {
-            Some(format!("{place}: {}", table::find(name)?.no_effect_warning(config)?))
-        };
+        let warning =
+            |(name, place): &(&str, String)| Some(format!("{place}: {}", table::find(name)?.warning(config)?));
         let warnings: Vec<String> = last_lines.filter_map(warning).collect();
         config.warnings.extend(warnings.into_iter().rev());
         if !config.listens_anywhere() {

@@ -104,6 +104,20 @@ fn a_file_in_valkeys_dialect_is_read_back() {
 }
 
 #[test]
+fn choosing_valkeys_dialect_warns_once_of_the_state_that_streams_lose() {
+    const WARNING: &str = "'rdb-dialect valkey' saves streams without their idempotent producers";
+    let node = Node::start(Kind::Basalt(2), &[("rdb-dialect", "valkey")]);
+    let warnings = || node.log().matches(WARNING).count();
+    assert_eq!(warnings(), 1, "{}", node.log());
+    fill_streams(&mut node.conn());
+    node.conn().ok("SAVE");
+    node.set("rdb-dialect", "redis");
+    assert_eq!(warnings(), 1, "{}", node.log());
+    node.set("rdb-dialect", "valkey");
+    wait_until("CONFIG SET has warned", || warnings() == 2);
+}
+
+#[test]
 fn dump_in_valkeys_dialect_has_valkeys_bytes() {
     let node = Node::start(Kind::Basalt(1), &[("rdb-dialect", "valkey")]);
     let mut conn = node.conn();

@@ -91,7 +91,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             logging::set_level(new.loglevel);
         }
         logging::set_style(&new);
-        let warnings = changed.iter().filter_map(|change| change.directive.no_effect_warning(&new));
+        let warnings = changed.iter().filter_map(|change| change.directive.warning(&new));
         warnings.for_each(|warning| warn!("CONFIG SET: {warning}"));
         if is_changed("maxmemory") {
             new.log_maxmemory();

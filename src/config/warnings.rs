@@ -1,13 +1,27 @@
-//! Tells the operator about a directive that is set but has no effect. Start-up, `check-config` and CONFIG SET use the
-//! same text.
+//! Warns the operator about a directive that is set but has no effect, or whose value loses data. Start-up,
+//! `check-config` and CONFIG SET use the same text.
 
 use super::directives::Config;
+use super::fields::RdbDialect;
 use super::table::Directive;
 
 /// The prefix that marks the description of a directive without effect. The reason follows after a colon.
 const NO_EFFECT: &str = "No effect";
 
+const VALKEY_DIALECT_WARNING: &str = "'rdb-dialect valkey' saves streams without their idempotent producers and XCFGSET \
+    settings, and assigns entries released by XNACK to the consumer 'released-by-xnack'. A restart from such a file \
+    loses that state, and the node then differs from a primary or replica that kept it. Set 'rdb-dialect redis' \
+    unless Valkey must read the files.";
+
 impl Directive {
+    /// Returns the line to log when the directive is set to its value in `config`.
+    pub(crate) fn warning(&self, config: &Config) -> Option<String> {
+        match self.name {
+            "rdb-dialect" if config.rdb_dialect == RdbDialect::Valkey => Some(VALKEY_DIALECT_WARNING.to_owned()),
+            _ => self.no_effect_warning(config),
+        }
+    }
+
     /// Returns whether the directive is documented as having no effect.
     pub fn has_no_effect(&self) -> bool {
         self.doc.starts_with(NO_EFFECT)
@@ -15,7 +29,7 @@ impl Directive {
 
     /// Returns the line to log if the directive's value in `config` is not the default and has no effect. The line does
     /// not contain the value, which could be a secret.
-    pub(crate) fn no_effect_warning(&self, config: &Config) -> Option<String> {
+    fn no_effect_warning(&self, config: &Config) -> Option<String> {
         let rest = match self.name {
             "locale-collate" if !compares_bytes(&config.locale_collate) => {
                 ": strings are compared by their bytes, as in the C locale."
