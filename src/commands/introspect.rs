@@ -65,8 +65,7 @@ fn docs(commands: &Commands, args: &Args<'_>, out: &mut Writer<'_>) {
 
 enum Filter<'a> {
     None,
-    /// Matches nothing, because there are no modules.
-    Module,
+    Module(&'a [u8]),
     /// `None` is an unknown category, which matches nothing.
     Category(Option<Acl>),
     Pattern(&'a [u8]),
@@ -82,7 +81,7 @@ impl<'a> Filter<'a> {
         }
         let value = args.get(4);
         if args.is(3, "module") {
-            Ok(Filter::Module)
+            Ok(Filter::Module(value))
         } else if args.is(3, "aclcat") {
             Ok(Filter::Category(Acl::by_name(value)))
         } else if args.is(3, "pattern") {
@@ -95,7 +94,7 @@ impl<'a> Filter<'a> {
     fn passes(&self, command: &Command, full_name: &str) -> bool {
         match self {
             Filter::None => true,
-            Filter::Module => false,
+            Filter::Module(name) => command.group.module().is_some_and(|own| name.eq_ignore_ascii_case(own.as_bytes())),
             Filter::Category(category) => category.is_some_and(|category| command.categories().has(category)),
             Filter::Pattern(pattern) => glob::matches(pattern, full_name.as_bytes(), Case::Insensitive),
         }
@@ -237,10 +236,13 @@ fn write_docs(commands: &Commands, id: CommandId, out: &mut Writer<'_>) {
     }
     let arguments = syntax::arguments(command);
     let subcommands = commands.subcommands(id);
-    let mut fields = vec![("summary", command.summary), ("since", command.since), ("group", command.group.name())];
+    let module = command.group.module();
+    let group = if module.is_some() { "module" } else { command.group.name() };
+    let mut fields = vec![("summary", command.summary), ("since", command.since), ("group", group)];
     if !command.complexity.is_empty() {
         fields.push(("complexity", command.complexity));
     }
+    fields.extend(module.map(|name| ("module", name)));
     let deprecation = command.deprecated.map_or(0, |_| 2);
     let present = [!doc_flags.is_empty(), !arguments.is_empty(), subcommands.len() > 0];
     out.map(fields.len() + deprecation + present.into_iter().filter(|present| *present).count());

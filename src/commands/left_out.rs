@@ -51,6 +51,14 @@ pub(crate) fn note(name: &[u8]) -> &'static str {
         " (Basalt does not support search)"
     } else if has_prefix("ts.") {
         " (Basalt does not support time series)"
+    } else if has_prefix("cf.") {
+        " (Basalt does not support cuckoo filters)"
+    } else if has_prefix("cms.") {
+        " (Basalt does not support count-min sketches)"
+    } else if has_prefix("topk.") {
+        " (Basalt does not support top-k lists)"
+    } else if has_prefix("tdigest.") {
+        " (Basalt does not support t-digests)"
     } else {
         ""
     }

@@ -9,6 +9,7 @@
 
 pub(crate) mod bitmap;
 pub(crate) mod blocking;
+pub(crate) mod bloom;
 pub(crate) mod clients;
 mod error;
 mod field_options;
@@ -22,6 +23,7 @@ pub(crate) mod keys;
 pub(crate) mod left_out;
 pub(crate) mod list;
 pub mod lookup;
+pub(crate) mod modules;
 pub(crate) mod options;
 pub(crate) mod propagation;
 mod random_repeats;

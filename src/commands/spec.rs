@@ -2,7 +2,7 @@
 //! routing all derive from these fields.
 
 use super::keys::KeyRange;
-use super::{Ctx, Outcome};
+use super::{Ctx, Outcome, modules};
 use crate::resp::Args;
 
 /// One command or subcommand.
@@ -461,8 +461,8 @@ impl Group {
     /// Returns the name of the module that has these commands in Redis.
     pub const fn module(self) -> Option<&'static str> {
         match self {
-            Group::Json => Some("ReJSON"),
-            Group::Bloom => Some("bf"),
+            Group::Json => Some(modules::JSON),
+            Group::Bloom => Some(modules::BLOOM),
             _ => None,
         }
     }

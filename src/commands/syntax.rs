@@ -436,6 +436,14 @@ const DOUBLE_ARGUMENT_NAMES: &[&str] = &["float", "height", "latitude", "longitu
 
 /// Exceptions to deriving an argument's type from its name. Each entry is `((command, argument name), type)`.
 const ARGUMENT_TYPE_OVERRIDES: &[((&str, &str), Kind)] = &[
+    (("bf.insert", "capacity"), Kind::Integer),
+    (("bf.insert", "error"), Kind::Double),
+    (("bf.insert", "expansion"), Kind::Integer),
+    (("bf.loadchunk", "iterator"), Kind::Integer),
+    (("bf.reserve", "capacity"), Kind::Integer),
+    (("bf.reserve", "error_rate"), Kind::Double),
+    (("bf.reserve", "expansion"), Kind::Integer),
+    (("bf.scandump", "iterator"), Kind::Integer),
     (("clusterscan", "cursor"), Kind::String),
     (("incrbyfloat", "increment"), Kind::Double),
     (("setbit", "value"), Kind::Integer),
@@ -493,6 +501,7 @@ const CHOICE_NAMES: &[(&str, &str)] = &[
     ("NORMAL|", "client-type"),
     ("TIMEOUT|", "unblock-type"),
     ("SLOW|", "type"),
+    ("CAPACITY|", "single-value"),
     ("WRITE|ALL", "mode"),
     ("LIB-NAME|", "attr"),
     ("ID|TYPE", "new-format"),

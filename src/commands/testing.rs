@@ -1,7 +1,10 @@
 //! A test harness for command handlers: runs command lines against a private keyspace.
 
 use super::propagation::{Propagated, Propagation};
-use super::{Ctx, Error, Outcome, bitmap, generic, geo, hash, hyperloglog, list, set, sort, stream, string, zset};
+use super::{
+    Command, Ctx, Error, Handler, Outcome, bitmap, generic, geo, hash, hyperloglog, list, set, sort, stream, string,
+    table, zset,
+};
 use crate::keyspace::{DetachedValue, Keyspace, Policy, PolicyKind, Value};
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
@@ -353,10 +356,14 @@ fn call(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     if ["memory", "object", "xgroup", "xinfo"].contains(&&*name) {
         name = format!("{name}|{}", String::from_utf8_lossy(args.get(1)).to_ascii_lowercase());
     }
-    let (_, arity, handler) =
-        HANDLERS.iter().find(|(known, ..)| *known == name).unwrap_or_else(|| panic!("no handler for {name}"));
+    let from_table = || match table::find(&name)? {
+        Command { name, arity, handler: Handler::Data(handler), .. } => Some((*name, *arity, *handler)),
+        _ => None,
+    };
+    let listed = HANDLERS.iter().find(|(known, ..)| *known == name).copied();
+    let (_, arity, handler) = listed.or_else(from_table).unwrap_or_else(|| panic!("no handler for {name}"));
     let least = usize::from(arity.unsigned_abs());
-    if args.len() < least || (*arity > 0 && args.len() > least) {
+    if args.len() < least || (arity > 0 && args.len() > least) {
         return Err(Error::arity(&name));
     }
     handler(ctx, args)

@@ -71,7 +71,7 @@ pub(super) static ABSENT: &[Directive] = &[
     line(&["include"], "include PATH", Files, "Reads another file, or all files that match a glob pattern, at this point."),
     line(&["rename-command"], "rename-command OLD NEW", Security, "Renames a command. An empty new name (\"\") disables it."),
     line(&["user"], "user NAME RULE...", Acl, "Declares a user, with the rules of ACL SETUSER. Cannot be combined with `aclfile`."),
-    line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Rejected: modules are not supported."),
+    line(&["loadmodule"], "loadmodule PATH ARGUMENT...", Modules, "Accepted for rejson.so, libjson.so and redisbloom.so, because JSON and Bloom filters are built in. No file is loaded. Any other module is rejected."),
     line(&["sentinel"], "sentinel ...", Sentinel, "Configures what a Sentinel monitors. Valid only with `basalt --sentinel`."),
 
     obsolete(&["list-max-ziplist-entries"], "512", Encodings, "No effect: Redis 3.2 dropped it."),
@@ -144,7 +144,12 @@ pub(super) static ABSENT: &[Directive] = &[
     kept(&["cluster-config-save-behavior"], Kind::Choice(&["sync", "best-effort"]), "sync", Runtime, Cluster, "No effect: a node that cannot save its node table keeps serving, and does not vote."),
     kept(&["cluster-message-gossip-perc"], Kind::Number { min: 1, max: 100 }, "10", Runtime, Cluster, "No effect: the amount of gossip in a message is fixed."),
 
-    kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: modules are not supported."),
+    kept(&["enable-module-command"], Kind::Choice(&["no", "yes", "local"]), "no", Start, Modules, "No effect: modules cannot be loaded."),
+    kept(&["cf-bucket-size"], Kind::Number { min: 1, max: 255 }, "2", Runtime, Modules, "No effect: cuckoo filters are not supported."),
+    kept(&["cf-initial-size"], Kind::Number { min: 2, max: 1 << 30 }, "1024", Runtime, Modules, "No effect: cuckoo filters are not supported."),
+    kept(&["cf-max-iterations"], Kind::Number { min: 1, max: 65_535 }, "20", Runtime, Modules, "No effect: cuckoo filters are not supported."),
+    kept(&["cf-expansion-factor"], Kind::Number { min: 0, max: 32_768 }, "1", Runtime, Modules, "No effect: cuckoo filters are not supported."),
+    kept(&["cf-max-expansions"], Kind::Number { min: 1, max: 65_536 }, "32", Runtime, Modules, "No effect: cuckoo filters are not supported."),
 
     kept(&["tls-dh-params-file"], TEXT, "", Runtime, Tls, "No effect: keys are exchanged over elliptic curves only."),
     kept(&["max-new-tls-connections-per-cycle"], Kind::Number { min: 1, max: 1000 }, "1", Runtime, Tls, "No effect: handshakes are limited by a time budget per tick."),

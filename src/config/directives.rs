@@ -26,6 +26,7 @@ use super::table::{Directive, Feature, Storage};
 use super::values::{Kind, MAX_SIGNED_SIZE, Setting};
 use crate::net::tls;
 use crate::resp::parser::MAX_BULK_BYTES;
+use crate::types::bloom;
 
 /// The bounds of `hz`, as in Redis.
 pub(super) const MIN_HZ: u32 = 1;
@@ -334,6 +335,15 @@ directives! {
     stream_idmp_duration: u32 = ("stream-idmp-duration", [], Kind::Number { min: 1, max: 86_400 }, "100", Runtime, Encodings),
     /// Number of messages of `XADD ... IDMP` that a new stream remembers per producer.
     stream_idmp_maxsize: u32 = ("stream-idmp-maxsize", [], Kind::Number { min: 1, max: 10_000 }, "100", Runtime, Encodings),
+
+    /// False positive rate of a Bloom filter whose command gives none. A value above 0.25 counts as 0.25.
+    bf_error_rate: f64 = ("bf-error-rate", [], Kind::Rate { cap: bloom::MAX_ERROR_RATE }, "0.01", Runtime, Modules),
+    /// Capacity of a Bloom filter whose command gives none.
+    bf_initial_size: u64 = ("bf-initial-size", [], Kind::Number { min: 1, max: bloom::MAX_CAPACITY }, "100", Runtime, Modules),
+    /// Capacity of each further sub-filter of a new Bloom filter, as a multiple of the previous one. 0 means that new
+    /// filters do not scale.
+    bf_expansion_factor: u32 =
+        ("bf-expansion-factor", [], Kind::Number { min: 0, max: bloom::MAX_EXPANSION }, "2", Runtime, Modules),
 
     /// Minimum severity of the messages that are logged.
     loglevel: LogLevel = ("loglevel", [], Kind::Choice(LogLevel::NAMES), "notice", Runtime, Observability),

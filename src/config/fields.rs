@@ -38,6 +38,17 @@ impl Field for bool {
     }
 }
 
+impl Field for f64 {
+    fn load(&mut self, setting: &Setting) {
+        let Setting::Rate(rate) = setting else { kind_mismatch(setting) };
+        *self = *rate;
+    }
+
+    fn store(&self) -> Setting {
+        Setting::Rate(*self)
+    }
+}
+
 macro_rules! integer_fields {
     ($($type:ty)*) => {$(
         impl Field for $type {

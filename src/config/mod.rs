@@ -27,6 +27,7 @@ mod fields;
 mod get_set;
 mod group;
 mod memory;
+mod modules;
 mod names;
 mod parse;
 mod paths;

@@ -13,10 +13,10 @@ use std::path::{Component, Path, PathBuf};
 
 use super::directives::Config;
 use super::error::{ConfigError, LineError, Origin};
-use super::paths;
 use super::table::{self, Directive, Storage};
 use super::text;
 use super::values::{Kind, Reason};
+use super::{modules, paths};
 use crate::types::byte_text;
 use crate::types::quote::split_quoted;
 
@@ -294,6 +294,11 @@ impl Reader {
                 self.config.sentinel.get_or_insert_default().push(line);
                 Ok(())
             }
+            Some((name, [path, arguments @ ..])) if name.eq_ignore_ascii_case("loadmodule") => {
+                let note = modules::load(&mut self.config, path, arguments).map_err(|reason| at_line(reason, None))?;
+                self.config.warnings.push(format!("{origin}:{number}: {note}"));
+                Ok(())
+            }
             Some((name, arguments)) => {
                 self.included.extend(table::find(name).filter(|_| depth > 0).map(|directive| directive.name));
                 apply(&mut self.config, name, arguments).map_err(|reason| at_line(reason, hint_for_directive(name)))?;
@@ -412,12 +417,6 @@ fn apply(config: &mut Config, name: &str, arguments: &[String]) -> Result<(), Re
             config.rename_command.push((byte_text::decode(old), byte_text::decode(new)));
             Ok(())
         }
-        ("loadmodule", [path, ..]) => Err(format!(
-            "the module '{}' cannot be loaded: Basalt has neither modules nor their commands. If no client uses them, \
-             leave 'loadmodule' out",
-            path.rsplit('/').next().unwrap_or_default().escape_debug()
-        )
-        .into()),
         ("sentinel", _) => {
             Err("sentinel directive while not in sentinel mode: start it as 'basalt --sentinel FILE', or leave it out"
                 .into())

@@ -16,7 +16,7 @@ use super::fields::{OutputLimit, OutputLimits, Secret};
 use super::names::Name;
 use super::proc_title;
 use crate::types::byte_text::{decode, decode_os, encode};
-use crate::types::numbers::{parse_i64, parse_memory};
+use crate::types::numbers::{parse_f64, parse_i64, parse_memory};
 use crate::types::quote::{quote, quote_if_needed};
 
 /// The reason why a value was rejected, worded as in Redis.
@@ -47,6 +47,10 @@ pub enum Kind {
         min_percent: u8,
         /// The reason for rejecting a value that is neither. Redis words it differently for each directive.
         malformed: &'static str,
+    },
+    /// A probability above 0 and below 1. A value above `cap` counts as `cap`.
+    Rate {
+        cap: f64,
     },
     /// File permissions.
     Octal {
@@ -89,6 +93,7 @@ pub enum Setting {
     Flag(bool),
     Number(i128),
     Percent(u8),
+    Rate(f64),
     Choice(&'static str),
     Text(String),
     Secret(Secret),
@@ -129,6 +134,7 @@ impl Kind {
             Kind::BytesOrUnlimited if word.starts_with('-') => read_number(word, -1, i64::MAX),
             Kind::BytesOrUnlimited => read_bytes(word, 0, MAX_SIGNED_SIZE),
             Kind::BytesOrPercent { min_percent, malformed } => read_bytes_or_percent(word, min_percent, malformed),
+            Kind::Rate { cap } => read_rate(word, cap),
             Kind::Octal { max } => read_octal(word, max),
             Kind::Choice(names) => read_choice(word, names).map(Setting::Choice),
             Kind::Text => Ok(Setting::Text(word.to_owned())),
@@ -187,6 +193,7 @@ impl Kind {
             (_, Setting::Flag(flag)) => yes_no(*flag).to_owned(),
             (_, Setting::Number(number)) => number.to_string(),
             (_, Setting::Percent(percent)) => format!("{percent}%"),
+            (_, Setting::Rate(rate)) => format!("{rate:?}"),
             (_, Setting::Choice(name)) => (*name).to_owned(),
             (_, Setting::Text(text)) => text.clone(),
             (_, Setting::Secret(secret)) => encode(secret.expose()),
@@ -230,6 +237,7 @@ impl Kind {
             Kind::BytesOrPercent { min_percent, .. } => {
                 format!("{}; or {min_percent}% to 100%", Kind::Bytes { min: 0, max: u64::MAX }.allowed())
             }
+            Kind::Rate { .. } => "a number above 0 and below 1".to_owned(),
             Kind::Octal { max } => format!("octal permissions from 0 to {max:o}"),
             Kind::Choice(names) => format!("one of {}", names.join(", ")),
             Kind::Choices(names) => format!("one or more of {}", names.join(", ")),
@@ -282,6 +290,11 @@ fn read_flag(word: &str) -> Result<Setting, Reason> {
 fn read_number(word: &str, min: i64, max: i64) -> Result<Setting, Reason> {
     let number = parse_i64(word.as_bytes()).ok_or("argument couldn't be parsed into an integer")?;
     check_range(i128::from(number), i128::from(min), i128::from(max))
+}
+
+fn read_rate(word: &str, cap: f64) -> Result<Setting, Reason> {
+    let rate = parse_f64(word.as_bytes()).filter(|rate| *rate > 0.0 && *rate < 1.0);
+    Ok(Setting::Rate(rate.ok_or("argument must be a number above 0 and below 1")?.min(cap)))
 }
 
 fn check_range(number: i128, min: i128, max: i128) -> Result<Setting, Reason> {

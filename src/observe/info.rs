@@ -486,6 +486,8 @@ mod tests {
         for name in include_str!("info_fields_7.0.15.txt").lines() {
             assert!(rest.any(|our| *our == name), "{name} is missing or out of order");
         }
+        // As in Redis, each module has a line with the same name.
+        let ours: Vec<&str> = ours.into_iter().filter(|name| *name != "module").collect();
         assert_eq!(ours.len(), ours.iter().collect::<std::collections::BTreeSet<_>>().len(), "a field is there twice");
     }
 

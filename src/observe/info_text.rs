@@ -5,6 +5,7 @@ use std::fmt::Write;
 use super::info::{DbInfo, NodeInfo, Section, ServerInfo, bytes_to_human};
 use super::replication_text;
 use crate::commands::identity::{Mode, REDIS_VERSION};
+use crate::commands::modules;
 use crate::keyspace::miss_ratio::Estimate;
 
 /// Appends `name:value` lines. Writing to a `String` cannot fail, so the results are dropped.
@@ -26,7 +27,7 @@ pub(super) fn section(text: &mut String, node: &NodeInfo, section: Section) {
         Section::Replication => replication_text::section(text, &node.replication),
         Section::Group => node.replication.status.group.iter().for_each(|group| group.write_info(text)),
         Section::Cpu => cpu(text, node),
-        Section::Modules => text.push_str("# Modules\r\n"),
+        Section::Modules => modules::write_info(text),
         Section::Commandstats => commandstats(text, node),
         Section::Errorstats => errorstats(text, node),
         Section::Latencystats => latencystats(text, node),

@@ -132,19 +132,23 @@ pub fn as_integer(value: f64) -> Option<i64> {
 
 /// Formats a number with 17 significant digits like C's `%.17g`, which distinguishes all doubles.
 pub fn general_17(value: f64) -> String {
-    const DIGITS: i32 = 17;
+    general(value, 17)
+}
+
+/// Formats a number with `digits` significant digits, at least one, like C's `%g`.
+pub(crate) fn general(value: f64, digits: i32) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "inf".to_owned() } else { "-inf".to_owned() };
     }
-    let scientific = format!("{value:.16e}");
+    let scientific = format!("{value:.*e}", digits as usize - 1);
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
     let exponent: i32 = exponent.parse().unwrap_or(0);
     let trimmed = |text: &str| text.trim_end_matches('0').trim_end_matches('.').to_owned();
-    if !(-4..DIGITS).contains(&exponent) {
+    if !(-4..digits).contains(&exponent) {
         let sign = if exponent < 0 { '-' } else { '+' };
         return format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs());
     }
-    let decimals = (DIGITS - 1 - exponent) as usize;
+    let decimals = (digits - 1 - exponent) as usize;
     let fixed = format!("{value:.decimals$}");
     if decimals == 0 { fixed } else { trimmed(&fixed) }
 }

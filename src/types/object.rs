@@ -1,7 +1,7 @@
 //! Types common to all collections: their kinds, the limits of their compact encodings, and the [`Object`] enum for
 //! large ones.
 
-use super::bloom::Bloom;
+use super::bloom::{self, Bloom};
 use super::hash::{self, Hash};
 use super::list::{self, List};
 use super::set::{self, Set};
@@ -76,7 +76,7 @@ impl Kind {
 }
 
 /// The limits of the compact encodings, each set by the corresponding directives.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Encodings {
     pub hash: hash::Limits,
     pub list: list::encoding::Limit,
@@ -87,6 +87,8 @@ pub struct Encodings {
     pub stream: stream::BlockLimits,
     /// Not an encoding, but likewise fixed when a stream is created or loaded.
     pub stream_idempotency: stream::IdempotencyLimits,
+    /// Not an encoding either, but decides the layout of a new Bloom filter.
+    pub bloom: bloom::Settings,
 }
 
 impl Default for Encodings {
@@ -101,6 +103,7 @@ impl Default for Encodings {
             hll_sparse_max_bytes: 3000,
             stream: stream::BlockLimits::default(),
             stream_idempotency: stream::IdempotencyLimits::DEFAULT,
+            bloom: bloom::Settings::DEFAULT,
         }
     }
 }

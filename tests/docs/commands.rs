@@ -11,7 +11,7 @@ const REFERENCE: &str = include_str!("commands.txt");
 type Commands<'a> = BTreeMap<&'a str, Vec<&'a str>>;
 
 /// The groups in table order, with their titles.
-const GROUPS: [(&str, &str); 17] = [
+const GROUPS: &[(&str, &str)] = &[
     ("string", "Strings"),
     ("bitmap", "Bitmaps"),
     ("generic", "Generic"),
@@ -26,6 +26,7 @@ const GROUPS: [(&str, &str); 17] = [
     ("stream", "Streams"),
     ("geo", "Geospatial indices"),
     ("hyperloglog", "HyperLogLog"),
+    ("bloom", "Bloom filters"),
     ("pubsub", "Pub/sub"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts and functions"),
@@ -62,7 +63,7 @@ pub(crate) fn markdown() -> String {
     let own: Vec<(&str, String)> = compatibility().map(|(group, name, _)| (group.name(), name)).collect();
     let is_own = |name: &str| own.iter().any(|(_, own)| own == name);
     let mut text = "| group | supported | missing |\n|---|---|---|\n".to_owned();
-    for (group, title) in GROUPS {
+    for (group, title) in GROUPS.iter().copied() {
         let supported = grouped(own.iter().filter(|(of, _)| *of == group).map(|(_, name)| name.as_str()));
         let missing = reference().into_iter().filter(|(of, name)| *of == group && !is_own(name)).map(|(_, name)| name);
         text.push_str(&format!("| {title} | {} | {} |\n", cell(&supported), cell(&grouped(missing))));
@@ -80,11 +81,11 @@ fn every_group_is_in_the_table() {
     assert_eq!(known, used);
 }
 
-/// Any command that the reference lacks must be newer than Redis 7.2.
+/// Any command that the reference lacks must be newer than Redis 7.2, or belong to a module.
 #[test]
 fn the_reference_is_complete() {
     let reference = reference();
-    for (group, name, since) in compatibility() {
+    for (group, name, since) in compatibility().filter(|(group, ..)| group.module().is_none()) {
         let version: Vec<u32> = since.split('.').map(|number| number.parse().expect(since)).collect();
         let is_newer = version[..] >= [7, 4, 0][..];
         assert!(is_newer || reference.contains(&(group.name(), name.as_str())), "{name} of {since}");

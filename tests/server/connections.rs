@@ -527,7 +527,7 @@ fn client_info_counts_input_and_output() {
     conn.cmd("WATCH a b");
     assert_eq!(client_info_field(&mut conn, "watch"), 2);
     assert_eq!((info_number(&mut conn, "watching_clients"), info_number(&mut conn, "total_watched_keys")), (1, 2));
-    assert_eq!(conn.cmd("MODULE LIST"), Reply::Array(Vec::new()));
+    assert_eq!(conn.cmd("MODULE LIST").items().len(), 2);
     assert_eq!(conn.cmd("ACL WHOAMI").text(), "default");
 }
 

@@ -200,7 +200,7 @@ fn hello_switches_the_protocol() {
     assert_eq!(three.get("role"), Some(bulk("master")));
     assert_eq!(three.get("mode"), Some(bulk("standalone")));
     assert_eq!(three.get("id"), Some(conn.cmd("CLIENT ID")));
-    assert_eq!(three.get("modules"), Some(Reply::Array(vec![])));
+    assert_eq!(three.get("modules").map(|modules| modules.items().len()), Some(2));
     assert_eq!(conn.cmd("CLIENT GETNAME"), bulk("me"));
     assert_eq!(conn.cmd("GET none"), Reply::Null);
     assert!(matches!(conn.cmd("CONFIG GET maxmemory"), Reply::Map(p) if p.len() == 1));

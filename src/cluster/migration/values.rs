@@ -7,7 +7,7 @@ use crate::journal::log::LogBatch;
 use crate::rdb::{self, Compression};
 use crate::resp::{DoubleText, OwnedArgs};
 use crate::types::Object;
-use crate::types::bloom::Bloom;
+use crate::types::bloom::{Bloom, HEADER_ITERATOR};
 use crate::types::hash::{Hash, compact};
 use crate::types::list::Side;
 use crate::types::value::{Kind, StrRef, ValueRef};
@@ -139,18 +139,17 @@ impl CollectionSnapshot {
 /// Appends the iterator and the data of the chunk after `iterator`, unless only zeros remain. Returns whether it did.
 fn push_filter_chunk(command: &mut OwnedArgs, filter: &Bloom, iterator: &mut u64) -> bool {
     let mut data = Vec::new();
-    // The outline has the iterator 1. A chunk of bits has its end offset plus 1.
-    let end = match iterator.checked_sub(1) {
+    let end = match (*iterator as usize).checked_sub(HEADER_ITERATOR) {
         None => {
             data = filter.outline().encode();
             0
         }
-        Some(offset) => match filter.copy_used_chunk(offset as usize, PIECE_BYTES, &mut data) {
+        Some(offset) => match filter.copy_used_chunk(offset, PIECE_BYTES, &mut data) {
             Some(chunk) => chunk.end,
             None => return false,
         },
     };
-    *iterator = end as u64 + 1;
+    *iterator = (end + HEADER_ITERATOR) as u64;
     command.push(itoa::Buffer::new().format(*iterator).as_bytes());
     command.push(&data);
     true

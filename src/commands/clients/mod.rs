@@ -230,7 +230,10 @@ pub(crate) fn write_hello(out: &mut Writer<'_>, client_id: u64, mode: Mode, role
     out.bulk_str("role");
     out.bulk_str(role);
     out.bulk_str("modules");
-    out.array(0);
+    match mode {
+        Mode::Standalone | Mode::Cluster => super::modules::write_list(out),
+        Mode::Sentinel => out.array(0),
+    }
     if !zone.is_empty() {
         out.bulk_str("availability_zone");
         out.bulk_str(zone);

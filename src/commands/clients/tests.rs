@@ -224,11 +224,11 @@ fn hello() {
 
 #[test]
 fn hello_reply_has_the_expected_fields() {
-    let hello = written(Proto::Resp3, |out| write_hello(out, 4, Mode::Standalone, "master", ""));
+    let hello = written(Proto::Resp3, |out| write_hello(out, 4, Mode::Sentinel, "master", ""));
     assert_eq!(
         hello,
         "%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.6\r\n$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:4\r\n\
-         $4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n"
+         $4\r\nmode\r\n$8\r\nsentinel\r\n$4\r\nrole\r\n$6\r\nmaster\r\n$7\r\nmodules\r\n*0\r\n"
     );
     assert!(written(Proto::Resp2, |out| write_hello(out, 4, Mode::Cluster, "master", "")).starts_with("*14\r\n"));
 }

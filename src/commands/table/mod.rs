@@ -10,6 +10,7 @@
 //! There is one file per documentation group.
 
 mod bitmap;
+mod bloom;
 mod cluster;
 mod connection;
 mod generic;
@@ -41,6 +42,7 @@ const GROUPS: &[&[Command]] = &[
     stream::COMMANDS,
     geo::COMMANDS,
     hyperloglog::COMMANDS,
+    bloom::COMMANDS,
     generic::COMMANDS,
     connection::COMMANDS,
     transactions::COMMANDS,

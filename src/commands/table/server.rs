@@ -374,7 +374,7 @@ const MEMORY: &[Command] = &[
     help(Group::Server, Handler::Server(Server::Memory), "4.0.0"),
 ];
 
-const MODULES_UNSUPPORTED_SUMMARY: &str = "Fails, since modules are not supported.";
+const MODULES_UNSUPPORTED_SUMMARY: &str = "Fails, since modules can be neither loaded nor unloaded.";
 
 const fn module_change_subcommand(name: &'static str, arity: i16) -> Command {
     command(name, arity, Server::Modules)
@@ -383,11 +383,7 @@ const fn module_change_subcommand(name: &'static str, arity: i16) -> Command {
 
 const MODULE: &[Command] = &[
     command("list", 2, Server::Modules)
-        .about(
-            "4.0.0",
-            "O(N) where N is the number of modules.",
-            "Returns the loaded modules, of which there are none.",
-        )
+        .about("4.0.0", "O(N) where N is the number of modules.", "Returns the modules whose commands are built in.")
         .flags(Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::BARRIER))
         .tips(&[TIP_NONDETERMINISTIC_ORDER]),
     module_change_subcommand("load", -3)

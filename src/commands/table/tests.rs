@@ -176,8 +176,9 @@ fn has_no_keys(command: &Command) -> bool {
 
 #[test]
 fn the_table_matches_redis() {
-    // The recording comes from a data node, not a Sentinel.
-    let of_nodes = all_commands().filter(|(_, command)| command.group != Group::Sentinel);
+    // The recording comes from a data node, not a Sentinel, and it had no modules.
+    let of_nodes =
+        all_commands().filter(|(_, command)| command.group != Group::Sentinel && command.group.module().is_none());
     let mut missing: Vec<String> = of_nodes.map(|(name, _)| name).collect();
     let mut changes_seen = 0;
     for line in RECORDED_REDIS_TABLE.lines().filter(|line| !line.starts_with('#')) {
@@ -205,7 +206,7 @@ fn the_table_matches_redis() {
 #[test]
 fn every_entry_is_complete() {
     for (name, command) in all_commands() {
-        assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_-|".contains(&byte)), "{name}");
+        assert!(name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_-|.".contains(&byte)), "{name}");
         assert!(command.arity != 0, "{name}");
         assert!(command.summary.ends_with('.') && command.summary.len() <= 100, "{name}");
         assert!(command.since.split('.').count() == 3, "{name}");

@@ -181,3 +181,103 @@ fn create(outline: &Outline) -> Result<Bloom, Reason> {
 fn narrow<T: TryFrom<u64>>(number: u64) -> Result<T, Reason> {
     T::try_from(number).map_err(|_| DAMAGED)
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::rdb::{self, Access, LargeWriter, Piece, RecordFormat, Records, RestoreError, module};
+    use crate::types::value::{Value, ValueRef};
+    use crate::types::{Encodings, Object};
+
+    const BUDGET: usize = 10_000;
+
+    fn filter(capacity: u64, items: u64) -> Object {
+        let outline = Outline::new(capacity, 1e-6, 2, true).expect("valid parameters");
+        let mut filter = Bloom::new(&outline, |_| true).expect("a filter");
+        (0..items).for_each(|n| assert!(filter.add(&n.to_le_bytes(), |_| true).is_ok()));
+        Object::Bloom(filter)
+    }
+
+    fn dump(object: &Object) -> Vec<u8> {
+        rdb::dump_ref(ValueRef::Object(object), Compression::None)
+    }
+
+    fn in_pieces(object: &Object, format: RecordFormat) -> Vec<u8> {
+        let (mut writer, mut bytes) = (LargeWriter::new(b"key", object, None, Access::Unknown, format), Vec::new());
+        loop {
+            let before = bytes.len();
+            let piece = writer.step(&mut bytes, BUDGET);
+            assert!(bytes.len() - before < BUDGET + 200);
+            if piece == Piece::Last {
+                return bytes;
+            }
+        }
+    }
+
+    fn load(bytes: &[u8]) -> Result<Option<Box<Object>>, Reason> {
+        let (mut whole, encodings) = (None::<Box<Object>>, Encodings::default());
+        for record in Records::new(bytes, u64::MAX) {
+            let record = record?;
+            match &mut whole {
+                Some(whole) => rdb::append(whole, &record, u64::MAX, &encodings)?,
+                None => match record.decode(u64::MAX, &encodings)? {
+                    Value::Object(object) => whole = Some(object),
+                    _ => return Ok(None),
+                },
+            }
+        }
+        Ok(whole)
+    }
+
+    #[test]
+    fn a_large_filter_is_written_in_bounded_pieces() {
+        for object in [filter(12_000, 12_100), filter(500_000, 1), filter(500_000, 0)] {
+            assert!(rdb::is_large(&object));
+            for format in [RecordFormat::PLAIN, RecordFormat::FRAMES] {
+                let loaded = load(&in_pieces(&object, format)).expect("sound records").expect("a filter");
+                assert!(dump(&loaded) == dump(&object));
+            }
+        }
+        assert!(in_pieces(&filter(500_000, 0), RecordFormat::FRAMES).len() < 200);
+    }
+
+    #[test]
+    fn restore_refuses_a_part() {
+        let bytes = in_pieces(&filter(500_000, 0), RecordFormat::FRAMES);
+        let first = Records::new(&bytes, u64::MAX).next().expect("a record").expect("a sound one");
+        let mut payload = [&[module::TYPE], first.value].concat();
+        rdb::seal(&mut payload, rdb::WRITE_VERSION);
+        assert_eq!(rdb::restore(&payload, u64::MAX, &Encodings::default()), Err(RestoreError::BadFormat));
+    }
+
+    #[test]
+    fn a_newer_version_is_refused_by_name() {
+        let mut payload = dump(&filter(1, 1));
+        payload[9] += 1;
+        let reason = module::read(&mut &payload[1..], u64::MAX).expect_err("an unknown version");
+        assert_eq!(reason.to_string(), "version 5 of the module type 'MBbloom--' is not supported");
+        assert!(reason.is_unsupported());
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn damaged_records_are_refused_or_work(
+            format in prop_oneof![Just(RecordFormat::PLAIN), Just(RecordFormat::FRAMES)],
+            damage in prop::collection::vec((any::<prop::sample::Index>(), prop_oneof![0..8_u8, any::<u8>()]), 1..4),
+        ) {
+            let mut bytes = in_pieces(&filter(2, 4), format);
+            damage.into_iter().for_each(|(at, byte)| *at.get_mut(&mut bytes) = byte);
+            if let Ok(Some(Object::Bloom(filter))) = load(&bytes).as_mut().map(Option::as_deref_mut) {
+                for item in [b"a", b"b", b"c", b"d"] {
+                    prop_assert!(filter.add(item, |_| true).is_err() || filter.contains(item));
+                }
+                prop_assert_eq!(Outline::decode(&filter.outline().encode()), Some(filter.outline()));
+            }
+        }
+    }
+}

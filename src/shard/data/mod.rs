@@ -36,13 +36,13 @@ use super::pipeline::call::{Call, Route};
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
 use crate::commands::{Ctx, Error, Outcome};
-use crate::config::Config;
+use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
 use crate::rdb::{Compression, Dialect};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
-use crate::types::{Encodings, hash, list, set, stream, zset};
+use crate::types::{Encodings, bloom, hash, list, set, stream, zset};
 
 pub(super) struct Data {
     keyspace: Keyspace,
@@ -426,6 +426,13 @@ fn encodings(config: &Config) -> Encodings {
         stream_idempotency: stream::IdempotencyLimits {
             duration_s: config.stream_idmp_duration,
             max_size: config.stream_idmp_maxsize,
+        },
+        bloom: bloom::Settings {
+            error_rate: config.bf_error_rate,
+            capacity: config.bf_initial_size,
+            expansion: config.bf_expansion_factor,
+            maxmemory: size(config.maxmemory),
+            evicts: config.maxmemory_policy != MaxmemoryPolicy::Noeviction,
         },
     }
 }

@@ -47,7 +47,7 @@ use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler};
-use crate::commands::{Outcome, Server, introspect};
+use crate::commands::{Outcome, Server, introspect, modules};
 use crate::observe::lolwut;
 use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
@@ -142,7 +142,7 @@ impl Shard {
             }),
             Server::Acl => self.acl_command(client, id, args),
             Server::Modules => self.answer(client, id, args, |shard, client, out| {
-                module(shard.env.commands.get(id).name, &mut Writer::new(out, client.session.proto))
+                modules::execute(shard.env.commands.get(id).name, args, &mut Writer::new(out, client.session.proto))
             }),
             Server::Command => self.answer(client, id, args, |shard, client, out| {
                 let mut out = Writer::new(out, client.session.proto).with_limit(shard.dispatch.max_reply_bytes);
@@ -239,16 +239,6 @@ fn refusal_in_cluster(server: Server) -> Option<Error> {
         Server::SwapDb => Some(Error::text("ERR SWAPDB is not allowed in cluster mode")),
         _ => None,
     }
-}
-
-/// Answers MODULE. Modules are not supported.
-fn module(subcommand: &str, out: &mut Writer<'_>) -> Outcome {
-    match subcommand {
-        "list" => out.array(0),
-        "unload" => return Err(Error::text("ERR Error unloading module: no such module with that name")),
-        _ => return Err(Error::text("ERR Error loading the extension. This server does not support modules.")),
-    }
-    Ok(())
 }
 
 /// Runs a command that queries other shards, on behalf of a script. Returns `None` if the command needs a client.

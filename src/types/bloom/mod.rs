@@ -26,8 +26,36 @@ pub(crate) const MAX_BYTES: usize = 4_000_000_000;
 /// The maximum number of layers. Growth ends before that, when the halved error rate is too small for an `f64`.
 pub(crate) const MAX_LAYERS: usize = 1100;
 
+/// The largest capacity and expansion that a command or directive may ask for, as in Redis.
+pub(crate) const MAX_CAPACITY: i64 = 1 << 30;
+pub(crate) const MAX_EXPANSION: i64 = 1 << 15;
+/// As in Redis, a higher error rate that is asked for counts as this one.
+pub(crate) const MAX_ERROR_RATE: f64 = 0.25;
+
+/// The iterator of the outline in BF.SCANDUMP and BF.LOADCHUNK. A chunk of bits has this plus the offset of its end.
+pub(crate) const HEADER_ITERATOR: usize = 1;
+
 /// The error rate of a layer, relative to the previous layer's.
 const TIGHTENING: f64 = 0.5;
+
+/// The settings of a node that commands apply when they create or grow a filter.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Settings {
+    pub error_rate: f64,
+    pub capacity: u64,
+    /// 0 means that the filter does not scale.
+    pub expansion: u32,
+    /// The node's memory limit in bytes, or 0 for none.
+    pub maxmemory: usize,
+    /// Whether the node evicts keys to stay within `maxmemory`.
+    pub evicts: bool,
+}
+
+impl Settings {
+    /// Redis's defaults.
+    pub const DEFAULT: Settings =
+        Settings { error_rate: 0.01, capacity: 100, expansion: 2, maxmemory: 0, evicts: false };
+}
 
 /// Why a filter cannot be created, or cannot take an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +86,9 @@ pub(crate) enum ChunkError {
 
 #[derive(Clone)]
 pub struct Bloom {
-    layers: Vec<Layer>,
+    /// Most filters have one layer, which therefore needs no allocation and no pointer to follow.
+    newest: Layer,
+    older: Vec<Layer>,
     options: Options,
     expansion: u32,
 }
@@ -88,8 +118,19 @@ impl Bloom {
         if !has_room(Growth { added_bytes: bytes, total_bytes: bytes }) {
             return Err(Refusal::NoMemory);
         }
-        let layers = outline.layers.iter().map(|&(shape, items)| Layer::new(shape, items)).collect();
-        Ok(Bloom { layers, options: outline.options, expansion: outline.expansion })
+        let layer = |&(shape, items): &(Shape, u64)| Layer::new(shape, items);
+        let (newest, older) = outline.layers.split_last().ok_or(Refusal::Invalid)?;
+        let (newest, older) = (layer(newest), older.iter().map(layer).collect());
+        Ok(Bloom { newest, older, options: outline.options, expansion: outline.expansion })
+    }
+
+    fn all_layers(&self) -> impl Iterator<Item = &Layer> {
+        self.older.iter().chain([&self.newest])
+    }
+
+    /// Returns the layer at `index`, or the newest one if there is none.
+    fn layer_mut(&mut self, index: usize) -> &mut Layer {
+        self.older.get_mut(index).unwrap_or(&mut self.newest)
     }
 
     pub(crate) fn outline(&self) -> Outline {
@@ -98,7 +139,7 @@ impl Bloom {
 
     /// Returns the shape of each layer and its number of items, oldest first.
     pub(crate) fn layers(&self) -> impl Iterator<Item = (Shape, u64)> {
-        self.layers.iter().map(|layer| (layer.shape, layer.items))
+        self.all_layers().map(|layer| (layer.shape, layer.items))
     }
 
     pub(crate) fn options(&self) -> Options {
@@ -111,17 +152,17 @@ impl Bloom {
 
     /// Returns the number of layers.
     pub(crate) fn len(&self) -> usize {
-        self.layers.len()
+        self.older.len() + 1
     }
 
     /// Returns the number of items that were new when they were added.
     pub(crate) fn items(&self) -> u64 {
-        self.layers.iter().map(|layer| layer.items).sum()
+        self.all_layers().map(|layer| layer.items).sum()
     }
 
     /// Returns the size of all layers' bits.
     pub(crate) fn bytes(&self) -> usize {
-        self.layers.iter().map(|layer| layer.shape.bytes()).sum()
+        self.all_layers().map(|layer| layer.shape.bytes()).sum()
     }
 
     /// Returns whether `item` may have been added.
@@ -133,7 +174,7 @@ impl Bloom {
     #[inline]
     fn contains_hash(&self, hash: ItemHash) -> bool {
         // The newest layer is the largest, and so the most likely to have the item.
-        self.layers.iter().rev().any(|layer| layer.contains(hash))
+        self.newest.contains(hash) || self.older.iter().rev().any(|layer| layer.contains(hash))
     }
 
     /// Adds `item`, and returns whether it is new. If that needs another layer, `has_room` is asked first.
@@ -141,39 +182,36 @@ impl Bloom {
     #[inline]
     pub(crate) fn add(&mut self, item: &[u8], has_room: impl FnOnce(Growth) -> bool) -> Result<bool, Refusal> {
         let hash = ItemHash::of(item, self.options);
-        let mut newest = self.layers.len() - 1;
-        let layer = &self.layers[newest];
-        layer.bits.prefetch(layer.shape.positions(hash));
+        self.newest.bits.prefetch(self.newest.shape.positions(hash));
         if self.contains_hash(hash) {
             return Ok(false);
         }
-        if layer.items >= layer.shape.capacity {
-            self.grow(layer.shape, has_room)?;
-            newest += 1;
+        if self.newest.items >= self.newest.shape.capacity {
+            self.grow(has_room)?;
         }
-        let layer = &mut self.layers[newest];
-        layer.bits.set_all(layer.shape.positions(hash));
-        layer.items += 1;
+        self.newest.bits.set_all(self.newest.shape.positions(hash));
+        self.newest.items += 1;
         Ok(true)
     }
 
-    /// Appends the layer that follows the one with the shape `full`.
+    /// Starts a new layer.
     #[cold]
-    fn grow(&mut self, full: Shape, has_room: impl FnOnce(Growth) -> bool) -> Result<(), Refusal> {
+    fn grow(&mut self, has_room: impl FnOnce(Growth) -> bool) -> Result<(), Refusal> {
         if !self.options.scales() {
             return Err(Refusal::Full);
         }
+        let full = self.newest.shape;
         let capacity = full.capacity.saturating_mul(self.expansion.into());
         let shape = Shape::fitting(capacity, full.error_rate * TIGHTENING, self.options)?;
         let total_bytes = self.bytes() + shape.bytes();
-        if self.layers.len() == MAX_LAYERS || total_bytes > MAX_BYTES {
+        if self.len() == MAX_LAYERS || total_bytes > MAX_BYTES {
             return Err(Refusal::TooLarge);
         }
         if !has_room(Growth { added_bytes: shape.bytes(), total_bytes }) {
             return Err(Refusal::NoMemory);
         }
-        self.layers.reserve_exact(1);
-        self.layers.push(Layer::new(shape, 0));
+        self.older.reserve_exact(1);
+        self.older.push(std::mem::replace(&mut self.newest, Layer::new(shape, 0)));
         Ok(())
     }
 
@@ -184,7 +222,7 @@ impl Bloom {
 
     /// Returns the offsets of each layer.
     pub(crate) fn spans(&self) -> impl Iterator<Item = Range<usize>> {
-        self.layers.iter().scan(0, |end, layer| {
+        self.all_layers().scan(0, |end, layer| {
             let start = std::mem::replace(end, *end + layer.shape.bytes());
             Some(start..*end)
         })
@@ -195,14 +233,14 @@ impl Bloom {
     pub(crate) fn read_chunk(&self, offset: usize, max_bytes: usize, visit: impl FnMut(&[u8])) -> Option<usize> {
         let (index, span) = self.locate(offset)?;
         let end = span.end.min(offset.saturating_add(max_bytes));
-        self.layers[index].bits.read(offset - span.start..end - span.start, visit);
+        self.older.get(index).unwrap_or(&self.newest).bits.read(offset - span.start..end - span.start, visit);
         Some(end)
     }
 
     /// Works like [`Bloom::read_chunk`], but first skips pages that were never written. Returns the offsets that it
     /// appended to `out`.
     pub(crate) fn copy_used_chunk(&self, from: usize, max_bytes: usize, out: &mut Vec<u8>) -> Option<Range<usize>> {
-        let start = self.layers.iter().zip(self.spans()).find_map(|(layer, span)| {
+        let start = self.all_layers().zip(self.spans()).find_map(|(layer, span)| {
             Some(span.start + layer.bits.first_allocated(from.saturating_sub(span.start)..span.len())?)
         })?;
         Some(start..self.read_chunk(start, max_bytes, |piece| out.extend_from_slice(piece))?)
@@ -214,36 +252,38 @@ impl Bloom {
         if data.len() > span.end - offset {
             return Err(ChunkError::ExceedsLayer);
         }
-        self.layers[index].bits.write(offset - span.start, data);
+        self.layer_mut(index).bits.write(offset - span.start, data);
         Ok(())
     }
 
     /// Returns the memory that the filter counts for, including pages that are reserved but not written yet.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let bits: usize = self.layers.iter().map(|layer| Bits::heap_bytes(layer.shape.bytes())).sum();
-        bits + memory::good_size(self.layers.capacity() * size_of::<Layer>())
+        let bits: usize = self.all_layers().map(|layer| Bits::heap_bytes(layer.shape.bytes())).sum();
+        bits + if self.older.is_empty() { 0 } else { memory::good_size(self.older.capacity() * size_of::<Layer>()) }
     }
 
     /// Frees about `budget` pages of a discarded filter. Returns whether more remain.
     pub(crate) fn drop_some(&mut self, mut budget: usize) -> bool {
         while budget > 0
-            && let Some(layer) = self.layers.last_mut()
+            && let Some(layer) = self.older.last_mut()
         {
             if !layer.bits.drop_some(&mut budget) {
-                self.layers.pop();
+                self.older.pop();
                 budget = budget.saturating_sub(1);
             }
         }
-        !self.layers.is_empty()
+        self.newest.bits.drop_some(&mut budget) || !self.older.is_empty()
     }
 
     /// Defragments the layer with the index `position`. Returns the next position, or 0 after the last layer.
     pub(crate) fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
         if position == 0 {
-            moves.bytes += memory::relocate(&mut self.layers);
+            moves.bytes += memory::relocate(&mut self.older);
         }
-        let Some(layer) = self.layers.get_mut(position as usize) else { return 0 };
-        layer.bits.relocate(moves);
-        (position + 1) % self.layers.len() as u64
+        self.layer_mut(position as usize).bits.relocate(moves);
+        if (position as usize) < self.older.len() { position + 1 } else { 0 }
     }
 }
+
+#[cfg(test)]
+mod tests;

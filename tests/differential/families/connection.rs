@@ -19,7 +19,7 @@ const KNOWN: &[KnownDifference] = &[KnownDifference {
 fn anonymous_hello(reply: Reply) -> Reply {
     fn hide(items: &mut [(Reply, Reply)]) {
         for (name, value) in items {
-            if matches!(name.text().as_str(), "version" | "id") {
+            if matches!(name.text().as_str(), "version" | "id" | "modules") {
                 *value = Reply::Null;
             }
         }

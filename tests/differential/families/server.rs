@@ -176,7 +176,7 @@ fn odd_or_wrong(g: &mut Gen) -> Args {
         "DEBUG OBJECT nosuch-key",
         "DEBUG DIGEST",
         "DEBUG SLEEP 0",
-        "MODULE LIST",
+        "MODULE LIST x",
         "ACL WHOAMI",
         "TIME x y",
         "DBSIZE",

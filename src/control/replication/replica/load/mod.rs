@@ -268,7 +268,7 @@ impl Loader {
             Item::Aux { .. } | Item::ModuleAux(_) if self.only_counts => {}
             Item::ModuleAux(id) => warn!(
                 "The snapshot has state of the module type '{id}', such as index definitions. It is not loaded, because \
-                 Basalt has no modules. No key is affected."
+                 Basalt loads no modules. No key is affected."
             ),
             Item::SlotImport { name, bounds } => self.slot_imports.push(import_note(name, bounds)),
             Item::Aux { key, value } => self.aux_field(key, value),
