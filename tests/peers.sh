@@ -5,6 +5,9 @@
 # REDIS8_SERVER and VALKEY_SERVER name the two programs. Debian has neither, but conda-forge has both:
 #   micromamba create -p DIR -c conda-forge redis-server=8.8
 #   micromamba create -p OTHER_DIR -c conda-forge valkey-server=9.1
+#
+# REDISBLOOM_MODULE and REJSON_MODULE name the files of those two modules for Redis 8.8. Without them, the tests that
+# compare with the modules report that they are skipped.
 set -eu
 cd "$(dirname "$0")/.."
 : "${REDIS8_SERVER:?must name the redis-server of Redis 8.8}" "${VALKEY_SERVER:?must name the valkey-server of Valkey 9.1}"

@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod bloom;
 mod create;
 mod empty_primary;
 mod failover;

@@ -6,6 +6,7 @@ mod common;
 
 mod blocking;
 mod blocking_streams;
+mod bloom;
 mod claimed_keys;
 mod compression;
 mod eviction;

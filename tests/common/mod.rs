@@ -13,9 +13,11 @@
 //! - `BASALT_TEST_BALANCE=shuffle` moves slots and connections between shards constantly. By default they do not move.
 #![allow(dead_code, unused_imports)] // each suite uses a part
 
+pub(crate) mod bloom;
 pub(crate) mod conn;
 pub(crate) mod contents;
 pub(crate) mod link;
+mod modules;
 pub(crate) mod node;
 pub(crate) mod proc;
 pub(crate) mod sentinels;
@@ -24,6 +26,7 @@ mod skip;
 
 pub(crate) use conn::{Conn, Reply};
 pub(crate) use link::Link;
+pub(crate) use modules::Module;
 pub(crate) use node::{Kind, Node};
 pub(crate) use sentinels::Sentinels;
 pub(crate) use server::{Flavour, Launch, Server, free_port};

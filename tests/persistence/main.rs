@@ -12,6 +12,7 @@ mod generator;
 #[path = "../replication/support/mod.rs"]
 mod support;
 
+mod bloom;
 mod crash;
 mod durability;
 mod exchange;

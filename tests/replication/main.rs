@@ -9,6 +9,7 @@ mod families;
 #[allow(dead_code)]
 mod generator;
 
+mod bloom;
 mod busy_scripts;
 mod damage;
 mod deployed;

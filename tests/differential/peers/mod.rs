@@ -3,6 +3,7 @@
 //! A family's rules are in `families/`, where the replication suite finds them too. Each family runs with one shard in
 //! RESP2 and with two shards in RESP3. Values are compared by reading them, because the peers' digests differ.
 
+mod bloom;
 mod events;
 
 use crate::common::Kind;
