@@ -19,6 +19,7 @@ pub(crate) mod hash;
 pub(crate) mod hyperloglog;
 pub(crate) mod identity;
 pub(crate) mod introspect;
+pub(crate) mod json;
 pub(crate) mod keys;
 pub(crate) mod left_out;
 pub(crate) mod list;

@@ -10,6 +10,7 @@ use sha1::{Digest as _, Sha1};
 use crate::keyspace::{Kind, StrRef, ValueRef};
 use crate::types::bloom::Bloom;
 use crate::types::hash::compact;
+use crate::types::json::Json;
 use crate::types::list::{Side, compact as compact_list};
 use crate::types::numbers;
 use crate::types::set::SetRef;
@@ -123,6 +124,9 @@ fn mix_value(digest: &mut Digest, value: ValueRef<'_>) {
             hash.iter().for_each(|pair| mix_hash_field(digest, pair.field(), pair.value(), pair.expire_at_ms().into()));
         }
         ValueRef::Object(Object::Stream(stream)) => mix_stream(digest, stream),
+        // Redis digests only the type of a document, so its result differs.
+        ValueRef::Packed(Kind::Json, bytes) => digest.mix(&Json::Packed(bytes).to_text()),
+        ValueRef::Object(Object::Json(document)) => digest.mix(&document.root().to_text()),
         ValueRef::Object(Object::Bloom(filter)) => mix_bloom(digest, filter),
     }
 }

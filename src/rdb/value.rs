@@ -67,7 +67,7 @@ pub(crate) fn type_of(value: ValueRef<'_>) -> u8 {
         ValueRef::Object(Object::Zset(_)) => zset::ZSET_2,
         ValueRef::Packed(Kind::Set, bytes) => set::type_of_packed(bytes),
         ValueRef::Packed(Kind::Hash, bytes) => hash::type_of_packed(bytes),
-        ValueRef::Object(module_object!()) => module::TYPE,
+        ValueRef::Packed(Kind::Json, _) | ValueRef::Object(module_object!()) => module::TYPE,
         ValueRef::Packed(kind @ never_packed!(), _) => {
             unreachable!("no packed form of a {}", kind.name())
         }
@@ -97,7 +97,7 @@ pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
         ValueRef::Object(Object::Set(set)) => set::write(out, set, compression),
         ValueRef::Object(Object::Hash(hash)) => hash::write(out, hash, compression),
         ValueRef::Object(Object::Stream(stream)) => stream::write(out, stream, compression),
-        ValueRef::Object(module_object!()) => module::write(out, value, compression),
+        ValueRef::Packed(Kind::Json, _) | ValueRef::Object(module_object!()) => module::write(out, value, compression),
     }
 }
 

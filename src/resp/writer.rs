@@ -372,12 +372,20 @@ impl<'a> Writer<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
+        self.bulk_with(bytes.len(), |buf| buf.extend_from_slice(bytes));
+    }
+
+    /// Writes a bulk string whose content `append` adds to the buffer. It must add exactly `len` bytes.
+    #[inline(always)]
+    pub fn bulk_with(&mut self, len: usize, append: impl FnOnce(&mut Vec<u8>)) {
         if self.room().is_none() {
             return;
         }
-        self.out.reserve(bytes.len() + BULK_FRAME_BYTES);
-        self.header(b'$', bytes.len() as i64);
-        self.out.buf.extend_from_slice(bytes);
+        self.out.reserve(len + BULK_FRAME_BYTES);
+        self.header(b'$', len as i64);
+        let end = self.out.buf.len() + len;
+        append(&mut self.out.buf);
+        debug_assert_eq!(self.out.buf.len(), end);
         self.out.buf.extend_from_slice(b"\r\n");
     }
 

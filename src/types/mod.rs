@@ -19,6 +19,7 @@ pub(crate) mod geo;
 pub(crate) mod glob;
 pub(crate) mod hash;
 pub(crate) mod hll;
+pub(crate) mod json;
 pub(crate) mod lazy_free;
 pub(crate) mod list;
 pub(crate) mod long_double;

@@ -3,6 +3,7 @@
 
 use super::bloom::{self, Bloom};
 use super::hash::{self, Hash};
+use super::json::Document as Json;
 use super::list::{self, List};
 use super::set::{self, Set};
 use super::stream::{self, Stream};
@@ -42,6 +43,7 @@ kinds! {
     Zset = "zset",
     Hash = "hash",
     Stream = "stream",
+    Json = "ReJSON-RL",
     Bloom = "MBbloom--",
 }
 
@@ -55,14 +57,14 @@ macro_rules! never_packed {
 /// A pattern for the kinds that are module types in Redis. They share a type number and an RDB type byte.
 macro_rules! module_kind {
     () => {
-        $crate::types::Kind::Bloom
+        $crate::types::Kind::Json | $crate::types::Kind::Bloom
     };
 }
 
 /// A pattern for the objects of the kinds in `module_kind!()`.
 macro_rules! module_object {
     () => {
-        $crate::types::Object::Bloom(_)
+        $crate::types::Object::Json(_) | $crate::types::Object::Bloom(_)
     };
 }
 
@@ -116,6 +118,7 @@ pub enum Object {
     Zset(Zset),
     Hash(Hash),
     Stream(Stream),
+    Json(Json),
     Bloom(Bloom),
 }
 
@@ -181,7 +184,7 @@ macro_rules! collections {
     };
 }
 
-collections! { List Set Zset Hash Stream Bloom }
+collections! { List Set Zset Hash Stream Json Bloom }
 
 impl std::fmt::Debug for Object {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -191,8 +194,8 @@ impl std::fmt::Debug for Object {
 
 impl Object {
     /// Defragments the object by reallocating parts that are on mostly empty allocator pages. Sets, hashes and sorted
-    /// sets move a few elements per call. A list is moved in one call, unless it is very large. A stream is never
-    /// moved.
+    /// sets move a few elements per call. A list is moved in one call, unless it is very large. A stream or a
+    /// large JSON document is never moved.
     ///
     /// Returns the position for the next call. Pass 0 to start a pass; a result of 0 means that the pass is complete.
     pub fn relocate(&mut self, position: u64, moves: &mut DefragStats) -> u64 {
@@ -201,7 +204,7 @@ impl Object {
             Object::Set(set) => set.relocate(position, moves),
             Object::Zset(zset) => zset.relocate(position, moves),
             Object::Hash(hash) => hash.relocate(position, moves),
-            Object::Stream(_) => 0,
+            Object::Stream(_) | Object::Json(_) => 0,
             Object::Bloom(filter) => filter.relocate(position, moves),
         }
     }
@@ -224,6 +227,7 @@ pub fn packed_encoding(kind: Kind, bytes: &[u8]) -> &'static str {
         Kind::Set => set::compact::encoding(bytes),
         Kind::Hash if hash::compact::keeps_expiries(bytes) => "listpackex",
         Kind::Hash | Kind::List | Kind::Zset => "listpack",
+        Kind::Json => "raw",
         never_packed!() => unreachable!("a {} has no packed encoding", kind.name()),
     }
 }

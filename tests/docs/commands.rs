@@ -26,6 +26,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("stream", "Streams"),
     ("geo", "Geospatial indices"),
     ("hyperloglog", "HyperLogLog"),
+    ("json", "JSON"),
     ("bloom", "Bloom filters"),
     ("pubsub", "Pub/sub"),
     ("transactions", "Transactions"),

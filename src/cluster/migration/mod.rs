@@ -45,6 +45,7 @@ mod feed;
 mod inherited;
 mod intake;
 mod job;
+mod json;
 pub(crate) mod redis;
 pub(crate) mod requests;
 pub(crate) mod status;

@@ -3,12 +3,14 @@
 //! A string becomes SET and a small collection RESTORE. A large collection is sent in pieces, so that neither node
 //! stalls.
 
+use super::json::{self, Written};
 use crate::journal::log::LogBatch;
 use crate::rdb::{self, Compression};
 use crate::resp::{DoubleText, OwnedArgs};
 use crate::types::Object;
 use crate::types::bloom::{Bloom, HEADER_ITERATOR};
 use crate::types::hash::{Hash, compact};
+use crate::types::json::Pieces;
 use crate::types::list::Side;
 use crate::types::value::{Kind, StrRef, ValueRef};
 
@@ -25,7 +27,8 @@ pub(super) fn write_key(
     value: ValueRef<'_>,
     expire_at_ms: Option<u64>,
 ) -> Option<CollectionSnapshot> {
-    let freeze = |object: Object| CollectionSnapshot { db, key: key.into(), object, expire_at_ms, cursor: 0 };
+    let freeze =
+        |object: Object| CollectionSnapshot { db, key: key.into(), object, expire_at_ms, cursor: 0, pieces: None };
     let mut set = |text: &[u8]| match expire_at_ms {
         None => out.words(db, &[b"SET", key, text]),
         Some(at_ms) => {
@@ -65,6 +68,8 @@ pub(super) struct CollectionSnapshot {
     expire_at_ms: Option<u64>,
     /// The position of the next piece: a list index, a rank, a scan cursor or an iterator of BF.SCANDUMP.
     cursor: u64,
+    /// The position in a JSON document.
+    pieces: Option<Pieces>,
 }
 
 impl CollectionSnapshot {
@@ -74,7 +79,7 @@ impl CollectionSnapshot {
 
     /// Appends the next piece, and the expiry after the last one. Returns whether more pieces remain.
     pub(super) fn write_piece(&mut self, out: &mut LogBatch) -> bool {
-        let CollectionSnapshot { db, ref key, ref object, expire_at_ms, ref mut cursor } = *self;
+        let CollectionSnapshot { db, ref key, ref object, expire_at_ms, ref mut cursor, ref mut pieces } = *self;
         let mut command = OwnedArgs::default();
         let mut begin = |name: &[u8]| [name, key].into_iter().for_each(|word| command.push(word));
         let mut expiries = LogBatch::default();
@@ -114,6 +119,14 @@ impl CollectionSnapshot {
                 *cursor = set.scan(*cursor, PIECE_ELEMENTS, |member| command.push(member));
                 *cursor != 0
             }
+            Object::Json(document) => match json::write_piece(out, db, key, document.root(), pieces) {
+                Written::More => return true,
+                Written::Last => false,
+                Written::Unsuitable => {
+                    write_restore(out, db, key, ValueRef::Object(object), expire_at_ms);
+                    return false;
+                }
+            },
             Object::Bloom(filter) => {
                 begin(b"BF.LOADCHUNK");
                 push_filter_chunk(&mut command, filter, cursor)

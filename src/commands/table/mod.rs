@@ -17,6 +17,7 @@ mod generic;
 mod geo;
 mod hash;
 mod hyperloglog;
+mod json;
 mod list;
 mod pubsub;
 mod scripting;
@@ -43,6 +44,7 @@ const GROUPS: &[&[Command]] = &[
     geo::COMMANDS,
     hyperloglog::COMMANDS,
     bloom::COMMANDS,
+    json::COMMANDS,
     generic::COMMANDS,
     connection::COMMANDS,
     transactions::COMMANDS,

@@ -97,6 +97,7 @@ encodings! {
         PackedSet(Set) = 5,
         PackedZset(Zset) = 6,
         PackedHash(Hash) = 7,
+        PackedJson(Json) = 15,
     }
     objects {
         List = 8,
@@ -105,6 +106,7 @@ encodings! {
         Hash = 11,
         Stream = 12,
         Bloom = 14,
+        Json = 16,
     }
 }
 

@@ -13,6 +13,7 @@ use super::record::{Access, Record, RecordFormat, write_head};
 use super::string::{self, Compression};
 use super::{Dialect, Reason, hash, length, module, packed_write, set, stream};
 use crate::types::hash::{Hash, compact as compact_hash};
+use crate::types::json::Json;
 use crate::types::lazy_free;
 use crate::types::list::{List, Side, compact as compact_list};
 use crate::types::set::{Set, SetRef};
@@ -295,6 +296,7 @@ pub fn unpacked(kind: Kind, bytes: &[u8], encodings: &Encodings) -> Object {
         Kind::Set => Object::Set(Set::from_compact(bytes)),
         Kind::Zset => Object::Zset(Zset::from_compact(bytes)),
         Kind::Hash => Object::Hash(Hash::from_compact(bytes)),
+        Kind::Json => Object::Json(Json::Packed(bytes).into()),
         never_packed!() => unreachable!("no packed form of a {}", kind.name()),
     }
 }

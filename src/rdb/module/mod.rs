@@ -7,13 +7,15 @@
 
 mod bloom;
 mod items;
+mod json;
 
 pub use items::ModuleId;
 use items::{ItemReader, ItemWriter};
 
 use super::{Compression, Reason, SplitMode, string};
 use crate::types::Object;
-use crate::types::value::{Value, ValueRef};
+use crate::types::json::Json;
+use crate::types::value::{Kind, Value, ValueRef};
 
 /// The type byte of module keys.
 pub(super) const TYPE: u8 = 7;
@@ -23,12 +25,13 @@ pub(super) const OLD_TYPE: u8 = 6;
 /// A module type that Basalt has built in.
 #[derive(Clone, Copy)]
 enum BuiltIn {
+    Json,
     Bloom,
 }
 
 impl BuiltIn {
     fn of(id: ModuleId) -> Result<BuiltIn, Reason> {
-        let types = [(bloom::ID, BuiltIn::Bloom)];
+        let types = [(json::ID, BuiltIn::Json), (bloom::ID, BuiltIn::Bloom)];
         let found = types.into_iter().find(|(known, _)| known.with_version(id.version()) == id);
         found.map(|(_, built_in)| built_in).ok_or(Reason::ModuleKey(id))
     }
@@ -38,6 +41,8 @@ impl BuiltIn {
 pub(super) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compression) {
     let out = &mut ItemWriter(out);
     match value {
+        ValueRef::Packed(Kind::Json, bytes) => json::write(out, Json::Packed(bytes), compression),
+        ValueRef::Object(Object::Json(document)) => json::write(out, document.root(), compression),
         ValueRef::Object(Object::Bloom(filter)) => bloom::write(out, filter, compression),
         _ => unreachable!("not a value of a module type"),
     }
@@ -54,6 +59,7 @@ pub(super) fn skip(input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reaso
 pub(super) fn read(input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
     let mut items = ItemReader::open(input, max_string_bytes)?;
     let value = match BuiltIn::of(items.id())? {
+        BuiltIn::Json => json::read(&mut items)?,
         BuiltIn::Bloom => Value::Object(Box::new(Object::Bloom(bloom::read(&mut items)?))),
     };
     items.end().map(|()| value)
@@ -68,6 +74,7 @@ pub(super) fn is_part(kind: u8, mut value: &[u8]) -> bool {
 pub(super) fn append(object: &mut Object, mut part: &[u8], max_string_bytes: u64) -> Result<(), Reason> {
     let mut items = ItemReader::open(&mut part, max_string_bytes)?;
     match (BuiltIn::of(items.id())?, object) {
+        (BuiltIn::Json, Object::Json(document)) => json::append(document, &mut items)?,
         (BuiltIn::Bloom, Object::Bloom(filter)) => bloom::append(filter, &mut items)?,
         _ => return Err(Reason::OrphanPart),
     }
@@ -77,6 +84,7 @@ pub(super) fn append(object: &mut Object, mut part: &[u8], max_string_bytes: u64
 /// Returns whether an object of a module type is large enough to be written in pieces.
 pub(super) fn is_large(object: &Object) -> bool {
     match object {
+        Object::Json(document) => json::is_large(document),
         Object::Bloom(filter) => bloom::is_large(filter),
         _ => unreachable!("not an object of a module type"),
     }
@@ -84,6 +92,7 @@ pub(super) fn is_large(object: &Object) -> bool {
 
 /// The position of the writer of a large value.
 pub(super) enum Cursor {
+    Json(json::Cursor),
     Bloom(bloom::Cursor),
 }
 
@@ -91,6 +100,7 @@ impl Cursor {
     /// Returns the position at the start of an object of a module type.
     pub(super) fn new(object: &Object) -> Cursor {
         match object {
+            Object::Json(_) => Cursor::Json(json::Cursor::default()),
             Object::Bloom(_) => Cursor::Bloom(bloom::Cursor::default()),
             _ => unreachable!("not an object of a module type"),
         }
@@ -101,6 +111,10 @@ impl Cursor {
     pub(super) fn step(&mut self, out: &mut Vec<u8>, object: &Object, mode: SplitMode, budget: usize) -> bool {
         let out = &mut ItemWriter(out);
         match (self, object) {
+            (Cursor::Json(cursor), Object::Json(document)) => match mode {
+                SplitMode::Whole => cursor.continue_record(out, document.root(), budget),
+                SplitMode::Parts => cursor.write_part(out, document.root(), budget),
+            },
             (Cursor::Bloom(cursor), Object::Bloom(filter)) => match mode {
                 SplitMode::Whole => cursor.continue_record(out, filter, budget),
                 SplitMode::Parts => cursor.write_part(out, filter, budget),

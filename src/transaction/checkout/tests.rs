@@ -83,6 +83,7 @@ impl CallGenerator<'_> {
             }
             (_, "id" | "stream-id" | "last-id" | "lastid" | "threshold") => self.one_of(&["0", "1-1", ">", "9-9"]),
             (_, "min" | "max" | "start" | "end" | "stop") => self.one_of(&["0", "1", "-1", "-", "+", "[a", "9"]),
+            (_, "path") => self.one_of(&["$", "$.*", ".a"]),
             (_, "error_rate") => "0.1".to_owned(),
             (_, "encoding") => self.one_of(&["u8", "i4"]),
             (_, "numfields" | "min-idle-time") => self.one_of(&["1", "2"]),
@@ -150,6 +151,7 @@ impl Shards {
                 (_, Group::List) => self.prepare(&["rpush", key, "0", "1", &large, &words[0]]),
                 (_, Group::Set) => self.prepare(&["sadd", key, "0", "1", &large, &words[0]]),
                 (_, Group::Hash) => self.prepare(&["hset", key, "0", "1", &large, "1", &words[0], "2"]),
+                (_, Group::Json) => self.prepare(&["json.set", key, "$", r#"{"a":[1],"n":1,"t":true}"#]),
                 (_, Group::Bloom) => self.prepare(&["bf.add", key, "0"]),
                 (_, Group::HyperLogLog) => self.prepare(&["pfadd", key, "0", &words[0]]),
                 (_, Group::SortedSet | Group::Geo) => {

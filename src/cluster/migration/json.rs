@@ -1,0 +1,55 @@
+//! Serialises a large JSON document as the commands that rebuild it piece by piece, on Basalt or on Redis.
+
+use crate::journal::log::LogBatch;
+use crate::types::json::path::{MAX_PATH_BYTES, write_step};
+use crate::types::json::{Document, Json, MAX_DEPTH, Piece, Pieces, Type};
+
+/// The result of writing one piece.
+pub(super) enum Written {
+    More,
+    Last,
+    /// Commands cannot express the piece, so the document must be sent as a whole.
+    Unsuitable,
+}
+
+/// Appends the commands for the next piece of `root`. `pieces` is `None` at first.
+pub(super) fn write_piece(
+    out: &mut LogBatch,
+    db: usize,
+    key: &[u8],
+    root: Json<'_>,
+    pieces: &mut Option<Pieces>,
+) -> Written {
+    let pieces = pieces.get_or_insert_with(|| {
+        out.words(db, &[b"JSON.SET", key, b"$", &root.empty_text()]);
+        Pieces::new(root)
+    });
+    match pieces.next() {
+        Some(piece) => write_commands(out, db, key, &piece).map_or(Written::Unsuitable, |()| Written::More),
+        None => Written::Last,
+    }
+}
+
+fn write_commands(out: &mut LogBatch, db: usize, key: &[u8], piece: &Piece<'_>) -> Option<()> {
+    let mut path = b"$".to_vec();
+    let extend = |path: &mut Vec<u8>, step| (write_step(path, step) && path.len() <= MAX_PATH_BYTES).then_some(());
+    piece.path().try_for_each(|step| extend(&mut path, step))?;
+    let text = piece.to_text();
+    if piece.kind() == Type::String {
+        out.words(db, &[b"JSON.STRAPPEND", key, &path, &text]);
+        return Some(());
+    }
+    let entries = Document::parse(str::from_utf8(&text).ok()?, MAX_DEPTH.checked_sub(piece.depth())?, None).ok()?;
+    if piece.kind() == Type::Array {
+        let values: Vec<_> = entries.root().entries().map(|(_, value)| value.to_text()).collect();
+        let head = [&b"JSON.ARRAPPEND"[..], key, &path];
+        out.words(db, &head.into_iter().chain(values.iter().map(Vec::as_slice)).collect::<Vec<_>>());
+        return Some(());
+    }
+    entries.root().entries().try_for_each(|(name, value)| {
+        let mut path = path.clone();
+        extend(&mut path, Ok(name))?;
+        out.words(db, &[b"JSON.SET", key, &path, &value.to_text()]);
+        Some(())
+    })
+}

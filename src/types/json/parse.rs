@@ -1,0 +1,133 @@
+//! Parses JSON text with `serde_json`, straight into a document. Its error messages are also those of Redis.
+
+use std::fmt;
+
+use serde_core::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+
+use super::{Builder, Built, Document, MAX_DEPTH, Number, Precision, Type};
+
+impl Document {
+    /// Parses a value that nests at most `max_depth` arrays and objects. With a `precision`, each array's numbers are
+    /// rounded to it, up to the first entry of another type.
+    pub(crate) fn parse(text: &str, max_depth: usize, precision: Option<Precision>) -> serde_json::Result<Document> {
+        let mut builder = Builder::new(max_depth);
+        let mut parser = serde_json::Deserializer::from_str(text);
+        if max_depth > MAX_DEPTH {
+            parser.disable_recursion_limit();
+        }
+        let root = Value { builder: &mut builder, precision, is_rounded: &mut false }.deserialize(&mut parser)?;
+        parser.end()?;
+        builder.finish(root).map_err(Error::custom)
+    }
+}
+
+/// Builds the next value of the text.
+struct Value<'a> {
+    builder: &'a mut Builder,
+    precision: Option<Precision>,
+    /// Whether a number is rounded. A value of another type clears it.
+    is_rounded: &'a mut bool,
+}
+
+impl<'a> Value<'a> {
+    #[inline]
+    fn number<E: Error>(self, number: Number) -> Result<Built, E> {
+        let Some(precision) = self.precision.filter(|_| *self.is_rounded) else {
+            return Ok(self.builder.number(number));
+        };
+        match Number::float(precision.round(number.as_f64())) {
+            Some(rounded) => Ok(self.builder.number(rounded)),
+            None => Err(E::custom(format_args!("value out of range for {}", precision.name()))),
+        }
+    }
+
+    #[inline]
+    fn no_number(self) -> &'a mut Builder {
+        *self.is_rounded = false;
+        self.builder
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Value<'_> {
+    type Value = Built;
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Built, D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Value<'_> {
+    type Value = Built;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Built, E> {
+        Ok(self.no_number().null())
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Built, E> {
+        Ok(self.no_number().bool(value))
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Built, E> {
+        self.number(Number::Int(number))
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Built, E> {
+        self.number(number.into())
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<Built, E> {
+        self.number(Number::Float(number))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Built, E> {
+        Ok(self.no_number().string(text))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Built, A::Error> {
+        let (precision, builder, is_rounded) = (self.precision, self.no_number(), &mut true);
+        let mut array = builder.open(Type::Array).map_err(Error::custom)?;
+        while let Some(value) = entries.next_element_seed(Value { builder, precision, is_rounded })? {
+            builder.end_entry(&mut array, value);
+        }
+        Ok(builder.close(array))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Built, A::Error> {
+        let (precision, builder, is_rounded) = (self.precision, self.no_number(), &mut false);
+        let mut object = builder.open(Type::Object).map_err(Error::custom)?;
+        while entries.next_key_seed(MemberName(builder))?.is_some() {
+            let value = entries.next_value_seed(Value { builder, precision, is_rounded })?;
+            builder.end_entry(&mut object, value);
+        }
+        Ok(builder.close(object))
+    }
+}
+
+/// Builds the name of the next member.
+struct MemberName<'a>(&'a mut Builder);
+
+impl<'de> DeserializeSeed<'de> for MemberName<'_> {
+    type Value = ();
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        parser.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for MemberName<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the name of a member")
+    }
+
+    fn visit_str<E: Error>(self, name: &str) -> Result<(), E> {
+        self.0.name(name).map_err(E::custom)
+    }
+}
