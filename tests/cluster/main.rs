@@ -7,6 +7,7 @@ mod bloom;
 mod create;
 mod empty_primary;
 mod failover;
+mod json;
 mod lost_slots;
 mod migration;
 mod migration_redis;

@@ -12,6 +12,7 @@ mod compression;
 mod eviction;
 mod expiry_memory;
 mod info_counters;
+mod json;
 mod keyspace_events;
 mod long_scripts;
 mod migrate;

@@ -20,6 +20,7 @@ mod faults;
 mod files;
 mod functions;
 mod info;
+mod json;
 mod loading;
 mod overlapping;
 mod restart;

@@ -20,6 +20,7 @@ mod failover;
 mod following;
 mod import_mode;
 mod interrupted_loads;
+mod json;
 mod links;
 mod matrix;
 mod member_expiry;

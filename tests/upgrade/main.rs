@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `v1` | 1 | 87393bf |
 //! | `v1-group` | 1 of `group.state` | the one that added the folder |
+//! | `v1-modules` | 1, with JSON documents and Bloom filters | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commit and runs the tests that need its binary.
@@ -22,6 +23,7 @@ mod support;
 mod files;
 mod group;
 mod library_paths;
+mod modules;
 mod replication;
 
 use std::fs;

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, config, cluster, sentinels and group. The default is all of them.
+The parts are data, config, cluster, sentinels, group and modules. The default is all of them.
 Run it with the first build of a new format version. The folders of earlier versions never change.
 """
 
@@ -259,6 +259,28 @@ def record_group(stack: ExitStack, out: Path) -> None:
             shutil.copy(member.folder / name, out / f"member-{number}.{name}")
 
 
+def record_modules(stack: ExitStack, out: Path) -> None:
+    """Records a snapshot with JSON documents and Bloom filters."""
+    node = Node(stack, 0, "shards 2\nshards-active 2\nenable-debug-command yes")
+    small = {"z": [1, 2.0, -0.1, 2**64 - 1, None, True], " a": {"": "\x01\n"}}
+    medium = {"object": {f"k{n}": n for n in range(300)}, "array": [small] * 200}
+    for key, document in (("small", small), ("medium", medium), ("large", {**medium, "string": "abc" * 22_000})):
+        node.call("JSON.SET", key, "$", json.dumps(document))
+    node.run(f"""
+        PEXPIREAT small {FUTURE_MS}
+        BF.INSERT scaled CAPACITY 2 ERROR 0.001 EXPANSION 3 ITEMS a b c d e f g h i
+        BF.INSERT fixed CAPACITY 100 NONSCALING ITEMS a b
+        SAVE
+    """)
+    shutil.copy(node.folder / "dump.rdb", out / "modules.rdb")
+    checks = ["DEBUG DIGEST", "PEXPIRETIME small", "JSON.GET small", "JSON.STRLEN large $.string"]
+    for key in ("medium", "large"):
+        checks += [f"JSON.GET {key} $.array[-1]", f"JSON.OBJLEN {key} $.object"]
+    for key in ("scaled", "fixed"):
+        checks += [f"BF.MEXISTS {key} a b i x y", f"BF.INFO {key} CAPACITY", f"BF.CARD {key}"]
+    (out / "modules.json").write_text(answers(node, checks))
+
+
 def main() -> None:
     parts = {
         "data": record_data,
@@ -266,6 +288,7 @@ def main() -> None:
         "cluster": record_cluster,
         "sentinels": record_sentinels,
         "group": record_group,
+        "modules": record_modules,
     }
     if len(sys.argv) < 3 or not set(sys.argv[3:]) <= set(parts):
         sys.exit(__doc__)

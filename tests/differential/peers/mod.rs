@@ -5,6 +5,7 @@
 
 mod bloom;
 mod events;
+mod json;
 
 use crate::common::Kind;
 use crate::families;

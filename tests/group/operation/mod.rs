@@ -3,6 +3,7 @@
 mod access;
 mod forming;
 mod hand_over;
+mod json;
 mod members;
 mod moving;
 mod restarts;
