@@ -148,8 +148,7 @@ fn searched_positions(start: i64, stop: i64, len: usize) -> Range<usize> {
 /// Returns the first of `positions` that holds `wanted`, or -1.
 fn find(array: Json<'_>, positions: Range<usize>, wanted: Json<'_>, budget: &mut Budget) -> Result<i64, Error> {
     for (position, (_, element)) in positions.clone().zip(array.entries_from(positions.start)) {
-        budget.spend_on_comparison(element, wanted)?;
-        if element.equals(wanted) {
+        if budget.equal(element, wanted)? {
             return Ok(position as i64);
         }
     }

@@ -135,14 +135,15 @@ pub(crate) fn mget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let keys = || args.iter_from(1).take(args.len() - 2);
     keys().for_each(|key| drop(read(&mut ctx.keys, key)));
     let path = parse_path(args.get(args.len() - 1)).ok();
-    let mut found = Vec::with_capacity(keys().len());
+    let (mut found, mut seen) = (Vec::with_capacity(keys().len()), HashSet::with_capacity(keys().len()));
     let (mut budget, mut reply_bytes, mut root_bytes) = (limits.budget(0), 0, 0);
     for key in keys() {
         let (Some(path), Some(root)) = (&path, ctx.keys.peek_collection(key).map(root_of)) else {
             found.push(None);
             continue;
         };
-        budget.allow(root.text_len());
+        budget.allow(if seen.insert(key) { root.text_len() } else { 0 });
+        budget.allow_lookups(path);
         let values = if path.is_legacy() {
             path.first(root, &mut budget)?.map(|value| [value].into_iter().collect())
         } else {

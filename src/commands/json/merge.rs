@@ -8,8 +8,8 @@ use crate::resp::Args;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Document, Edits, Json, Location, Type};
 
-/// The work for each member of a merge patch: one lookup and one edit.
-const STEPS_PER_MERGED_MEMBER: usize = 8;
+/// The work for one edit, which also bounds the memory that the edits take.
+const STEPS_PER_EDIT: usize = 8;
 
 /// `JSON.MERGE key path value`
 pub(crate) fn merge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
@@ -32,7 +32,11 @@ pub(crate) fn merge(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn merge_into(mut draft: Draft<'_>, path: &Path<'_>, patch: Json<'_>) -> Result<Change, Error> {
     let (limits, depth, fresh) = (draft.limits, patch.depth(), Document::without_nulls(patch));
+    let mut is_first = true;
     let results = draft.update_each(path, |old, location, edits, budget| {
+        if std::mem::take(&mut is_first) {
+            budget.allow_merge(patch);
+        }
         limits.check_depth(location.len(), depth)?;
         edits.count_as_change();
         plan_merge(old, patch, fresh.root(), &mut Location::from_slice(location), edits, budget).map(Some)
@@ -56,7 +60,8 @@ fn plan_merge<'e>(
     }
     let mut fresh_members = fresh.entries();
     for (name, patch) in patch.entries() {
-        budget.spend(STEPS_PER_MERGED_MEMBER)?;
+        budget.spend_on_lookup(old)?;
+        budget.spend(STEPS_PER_EDIT)?;
         let fresh = if patch.kind() == Type::Null { None } else { fresh_members.next() };
         match (old.member(&name), fresh) {
             (None, None) => {}

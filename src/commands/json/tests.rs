@@ -83,3 +83,23 @@ fn a_document_keeps_its_expiry_while_it_grows_and_shrinks() {
     assert_eq!((text(&mut node, "k"), ask(&mut node, "ttl k")), ("[1,1235]".into(), ":100~".into()));
     assert_eq!(ask(&mut node, "json.debug memory k"), ":9~");
 }
+
+/// Finding a member in a packed object passes over those before it, so many members cost more than their number.
+#[test]
+fn lookups_and_repeated_keys_count_towards_the_work_limit() {
+    const TOO_MUCH: &str = "-ERR the path needs too much work for a document of this size~";
+    let object = |names: &mut dyn Iterator<Item = usize>| {
+        format!("{{{}}}", names.map(|name| format!("\"{name}\":0")).collect::<Vec<_>>().join(","))
+    };
+    let (mut node, pad) = (Node::new(), "x".repeat(7000));
+    let (forward, backward) = (object(&mut (0..20)), object(&mut (0..20).rev()));
+    let [forward, backward] = [forward, backward].map(|object| object.replace('}', &format!(",\"pad\":\"{pad}\"}}")));
+    ask(&mut node, &format!("json.set k $ [{}]", vec![forward; 200].join(",")));
+    ask(&mut node, &format!("json.arrappend k $ {backward}"));
+    assert_eq!(ask(&mut node, &format!("json.arrindex k . {backward}")), ":0~");
+    assert_eq!(ask(&mut node, &format!("json.get k $[?@!=$[-1]{}]", "||@!=$[-1]".repeat(40))), TOO_MUCH);
+    let patch = object(&mut (100..900)).replace(":0", ":null");
+    assert_eq!(ask(&mut node, &format!("json.merge k $[*] {patch}")), TOO_MUCH);
+    assert_eq!(ask(&mut node, &format!("json.merge k $[0] {patch}")), "+OK~");
+    assert_eq!(ask(&mut node, &format!("json.mget{} $[*].x", " k".repeat(800))), TOO_MUCH);
+}

@@ -218,6 +218,9 @@ fn expensive_paths_are_refused() {
     assert_eq!(count_matches("$[?@=~'^a{3}']", &long), Ok(1));
     assert_eq!(count_matches("$[?@=~'(a?){1000}b']", &long), Err(Overrun::Steps));
     assert_eq!(count_matches("$[?@=~'(a{1000}){1000}']", &long), Err(Overrun::Pattern));
+    let folded = |classes: usize| format!("$[?@=~'(?i){}']", "[ -\u{10ffff}]".repeat(classes));
+    assert_eq!(count_matches(&folded(1), &parse(r#"["a"]"#)), Ok(1));
+    assert_eq!(count_matches(&folded(100), &parse(r#"["a"]"#)), Err(Overrun::Steps));
     assert!(Path::parse(&format!("$[?{}1{}]", "(".repeat(100_000), ")".repeat(100_000))).is_err());
 }
 

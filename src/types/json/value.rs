@@ -120,24 +120,6 @@ impl<'a> Json<'a> {
     pub(crate) fn depth(self) -> usize {
         usize::from(self.kind().is_container()) + self.entries().map(|(_, value)| value.depth()).max().unwrap_or(0)
     }
-
-    /// Compares two values, ignoring the order of members. An integer never equals a float.
-    pub(crate) fn equals(self, other: Json<'_>) -> bool {
-        match self.kind() {
-            kind if kind != other.kind() => false,
-            Type::Null => true,
-            Type::Bool => self.as_bool() == other.as_bool(),
-            Type::Integer | Type::Float => self.as_number() == other.as_number(),
-            Type::String => self.text_len() == other.text_len() && self.as_str() == other.as_str(),
-            Type::Array => {
-                self.len() == other.len() && self.entries().zip(other.entries()).all(|((_, a), (_, b))| a.equals(b))
-            }
-            Type::Object => {
-                let has = |(name, value)| other.member(&name).is_some_and(|(_, found)| found.equals(value));
-                self.len() == other.len() && self.entries().all(has)
-            }
-        }
-    }
 }
 
 /// An iterator over the names and values in an array or object.

@@ -3,14 +3,15 @@
 //! Both predate RFC 9535 and differ from it, so no crate for that standard fits. Basalt accepts exactly Redis's syntax,
 //! because a Redis replica must understand every write. The manual lists it.
 
+mod budget;
 mod parse;
 mod pattern;
 mod select;
 
 use std::num::NonZeroUsize;
 
+pub(crate) use budget::{Budget, Overrun};
 pub(crate) use parse::SyntaxError;
-pub(crate) use select::{Budget, Overrun};
 use smallvec::SmallVec;
 
 use super::{Document, Name};

@@ -1,7 +1,11 @@
 //! The regular expressions of the filter operator `=~`. Matching takes linear time, and is charged to the query's budget.
 
+use std::convert::Infallible;
+
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{self, NFA};
+use regex_syntax::ast::{self, Ast, ClassSetItem, Flag};
+use regex_syntax::hir::translate::Translator;
 use regex_syntax::hir::{Hir, HirKind};
 
 use super::{Budget, Overrun};
@@ -17,6 +21,8 @@ const MAX_CACHED_PATTERNS: usize = 16;
 const STEPS_PER_PATTERN_BYTE: usize = 64;
 /// The bytes of a compiled pattern that cost one step to build.
 const COMPILED_BYTES_PER_STEP: usize = 8;
+/// The characters of a class that cost one step to make case-insensitive.
+const FOLDED_CHARACTERS_PER_STEP: usize = 4;
 /// The states that cost one step to advance by one byte.
 const STATES_PER_STEP: usize = 4;
 
@@ -52,9 +58,11 @@ fn compile(pattern: &[u8], budget: &mut Budget) -> Result<Option<Compiled>, Over
         return Err(Overrun::Pattern);
     }
     budget.spend(pattern.len() * STEPS_PER_PATTERN_BYTE)?;
-    let Some(syntax) = str::from_utf8(pattern).ok().and_then(|pattern| regex_syntax::parse(pattern).ok()) else {
-        return Ok(None);
-    };
+    let Ok(pattern) = str::from_utf8(pattern) else { return Ok(None) };
+    let Ok(parsed) = ast::parse::Parser::new().parse(pattern) else { return Ok(None) };
+    let Ok(folded_characters) = ast::visit(&parsed, Folding::default());
+    budget.spend(folded_characters / FOLDED_CHARACTERS_PER_STEP)?;
+    let Ok(syntax) = Translator::new().translate(pattern, &parsed) else { return Ok(None) };
     let config =
         NFA::config().nfa_size_limit(Some(MAX_COMPILED_BYTES)).which_captures(thompson::WhichCaptures::Implicit);
     let nfa = NFA::compiler().configure(config).build_from_hir(&syntax).map_err(|_| Overrun::Pattern)?;
@@ -62,6 +70,42 @@ fn compile(pattern: &[u8], budget: &mut Budget) -> Result<Option<Compiled>, Over
     let matcher = PikeVM::new_from_nfa(nfa).map_err(|_| Overrun::Pattern)?;
     let steps_per_byte = 1 + active_states(&syntax) / STATES_PER_STEP;
     Ok(Some(Compiled { cache: matcher.create_cache(), matcher, steps_per_byte }))
+}
+
+/// Finds an upper bound for the characters that are visited to make a pattern's classes case-insensitive.
+#[derive(Default)]
+struct Folding {
+    ignores_case: bool,
+    characters: usize,
+}
+
+impl ast::Visitor for Folding {
+    type Output = usize;
+    type Err = Infallible;
+
+    fn finish(self) -> Result<usize, Infallible> {
+        Ok(if self.ignores_case { self.characters } else { 0 })
+    }
+
+    fn visit_pre(&mut self, part: &Ast) -> Result<(), Infallible> {
+        let ignores_case = |flags: &ast::Flags| flags.flag_state(Flag::CaseInsensitive) == Some(true);
+        match part {
+            Ast::Flags(set) => self.ignores_case |= ignores_case(&set.flags),
+            Ast::Group(group) => self.ignores_case |= group.flags().is_some_and(ignores_case),
+            Ast::ClassUnicode(_) => self.characters += char::MAX as usize,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn visit_class_set_item_pre(&mut self, item: &ClassSetItem) -> Result<(), Infallible> {
+        self.characters += match item {
+            ClassSetItem::Empty(_) | ClassSetItem::Literal(_) | ClassSetItem::Union(_) => 0,
+            ClassSetItem::Range(range) => range.end.c as usize - range.start.c as usize,
+            _ => char::MAX as usize,
+        };
+        Ok(())
+    }
 }
 
 /// Estimates the states that can be active at the same time. A class has many states, but only one of them is active.

@@ -1,94 +1,16 @@
-//! Finds the values that a path selects, within a budget.
-//!
-//! The budget counts steps of some tens of nanoseconds. It depends only on the path and on the document's text, so a
-//! query that passes on one node passes on all.
+//! Finds the values that a path selects, within a [`Budget`].
 
 use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
+use super::budget::{Budget, MAX_MATCHES, Overrun};
 use super::pattern::Patterns;
 use super::{Condition, Operand, Operator, Path, Segment, Selector};
-use crate::types::json::packed::TREE_FROM_BYTES;
-use crate::types::json::{Json, Location, MAX_DEPTH, Type};
+use crate::types::json::{Json, Location, Type};
 
-/// The steps that a command may take on any document: a few tenths of a second.
-const BASE_STEPS: usize = 20_000_000;
-/// The further steps per byte of the document, which allow several passes over it.
-const STEPS_PER_BYTE: usize = 4;
-/// The bytes that one step searches.
-const SEARCHED_BYTES_PER_STEP: usize = 32;
-/// The most values that a path may select. It bounds the memory of a command.
-const MAX_MATCHES: usize = 5_000_000;
 /// The deepest recursion. A path needs one level for each level of the document, and so does each filter in it.
 const MAX_RECURSION: usize = 768;
-
-/// The limit that a query exceeds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Overrun {
-    Steps,
-    Matches,
-    Pattern,
-}
-
-impl std::fmt::Display for Overrun {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Overrun::Steps => f.write_str("the path needs too much work for a document of this size"),
-            Overrun::Matches => write!(f, "a path may select at most {MAX_MATCHES} values"),
-            Overrun::Pattern => f.write_str("the regular expression in the path is too large"),
-        }
-    }
-}
-
-/// The work that one command may still do on a document.
-pub(crate) struct Budget {
-    steps: usize,
-    matches: usize,
-}
-
-impl Budget {
-    /// For a command from a primary, which may have had no limit.
-    pub(crate) const UNLIMITED: Budget = Budget { steps: usize::MAX, matches: usize::MAX };
-
-    /// Returns the budget for a document and arguments that have `text_bytes` together.
-    pub(crate) fn new(text_bytes: usize) -> Budget {
-        Budget { steps: BASE_STEPS + STEPS_PER_BYTE * text_bytes, matches: MAX_MATCHES }
-    }
-
-    /// Extends the budget by one more document.
-    pub(crate) fn allow(&mut self, text_bytes: usize) {
-        self.steps = self.steps.saturating_add(STEPS_PER_BYTE * text_bytes);
-    }
-
-    /// Extends the budget by one more path, which is followed a few times to a single value.
-    pub(crate) fn allow_lookups(&mut self, path: &Path<'_>) {
-        self.allow(path.segments.len().min(MAX_DEPTH) * (2 + TREE_FROM_BYTES / SEARCHED_BYTES_PER_STEP));
-    }
-
-    #[inline]
-    pub(crate) fn spend(&mut self, steps: usize) -> Result<(), Overrun> {
-        self.steps = self.steps.checked_sub(steps).ok_or(Overrun::Steps)?;
-        Ok(())
-    }
-
-    /// Pays for finding or counting the entries of `container`, which passes over one packed value or run.
-    #[inline]
-    pub(crate) fn spend_on_lookup(&mut self, container: Json<'_>) -> Result<(), Overrun> {
-        self.spend(1 + container.text_len().min(TREE_FROM_BYTES) / SEARCHED_BYTES_PER_STEP)
-    }
-
-    /// Pays for comparing two values.
-    pub(crate) fn spend_on_comparison(&mut self, a: Json<'_>, b: Json<'_>) -> Result<(), Overrun> {
-        let (shorter, longer) = (a.text_len().min(b.text_len()), a.text_len().max(b.text_len()));
-        self.spend(match a.kind() {
-            kind if kind != b.kind() => 1,
-            // Each member of one object is looked up in the other.
-            Type::Array | Type::Object => shorter + longer.min(TREE_FROM_BYTES) / SEARCHED_BYTES_PER_STEP,
-            _ => 1 + longer / SEARCHED_BYTES_PER_STEP,
-        })
-    }
-}
 
 /// Why a search ends early.
 enum Stop {
@@ -177,8 +99,7 @@ impl<'a> Search<'a, '_> {
     fn follow(&mut self, segments: &[Segment<'_>], value: Json<'a>, found: Found<'_, 'a>) -> Result<(), Stop> {
         let Some((segment, rest)) = segments.split_first() else {
             if self.filters == 0 {
-                self.budget.matches = self.budget.matches.checked_sub(1).ok_or(Overrun::Matches)?;
-                self.budget.spend(self.location.len())?;
+                self.budget.spend_on_match(self.location.len())?;
             }
             return if found(value, &self.location) { Ok(()) } else { Err(Stop::Enough) };
         };
@@ -249,7 +170,7 @@ impl<'a> Search<'a, '_> {
         };
         for name in names {
             self.budget.spend_on_lookup(container)?;
-            self.budget.spend(name.escaped().len() / SEARCHED_BYTES_PER_STEP)?;
+            self.budget.spend_on_text(name.escaped().len())?;
             if let Some((position, entry)) = container.member(name) {
                 self.enter(position, entry, rest, found)?;
             }
@@ -325,7 +246,8 @@ impl<'a> Search<'a, '_> {
 
     /// Compares two values. For `!=`, it returns whether they are equal.
     fn holds(&mut self, a: Json<'_>, operator: Operator, b: Json<'_>) -> Result<bool, Overrun> {
-        self.budget.spend_on_comparison(a, b)?;
+        let is_text = (a.kind(), b.kind()) == (Type::String, Type::String);
+        self.budget.spend_on_text(if is_text { a.text_len() + b.text_len() } else { 0 })?;
         let order = || match (a.kind(), b.kind()) {
             (Type::Null, Type::Null) => Some(Ordering::Equal),
             (Type::Bool, Type::Bool) => a.as_bool().partial_cmp(&b.as_bool()),
@@ -333,13 +255,13 @@ impl<'a> Search<'a, '_> {
             _ => a.as_number()?.compare(b.as_number()?),
         };
         Ok(match operator {
-            Operator::Equal | Operator::NotEqual if a.kind().is_container() => a.equals(b),
+            Operator::Equal | Operator::NotEqual if a.kind().is_container() => self.budget.equal(a, b)?,
             Operator::Equal | Operator::NotEqual => order() == Some(Ordering::Equal),
             Operator::Less => order().is_some_and(Ordering::is_lt),
             Operator::LessOrEqual => order().is_some_and(Ordering::is_le),
             Operator::Greater => order().is_some_and(Ordering::is_gt),
             Operator::GreaterOrEqual => order().is_some_and(Ordering::is_ge),
-            Operator::Matches if (a.kind(), b.kind()) != (Type::String, Type::String) => false,
+            Operator::Matches if !is_text => false,
             Operator::Matches => {
                 let (text, pattern) = (a.as_str().unwrap_or_default(), b.as_str().unwrap_or_default());
                 self.patterns.is_match(&pattern, &text, self.budget)?
