@@ -32,6 +32,7 @@ mod random_repeats;
 mod recorded_replies;
 pub(crate) mod redaction;
 pub(crate) mod replication;
+mod room;
 pub(crate) mod scan_options;
 pub(crate) mod scratch;
 pub(crate) mod set;

@@ -37,5 +37,5 @@ pub(crate) mod stream;
 pub mod value;
 pub(crate) mod zset;
 
-pub use object::{Collection, Encodings, Kind, Object, packed_encoding};
-pub(crate) use object::{module_kind, module_object, never_packed};
+pub use object::{Collection, Encodings, Kind, MemoryLimit, Object, packed_encoding};
+pub(crate) use object::{Growth, module_kind, module_object, never_packed};

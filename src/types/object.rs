@@ -91,6 +91,23 @@ pub struct Encodings {
     pub stream_idempotency: stream::IdempotencyLimits,
     /// Not an encoding either, but decides the layout of a new Bloom filter.
     pub bloom: bloom::Settings,
+    pub memory: MemoryLimit,
+}
+
+/// The node's `maxmemory` settings, for commands that can ask for much memory at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryLimit {
+    /// In bytes, or 0 for no limit.
+    pub maxmemory: usize,
+    /// Whether the node evicts keys to stay within the limit.
+    pub evicts: bool,
+}
+
+/// The bytes that a change adds to a value, and the value's size afterwards.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    pub added_bytes: usize,
+    pub total_bytes: usize,
 }
 
 impl Default for Encodings {
@@ -106,6 +123,7 @@ impl Default for Encodings {
             stream: stream::BlockLimits::default(),
             stream_idempotency: stream::IdempotencyLimits::DEFAULT,
             bloom: bloom::Settings::DEFAULT,
+            memory: MemoryLimit::default(),
         }
     }
 }

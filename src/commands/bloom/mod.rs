@@ -13,17 +13,13 @@ pub(crate) use chunks::{loadchunk, scandump};
 pub(crate) use create::{insert, reserve};
 pub(crate) use describe::{card, debug, info};
 
+use super::room::Room;
 use super::{Ctx, Error, Outcome};
-use crate::base::memory;
 use crate::keyspace::{KeyView, WrongType};
 use crate::resp::{Args, Writer};
-use crate::types::bloom::{Bloom, Growth, Refusal, Settings};
-use crate::types::lazy_free;
+use crate::types::bloom::{Bloom, Refusal};
 use crate::types::value::{CollectionMut, CollectionRef};
 use create::Request;
-
-/// Growth up to this size is admitted like any other write: the node may exceed `maxmemory` by it for a moment.
-const MAX_UNCHECKED_BYTES: usize = 64 << 10;
 
 const NOT_FOUND: Error = Error::text("ERR not found");
 const TOO_LARGE: Error = Error::text("ERR filter would exceed the maximum size of 4000000000 bytes");
@@ -163,41 +159,6 @@ fn filter_for_write<'k>(keys: &'k mut KeyView<'_>, key: &[u8]) -> Result<Option<
         Some(CollectionMut::Full(filter)) => Ok(Some(filter)),
         Some(CollectionMut::Packed(_)) => Err(WrongType),
         None => Ok(None),
-    }
-}
-
-/// The memory that filters may take. One short command can ask for gigabytes, so the check of `maxmemory` before the
-/// command is not enough.
-#[derive(Clone, Copy)]
-enum Room {
-    Unlimited,
-    /// Other keys are evicted to make room, so the filter alone must fit in this many bytes.
-    AfterEviction(usize),
-    /// All used memory must fit in this many bytes.
-    WithoutEviction(usize),
-}
-
-impl Room {
-    #[inline]
-    fn of(ctx: &Ctx<'_>) -> Room {
-        let Settings { maxmemory, evicts, .. } = ctx.encodings.bloom;
-        match (maxmemory == 0 || ctx.keys.is_from_primary(), evicts) {
-            (true, _) => Room::Unlimited,
-            (false, true) => Room::AfterEviction(maxmemory),
-            (false, false) => Room::WithoutEviction(maxmemory),
-        }
-    }
-
-    fn allows(self, growth: Growth) -> bool {
-        match self {
-            _ if growth.added_bytes <= MAX_UNCHECKED_BYTES => true,
-            Room::Unlimited => true,
-            Room::AfterEviction(limit) => growth.total_bytes <= limit,
-            Room::WithoutEviction(limit) => {
-                let used = memory::used_bytes().saturating_sub(memory::uncounted_bytes() + lazy_free::all_bytes());
-                used + growth.added_bytes <= limit
-            }
-        }
     }
 }
 

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::*;
 use crate::commands::testing::Node;
 use crate::resp::{OwnedArgs, Proto};
+use crate::types::bloom::Settings;
 use crate::types::bloom::{MAX_BYTES, Outline};
 use crate::types::quote::split_quoted;
 
@@ -43,7 +43,7 @@ fn a_replica_ignores_its_own_settings() {
         ["bf.add k a", "bf.madd k a b", "bf.insert k nonscaling items a", "bf.reserve k 0.1 5", "bf.insert k i a"]
     {
         let (mut primary, mut replica) = (Node::new(), Node::new());
-        replica.encodings.bloom = Settings { error_rate: 0.2, capacity: 1, expansion: 0, ..Settings::DEFAULT };
+        replica.encodings.bloom = Settings { error_rate: 0.2, capacity: 1, expansion: 0 };
         replicate(&mut primary, &mut replica, line);
         replicate(&mut primary, &mut replica, "bf.madd k c d e f g h i");
         assert_eq!(primary.changes("bf.add k c") + primary.changes("bf.madd k d e"), 0);
@@ -54,7 +54,7 @@ fn a_replica_ignores_its_own_settings() {
 fn a_filter_that_exceeds_maxmemory_is_refused_and_not_logged() {
     for evicts in [false, true] {
         let (mut primary, mut replica) = (Node::new(), Node::new());
-        primary.encodings.bloom = Settings { maxmemory: 100_000, evicts, ..Settings::DEFAULT };
+        primary.encodings.memory = crate::types::MemoryLimit { maxmemory: 100_000, evicts };
         assert!(primary.ask("bf.reserve k 0.01 1000000").starts_with("-OOM"));
         assert!(primary.ask("bf.insert k capacity 1000000 items a").starts_with("-OOM"));
         let header = Outline::new(1_000_000, 0.01, 2, true).expect("valid parameters").encode();

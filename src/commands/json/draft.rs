@@ -3,8 +3,10 @@
 use std::cmp::Reverse;
 
 use super::{Limits, NO_KEY, PerMatch, WRONG_KEY_TYPE, parse_path};
+use crate::commands::room::Room;
 use crate::commands::{Ctx, Error};
 use crate::keyspace::{EventClass, WrongType};
+use crate::types::Growth;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Document, Edits, Json, Location};
 use crate::types::value::CollectionMut;
@@ -20,6 +22,7 @@ pub(super) struct Draft<'k> {
     state: State<'k>,
     is_changed: bool,
     pub limits: Limits,
+    room: Room,
 }
 
 enum State<'k> {
@@ -43,17 +46,18 @@ pub(super) enum Change {
 impl<'k> Draft<'k> {
     /// Returns the document at `key`, if there is one.
     pub(super) fn open(ctx: &'k mut Ctx<'_>, key: &[u8], limits: Limits) -> Result<Option<Draft<'k>>, Error> {
+        let room = Room::of(ctx);
         let stored = ctx.keys.collection_for_write::<Document>(key).map_err(|WrongType| WRONG_KEY_TYPE)?;
         let state = stored.map(|stored| match stored {
             CollectionMut::Packed(bytes) => State::Packed(bytes),
             CollectionMut::Full(document) => State::Stored(document),
         });
-        Ok(state.map(|state| Draft { state, is_changed: false, limits }))
+        Ok(state.map(|state| Draft { state, is_changed: false, limits, room }))
     }
 
     /// Returns a draft that replaces the stored value with `document`.
-    pub(super) fn new(document: Document, limits: Limits) -> Draft<'static> {
-        Draft { state: State::Copy(document), is_changed: true, limits }
+    pub(super) fn new(document: Document, limits: Limits, room: Room) -> Draft<'static> {
+        Draft { state: State::Copy(document), is_changed: true, limits, room }
     }
 
     pub(super) fn root(&self) -> Json<'_> {
@@ -72,6 +76,11 @@ impl<'k> Draft<'k> {
     pub(super) fn apply(&mut self, edits: Edits<'_>) -> Result<(), Error> {
         if edits.is_empty() {
             return Ok(());
+        }
+        // What the request itself carries is admitted like any other write.
+        let added_bytes = edits.growth().saturating_sub(self.limits.request_bytes);
+        if !self.room.allows(Growth { added_bytes, total_bytes: self.root().text_len() + edits.growth() }) {
+            return Err(Error::text("OOM document would not fit in 'maxmemory'"));
         }
         match &mut self.state {
             State::Stored(document) => edits.apply(document)?,

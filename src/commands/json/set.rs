@@ -5,6 +5,7 @@ use hashbrown::HashMap;
 use super::draft::{Change, Draft, Match, keep_outermost};
 use super::{Limits, PerMatch, parse_path};
 use crate::commands::options::keyword;
+use crate::commands::room::Room;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 use crate::types::json::path::{Budget, Missing, Path};
@@ -184,7 +185,7 @@ pub(crate) fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Err(Error::arity("json.mset"));
     }
     let limits = Limits::of(&ctx.keys, args);
-    let mut budget = limits.budget(0);
+    let (mut budget, room) = (limits.budget(0), Room::of(ctx));
     let mut drafts: HashMap<&[u8], Draft<'_>> = HashMap::new();
     let mut written = Vec::new();
     for first in (1..args.len()).step_by(3) {
@@ -192,14 +193,14 @@ pub(crate) fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         let stored = Draft::open(ctx, key, limits)?;
         let value = limits.parse(args.get(first + 2), None)?;
         if is_root(path) {
-            drafts.insert(key, Draft::new(value, limits));
+            drafts.insert(key, Draft::new(value, limits, room));
             written.push(key);
             continue;
         }
         let (stored, path) = (stored.ok_or(NOT_AT_ROOT)?, parse_path(path)?);
         let draft = drafts.entry(key).or_insert_with(|| {
             budget.allow(stored.root().text_len());
-            Draft::new(stored.root().into(), limits)
+            Draft::new(stored.root().into(), limits, room)
         });
         budget.allow_lookups(&path);
         let target = Target::find(&stored, &path, Condition::Always, &mut budget)?;

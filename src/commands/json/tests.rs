@@ -103,3 +103,13 @@ fn lookups_and_repeated_keys_count_towards_the_work_limit() {
     assert_eq!(ask(&mut node, &format!("json.merge k $[0] {patch}")), "+OK~");
     assert_eq!(ask(&mut node, &format!("json.mget{} $[*].x", " k".repeat(800))), TOO_MUCH);
 }
+
+#[test]
+fn a_write_that_multiplies_its_value_must_fit_in_maxmemory() {
+    let mut node = Node::new();
+    node.encodings.memory = crate::types::MemoryLimit { maxmemory: 1 << 20, evicts: true };
+    ask(&mut node, &format!("json.set k $ [{}0]", "0,".repeat(999)));
+    let value = format!("\"{}\"", "x".repeat(2000));
+    assert_eq!(ask(&mut node, &format!("json.set k $[*] {value}")), "-OOM document would not fit in 'maxmemory'~");
+    assert_eq!(ask(&mut node, &format!("json.set k $[:100] {value}")), "+OK~");
+}

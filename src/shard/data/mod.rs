@@ -42,7 +42,7 @@ use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
 use crate::rdb::{Compression, Dialect};
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::slots::SlotSet;
-use crate::types::{Encodings, bloom, hash, list, set, stream, zset};
+use crate::types::{Encodings, MemoryLimit, bloom, hash, list, set, stream, zset};
 
 pub(super) struct Data {
     keyspace: Keyspace,
@@ -431,6 +431,8 @@ fn encodings(config: &Config) -> Encodings {
             error_rate: config.bf_error_rate,
             capacity: config.bf_initial_size,
             expansion: config.bf_expansion_factor,
+        },
+        memory: MemoryLimit {
             maxmemory: size(config.maxmemory),
             evicts: config.maxmemory_policy != MaxmemoryPolicy::Noeviction,
         },

@@ -20,6 +20,7 @@ use shape::ItemHash;
 pub(crate) use shape::{Options, Shape};
 
 use crate::base::memory::{self, DefragStats};
+use crate::types::Growth;
 
 /// The maximum size of a filter's bits. A layer is one string in a snapshot, and strings are shorter than 4 GiB.
 pub(crate) const MAX_BYTES: usize = 4_000_000_000;
@@ -45,16 +46,11 @@ pub struct Settings {
     pub capacity: u64,
     /// 0 means that the filter does not scale.
     pub expansion: u32,
-    /// The node's memory limit in bytes, or 0 for none.
-    pub maxmemory: usize,
-    /// Whether the node evicts keys to stay within `maxmemory`.
-    pub evicts: bool,
 }
 
 impl Settings {
     /// Redis's defaults.
-    pub const DEFAULT: Settings =
-        Settings { error_rate: 0.01, capacity: 100, expansion: 2, maxmemory: 0, evicts: false };
+    pub const DEFAULT: Settings = Settings { error_rate: 0.01, capacity: 100, expansion: 2 };
 }
 
 /// Why a filter cannot be created, or cannot take an item.
@@ -68,13 +64,6 @@ pub(crate) enum Refusal {
     Full,
     /// The caller has not allowed the memory.
     NoMemory,
-}
-
-/// The size of the bits that a filter is about to add, and of all its bits after that.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Growth {
-    pub added_bytes: usize,
-    pub total_bytes: usize,
 }
 
 /// Why a chunk of bits does not fit a filter.

@@ -54,6 +54,11 @@ impl<'a> Edits<'a> {
         self.edits.is_empty() && !self.counts_as_change
     }
 
+    /// Returns an upper bound for the bytes by which the text grows.
+    pub(crate) fn growth(&self) -> usize {
+        self.growth.max(0) as usize
+    }
+
     /// Makes the set count as a change even if it stays without edits, as some commands of Redis do.
     pub(crate) fn count_as_change(&mut self) {
         self.counts_as_change = true;
