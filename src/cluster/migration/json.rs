@@ -4,6 +4,9 @@ use crate::journal::log::LogBatch;
 use crate::types::json::path::{MAX_PATH_BYTES, write_step};
 use crate::types::json::{Document, Json, MAX_DEPTH, Piece, Pieces, Type};
 
+/// The longest path to the value that a piece fills. Each command repeats that path, so a long one multiplies the data.
+const MAX_REPEATED_PATH_BYTES: usize = 512;
+
 /// The result of writing one piece.
 pub(super) enum Written {
     More,
@@ -34,6 +37,9 @@ fn write_commands(out: &mut LogBatch, db: usize, key: &[u8], piece: &Piece<'_>) 
     let mut path = b"$".to_vec();
     let extend = |path: &mut Vec<u8>, step| (write_step(path, step) && path.len() <= MAX_PATH_BYTES).then_some(());
     piece.path().try_for_each(|step| extend(&mut path, step))?;
+    if path.len() > MAX_REPEATED_PATH_BYTES {
+        return None;
+    }
     let text = piece.to_text();
     if piece.kind() == Type::String {
         out.words(db, &[b"JSON.STRAPPEND", key, &path, &text]);
@@ -52,4 +58,22 @@ fn write_commands(out: &mut LogBatch, db: usize, key: &[u8], piece: &Piece<'_>) 
         out.words(db, &[b"JSON.SET", key, &path, &value.to_text()]);
         Some(())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::json::tests::parse;
+
+    #[test]
+    fn a_long_path_is_not_repeated_for_every_member() {
+        let members: Vec<_> = (0..2000).map(|n| format!("\"{n}\":0")).collect();
+        for (name_bytes, is_split) in [(100, true), (10_000, false)] {
+            let document = parse(&format!("{{\"{}\":{{{}}}}}", "n".repeat(name_bytes), members.join(",")));
+            let (mut out, mut pieces) = (LogBatch::default(), None);
+            let mut results = std::iter::repeat_with(|| write_piece(&mut out, 0, b"k", document.root(), &mut pieces));
+            let end = results.find(|written| !matches!(written, Written::More));
+            assert_eq!(matches!(end, Some(Written::Last)), is_split);
+        }
+    }
 }
