@@ -81,7 +81,9 @@ fn a_document_keeps_its_expiry_while_it_grows_and_shrinks() {
     assert_eq!(node.changes("json.numincrby k $.absent 1"), 0);
     assert_eq!(ask(&mut node, "json.arrtrim k . 0 1"), ":2~");
     assert_eq!((text(&mut node, "k"), ask(&mut node, "ttl k")), ("[1,1235]".into(), ":100~".into()));
-    assert_eq!(ask(&mut node, "json.debug memory k"), ":9~");
+    ask(&mut node, "json.set j $ [1,1235]");
+    ask(&mut node, "expire j 100");
+    assert_eq!(ask(&mut node, "memory usage k"), ask(&mut node, "memory usage j"));
 }
 
 /// Finding a member in a packed object passes over those before it, so many members cost more than their number.

@@ -15,7 +15,7 @@ impl Document {
         if max_depth > MAX_DEPTH {
             parser.disable_recursion_limit();
         }
-        let root = Value { builder: &mut builder, precision, is_rounded: &mut false }.deserialize(&mut parser)?;
+        let root = Value { builder: &mut builder, precision, rounding: &mut Rounding::Off }.deserialize(&mut parser)?;
         parser.end()?;
         builder.finish(root).map_err(Error::custom)
     }
@@ -25,25 +25,33 @@ impl Document {
 struct Value<'a> {
     builder: &'a mut Builder,
     precision: Option<Precision>,
-    /// Whether a number is rounded. A value of another type clears it.
-    is_rounded: &'a mut bool,
+    rounding: &'a mut Rounding,
+}
+
+/// Whether the next entry of an array is rounded if it is a number.
+#[derive(Clone, Copy)]
+enum Rounding {
+    On,
+    Off,
+    /// The last number did not fit. The array reports that, so that the error has the position that Redis gives.
+    OutOfRange(Precision),
 }
 
 impl<'a> Value<'a> {
     #[inline]
-    fn number<E: Error>(self, number: Number) -> Result<Built, E> {
-        let Some(precision) = self.precision.filter(|_| *self.is_rounded) else {
-            return Ok(self.builder.number(number));
-        };
-        match Number::float(precision.round(number.as_f64())) {
-            Some(rounded) => Ok(self.builder.number(rounded)),
-            None => Err(E::custom(format_args!("value out of range for {}", precision.name()))),
+    fn number(self, mut number: Number) -> Built {
+        if let (Some(precision), Rounding::On) = (self.precision, *self.rounding) {
+            match Number::float(precision.round(number.as_f64())) {
+                Some(rounded) => number = rounded,
+                None => *self.rounding = Rounding::OutOfRange(precision),
+            }
         }
+        self.builder.number(number)
     }
 
     #[inline]
     fn no_number(self) -> &'a mut Builder {
-        *self.is_rounded = false;
+        *self.rounding = Rounding::Off;
         self.builder
     }
 }
@@ -73,15 +81,15 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Built, E> {
-        self.number(Number::Int(number))
+        Ok(self.number(Number::Int(number)))
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<Built, E> {
-        self.number(number.into())
+        Ok(self.number(number.into()))
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<Built, E> {
-        self.number(Number::Float(number))
+        Ok(self.number(Number::Float(number)))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Built, E> {
@@ -89,19 +97,22 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Built, A::Error> {
-        let (precision, builder, is_rounded) = (self.precision, self.no_number(), &mut true);
+        let (precision, builder, rounding) = (self.precision, self.no_number(), &mut Rounding::On);
         let mut array = builder.open(Type::Array).map_err(Error::custom)?;
-        while let Some(value) = entries.next_element_seed(Value { builder, precision, is_rounded })? {
+        while let Some(value) = entries.next_element_seed(Value { builder, precision, rounding })? {
+            if let Rounding::OutOfRange(precision) = rounding {
+                return Err(Error::custom(format_args!("value out of range for {}", precision.name())));
+            }
             builder.end_entry(&mut array, value);
         }
         Ok(builder.close(array))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Built, A::Error> {
-        let (precision, builder, is_rounded) = (self.precision, self.no_number(), &mut false);
+        let (precision, builder, rounding) = (self.precision, self.no_number(), &mut Rounding::Off);
         let mut object = builder.open(Type::Object).map_err(Error::custom)?;
         while entries.next_key_seed(MemberName(builder))?.is_some() {
-            let value = entries.next_value_seed(Value { builder, precision, is_rounded })?;
+            let value = entries.next_value_seed(Value { builder, precision, rounding })?;
             builder.end_entry(&mut object, value);
         }
         Ok(builder.close(object))
