@@ -208,7 +208,7 @@ fn sound_files_are_not_called_damaged() {
     let rdb = |head: &[u8]| [head, b"\x00\x01k\x01v\xff\0\0\0\0\0\0\0\0"].concat();
     for (bytes, cause) in [
         (commands("SELECT 20; SET k v"), "Raise 'databases'"),
-        (commands("JSON.SET k $ 1"), "'JSON.SET'"),
+        (commands("TS.ADD k 1 1"), "'TS.ADD'"),
         (rdb(b"REDIS0009\xfe\x14"), "Raise 'databases'"),
         (rdb(b"REDIS0099"), "does not support"),
         (rdb(b"REDIS0009\x07\x01m\x01"), "does not support"),

@@ -112,7 +112,7 @@ fn blocks_do_not_overtake_commands() {
 fn a_stream_ends_where_it_cannot_be_followed() {
     let empty = take_snapshot(Node::start(Kind::Redis, &[]).port).expect("a snapshot of a redis-server");
     let cases: Vec<(&str, &str)> = vec![
-        ("JSON.DEL s", "'JSON.DEL'"),
+        ("TS.DEL s", "'TS.DEL'"),
         ("REPLICAOF 127.0.0.1 1", "'replicaof'"),
         ("QUIT", "'quit'"),
         ("SHUTDOWN NOSAVE", "'shutdown'"),

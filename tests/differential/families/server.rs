@@ -23,6 +23,13 @@ const KNOWN: &[KnownDifference] = &[
         },
     },
     KnownDifference {
+        reason: "Basalt has JSON and Bloom filters built in, and Redis 7.0 has no modules",
+        matches: |args, redis, basalt| {
+            let lists = |reply: &Reply, count: usize| matches!(reply, Reply::Array(modules) if modules.len() == count);
+            args[0].eq_ignore_ascii_case(b"MODULE") && lists(redis, 0) && lists(basalt, 2)
+        },
+    },
+    KnownDifference {
         reason: "COMMAND GETKEYS needs an argument after the command name in Redis 7.0, but not in 7.2",
         matches: |args, redis, _| {
             args.len() == 3
@@ -176,7 +183,7 @@ fn odd_or_wrong(g: &mut Gen) -> Args {
         "DEBUG OBJECT nosuch-key",
         "DEBUG DIGEST",
         "DEBUG SLEEP 0",
-        "MODULE LIST x",
+        "MODULE LIST",
         "ACL WHOAMI",
         "TIME x y",
         "DBSIZE",

@@ -288,9 +288,9 @@ fn a_stream_ends_before_a_command_that_is_never_replicated() {
     let unknown = |command: &str| FollowError::Unknown(command.to_owned());
     let foreign = |command: &str| FollowError::NotReplicated(command.to_owned());
     let cases = [
-        ("JSON.DEL s", unknown("JSON.DEL")),
+        ("TS.DEL s", unknown("TS.DEL")),
         ("SET a", unknown("SET")),
-        ("MULTI; SET a 2; JSON.DEL s; EXEC", unknown("JSON.DEL")),
+        ("MULTI; SET a 2; TS.DEL s; EXEC", unknown("TS.DEL")),
         ("MULTI; FLUSHALL; SHUTDOWN; EXEC", foreign("shutdown")),
         ("MULTI; SET a 2; MULTI; EXEC", foreign("multi")),
         ("EXEC", foreign("exec")),

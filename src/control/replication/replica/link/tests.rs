@@ -354,9 +354,9 @@ fn a_failover_is_asked_for_once() {
 
 /// Reports the stream as impossible to apply, and returns the delay until the link requests a full sync.
 fn refuse_stream_and_measure_retry_delay(peer: &mut Peer) -> u64 {
-    peer.handle(Event::Refused("it has sent the command 'JSON.DEL'"));
+    peer.handle(Event::Refused("it has sent the command 'TS.DEL'"));
     assert_eq!(peer.take_done(), [Action::Close]);
-    assert!(peer.link.refused.as_ref().is_some_and(|reason| reason.contains("JSON.DEL")));
+    assert!(peer.link.refused.as_ref().is_some_and(|reason| reason.contains("TS.DEL")));
     let from_ms = peer.now_ms;
     while peer.take_done().is_empty() {
         peer.tick(RETRY_MS);
