@@ -3,7 +3,7 @@
 //! Every document is an object with an array `a`, an object `o`, a string `s`, a number `n` and a boolean `t`, so that
 //! most commands find a value of their type. Further members have names that need quoting.
 
-use super::{Conn, Rng, bloom};
+use super::{Conn, Rng, bloom, seed};
 
 pub(crate) type Command = Vec<String>;
 
@@ -237,12 +237,14 @@ pub(crate) fn texts(conn: &mut Conn, keys: &[String]) -> Vec<String> {
     keys.iter().map(|key| conn.ok(&format!("JSON.GET {key}")).text()).collect()
 }
 
-/// Stores a document of about `megabytes` that has all three kinds of large values.
+/// Stores a document of about `megabytes` that has all three kinds of large values. Its strings are random, so that it
+/// has that size in a compressed snapshot too.
 #[track_caller]
 pub(crate) fn create_huge(conn: &mut Conn, key: &str, megabytes: usize) {
-    let (count, pad) = (megabytes * 333, "x".repeat(1000));
-    let (array, object) =
-        (joined(count, |n| format!(r#"[{n},"{pad}"]"#)), joined(count, |n| format!(r#""k{n}":"{pad}""#)));
-    let text = format!(r#"{{"a":[{array}],"o":{{{object}}},"s":"{}","n":0}}"#, pad.repeat(count));
+    let (count, mut rng) = (megabytes * 333, Rng::new(seed()));
+    let mut letters = |len: usize| rng.bytes(len).iter().map(|byte| char::from(b'a' + byte % 26)).collect::<String>();
+    let array = joined(count, |n| format!(r#"[{n},"{}"]"#, letters(1000)));
+    let object = joined(count, |n| format!(r#""k{n}":"{}""#, letters(1000)));
+    let text = format!(r#"{{"a":[{array}],"o":{{{object}}},"s":"{}","n":0}}"#, letters(count * 1000));
     assert_eq!(conn.argv(&["JSON.SET", key, "$", &text]), super::ok());
 }
