@@ -5,6 +5,7 @@ mod commands;
 mod layers;
 mod limits;
 mod links;
+mod profiles;
 mod rust_version;
 
 use std::fs;
