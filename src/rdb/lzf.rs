@@ -11,6 +11,8 @@
 //!   byte-identical. This explains the odd hash, why position 0 is never matched, and why copies stop short of the end
 //!   of the input.
 
+use super::{Reason, take, take_array};
+
 /// The maximum length of a run of literal bytes.
 const MAX_LITERALS: usize = 1 << 5;
 const MAX_COPY: usize = (1 << 8) + (1 << 3);
@@ -51,12 +53,16 @@ impl Compressor {
         self.avoid_position_overflow(input.len())?;
         let base = self.base;
         self.base += input.len() as u32;
-        if self.out.capacity() > MAX_RETAINED_BUFFER_BYTES {
-            self.out = Vec::new();
-        }
         let out = Output::new(&mut self.out, max_len);
         let fits = Encoder { slots: &mut self.slots, base, input, at: 0, out }.run();
         fits.then_some(&self.out[..])
+    }
+
+    /// Frees the buffer of the last result, unless it is small.
+    pub(crate) fn free_large_output(&mut self) {
+        if self.out.capacity() > MAX_RETAINED_BUFFER_BYTES {
+            self.out = Vec::new();
+        }
     }
 
     /// Ensures that `base + len` fits in a `u32`, clearing the table if necessary.
@@ -213,11 +219,46 @@ impl Encoder<'_> {
 }
 
 /// Decompresses `input`. Returns `None` if it is invalid or does not expand to exactly `len` bytes.
-pub(crate) fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
+pub(crate) fn decompress(input: &[u8], len: usize) -> Option<Vec<u8>> {
     if len as u64 > input.len() as u64 * MAX_EXPANSION {
         return None;
     }
     let mut out = Vec::with_capacity(len);
+    decompress_to(&mut out, input, len).map(|()| out)
+}
+
+/// Consumes whole runs and copies until they expand to at least `bytes`. Returns them with their expanded length.
+pub(super) fn take_instructions<'a>(input: &mut &'a [u8], bytes: usize) -> Result<(&'a [u8], usize), Reason> {
+    let (all, mut len) = (*input, 0);
+    while len < bytes {
+        let [control] = take_array(input)?.map(usize::from);
+        len += match control >> 5 {
+            0 => take(input, control + 1)?.len(),
+            7 => 9 + usize::from(take_array::<2>(input)?[0]),
+            count => take(input, 1).map(|_| count + 2)?,
+        };
+    }
+    Ok((&all[..all.len() - input.len()], len))
+}
+
+/// Decompresses one string in the pieces that [`take_instructions`] returns.
+#[derive(Default)]
+pub(super) struct Expander {
+    /// The latest output, to which the next piece may refer.
+    out: Vec<u8>,
+}
+
+impl Expander {
+    /// Returns the next `len` bytes, or `None` if `piece` does not expand to them.
+    pub(super) fn expand(&mut self, piece: &[u8], len: usize) -> Option<&[u8]> {
+        self.out.drain(..self.out.len().saturating_sub(MAX_DISTANCE));
+        let start = self.out.len();
+        decompress_to(&mut self.out, piece, start + len).map(|()| &self.out[start..])
+    }
+}
+
+/// Appends the expansion of `input`, after which `out` must have exactly `len` bytes.
+fn decompress_to(out: &mut Vec<u8>, mut input: &[u8], len: usize) -> Option<()> {
     while let Some((&control, rest)) = input.split_first() {
         input = rest;
         let control = usize::from(control);
@@ -242,10 +283,10 @@ pub(crate) fn decompress(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
             if count > len - out.len() {
                 return None;
             }
-            append_copy(&mut out, distance, count)?;
+            append_copy(out, distance, count)?;
         }
     }
-    (out.len() == len).then_some(out)
+    (out.len() == len).then_some(())
 }
 
 /// Appends `count` bytes starting `distance` bytes before the end of `out`. The source may overlap the appended bytes.

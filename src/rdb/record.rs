@@ -107,6 +107,16 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// Reads a record from `input`.
     pub fn read(input: &mut &'a [u8], max_string_bytes: u64) -> Result<Record<'a>, Reason> {
+        Record::read_with(input, max_string_bytes, |kind, _, input| value::skip(kind, input, max_string_bytes))
+    }
+
+    /// Reads a record whose value `take_value` consumes, given the type byte and the key.
+    #[inline]
+    pub(super) fn read_with(
+        input: &mut &'a [u8],
+        max_string_bytes: u64,
+        take_value: impl FnOnce(u8, &[u8], &mut &'a [u8]) -> Result<&'a [u8], Reason>,
+    ) -> Result<Record<'a>, Reason> {
         let all = *input;
         let (mut expire_at_ms, mut access) = (None, Access::Unknown);
         let part = input.first() == Some(&PART);
@@ -131,7 +141,7 @@ impl<'a> Record<'a> {
         };
         value::check(kind)?;
         let key = string::read_text(input, max_string_bytes)?;
-        let value = value::skip(kind, input, max_string_bytes)?;
+        let value = take_value(kind, &key, input)?;
         Ok(Record { key, expire_at_ms, access, kind, value, part, raw: &all[..all.len() - input.len()] })
     }
 

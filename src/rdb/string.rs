@@ -84,12 +84,14 @@ fn write_int(out: &mut Vec<u8>, value: i64) -> bool {
 fn write_lzf(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     let max_len = bytes.len() - LZF_MIN_SAVED_BYTES;
     COMPRESSOR.with_borrow_mut(|compressor| {
-        let Some(compressed) = compressor.compress(bytes, max_len) else { return false };
-        length::write_encoding(out, LZF);
-        length::write(out, compressed.len() as u64);
-        length::write(out, bytes.len() as u64);
-        out.extend_from_slice(compressed);
-        true
+        let written = compressor.compress(bytes, max_len).map(|compressed| {
+            length::write_encoding(out, LZF);
+            length::write(out, compressed.len() as u64);
+            length::write(out, bytes.len() as u64);
+            out.extend_from_slice(compressed);
+        });
+        compressor.free_large_output();
+        written.is_some()
     })
 }
 
@@ -122,6 +124,54 @@ impl<'a> EncodedString<'a> {
             }
             Length::Encoding(encoding) => return Err(Reason::StringEncoding(encoding)),
         })
+    }
+}
+
+/// The unread part of a string that is read in pieces.
+#[derive(Clone, Copy)]
+pub(super) struct Remainder {
+    len: usize,
+    compressed_len: Option<usize>,
+}
+
+impl Remainder {
+    /// Consumes the head of a string of at most `max_bytes`. Returns `None` unless it is plain or compressed.
+    pub(super) fn open(input: &mut &[u8], max_bytes: u64) -> Result<Option<Remainder>, Reason> {
+        let (compressed_len, len) = match length::read(input)? {
+            Length::Plain(len) => (None, len),
+            Length::Encoding(LZF) => {
+                (Some(check_length_limit(length::read_plain(input)?, max_bytes)?), length::read_plain(input)?)
+            }
+            Length::Encoding(_) => return Ok(None),
+        };
+        Ok(Some(Remainder { len: check_length_limit(len, max_bytes)?, compressed_len }))
+    }
+
+    /// Returns the length after decompression.
+    pub(super) fn len(self) -> usize {
+        self.len
+    }
+
+    pub(super) fn is_compressed(self) -> bool {
+        self.compressed_len.is_some()
+    }
+
+    /// Consumes the stored form of about `bytes` more bytes. Returns it with its length after decompression.
+    pub(super) fn take<'a>(&mut self, input: &mut &'a [u8], bytes: usize) -> Result<(&'a [u8], usize), Reason> {
+        let wanted = bytes.min(self.len);
+        let Some(stored) = self.compressed_len else {
+            let piece = take(input, wanted)?;
+            self.len -= wanted;
+            return Ok((piece, wanted));
+        };
+        let (piece, len) = lzf::take_instructions(input, wanted)?;
+        match (self.len.checked_sub(len), stored.checked_sub(piece.len())) {
+            (Some(left), Some(stored)) if (left == 0) == (stored == 0) => {
+                *self = Remainder { len: left, compressed_len: Some(stored) };
+                Ok((piece, len))
+            }
+            _ => Err(Reason::Lzf),
+        }
     }
 }
 
@@ -245,6 +295,15 @@ mod tests {
             assert_eq!(read(&mut &bytes[..], 20), Ok(Value::Int(value)));
         }
         assert_eq!(written(Value::Str("007".into())), b"\x03007");
+    }
+
+    #[test]
+    fn compressing_a_large_string_leaves_no_buffer_behind() {
+        let numbers: Vec<u8> = (0..500_000_u32).flat_map(u32::to_le_bytes).collect();
+        write_bytes(&mut Vec::new(), &[0; 100], Compression::Lzf);
+        let before = crate::base::memory::thread_bytes();
+        write_bytes(&mut Vec::new(), &numbers, Compression::Lzf);
+        assert!(crate::base::memory::thread_bytes() <= before);
     }
 
     #[test]

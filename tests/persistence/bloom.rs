@@ -45,3 +45,20 @@ fn a_snapshot_has_a_large_filter_as_it_was_at_the_start() {
     kill_and_restart(&mut node);
     assert_eq!(node.conn().ok("DEBUG DIGEST"), digest);
 }
+
+#[test]
+fn a_large_filter_loads_without_a_copy_of_its_record() {
+    let mut node = Node::start(Kind::Basalt(2), &[]);
+    let mut conn = node.conn();
+    // 110 MB in the file, and a few pages in memory.
+    conn.ok("BF.INSERT large CAPACITY 80000000 ITEMS a b c");
+    conn.ok("EXPIRE large 1000");
+    conn.ok("SAVE");
+    kill_and_restart(&mut node);
+    let (mut conn, peak) = (node.conn(), node.server().peak_rss());
+    assert!(peak < 80_000_000, "{peak} bytes were resident");
+    assert_eq!(node.info().number("rdb_last_load_keys_loaded"), 1);
+    let found = ["a", "b", "c", "d"].map(|item| conn.ok(&format!("BF.EXISTS large {item}")).int());
+    assert_eq!((found, conn.ok("BF.CARD large").int()), ([1, 1, 1, 0], 3));
+    assert!(conn.ok("TTL large").int() > 0);
+}

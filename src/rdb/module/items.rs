@@ -109,6 +109,11 @@ impl<'i, 'a> ItemReader<'i, 'a> {
         Ok(ItemReader { id: ModuleId::read(input)?, input, max_string_bytes })
     }
 
+    /// Continues with the next item of a value whose earlier items are read already.
+    pub(super) fn resume(id: ModuleId, input: &'i mut &'a [u8], max_string_bytes: u64) -> Self {
+        ItemReader { id, input, max_string_bytes }
+    }
+
     pub(super) fn id(&self) -> ModuleId {
         self.id
     }
@@ -126,6 +131,12 @@ impl<'i, 'a> ItemReader<'i, 'a> {
     pub(super) fn string(&mut self) -> Result<Text<'a>, Reason> {
         self.expect(STRING)?;
         string::read_text(self.input, self.max_string_bytes)
+    }
+
+    /// Consumes the head of a string whose bytes the caller reads in pieces. Returns `None` if it is stored as an integer.
+    pub(super) fn begin_string(&mut self) -> Result<Option<string::Remainder>, Reason> {
+        self.expect(STRING)?;
+        string::Remainder::open(self.input, self.max_string_bytes)
     }
 
     pub(super) fn end(mut self) -> Result<(), Reason> {

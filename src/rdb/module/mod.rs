@@ -9,6 +9,7 @@ mod bloom;
 mod items;
 mod json;
 
+pub(super) use bloom::FilterSplitter;
 pub use items::ModuleId;
 use items::{ItemReader, ItemWriter};
 

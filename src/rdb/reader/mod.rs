@@ -13,9 +13,10 @@
 use super::crc::Crc64;
 use super::large::PART;
 use super::length;
+use super::module::FilterSplitter;
 use super::record::{FIRST_OPCODE, Record};
 use super::string::{self, Text};
-use super::{Error, MAX_READ_VERSION, ModuleId, Reason, module, take, take_array};
+use super::{Error, MAX_READ_VERSION, ModuleId, Reason, module, take, take_array, value};
 
 pub(super) const SLOT_INFO: u8 = FIRST_OPCODE;
 /// The opcode for a slot import in progress. It occurs only in Valkey's files.
@@ -114,14 +115,22 @@ struct Progress {
     offset: u64,
     /// The running checksum, or `None` if verification is off.
     checksum: Option<Crc64>,
+    splitter: Option<Box<FilterSplitter>>,
 }
 
 impl Reader {
     /// Creates a reader that rejects strings over `max_string_bytes`. With `verify` (`rdbchecksum`), it also rejects a
     /// wrong checksum.
     pub fn new(max_string_bytes: u64, verify: bool) -> Reader {
-        let progress = Progress { state: State::Signature, offset: 0, checksum: verify.then(Crc64::new) };
+        let progress =
+            Progress { state: State::Signature, offset: 0, checksum: verify.then(Crc64::new), splitter: None };
         Reader { max_string_bytes, progress, buffer: Vec::new(), consumed: 0, missing: 0 }
+    }
+
+    /// Makes the reader return a large Bloom filter as a record with several parts, so that it is never buffered whole.
+    pub(crate) fn splitting_filters(mut self) -> Reader {
+        self.progress.splitter = Some(Box::default());
+        self
     }
 
     /// Consumes the next item from `input`, which continues the previous input. Returns `None` if all input was
@@ -141,7 +150,7 @@ impl Reader {
             Ok(item) => {
                 self.progress.advance(&all[..all.len() - rest.len()], &item)?;
                 *input = rest;
-                Ok(Some(item))
+                self.progress.split(item, self.max_string_bytes).map(Some)
             }
             Err(Reason::Incomplete { missing }) => {
                 self.start_buffering(all, missing);
@@ -235,7 +244,7 @@ impl Reader {
                 self.progress.advance(&held[..length], &item)?;
                 self.consumed += length;
                 self.missing = 0;
-                Ok(item)
+                self.progress.split(item, self.max_string_bytes)
             }
             Err(reason) => Err(self.progress.error(held.len() - rest.len(), reason)),
         }
@@ -267,6 +276,9 @@ impl Progress {
     /// Parses the next item from `input`.
     #[inline]
     fn parse<'a>(&self, input: &mut &'a [u8], max: u64) -> Result<Item<'a>, Reason> {
+        if let Some(splitter) = self.splitter.as_ref().filter(|splitter| splitter.is_open()) {
+            return Ok(Item::Record { offset: self.offset, record: splitter.take_piece(input, max)? });
+        }
         match self.state {
             State::Body { version: VALKEY_VERSION } if input.first() == Some(&SLOT_IMPORT) => {
                 parse_non_record_item(input, VALKEY_VERSION, max)
@@ -276,11 +288,28 @@ impl Progress {
                 take_array::<1>(input).and(Err(Reason::ModuleKeyMetadata))
             }
             State::Body { .. } if input.first().is_some_and(|&byte| Record::is_record_start(byte)) => {
-                Ok(Item::Record { offset: self.offset, record: Record::read(input, max)? })
+                let record = Record::read_with(input, max, |kind, key, input| {
+                    let may_split = kind == module::TYPE && self.splitter.is_some();
+                    let head = if may_split { FilterSplitter::take_head(key, input, max)? } else { None };
+                    head.map_or_else(|| value::skip(kind, input, max), Ok)
+                })?;
+                Ok(Item::Record { offset: self.offset, record })
             }
             State::Body { version } => parse_non_record_item(input, version, max),
             State::Signature => parse_signature(input).map(Item::Version),
             State::Ended => Err(Reason::Trailing),
+        }
+    }
+
+    /// Turns an item that is a piece of a large filter into a part. Returns any other item unchanged.
+    #[inline]
+    fn split<'a>(&'a mut self, item: Item<'a>, max: u64) -> Result<Item<'a>, Error> {
+        match (item, &mut self.splitter) {
+            (Item::Record { offset, record }, Some(splitter)) if record.kind == module::TYPE => {
+                let record = splitter.convert(record, max).map_err(|reason| Error { offset, reason })?;
+                Ok(Item::Record { offset, record })
+            }
+            (item, _) => Ok(item),
         }
     }
 

@@ -199,8 +199,23 @@ impl Bloom {
         if !has_room(Growth { added_bytes: shape.bytes(), total_bytes }) {
             return Err(Refusal::NoMemory);
         }
+        self.push_layer(shape);
+        Ok(())
+    }
+
+    fn push_layer(&mut self, shape: Shape) {
         self.older.reserve_exact(1);
         self.older.push(std::mem::replace(&mut self.newest, Layer::new(shape, 0)));
+    }
+
+    /// Sets the number of items in the newest layer of a filter that is being loaded, and starts the `next` layer.
+    pub(crate) fn end_loaded_layer(&mut self, items: u64, next: Option<Shape>) -> Result<(), Refusal> {
+        let mut outline = self.outline();
+        outline.layers[self.older.len()].1 = items;
+        outline.layers.extend(next.map(|shape| (shape, 0)));
+        outline.checked_bytes()?;
+        self.newest.items = items;
+        next.into_iter().for_each(|shape| self.push_layer(shape));
         Ok(())
     }
 

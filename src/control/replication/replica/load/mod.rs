@@ -202,7 +202,7 @@ impl Loader {
             self.form = if *first == FRAMES_FIRST_BYTE {
                 SnapshotReader::Frames(FrameReader::new(self.max_string_bytes))
             } else {
-                SnapshotReader::Rdb(Box::new(Reader::new(self.max_string_bytes, self.verify)))
+                SnapshotReader::Rdb(Box::new(Reader::new(self.max_string_bytes, self.verify).splitting_filters()))
             };
         }
         self.taken += input.len() as u64;
@@ -340,7 +340,7 @@ impl Loader {
             run.offset = offset;
         }
         run.bytes.extend_from_slice(record.raw);
-        self.summary.keys += 1;
+        self.summary.keys += u64::from(!record.part);
         self.expired += u64::from(record.expire_at_ms.is_some_and(|at_ms| at_ms < self.expired_before_ms));
         if run.bytes.len() >= PARCEL_BYTES {
             self.dispatch(shard);

@@ -11,13 +11,20 @@
 //!
 //! Between Basalt nodes a large filter travels in parts, under the ID [`PARTS`]. The first part is one string, the
 //! filter's [`Outline`]. Each later part is an offset and a string of bits. Pages that were never written are left out.
+//! Parts that a node makes for itself ([`split`]) may also have [`LAYER_END`] in place of an offset.
+
+mod split;
+
+pub(in crate::rdb) use split::FilterSplitter;
 
 use super::{ItemReader, ItemWriter, ModuleId};
-use crate::rdb::{Compression, Reason, Text};
+use crate::rdb::{Compression, Reason};
 use crate::types::bloom::{Bloom, MAX_LAYERS, Options, Outline, Refusal, Shape};
 
 pub(super) const ID: ModuleId = ModuleId::new(b"MBbloom--", 4);
 const PARTS: ModuleId = ID.with_version(ModuleId::PARTS_VERSION);
+/// Starts a part that has the newest layer's number of items, whether another layer follows, and that layer's shape.
+const LAYER_END: u64 = u64::MAX;
 
 const FIRST_VERSION_WITH_BITS: u16 = 1;
 const FIRST_VERSION_WITH_OPTIONS: u16 = 2;
@@ -119,25 +126,16 @@ impl Cursor {
 
 /// Reads a whole filter, or the first part of one.
 pub(super) fn read(input: &mut ItemReader<'_, '_>) -> Result<Bloom, Reason> {
-    let version = input.id().version();
     if input.id() == PARTS {
         return create(&Outline::decode(&input.string()?).ok_or(DAMAGED)?);
     }
-    if version > ID.version() {
-        return Err(Reason::ModuleVersion(input.id()));
-    }
-    // The total of items is the sum over the layers.
-    input.unsigned()?;
-    let count = input.unsigned()?;
-    let options = if version >= FIRST_VERSION_WITH_OPTIONS { input.unsigned()? } else { 0 };
-    let expansion = if version >= FIRST_VERSION_WITH_EXPANSION { narrow(input.unsigned()?)? } else { OLD_EXPANSION };
-    if count > MAX_LAYERS as u64 {
-        return Err(DAMAGED);
-    }
-    let mut outline = Outline { options: Options::from_bits(options).ok_or(DAMAGED)?, expansion, layers: Vec::new() };
+    let (mut outline, count) = read_head(input)?;
     let mut all_bits = Vec::new();
     for _ in 0..count {
-        let (shape, bits) = read_layer(input, version)?;
+        let (shape, bits) = (read_shape(input)?, input.string()?);
+        if bits.len() != shape.bytes() {
+            return Err(DAMAGED);
+        }
         outline.layers.push((shape, input.unsigned()?));
         all_bits.push(bits);
     }
@@ -149,17 +147,32 @@ pub(super) fn read(input: &mut ItemReader<'_, '_>) -> Result<Bloom, Reason> {
     Ok(filter)
 }
 
-fn read_layer<'a>(input: &mut ItemReader<'_, 'a>, version: u16) -> Result<(Shape, Text<'a>), Reason> {
+/// Reads the items before the first layer. Returns an outline without layers, and their number.
+fn read_head(input: &mut ItemReader<'_, '_>) -> Result<(Outline, u64), Reason> {
+    let version = input.id().version();
+    if version > ID.version() {
+        return Err(Reason::ModuleVersion(input.id()));
+    }
+    // The total of items is the sum over the layers.
+    input.unsigned()?;
+    let count = input.unsigned()?;
+    let options = if version >= FIRST_VERSION_WITH_OPTIONS { input.unsigned()? } else { 0 };
+    let expansion = if version >= FIRST_VERSION_WITH_EXPANSION { narrow(input.unsigned()?)? } else { OLD_EXPANSION };
+    if count > MAX_LAYERS as u64 {
+        return Err(DAMAGED);
+    }
+    Ok((Outline { options: Options::from_bits(options).ok_or(DAMAGED)?, expansion, layers: Vec::new() }, count))
+}
+
+fn read_shape(input: &mut ItemReader<'_, '_>) -> Result<Shape, Reason> {
     let (capacity, error_rate) = (input.unsigned()?, input.double()?);
     let (hashes, bits_per_item) = (narrow(input.unsigned()?)?, input.double()?);
-    let (bits, log_bits) = if version >= FIRST_VERSION_WITH_BITS {
+    let (bits, log_bits) = if input.id().version() >= FIRST_VERSION_WITH_BITS {
         (input.unsigned()?, narrow(input.unsigned()?)?)
     } else {
         ((capacity as f64 * bits_per_item) as u64, 0)
     };
-    let shape = Shape { capacity, error_rate, bits_per_item, bits, hashes, log_bits };
-    let text = input.string()?;
-    if text.len() == shape.bytes() { Ok((shape, text)) } else { Err(DAMAGED) }
+    Ok(Shape { capacity, error_rate, bits_per_item, bits, hashes, log_bits })
 }
 
 /// Applies a later part to the filter that the first part created.
@@ -167,15 +180,25 @@ pub(super) fn append(filter: &mut Bloom, input: &mut ItemReader<'_, '_>) -> Resu
     if input.id() != PARTS {
         return Err(Reason::OrphanPart);
     }
-    let offset = narrow(input.unsigned()?)?;
-    filter.write_chunk(offset, &input.string()?).map_err(|_| DAMAGED)
+    match input.unsigned()? {
+        LAYER_END => {
+            let items = input.unsigned()?;
+            let next = if input.unsigned()? == 0 { None } else { Some(read_shape(input)?) };
+            filter.end_loaded_layer(items, next).map_err(reason_for)
+        }
+        offset => filter.write_chunk(narrow(offset)?, &input.string()?).map_err(|_| DAMAGED),
+    }
 }
 
 fn create(outline: &Outline) -> Result<Bloom, Reason> {
-    Bloom::new(outline, |_| true).map_err(|refusal| match refusal {
+    Bloom::new(outline, |_| true).map_err(reason_for)
+}
+
+fn reason_for(refusal: Refusal) -> Reason {
+    match refusal {
         Refusal::TooLarge => Reason::ModuleLimit(ID),
         Refusal::Invalid | Refusal::Full | Refusal::NoMemory => DAMAGED,
-    })
+    }
 }
 
 fn narrow<T: TryFrom<u64>>(number: u64) -> Result<T, Reason> {
@@ -188,7 +211,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::rdb::{self, Access, LargeWriter, Piece, RecordFormat, Records, RestoreError, module};
+    use crate::rdb::{self, Access, Item, LargeWriter, Piece, Reader, RecordFormat, Records, RestoreError, module};
     use crate::types::value::{Value, ValueRef};
     use crate::types::{Encodings, Object};
 
@@ -244,6 +267,57 @@ mod tests {
         assert!(in_pieces(&filter(500_000, 0), RecordFormat::FRAMES).len() < 200);
     }
 
+    /// Returns an RDB stream without a checksum.
+    fn stream(object: &Object, compression: Compression) -> Vec<u8> {
+        let mut bytes = b"REDIS0009".to_vec();
+        rdb::write_record(&mut bytes, b"key", ValueRef::Object(object), Some(7), Access::Unknown, compression);
+        [&bytes, &b"\xff\0\0\0\0\0\0\0\0"[..]].concat()
+    }
+
+    /// Returns the records that a splitting reader makes of a stream that arrives in chunks.
+    fn split(stream: &[u8], chunk_bytes: usize) -> Result<Vec<Vec<u8>>, rdb::Error> {
+        let (mut reader, mut records) = (Reader::new(u64::MAX, true).splitting_filters(), Vec::new());
+        let mut keep = |item: Item<'_>| {
+            if let Item::Record { record, .. } = item {
+                records.push(record.raw.to_vec());
+            }
+        };
+        for mut chunk in stream.chunks(chunk_bytes) {
+            while let Some(item) = reader.next(&mut chunk)? {
+                keep(item);
+            }
+        }
+        while let Some(item) = reader.drain()? {
+            keep(item);
+        }
+        reader.finish().map(|()| records)
+    }
+
+    #[test]
+    fn a_large_filter_is_read_in_bounded_pieces() {
+        for object in [filter(2, 40_000), filter(30_000, 30_100), filter(100_000, 3000), filter(100_000, 0)] {
+            for (compression, chunk_bytes) in [Compression::None, Compression::Lzf]
+                .into_iter()
+                .flat_map(|compression| [3, 5000, usize::MAX].map(|bytes| (compression, bytes)))
+            {
+                let records = split(&stream(&object, compression), chunk_bytes).expect("a sound stream");
+                assert!(records.len() > 2 && records.iter().all(|record| record.len() < 66_000));
+                let first = Records::new(&records[0], u64::MAX).next().expect("a record").expect("a sound one");
+                assert_eq!((&first.key[..], first.expire_at_ms), (&b"key"[..], Some(7)));
+                let loaded = load(&records.concat()).expect("sound records").expect("a filter");
+                assert!(dump(&loaded) == dump(&object));
+            }
+        }
+        let small = stream(&filter(2, 20), Compression::None);
+        assert_eq!(split(&small, 1).expect("a sound stream").len(), 1);
+    }
+
+    #[test]
+    fn a_stream_that_ends_within_a_large_filter_is_refused() {
+        let stream = stream(&filter(100_000, 100), Compression::Lzf);
+        (0..stream.len()).step_by(37).for_each(|len| assert!(split(&stream[..len], 1000).is_err(), "{len}"));
+    }
+
     #[test]
     fn restore_refuses_a_part() {
         let bytes = in_pieces(&filter(500_000, 0), RecordFormat::FRAMES);
@@ -264,6 +338,23 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_damaged_large_filter_is_split_as_it_is_read_whole(
+            damage in prop::collection::vec((prop_oneof![9..90_usize, 9..4000_usize], any::<u8>()), 1..3),
+        ) {
+            static SOUND: std::sync::LazyLock<Vec<u8>> =
+                std::sync::LazyLock::new(|| stream(&filter(40_000, 3), Compression::Lzf));
+            let mut bytes = SOUND.clone();
+            let record = 9..bytes.len() - 9;
+            damage.into_iter().for_each(|(at, byte)| bytes[at.min(record.end - 1)] = byte);
+            if let Ok(Some(whole)) = load(&bytes[record]) {
+                let records = split(&bytes, 700).expect("a sound stream").concat();
+                prop_assert!(load(&records).is_ok_and(|parts| parts.is_some_and(|parts| dump(&parts) == dump(&whole))));
+            } else if let Ok(records) = split(&bytes, 700) {
+                prop_assert!(!matches!(load(&records.concat()).as_ref().map(Option::as_deref), Ok(Some(Object::Bloom(_)))));
+            }
+        }
 
         #[test]
         fn damaged_records_are_refused_or_work(
