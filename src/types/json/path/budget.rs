@@ -4,6 +4,7 @@
 //! command that passes on one node passes on all.
 
 use super::Path;
+use super::pattern::Patterns;
 use crate::types::json::packed::TREE_FROM_BYTES;
 use crate::types::json::{Json, MAX_DEPTH, Type};
 
@@ -40,15 +41,17 @@ impl std::fmt::Display for Overrun {
 pub(crate) struct Budget {
     steps: usize,
     matches: usize,
+    /// The patterns that the command has paid to compile.
+    patterns: Patterns,
 }
 
 impl Budget {
     /// For a command from a primary, which may have had no limit.
-    pub(crate) const UNLIMITED: Budget = Budget { steps: usize::MAX, matches: usize::MAX };
+    pub(crate) const UNLIMITED: Budget = Budget { steps: usize::MAX, matches: usize::MAX, patterns: Patterns::NONE };
 
     /// Returns the budget for a document and arguments that have `text_bytes` together.
     pub(crate) fn new(text_bytes: usize) -> Budget {
-        Budget { steps: BASE_STEPS + STEPS_PER_BYTE * text_bytes, matches: MAX_MATCHES }
+        Budget { steps: BASE_STEPS + STEPS_PER_BYTE * text_bytes, matches: MAX_MATCHES, patterns: Patterns::NONE }
     }
 
     /// Extends the budget by one more document.
@@ -90,6 +93,14 @@ impl Budget {
     pub(super) fn spend_on_match(&mut self, depth: usize) -> Result<(), Overrun> {
         self.matches = self.matches.checked_sub(1).ok_or(Overrun::Matches)?;
         self.spend(depth)
+    }
+
+    /// Returns whether the regular expression `pattern` matches anywhere in `text`.
+    pub(super) fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Overrun> {
+        let mut patterns = std::mem::replace(&mut self.patterns, Patterns::NONE);
+        let is_match = patterns.is_match(pattern, text, self);
+        self.patterns = patterns;
+        is_match
     }
 
     /// Compares two values, ignoring the order of members. An integer never equals a float.

@@ -14,7 +14,7 @@ use super::{Budget, Overrun};
 const MAX_PATTERN_BYTES: usize = 4 << 10;
 /// The memory of one compiled pattern. It allows about a hundred `\w`.
 const MAX_COMPILED_BYTES: usize = 4 << 20;
-/// The patterns that a query keeps compiled. It compiles further ones at each use.
+/// The patterns that a command keeps compiled. It compiles further ones at each use.
 const MAX_CACHED_PATTERNS: usize = 16;
 
 /// The steps that parsing costs per byte of the pattern.
@@ -32,11 +32,12 @@ struct Compiled {
     steps_per_byte: usize,
 }
 
-/// The patterns that one query has compiled. An invalid pattern is `None`.
-#[derive(Default)]
+/// The patterns that one command has compiled. An invalid pattern is `None`.
 pub(super) struct Patterns(Vec<(Vec<u8>, Option<Compiled>)>);
 
 impl Patterns {
+    pub(super) const NONE: Patterns = Patterns(Vec::new());
+
     /// Returns whether `pattern` matches anywhere in `text`. As in Redis, an invalid pattern matches nothing.
     pub(super) fn is_match(&mut self, pattern: &[u8], text: &[u8], budget: &mut Budget) -> Result<bool, Overrun> {
         let place = match self.0.iter().position(|(known, _)| known == pattern) {
@@ -102,6 +103,7 @@ impl ast::Visitor for Folding {
         self.characters += match item {
             ClassSetItem::Empty(_) | ClassSetItem::Literal(_) | ClassSetItem::Union(_) => 0,
             ClassSetItem::Range(range) => range.end.c as usize - range.start.c as usize,
+            ClassSetItem::Ascii(class) if !class.negated => 128,
             _ => char::MAX as usize,
         };
         Ok(())

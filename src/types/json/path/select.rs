@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use smallvec::SmallVec;
 
 use super::budget::{Budget, MAX_MATCHES, Overrun};
-use super::pattern::Patterns;
 use super::{Condition, Operand, Operator, Path, Segment, Selector};
 use crate::types::json::{Json, Location, Type};
 
@@ -73,7 +72,7 @@ fn select<'a>(
     budget: &mut Budget,
     found: Found<'_, 'a>,
 ) -> Result<(), Overrun> {
-    let mut search = Search { root, budget, location: Location::new(), patterns: Patterns::default(), filters: 0 };
+    let mut search = Search { root, budget, location: Location::new(), filters: 0 };
     search.run(segments, root, found)
 }
 
@@ -82,7 +81,6 @@ struct Search<'a, 'b> {
     budget: &'b mut Budget,
     /// The location of the current value. Within a filter, only its length has a meaning.
     location: Location,
-    patterns: Patterns,
     /// The number of filters that are being evaluated.
     filters: usize,
 }
@@ -264,7 +262,7 @@ impl<'a> Search<'a, '_> {
             Operator::Matches if !is_text => false,
             Operator::Matches => {
                 let (text, pattern) = (a.as_str().unwrap_or_default(), b.as_str().unwrap_or_default());
-                self.patterns.is_match(&pattern, &text, self.budget)?
+                self.budget.is_match(&pattern, &text)?
             }
         })
     }
