@@ -34,10 +34,46 @@ impl Room {
             _ if growth.added_bytes <= MAX_UNCHECKED_BYTES => true,
             Room::Unlimited => true,
             Room::AfterEviction(limit) => growth.total_bytes <= limit,
-            Room::WithoutEviction(limit) => {
-                let used = memory::used_bytes().saturating_sub(memory::uncounted_bytes() + lazy_free::all_bytes());
-                used + growth.added_bytes <= limit
-            }
+            Room::WithoutEviction(limit) => used_bytes() + growth.added_bytes <= limit,
+        }
+    }
+}
+
+fn used_bytes() -> usize {
+    memory::used_bytes().saturating_sub(memory::uncounted_bytes() + lazy_free::all_bytes())
+}
+
+/// Sums the growth of one command that changes values in several steps.
+pub(super) struct Tally {
+    room: Room,
+    /// What the request itself carries is admitted like any other write.
+    request_bytes: usize,
+    /// The size of the values before the command.
+    value_bytes: usize,
+    added_bytes: usize,
+    /// The node's memory before the first checked step. Measuring it again would count the steps since then twice.
+    used_bytes: Option<usize>,
+}
+
+impl Tally {
+    pub(super) fn new(room: Room, request_bytes: usize) -> Tally {
+        Tally { room, request_bytes, value_bytes: 0, added_bytes: 0, used_bytes: None }
+    }
+
+    /// Notes a value of `bytes` that the command changes.
+    pub(super) fn include(&mut self, bytes: usize) {
+        self.value_bytes += bytes;
+    }
+
+    /// Adds a step by which the values grow, and returns whether all steps so far fit.
+    pub(super) fn admits(&mut self, bytes: usize) -> bool {
+        self.added_bytes += bytes;
+        let unsent_bytes = self.added_bytes.saturating_sub(self.request_bytes);
+        match self.room {
+            _ if unsent_bytes <= MAX_UNCHECKED_BYTES => true,
+            Room::Unlimited => true,
+            Room::AfterEviction(limit) => self.value_bytes + self.added_bytes <= limit,
+            Room::WithoutEviction(limit) => *self.used_bytes.get_or_insert_with(used_bytes) + unsent_bytes <= limit,
         }
     }
 }

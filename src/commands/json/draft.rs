@@ -3,10 +3,9 @@
 use std::cmp::Reverse;
 
 use super::{Limits, NO_KEY, PerMatch, WRONG_KEY_TYPE, parse_path};
-use crate::commands::room::Room;
+use crate::commands::room::{Room, Tally};
 use crate::commands::{Ctx, Error};
 use crate::keyspace::{EventClass, WrongType};
-use crate::types::Growth;
 use crate::types::json::path::{Budget, Path};
 use crate::types::json::{Document, Edits, Json, Location};
 use crate::types::value::CollectionMut;
@@ -22,7 +21,7 @@ pub(super) struct Draft<'k> {
     state: State<'k>,
     is_changed: bool,
     pub limits: Limits,
-    room: Room,
+    tally: Tally,
 }
 
 enum State<'k> {
@@ -46,18 +45,22 @@ pub(super) enum Change {
 impl<'k> Draft<'k> {
     /// Returns the document at `key`, if there is one.
     pub(super) fn open(ctx: &'k mut Ctx<'_>, key: &[u8], limits: Limits) -> Result<Option<Draft<'k>>, Error> {
-        let room = Room::of(ctx);
+        let tally = Tally::new(Room::of(ctx), limits.request_bytes);
         let stored = ctx.keys.collection_for_write::<Document>(key).map_err(|WrongType| WRONG_KEY_TYPE)?;
         let state = stored.map(|stored| match stored {
             CollectionMut::Packed(bytes) => State::Packed(bytes),
             CollectionMut::Full(document) => State::Stored(document),
         });
-        Ok(state.map(|state| Draft { state, is_changed: false, limits, room }))
+        Ok(state.map(|state| {
+            let mut draft = Draft { state, is_changed: false, limits, tally };
+            draft.tally.include(draft.root().text_len());
+            draft
+        }))
     }
 
-    /// Returns a draft that replaces the stored value with `document`.
-    pub(super) fn new(document: Document, limits: Limits, room: Room) -> Draft<'static> {
-        Draft { state: State::Copy(document), is_changed: true, limits, room }
+    /// Returns a draft that replaces the stored value with `document`. The caller must [`admit`] its edits.
+    pub(super) fn new(document: Document, limits: Limits) -> Draft<'static> {
+        Draft { state: State::Copy(document), is_changed: true, limits, tally: Tally::new(Room::Unlimited, 0) }
     }
 
     pub(super) fn root(&self) -> Json<'_> {
@@ -77,11 +80,7 @@ impl<'k> Draft<'k> {
         if edits.is_empty() {
             return Ok(());
         }
-        // What the request itself carries is admitted like any other write.
-        let added_bytes = edits.growth().saturating_sub(self.limits.request_bytes);
-        if !self.room.allows(Growth { added_bytes, total_bytes: self.root().text_len() + edits.growth() }) {
-            return Err(Error::text("OOM document would not fit in 'maxmemory'"));
-        }
+        admit(&mut self.tally, &edits)?;
         match &mut self.state {
             State::Stored(document) => edits.apply(document)?,
             State::Copy(document) => edits.apply(document)?,
@@ -151,6 +150,11 @@ impl<'k> Draft<'k> {
         }
         Ok(results)
     }
+}
+
+/// Checks that `edits` fit in `maxmemory`, together with the command's earlier ones.
+pub(super) fn admit(tally: &mut Tally, edits: &Edits<'_>) -> Result<(), Error> {
+    if tally.admits(edits.growth()) { Ok(()) } else { Err(Error::text("OOM document would not fit in 'maxmemory'")) }
 }
 
 /// A depth and a repetition. As in Redis, a value is changed before those around it, and once for each time that it is

@@ -2,10 +2,10 @@
 
 use hashbrown::HashMap;
 
-use super::draft::{Change, Draft, Match, keep_outermost};
+use super::draft::{Change, Draft, Match, admit, keep_outermost};
 use super::{Limits, PerMatch, parse_path};
 use crate::commands::options::keyword;
-use crate::commands::room::Room;
+use crate::commands::room::{Room, Tally};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
 use crate::types::json::path::{Budget, Missing, Path};
@@ -185,7 +185,7 @@ pub(crate) fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         return Err(Error::arity("json.mset"));
     }
     let limits = Limits::of(&ctx.keys, args);
-    let (mut budget, room) = (limits.budget(0), Room::of(ctx));
+    let (mut budget, mut tally) = (limits.budget(0), Tally::new(Room::of(ctx), limits.request_bytes));
     let mut drafts: HashMap<&[u8], Draft<'_>> = HashMap::new();
     let mut written = Vec::new();
     for first in (1..args.len()).step_by(3) {
@@ -193,18 +193,22 @@ pub(crate) fn mset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         let stored = Draft::open(ctx, key, limits)?;
         let value = limits.parse(args.get(first + 2), None)?;
         if is_root(path) {
-            drafts.insert(key, Draft::new(value, limits, room));
+            drafts.insert(key, Draft::new(value, limits));
             written.push(key);
             continue;
         }
         let (stored, path) = (stored.ok_or(NOT_AT_ROOT)?, parse_path(path)?);
+        let is_untouched = !drafts.contains_key(key);
         let draft = drafts.entry(key).or_insert_with(|| {
             budget.allow(stored.root().text_len());
-            Draft::new(stored.root().into(), limits, room)
+            tally.include(stored.root().text_len());
+            Draft::new(stored.root().into(), limits)
         });
         budget.allow_lookups(&path);
         let target = Target::find(&stored, &path, Condition::Always, &mut budget)?;
-        let edits = target.moved(stored.root(), draft.root(), &mut budget)?.edits(value.root(), limits)?;
+        let target = if is_untouched { target } else { target.moved(stored.root(), draft.root(), &mut budget)? };
+        let edits = target.edits(value.root(), limits)?;
+        admit(&mut tally, &edits)?;
         written.extend((!edits.is_empty()).then_some(key));
         draft.apply(edits)?;
     }
