@@ -4,8 +4,9 @@ use crate::journal::log::LogBatch;
 use crate::types::json::path::{MAX_PATH_BYTES, write_step};
 use crate::types::json::{Document, Json, MAX_DEPTH, Piece, Pieces, Type};
 
-/// The longest path to the value that a piece fills. Each command repeats that path, so a long one multiplies the data.
-const MAX_REPEATED_PATH_BYTES: usize = 512;
+/// The most bytes in the key and the path to the value that a piece fills. Each command repeats both, so long ones
+/// multiply the data.
+const MAX_REPEATED_BYTES: usize = 512;
 
 /// The result of writing one piece.
 pub(super) enum Written {
@@ -37,7 +38,7 @@ fn write_commands(out: &mut LogBatch, db: usize, key: &[u8], piece: &Piece<'_>) 
     let mut path = b"$".to_vec();
     let extend = |path: &mut Vec<u8>, step| (write_step(path, step) && path.len() <= MAX_PATH_BYTES).then_some(());
     piece.path().try_for_each(|step| extend(&mut path, step))?;
-    if path.len() > MAX_REPEATED_PATH_BYTES {
+    if key.len() + path.len() > MAX_REPEATED_BYTES {
         return None;
     }
     let text = piece.to_text();
@@ -66,12 +67,12 @@ mod tests {
     use crate::types::json::tests::parse;
 
     #[test]
-    fn a_long_path_is_not_repeated_for_every_member() {
+    fn a_long_key_or_path_is_not_repeated_for_every_member() {
         let members: Vec<_> = (0..2000).map(|n| format!("\"{n}\":0")).collect();
-        for (name_bytes, is_split) in [(100, true), (10_000, false)] {
+        for (key_bytes, name_bytes, is_split) in [(100, 100, true), (1, 10_000, false), (10_000, 1, false)] {
             let document = parse(&format!("{{\"{}\":{{{}}}}}", "n".repeat(name_bytes), members.join(",")));
-            let (mut out, mut pieces) = (LogBatch::default(), None);
-            let mut results = std::iter::repeat_with(|| write_piece(&mut out, 0, b"k", document.root(), &mut pieces));
+            let (mut out, mut pieces, key) = (LogBatch::default(), None, vec![0; key_bytes]);
+            let mut results = std::iter::repeat_with(|| write_piece(&mut out, 0, &key, document.root(), &mut pieces));
             let end = results.find(|written| !matches!(written, Written::More));
             assert_eq!(matches!(end, Some(Written::Last)), is_split);
         }
