@@ -102,7 +102,13 @@ impl DataPlane {
                 (group.plane.paused_below, group.needs_step) = (Some(number), true);
             }
         };
-        barriers.request(io, BarrierWork::HoldWrites { why: WritePauseReason::Failover, hold }, Box::new(confirm));
+        let work = || BarrierWork::HoldWrites { why: WritePauseReason::Failover, hold };
+        if hold {
+            // The confirmation can end the lease, which covers only replies that have entered the reply gate. A shard
+            // may pass a barrier before it flushes the last replies, but it has flushed them by the next barrier.
+            barriers.request(io, work(), Box::new(|_, _, _| ()));
+        }
+        barriers.request(io, work(), Box::new(confirm));
     }
 
     /// Starts the role change that the orders call for, unless one is in progress.
