@@ -226,7 +226,10 @@ fn of_other_families(g: &mut Gen) -> Args {
         let command = transaction::exact(g);
         let name = command[0].to_ascii_uppercase();
         let excluded = ["INCR", "DECR", "BITFIELD", "PEXPIRETIME", "OBJECT"];
-        if !excluded.iter().any(|start| name.starts_with(start.as_bytes())) {
+        // A script may run twice, and then compares two expiry times that differ by the server's speed.
+        let compares = |word: &Vec<u8>| word.eq_ignore_ascii_case(b"GT") || word.eq_ignore_ascii_case(b"LT");
+        let depends_on_speed = name.ends_with(b"EXPIRE") && command.iter().any(compares);
+        if !depends_on_speed && !excluded.iter().any(|start| name.starts_with(start.as_bytes())) {
             return command;
         }
     }
