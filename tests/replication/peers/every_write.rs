@@ -71,9 +71,13 @@ impl Writer {
     }
 
     /// Sends one write: alone, in a MULTI block or from a script.
-    fn write(&mut self) {
+    fn write(&mut self, is_syncing: bool) {
         let index = self.choose();
         let command = &self.commands[index];
+        // FLUSHALL aborts a full sync on the peers.
+        if is_syncing && command.name == "flushall" {
+            return;
+        }
         let call = command.call(&mut self.values);
         if call.features.iter().any(|feature| self.unsent.contains(&feature.as_str())) {
             return;
@@ -156,14 +160,15 @@ fn run(primary: Kind, replica_kinds: &[Kind], commands_of: &[Kind], unsent: &'st
     let mut writer = Writer::new(&primary, commands_of, unsent);
     let mut replicas = Vec::new();
     for round in 0..rounds {
-        if round == 0 || round == rounds / 2 {
+        let is_syncing = round == 0 || round == rounds / 2;
+        if is_syncing {
             for kind in replica_kinds {
                 let replica = Node::start(*kind, &DIRECTIVES);
                 replica.replicate(primary.port);
                 replicas.push(replica);
             }
         }
-        (0..WRITES_PER_ROUND).for_each(|_| writer.write());
+        (0..WRITES_PER_ROUND).for_each(|_| writer.write(is_syncing));
         writer.assert_same_data(&primary, &replicas);
     }
     assert!(writer.missing.is_empty(), "never accepted: {:?}", writer.missing);
@@ -178,19 +183,21 @@ fn run(primary: Kind, replica_kinds: &[Kind], commands_of: &[Kind], unsent: &'st
 const BASALTS: &[Kind] = &[Kind::Basalt(1), Kind::Basalt(3)];
 /// A Basalt primary gets the commands of both peers, whichever follows it.
 const PEERS: &[Kind] = &[Kind::Redis8, Kind::Valkey];
+/// A BITFIELD whose writes all overflow still extends the string, and neither peer sends that to its replicas.
+const NOT_REPLICATED_BY_PEERS: &[&str] = &["bitfield FAIL"];
 /// Redis's writes whose state Valkey cannot hold in any form.
 const NOT_FOR_VALKEY: &[&str] = &["xnack", "xcfgset", "xidmprecord", "xadd IDMP", "xadd IDMPAUTO"];
 
 #[test]
 #[ignore = "needs Redis 8.8 or Valkey 9.1: run tests/peers.sh"]
 fn basalt_follows_redis() {
-    run(Kind::Redis8, BASALTS, &[Kind::Redis8], &[]);
+    run(Kind::Redis8, BASALTS, &[Kind::Redis8], NOT_REPLICATED_BY_PEERS);
 }
 
 #[test]
 #[ignore = "needs Redis 8.8 or Valkey 9.1: run tests/peers.sh"]
 fn basalt_follows_valkey() {
-    run(Kind::Valkey, BASALTS, &[Kind::Valkey], &[]);
+    run(Kind::Valkey, BASALTS, &[Kind::Valkey], NOT_REPLICATED_BY_PEERS);
 }
 
 #[test]
