@@ -30,6 +30,11 @@ impl Room {
     }
 
     pub(super) fn allows(self, growth: Growth) -> bool {
+        self.allows_beside(growth, used_bytes)
+    }
+
+    /// Returns whether `growth` fits. `used_bytes` is called only if the node's other memory matters.
+    fn allows_beside(self, growth: Growth, used_bytes: impl FnOnce() -> usize) -> bool {
         match self {
             _ if growth.added_bytes <= MAX_UNCHECKED_BYTES => true,
             Room::Unlimited => true,
@@ -68,12 +73,10 @@ impl Tally {
     /// Adds a step by which the values grow, and returns whether all steps so far fit.
     pub(super) fn admits(&mut self, bytes: usize) -> bool {
         self.added_bytes += bytes;
-        let unsent_bytes = self.added_bytes.saturating_sub(self.request_bytes);
-        match self.room {
-            _ if unsent_bytes <= MAX_UNCHECKED_BYTES => true,
-            Room::Unlimited => true,
-            Room::AfterEviction(limit) => self.value_bytes + self.added_bytes <= limit,
-            Room::WithoutEviction(limit) => *self.used_bytes.get_or_insert_with(used_bytes) + unsent_bytes <= limit,
-        }
+        let growth = Growth {
+            added_bytes: self.added_bytes.saturating_sub(self.request_bytes),
+            total_bytes: self.value_bytes + self.added_bytes,
+        };
+        self.room.allows_beside(growth, || *self.used_bytes.get_or_insert_with(used_bytes))
     }
 }
