@@ -1,4 +1,4 @@
-//! Generates the compatibility table: the commands of Redis 7.2 and Valkey 8.1 by group, and which ones Basalt has.
+//! Generates the table of Basalt's commands, and checks it against the commands of Redis 8.8 and Valkey 9.1.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,6 +6,9 @@ use basalt::commands::table::compatibility;
 
 /// The group, full name and first version of each command, one per line.
 const REFERENCE: &str = include_str!("commands.txt");
+
+/// The groups of the reference that Basalt leaves out. Vector sets are its only module.
+const LEFT_OUT: [&str; 2] = ["array", "module"];
 
 /// Maps each command to its subcommands. A plain command has none.
 type Commands<'a> = BTreeMap<&'a str, Vec<&'a str>>;
@@ -33,10 +36,11 @@ const GROUPS: &[(&str, &str)] = &[
     ("scripting", "Scripts and functions"),
 ];
 
+/// Returns the group and full name of each command of the reference that is not left out.
 fn reference() -> Vec<(&'static str, &'static str)> {
     let lines = REFERENCE.lines().filter(|line| !line.starts_with('#'));
     let words = lines.map(|line| line.split(' ').collect::<Vec<_>>());
-    words.map(|words| (words[0], words[1])).collect()
+    words.map(|words| (words[0], words[1])).filter(|(group, _)| !LEFT_OUT.contains(group)).collect()
 }
 
 fn grouped<'a>(names: impl Iterator<Item = &'a str>) -> Commands<'a> {
@@ -62,12 +66,10 @@ fn cell(commands: &Commands<'_>) -> String {
 
 pub(crate) fn markdown() -> String {
     let own: Vec<(&str, String)> = compatibility().map(|(group, name, _)| (group.name(), name)).collect();
-    let is_own = |name: &str| own.iter().any(|(_, own)| own == name);
-    let mut text = "| group | supported | missing |\n|---|---|---|\n".to_owned();
+    let mut text = "| group | commands |\n|---|---|\n".to_owned();
     for (group, title) in GROUPS.iter().copied() {
         let supported = grouped(own.iter().filter(|(of, _)| *of == group).map(|(_, name)| name.as_str()));
-        let missing = reference().into_iter().filter(|(of, name)| *of == group && !is_own(name)).map(|(_, name)| name);
-        text.push_str(&format!("| {title} | {} | {} |\n", cell(&supported), cell(&grouped(missing))));
+        text.push_str(&format!("| {title} | {} |\n", cell(&supported)));
     }
     text
 }
@@ -80,6 +82,14 @@ fn every_group_is_in_the_table() {
         .chain(reference().into_iter().map(|(group, _)| group))
         .collect();
     assert_eq!(known, used);
+}
+
+#[test]
+fn no_command_of_the_reference_is_missing() {
+    let own: BTreeSet<String> = compatibility().map(|(_, name, _)| name).collect();
+    for (_, name) in reference() {
+        assert!(own.contains(name), "the manual says that Basalt has {name}");
+    }
 }
 
 /// Any command that the reference lacks must be newer than Redis 7.2, or belong to a module.
