@@ -4,6 +4,10 @@
 //! it *hot*: it is stored plain, as far as [`HotLimits`] allow. A string that is modified in place is hot too. The
 //! [`background`] work compresses strings that are no longer used, and those too long to compress within a command.
 //!
+//! A string that shrinks too little stays plain, and is not tried again until it changes. A read of a compressed string
+//! decompresses it for that command. GETRANGE and GETBIT decompress only the blocks that they need, and STRLEN is not a
+//! read.
+//!
 //! Invariants
 //! - Compression changes no value, so it is not logged, notifies no client and needs no key lock. It skips lent
 //!   entries.

@@ -2,7 +2,8 @@
 //! Modha, FAST 2003), expressed as a score so that they need no queues.
 //!
 //! A new key is on *probation*. A later hit makes it *protected*, and so does a return soon after its eviction, which
-//! [`Ghosts`] recognises. Further hits raise its *rank*. A key's score is its age times the weight of its rank.
+//! [`Ghosts`] recognises. Further hits raise its *rank*. A key's score is its age times the weight of its rank. One
+//! or two hits right after its creation ([`BURST_AGE`]) do not protect a key.
 //!
 //! Ages are logical. A key on probation ages as keys are created, and a protected key ages as other keys become
 //! protected. A scan protects no keys, so however long it is, the protected keys do not age.

@@ -5,6 +5,9 @@
 //!
 //! The table grows and shrinks one page at a time (linear hashing), so no step is large. A new page starts as a copy
 //! of the page that it splits, because a ghost lacks the bits that would say where it belongs.
+//!
+//! The node has about one ghost per key. The table is allocated when eviction begins, and freed when the keys are
+//! deleted or the policy changes.
 
 use crate::keyspace::hash::KeyHash;
 use crate::keyspace::prefetch;

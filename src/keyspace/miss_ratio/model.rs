@@ -6,6 +6,10 @@
 //!   clients have shown that they do not refill missing keys.
 //! - A miniature hits and the real cache misses. The write that follows would not have happened, so the miniature
 //!   ignores it.
+//!
+//! An estimate is the measured miss ratio plus the difference between two miniatures. Recent reads count most
+//! ([`HALF_LIFE_READS`]). Several misses of a key that one write refills count as one, as in a pipeline that names the
+//! key twice.
 
 use super::miniature::{Key, MAX_ITEMS, Miniature, Rules, Value};
 

@@ -2,6 +2,15 @@
 //! take. `keyspace/compression/` decides which values are compressed.
 //!
 //! The task exists only while it has work, so an idle shard does not wake up for it.
+//!
+//! A value that finds no room stays compressed. A node cannot evict most keys under `noeviction`, as a replica, or if
+//! its policy is volatile and few keys have an expiry.
+//!
+//! | the data | the node can evict most keys | it cannot |
+//! |---|---|---|
+//! | below [`CEILING_SIXTEENTHS`] | Any value may become hot. | Any value may become hot. |
+//! | above it | Hot values grow to their share, by [`CREDIT_BYTES`] at a time. | Reads make no value hot. |
+//! | above [`SHORT_SIXTEENTHS`] | Hot values beyond their share are compressed. | Likewise, with a smaller share. |
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
