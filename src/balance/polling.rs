@@ -3,6 +3,9 @@
 //! A shard with spare time is woken for nearly every request and message. That is quickest while a CPU is idle. When
 //! all CPUs are busy, each wake-up takes time from another thread, and it is cheaper to let work collect.
 //!
+//! The interval starts at [`FIRST_INTERVAL`] and doubles up to `shards-max-poll-interval`. Polling ends with the load.
+//! A request that hops waits for up to three intervals, and for two more if its shard lets many small batches fill.
+//!
 //! Invariants
 //! - The interval grows only while no CPU time is spare and wake-ups take a considerable part of the shards' time.
 //! - It shrinks once CPUs idle, and polling ends for a while if the throughput falls below that before it began.

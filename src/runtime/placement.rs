@@ -1,5 +1,8 @@
 //! Chooses the CPU of each executor for `pin yes`, from the topology that glommio reads.
 //!
+//! The control executor's core is the last core of the first NUMA node. The executor is bound to the last CPU of the
+//! order, if there are [`MIN_CPUS_FOR_CONTROL_CPU`] and no shard needs that CPU.
+//!
 //! Invariants
 //! - Shards take whole cores first, NUMA node by NUMA node, and only then the cores' other hyperthreads.
 //! - The control executor has a core of its own, which shards take only when no other CPU is left.

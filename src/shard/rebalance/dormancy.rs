@@ -4,6 +4,14 @@
 //!
 //! Each shard has its own list of live shards, [`Env::live`], which commands read without synchronisation.
 //!
+//! These leave a dormant shard out: commands on keys, MULTI, scripts and functions, pub/sub, DBSIZE, KEYS, SCAN,
+//! RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB, CLIENT TRACKING, LIST, KILL and UNBLOCK, and INFO with only `server`,
+//! `clients`, `replication`, `cluster` or `keyspace`.
+//!
+//! These include it: other forms of INFO, MEMORY except USAGE, SLOWLOG, COMMANDLOG, LATENCY, HOTKEYS, ACL LOG, CLUSTER
+//! SLOT-STATS, CONFIG SET and RESETSTAT, CLIENT PAUSE and UNPAUSE, MONITOR, snapshots, SHUTDOWN, DEBUG, and the notice
+//! that a long script has ended.
+//!
 //! Invariants
 //! - A shard is in every list before it gets a slot or a client ([`revive`]), and leaves the first list only after it
 //!   has none ([`retire_unused`]). Lists therefore differ only in shards that no command can be on.
