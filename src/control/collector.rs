@@ -3,6 +3,10 @@
 //! A collected batch has not been merged: to the rest of the control executor it is still in its mailbox. Meanwhile the
 //! executor naps, and a shard wakes it only once [`Nap::bytes`] are waiting.
 //!
+//! With `appendfsync always`, a sync begins once about half of the writing clients wait for it, so that the other half
+//! is served meanwhile. This delays a sync by no more than a sync takes. On a slow disk, syncs overlap instead
+//! (`persistence/aof_writer.rs`).
+//!
 //! Invariants
 //! - Batches are collected only while shards answer several clients per tick. A lone writer is never delayed, however
 //!   fast it writes.

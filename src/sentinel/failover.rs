@@ -4,6 +4,10 @@
 //! The leader of an epoch asks all replicas for their offsets, promotes the best one, points the other replicas and the
 //! old primary at it, and announces the result. [`super::selection`] chooses the replica. [`super::planned`] describes
 //! how a failover requested by the operator differs.
+//!
+//! A Redis Sentinel dials a lost primary once per second, and keeps that rhythm when it learns of a new one. With a
+//! short `down-after-milliseconds` it can find the new primary down before it has connected. The leader therefore times
+//! the promotion to fall shortly before the next attempt ([`REDIS_PROMOTION_WINDOW_MS`]).
 
 use tracing::{info, warn};
 

@@ -1,6 +1,10 @@
 //! Detects a primary that has restarted without its data. It looks healthy, and its replicas would copy the loss. A
 //! replica's own protection is `control/replication/replica/guard/mod.rs`.
 //!
+//! The signs are a new run ID with no keys loaded, or a Basalt replica that reports
+//! `master_sync_refused:empty-primary`. The leader prefers such a replica, and checks its data again after the
+//! promotion.
+//!
 //! Invariants
 //! - Such a primary counts as down while a promotable node still has the data.
 //! - During that time only a node with the data is promoted, and no node is pointed at the primary.

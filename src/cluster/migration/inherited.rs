@@ -7,6 +7,10 @@
 //! PING, which every Redis version accepts and ignores. A client's PING is never replicated, so clients cannot forge a
 //! note.
 //!
+//! A replica that reconnects or restarts forgets the removals, so the primary repeats their note every 200 ms. A
+//! replica that restarts also forgets the imports, which a Basalt primary notes every second. A primary with a Redis 8
+//! replica, and no Valkey or older Redis replica, adds Redis's record, `CLUSTER SYNCSLOTS CONF ASM-TASK`.
+//!
 //! Invariants
 //! - Only a note makes keys removable. Without one, they stay.
 //! - [`Note::Removed`] precedes every later write to its slots in the stream.

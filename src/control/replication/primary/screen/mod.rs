@@ -11,7 +11,7 @@
 //! | has not answered | the command | once it answers that it has the command, or with `repl-count-unverified` |
 //!
 //! Invariants
-//! - A filler is one command of exactly the length that it replaces, so all replicas keep the same offsets.
+//! - A filler is one PING or EXISTS of exactly the length that it replaces, so all replicas keep the same offsets.
 //! - A link waits for an answer once, for at most [`ANSWER_WAIT_MS`].
 //! - A loss outlives its link: only a full sync repairs it.
 
