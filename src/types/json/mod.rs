@@ -1,7 +1,8 @@
 //! JSON documents: their storage, text, edits and paths.
 //!
 //! A value of up to about 8 KB is [packed] into one byte string that is as long as its compact text. A larger array,
-//! object or string is a [tree] of such byte strings, which clones share.
+//! object or string is a [tree] of such byte strings, which clones share. A packed document is stored in its key's own
+//! allocation.
 //!
 //! Invariants
 //! - A value has one text. Members keep the order in which they were added, and an integer never becomes a float.
