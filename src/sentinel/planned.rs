@@ -5,6 +5,10 @@
 //! compares the final offsets, and promotes the replica. Fencing makes the primary a replica of itself, so it refuses
 //! writes indefinitely and cannot copy a node that has less data.
 //!
+//! A leader that finds an abandoned hand-over announces the node that has taken over. If none has, and no replica has
+//! more data, it gives the primary its role back. A node with `replica-priority 0` gets it back only if it was handing
+//! over.
+//!
 //! Invariants
 //! - Unless the failover is forced, a replica replaces a healthy primary only if it has all of that primary's writes.
 //! - This guarantee depends on no timeout. The pause only makes it likely that the offsets match.

@@ -9,6 +9,11 @@
 //! - the snapshot has no keys; or, as clients may have written since the restart, the replica was in sync within
 //!   [`RECENT_SYNC_WINDOW_MS`], the offset has started over, and the snapshot has less than half of the replica's keys
 //!
+//! Sentinels watch the node once a client has subscribed to `__sentinel__:hello`, and until it has been in sync for
+//! [`UNWATCHED_AFTER_MS`] without one. After its own start it waits [`SENTINEL_WAIT_MS`] for them. An offset has
+//! started over if it is 0, or lower than the replica's. For the last condition, the time at which a restarted replica
+//! wrote its files counts as its last sync.
+//!
 //! Invariants
 //! - a history that was refused stays refused, however many keys it gains, until a command orders the copy
 //! - a refusal asks for a failover only while that would discard at most [`RECENT_SYNC_WINDOW_MS`] of the primary's
