@@ -21,7 +21,7 @@ pub(crate) use attachment::MAX_REPLY_BYTES;
 pub(crate) use attachment::PIECE_BYTES;
 pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
 pub use double::DoubleText;
-pub(crate) use writer::BLOCK_BYTES;
 #[cfg(test)]
 pub use writer::written;
 pub use writer::{ATTACH_MIN_BYTES, Mark, Out, Proto, Writer, write_command};
+pub(crate) use writer::{BLOCK_BYTES, Overflow};

@@ -41,6 +41,41 @@ pub struct Mark {
     pub attached: usize,
 }
 
+/// The reason why output was dropped, if any. Its client must then be closed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Overflow {
+    #[default]
+    None,
+    /// The output exceeded the hard limit of `client-output-buffer-limit`.
+    Limit,
+    /// The node had no memory for a reply or a value.
+    Headroom,
+}
+
+impl Overflow {
+    /// Compares the size of output with a limit.
+    #[inline]
+    pub(crate) fn of(bytes: usize, max_bytes: usize) -> Overflow {
+        match bytes {
+            _ if bytes <= max_bytes => Overflow::None,
+            ..=MAX_REPLY_BYTES => Overflow::Limit,
+            _ => Overflow::Headroom,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_some(self) -> bool {
+        self != Overflow::None
+    }
+}
+
+impl std::ops::BitOrAssign for Overflow {
+    #[inline]
+    fn bitor_assign(&mut self, other: Overflow) {
+        *self = other.max(*self);
+    }
+}
+
 /// An output buffer: reply bytes waiting to be sent.
 #[derive(Default)]
 pub struct Out {

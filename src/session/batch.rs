@@ -12,7 +12,7 @@ use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::keyspace::KeyHash;
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, LargeArgs, Mark, Out, Proto, Span};
+use crate::resp::{Args, LargeArgs, Mark, Out, Overflow, Proto, Span};
 use crate::runtime::SocketId;
 use crate::session::hold::Hold;
 use crate::transaction::watch::Watched;
@@ -65,8 +65,7 @@ pub(crate) struct Response {
     /// The size of the reply, saturating at `u32::MAX`.
     pub reply_bytes: u32,
     pub result: CallResult,
-    /// Whether the reply was dropped for exceeding the output limit. The client must then be closed.
-    pub too_large: bool,
+    pub overflow: Overflow,
     /// Whether the request is waiting for a lock, so that its reply comes in a later batch.
     pub deferred: bool,
     /// What the reply must wait for in the reply gate.

@@ -20,7 +20,7 @@ use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::replication::ReplicaCapabilities;
 use crate::net::Endpoints;
 use crate::resp::parser::Parser;
-use crate::resp::{Mark, Out, OwnedArgs};
+use crate::resp::{Mark, Out, Overflow, OwnedArgs};
 use crate::runtime::{ExecutorId, SocketId};
 use crate::tracking::Settings;
 use crate::transaction::waiters::Waiter;
@@ -243,9 +243,8 @@ pub(crate) struct Output {
     /// Whether invalidation messages were dropped because the client was not reading its output. When the client reads
     /// again, it is sent an invalidation of all keys.
     pub missed_invalidations: bool,
-    /// Whether a push or a reply has exceeded the hard output limit, or a reply or a value the headroom. The client gets
-    /// no more pushes and is closed at the end of the tick.
-    pub overflowed: bool,
+    /// After an overflow, the client gets no more pushes and is closed at the end of the tick.
+    pub overflow: Overflow,
     /// Whether the connection has failed. The input that has arrived still runs, and the output is dropped.
     pub is_broken: bool,
     /// The bytes that the client has written since its socket last took output.
@@ -340,7 +339,7 @@ impl Client {
             held_back: HeldBackOn::Nowhere,
             over_soft_limit: None,
             missed_invalidations: false,
-            overflowed: false,
+            overflow: Overflow::None,
             is_broken: false,
             credit_bytes: 0,
             is_polled: false,
@@ -470,7 +469,7 @@ impl Client {
     /// Appends a push message to the client's output. `hard_limit` is the output buffer limit in bytes, or 0 for no
     /// limit. Returns true if the caller must add the client to the list of clients to flush.
     pub(crate) fn push(&mut self, message: &Out, hard_limit: u64) -> bool {
-        if self.output.overflowed || self.paused_by.has(PauseReason::ENDING) {
+        if self.output.overflow.is_some() || self.paused_by.has(PauseReason::ENDING) {
             return false;
         }
         self.output.hold |= Hold::PUSH;
@@ -481,8 +480,24 @@ impl Client {
             _ if may_drop_reply => self.output.ready.append(message),
             _ => self.output.ready.append_in_blocks(message),
         }
-        self.output.overflowed = hard_limit > 0 && self.output_bytes() as u64 > hard_limit;
+        self.check_hard_limit(hard_limit);
         !std::mem::replace(&mut self.output.queued, true)
+    }
+
+    /// Records an overflow if the output exceeds `hard_limit`, which is 0 for no limit.
+    #[inline]
+    pub(crate) fn check_hard_limit(&mut self, hard_limit: u64) {
+        if hard_limit > 0 {
+            self.output.overflow = Overflow::of(self.output_bytes(), hard_limit as usize);
+        }
+    }
+
+    /// Records the overflow of a reply, unless the client has turned replies off.
+    #[inline]
+    pub(crate) fn note_overflow(&mut self, overflow: Overflow) {
+        if overflow.is_some() && !self.output.muted {
+            self.output.overflow |= overflow;
+        }
     }
 
     /// Returns the peer address as Redis prints it: `ip:port`, or `path:0` for a Unix socket.

@@ -116,6 +116,8 @@ fn a_client_that_outgrows_the_headroom_is_closed_and_logged() {
 fn a_command_whose_copies_do_not_fit_fails_alone() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, mut conn) = full_cache(&container);
+    // The log and the counters must not blame a limit that was not reached.
+    conn.argv(&["CONFIG", "SET", "client-output-buffer-limit", "normal 1gb 0 0"]);
     let keys = ["a", "b", "c", "d"];
     keys.iter().for_each(|key| _ = conn.ok(&format!("COPY k {key}")));
     for (number, keys) in [vec!["k"; 50_000], keys.repeat(12_500)].iter().enumerate() {

@@ -138,7 +138,7 @@ fn regulate_input(
     }
     let full = !memory.accepts_input(env, connection);
     let Connection { input, client } = connection;
-    if full && client.output.overflowed {
+    if full && client.output.overflow.is_some() {
         clients.mark_for_flush(client);
     }
     let runs = !client.paused_by.any() && input.later.is_empty();

@@ -54,7 +54,7 @@ impl Shard {
     fn take_output_to_linger_for(&mut self, socket: SocketId) -> Option<Out> {
         let (env, gate) = (&self.env, self.data.reply_gate_mut());
         self.clients.with_client(socket, |clients, client| {
-            if client.session.modes.in_block || client.disconnected || client.output.overflowed {
+            if client.session.modes.in_block || client.disconnected || client.output.overflow.is_some() {
                 return None;
             }
             let out = gate.take_last_output(env, clients, client);

@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::{Disposition, handover};
 use crate::config::{Config, OutputLimit};
-use crate::resp::Out;
+use crate::resp::{Out, Overflow};
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
@@ -66,7 +66,7 @@ impl Shard {
         if client.paused_by.has(PauseReason::ENDING) && pending == 0 && !working {
             return Disposition::Close;
         }
-        if client.output.overflowed && output_limit(&self.env.config, client).hard_bytes == 0 {
+        if client.output.overflow == Overflow::Headroom {
             self.report_oversized(io, connection);
             return Disposition::Close;
         }
@@ -181,12 +181,12 @@ pub(in crate::shard) fn output_limit(config: &Config, client: &Client) -> Output
 fn exceeds_output_limit(config: &Config, client: &mut Client, pending: usize) -> bool {
     let limit = output_limit(config, client);
     let over_unauthenticated_limit = !client.session.is_authenticated() && pending > UNAUTHENTICATED_OUTPUT_BYTES;
-    if client.output.overflowed
+    if client.output.overflow.is_some()
         || over_unauthenticated_limit
         || over_limit(limit, pending, &mut client.output.over_soft_limit)
     {
         // `pending` understates an overflow, because output beyond the hard limit was never buffered.
-        let more = if client.output.overflowed { ", and more was to come" } else { "" };
+        let more = if client.output.overflow.is_some() { ", and more was to come" } else { "" };
         warn!(
             "Client id={} addr={} closed for overcoming of output buffer limits: {pending} bytes wait for it{more}.",
             client.id,

@@ -10,6 +10,7 @@
 
 use super::memory::ClientMemory;
 use crate::base::transit;
+use crate::resp::Overflow;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
@@ -115,7 +116,7 @@ impl ClientMemory {
             return true;
         }
         if waited_ms >= MAX_VALUE_WAIT_MS || bytes > self.headroom.bytes {
-            client.output.overflowed = true;
+            client.output.overflow = Overflow::Headroom;
         } else {
             self.unread.wanted_bytes = self.unread.wanted_bytes.max(bytes);
         }

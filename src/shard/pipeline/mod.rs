@@ -31,7 +31,7 @@ use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Flags};
 use crate::config::Config;
-use crate::resp::{Args, MAX_REPLY_BYTES, Out};
+use crate::resp::{Args, MAX_REPLY_BYTES, Out, Overflow};
 use crate::session::client::{Client, PauseReason};
 
 /// A client's command that has been looked up and has the right number of arguments.
@@ -107,9 +107,9 @@ impl Dispatch {
     }
 
     /// Returns whether a reply exceeds the client's output limit. The replies of a MULTI block count as one reply.
-    pub(super) fn is_too_large(&self, client: &Client, reply: &Out) -> bool {
+    pub(super) fn overflow_of(&self, client: &Client, reply: &Out) -> Overflow {
         let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
-        reply.len() > self.max_reply_bytes.saturating_sub(before)
+        Overflow::of(reply.len(), self.max_reply_bytes.saturating_sub(before))
     }
 
     #[inline]

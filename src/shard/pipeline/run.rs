@@ -5,7 +5,7 @@ use crate::base::memory;
 use crate::commands::Flags;
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, Out, Writer};
+use crate::resp::{Args, Out, Overflow, Writer};
 use crate::session::batch::Response;
 use crate::session::client::Client;
 use crate::session::hold::Hold;
@@ -42,7 +42,7 @@ impl Shard {
         } else {
             client.output.replies.stash(|out| self.run_handler(call, args, out))
         };
-        client.output.overflowed |= response.too_large && !client.output.muted;
+        client.note_overflow(response.overflow);
         client.output.hold |= response.hold;
         self.replication.applier.note_result(client, call.id, response.result);
         if call.visiting {
@@ -93,8 +93,8 @@ impl Shard {
             self.metrics.stats.record_error(error.message());
         }
         let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
-        let too_large = out.len() > max_bytes;
-        if too_large {
+        let overflow = Overflow::of(out.len(), max_bytes);
+        if overflow.is_some() {
             out.truncate(start);
         }
         if needs_admission {
@@ -109,7 +109,7 @@ impl Shard {
                 Hold::NONE
             };
         let nanoseconds = self.metrics.lap();
-        Response { end: out.end(), nanoseconds, reply_bytes, result, too_large, deferred: false, hold }
+        Response { end: out.end(), nanoseconds, reply_bytes, result, overflow, deferred: false, hold }
     }
 
     /// Sets the expiry mode for one command, if it differs from the shard's. Returns whether it does.

@@ -333,7 +333,7 @@ fn may_move(Connection { input, client }: &Connection) -> bool {
     let ends = input.ended
         || client.disconnected
         || client.replica_handover.is_some()
-        || client.output.overflowed
+        || client.output.overflow.is_some()
         || client.paused_by.has(PauseReason::ENDING);
     !(client.placement.pinned.get() || is_in_transaction || is_pushed_to || waits || ends)
 }

@@ -203,7 +203,7 @@ impl Shard {
             self.remember_reads(io, data, &call.args, reader);
             footprint.repeat_read_after_changes(data, &call.args, reader);
         }
-        if response.too_large {
+        if response.overflow.is_some() {
             fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE);
         }
         response.nanoseconds
@@ -224,7 +224,7 @@ impl Shard {
         self.execute_server(io, &mut client, id, server, &call.args);
         std::mem::swap(&mut client.output.ready, call.reply);
         footprint.database = client.session.database;
-        let overflowed = std::mem::take(&mut client.output.overflowed);
+        let overflowed = std::mem::take(&mut client.output.overflow).is_some();
         self.scripts.client = Some(client);
         if overflowed { fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE) } else { self.metrics.lap() }
     }

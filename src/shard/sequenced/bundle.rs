@@ -17,7 +17,7 @@ use crate::commands::traits::CombinedFlags;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
 use crate::keyspace::KeyHash;
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, Mark, Out};
+use crate::resp::{Args, Mark, Out, Overflow};
 use crate::runtime::{ExecutorId, SocketId};
 use crate::session::batch::{Batch, Origin, Request};
 use crate::session::hold::Hold;
@@ -63,7 +63,7 @@ pub(super) struct FragmentResult {
     /// For a split command, whether data changed.
     pub changed: bool,
     pub result: CallResult,
-    pub too_large: bool,
+    pub overflow: Overflow,
     pub hold: Hold,
 }
 

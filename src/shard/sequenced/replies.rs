@@ -10,7 +10,7 @@ use crate::commands::Error;
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
 use crate::observe::stats::CallResult;
-use crate::resp::{Mark, Out, Writer};
+use crate::resp::{Mark, Out, Overflow, Writer};
 use crate::session::batch::Response;
 use crate::session::client::Client;
 use crate::shard::transactions::multi::execabort_error_for;
@@ -47,7 +47,7 @@ impl Reader {
         sum.nanoseconds += next.nanoseconds;
         sum.count += next.count;
         sum.changed |= next.changed;
-        sum.too_large |= next.too_large;
+        sum.overflow |= next.overflow;
         sum.hold |= next.hold;
         sum.result = next.result;
         if next.log_end != self.log_start {
@@ -76,10 +76,10 @@ impl Joiner {
         }
         for command in unit.commands.clone() {
             let before = out.len();
-            let FragmentResult { nanoseconds, result, too_large, hold, .. } = self.join_command(bundle, command, out);
+            let FragmentResult { nanoseconds, result, overflow, hold, .. } = self.join_command(bundle, command, out);
             let reply_bytes = u32::try_from(out.len() - before).unwrap_or(u32::MAX);
-            let too_large = too_large || out.is_incomplete();
-            self.responses.push(Response { nanoseconds, reply_bytes, result, too_large, hold, ..Response::default() });
+            let overflow = if out.is_incomplete() { Overflow::Headroom } else { overflow };
+            self.responses.push(Response { nanoseconds, reply_bytes, result, overflow, hold, ..Response::default() });
         }
     }
 
@@ -167,7 +167,9 @@ impl Shard {
                 let is_wanted = output
                     .replies
                     .answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out));
-                client.output.overflowed |= is_wanted && joiner.responses.iter().any(|response| response.too_large);
+                if is_wanted {
+                    joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);
+                }
                 self.charge_client(client, bundle, unit, &joiner.responses);
                 self.clients.on_remote_reply(&self.env.commands, client);
                 self.clients.insert(connection);

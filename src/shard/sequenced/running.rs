@@ -10,7 +10,7 @@ use super::order::Place;
 use crate::commands::split::{Combine, Split};
 use crate::journal::log::LogBatch;
 use crate::keyspace::PREFETCH_BATCH;
-use crate::resp::{Args, Writer};
+use crate::resp::{Args, Overflow, Writer};
 use crate::session::hold::Hold;
 use crate::shard::data::eviction::is_memory_full;
 use crate::shard::limits::FRAGMENT_KEYS;
@@ -131,7 +131,7 @@ impl Shard {
         FragmentResult {
             nanoseconds: response.nanoseconds,
             result: response.result,
-            too_large: response.too_large,
+            overflow: response.overflow,
             hold: response.hold,
             ..FragmentResult::default()
         }
@@ -166,8 +166,8 @@ impl Shard {
         }
         let holds = self.gates.holds_replies && !call.applied;
         let hold = if holds { self.data.hold_for_keys(&self.env, hashes, changed) } else { Hold::NONE };
-        let too_large = replies.len() > self.dispatch.max_reply_bytes;
-        FragmentResult { nanoseconds: self.metrics.lap(), count, changed, too_large, hold, ..FragmentResult::default() }
+        let overflow = Overflow::of(replies.len(), self.dispatch.max_reply_bytes);
+        FragmentResult { nanoseconds: self.metrics.lap(), count, changed, overflow, hold, ..FragmentResult::default() }
     }
 
     /// Moves the writes of a batch that has just been numbered into the prelude of a bundle, if that bundle has a lower

@@ -216,9 +216,10 @@ impl Shard {
                 CallResult::Failed
             }
         };
-        if self.dispatch.is_too_large(client, &out) {
+        let overflow = self.dispatch.overflow_of(client, &out);
+        if overflow.is_some() {
             out.clear();
-            client.output.overflowed |= !client.output.muted;
+            client.note_overflow(overflow);
         }
         let nanoseconds = self.metrics.nanoseconds_since(started);
         self.metrics.stats.record_call(id.index(), nanoseconds, result);

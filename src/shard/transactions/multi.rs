@@ -457,7 +457,7 @@ impl Shard {
                 shard.clients.ensure_output_buffer(client);
                 begin_reply(&mut shard.metrics.stats, client, verdict, batch.requests.len());
                 client.output.ready.append(&batch.replies);
-                client.output.overflowed |= batch.responses.iter().any(|response| response.too_large);
+                batch.responses.iter().for_each(|response| client.output.overflow |= response.overflow);
             }
             batch.responses.iter().for_each(|response| client.output.hold |= response.hold);
             for (request, response) in batch.requests.iter().zip(&batch.responses) {

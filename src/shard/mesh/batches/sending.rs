@@ -120,7 +120,9 @@ impl Shard {
                     range,
                     &mut client.output.ready,
                 );
-                client.output.overflowed |= response.too_large && wanted;
+                if wanted {
+                    client.output.overflow |= response.overflow;
+                }
                 client.output.hold |= response.hold;
                 shard.replication.applier.note_result(client, request.command, response.result);
                 shard.clients.on_remote_reply(&shard.env.commands, client);

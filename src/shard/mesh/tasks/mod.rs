@@ -20,7 +20,7 @@ use crate::commands::{Error, Outcome};
 use crate::journal::log::LogBlock;
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
+use crate::resp::{Args, Out, Overflow, OwnedArgs, Proto, Writer};
 use crate::runtime::task::Sender;
 use crate::runtime::{Core, SocketId};
 use crate::session::Routing;
@@ -290,10 +290,7 @@ impl TaskCall {
     /// written.
     pub(crate) fn reply_too_large(&self) -> Error {
         self.here(|shard, _| {
-            shard.with_connection(self.socket, |_, connection| {
-                let client = &mut connection.client;
-                client.output.overflowed |= !client.output.muted;
-            })
+            shard.with_connection(self.socket, |_, connection| connection.client.note_overflow(Overflow::Limit))
         });
         Error::text("ERR the reply is larger than client-output-buffer-limit allows")
     }
@@ -409,8 +406,10 @@ impl Shard {
             if !client.output.muted {
                 shard.clients.ensure_output_buffer(client);
                 match &outcome {
-                    Ok(out) if shard.dispatch.is_too_large(client, out) => client.output.overflowed = true,
-                    Ok(out) => client.output.ready.append(out),
+                    Ok(out) => match shard.dispatch.overflow_of(client, out) {
+                        Overflow::None => client.output.ready.append(out),
+                        overflow => client.note_overflow(overflow),
+                    },
                     Err(error) => Writer::new(&mut client.output.ready, client.session.proto).error(error.message()),
                 }
             }

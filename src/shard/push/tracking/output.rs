@@ -68,7 +68,7 @@ pub(super) fn report_broken_redirect(env: &Env, clients: &mut ClientTable, clien
 
 /// Writes a push into a client's output, never inside a reply.
 fn push(env: &Env, clients: &mut ClientTable, client: &mut Client, place: Place, write: impl FnOnce(&mut Writer<'_>)) {
-    if client.output.overflowed || client.paused_by.has(PauseReason::ENDING) {
+    if client.output.overflow.is_some() || client.paused_by.has(PauseReason::ENDING) {
         return;
     }
     client.output.hold |= Hold::PUSH;
@@ -91,8 +91,7 @@ fn push(env: &Env, clients: &mut ClientTable, client: &mut Client, place: Place,
             write(&mut client.output.ready);
         }
     }
-    let limit = output_limit(&env.config, client);
-    client.output.overflowed = limit.hard_bytes > 0 && client.output_bytes() as u64 > limit.hard_bytes;
+    client.check_hard_limit(output_limit(&env.config, client).hard_bytes);
     clients.mark_for_flush(client);
 }
 
