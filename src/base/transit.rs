@@ -80,18 +80,19 @@ impl Transit {
     }
 }
 
-/// A clone counts nothing, because cloned buffers have other capacities.
-impl Clone for Transit {
-    fn clone(&self) -> Transit {
-        Transit::default()
-    }
-}
-
 impl Drop for Transit {
     #[inline]
     fn drop(&mut self) {
         self.set(0);
     }
+}
+
+/// Runs `build`, which must not change the data, and counts the memory of its result as in transit.
+pub(crate) fn counted<T>(build: impl FnOnce() -> T) -> (T, Transit) {
+    let (before, mut transit) = (memory::thread_data_bytes(), Transit::default());
+    let value = build();
+    transit.absorb_since(before);
+    (value, transit)
 }
 
 /// Returns a vector's capacity in bytes.

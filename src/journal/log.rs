@@ -16,7 +16,7 @@ use crate::base::transit::Transit;
 use crate::resp::{Args, write_command};
 
 /// The writes of one shard during one tick.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct LogBatch {
     /// The batch's position in the global order of all shards' batches, starting at 0.
     pub number: u64,
@@ -27,6 +27,13 @@ pub struct LogBatch {
     /// The number of clients that the shard answered in the batch's tick, as a measure of its load.
     pub clients: usize,
     pub(crate) transit: Transit,
+}
+
+/// The owner of a clone must count its bytes as in transit.
+impl Clone for LogBatch {
+    fn clone(&self) -> LogBatch {
+        LogBatch { bytes: self.bytes.clone(), runs: self.runs.clone(), transit: Transit::default(), ..*self }
+    }
 }
 
 /// Consecutive commands in the same database.

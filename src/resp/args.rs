@@ -158,7 +158,7 @@ impl<'a> Args<'a> {
 }
 
 /// Arguments with allocations of their own. They count as in transit while they are in this list.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(crate) struct LargeArgs {
     list: Vec<Bytes>,
     bytes: usize,
@@ -197,7 +197,7 @@ impl std::ops::Deref for LargeArgs {
 }
 
 /// Arguments that own their bytes.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct OwnedArgs {
     buf: Vec<u8>,
     spans: Vec<Span>,
@@ -227,6 +227,16 @@ impl OwnedArgs {
 
     pub fn args(&self) -> Args<'_> {
         Args::new(&self.buf, &self.spans, &self.bigs)
+    }
+}
+
+impl Clone for OwnedArgs {
+    fn clone(&self) -> OwnedArgs {
+        // The original already counts the large arguments, which are shared.
+        let bigs = LargeArgs { list: self.bigs.list.clone(), bytes: self.bigs.bytes, transit: Transit::default() };
+        let (buf, spans, mut transit) = (self.buf.clone(), self.spans.clone(), Transit::default());
+        transit.cover([buf.capacity(), capacity_of(&spans)]);
+        OwnedArgs { buf, spans, bigs, transit }
     }
 }
 

@@ -312,6 +312,30 @@ fn the_working_memory_of_a_command_evicts_nothing() {
 }
 
 #[test]
+fn reports_that_wait_for_other_shards_evict_nothing() {
+    let (server, mut conn) = full_cache(&["--shards", "3", "--shards-active", "3"], 200 * MIB);
+    conn.ok("CONFIG SET slowlog-log-slower-than 0");
+    let mut askers = [(); 150].map(|()| server.conn());
+    let mut writers = [(); 3].map(|()| server.conn());
+    let mut ask_all = || {
+        for request in ["INFO", "CLIENT LIST", "LATENCY HISTOGRAM", "SLOWLOG LEN"] {
+            for (key, asker) in askers.iter_mut().enumerate() {
+                asker.send_raw(format!("{request}\r\n").as_bytes()).unwrap();
+                writers[key % 3].send(&["SET", &format!("tiny{key}"), "1"]).unwrap();
+            }
+            for (key, asker) in askers.iter_mut().enumerate() {
+                assert!(!asker.read().unwrap().is_error() && !writers[key % 3].read().unwrap().is_error());
+            }
+        }
+    };
+    ask_all();
+    let limit = info_number(&mut conn, "used_memory") - info_number(&mut conn, "mem_not_counted_for_evict");
+    conn.ok(&format!("CONFIG SET maxmemory {}", limit + MIB as u64));
+    (0..3).for_each(|_| ask_all());
+    assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
+}
+
+#[test]
 fn a_long_string_that_a_script_rolls_back_stays_data() {
     let server = Server::basalt(&["--shards", "3", "--shards-active", "3"]);
     let mut conn = server.conn();

@@ -159,6 +159,26 @@ fn large_values_that_do_not_fit_side_by_side_arrive_one_after_another() {
 }
 
 #[test]
+fn a_value_waits_for_the_headroom_that_a_slow_upload_holds() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let (server, mut conn) = full_cache(&container);
+    let request = encode(&["EXISTS", &"v".repeat(15 * MIB as usize)]);
+    let (mut slow, mut waiting) = (server.conn(), server.conn());
+    let (most, rest) = request.split_at(request.len() - 100);
+    slow.send_raw(most).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(waiting.send_raw(&request).and_then(|()| waiting.read()).unwrap().int(), 0));
+        // Twice the time after which a stalled client can be closed.
+        for byte in rest {
+            std::thread::sleep(Duration::from_millis(20));
+            slow.send_raw(&[*byte]).unwrap();
+        }
+        assert_eq!(slow.read().unwrap().int(), 0);
+    });
+    assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
+}
+
+#[test]
 fn large_replies_that_do_not_fit_side_by_side_are_built_one_after_another() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, mut conn) = full_cache(&container);

@@ -29,7 +29,7 @@ use crate::types::set::SetRef;
 use crate::types::{Kind, Object, zset};
 
 /// A list of optional byte strings, stored in one buffer.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct StringList {
     bytes: Vec<u8>,
     spans: Vec<Option<Range<usize>>>,

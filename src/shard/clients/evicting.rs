@@ -60,7 +60,8 @@ impl Excess {
     }
 }
 
-/// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write.
+/// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write. A client whose
+/// value waits for headroom counts too, because the buffers of many such clients can be what they all wait for.
 fn is_stalled(client: &Client, now_ms: u64) -> bool {
     let since_ms = match client.output.sending_bytes {
         0 if client.paused_by.any() && client.blocked.is_none() => now_ms,

@@ -142,15 +142,15 @@ fn regulate_input(
         clients.mark_for_flush(client);
     }
     let runs = !client.paused_by.any() && input.later.is_empty();
-    let large = runs && input.parser.large().is_some_and(|large| large.is_filling());
-    if full || large {
+    let fills_value = runs && input.parser.large().is_some_and(|large| large.is_filling());
+    if full || fills_value {
         io.stop_receiving(client.socket);
     }
     if io.is_receiving(client.socket) || full {
         return Disposition::Keep;
     }
     match input.parser.large() {
-        Some(large) if runs && large.is_filling() => {
+        Some(large) if fills_value => {
             let missing = large.missing();
             let buffer = large.lend();
             io.receive_into(client.socket, buffer, missing);

@@ -106,7 +106,7 @@ impl Dispatch {
         self.max_reply_bytes = max_reply_bytes(config);
     }
 
-    /// Returns whether a reply exceeds the client's output limit. The replies of a MULTI block count as one reply.
+    /// Compares a reply with the client's output limit. The replies of a MULTI block count as one reply.
     pub(super) fn overflow_of(&self, client: &Client, reply: &Out) -> Overflow {
         let before = if client.session.modes.in_block { client.output.ready.len() } else { 0 };
         Overflow::of(reply.len(), self.max_reply_bytes.saturating_sub(before))

@@ -7,6 +7,7 @@ use hashbrown::HashSet;
 
 use super::client_info::{describe, describe_all, links};
 use super::session::ok;
+use crate::base::transit;
 use crate::commands::clients::{
     ClientInfo, FilterContext, KillRequest, ListRequest, PauseMode, PauseRequest, ReplyMode, SetInfo, Switch,
     UnblockRequest, parse_name, redirect_client_id, set_caching, write_tracking_info,
@@ -180,9 +181,11 @@ fn with_filter_context<R>(call: &TaskCall, parse: impl FnOnce(&FilterContext<'_>
 async fn list(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = with_filter_context(&call, |existing| ListRequest::parse(&call.args(), existing))?;
     let links = links(&call).await?;
-    let clients =
-        call.on_all_clients(|shard, io| describe_all(&shard.env, shard.pubsub.registry(), &shard.clients, io)).await;
-    let clients = clients.into_iter().flatten().chain(links).collect();
+    let describe = |shard: &mut Shard, io: &mut ShardIo| {
+        transit::counted(|| describe_all(&shard.env, shard.pubsub.registry(), &shard.clients, io))
+    };
+    let clients = call.on_all_clients(describe).await;
+    let clients = clients.into_iter().flat_map(|(clients, _)| clients).chain(links).collect();
     let text = request.render(clients, call.client_id, call.max_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
     build_reply(call.proto, |out| {
         out.verbatim(&text);

@@ -118,7 +118,8 @@ async fn gather(call: &TaskCall, with_dormant: bool) -> Result<NodeInfo, Error> 
     let used = UsedMemory { used: memory::used_bytes() as u64, data: memory::data_bytes() as u64 };
     let status = replication::status(call).await?;
     let hold = hold_moves(&call.core).await;
-    let reports = if with_dormant { call.on_all(Shard::report).await } else { call.on_live(Shard::report).await };
+    let shards = if with_dormant { call.all() } else { call.live().to_vec() };
+    let reports = call.reports(&shards, Shard::report).await;
     drop(hold);
     Ok(call.here(|shard, io| {
         node_info(

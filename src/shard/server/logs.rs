@@ -36,7 +36,7 @@ async fn log_command(call: &TaskCall, id: CommandId, kind: &[u8]) -> Result<Out,
         call.on_all(move |shard, _| shard.metrics.log(kind).reset()).await;
         return call.ok();
     }
-    let logs = call.on_all(move |shard, _| shard.metrics.log(kind).entries()).await;
+    let logs = call.reports(&call.all(), move |shard, _| shard.metrics.log(kind).entries()).await;
     let merged = commandlog::merge(logs, call.here(|shard, _| shard.metrics.log(kind).max_len()));
     build_reply(call.proto, |out| {
         match name {
@@ -60,7 +60,7 @@ pub(super) async fn latency(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
         }
         _ => {}
     }
-    let monitors = call.on_all(|shard, _| shard.metrics.latency.clone()).await;
+    let monitors = call.reports(&call.all(), |shard, _| shard.metrics.latency.clone()).await;
     let mut merged = LatencyMonitor::new(call.here(|shard, _| shard.env.config.latency_monitor_threshold));
     for monitor in &monitors {
         merged.merge(monitor);
@@ -78,7 +78,7 @@ pub(super) async fn latency(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
 
 async fn histogram(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
-    let stats = call.on_all(|shard, _| shard.metrics.stats.clone()).await;
+    let stats = call.reports(&call.all(), |shard, _| shard.metrics.stats.clone()).await;
     let (names, mut merged) =
         call.here(|shard, _| (command_names(&shard.env.commands), ShardStats::new(shard.env.commands.count())));
     for one in &stats {

@@ -13,7 +13,7 @@ pub(super) async fn slot_stats(call: &TaskCall) -> Result<Out, Error> {
     let mut rows: Vec<Row> = query.slots.clone().map(|slot| Row { slot, ..Row::default() }).collect();
     call.here(|shard, _| rows.retain(|row| shard.cluster.serves_slot(&shard.env, row.slot)));
     count_keys(call, &mut rows).await?;
-    for stats in call.on_all(|shard, _| shard.metrics.slots.clone()).await {
+    for stats in call.reports(&call.all(), |shard, _| shard.metrics.slots.clone()).await {
         rows.iter_mut().for_each(|row| row.usage += stats.get(row.slot));
     }
     build_reply(call.proto, |out| {

@@ -148,7 +148,8 @@ async fn values_of(
 ) -> Result<StringList, Error> {
     let slots = call.slots();
     let pattern = Arc::new(pattern.clone());
-    let (mut asked, mut places) = (vec![StringList::default(); slots.shard_count()], Vec::new());
+    let mut asked: Vec<StringList> = (0..slots.shard_count()).map(|_| StringList::default()).collect();
+    let mut places = Vec::new();
     let mut key = Vec::new();
     for index in indexes {
         let element = elements.element(index);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use questions::question;
 pub(crate) use questions::{Answer, Questions, ask, ask_control, ask_task, on_all, on_each, sync_with_live};
 
-use crate::base::clock;
+use crate::base::{clock, transit};
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
@@ -193,7 +193,22 @@ impl TaskCall {
         &self,
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
-        self.on_each(&(0..self.shards()).collect::<Vec<_>>(), f).await
+        self.on_each(&self.all(), f).await
+    }
+
+    /// Returns every shard, dormant or not.
+    pub(crate) fn all(&self) -> Vec<usize> {
+        (0..self.shards()).collect()
+    }
+
+    /// Builds a report on each of the given shards. A report counts as in transit while it waits for the others.
+    pub(crate) async fn reports<R: Send + 'static>(
+        &self,
+        shards: &[usize],
+        build: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
+    ) -> Vec<R> {
+        let reports = self.on_each(shards, move |shard, io| transit::counted(|| build(shard, io))).await;
+        reports.into_iter().map(|(report, _)| report).collect()
     }
 
     /// Runs `f` concurrently on every shard that may have slots or clients.
