@@ -164,6 +164,11 @@ impl Headroom {
     }
 }
 
+/// Returns whether one queue may hold `bytes`, which leaves half of the headroom for its copies and for clients.
+pub(crate) fn may_queue(bytes: usize) -> bool {
+    bytes <= SMALL_BYTES || bytes <= Headroom::now().half()
+}
+
 /// Returns whether a command may allocate `bytes` at once without endangering the node.
 #[inline]
 pub(crate) fn may_allocate(bytes: usize) -> bool {

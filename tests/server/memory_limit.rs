@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::conn::{Conn, encode};
 use crate::common::server::TempDir;
-use crate::common::{Launch, Server, config, info_number, skip, wait_until};
+use crate::common::{Launch, Server, config, free_port, info_number, skip, wait_until};
 
 const MIB: u64 = 1 << 20;
 const WARNING: &str = "The kernel kills the node";
@@ -260,6 +260,37 @@ fn a_stalled_replica_does_not_push_the_node_out_of_its_container() {
     }
     wait_until("the replica is dropped", || info_number(&mut conn, "connected_slaves") == 0);
     assert!(server.log().contains("closed for lack of headroom"), "{}", server.log());
+}
+
+#[test]
+fn a_stalled_migration_target_does_not_push_the_source_out_of_its_container() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let [(_source, mut conn, _), (target, mut to_target, bus)] = [(); 2].map(|()| {
+        let bus = free_port().to_string();
+        let server =
+            container.start(&["--cluster-enabled", "yes", "--cluster-port", &bus, "--enable-debug-command", "yes"]);
+        let conn = server.conn();
+        (server, conn, bus)
+    });
+    conn.ok("CLUSTER ADDSLOTSRANGE 0 16383");
+    conn.ok(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", target.port));
+    let id = to_target.ok("CLUSTER MYID").text();
+    wait_until("the nodes have met", || {
+        [&mut conn, &mut to_target].into_iter().all(|conn| {
+            conn.ok("CLUSTER INFO").text().contains("state:ok") && conn.ok("CLUSTER NODES").text().contains(&id)
+        })
+    });
+    conn.ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    conn.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 9999 NODE {id}"));
+    let job = |conn: &mut Conn, field| conn.ok("CLUSTER GETSLOTMIGRATIONS").items()[0].get(field).unwrap().text();
+    wait_until("the snapshot is sent", || job(&mut conn, "state") == "waiting-to-pause");
+    target.signal(libc::SIGSTOP);
+    let value = "v".repeat(100_000);
+    while job(&mut conn, "state") != "failed" {
+        assert_eq!(conn.argv(&["SET", "b", &value]).text(), "OK");
+        assert!(info_number(&mut conn, "used_memory") < 120 * MIB);
+    }
+    assert!(job(&mut conn, "message").contains("headroom"));
 }
 
 #[test]

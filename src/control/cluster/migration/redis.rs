@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use super::Migrations;
 use super::link::Link;
 use super::task::{Import, Side, Task};
+use crate::base::transit;
 use crate::cluster::migration::redis::{self, Handshake};
 use crate::cluster::migration::{Input, Phase, Subcommand};
 use crate::config::Config;
@@ -219,6 +220,7 @@ impl Migrations {
             snapshot_link.close(&mut self.links, io);
         }
         let limit = Some(config.client_output_buffer_limit.replica.hard_bytes).filter(|limit| *limit > 0);
-        link.set_receiving(io, (channels.backlog_bytes as u64) < limit.unwrap_or(DEFAULT_BACKLOG_BYTES));
+        let is_below_limit = (channels.backlog_bytes as u64) < limit.unwrap_or(DEFAULT_BACKLOG_BYTES);
+        link.set_receiving(io, is_below_limit && transit::may_queue(channels.backlog_bytes));
     }
 }

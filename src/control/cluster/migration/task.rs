@@ -3,6 +3,7 @@
 use super::link::Link;
 use super::redis::{Channels, Progress};
 use super::{Switch, send_migration_order};
+use crate::base::transit;
 use crate::cluster;
 use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Protocol, Step, Subcommand};
 use crate::config::Config;
@@ -159,6 +160,9 @@ impl Migrations {
         let buffered = export.feed.held_bytes() + link.unsent.len().saturating_sub(export.feed.snapshot_allowance());
         if limit > 0 && buffered as u64 > limit {
             return Err("The target is behind by more than 'client-output-buffer-limit replica' allows".to_owned());
+        }
+        if !transit::may_queue(buffered) {
+            return Err("The target is behind by more than half of the source's headroom".to_owned());
         }
         if job.phase() == Phase::Establishing || !matches!(self.journal, Switch::On(_)) {
             return Ok(());
