@@ -227,8 +227,8 @@ fn replication_and_persistence() -> Table {
             "unsent snapshot records that one shard made early because their keys were about to change",
             bytes(BACKLOG_BYTES),
             "Clients that write wait, as long as the replicas make progress. Beyond the replicas' output buffer limit \
-             the snapshot is abandoned and requested again. In a container with `maxmemory`, that also happens after \
-             3 s without progress, once the records take an eighth of the room above `maxmemory`.",
+             the snapshot is abandoned and requested again. That also happens after \
+             3 s without progress, once the records take half of the headroom.",
         )
         .row(
             "a string or a `MULTI` block from the primary",
