@@ -12,6 +12,16 @@ pub(super) fn hang_up(fd: RawFd) {
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
 
+/// Shows the peer the end of a connection that is about to be closed.
+///
+/// The receiving side stays open while it has unread bytes. A pending receive would otherwise take them without
+/// reopening the TCP window, and a peer that is still writing would get no reset for minutes.
+pub(super) fn announce_close(fd: RawFd) {
+    let sides = if unread_bytes(fd) > 0 { libc::SHUT_WR } else { libc::SHUT_RDWR };
+    // SAFETY: the call only looks up the descriptor. It fails harmlessly if the socket is not connected.
+    unsafe { libc::shutdown(fd, sides) };
+}
+
 /// Shuts down the receiving side, so that reads return EOF after the data already received.
 pub(super) fn shutdown_read(fd: RawFd) {
     // SAFETY: the call only looks up the descriptor. It fails harmlessly if the connection is gone.

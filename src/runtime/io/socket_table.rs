@@ -80,7 +80,7 @@ impl SocketTable {
     pub(super) fn hang_up(&mut self) {
         for (_, socket) in &mut self.sockets {
             socket.close_transport();
-            descriptor::hang_up(socket.fd);
+            descriptor::announce_close(socket.fd);
         }
     }
 

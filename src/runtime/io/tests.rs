@@ -1,9 +1,10 @@
 //! Tests socket closing, quiet sends and executor shutdown.
 
-use std::io::Read;
+use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::resp::Out;
 use crate::runtime::io::{Buffers, DriverKind, Io, SocketId};
@@ -30,6 +31,30 @@ fn a_peer_sees_eof_immediately_after_close() {
         let (mut io, _, socket, mut peer) = connection_with_pending_receive(kind);
         io.close(socket);
         assert_eq!(peer.read(&mut [0]).expect("the end"), 0, "{kind:?}");
+    }
+}
+
+#[test]
+fn a_peer_that_waits_to_write_is_reset_by_a_close() {
+    for kind in drivers() {
+        let (mut io, mut buffers, ..) = connection_with_pending_receive(kind);
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mut peer = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
+        let socket = io.attach(listener.accept().expect("a connection").0.into());
+        peer.set_write_timeout(Some(Duration::from_millis(300))).expect("a socket");
+        let mut write_until_error = || peer.write_all(&vec![0; 64 << 20]).expect_err("no reader").kind();
+        assert_eq!(write_until_error(), ErrorKind::WouldBlock);
+        io.receive_into(socket, Vec::with_capacity(8 << 20), 8 << 20);
+        io.close(socket);
+        let began = Instant::now();
+        loop {
+            io.enter(Wait::No).expect("the kernel");
+            while io.next(&mut buffers).is_some() {}
+            if write_until_error() != ErrorKind::WouldBlock {
+                break;
+            }
+            assert!(began.elapsed() < Duration::from_secs(20), "{kind:?}: the peer still waits");
+        }
     }
 }
 

@@ -451,7 +451,7 @@ impl Driver for Uring {
     fn close(&mut self, open: &mut SocketTable, id: SocketId) {
         let Some(socket) = open.socket(id) else { return };
         // Notify the peer immediately. The descriptor stays open while the kernel has operations on it.
-        descriptor::hang_up(socket.fd);
+        descriptor::announce_close(socket.fd);
         let receiving = match socket.receiving {
             Receiving::Idle | Receiving::Stopping => None,
             Receiving::Starved => {
