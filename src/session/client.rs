@@ -251,6 +251,8 @@ pub(crate) struct Output {
     pub credit_bytes: usize,
     /// Whether the client is in the shard's list of sockets to read again.
     pub is_polled: bool,
+    /// When the client's value last had to wait for headroom.
+    pub held_ms: u64,
     /// The client's part of the sum that `maxmemory-clients` limits.
     pub charged_bytes: usize,
 }
@@ -343,6 +345,7 @@ impl Client {
             is_broken: false,
             credit_bytes: 0,
             is_polled: false,
+            held_ms: 0,
             charged_bytes: 0,
         };
         Client {

@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     /// The logical time and the weights of the adaptive eviction policies.
     pub(super) adaptive: AdaptiveNode,
     /// The memory of all shards' clients.
-    pub(super) client_totals: ClientTotals,
+    pub client_totals: ClientTotals,
     pub(super) memory_gauge: Gauge,
     /// Whether the process is shutting down and has stopped accepting.
     pub stopping: AtomicBool,

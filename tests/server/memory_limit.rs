@@ -159,23 +159,31 @@ fn large_values_that_do_not_fit_side_by_side_arrive_one_after_another() {
 }
 
 #[test]
-fn a_value_waits_for_the_headroom_that_a_slow_upload_holds() {
+fn values_wait_for_the_headroom_that_paused_writes_hold() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, mut conn) = full_cache(&container);
-    let request = encode(&["EXISTS", &"v".repeat(15 * MIB as usize)]);
-    let (mut slow, mut waiting) = (server.conn(), server.conn());
-    let (most, rest) = request.split_at(request.len() - 100);
-    slow.send_raw(most).unwrap();
+    let key = &"k".repeat(MIB as usize);
+    // Longer than a stalled client is spared.
+    conn.ok("CLIENT PAUSE 2500 WRITE");
     std::thread::scope(|scope| {
-        scope.spawn(|| assert_eq!(waiting.send_raw(&request).and_then(|()| waiting.read()).unwrap().int(), 0));
-        // Twice the time after which a stalled client can be closed.
-        for byte in rest {
-            std::thread::sleep(Duration::from_millis(20));
-            slow.send_raw(&[*byte]).unwrap();
+        for mut client in [(); 120].map(|()| server.conn()) {
+            scope.spawn(move || assert_eq!(client.argv(&["DEL", key]).int(), 0));
         }
-        assert_eq!(slow.read().unwrap().int(), 0);
     });
-    assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
+}
+
+#[test]
+fn a_stalled_replica_gives_way_to_a_waiting_value() {
+    let Some(container) = Container::of_each_version(256 * MIB).pop() else { return };
+    let server = container.start(&["--repl-diskless-sync-delay", "0"]);
+    let (mut conn, mut replica) = (server.conn(), server.conn());
+    replica.send(&["SYNC"]).unwrap();
+    wait_until("the replica is online", || conn.cmd("INFO replication").text().contains("state=online"));
+    let value = "v".repeat(MIB as usize);
+    (0..165).for_each(|_| assert_eq!(conn.argv(&["SET", "k", &value]).text(), "OK"));
+    assert_eq!(info_number(&mut conn, "connected_slaves"), 1);
+    assert_eq!(conn.argv(&["EXISTS", &value.repeat(60)]).int(), 0);
+    assert!(server.log().contains("closed for lack of headroom"), "{}", server.log());
 }
 
 #[test]

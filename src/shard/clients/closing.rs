@@ -64,7 +64,8 @@ impl Shard {
         let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {
-            let silent_ms = now_ms.saturating_sub(client.traffic.active_ms.max(client.output.sent_ms));
+            let silent_ms =
+                now_ms.saturating_sub(client.traffic.active_ms.max(client.output.sent_ms).max(client.output.held_ms));
             let waits_for_node =
                 client.output.sending_bytes == 0 && (client.paused_by.any() || client.output_bytes() > 0);
             let exempt = client.is_listening()

@@ -60,12 +60,11 @@ impl Excess {
     }
 }
 
-/// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write. A client whose
-/// value waits for headroom counts too, because the buffers of many such clients can be what they all wait for.
+/// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write.
 fn is_stalled(client: &Client, now_ms: u64) -> bool {
     let since_ms = match client.output.sending_bytes {
         0 if client.paused_by.any() && client.blocked.is_none() => now_ms,
-        0 => client.traffic.active_ms,
+        0 => client.traffic.active_ms.max(client.output.held_ms),
         _ => client.output.sent_ms,
     };
     now_ms.abs_diff(since_ms) >= CLOSABLE_AFTER_MS
@@ -122,6 +121,7 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
     let find = |shard: &mut Shard, _: &mut ShardIo| {
         retired::sweep();
         shard.client_memory.read_headroom();
+        shard.env.shared.client_totals.wanted_bytes.store(shard.client_memory.unread.wanted_bytes, Ordering::Relaxed);
         Excess::find(&shard.env, &shard.client_memory)
     };
     while let Some(excess) = core.with(find) {
@@ -143,7 +143,11 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
         }
         core.tasks.sleep(CLIENT_EVICTION_PAUSE).await;
     }
-    core.with(|shard, _| shard.env.shared.client_totals.is_evicting.store(false, Ordering::Release));
+    core.with(|shard, _| {
+        let totals = &shard.env.shared.client_totals;
+        totals.wanted_bytes.store(0, Ordering::Relaxed);
+        totals.is_evicting.store(false, Ordering::Release);
+    });
 }
 
 impl Shard {

@@ -25,11 +25,13 @@ const CRITICAL_REST_FACTOR: usize = 4;
 /// The state that all shards share, in its own cache lines.
 #[repr(align(128))]
 #[derive(Default)]
-pub(in crate::shard) struct ClientTotals {
+pub(crate) struct ClientTotals {
     /// The sum of all clients' charges.
     pub(super) bytes: AtomicUsize,
     /// Whether a shard is choosing clients to close.
     pub(super) is_evicting: AtomicBool,
+    /// The size of the largest value that waits for headroom on that shard.
+    pub wanted_bytes: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

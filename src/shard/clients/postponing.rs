@@ -118,6 +118,7 @@ impl ClientMemory {
         if waited_ms >= MAX_VALUE_WAIT_MS || bytes > self.headroom.bytes {
             client.output.overflow = Overflow::Headroom;
         } else {
+            client.output.held_ms = env.now_ms;
             self.unread.wanted_bytes = self.unread.wanted_bytes.max(bytes);
         }
         false

@@ -401,7 +401,8 @@ impl ControlExecutor {
             self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes() + self.migrations.received_bytes();
         self.primary.transit.set(stream_bytes);
         if stream_bytes > SMALL_BYTES || self.primary.machine.holds_writers() {
-            self.primary.machine.check_headroom(Headroom::now(), now_ms);
+            let wanted_bytes = self.env.shared.client_totals.wanted_bytes.load(Ordering::Relaxed);
+            self.primary.machine.check_headroom(Headroom::now(), wanted_bytes, now_ms);
             self.regulate_writers(io);
         }
         self.env.shared.replicas.store(self.primary.links.len(), Ordering::Relaxed);

@@ -56,13 +56,13 @@ impl Primary {
     }
 
     /// Handles the replicas that hold more than half of the headroom. Writers wait for those that make progress, and the
-    /// others are disconnected when the headroom is exhausted.
-    pub(super) fn check_headroom(&mut self, headroom: Headroom, now_ms: u64) {
+    /// others are disconnected when the headroom is exhausted, or has no room for a client's value of `wanted_bytes`.
+    pub(super) fn check_headroom(&mut self, headroom: Headroom, wanted_bytes: usize, now_ms: u64) {
         let (max_bytes, end) =
             (self.settings.backlog_bytes.saturating_add(headroom.half() as u64), self.stream.offset());
         let lagging = || self.links.values().filter(|link| link.unsent_stream_bytes(end) > max_bytes);
         self.writer_hold.update(lagging().any(|link| now_ms - link.progress_ms < STALL_MS), now_ms);
-        if headroom.is_critical() || headroom.is_exhausted() && !self.writer_hold.is_on {
+        if headroom.is_critical() || headroom.shortage(wanted_bytes) > 0 && !self.writer_hold.is_on {
             let lags = lagging().map(|link| (link.id, link.unsent_stream_bytes(end))).collect();
             self.close_lagging(lags, "lack of headroom", now_ms);
         }
