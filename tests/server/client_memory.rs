@@ -211,6 +211,15 @@ fn postponed_commands_run_before_the_query_buffer_is_full() {
 
 #[test]
 fn postponed_commands_run_when_their_client_closes() {
+    close_while_postponed("PING");
+}
+
+#[test]
+fn postponed_commands_run_when_their_client_closes_during_a_pause() {
+    close_while_postponed("CLIENT PAUSE 500 WRITE");
+}
+
+fn close_while_postponed(last_command: &str) {
     let (server, mut conn) = full_cache(&["--shards", "2"], 2 * MIB);
     let mut client = postponed(&server);
     client.send_raw(&encode(&["INCR", "n"]).repeat(20_000)).unwrap();
@@ -219,6 +228,7 @@ fn postponed_commands_run_when_their_client_closes() {
         list.lines().any(|line| line_field(line, "qbuf").unwrap().parse::<usize>().unwrap() > 20_000 * 21)
     });
     wait_until_quiet(&mut conn);
+    conn.ok(last_command);
     drop(client);
     wait_until("the client is gone", || info_number(&mut conn, "connected_clients") == 1);
     assert_eq!(conn.cmd("GET n").text(), "20000");

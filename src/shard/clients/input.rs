@@ -84,7 +84,8 @@ impl Shard {
     /// and close without reading the replies.
     #[cold]
     pub(in crate::shard) fn on_broken(&mut self, io: &mut ShardIo, socket: SocketId) {
-        if self.clients.get_mut(socket).is_none_or(|connection| connection.input.is_empty()) {
+        let is_done = |Connection { input, client }: &mut Connection| input.is_empty() || leaves_during_pause(client);
+        if self.clients.get_mut(socket).is_none_or(is_done) {
             return self.close(io, socket);
         }
         self.serve(io, socket, |shard, _, Connection { input, client }| {
@@ -162,7 +163,7 @@ fn regulate_input(
 
 /// Ends a half-closed client once all its commands have been executed.
 fn finish_input(clients: &mut ClientTable, client: &mut Client) -> Disposition {
-    if client.paused_by.has(PauseReason::PAUSE)
+    if leaves_during_pause(client)
         || client.paused_by.has(PauseReason::BLOCKED)
         || client.paused_by.has(PauseReason::LEAVING)
     {
@@ -173,4 +174,9 @@ fn finish_input(clients: &mut ClientTable, client: &mut Client) -> Disposition {
         clients.end(client);
     }
     Disposition::Keep
+}
+
+/// Returns whether a client pause held the client when it left. Commands that the node had postponed outlast a pause.
+fn leaves_during_pause(client: &Client) -> bool {
+    client.paused_by.has(PauseReason::PAUSE) && !client.output.is_broken
 }
