@@ -4,8 +4,8 @@
 //! Invariants
 //! - Commands from one shard run in arrival order. While any of them wait, that shard's later commands and MULTI blocks
 //!   wait too; other shards' commands pass them.
-//! - As the only exception, a batch of light clients overtakes a queue that holds only batches of heavy (low-priority)
-//!   clients.
+//! - A batch of light clients overtakes a queue that holds only batches of heavy (low-priority) clients.
+//! - While writers wait for the log, a read overtakes the commands of other clients.
 //! - The commands of a client that is not reading its replies wait separately ([`StalledClients`]).
 //!
 //! Requests to borrow keys, closures from tasks, and multi-shard commands from the primary never wait here, because
@@ -73,6 +73,13 @@ impl HeldBack {
 
     pub(crate) fn queues(&self) -> impl Iterator<Item = &Queue> {
         self.queues.iter()
+    }
+
+    /// Returns the clients of shard `from` that have commands here. A client may occur several times.
+    pub(crate) fn clients_of(&self, from: ExecutorId) -> impl Iterator<Item = SocketId> {
+        let batches = self.queues().filter(move |queue| queue.from == from).flat_map(|queue| &queue.batches);
+        let runs = batches.flat_map(|batch| batch.requests.chunk_by(|a, b| a.origin.socket == b.origin.socket));
+        runs.map(|run| run[0].origin.socket)
     }
 
     /// Takes the oldest batch of the next queue that `may` accepts, and moves that queue to the back.

@@ -15,13 +15,22 @@ use crate::commands::clients::{
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
 use crate::resp::{Args, Out, Writer};
+use crate::runtime::{Core, SocketId};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::control::ControlRequest;
-use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
+use crate::shard::mesh::tasks::{TaskCall, ask_control, ask_task, build_reply, on_each};
 use crate::shard::scripts::admin::await_writing_scripts;
 use crate::shard::scripts::check_no_busy_locks;
 use crate::shard::{Env, Pause, Shard, ShardIo};
+
+/// The clients that CLIENT KILL has closed on one shard.
+struct Killed {
+    shard: usize,
+    count: u64,
+    /// The clients that had commands on other shards.
+    unanswered: HashSet<SocketId>,
+}
 
 impl Shard {
     pub(super) fn client_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
@@ -57,7 +66,7 @@ impl Shard {
     }
 
     /// Closes this shard's matching clients and returns their number.
-    fn kill(&mut self, io: &mut ShardIo, request: &KillRequest, asking: u64) -> u64 {
+    fn kill(&mut self, io: &mut ShardIo, request: &KillRequest, asking: u64) -> Killed {
         let matching: HashSet<u64> = describe_all(&self.env, self.pubsub.registry(), &self.clients, io)
             .into_iter()
             .filter(|client| request.matches(client, asking))
@@ -69,15 +78,19 @@ impl Shard {
             .filter(|connection| matching.contains(&connection.client.id))
             .map(|connection| (connection.client.id, connection.client.socket))
             .collect();
+        let mut killed = Killed { shard: self.env.id, count: matching.len() as u64, unanswered: HashSet::new() };
         for (id, socket) in sockets {
             if id == asking {
                 // The calling client still gets its reply.
                 self.clients.with_client(socket, ClientTable::end);
             } else {
+                if self.clients.get(socket).is_some_and(|client| !client.output.replies.is_empty()) {
+                    killed.unanswered.insert(socket);
+                }
                 self.close(io, socket);
             }
         }
-        matching.len() as u64
+        killed
     }
 }
 
@@ -198,11 +211,24 @@ async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (wanted, asking) = (request.clone(), call.client_id);
     let links = links(&call).await?;
     let killed = call.on_all_clients(move |shard, io| shard.kill(io, &wanted, asking)).await;
+    let count: u64 = killed.iter().map(|killed| killed.count).sum();
+    // A block may hold the locks that those commands need.
+    for killed in killed.into_iter().filter(|killed| !killed.unanswered.is_empty() && !call.locked) {
+        ask_task(&call.core, killed.shard, |core| run_last_commands(core, killed)).await;
+    }
     let killed_links = kill_links(&call, links.into_iter().filter(|link| request.matches(link, asking))).await;
     build_reply(call.proto, |out| {
-        request.write_reply(out, killed.iter().sum::<u64>() + killed_links);
+        request.write_reply(out, count + killed_links);
         Ok(())
     })
+}
+
+/// Has the other shards run the commands that they hold back for killed clients, so that none follows the reply of CLIENT
+/// KILL. Dropping them would leave gaps in a pipeline. This runs on the clients' shard, whose messages arrive in order.
+async fn run_last_commands(core: Rc<Core<Shard>>, killed: Killed) {
+    let live = core.with(|shard, _| shard.env.live.clone());
+    let run = move |shard: &mut Shard, io: &mut ShardIo| shard.run_last_commands(io, killed.shard, &killed.unanswered);
+    while on_each(&core, &live, run.clone()).await.contains(&true) {}
 }
 
 /// Closes replication links of the control executor and returns their number.

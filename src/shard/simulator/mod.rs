@@ -4,6 +4,7 @@
 //! `BASALT_SIM_HISTORIES` (default 2000) sets the total number of random histories, of which each test runs a share.
 //! `BASALT_TEST_SEED` replays one.
 
+mod backpressure;
 mod dormancy;
 mod fairness;
 mod history;

@@ -1,9 +1,12 @@
 //! The owner's side of a batch: runs other shards' commands on this shard's keys, and returns the replies.
 
+use hashbrown::HashSet;
+
+use crate::commands::Flags;
 use crate::journal::log::LogBlock;
 use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::{Args, Out};
-use crate::runtime::CONTROL;
+use crate::runtime::{CONTROL, SocketId};
 use crate::session::batch::{Batch, Request, Response};
 use crate::shard::data::eviction::is_memory_full;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_PER_TURN_BYTES};
@@ -18,7 +21,13 @@ use crate::tracking::Reader;
 
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
-    pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
+    pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
+        if self.gates.log_backpressure {
+            self.run_reads_first(io, from, &mut batch);
+            if batch.requests.is_empty() {
+                return self.batches.recycle(batch);
+            }
+        }
         // Full memory holds the batch back only if other batches are already held back. Commands check for full memory
         // themselves when they run.
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
@@ -38,6 +47,50 @@ impl Shard {
             }
             None => {}
         }
+    }
+
+    /// Takes the reads that follow no waiting command of their client out of a batch, and runs them.
+    #[cold]
+    fn run_reads_first(&mut self, io: &mut ShardIo, from: usize, batch: &mut Box<Batch>) {
+        let is_read = |request: &Request| {
+            let command = self.env.commands.get(request.command);
+            command.flags.has(Flags::READONLY) && !is_script(command) && !request.origin.from_primary
+        };
+        let has_room = !self.client_memory.tick.is_resting() && !backpressure::is_outbox_full(&self.env, io);
+        if batch.block.is_some() || !has_room || !batch.requests.iter().any(is_read) {
+            return;
+        }
+        let mut waiting: HashSet<SocketId> = self.batches.held_back.clients_of(from).collect();
+        let (mut reads, all) = (self.batches.take(), std::mem::replace(batch, self.batches.take()));
+        for request in &all.requests {
+            if !is_read(request) {
+                waiting.insert(request.origin.socket);
+            }
+            let part = if waiting.contains(&request.origin.socket) { &mut *batch } else { &mut reads };
+            part.push(request.origin, request.command, &all.args(request), request.slot);
+        }
+        self.batches.recycle(all);
+        if reads.requests.is_empty() {
+            self.batches.recycle(reads);
+        } else {
+            self.run_requests(io, from, reads, u64::MAX);
+        }
+    }
+
+    /// Runs the held-back commands of closed clients of shard `from`, whatever the backpressure. Returns whether some
+    /// are left.
+    pub(in crate::shard) fn run_last_commands(
+        &mut self,
+        io: &mut ShardIo,
+        from: usize,
+        closed: &HashSet<SocketId>,
+    ) -> bool {
+        let has_any = |shard: &Shard| shard.batches.held_back.clients_of(from).any(|socket| closed.contains(&socket));
+        while has_any(self)
+            && let Some((from, batch)) = self.batches.held_back.take_next(|queue| queue.from == from)
+            && self.run_requests(io, from, batch, u64::MAX)
+        {}
+        has_any(self)
     }
 
     /// Runs held-back batches from the queues that contain light (high-priority) clients' commands, or from all queues

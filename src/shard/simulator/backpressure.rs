@@ -1,0 +1,44 @@
+//! Tests of commands from another shard while writers wait for the log.
+
+use super::shards::key;
+use super::world::World;
+
+fn hold_writers(world: &World, holds: bool) {
+    world.with(1, |shard, _| {
+        shard.env.shared.sequencer.hold(holds);
+        shard.gates.log_backpressure = true;
+    });
+}
+
+#[test]
+fn reads_overtake_only_the_writes_of_other_clients() {
+    let mut world = World::new(2);
+    let (there, writer, reader) = (key(1, "k"), world.connect(0), world.connect(0));
+    hold_writers(&world, true);
+    for request in [format!("INCR {there}\nEXISTS {there}"), format!("EXISTS {there}")] {
+        world.send(writer, &request);
+        world.send(reader, &format!("EXISTS {there}"));
+        world.settle();
+        assert_eq!([writer, reader].map(|peer| world.replies(peer)), ["", ":0 "]);
+    }
+    hold_writers(&world, false);
+    world.settle();
+    assert_eq!(world.replies(writer), ":1 :1 :1 ");
+    world.assert_idle(&[writer, reader]);
+}
+
+#[test]
+fn no_write_of_a_killed_client_follows_the_kill() {
+    let mut world = World::new(3);
+    let (writer, operator) = (world.connect(0), world.connect(2));
+    hold_writers(&world, true);
+    world.send(writer, &format!("INCR {}", key(1, "k")));
+    world.settle();
+    world.send(operator, "CLIENT KILL TYPE normal");
+    world.settle();
+    assert_eq!(world.replies(operator), ":1 ");
+    let at_reply = world.data();
+    hold_writers(&world, false);
+    world.settle();
+    assert_eq!(world.data(), at_reply);
+}
