@@ -207,8 +207,8 @@ impl TaskCall {
         shards: &[usize],
         build: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
-        let reports = self.on_each(shards, move |shard, io| transit::counted(|| build(shard, io))).await;
-        reports.into_iter().map(|(report, _)| report).collect()
+        let reports = self.on_each(shards, move |shard, io| transit::counted(|| Box::new(build(shard, io)))).await;
+        reports.into_iter().map(|(report, _)| *report).collect()
     }
 
     /// Runs `f` concurrently on every shard that may have slots or clients.
