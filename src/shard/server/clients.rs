@@ -19,6 +19,7 @@ use crate::runtime::{Core, SocketId};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::control::ControlRequest;
+use crate::shard::limits::INPUT_POLL;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, ask_task, build_reply, on_each};
 use crate::shard::scripts::admin::await_writing_scripts;
 use crate::shard::scripts::check_no_busy_locks;
@@ -228,7 +229,10 @@ async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
 async fn run_last_commands(core: Rc<Core<Shard>>, killed: Killed) {
     let live = core.with(|shard, _| shard.env.live.clone());
     let run = move |shard: &mut Shard, io: &mut ShardIo| shard.run_last_commands(io, killed.shard, &killed.unanswered);
-    while on_each(&core, &live, run.clone()).await.contains(&true) {}
+    while on_each(&core, &live, run.clone()).await.contains(&true) {
+        // The rest waits for eviction, or follows large replies.
+        core.tasks.sleep(INPUT_POLL).await;
+    }
 }
 
 /// Closes replication links of the control executor and returns their number.

@@ -233,6 +233,7 @@ impl World {
                     // Answer for the control executor at once. The simulation has no replication stream to pause.
                     Message::Control(control) => match *control {
                         ControlRequest::FlushedAll { answer, .. } => answer.send(&mut self.replication, Ok(())),
+                        ControlRequest::Status(answer) => answer.send(&mut self.replication, Default::default()),
                         ControlRequest::PauseStream(answer) => answer.send(&mut self.replication, None),
                         ControlRequest::ResumeStream(answer) | ControlRequest::SlotsMoved { answer, .. } => {
                             answer.send(&mut self.replication, ())
