@@ -151,11 +151,12 @@ impl Headroom {
 
     /// Returns whether the node can no longer wait for memory to be freed.
     pub(crate) fn is_critical(self) -> bool {
-        self.is_critical_with(0)
+        self.shortage(0) > self.grace_bytes
     }
 
-    pub(crate) fn is_critical_with(self, wanted_bytes: usize) -> bool {
-        self.shortage(wanted_bytes) > self.grace_bytes
+    /// Returns whether a value of `bytes` may be received. Even an overdue value stops well short of a critical shortage.
+    pub(crate) fn admits_value(self, bytes: usize, is_overdue: bool) -> bool {
+        self.shortage(bytes) <= if is_overdue { self.grace_bytes / 2 } else { 0 }
     }
 
     /// Returns the part that the stream or a snapshot may keep although clients need it.

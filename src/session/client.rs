@@ -251,7 +251,7 @@ pub(crate) struct Output {
     pub credit_bytes: usize,
     /// Whether the client is in the shard's list of sockets to read again.
     pub is_polled: bool,
-    /// When the client's value last had to wait for headroom.
+    /// When the client was last seen waiting for the node while headroom was short.
     pub held_ms: u64,
     /// The client's part of the sum that `maxmemory-clients` limits.
     pub charged_bytes: usize,

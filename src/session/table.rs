@@ -76,6 +76,11 @@ impl ClientTable {
         connections.filter(|connection| !connection.client.session.modes.from_primary)
     }
 
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+        let connections = self.connections.iter_mut().flatten().map(|connection| &mut **connection);
+        connections.filter(|connection| !connection.client.session.modes.from_primary)
+    }
+
     /// Iterates over a sample of about one in `stride` clients.
     pub(crate) fn sample(&self, stride: usize) -> impl Iterator<Item = &Connection> {
         self.connections.iter().flatten().step_by(stride).map(|connection| &**connection)

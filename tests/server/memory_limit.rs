@@ -139,13 +139,11 @@ fn a_command_whose_copies_do_not_fit_fails_alone() {
     assert_eq!(info_number(&mut conn, "evicted_keys"), evicted);
 }
 
-#[test]
-fn large_values_that_do_not_fit_side_by_side_arrive_one_after_another() {
-    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
-    let (server, mut conn) = full_cache(&container);
-    let request = encode(&["EXISTS", &"v".repeat(8 * MIB as usize)]);
-    let (head, rest) = request.split_at(1000);
-    let mut clients = [(); 12].map(|()| server.conn());
+/// Has all clients begin a request in turn, and then finish it together.
+fn send_side_by_side(server: &Server, clients: usize, request: &[&str]) {
+    let (request, mut conn) = (encode(request), server.conn());
+    let (head, rest) = request.split_at(16_000);
+    let mut clients: Vec<Conn> = (0..clients).map(|_| server.conn()).collect();
     for client in &mut clients {
         client.send_raw(head).unwrap();
         conn.ok("DBSIZE");
@@ -159,17 +157,19 @@ fn large_values_that_do_not_fit_side_by_side_arrive_one_after_another() {
 }
 
 #[test]
+fn large_values_that_do_not_fit_side_by_side_arrive_one_after_another() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let (server, _) = full_cache(&container);
+    send_side_by_side(&server, 12, &["EXISTS", &"v".repeat(8 * MIB as usize)]);
+}
+
+#[test]
 fn values_wait_for_the_headroom_that_paused_writes_hold() {
     let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
     let (server, mut conn) = full_cache(&container);
-    let key = &"k".repeat(MIB as usize);
     // Longer than a stalled client is spared.
     conn.ok("CLIENT PAUSE 2500 WRITE");
-    std::thread::scope(|scope| {
-        for mut client in [(); 120].map(|()| server.conn()) {
-            scope.spawn(move || assert_eq!(client.argv(&["DEL", key]).int(), 0));
-        }
-    });
+    send_side_by_side(&server, 130, &["SREM", "set", &"v".repeat(256 << 10)]);
 }
 
 #[test]

@@ -63,7 +63,6 @@ impl Excess {
 /// Returns whether the node has waited for a client for [`CLOSABLE_AFTER_MS`]: to read, or else to write.
 fn is_stalled(client: &Client, now_ms: u64) -> bool {
     let since_ms = match client.output.sending_bytes {
-        0 if client.paused_by.any() && client.blocked.is_none() => now_ms,
         0 => client.traffic.active_ms.max(client.output.held_ms),
         _ => client.output.sent_ms,
     };
@@ -180,9 +179,16 @@ impl Shard {
         evicts
     }
 
-    fn survey_clients(&self, excess: Excess) -> Survey {
+    fn survey_clients(&mut self, excess: Excess) -> Survey {
         let (mut survey, now_ms) = (Survey::default(), self.env.now_ms);
-        for Connection { input, client } in self.clients.iter().filter(|connection| !connection.client.disconnected) {
+        for Connection { input, client } in self.clients.iter_mut().filter(|connection| !connection.client.disconnected)
+        {
+            if (client.paused_by.any() || !client.output.replies.is_empty())
+                && client.blocked.is_none()
+                && client.output.sending_bytes == 0
+            {
+                client.output.held_ms = now_ms;
+            }
             let bytes = total_bytes(self.pubsub.registry(), input_bytes(input), client);
             survey.bytes += bytes;
             survey.largest = survey.largest.max(bytes);

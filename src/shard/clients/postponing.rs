@@ -109,8 +109,8 @@ impl ClientMemory {
         }
         let waited_ms = env.now_ms.abs_diff(client.traffic.active_ms);
         // By then, the clients that could be closed for it have been.
-        let may_exceed = waited_ms > CLOSABLE_AFTER_MS && !self.headroom.is_critical_with(bytes);
-        if (self.headroom.shortage(bytes) == 0 || may_exceed) && transit::may_allocate(bytes) {
+        let is_overdue = waited_ms > CLOSABLE_AFTER_MS;
+        if self.headroom.admits_value(bytes, is_overdue) && transit::may_allocate(bytes) {
             // The headroom has no room for the copies of a buffer that grows.
             value.set_trusted(bytes > self.headroom.half() / 2);
             return true;
