@@ -4,6 +4,8 @@
 # Usage: tests/long.sh [CHECK...]    Without arguments, all checks run.
 #
 #   simulators  The simulators and fuzzers, with many more histories than by default.
+#   properties  The unit tests with many more cases for each property, from a random seed that is printed.
+#   sizes       The tests that tests/run.sh runs at a smaller size.
 #   group       Groups of real processes under random faults, until 500 failovers.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
@@ -15,7 +17,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(simulators group clients epoll asan miri)
+all_checks=(simulators properties sizes group clients epoll asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: types::member:: types::zset::element::)
 
@@ -57,6 +59,15 @@ check_simulators() {
     unit_step "simulators: group model" BASALT_GROUP_MODEL 4,1,1 group::model::every_state
     unit_step "simulators: append-only" BASALT_FILE_HISTORIES 300000 append_only
     unit_step "simulators: damaged input" BASALT_FUZZ_ITERATIONS 1000000 rdb:: resp::
+}
+
+check_properties() {
+    step properties env "PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$SRANDOM}" "PROPTEST_CASES=${PROPTEST_CASES:-5000}" \
+        PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 cargo test --lib -- --skip simulator
+}
+
+check_sizes() {
+    step sizes env BASALT_FULL_SIZE=1 RUST_TEST_THREADS=1 cargo test --no-fail-fast --test commands --test replication --test server
 }
 
 check_group() {

@@ -63,6 +63,9 @@ fi
 # Some tests hold 10 000 connections; the server and the test hold one end each.
 ulimit -n 20000 2>/dev/null || ulimit -n "$(ulimit -H -n)" 2>/dev/null || true
 
+# Property tests try the same cases in every run and every clone. tests/long.sh tries others.
+export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}" PROPTEST_DISABLE_FAILURE_PERSISTENCE=1
+
 log=$(mktemp)
 beside=$(mktemp)
 trap 'rm -f "$log" "$beside"' EXIT

@@ -3,7 +3,7 @@
 //! Eviction is based on sampling, so the tests compare survival rates of large groups of keys, never single keys.
 
 use crate::common::conn::{Conn, Reply, encode_into};
-use crate::common::{Server, info_number, wait_until};
+use crate::common::{Server, info_number, sized, wait_until};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -532,20 +532,22 @@ fn scan_shows_a_small_data_set_in_one_page() {
 /// shrink.
 #[test]
 fn scan_returns_all_stable_keys_under_churn() {
-    const STABLE: usize = 1500;
-    const CHURN: usize = 9000;
+    let (stable_keys, churn_keys): (usize, usize) = sized((1500, 9000), (5000, 30_000));
     for shards in ["1", "2"] {
         let server = Server::basalt(&["--shards", shards]);
         let mut conn = server.conn();
-        pipeline(&mut conn, (0..STABLE).map(|i| command(["SET", &format!("stable:{i}"), "v"])));
+        pipeline(&mut conn, (0..stable_keys).map(|i| command(["SET", &format!("stable:{i}"), "v"])));
         let stop = Arc::new(AtomicBool::new(false));
         let churn = {
             let (stop, mut other) = (stop.clone(), server.conn());
             std::thread::spawn(move || {
                 let mut rounds = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    pipeline(&mut other, (0..CHURN).map(|i| command(["SET", &format!("churn:{rounds}:{i}"), "v"])));
-                    pipeline(&mut other, (0..CHURN).map(|i| command(["DEL", &format!("churn:{rounds}:{i}")])));
+                    pipeline(
+                        &mut other,
+                        (0..churn_keys).map(|i| command(["SET", &format!("churn:{rounds}:{i}"), "v"])),
+                    );
+                    pipeline(&mut other, (0..churn_keys).map(|i| command(["DEL", &format!("churn:{rounds}:{i}")])));
                     rounds += 1;
                 }
                 rounds
@@ -562,7 +564,7 @@ fn scan_returns_all_stable_keys_under_churn() {
                     break;
                 }
             }
-            let expected = (0..STABLE)
+            let expected = (0..stable_keys)
                 .map(|i| format!("stable:{i}"))
                 .filter(|k| pattern != "stable:1*" || k.starts_with("stable:1"));
             let missing: Vec<String> = expected.filter(|k| !seen.contains(k)).collect();

@@ -67,6 +67,11 @@ pub(crate) fn wait_up_to(bound: Duration, what: &str, mut condition: impl FnMut(
     }
 }
 
+/// Returns a test's size: `full` if `BASALT_FULL_SIZE` is set, as in `tests/long.sh`.
+pub(crate) fn sized<T>(quick: T, full: T) -> T {
+    if std::env::var_os("BASALT_FULL_SIZE").is_some() { full } else { quick }
+}
+
 /// A small seeded generator (SplitMix64), so that a failing run can be repeated from its printed seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);

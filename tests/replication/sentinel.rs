@@ -5,7 +5,7 @@
 //! first accepted write is printed for each kind of group, but not asserted.
 
 use crate::common::sentinels::{FAILOVER_TIMEOUT, NEVER_DOWN_MS};
-use crate::common::{Conn, Kind, Node, Reply, Sentinels, seed, wait_until, wait_up_to};
+use crate::common::{Conn, Kind, Node, Reply, Sentinels, seed, sized, wait_until, wait_up_to};
 use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 use std::time::Instant;
 
@@ -38,8 +38,8 @@ fn watched(kinds: &[Kind; 3], seed: u64) {
         wait_link_up(replica);
     }
     let sentinels = Sentinels::over(&first, &[&second, &third], NEVER_DOWN_MS);
-    // The load also runs while the Sentinels take their time, so it is a light one.
-    let load = Load::start(first.port, seed, Mix { pause: std::time::Duration::from_millis(10), ..Mix::ALL });
+    let pause = sized(std::time::Duration::from_millis(10), Mix::ALL.pause);
+    let load = Load::start(first.port, seed, Mix { pause, ..Mix::ALL });
     load.wait_for(3000);
 
     let before = first.info().text("master_replid").to_owned();

@@ -1,6 +1,6 @@
 //! Checks that Redis's own tools work unchanged and without errors: redis-cli in all its modes, and redis-benchmark.
 
-use crate::common::{Server, on_path, wait_until};
+use crate::common::{Server, on_path, sized, wait_until};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::{FromRawFd, OwnedFd};
@@ -304,7 +304,7 @@ fn redis_benchmark() {
             [vec![], vec!["-P", "16"], vec!["-r", "100000", "-P", "4", "-d", "500"], vec!["-3"], vec!["--threads", "2"]]
         {
             let mut command = Command::new("redis-benchmark");
-            command.args(["-p", &server.port.to_string(), "-n", "4000", "-c", "50", "--csv"]);
+            command.args(["-p", &server.port.to_string(), "-n", sized("4000", "20000"), "-c", "50", "--csv"]);
             command.args(["-t", "ping_inline,ping_mbulk,set,get,incr,mset"]).args(&options);
             let report = run_ok(&mut command, "");
             for test in TESTS {

@@ -3,7 +3,7 @@
 use crate::common::conn::{Conn, Reply, encode};
 use crate::common::proc::peak_rss;
 use crate::common::server::exchange;
-use crate::common::{Rng, Server, info_field, info_number, line_field, seed, wait_until};
+use crate::common::{Rng, Server, info_field, info_number, line_field, seed, sized, wait_until};
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
@@ -98,7 +98,7 @@ fn muted_commands_as_in_redis() {
     ];
     let (redis, basalt) = (Server::redis(&[]), Server::basalt(&["--shards", "2"]));
     let mut rng = Rng::new(seed());
-    for _ in 0..100 {
+    for _ in 0..sized(100, 300) {
         let mut commands: Vec<&str> = (0..1 + rng.below(8))
             .map(|_| match rng.below(3) {
                 0 => rng.pick(&["CLIENT REPLY ON", "CLIENT REPLY OFF", "CLIENT REPLY SKIP", "CLIENT REPLY SKIP"]),
@@ -305,9 +305,8 @@ fn the_query_buffer_holds_only_unparsed_input() {
 /// A quadratic implementation of any of these would take minutes.
 #[test]
 fn commands_with_very_many_keys_or_prefixes() {
-    const COUNT: usize = 100_000;
     let server = Server::basalt(&["--shards", "2"]);
-    let names: Vec<String> = (0..COUNT).map(|i| format!("k:{i}:")).collect();
+    let names: Vec<String> = (0..sized(100_000, 200_000)).map(|i| format!("k:{i}:")).collect();
     let mut conn = server.conn();
     let watch: Vec<&str> = ["WATCH"].into_iter().chain(names.iter().map(String::as_str)).collect();
     for _ in 0..2 {

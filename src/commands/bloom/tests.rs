@@ -1,7 +1,6 @@
 //! Tests the BF.* commands against recorded replies of RedisBloom, and what they log and refuse.
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use crate::commands::testing::Node;
 use crate::resp::{OwnedArgs, Proto};
@@ -79,7 +78,7 @@ fn load_header(node: &mut Node, header: &[u8]) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(512))]
 
     /// A header is refused without a trace, or gives a filter that works.
     #[test]

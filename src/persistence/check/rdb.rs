@@ -241,17 +241,32 @@ mod tests {
         assert!(end.is_none() && said.contains("unknown RDB type 99"), "{said}");
     }
 
+    /// Checks a file of its own. In a preamble, an end marker and eight zeros are an end without a checksum.
+    fn is_sound_file(bytes: &[u8], step: usize) -> bool {
+        let rules = Rules { config: &Config::default(), now_ms: 5, is_preamble: false };
+        check_under(&rules, "x.rdb", &mut Source::of_bytes(bytes, step), &mut io::sink()).unwrap().is_some()
+    }
+
+    #[test]
+    fn an_early_end_marker_is_found_at_every_offset() {
+        let sound = file(6);
+        for at in 0..sound.len() {
+            let mut bytes = sound.clone();
+            bytes[at] = 0xff;
+            assert_eq!(is_sound_file(&bytes, 100), bytes == sound, "byte {at}");
+        }
+    }
+
     proptest! {
         #[test]
         fn any_damage_is_found(at: prop::sample::Index, byte: u8, cut: prop::sample::Index, step in 1..500usize) {
-            let mut bytes = file(6);
+            let (sound, mut bytes) = (file(6), file(6));
             let at = at.index(bytes.len());
-            // An all-zero checksum means that the file has none.
-            let is_changed = bytes[at] != byte;
             bytes[at] = byte;
-            prop_assert_eq!(check_bytes(&bytes, step).0.is_none(), is_changed, "byte {}", at);
+            prop_assert_eq!(is_sound_file(&bytes, step), bytes == sound, "byte {}", at);
             bytes.truncate(cut.index(bytes.len()));
-            prop_assert!(check_bytes(&bytes, step).0.is_none());
+            let ends_without_checksum = bytes.ends_with(&[0xff, 0, 0, 0, 0, 0, 0, 0, 0]);
+            prop_assert!(ends_without_checksum || !is_sound_file(&bytes, step));
         }
 
         #[test]

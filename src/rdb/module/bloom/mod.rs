@@ -208,7 +208,6 @@ fn narrow<T: TryFrom<u64>>(number: u64) -> Result<T, Reason> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
     use crate::rdb::{self, Access, Item, LargeWriter, Piece, Reader, RecordFormat, Records, RestoreError, module};
@@ -337,7 +336,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
         fn a_damaged_large_filter_is_split_as_it_is_read_whole(
