@@ -3,6 +3,8 @@
 //! These modules exist for the `basalt` binary, its tests and its benchmarks. They are not a stable library interface.
 //! `src/README.md` describes the layers and where to find what.
 
+#![deny(unsafe_code)]
+
 pub mod acl;
 mod admin;
 mod balance;
@@ -23,6 +25,7 @@ mod pubsub;
 pub mod rdb;
 pub mod resp;
 pub mod runtime;
+#[expect(unsafe_code)]
 mod script;
 mod sentinel;
 mod session;

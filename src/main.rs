@@ -1,5 +1,7 @@
 //! The `basalt` binary: installs the allocator and the panic hook, then runs the node.
 
+#![deny(unsafe_code)]
+
 use std::panic;
 use std::process::{ExitCode, abort};
 
@@ -8,6 +10,7 @@ static ALLOCATOR: basalt::base::memory::Counting = basalt::base::memory::Countin
 
 /// Runs before `main`, because Rust's own start-up allocates, and mimalloc reserves its first arena then.
 // SAFETY: the C runtime calls the functions in this section once, on the only thread.
+#[expect(unsafe_code)]
 #[unsafe(link_section = ".init_array")]
 #[used]
 static FIT_TO_LIMIT: unsafe extern "C" fn() = basalt::base::address_space::fit_to_limit;

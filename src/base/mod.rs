@@ -3,17 +3,24 @@
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
+#[expect(unsafe_code)]
 pub mod address_space;
 pub(crate) mod cgroup;
+#[expect(unsafe_code)]
 pub mod clock;
 pub(crate) mod files;
 pub mod huge_pages;
+#[expect(unsafe_code)]
 pub mod memory;
+#[expect(unsafe_code)]
 pub(crate) mod prefetch;
 pub(crate) mod random;
+#[expect(unsafe_code)]
 pub(crate) mod relocation;
 pub(crate) mod resident;
 pub(crate) mod secret;
+#[expect(unsafe_code)]
 pub(crate) mod slab;
+#[expect(unsafe_code)]
 pub(crate) mod sys;
 pub(crate) mod transit;

@@ -21,7 +21,9 @@ mod claims;
 mod compaction;
 mod compression;
 mod directory;
+#[expect(unsafe_code)]
 mod entry;
+#[expect(unsafe_code)]
 mod entry_array;
 mod eviction;
 mod expiry;

@@ -9,6 +9,7 @@
 
 pub(crate) mod cluster_view;
 pub(crate) mod commandlog;
+#[expect(unsafe_code)]
 pub(crate) mod daemon;
 pub mod digest;
 pub(crate) mod group;
@@ -25,6 +26,7 @@ pub(crate) mod memory;
 pub(crate) mod monitor;
 pub(crate) mod oom_score;
 pub(crate) mod persistence;
+#[expect(unsafe_code)]
 pub(crate) mod process_title;
 pub(crate) mod replication;
 mod replication_text;

@@ -17,22 +17,32 @@
 //! output arrives as [`crate::resp::Out`].
 
 mod activity;
+#[expect(unsafe_code)]
 mod descriptor;
+#[expect(unsafe_code)]
 pub(crate) mod file_limit;
+#[expect(unsafe_code)]
 mod io;
 pub mod limits;
 mod mailbox;
 mod placement;
 mod reactor;
+#[expect(unsafe_code)]
 mod receive_buffers;
+#[expect(unsafe_code)]
 mod ring;
+#[expect(unsafe_code)]
 mod signal;
+#[expect(unsafe_code)]
 mod socket;
+#[expect(unsafe_code)]
 mod start;
 pub(crate) mod task;
 #[cfg(test)]
 pub(crate) mod testing;
+#[expect(unsafe_code)]
 mod threads;
+#[expect(unsafe_code)]
 pub(crate) mod time_slice;
 mod transport;
 mod worker;

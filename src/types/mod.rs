@@ -14,6 +14,7 @@ pub(crate) mod byte_text;
 pub(crate) mod compressed;
 mod copy;
 pub(crate) mod dict;
+#[expect(unsafe_code)]
 pub(crate) mod extendible;
 pub(crate) mod float_text;
 pub(crate) mod geo;
@@ -25,6 +26,7 @@ pub(crate) mod lazy_free;
 pub(crate) mod list;
 pub(crate) mod long_double;
 mod lz4;
+#[expect(unsafe_code)]
 mod member;
 mod murmur;
 pub mod numbers;
@@ -37,6 +39,7 @@ mod scratch;
 pub(crate) mod set;
 pub(crate) mod stream;
 pub mod value;
+#[expect(unsafe_code)]
 pub(crate) mod zset;
 
 pub use object::{Collection, Encodings, Kind, MemoryLimit, Object, packed_encoding};

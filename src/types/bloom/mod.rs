@@ -8,6 +8,7 @@
 //! - The result of every operation depends only on the filter, never on a setting of the node.
 //! - An *offset* counts bytes through the bits of all layers, oldest first.
 
+#[expect(unsafe_code)]
 mod bits;
 mod outline;
 mod shape;
