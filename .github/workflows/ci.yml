@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -16,8 +19,20 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt --no-self-update
+      - uses: ./.github/actions/rust
       - run: .ci/run
+
+  release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server
+      - run: tests/optimised.sh
+      - run: tests/smoke.sh target/release/basalt
 
   oldest-rust:
     runs-on: ubuntu-24.04
@@ -26,7 +41,68 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal --no-self-update
-          cargo "+$version" check --locked
+      - id: manifest
+        run: sed -n 's/^rust-version = "\(.*\)"/version=\1/p' Cargo.toml >>"$GITHUB_OUTPUT"
+      - uses: ./.github/actions/rust
+        with:
+          toolchain: ${{ steps.manifest.outputs.version }}
+      - run: cargo check --locked
+
+  newest-debian:
+    container:
+      image: debian:sid
+      # Docker's default profile forbids io_uring.
+      options: --security-opt seccomp=unconfined
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends build-essential ca-certificates git redis-tools rustup zstd
+      # The cache's key includes this variable, so a new C library or compiler rebuilds the dependencies.
+      - run: echo "CC_PACKAGES=$(dpkg-query -W libc6-dev gcc | xargs)" >>"$GITHUB_ENV"
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: cargo build --release --locked
+      - run: tests/smoke.sh target/release/basalt
+
+  aarch64:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: rustup target add aarch64-unknown-linux-gnu
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user redis-server
+      - run: tests/aarch64.sh
+
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: cargo install --locked cargo-audit
+      - run: cargo audit
+
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        check: [simulators, properties, sizes, concurrency, group, clients, epoll, asan, miri]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server redis-sentinel
+      - if: matrix.check == 'miri'
+        run: rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
+      - run: tests/long.sh ${{ matrix.check }}
