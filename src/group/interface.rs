@@ -21,6 +21,7 @@ pub(crate) struct Settings {
     pub syncs_always: bool,
     /// The primary outside the group that this node copies until the group forms.
     pub import_from: Option<PrimaryAddress>,
+    #[cfg(any(test, feature = "omit-rules"))]
     pub omitted: Option<Rule>,
 }
 
@@ -33,6 +34,19 @@ pub(crate) enum Rule {
     Lease,
     /// A member that may have lost acknowledged writes does not report.
     EmptyRestart,
+}
+
+#[cfg(any(test, feature = "omit-rules"))]
+impl Rule {
+    /// Returns the rule that `BASALT_GROUP_OMIT` names.
+    pub(crate) fn from_environment() -> Option<Rule> {
+        match std::env::var("BASALT_GROUP_OMIT").as_deref() {
+            Ok("fencing") => Some(Rule::Fencing),
+            Ok("lease") => Some(Rule::Lease),
+            Ok("empty-restart") => Some(Rule::EmptyRestart),
+            _ => None,
+        }
+    }
 }
 
 /// The role of the data plane.

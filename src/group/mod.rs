@@ -313,8 +313,14 @@ impl Group {
         self.record().is_some_and(|record| record.is_majority(|member| !self.is_lost(member)))
     }
 
+    #[cfg(any(test, feature = "omit-rules"))]
     fn omits(&self, rule: Rule) -> bool {
         self.settings.omitted == Some(rule)
+    }
+
+    #[cfg(not(any(test, feature = "omit-rules")))]
+    fn omits(&self, _: Rule) -> bool {
+        false
     }
 
     fn on_beacon(&mut self, beacon: Box<Beacon>, sent_ms: u64, echo: Option<Echo>) {

@@ -84,8 +84,8 @@ impl Schedule {
 
 #[test]
 fn without_catching_up_a_stalled_shard_answers_a_stale_read() {
-    if !cfg!(debug_assertions) || std::env::var_os("BASALT_TEST_SERVER").is_some() {
-        return skip("BASALT_OMIT_SEQUENCING_RULE needs the debug build of this crate");
+    if !cfg!(feature = "omit-rules") || std::env::var_os("BASALT_TEST_SERVER").is_some() {
+        return skip("BASALT_OMIT_SEQUENCING_RULE needs this crate's build with the feature omit-rules");
     }
     let mut intact = Schedule::start("");
     if let Some(history) = (0..ATTEMPTS_WITH_ALL_RULES).find_map(|_| intact.attempt()) {

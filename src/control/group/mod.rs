@@ -25,7 +25,7 @@ use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, Durability, GroupLine, PrimaryAddress};
-use crate::group::{Access, Group, Rule, Settings};
+use crate::group::{Access, Group, Settings};
 use crate::observe::group::GroupStatus;
 use crate::runtime::Event;
 use crate::shard::control::GroupRequest;
@@ -223,14 +223,6 @@ pub(crate) fn check_config(config: &Config) -> Result<(), &'static str> {
 }
 
 fn settings(config: &Config, line: &GroupLine) -> Settings {
-    // Only a debug build can be made unsafe, so that tests can show that their checks notice.
-    let omitted = match std::env::var("BASALT_GROUP_OMIT").as_deref() {
-        _ if !cfg!(debug_assertions) => None,
-        Ok("fencing") => Some(Rule::Fencing),
-        Ok("lease") => Some(Rule::Lease),
-        Ok("empty-restart") => Some(Rule::EmptyRestart),
-        _ => None,
-    };
     Settings {
         name: line.name.clone(),
         listed: line.addresses.clone(),
@@ -240,7 +232,8 @@ fn settings(config: &Config, line: &GroupLine) -> Settings {
         sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
         syncs_always: config.syncs_always(),
         import_from: config.imports_from.clone(),
-        omitted,
+        #[cfg(any(test, feature = "omit-rules"))]
+        omitted: crate::group::Rule::from_environment(),
     }
 }
 

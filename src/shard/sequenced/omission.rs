@@ -1,5 +1,7 @@
-//! Disables one safety rule of sequenced commands in a debug build, so that tests can show that they detect it.
+//! Disables one safety rule of sequenced commands, so that tests can show that they detect it. Only unit tests and
+//! builds with the feature `omit-rules` can do so.
 
+#[cfg(any(test, feature = "omit-rules"))]
 use std::cell::Cell;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +14,7 @@ pub(in crate::shard) enum Rule {
     LockCheck,
 }
 
+#[cfg(any(test, feature = "omit-rules"))]
 thread_local! {
     /// The rule that this thread ignores.
     pub(in crate::shard) static OMITTED: Cell<Option<Rule>> =
@@ -24,8 +27,15 @@ thread_local! {
 }
 
 impl Rule {
+    #[cfg(any(test, feature = "omit-rules"))]
     #[inline]
     pub(super) fn is_omitted(self) -> bool {
-        cfg!(debug_assertions) && OMITTED.get() == Some(self)
+        OMITTED.get() == Some(self)
+    }
+
+    #[cfg(not(any(test, feature = "omit-rules")))]
+    #[inline]
+    pub(super) fn is_omitted(self) -> bool {
+        false
     }
 }

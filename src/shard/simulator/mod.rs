@@ -8,7 +8,6 @@ mod backpressure;
 mod dormancy;
 mod fairness;
 mod history;
-#[cfg(debug_assertions)]
 mod omissions;
 mod own_expiries;
 mod readers;

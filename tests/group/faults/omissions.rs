@@ -74,9 +74,9 @@ enum Weakness {
 
 /// Runs a schedule on an intact group, and on a weakened one.
 fn compare(weakness: Weakness, schedule: fn(&mut Run)) {
-    let is_debug_build = cfg!(debug_assertions) && std::env::var_os("BASALT_TEST_SERVER").is_none();
-    if matches!(weakness, Weakness::Omit(_)) && !is_debug_build {
-        return skip("BASALT_GROUP_OMIT needs the debug build of this crate");
+    let can_omit = cfg!(feature = "omit-rules") && std::env::var_os("BASALT_TEST_SERVER").is_none();
+    if matches!(weakness, Weakness::Omit(_)) && !can_omit {
+        return skip("BASALT_GROUP_OMIT needs this crate's build with the feature omit-rules");
     }
 
     let mut intact = Run::start(None);
