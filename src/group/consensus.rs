@@ -6,6 +6,7 @@
 //! - The log holds only entries after the latest known commit. A member that lacks earlier ones gets the [`Committed`]
 //!   record from a beacon, as its snapshot.
 //! - The leader has at most one proposal in flight, so each proposal is based on the committed record.
+//! - A `noraft` node that has returned an error is dropped, with its pending messages.
 
 use std::collections::BTreeMap;
 
@@ -59,6 +60,8 @@ pub(super) struct Consensus {
     known: Committed,
     /// The content of the log's commands.
     proposals: Proposals,
+    /// The term whose leader has contradicted `known`, and that leader.
+    contradiction: Option<(Term, MemberId)>,
 }
 
 impl Consensus {
@@ -72,7 +75,8 @@ impl Consensus {
     pub(super) fn restore(id: MemberId, state: RaftState) -> Consensus {
         let mut proposals = Proposals::new();
         let log = Log::new(state.base_config, split(state.base, state.entries, &mut proposals));
-        Consensus { node: Node::restart(id.into(), state.term, state.voted_for, log), known: state.known, proposals }
+        let node = Node::restart(id.into(), state.term, state.voted_for, log);
+        Consensus { node, known: state.known, proposals, contradiction: None }
     }
 
     pub(super) fn state(&self) -> RaftState {
@@ -103,6 +107,11 @@ impl Consensus {
         self.node.role().is_leader()
     }
 
+    /// Returns the leader of the current term, if its log contradicts the committed record.
+    pub(super) fn contradicting_leader(&self) -> Option<MemberId> {
+        self.contradiction.filter(|(term, _)| *term == self.node.current_term()).map(|(_, leader)| leader)
+    }
+
     /// Whether this is the leader, and `known` reflects its whole log.
     pub(super) fn may_propose(&self) -> bool {
         self.is_leader() && self.known.position == self.last_position()
@@ -126,6 +135,8 @@ impl Consensus {
 
     /// Sends a heartbeat if this is the leader, and campaigns otherwise.
     pub(super) fn on_timeout(&mut self) {
+        // A sole voter appends at once, and a snapshot may have replaced the log that the pending append belongs to.
+        self.node.actions_mut().append_log_entries = None;
         self.node.handle_election_timeout();
     }
 
@@ -144,10 +155,17 @@ impl Consensus {
             }
             RaftMessage::Appended { term, last } => Message::AppendEntriesReply { from, term, last_position: last },
         };
+        if self.contradicting_leader().is_some() && message.term() <= self.node.current_term() {
+            return false;
+        }
         // The state is saved as a whole. `noraft` expects the last append to be taken before one that overwrites it.
         self.node.actions_mut().append_log_entries = None;
-        if let Err(error) = self.node.handle_message(&message) {
-            error!("A Raft message contradicts this member's state file: {error}");
+        match self.node.handle_message(&message) {
+            Ok(()) => {}
+            Err(noraft::Error::LocalSnapshotMismatch) => {
+                self.leave_term(from.get());
+                return false;
+            }
         }
         if self.node.log().snapshot_position().index < self.known.position.index {
             // It was declined while this member was the leader. No other member may have the entries any more.
@@ -158,6 +176,18 @@ impl Consensus {
         message.term() == self.node.current_term() && self.node.voted_for() == Some(from)
     }
 
+    /// Replaces the node as a restart would, and ignores the current term, whose leader has another entry at the
+    /// position of the committed record. A later term or a later committed record ends that.
+    ///
+    /// One of the two state files may be wrong. But the leader may also just be deposed without knowing it, because a
+    /// beacon carries a record without the term that committed it. So the member must not stop for good.
+    fn leave_term(&mut self, leader: MemberId) {
+        error!("Group: the Raft log of member {leader:016x} contradicts this member's state file, and is ignored.");
+        let term = self.node.current_term();
+        self.node = Node::restart(self.node.id(), term, self.node.voted_for(), self.node.log().clone());
+        self.contradiction = Some((term, leader));
+    }
+
     /// Adopts a later record of the same generation.
     pub(super) fn learn(&mut self, known: Committed) {
         if known.position.term > self.node.current_term() {
@@ -165,7 +195,7 @@ impl Consensus {
         }
         // A leader declines if it has not committed that far itself. `on_message` tries again.
         self.node.handle_snapshot_installed(known.position, known.config.clone());
-        self.known = known;
+        (self.known, self.contradiction) = (known, None);
         self.forget_unused_proposals();
     }
 
@@ -278,5 +308,35 @@ mod tests {
         assert!(member.is_leader());
         (0..2).for_each(|_| _ = member.on_message(3, append(5, at(2, 2))));
         assert_eq!(member.last_position(), at(5, 3));
+    }
+
+    /// Returns a member whose committed record the leader of term 2 has contradicted.
+    fn contradicted() -> Consensus {
+        let mut member = Consensus::join(1, Committed { position: at(1, 2), ..committed() });
+        assert!(!member.on_message(2, append(2, at(2, 2))));
+        assert_eq!(member.contradicting_leader(), Some(2));
+        member
+    }
+
+    #[test]
+    fn a_contradicted_member_ignores_the_term_and_keeps_its_vote() {
+        let mut member = contradicted();
+        let before = member.state();
+        assert_eq!((before.term, before.voted_for), (Term::new(2), Some(NodeId::new(2))));
+        assert!(!member.on_message(2, append(2, at(1, 2))));
+        assert!(member.take_messages().is_empty());
+        assert_eq!(member.state(), before);
+    }
+
+    #[test]
+    fn a_later_term_or_record_ends_a_contradiction() {
+        let mut member = contradicted();
+        assert!(member.on_message(3, append(3, at(1, 2))));
+        assert_eq!((member.contradicting_leader(), member.last_position()), (None, at(3, 3)));
+
+        let mut member = contradicted();
+        member.learn(Committed { position: at(2, 3), ..committed() });
+        assert!(member.on_message(2, append(2, at(2, 3))));
+        assert_eq!((member.contradicting_leader(), member.last_position()), (None, at(2, 4)));
     }
 }

@@ -135,7 +135,21 @@ impl Group {
         } else {
             (GroupState::NoQuorum, format!("No majority of the members is up: {absences}"))
         };
+        let problem = match self.contradiction(record) {
+            Some(contradiction) => format!("{contradiction} {problem}").trim_end().to_owned(),
+            None => problem,
+        };
         (state, disk.unwrap_or(problem))
+    }
+
+    /// Returns the reason why this member ignores Raft's leader, if it does.
+    fn contradiction(&self, record: &Record) -> Option<String> {
+        let leader = self.consensus.as_ref()?.contradicting_leader()?;
+        let address = record.member(leader).map_or("an unknown member", |member| member.address.as_str());
+        Some(format!(
+            "The Raft log of {address} contradicts this member's state file, and is ignored. If this lasts, check \
+             whether a group.state was copied or restored."
+        ))
     }
 
     /// Returns a clause that says why `member` does not count, if it does not.

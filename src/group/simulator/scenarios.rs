@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use noraft::{LogIndex, LogPosition, Term};
+
 use super::address;
 use super::disk::Persistence;
 use super::recovery::RECOVERY_MS;
 use super::world::World;
+use crate::group::consensus::RaftMessage;
 use crate::group::record::Standing;
 use crate::group::{Change, Duty, Group, Rule, Saved};
 
@@ -391,4 +394,22 @@ fn an_election_finishes_although_every_save_takes_seconds() {
     world.kill(primary);
     let writes = world.writes_within(40 * SAVE_MS);
     world.check(writes);
+}
+
+#[test]
+fn a_member_reports_a_contradicting_leader_and_still_helps_in_a_failover() {
+    let mut world = three(Persistence::Nothing);
+    let [primary, member, _] = world.roles();
+    let (from, term) = (world.machine(primary).id, Term::new(1000));
+    let contradict = |machine: &mut Group| {
+        let after = LogPosition { term, ..machine.consensus.as_ref().expect("a member").known().position };
+        machine.on_raft_message(from, RaftMessage::Append { term, commit: LogIndex::ZERO, after, entries: Vec::new() });
+        Ok(())
+    };
+    world.command(member, "a contradiction", contradict).expect("a running member");
+    let problem = format!("The Raft log of {} contradicts", address(primary));
+    world.check(world.machine(member).status().problem.contains(&problem));
+    world.kill(primary);
+    world.await_that(|world| !world.machine(member).status().problem.contains(&problem));
+    world.assert_writes();
 }
