@@ -52,6 +52,11 @@ impl Commits {
     /// majority has the marker, a member with another tail could still win an election.
     pub(crate) fn advance(&mut self, own: u64, others: &[MemberId]) {
         let offset = self.majority_offset(own, others);
+        debug_assert!(
+            offset <= own
+                && 2 * others.iter().filter(|id| self.acknowledged_by(**id) >= offset).count() >= others.len(),
+            "a write commits without a majority that includes the primary"
+        );
         self.committed = self.committed.max(Some(offset).filter(|offset| *offset > self.start));
     }
 }

@@ -118,11 +118,13 @@ impl Consensus {
     }
 
     pub(super) fn propose(&mut self, record: Record) {
+        assert!(self.may_propose(), "a proposal is not based on the committed record");
         self.proposals.insert(self.node.propose_command(), record);
     }
 
     /// Proposes the next step towards the configuration that the record calls for. Returns false if none is needed.
     pub(super) fn propose_config(&mut self) -> bool {
+        assert!(self.may_propose(), "a proposal is not based on the committed record");
         let (current, mut next) = (self.node.config(), self.known.record.raft_config());
         if *current == next {
             return false;
@@ -190,6 +192,7 @@ impl Consensus {
 
     /// Adopts a later record of the same generation.
     pub(super) fn learn(&mut self, known: Committed) {
+        assert!(known.position.index > self.known.position.index, "the committed record goes back");
         if known.position.term > self.node.current_term() {
             self.node = Node::restart(self.node.id(), known.position.term, None, self.node.log().clone());
         }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::Group;
 use super::forming::has_foreign_data;
+use super::invariants::assert_proposal;
 use super::message::{Beacon, Leading};
 use super::position::Position;
 use super::record::{Appointment, Member, Record, Standing};
@@ -34,6 +35,7 @@ impl Group {
         }
         let next = next.or_else(|| self.change_members(&record)).or_else(|| self.change_voters(&record));
         if let Some((consensus, next)) = self.consensus.as_mut().zip(next) {
+            assert_proposal(&record, &next);
             consensus.propose(next);
         }
     }

@@ -20,6 +20,7 @@ mod duty;
 mod forming;
 mod holdings;
 mod interface;
+mod invariants;
 mod leader;
 mod leadership;
 mod message;
@@ -220,10 +221,13 @@ impl Group {
         self.step_forming();
         self.step_holdings();
         self.step_primary();
-        self.orders = self.next_orders();
+        let orders = self.next_orders();
+        self.assert_orders(&orders);
+        self.orders = orders;
         self.step_requests();
         self.step_leadership();
         self.send_beacons();
+        self.assert_report();
         self.step_leader();
         self.send_raft_messages();
     }

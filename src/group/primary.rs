@@ -76,8 +76,10 @@ impl Group {
         let (Some(mut tenure), Some(record)) = (self.tenure.clone(), self.record()) else { return };
         let is_in_role = self.data.duty == Some(Duty::Lead(tenure.epoch));
         if let Stage::Resigned { since_ms, .. } = tenure.stage {
+            assert!(tenure.lease_until_ms <= since_ms, "a lease outlasts the resignation");
             tenure.has_quorum &= self.now_ms < since_ms + self.settings.timeout_ms && self.has_majority();
         } else if is_in_role {
+            assert_eq!(tenure.appointment.run, self.run, "a member leads under the appointment of another run");
             tenure.began_ms.get_or_insert(self.now_ms);
             self.renew_lease(&mut tenure, record);
             self.confirm_revision(&mut tenure, record);

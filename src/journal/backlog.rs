@@ -134,6 +134,7 @@ impl Backlog {
 
     fn push(&mut self, bytes: Vec<u8>) {
         debug_assert!(self.tail.is_empty());
+        assert!(self.blocks.back().is_none_or(|last| last.end() == self.tail_start), "the backlog has a gap");
         let capacity = bytes.capacity();
         let block = Block { start: self.tail_start, bytes: Bytes::from(bytes), capacity };
         self.tail_start = block.end();
@@ -143,7 +144,7 @@ impl Backlog {
 
     /// Drops the oldest memory blocks, but keeps the last `size` bytes and all bytes from position `needed` on.
     pub fn trim(&mut self, needed: u64) {
-        let end = self.end();
+        let (start, end) = (self.start(), self.end());
         while let Some(first) = self.blocks.front()
             && first.end() <= needed
             && end - first.end() >= self.size
@@ -151,6 +152,8 @@ impl Backlog {
             self.blocks_capacity -= first.capacity;
             self.blocks.pop_front();
         }
+        debug_assert!(self.start() <= needed.max(start), "the backlog has dropped bytes that a reader needs");
+        debug_assert!(self.histlen() >= self.size.min(end - start), "the backlog has dropped too much");
     }
 
     /// Returns the bytes from `position` to the end of their memory block. `position` must be within the backlog.

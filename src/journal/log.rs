@@ -363,6 +363,11 @@ impl Log {
         if !self.is_waiting() {
             return None;
         }
+        debug_assert_eq!(
+            self.open.runs.last().map(|run| run.end),
+            Some(self.open.bytes.len()),
+            "a write has no database"
+        );
         let keep = self.open.bytes.capacity().min(MAX_PREALLOCATED_BYTES);
         let mut batch = Box::new(std::mem::take(&mut self.open));
         // Preallocate the next batch, because a busy shard usually writes about as much as in the previous tick.

@@ -129,6 +129,7 @@ impl Stream {
 
     fn append_batch(&mut self, mut batch: LogBatch) {
         if let Some(awaited) = &mut self.awaited {
+            assert_eq!(awaited.number + awaited.begins.len() as u64, batch.number, "a pending cut has missed a batch");
             awaited.begins.push(self.history.offset());
             // A replica may start reading at this batch after the pending snapshot, so repeat the SELECT.
             self.selected = None;
@@ -339,8 +340,10 @@ impl Stream {
 
     /// Drops the bytes that exceed the backlog size and that no registered reader needs.
     pub fn trim(&mut self) {
+        debug_assert!(self.backlog.is_some() || !self.is_followed(), "the stream is off while it has a follower");
         let needed = self.lowest_needed_offset().unwrap_or(self.offset());
         if let Some(backlog) = &mut self.backlog {
+            assert_eq!(backlog.end(), self.history.offset(), "the backlog does not end at the stream's offset");
             backlog.trim(needed);
         }
     }

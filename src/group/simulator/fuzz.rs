@@ -1,4 +1,5 @@
-//! Members get messages that decode, but that no member would send. They may then do anything except panic.
+//! Members get messages that decode, but that no member would send. They also get arbitrary states of the data plane,
+//! settings, commands and restarts. They may then do anything except panic.
 
 use super::disk::Persistence;
 use super::world::World;
@@ -50,21 +51,39 @@ fn samples() -> Vec<(Group, Vec<Message>)> {
     samples
 }
 
+/// Gives `machine` an input that is not a message. `other` is any member at any time.
+fn disturb(machine: &mut Group, other: &Group, dice: &mut Dice) {
+    match dice.between(0, 7) {
+        0 => machine.data = other.data.clone(),
+        1 => machine.data.duty = Some(machine.orders.duty.clone()),
+        2 => machine.settings.syncs_always = dice.percent(50),
+        3 => machine.settings.is_async = dice.percent(50),
+        4 => _ = machine.recover(true),
+        5 => _ = machine.fail_over(None, None),
+        6 => _ = machine.request_change(Change::Remove { address: other.address.clone() }),
+        _ => *machine = Group::new(machine.settings.clone(), other.saved.clone(), dice.next(), machine.now_ms),
+    }
+}
+
 #[test]
-fn no_message_makes_a_member_panic() {
+fn no_input_makes_a_member_panic() {
     let (samples, mut dice) = (samples(), Dice::new(1));
     let mut damaged = 0;
     for _ in 0..number_from_environment("BASALT_FUZZ_ITERATIONS").unwrap_or(1000) {
         let (machine, messages) = &samples[dice.between(0, samples.len() as u64 - 1) as usize];
         let mut machine = machine.clone();
         for message in messages {
+            if dice.percent(20) {
+                let (other, _) = &samples[dice.between(0, samples.len() as u64 - 1) as usize];
+                disturb(&mut machine, other, &mut dice);
+            }
             let changed = if dice.percent(50) { damage(message, &mut dice) } else { None };
             damaged += u64::from(changed.is_some());
             machine.on_message(changed.unwrap_or_else(|| message.clone()), machine.now_ms);
             machine.step(machine.data.clone(), machine.now_ms + dice.pick(&[0, 5, 300]));
             machine.take_messages();
             if machine.take_save().is_some() {
-                machine.on_saved(Ok(()));
+                machine.on_saved(if dice.percent(95) { Ok(()) } else { Err("no space".into()) });
             }
         }
         machine.status();

@@ -120,12 +120,14 @@ impl Joiner {
 impl Shard {
     /// Handles a bundle of this shard whose parts have all finished.
     pub(in crate::shard) fn on_bundle_finished(&mut self, io: &mut ShardIo, bundle: Arc<Bundle>) {
+        assert!(bundle.sender == self.env.id && self.sequenced.in_flight > 0, "a bundle returns that is not in flight");
         self.sequenced.in_flight -= 1;
         let mut joiner = take(&mut self.sequenced.joiner);
         joiner.readers.resize_with(self.env.shards(), Reader::default);
         let (mut log, mut reply_bytes) = (LogBatch::default(), 0);
         for &owner in &bundle.participants {
             let output = take(&mut *bundle.parts[owner].output());
+            assert_eq!(output.results.len(), bundle.parts[owner].fragments.len(), "a bundle returns before it has run");
             log.extend(&output.prelude);
             reply_bytes += output.replies.buf.len();
             joiner.readers[owner] = Reader { output, ..Reader::default() };
@@ -138,6 +140,7 @@ impl Shard {
         }
         for &owner in &bundle.participants {
             let mut output = take(&mut joiner.readers[owner].output);
+            debug_assert_eq!(joiner.readers[owner].fragment, output.results.len(), "a fragment was not joined");
             output.clear();
             *bundle.parts[owner].output() = output;
         }

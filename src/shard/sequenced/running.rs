@@ -59,6 +59,9 @@ impl Shard {
         }
         let part = &bundle.parts[self.env.id];
         let mut output = take(&mut *part.output());
+        debug_assert!(bundle.placement.place().is_some(), "a bundle runs without a place");
+        assert!(output.results.is_empty(), "a shard runs its part of a bundle twice");
+        assert!(bundle.is_logged || prelude.is_empty(), "a prelude would not reach the log");
         // Inside a block, a command is not admitted a second time, and its writes are kept apart.
         self.data.begin_block(take(&mut output.log));
         if bundle.is_logged {

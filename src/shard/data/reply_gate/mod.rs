@@ -60,6 +60,7 @@ impl ReplyGate {
     }
 
     fn publish_oldest_unlogged(&self, env: &Env) {
+        debug_assert!(self.unlogged.is_sorted_by_key(|(serial, _)| *serial), "the oldest unlogged write is not first");
         env.set_oldest_unlogged_write(self.unlogged.first().map(|(serial, _)| *serial));
     }
 
@@ -122,6 +123,11 @@ impl ReplyGate {
     }
 
     fn withhold(&mut self, client: &mut Client, release: Release) {
+        debug_assert!(!client.session.modes.in_block, "a partial reply to EXEC gets a release");
+        debug_assert!(
+            self.spare.last_mut().is_none_or(|spare| spare.released.is_empty() && spare.next_release().is_none()),
+            "a spare queue holds another client's output"
+        );
         let withheld = client.output.withheld.get_or_insert_with(|| self.spare.pop().unwrap_or_default());
         withheld.push(release, &mut client.output.ready);
     }

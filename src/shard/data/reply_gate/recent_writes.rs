@@ -67,9 +67,11 @@ impl RecentWrites {
     /// Gives the marks of this tick their number, after the shard has closed its batch.
     pub(super) fn number_open_writes(&mut self, env: &Env) {
         if self.newest != OPEN {
+            debug_assert!(self.open.is_empty() && self.any_key <= self.newest, "a mark is above the highest one");
             return;
         }
         let below = env.shared.sequencer.next();
+        debug_assert!(self.open.iter().all(|bucket| self.buckets[*bucket] == OPEN), "a mark has ended within its tick");
         self.open.drain(..).for_each(|bucket| self.buckets[bucket] = below);
         (self.any_key, self.newest) = (self.any_key.min(below), below);
     }
