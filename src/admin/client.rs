@@ -12,7 +12,7 @@ use socket2::SockRef;
 
 use crate::net::tls;
 use crate::resp::reply::{self, Reply};
-use crate::resp::write_command;
+use crate::resp::{auth_command, write_command};
 
 const RETRY_PERIOD: Duration = Duration::from_millis(200);
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -36,7 +36,7 @@ impl Client {
 
     /// Authenticates with AUTH. Fails with `PermissionDenied` if the node rejects the credentials.
     pub(crate) fn log_in(&mut self, user: &[u8], password: &[u8]) -> io::Result<()> {
-        match self.request(&[b"AUTH".as_slice(), user, password])? {
+        match self.request(&auth_command(Some(user), password))? {
             Reply::Error(text) => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
             _ => Ok(()),
         }

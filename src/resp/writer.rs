@@ -365,6 +365,11 @@ pub fn write_command<'a>(out: &mut Vec<u8>, count: usize, words: impl Iterator<I
     }
 }
 
+/// Returns the words of an AUTH command. Without a user it is the short form, which logs in as the default user.
+pub(crate) fn auth_command<'a>(user: Option<&'a [u8]>, password: &'a [u8]) -> Vec<&'a [u8]> {
+    [b"AUTH".as_slice()].into_iter().chain(user).chain([password]).collect()
+}
+
 /// Writes reply values in the client's protocol.
 pub struct Writer<'a> {
     out: &'a mut Out,

@@ -23,6 +23,7 @@ use super::console::{self, Console};
 use super::metrics;
 use crate::config::{Config, TlsAuthClients};
 use crate::net::{self, tls};
+use crate::resp::auth_command;
 use crate::resp::reply::Reply;
 use crate::shard::{InProcess, PasswordlessAccess};
 use connections::{Connections, DeadlineSocket, MAX_CONNECTIONS, Slot};
@@ -151,7 +152,7 @@ impl Exchange {
         let mut client = Client::from_stream(DeadlineSocket::new(Arc::new(stream.into()), timeout));
         // AUTH and HELLO need no permission, and work while the node is loading or a script is busy.
         let reply = match &request.credentials {
-            Some(Credentials { password, .. }) => client.request(&[b"AUTH".as_slice(), request.user(), password]),
+            Some(Credentials { password, .. }) => client.request(&auth_command(Some(request.user()), password)),
             None => client.request(&["HELLO"]),
         };
         Ok((!matches!(reply?, Reply::Error(_))).then_some(client))

@@ -29,7 +29,7 @@ use super::Job;
 use super::status::{ranges_text, redis_operation, redis_state};
 use crate::config::Secret;
 use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::{Args, OwnedArgs, write_command};
+use crate::resp::{Args, OwnedArgs, auth_command, write_command};
 use crate::types::numbers::parse_u64;
 
 /// The user name with which Redis nodes log in to each other. No ACL user can have it, because it contains a space.
@@ -117,7 +117,8 @@ impl Handshake {
     }
 
     fn begin(requests: VecDeque<Vec<u8>>, last_reply: &'static str, secret: &Secret, out: &mut Vec<u8>) -> Handshake {
-        write_command(out, 3, [b"AUTH", INTERNAL_USER.as_bytes(), secret.expose()].into_iter());
+        let words = auth_command(Some(INTERNAL_USER.as_bytes()), secret.expose());
+        write_command(out, words.len(), words.into_iter());
         Handshake { requests, last_reply, is_logged_in: false, line: Vec::new() }
     }
 

@@ -15,7 +15,7 @@ use tracing::warn;
 use crate::config::{Config, PrimaryAddress};
 use crate::group::{Group, Message};
 use crate::net::{Links, Target};
-use crate::resp::write_command;
+use crate::resp::{auth_command, write_command};
 use crate::runtime::{Event, SocketId};
 use crate::shard::{Handover, ShardIo};
 
@@ -269,7 +269,7 @@ pub(crate) fn greeting(config: &Config, option: &str, preposition: &str, address
     let (user, password) = (config.masteruser.as_encoded_bytes(), config.masterauth.expose());
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     if config.masterauth.is_set() {
-        commands.push([b"AUTH", user, password].into_iter().filter(|word| !word.is_empty()).collect());
+        commands.push(auth_command((!user.is_empty()).then_some(user), password));
     }
     commands.push(["REPLCONF", option, name, preposition, address].map(str::as_bytes).to_vec());
     let mut bytes = Vec::new();

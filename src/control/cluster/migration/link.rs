@@ -7,7 +7,7 @@ use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::Config;
 use crate::net::{Links, Target};
 use crate::resp::reply::{self, Reply};
-use crate::resp::{Out, write_command};
+use crate::resp::{Out, auth_command, write_command};
 use crate::runtime::{Event, SocketId};
 use crate::shard::ShardIo;
 use crate::slots::Endpoint;
@@ -49,8 +49,8 @@ impl Link {
     pub(super) fn open(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
         let mut link = Link { owed_replies: 1, ..Link::connect(links, io, node, config) };
         if config.masterauth.is_set() {
-            let mut words = vec![b"AUTH", config.masteruser.as_encoded_bytes(), config.masterauth.expose()];
-            words.retain(|word| !word.is_empty());
+            let user = config.masteruser.as_encoded_bytes();
+            let words = auth_command((!user.is_empty()).then_some(user), config.masterauth.expose());
             write_command(&mut link.unsent, words.len(), words.iter().copied());
             link.owed_replies += 1;
         }

@@ -23,7 +23,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Outcome};
 use crate::keyspace::EventClass;
 use crate::rdb::{self, Compression, Dialect, RestoreError};
-use crate::resp::{Out, OwnedArgs};
+use crate::resp::{Out, OwnedArgs, auth_command};
 use crate::shard::Env;
 use crate::shard::data::Data;
 use crate::shard::limits::MIGRATE_BATCH_BYTES;
@@ -182,9 +182,9 @@ fn endpoint(call: &TaskCall, options: &Options) -> Option<Endpoint> {
 
 fn preamble(call: &TaskCall, options: &Options, selected: Option<i64>) -> Pipeline {
     let (args, mut commands) = (call.args(), Pipeline::default());
-    if !options.credentials.is_empty() {
-        let credentials = options.credentials.clone().map(|at| args.get(at));
-        commands.push(&[&b"AUTH"[..]].into_iter().chain(credentials).collect::<Vec<_>>());
+    let mut credentials = options.credentials.clone().map(|at| args.get(at));
+    if let Some(password) = credentials.next_back() {
+        commands.push(&auth_command(credentials.next(), password));
     }
     if selected != Some(options.database) {
         commands.push(&[b"SELECT", options.database.to_string().as_bytes()]);

@@ -21,7 +21,7 @@ use tracing::{error, info, warn};
 
 use super::payload::{MARK_BYTES, Payload};
 use crate::observe::replication::LinkState;
-use crate::resp::write_command;
+use crate::resp::{auth_command, write_command};
 
 /// The delay before the next attempt after a failure.
 pub(crate) const RETRY_MS: u64 = 1000;
@@ -580,10 +580,9 @@ impl Link {
             write_command(&mut out, words.len(), words.iter().copied());
             steps.push(step);
         };
-        match &settings.password {
-            Some(password) if settings.user.is_empty() => enqueue(Step::Auth, &[b"AUTH", password]),
-            Some(password) => enqueue(Step::Auth, &[b"AUTH", &settings.user, password]),
-            None => {}
+        if let Some(password) = &settings.password {
+            let user = settings.user.as_slice();
+            enqueue(Step::Auth, &auth_command((!user.is_empty()).then_some(user), password));
         }
         let port = settings.listening_port.to_string();
         enqueue(Step::Replconf("listening-port"), &[b"REPLCONF", b"listening-port", port.as_bytes()]);
