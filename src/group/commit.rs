@@ -40,9 +40,14 @@ impl Commits {
         self.acknowledged.clear();
     }
 
+    /// Returns how many of the other voters form a majority with the primary.
+    pub(crate) fn needed_of(others: &[MemberId]) -> usize {
+        others.len().div_ceil(2)
+    }
+
     /// Returns the offset that a majority has, given that the primary has `own` and the other voters are `others`.
     pub(crate) fn majority_offset(&self, own: u64, others: &[MemberId]) -> u64 {
-        let needed = others.len().div_ceil(2);
+        let needed = Commits::needed_of(others);
         let offsets = || others.iter().map(|member| self.acknowledged_by(*member));
         let is_reached = |offset: &u64| offsets().filter(|other| other >= offset).count() >= needed;
         offsets().chain([own]).filter(is_reached).max().unwrap_or(0).min(own)

@@ -88,7 +88,7 @@ impl Group {
             true => beacon.position,
             false => None,
         };
-        // A member that is not intact vouches for nobody. It may still be the only one that reaches the floor.
+        // Only the reports of intact members count. Another member may still be the only one that reaches the floor.
         let counts = |beacon: &Beacon| beacon.is_intact || is_async;
         let reports: Vec<Position> = up().filter_map(|(_, beacon)| report(beacon).filter(|_| counts(beacon))).collect();
         let floor = record.floor_with(is_async);

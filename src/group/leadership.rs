@@ -88,7 +88,7 @@ impl Group {
         is_majority(&config.voters) && is_majority(&config.new_voters)
     }
 
-    /// Whether so many of Raft's voters have lost their state that the record can never change again. During a change
+    /// Whether too few of Raft's voters still have their state for the record ever to change again. During a change
     /// of the voters, the primary may still have its own majority.
     pub(super) fn has_lost_raft_majority(&self) -> bool {
         let may_exist = |member: &Member| match self.peers.up_at(&member.address) {
@@ -170,7 +170,7 @@ impl Group {
     /// Returns how long the saves of one round take, judging by this member's last or current one.
     pub(super) fn saves_ms(&self) -> u64 {
         let running_ms = if self.saving.is_some() { self.now_ms - self.save_began_ms } else { 0 };
-        SAVES_PER_ROUND * self.leadership.save_ms.max(running_ms)
+        self.leadership.usual_saves_ms().max(SAVES_PER_ROUND * running_ms)
     }
 
     fn postpone_campaign(&mut self) {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use crate::config::{Config, PrimaryAddress};
+use crate::control::replication::replica::link::{MEMBER_QUICK_RETRIES, MEMBER_RETRY_MS};
 use crate::group::{Group, Message};
 use crate::net::{Links, Target};
 use crate::resp::{auth_command, write_command};
@@ -25,10 +26,8 @@ const DNS_RESOLVED_TOKEN: u32 = 26;
 pub const MAX_BUFFER_BYTES: usize = 256 << 10;
 /// The most links from other nodes. A further one displaces the one that has been silent longest.
 pub const MAX_INCOMING: usize = 64;
-/// The delay before the next attempt, and the longer one after [`QUICK_ATTEMPTS`] failures in a row.
-const RETRY_MS: u64 = 100;
+/// The delay before the next attempt after [`MEMBER_QUICK_RETRIES`] failures in a row.
 const SLOW_RETRY_MS: u64 = 500;
-const QUICK_ATTEMPTS: u32 = 20;
 /// The least time that a link gets to start working.
 const MIN_PATIENCE_MS: u64 = 1000;
 
@@ -197,8 +196,8 @@ impl MemberLinks {
         self.close(io, socket);
         if let Some((address, link)) = self.outgoing.iter_mut().find(|(_, link)| link.socket() == Some(socket)) {
             // A closed link is dialled again at once. If that is refused, the member is known to be down.
-            let pause_ms = [0, RETRY_MS, SLOW_RETRY_MS]
-                [usize::from(link.failures > 0) + usize::from(link.failures > QUICK_ATTEMPTS)];
+            let pause_ms = [0, MEMBER_RETRY_MS, SLOW_RETRY_MS]
+                [usize::from(link.failures > 0) + usize::from(link.failures > MEMBER_QUICK_RETRIES)];
             if matches!(link.stage, Stage::Greeting { .. }) {
                 machine.on_dialled(address, Err(reason));
             }

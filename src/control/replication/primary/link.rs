@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use super::screen::Screen;
 use super::{LinkId, ReplicaHandshake};
+use crate::group::MemberId;
 use crate::journal::stream::Stream;
 use crate::observe::replication::{ReplicaState, ReplicaStatus};
 use crate::resp::parser::{Limits, Parsed, Parser};
@@ -167,6 +168,11 @@ impl Link {
     /// Whether the replica counts as online, by Redis's definition.
     pub(super) fn is_online(&self) -> bool {
         matches!(self.phase, Phase::Online | Phase::Loading)
+    }
+
+    /// Returns the replica's ID in the group, if it is a member.
+    pub(super) fn member(&self) -> Option<MemberId> {
+        self.handshake.capabilities.group_member.as_ref().map(|(_, id)| *id)
     }
 
     /// Whether the replica has lost, or may have lost, a write before `offset`.

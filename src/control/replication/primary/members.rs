@@ -32,7 +32,7 @@ impl Primary {
     /// Iterates over the connected members, each with the offset that it has acknowledged to the group.
     pub(crate) fn member_acknowledgements(&self) -> impl Iterator<Item = (MemberId, u64)> {
         let online = self.links.values().filter(|link| link.is_online());
-        online.filter_map(|link| Some((link.handshake.capabilities.group_member.as_ref()?.1, link.group_ack)))
+        online.filter_map(|link| Some((link.member()?, link.group_ack)))
     }
 
     /// Answers the primary that has asked this node to take over with `error`, if there is one.

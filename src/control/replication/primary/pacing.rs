@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::Primary;
 use super::link::{Link, Phase};
-use crate::group::MemberId;
+use crate::group::{Commits, MemberId};
 
 /// The interval between sends to a member that no commit waits for. It is the added latency when a voter stalls.
 const SEND_INTERVAL: Duration = Duration::from_millis(2);
@@ -19,7 +19,7 @@ const SEND_INTERVAL: Duration = Duration::from_millis(2);
 const FULL_SEND_BYTES: u64 = 64 << 10;
 
 fn member_of(link: &Link) -> Option<MemberId> {
-    Some(link.handshake.capabilities.group_member.as_ref().filter(|_| link.phase == Phase::Online)?.1)
+    link.member().filter(|_| link.phase == Phase::Online)
 }
 
 impl Primary {
@@ -29,7 +29,8 @@ impl Primary {
         let end = self.stream.offset().min(self.sendable);
         let rank = |link: &Link| member_of(link).filter(|id| voters.contains(id)).map(|id| (link.group_ack, id));
         let ranks = || self.links.values().filter_map(rank);
-        let is_needed = |own: &(u64, MemberId)| ranks().filter(|other| other > own).count() < voters.len().div_ceil(2);
+        let is_needed =
+            |own: &(u64, MemberId)| ranks().filter(|other| other > own).count() < Commits::needed_of(voters);
         let last_needed = ranks().filter(is_needed).min()?;
         let mut first_due = None;
         for link in self.links.values_mut().filter(|link| member_of(link).is_some()) {

@@ -27,8 +27,8 @@ use crate::resp::{auth_command, write_command};
 pub(crate) const RETRY_MS: u64 = 1000;
 /// The delay before the next attempt of a member of a group, whose primary may need it for a majority. After
 /// [`MEMBER_QUICK_RETRIES`] failures in a row the cause is a lasting one, and quick attempts would only flood the log.
-const MEMBER_RETRY_MS: u64 = 100;
-const MEMBER_QUICK_RETRIES: u32 = 20;
+pub(crate) const MEMBER_RETRY_MS: u64 = 100;
+pub(crate) const MEMBER_QUICK_RETRIES: u32 = 20;
 /// The longest delay after a snapshot that could not be loaded, as a multiple of the first: 64 s, or 6.4 s in a group.
 const MAX_SNAPSHOT_BACKOFF: u64 = 64;
 /// The delay before requesting a full sync after the primary's stream could not be applied. It is long because a full
