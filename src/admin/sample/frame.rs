@@ -75,7 +75,7 @@ impl Topic {
         match self {
             Topic::Members => &["Member", "Vote", "Epoch", "Lag", "Role", "State"],
             Topic::Shards => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
-            Topic::Replication => &["Node", "State", "Lag", "Last seen"],
+            Topic::Replication => &["Node", "State", "Unacked", "Last seen"],
             Topic::HotKeys => &["Key", "Core", "Share"],
             Topic::HotSlots => &["Slot", "Core", "Share"],
             Topic::Memory => &["Type", "Keys", "Est. size"],

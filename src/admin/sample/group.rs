@@ -63,7 +63,10 @@ pub(super) fn members(now: &InfoSnapshot) -> Option<Panel> {
         Row { is_alarming: !is_caught_up, ..Row::new(cells) }
     };
     is_member(now).then(|| Panel {
-        note: format!("durability {}; * is this node", printable(now.text("group_durability"))),
+        note: format!(
+            "durability {}; * is this node; lag is behind the commit",
+            printable(now.text("group_durability"))
+        ),
         rows: now.numbered_lines("group_member").map(row).collect(),
     })
 }
@@ -109,6 +112,15 @@ mod tests {
         assert_eq!(headline.problem, r"\xc3\xa9".repeat(MAX_PROBLEM_BYTES / 8) + "…");
         assert!(members(&now).unwrap().rows.iter().all(|row| row.cells[3] == "–"));
         assert_eq!(replication(&now).rows[0].cells[0], "no primary");
+    }
+
+    #[test]
+    fn a_members_lag_and_its_unacknowledged_bytes_are_each_explained() {
+        let link = "role:master\r\nmaster_repl_offset:900\r\nslave0:ip=b,port=1,state=online,offset=400,lag=0\r\n";
+        let now = snapshot(&format!("{link}{}", info_text(&degraded())));
+        let (group, links) = (members(&now).unwrap(), replication(&now));
+        assert_eq!((group.rows[1].cells[3].as_str(), links.rows[1].cells[2].as_str()), ("0 B", "500 B"));
+        assert!(group.note.contains("behind the commit") && links.note.contains("once per second"));
     }
 
     #[test]

@@ -34,6 +34,8 @@ const SHARDS_PER_INTERVAL_SECOND: usize = 4;
 const MAX_MISSED_SAMPLES: u32 = 15;
 /// The number of samples between refreshes of the client and memory panels.
 const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
+/// Reads more entries than [`MAX_ROWS`], because the sampler's own are left out.
+const SLOWLOG_COMMAND: [&str; 3] = ["SLOWLOG", "GET", "64"];
 const INFO_COMMAND: [&str; 9] =
     ["INFO", "server", "clients", "memory", "stats", "replication", "group", "keyspace", "shards"];
 
@@ -99,7 +101,7 @@ impl Sampler {
         }
         let hot = split_failure(self.hot.sample(client, &now, turn))?;
         let [keys, slots] = hot.unwrap_or_else(|reason| [Panel::with_note(&reason), Panel::with_note(reason)]);
-        let slow = panel(slow_commands(client, &now))?;
+        let slow = panel(query(client, &SLOWLOG_COMMAND).map(|log| slow_commands(&log, now.unix_seconds())))?;
         let latency = split_failure(self.latency.sample(client))?;
 
         let (frame, before) = (&mut self.frame, self.before.as_ref());
@@ -128,16 +130,25 @@ impl Sampler {
     }
 }
 
-fn slow_commands(client: &mut Client, now: &InfoSnapshot) -> Result<Panel, Failure> {
+/// Builds the panel of slow commands. The sampler's INFO waits for every shard, and would fill it on a busy node.
+fn slow_commands(log: &Reply, unix_seconds: f64) -> Panel {
+    let own = [INFO_COMMAND.join(" ").into_bytes(), SLOWLOG_COMMAND.join(" ").into_bytes()];
     let row = |entry: &Reply| {
         let [_, time, took, words, ..] = items(entry) else { return None };
         let line = items(words).iter().map(bulk).collect::<Vec<_>>().join(&b' ');
-        let ago = frame::age(now.unix_seconds() - number(time));
+        if own.contains(&line) {
+            return None;
+        }
+        let ago = frame::age(unix_seconds - number(time));
         Some(Row::new([printable(line), ago, frame::microseconds(number(took))]))
     };
-    let log = query(client, &["SLOWLOG", "GET", &MAX_ROWS.to_string()])?;
-    let rows: Vec<Row> = items(&log).iter().filter_map(row).collect();
-    Ok(Panel { note: if rows.is_empty() { "The slow log is empty" } else { "newest first" }.into(), rows })
+    let rows: Vec<Row> = items(log).iter().filter_map(row).take(MAX_ROWS).collect();
+    let note = match (items(log).is_empty(), rows.is_empty()) {
+        (true, _) => "The slow log is empty",
+        (false, true) => "The newest entries are all this view's own queries",
+        (false, false) => "newest first",
+    };
+    Panel { note: note.into(), rows }
 }
 
 enum Failure {
@@ -188,5 +199,28 @@ impl<'a> Fields<'a> {
 
     fn number(self, name: &str) -> f64 {
         self.text(name).parse().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn slow_panel(commands: &[&[&str]]) -> Panel {
+        let logged = |words: &&[&str]| {
+            let words = words.iter().map(|word| Reply::Bulk(word.as_bytes().to_vec())).collect();
+            Reply::Array(vec![Reply::Int(0), Reply::Int(1), Reply::Int(20_000), Reply::Array(words)])
+        };
+        slow_commands(&Reply::Array(commands.iter().map(logged).collect()), 2.0)
+    }
+
+    #[test]
+    fn the_samplers_own_queries_are_not_listed_as_slow() {
+        let mut commands: Vec<&[&str]> = vec![&INFO_COMMAND[..]; MAX_ROWS];
+        commands.push(&SLOWLOG_COMMAND);
+        assert!(slow_panel(&commands).note.contains("own queries"));
+        commands.resize(3 * MAX_ROWS, &["INFO", "server"]);
+        let rows = slow_panel(&commands).rows;
+        assert_eq!(rows.iter().map(|row| row.cells[0].as_str()).collect::<Vec<_>>(), ["INFO server"; MAX_ROWS]);
     }
 }

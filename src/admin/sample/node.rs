@@ -201,7 +201,7 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
         ];
         Row { depth: depth + 1, is_alarming: !is_online || silent > LAG_ALARM_SECONDS, ..Row::new(cells) }
     }));
-    Panel { note: if rows.len() == 1 { "no replicas" } else { "as this node sees it" }.into(), rows }
+    Panel { note: if rows.len() == 1 { "no replicas" } else { "replicas ack once per second" }.into(), rows }
 }
 
 fn address(host: &str, port: &str) -> String {
