@@ -157,7 +157,7 @@ impl Consensus {
             }
             RaftMessage::Appended { term, last } => Message::AppendEntriesReply { from, term, last_position: last },
         };
-        if self.contradicting_leader().is_some() && message.term() <= self.node.current_term() {
+        if self.contradicting_leader().is_some() && message.term() == self.node.current_term() {
             return false;
         }
         // The state is saved as a whole. `noraft` expects the last append to be taken before one that overwrites it.
