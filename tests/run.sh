@@ -74,9 +74,9 @@ start=$(date +%s)
 # Compiling the crate twice, as the server and with its unit tests, is the largest part of a run. An incremental build has 256 codegen units, and optimises
 # each inline function again in every unit that uses it. Panics name their file and line without debug information too.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
-profile=
+profile="--features omit-rules"
 if [ "$CARGO_INCREMENTAL" = 0 ]; then
-    profile="--config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=4"
+    profile="$profile --config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=4"
 fi
 cargo_test() {
     cargo test $profile "$@"
