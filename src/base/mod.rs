@@ -1,5 +1,5 @@
 //! Low-level utilities for all other modules: the clock, random numbers, secrets, the allocators and their accounting,
-//! prefetching, the host's limits on memory, optional file operations and system calls.
+//! prefetching, synchronisation, the host's limits on memory, optional file operations and system calls.
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
@@ -21,6 +21,7 @@ pub(crate) mod resident;
 pub(crate) mod secret;
 #[expect(unsafe_code)]
 pub(crate) mod slab;
+pub(crate) mod sync;
 #[expect(unsafe_code)]
 pub(crate) mod sys;
 pub(crate) mod transit;

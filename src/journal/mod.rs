@@ -11,4 +11,5 @@ pub(crate) mod backlog;
 pub(crate) mod history;
 pub mod log;
 pub(crate) mod merge;
+mod sequencer;
 pub(crate) mod stream;

@@ -12,3 +12,7 @@ pub(crate) mod locks;
 pub(crate) mod summary;
 pub(crate) mod waiters;
 pub(crate) mod watch;
+
+/// The size of a lock [`summary`]. With a few hundred locks on a shard, about 3 % of its free keys appear marked. The
+/// buckets take 64 KiB.
+const SUMMARY_BUCKETS: usize = 8192;

@@ -5,13 +5,11 @@
 //! - A key is marked while a lock request holds or awaits it, and while a client is blocked on it.
 //! - Keys share buckets, so a free key may appear marked. A marked key never appears free.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
+use super::SUMMARY_BUCKETS;
 use super::locks::Mode;
-
-/// With a few hundred locks on a shard, about 3 % of its free keys appear marked. The buckets take 64 KiB.
-const BUCKETS: usize = 8192;
+use crate::base::sync::{AtomicBool, AtomicU64, OnceLock};
 
 /// A number of marks: shared ones in the low half, and exclusive ones in the high half.
 #[derive(Debug, Default)]
@@ -47,8 +45,8 @@ impl LockSummary {
     /// Adds `count` marks to the key with this hash. A negative count removes marks.
     #[inline]
     pub(super) fn mark_key(&self, hash: u64, mode: Mode, count: i64) {
-        let buckets = self.buckets.get_or_init(|| (0..BUCKETS).map(|_| Marks::default()).collect());
-        buckets[hash as usize % BUCKETS].add(mode, count);
+        let buckets = self.buckets.get_or_init(|| (0..SUMMARY_BUCKETS).map(|_| Marks::default()).collect());
+        buckets[hash as usize % SUMMARY_BUCKETS].add(mode, count);
         self.all.add(mode, count);
     }
 
@@ -69,7 +67,7 @@ impl LockSummary {
     pub(crate) fn is_free(&self, hash: u64, mode: Mode) -> bool {
         self.is_all_free(mode)
             || self.whole_shard.allow(mode)
-                && self.buckets.get().is_none_or(|buckets| buckets[hash as usize % BUCKETS].allow(mode))
+                && self.buckets.get().is_none_or(|buckets| buckets[hash as usize % SUMMARY_BUCKETS].allow(mode))
     }
 
     /// Returns whether the shard takes no writes without locks, because clients cache its keys (CLIENT TRACKING) or it
@@ -84,28 +82,5 @@ impl LockSummary {
         if self.refuses_writes() != refuses {
             self.refuses_writes.store(refuses, Ordering::Release);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn free_modes(summary: &LockSummary, hash: u64) -> [bool; 2] {
-        [Mode::Shared, Mode::Exclusive].map(|mode| summary.is_free(hash, mode))
-    }
-
-    #[test]
-    fn a_mark_conflicts_as_its_lock_does_until_it_is_removed() {
-        let summary = LockSummary::default();
-        summary.mark_key(1, Mode::Shared, 1);
-        summary.mark_key(2, Mode::Exclusive, 1);
-        assert_eq!([1, 2, 3].map(|hash| free_modes(&summary, hash)), [[true, false], [false, false], [true, true]]);
-        summary.mark_shard(Mode::Shared, 1);
-        assert_eq!(free_modes(&summary, 3), [true, false]);
-        summary.mark_shard(Mode::Shared, -1);
-        summary.mark_key(2, Mode::Exclusive, -1);
-        summary.mark_key(1, Mode::Shared, -1);
-        assert!(summary.is_all_free(Mode::Exclusive));
     }
 }

@@ -15,6 +15,7 @@ mod classes;
 mod heap;
 mod page;
 mod pool;
+mod remote;
 
 use std::alloc::{self, Layout};
 use std::ptr::NonNull;

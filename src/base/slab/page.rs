@@ -7,11 +7,12 @@
 
 use std::cell::Cell;
 use std::ptr::{self, NonNull};
-use std::sync::atomic::{AtomicPtr, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicPtr, AtomicU16, Ordering};
 
 use super::classes::Class;
 use super::heap::Heap;
 use super::pool::{self, PAGE_BYTES};
+use super::remote::RemoteFrees;
 use crate::base::memory::SPARSE_PERCENT;
 
 /// The end of a list of blocks. No block has an odd offset.
@@ -20,8 +21,8 @@ const END: u16 = u16::MAX;
 #[repr(align(64))]
 pub(super) struct Page {
     owner: AtomicPtr<Heap>,
-    /// The blocks that other threads have freed, as a packed [`BlockList`].
-    remote: AtomicU64,
+    /// The blocks that other threads have freed.
+    remote: RemoteFrees,
     used: AtomicU16,
     capacity: AtomicU16,
     class: Cell<Class>,
@@ -36,23 +37,6 @@ pub(super) struct Page {
 
 // SAFETY: the `Cell` fields are used by one thread at a time, and a page changes hands only through a queue.
 unsafe impl Sync for Page {}
-
-#[derive(Clone, Copy)]
-struct BlockList {
-    first: u16,
-    last: u16,
-    len: u16,
-}
-
-impl BlockList {
-    fn unpack(word: u64) -> BlockList {
-        BlockList { first: word as u16, last: (word >> 16) as u16, len: (word >> 32) as u16 }
-    }
-
-    fn pack(self) -> u64 {
-        u64::from(self.first) | u64::from(self.last) << 16 | u64::from(self.len) << 32
-    }
-}
 
 impl Page {
     /// Prepares a page from the pool for blocks of `class`.
@@ -94,7 +78,7 @@ impl Page {
     /// Returns whether at most [`SPARSE_PERCENT`] of the blocks are in use. Any thread may call this.
     #[inline]
     pub(super) fn is_sparse(&self) -> bool {
-        let live = self.used().saturating_sub(BlockList::unpack(self.remote.load(Ordering::Relaxed)).len);
+        let live = self.used().saturating_sub(self.remote.len());
         usize::from(live) * 100 <= usize::from(self.capacity.load(Ordering::Relaxed)) * SPARSE_PERCENT
     }
 
@@ -136,14 +120,8 @@ impl Page {
     /// # Safety
     /// The caller gives up `block`, which is in this page.
     pub(super) unsafe fn push_remote(&self, block: NonNull<u8>) -> bool {
-        let first = offset_of(block);
-        let prepend = |word: u64| {
-            let list = BlockList::unpack(word);
-            // SAFETY: the block is the caller's until the exchange succeeds.
-            unsafe { block.cast::<u16>().write(list.first) };
-            Some(BlockList { first, last: if list.len == 0 { first } else { list.last }, len: list.len + 1 }.pack())
-        };
-        self.remote.fetch_update(Ordering::Release, Ordering::Relaxed, prepend) == Ok(0)
+        // SAFETY: the block is the caller's until it is in the list.
+        self.remote.push(offset_of(block), |next| unsafe { block.cast::<u16>().write(next) })
     }
 
     /// Makes the blocks that other threads have freed available again.
@@ -151,9 +129,9 @@ impl Page {
     /// # Safety
     /// The caller holds the owning heap, and was notified of a remote free in this page.
     pub(super) unsafe fn collect_remote(&self) {
-        let list = BlockList::unpack(self.remote.swap(0, Ordering::Acquire));
+        let list = self.remote.take();
         self.used.store(self.used() - list.len, Ordering::Relaxed);
-        // SAFETY: the notification means that the list has a last block, and the swap made it the caller's.
+        // SAFETY: the notification means that the list has a last block, and `take` made it the caller's.
         unsafe { self.block(list.last).write(self.free.replace(list.first)) };
     }
 }

@@ -1,6 +1,8 @@
 //! Tests the allocation, growth, ordering and freeing of mailbox queues.
 
 use super::*;
+use crate::runtime::limits::{FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES};
+use crate::runtime::{CONTROL, ExecutorId};
 
 /// Returns the mailboxes of the control executor and shard 0.
 fn pair() -> (Mailboxes<usize>, Mailboxes<usize>) {

@@ -11,12 +11,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, fence};
-
-use crossbeam_queue::SegQueue;
 
 use super::Bundle;
 use super::omission::Rule;
+use crate::base::sync::{AtomicBool, AtomicU8, AtomicU64, SegQueue, fence, yield_now};
 use crate::journal::log::{LogBatch, Sequencer};
 use crate::runtime::ExecutorId;
 use crate::transaction::summary::LockSummary;
@@ -80,7 +78,7 @@ impl Placement {
         loop {
             match self.state.load(SeqCst) {
                 // The sender is within `take_place`, which is a few instructions long and cannot block.
-                PLACING => std::thread::yield_now(),
+                PLACING => yield_now(),
                 PLACED => return Some(Place { batch: self.batch.load(Relaxed), ticket: self.ticket.load(Relaxed) }),
                 _ => return None,
             }
@@ -97,8 +95,12 @@ pub(in crate::shard) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn offer(&self, bundle: Arc<Bundle>) {
-        self.bundles.push(bundle);
+    /// Puts a bundle into the inboxes of its owners. The sender reads their lock summaries next.
+    #[inline]
+    pub(super) fn offer<'a>(inboxes: impl Iterator<Item = &'a Inbox>, bundle: &Arc<Bundle>) {
+        inboxes.for_each(|inbox| inbox.bundles.push(bundle.clone()));
+        // Pairs with the fence in `last_conflict`: the sender sees the mark, or the owner sees the bundle.
+        fence(SeqCst);
     }
 
     /// Returns whether the caller must notify the shard. One notification serves all senders until it arrives.

@@ -5,13 +5,12 @@
 //! for the pause, and the others follow it. The locks hide its writes until all owners have sent their invalidations.
 
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
 
 use super::bundle::Unit;
 use super::draft::Router;
 use super::forecast::read_keys;
 use super::omission::Rule;
-use super::{Bundle, Sequenced};
+use super::{Bundle, Inbox, Sequenced};
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::runtime::SocketId;
@@ -67,8 +66,7 @@ impl Shard {
         (bundle.sender, bundle.now_ms) = (self.env.id, self.env.now_ms);
         bundle.is_logged = bundle.writes && self.data.log().is_on();
         let (bundle, shared) = (Arc::new(bundle), &self.env.shared);
-        bundle.participants.iter().for_each(|owner| shared.of(*owner).bundles.offer(bundle.clone()));
-        fence(Ordering::SeqCst);
+        Inbox::offer(bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles), &bundle);
         let is_free = self.are_keys_free(&bundle);
         if is_free {
             bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
