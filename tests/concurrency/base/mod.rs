@@ -1,0 +1,4 @@
+//! Stands in for `src/base`.
+
+mod containers;
+pub(crate) mod sync;
