@@ -6,6 +6,7 @@
 #   simulators  The simulators and fuzzers, with many more histories than by default.
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
 #   sizes       The tests that tests/run.sh runs at a smaller size.
+#   concurrency The models of the lock-free code, with a deeper search.
 #   group       Groups of real processes under random faults, until 500 failovers.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
@@ -17,7 +18,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(simulators properties sizes group clients epoll asan miri)
+all_checks=(simulators properties sizes concurrency group clients epoll asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: types::member:: types::zset::element::)
 
@@ -70,6 +71,10 @@ check_sizes() {
     step sizes env BASALT_FULL_SIZE=1 RUST_TEST_THREADS=1 cargo test --no-fail-fast --test commands --test replication --test server
 }
 
+check_concurrency() {
+    step concurrency env "BASALT_PREEMPTIONS=${BASALT_PREEMPTIONS:-3}" cargo test --test concurrency
+}
+
 check_group() {
     step "group: random faults" env "BASALT_GROUP_FAILOVERS=${BASALT_GROUP_FAILOVERS:-500}" \
         cargo test --test group -- --nocapture faults::random
@@ -93,7 +98,7 @@ check_epoll() {
     local file suite
     for file in tests/*/main.rs; do
         suite=$(basename "$(dirname "$file")")
-        [ "$suite" != docs ] || continue
+        [[ $suite != docs && $suite != concurrency ]] || continue
         # One test at a time, because some depend on timing or use up descriptors.
         step "epoll: $suite" env BASALT_TEST_IO_DRIVER=epoll RUST_TEST_THREADS=1 cargo test --test "$suite"
     done

@@ -28,7 +28,6 @@ use tracing::{Event, Subscriber, warn};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
-use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, reload};
 
 use super::log_line::Record;
@@ -98,7 +97,8 @@ pub(crate) fn init(config: &Config) -> Result<(), LogError> {
         SYSLOG.set(syslog).map_err(|_| LogError::AlreadySetUp)?;
     }
     let (filter, handle) = reload::Layer::new(filter(config.loglevel));
-    tracing_subscriber::registry().with(filter).with(sink).try_init().map_err(|_| LogError::AlreadySetUp)?;
+    let subscriber = tracing_subscriber::registry().with(filter).with(sink);
+    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::AlreadySetUp)?;
     if config.syslog_enabled && !Path::new(syslog::SOCKET_PATH).exists() {
         warn!("'syslog-enabled' has no effect until a system logger listens at {}.", syslog::SOCKET_PATH);
     }
