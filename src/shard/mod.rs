@@ -375,14 +375,14 @@ impl Shard {
         if let Some(in_process) = &self.env.shared.in_process {
             in_process.set_config(config.clone());
         }
-        if let Some(ports) = self.group_ports() {
+        if let Some(ports) = self.env.group_ports() {
             ports.publish(|news| news.config = Some(config.clone()));
             if config.requirepass != self.env.config.requirepass {
                 ports.publish_users(&self.access.users);
             }
         }
         let previous = std::mem::replace(&mut self.env.config, config);
-        self.configure_client_memory();
+        self.client_memory.configure(&self.env.config, &mut self.clients);
         self.data.update_miss_ratio(&self.env);
         if previous.import_mode != self.env.config.import_mode {
             self.data.reset_expiry_mode(&self.env, &self.pauses);

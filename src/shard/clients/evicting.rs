@@ -16,8 +16,10 @@ use tracing::{info, warn};
 
 use super::memory::{ClientMemory, input_bytes, total_bytes};
 use crate::base::memory;
+use crate::pubsub::Registry;
 use crate::runtime::{Core, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection};
+use crate::session::table::ClientTable;
 use crate::shard::limits::{CLIENT_EVICTION_PAUSE, CLIENT_EVICTIONS_PER_ROUND, CLOSABLE_AFTER_MS};
 use crate::shard::mesh::tasks::on_each;
 use crate::shard::pipeline::admission::acl::loggable_line;
@@ -89,6 +91,29 @@ struct Survey {
     candidates: Vec<Candidate>,
 }
 
+fn survey_clients(env: &Env, clients: &mut ClientTable, registry: &Registry, excess: Excess) -> Survey {
+    let (mut survey, now_ms) = (Survey::default(), env.now_ms);
+    for Connection { input, client } in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
+        if (client.paused_by.any() || !client.output.replies.is_empty())
+            && client.blocked.is_none()
+            && client.output.sending_bytes == 0
+        {
+            client.output.held_ms = now_ms;
+        }
+        let bytes = total_bytes(registry, input_bytes(input), client);
+        survey.bytes += bytes;
+        survey.largest = survey.largest.max(bytes);
+        survey.stalled += if bytes >= MIN_CLOSED_BYTES && is_stalled(client, now_ms) { bytes } else { 0 };
+        if excess.may_close(client, now_ms) {
+            let is_active = matches!(excess, Excess::Headroom { .. }) && !is_stalled(client, now_ms);
+            survey.candidates.push(Candidate { bytes, shard: env.id, socket: client.socket, is_active });
+        }
+    }
+    survey.candidates.sort_by_key(|candidate| Reverse(candidate.bytes));
+    survey.candidates.truncate(CLIENT_EVICTIONS_PER_ROUND);
+    survey
+}
+
 /// Returns the largest clients, as many as must be closed to end the excess.
 fn choose(excess: Excess, surveys: Vec<Survey>) -> Vec<Candidate> {
     let all: usize = surveys.iter().map(|survey| survey.bytes).sum();
@@ -125,7 +150,10 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
     };
     while let Some(excess) = core.with(find) {
         let live = core.with(|shard, _| shard.env.live.clone());
-        let chosen = choose(excess, on_each(&core, &live, move |shard, _| shard.survey_clients(excess)).await);
+        let survey = move |shard: &mut Shard, _: &mut ShardIo| {
+            survey_clients(&shard.env, &mut shard.clients, shard.pubsub.registry(), excess)
+        };
+        let chosen = choose(excess, on_each(&core, &live, survey).await);
         if !chosen.is_empty() {
             let close = move |shard: &mut Shard, io: &mut ShardIo| {
                 let here = shard.env.id;
@@ -149,20 +177,22 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
     });
 }
 
-impl Shard {
+impl ClientMemory {
     /// Starts closing clients if they hold too much memory, unless a shard already does.
     #[inline]
-    pub(super) fn enforce_client_limits(&mut self) {
-        let is_evicting = &self.env.shared.client_totals.is_evicting;
-        if Excess::find(&self.env, &self.client_memory).is_some()
+    pub(super) fn enforce_limits(&self, env: &Env) {
+        let is_evicting = &env.shared.client_totals.is_evicting;
+        if Excess::find(env, self).is_some()
             && !is_evicting.load(Ordering::Relaxed)
-            && let Some((core, tasks)) = self.env.executor()
+            && let Some((core, tasks)) = env.executor()
             && !is_evicting.swap(true, Ordering::Acquire)
         {
             tasks.spawn(evict_clients(core));
         }
     }
+}
 
+impl Shard {
     /// Charges a client. Returns whether it exceeds `maxmemory-clients` on its own, and reports its eviction if so. No
     /// other shard has to be asked then, and the caller closes it before it gets another reply.
     #[inline]
@@ -177,30 +207,6 @@ impl Shard {
             self.report_eviction(io, connection, Excess::Total { limit });
         }
         evicts
-    }
-
-    fn survey_clients(&mut self, excess: Excess) -> Survey {
-        let (mut survey, now_ms) = (Survey::default(), self.env.now_ms);
-        for Connection { input, client } in self.clients.iter_mut().filter(|connection| !connection.client.disconnected)
-        {
-            if (client.paused_by.any() || !client.output.replies.is_empty())
-                && client.blocked.is_none()
-                && client.output.sending_bytes == 0
-            {
-                client.output.held_ms = now_ms;
-            }
-            let bytes = total_bytes(self.pubsub.registry(), input_bytes(input), client);
-            survey.bytes += bytes;
-            survey.largest = survey.largest.max(bytes);
-            survey.stalled += if bytes >= MIN_CLOSED_BYTES && is_stalled(client, now_ms) { bytes } else { 0 };
-            if excess.may_close(client, now_ms) {
-                let is_active = matches!(excess, Excess::Headroom { .. }) && !is_stalled(client, now_ms);
-                survey.candidates.push(Candidate { bytes, shard: self.env.id, socket: client.socket, is_active });
-            }
-        }
-        survey.candidates.sort_by_key(|candidate| Reverse(candidate.bytes));
-        survey.candidates.truncate(CLIENT_EVICTIONS_PER_ROUND);
-        survey
     }
 
     /// Closes a chosen client, unless it has left or become exempt meanwhile.

@@ -16,7 +16,7 @@ use crate::config::Config;
 use crate::net;
 use crate::observe::group::GroupStatus;
 use crate::runtime::Signal;
-use crate::shard::{Arrival, Shard, ShardIo};
+use crate::shard::{Arrival, Env, Shard, ShardIo};
 
 /// The event token of the signal that wakes the first shard.
 pub(in crate::shard) const SIGNAL_TOKEN: u32 = 2;
@@ -152,16 +152,18 @@ impl GroupPorts {
     }
 }
 
-impl Shard {
+impl Env {
     /// Returns the group's ports if this is the shard that keeps them informed.
     pub(in crate::shard) fn group_ports(&self) -> Option<&GroupPorts> {
-        self.env.shared.group_ports.as_deref().filter(|_| self.env.id == 0)
+        self.shared.group_ports.as_deref().filter(|_| self.id == 0)
     }
+}
 
+impl Shard {
     /// Takes the waiting connections and denials.
     #[cold]
     pub(in crate::shard) fn on_group_ports_signal(&mut self, io: &mut ShardIo) {
-        let Some(ports) = self.group_ports() else { return };
+        let Some(ports) = self.env.group_ports() else { return };
         ports.to_shard.take();
         let mut state = ports.state();
         let (connections, denials) = (take(&mut state.connections), take(&mut state.denials));

@@ -13,8 +13,10 @@ use socket2::SockRef;
 use crate::net;
 use crate::resp::Out;
 use crate::runtime::SocketId;
+use crate::session::table::ClientTable;
+use crate::shard::data::Data;
 use crate::shard::limits::{LINGER_AFTER_REPLY_MS, LINGER_TIMEOUT, MAX_LINGER_POLL};
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 struct Lingering {
     socket: SocketId,
@@ -28,7 +30,7 @@ impl Shard {
         self.close_log(io);
         let mut lingering = Vec::new();
         for socket in sockets {
-            match self.take_output_to_linger_for(socket) {
+            match take_output_to_linger_for(&self.env, &mut self.data, &mut self.clients, socket) {
                 Some(out) => {
                     self.remove_connection(io, socket);
                     lingering.push(Lingering { socket, unsent: Some(out) });
@@ -48,21 +50,20 @@ impl Shard {
             core.with(|_, io| lingering.iter().for_each(|lingering| io.close(lingering.socket)));
         });
     }
+}
 
-    /// Takes a client's last output, which may be empty. Returns `None` if closing at once loses no reply that may be
-    /// sent.
-    fn take_output_to_linger_for(&mut self, socket: SocketId) -> Option<Out> {
-        let (env, gate) = (&self.env, self.data.reply_gate_mut());
-        self.clients.with_client(socket, |clients, client| {
-            if client.session.modes.in_block || client.disconnected || client.output.overflow.is_some() {
-                return None;
-            }
-            let out = gate.take_last_output(env, clients, client);
-            let has_just_sent = client.traffic.sent_bytes > 0
-                && env.now_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
-            (!out.is_empty() || client.output.sending_bytes > 0 || has_just_sent).then_some(out)
-        })?
-    }
+/// Takes a client's last output, which may be empty. Returns `None` if closing at once loses no reply that may be
+/// sent.
+fn take_output_to_linger_for(env: &Env, data: &mut Data, clients: &mut ClientTable, socket: SocketId) -> Option<Out> {
+    clients.with_client(socket, |clients, client| {
+        if client.session.modes.in_block || client.disconnected || client.output.overflow.is_some() {
+            return None;
+        }
+        let out = data.reply_gate_mut().take_last_output(env, clients, client);
+        let has_just_sent =
+            client.traffic.sent_bytes > 0 && env.now_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
+        (!out.is_empty() || client.output.sending_bytes > 0 || has_just_sent).then_some(out)
+    })?
 }
 
 /// Continues sending on each socket, and closes those that are finished.

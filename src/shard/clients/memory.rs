@@ -12,12 +12,13 @@ use crate::base::transit::Headroom;
 use crate::config::Config;
 use crate::pubsub::Registry;
 use crate::session::client::{Client, Connection, Input};
+use crate::session::table::ClientTable;
 use crate::session::window::Window;
+use crate::shard::Env;
 use crate::shard::limits::{
     CHARGE_STEP_BYTES, HEADROOM_STEP_BYTES, MIN_MAXMEMORY_CLIENTS_BYTES, MIN_OUTPUT_PAUSE_BYTES, OUTPUT_PAUSE_BYTES,
     OUTPUT_PER_TURN_BYTES, PAUSE_DIVISOR, UNREAD_OUTPUT_DIVISOR,
 };
-use crate::shard::{Env, Shard};
 
 /// How much longer a shard rests for its growth while the shortage is critical.
 const CRITICAL_REST_FACTOR: usize = 4;
@@ -83,6 +84,24 @@ impl ClientMemory {
         let mut memory = ClientMemory::default();
         memory.set_limits(ClientLimits::of(config));
         memory
+    }
+
+    /// Applies changes of the directives in [`ClientLimits`].
+    pub(in crate::shard) fn configure(&mut self, config: &Config, clients: &mut ClientTable) {
+        let (limits, before) = (ClientLimits::of(config), self.limits);
+        if limits == before {
+            return;
+        }
+        self.set_limits(limits);
+        // The running client is not in the table. Its next flush updates it.
+        for socket in clients.iter().map(|connection| connection.client.socket).collect::<Vec<_>>() {
+            clients.with_client(socket, |clients, client| {
+                if (limits.maxmemory > 0) != (before.maxmemory > 0) {
+                    self.admit(client);
+                }
+                clients.mark_for_flush(client);
+            });
+        }
     }
 
     fn set_limits(&mut self, limits: ClientLimits) {
@@ -189,26 +208,6 @@ pub(in crate::shard) fn total_bytes(registry: &Registry, input: usize, client: &
     let names = client.identity.name.len() + client.identity.lib_name.len() + client.identity.lib_version.len();
     let state = queued + client.block.watched.bytes() + subscriptions + prefixes + names;
     size_of::<Connection>() + input + client.output_bytes() + state
-}
-
-impl Shard {
-    /// Applies changes of the directives in [`ClientLimits`].
-    pub(in crate::shard) fn configure_client_memory(&mut self) {
-        let (limits, before) = (ClientLimits::of(&self.env.config), self.client_memory.limits);
-        if limits == before {
-            return;
-        }
-        self.client_memory.set_limits(limits);
-        // The running client is not in the table. Its next flush updates it.
-        for socket in self.clients.iter().map(|connection| connection.client.socket).collect::<Vec<_>>() {
-            self.clients.with_client(socket, |clients, client| {
-                if (limits.maxmemory > 0) != (before.maxmemory > 0) {
-                    self.client_memory.admit(client);
-                }
-                clients.mark_for_flush(client);
-            });
-        }
-    }
 }
 
 #[cfg(test)]

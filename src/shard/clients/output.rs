@@ -48,8 +48,8 @@ impl Shard {
         }
         self.clients.end_flush(to_flush);
         io.receive_in_small_steps(self.client_memory.is_tight());
-        self.enforce_client_limits();
-        self.poll_unread_sockets(io);
+        self.client_memory.enforce_limits(&self.env);
+        self.client_memory.poll_unread_sockets(&self.env, &mut self.clients, io);
     }
 
     /// Submits a client's output and enforces its output limits.

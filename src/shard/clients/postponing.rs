@@ -18,7 +18,7 @@ use crate::shard::limits::{
     CLOSABLE_AFTER_MS, HEADROOM_STEP_BYTES, INPUT_POLL, MAX_VALUE_WAIT_MS, OUTPUT_PAUSE_BYTES, STALLED_INPUT_BYTES,
     STALLED_MS, WAITING_VALUE_DIVISOR,
 };
-use crate::shard::{Env, Shard, ShardIo};
+use crate::shard::{Env, ShardIo};
 
 /// The sockets that are not read until their clients stall or headroom is freed. No event reports either.
 #[derive(Default)]
@@ -123,32 +123,30 @@ impl ClientMemory {
         }
         false
     }
+
+    /// Schedules the clients whose sockets are not read for another check.
+    #[inline]
+    pub(super) fn poll_unread_sockets(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
+        let unread = &mut self.unread;
+        if unread.sockets.is_empty() {
+            return;
+        }
+        if u128::from(env.now_ms.abs_diff(unread.polled_ms)) < INPUT_POLL.as_millis() {
+            return io.wake_within(INPUT_POLL);
+        }
+        (unread.polled_ms, unread.wanted_bytes) = (env.now_ms, 0);
+        for socket in unread.sockets.drain(..) {
+            if let Some(connection) = clients.get_mut(socket) {
+                connection.client.output.is_polled = false;
+                clients.schedule(socket);
+            }
+        }
+        self.read_headroom();
+    }
 }
 
 /// Returns whether a client's input nears `client-query-buffer-limit`. One tick can receive megabytes more.
 fn is_query_buffer_full(env: &Env, input: &Input) -> bool {
     let limit = env.config.client_query_buffer_limit as usize;
     input.len() >= limit - limit / 8
-}
-
-impl Shard {
-    /// Schedules the clients whose sockets are not read for another check.
-    #[inline]
-    pub(super) fn poll_unread_sockets(&mut self, io: &mut ShardIo) {
-        let unread = &mut self.client_memory.unread;
-        if unread.sockets.is_empty() {
-            return;
-        }
-        if u128::from(self.env.now_ms.abs_diff(unread.polled_ms)) < INPUT_POLL.as_millis() {
-            return io.wake_within(INPUT_POLL);
-        }
-        (unread.polled_ms, unread.wanted_bytes) = (self.env.now_ms, 0);
-        for socket in unread.sockets.drain(..) {
-            if let Some(connection) = self.clients.get_mut(socket) {
-                connection.client.output.is_polled = false;
-                self.clients.schedule(socket);
-            }
-        }
-        self.client_memory.read_headroom();
-    }
 }

@@ -17,6 +17,7 @@ use crate::resp::{Args, Out, Writer};
 use crate::runtime::SocketId;
 use crate::session::Routing;
 use crate::session::client::Client;
+use crate::session::table::ClientTable;
 use crate::shard::barrier::NO_CLIENT;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall};
@@ -47,14 +48,6 @@ impl Shard {
             self.process_key_changes(io, Some(task.author));
         }
         result
-    }
-
-    /// Logs the result of SORT ... STORE for replicas and the append-only file.
-    fn log_sorted(&mut self, call: &TaskCall, key: &[u8], result: &StringList) {
-        let write = |batch: &mut LogBatch| propagate_stored(key, result, |words| batch.words(call.database, words));
-        self.data.log_for_call(&mut self.clients, call, |data| {
-            data.log_mut().enter(propagated_command_count(key, result), write)
-        });
     }
 }
 
@@ -133,9 +126,15 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     });
     let (changed, destination, result) = done.await.ok_or(SHUTTING_DOWN)??;
     if changed {
-        call.here(|shard, _| shard.log_sorted(call, &destination, &result));
+        call.here(|shard, _| log_sorted(&mut shard.data, &mut shard.clients, call, &destination, &result));
     }
     call.int(stored as i64)
+}
+
+/// Logs the result of SORT ... STORE for replicas and the append-only file.
+fn log_sorted(data: &mut Data, clients: &mut ClientTable, call: &TaskCall, key: &[u8], result: &StringList) {
+    let write = |batch: &mut LogBatch| propagate_stored(key, result, |words| batch.words(call.database, words));
+    data.log_for_call(clients, call, |data| data.log_mut().enter(propagated_command_count(key, result), write));
 }
 
 /// Looks up a pattern's values for the elements at `indexes`, in that order.

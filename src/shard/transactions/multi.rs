@@ -295,22 +295,14 @@ impl Shard {
                 && let Some(plan) = plan_fetch(&self.env, self.data.keyspace(), client, &mut running)
             {
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
-                return self.suspend_block(client, running);
+                return suspend_block(&self.env, &mut self.data, client, running);
             }
             self.run_next(io, client, &mut running);
             if client.paused_by.has(PauseReason::TASK) {
-                return self.suspend_block(client, running);
+                return suspend_block(&self.env, &mut self.data, client, running);
             }
         }
         self.finish_block(io, client, *running);
-    }
-
-    /// Leaves a MULTI block to continue in a later tick. Its writes are logged only when it ends.
-    fn suspend_block(&mut self, client: &mut Client, mut running: Box<Running>) {
-        if running.unlogged.is_none() {
-            running.unlogged = self.data.reply_gate_mut().begin_unlogged_write(&self.env);
-        }
-        client.block.running = Some(running);
     }
 
     /// Runs the MULTI block's commands whose keys the transaction `step` has borrowed. Then returns the keys and
@@ -490,6 +482,14 @@ impl Shard {
             self.feed_monitors(io, client, self.dispatch.exec_id, &exec.args());
         }
     }
+}
+
+/// Leaves a MULTI block to continue in a later tick. Its writes are logged only when it ends.
+fn suspend_block(env: &Env, data: &mut Data, client: &mut Client, mut running: Box<Running>) {
+    if running.unlogged.is_none() {
+        running.unlogged = data.reply_gate_mut().begin_unlogged_write(env);
+    }
+    client.block.running = Some(running);
 }
 
 /// Returns the EXECABORT reply for an EXEC that was itself refused.
