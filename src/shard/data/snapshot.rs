@@ -131,6 +131,12 @@ impl Snapshots {
         }
     }
 
+    /// Returns whether the consumer has made progress recently enough for writers to wait for it.
+    fn awaits_consumer(&self, now_ms: u64, is_queue_full: bool) -> bool {
+        let patience_ms = if is_queue_full { FULL_STALL_MS } else { CONSUMER_STALL_MS };
+        self.sending.as_ref().is_some_and(|sending| now_ms.saturating_sub(sending.granted_ms) < patience_ms)
+    }
+
     /// Returns how long the last complete snapshot took.
     pub(crate) fn last_duration_seconds(&self) -> Option<u64> {
         self.last_took_ms.map(|ms| ms / 1000)
@@ -264,22 +270,21 @@ impl Data {
         }
         let queued = self.keyspace.queued_bytes();
         let limit = env.config.client_output_buffer_limit.replica.hard_bytes / env.shared.active_shards() as u64;
-        let holds_writers = self.snapshot_holds_writers(env);
+        let is_full = is_queue_full(env, queued);
         if limit > 0 && queued as u64 > limit {
             self.abandon_snapshot(env, counters, io, "'client-output-buffer-limit replica'");
-        } else if holds_writers {
+        } else if self.snapshots.awaits_consumer(env.now_ms, is_full) {
             gates.log_backpressure = true;
-        } else if queued as u64 > affordable_bytes(env) {
+        } else if is_full {
             self.abandon_snapshot(env, counters, io, "the headroom");
         }
     }
 
     /// Returns whether throttled writers must keep waiting for the snapshot.
     pub(super) fn snapshot_holds_writers(&self, env: &Env) -> bool {
-        let Some(sending) = &self.snapshots.sending else { return false };
         let queued = self.keyspace.queued_bytes();
-        let patience_ms = || if queued as u64 > affordable_bytes(env) { FULL_STALL_MS } else { CONSUMER_STALL_MS };
-        queued >= BACKLOG_BYTES - BACKLOG_BYTES / 8 && env.now_ms.saturating_sub(sending.granted_ms) < patience_ms()
+        queued >= BACKLOG_BYTES - BACKLOG_BYTES / 8
+            && self.snapshots.awaits_consumer(env.now_ms, is_queue_full(env, queued))
     }
 
     /// Returns the progress of the running snapshot.
@@ -302,9 +307,9 @@ impl Data {
     }
 }
 
-/// Returns how much a shard may queue without endangering the node.
-fn affordable_bytes(env: &Env) -> u64 {
-    (Headroom::now().half() / env.shared.active_shards()).max(BACKLOG_BYTES) as u64
+/// Returns whether a shard has queued more than the node can spare.
+fn is_queue_full(env: &Env, queued_bytes: usize) -> bool {
+    queued_bytes > (Headroom::now().half() / env.shared.active_shards()).max(BACKLOG_BYTES)
 }
 
 /// Returns how long one of several parallel shards sleeps after `keys` keys, so that the node as a whole takes
