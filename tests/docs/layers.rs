@@ -25,7 +25,7 @@ fn code(path: &Path) -> String {
     text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join("\n")
 }
 
-fn is_test(path: &Path) -> bool {
+pub(super) fn is_test(path: &Path) -> bool {
     let is_one =
         |name: &str| name.contains("test") || name.starts_with("simulator") || name.starts_with("expectations");
     path.iter().any(|name| is_one(&name.to_string_lossy()))

@@ -7,6 +7,7 @@ mod limits;
 mod links;
 mod profiles;
 mod rust_version;
+mod shared_state;
 
 use std::fs;
 use std::path::{Path, PathBuf};
