@@ -127,9 +127,10 @@ impl ControlExecutor {
         let Opened { signals, found, cluster, group } = opened;
         group.iter().for_each(|group| group.start(io));
         io.watch(SIGNALS_TOKEN, signals.fd());
-        let mut primary = PrimarySide::new(&config, shared.replication_id.clone());
+        let mut primary = PrimarySide::new(&config, shared.replication.initial_id.clone());
         primary.machine.set_counts_unverified(config.repl_count_unverified);
-        let replica = ReplicaSide::new(Applier::new(commands.clone(), shared.initial_slots.copy()), cluster.is_some());
+        let replica =
+            ReplicaSide::new(Applier::new(commands.clone(), shared.shards.initial_slots.copy()), cluster.is_some());
         let mut executor = ControlExecutor {
             env: Env { shared, config, commands },
             collector: Collector::new(Instant::now()),

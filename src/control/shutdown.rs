@@ -127,7 +127,7 @@ impl ControlExecutor {
             }
             warn!("{RISK} Exit anyway.");
         }
-        if how.saves == Some(false) && self.env.shared.busy_scripts.load(Ordering::Relaxed) > 0 {
+        if how.saves == Some(false) && self.env.shared.scripting.busy.load(Ordering::Relaxed) > 0 {
             return self.shut_down_during_script(io, how, answer);
         }
         if let Some(ending) = &mut self.shutdown.pending {

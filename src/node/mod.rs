@@ -159,9 +159,9 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let (starter, requests) = mpsc::channel();
     let mut shared = Shared::new(shards, id, starter);
     shared.choose_initial_shards(&config, restores);
-    shared.group_ports = ports.as_ref().map(|ports| ports.exchange.clone());
+    shared.process.group_ports = ports.as_ref().map(|ports| ports.exchange.clone());
     group.iter_mut().for_each(|group| group.prepare(&config, &shared));
-    shared.in_process = start_http(&config)?;
+    shared.process.in_process = start_http(&config)?;
     let shared = Arc::new(shared);
     let commands = Arc::new(commands);
     // All executor threads share this list, and each shard removes its own listeners from it.
@@ -186,13 +186,14 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
             let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));
             let make = |io: &mut ShardIo| {
                 listeners.into_iter().for_each(|(token, fd)| io.listen(token, fd));
-                if let Some(in_process) = shared.in_process.as_ref().filter(|_| id == 0) {
+                if let Some(in_process) = shared.process.in_process.as_ref().filter(|_| id == 0) {
                     in_process.listen(io);
                 }
-                if let Some(ports) = shared.group_ports.as_ref().filter(|_| id == 0) {
+                if let Some(ports) = shared.process.group_ports.as_ref().filter(|_| id == 0) {
                     ports.listen(io);
                 }
-                let mut shard = Shard::new(id, shared.initial_slots.copy(), shared.clone(), config, commands, seed);
+                let mut shard =
+                    Shard::new(id, shared.shards.initial_slots.copy(), shared.clone(), config, commands, seed);
                 shard.set_initial_role(restores);
                 shard.change_users(io, &users, None);
                 if let Some(topology) = &topology {
@@ -203,14 +204,14 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
             let outcome = seat.serve(make, shard::start);
             if id == 0 {
                 // The send fails only if the main thread has already failed.
-                let _ = shared.starter.send(Request::End);
+                let _ = shared.process.starter.send(Request::End);
             }
             outcome
         }
     };
     let executors = runtime::start(driver, &placement, serve).map_err(|error| error.to_string())?;
     ports.map_or(Ok(()), |ports| ports.start(config.clone(), commands.clone()))?;
-    shared.startup_memory.store(memory::used_bytes(), Ordering::Relaxed);
+    shared.memory.startup_bytes.store(memory::used_bytes(), Ordering::Relaxed);
     info!("Server initialized");
     for (kind, port) in config.ports() {
         for address in &config.bind {
@@ -274,7 +275,7 @@ impl Node {
         if new.is_empty() {
             return Ok(None);
         }
-        check_resources(&config, self.shared.initial_slots.shard_count(), &new)?;
+        check_resources(&config, self.shared.shards.initial_slots.shard_count(), &new)?;
         let replication_cpus = config.pin.then(|| placement.replication.map_or(self.cpus.clone(), |cpu| vec![cpu]));
         let (admissions, waits): (Vec<_>, Vec<_>) =
             new.clone().map(|_| mpsc::channel()).map(|(admission, wait)| (admission, Mutex::new(wait))).unzip();

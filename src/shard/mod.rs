@@ -315,7 +315,7 @@ impl Shard {
             dispatch: pipeline::Dispatch::new(&commands, &config),
             data: data::Data::new(slots.range_of(id), &config, seed),
             transactions: transactions::Transactions::new(id, &shared),
-            scripts: scripts::Scripts::new(shared.scripts.clone(), &config),
+            scripts: scripts::Scripts::new(shared.scripting.registry.clone(), &config),
             clients: Default::default(),
             client_memory: clients::memory::ClientMemory::new(&config),
             access: pipeline::admission::acl::Access::new(&config),
@@ -372,7 +372,7 @@ impl Shard {
         self.scripts.configure(&config);
         self.metrics.configure(&config);
         self.access.configure(&mut self.clients, &self.env.config, &config);
-        if let Some(in_process) = &self.env.shared.in_process {
+        if let Some(in_process) = &self.env.shared.process.in_process {
             in_process.set_config(config.clone());
         }
         if let Some(ports) = self.env.group_ports() {
@@ -430,7 +430,7 @@ impl Shard {
     /// Returns the interval after which this shard polls for its next tick, or `None` if it is woken.
     #[inline]
     fn poll_interval(&self) -> Option<Duration> {
-        let interval_us = self.env.shared.poll_interval_us.load(Ordering::Relaxed);
+        let interval_us = self.env.shared.shards.poll_interval_us.load(Ordering::Relaxed);
         // All clients wait for a slot move, which takes many round trips.
         let polls =
             interval_us > 0 && !self.gates.moving && self.metrics.idle_nanoseconds() < IDLE_POLLS * interval_us * 1000;

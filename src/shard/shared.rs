@@ -1,4 +1,4 @@
-//! The small amount of state that executors share: the node's identity, script sources, and atomic counters.
+//! The state that executors share, grouped by owner. `src/README.md` lists who writes each group, and when.
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -27,8 +27,42 @@ use crate::slots::SlotMap;
 use crate::tracking::{Inbox, Routes};
 use crate::transaction::summary::LockSummary;
 
-/// State readable by all executors: the node's identity and a few rarely written counters.
+/// State readable by all executors. Each group has its own cache lines, so writes to one do not slow reads of another.
 pub(crate) struct Shared {
+    pub process: Process,
+    pub shards: Shards,
+    pub clients: Clients,
+    pub(super) tracking: Tracking,
+    pub memory: Memory,
+    pub scripting: Scripting,
+    pub replication: Replication,
+    pub persistence: Persistence,
+    pub(super) progress: Progress,
+    pub counters: Counters,
+    /// Orders the writes of all shards.
+    pub sequencer: Sequencer,
+    /// Orders the bundles of sequenced commands that are not logged.
+    pub(super) tickets: Tickets,
+}
+
+/// The identity of the process, and its links to threads that are not executors.
+#[repr(align(128))]
+pub(crate) struct Process {
+    pub run_id: String,
+    pub started: Instant,
+    /// Whether the process is shutting down and has stopped accepting.
+    pub stopping: AtomicBool,
+    /// The channel to the main thread, which starts executors.
+    pub starter: mpsc::Sender<Request>,
+    /// The endpoint for the HTTP server's connections, if there is an HTTP server.
+    pub in_process: Option<Arc<InProcess>>,
+    /// The link to the thread of the Sentinel port and the primary port, on a member that has either.
+    pub group_ports: Option<Arc<GroupPorts>>,
+}
+
+/// The shards, and the coordinator's decisions about them.
+#[repr(align(128))]
+pub(crate) struct Shards {
     /// Per-shard state, created on first use. Each executor tracks the shard count itself.
     per_shard: Box<[OnceLock<Box<PerShard>>]>,
     /// Number of active shards. The first `active` shards get connections, and the others sleep.
@@ -38,27 +72,62 @@ pub(crate) struct Shared {
     pub avoided: AtomicUsize,
     /// How long a shard with recent work sleeps between ticks, or 0 if it is woken. See [`crate::balance::polling`].
     pub poll_interval_us: AtomicU64,
+    /// Whether a slot move between shards is in progress.
+    pub moves_slots: AtomicBool,
     pub(super) processors: Processors,
     /// The slot map at start-up.
     pub initial_slots: SlotMap,
-    pub run_id: String,
-    pub replication_id: String,
-    pub started: Instant,
+}
+
+/// The clients of all shards.
+#[repr(align(128))]
+pub(crate) struct Clients {
     /// Total number of clients. It cannot be summed from the shards while clients move.
-    all_clients: AtomicUsize,
+    count: AtomicUsize,
+    pub next_id: AtomicU64,
     pub(super) transit: MoveExclusion,
-    pub next_client_id: AtomicU64,
-    /// The number of keys that background removals of slots have found, and that they have removed.
-    pub slot_keys_found: AtomicU64,
-    pub slot_keys_removed: AtomicU64,
-    /// The next entry id for each kind of command log.
-    pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
-    /// Orders the writes of all shards.
-    pub sequencer: Sequencer,
-    /// Orders the bundles of sequenced commands that are not logged.
-    pub(super) tickets: Tickets,
+    /// The memory of all shards' clients.
+    pub totals: ClientTotals,
+}
+
+/// Client-side caching.
+#[repr(align(128))]
+#[derive(Default)]
+pub(super) struct Tracking {
     /// Number of clients that have tracking on.
-    pub(super) tracking_clients: AtomicUsize,
+    pub clients: AtomicUsize,
+    /// The `CLIENT TRACKING ... REDIRECT` targets of all clients.
+    pub routes: Routes,
+}
+
+/// The node-wide inputs of eviction and compaction.
+#[repr(align(128))]
+#[derive(Default)]
+pub(crate) struct Memory {
+    /// Memory in use when the node began to serve, in bytes.
+    pub startup_bytes: AtomicUsize,
+    pub(super) gauge: Gauge,
+    /// The logical time and the weights of the adaptive eviction policies.
+    pub(super) adaptive: AdaptiveNode,
+    /// The simulation behind the miss ratio estimate. Shards feed it in batches, if its lock is free.
+    pub miss_ratio: Arc<Estimator>,
+}
+
+/// Scripts and functions.
+#[repr(align(128))]
+#[derive(Default)]
+pub(crate) struct Scripting {
+    /// The source code of scripts and functions. A shard reads it only on its first use of a script.
+    pub registry: Arc<Registry>,
+    /// Number of scripts that hold locks and have passed `busy-reply-threshold`.
+    pub busy: AtomicUsize,
+    pub long: LongScripts,
+}
+
+/// The state of replication, which the control executor publishes.
+#[repr(align(128))]
+pub(crate) struct Replication {
+    pub initial_id: String,
     /// Number of connections handed over as replicas.
     pub replicas: AtomicUsize,
     /// Number of replicas whose lag is within `min-replicas-max-lag`.
@@ -66,49 +135,45 @@ pub(crate) struct Shared {
     /// The socket to the primary while it is streaming, otherwise -1. It may be closed at any moment, so use it only to
     /// ask the kernel whether it has unread bytes.
     pub upstream_fd: AtomicI32,
-    /// The logical time and the weights of the adaptive eviction policies.
-    pub(super) adaptive: AdaptiveNode,
-    /// The memory of all shards' clients.
-    pub client_totals: ClientTotals,
-    pub(super) memory_gauge: Gauge,
-    /// Whether the process is shutting down and has stopped accepting.
-    pub stopping: AtomicBool,
-    /// Whether a slot move between shards is in progress.
-    pub moves_slots: AtomicBool,
-    /// Memory in use when the node began to serve, in bytes.
-    pub startup_memory: AtomicUsize,
-    /// The simulation behind the miss ratio estimate. Shards feed it in batches, if its lock is free.
-    pub miss_ratio: Arc<Estimator>,
+    /// The group's [`Access`](crate::group::Access).
+    pub(super) group_access: AtomicU8,
+}
+
+/// The state of the files, which the control executor publishes.
+#[repr(align(128))]
+pub(crate) struct Persistence {
     /// Unix time of the last save, or of the process start if there has been none.
     pub last_save_s: AtomicU64,
     /// The value of [`Shared::changes`] that the last save includes.
     pub saved_changes: AtomicU64,
-    /// All write-log batches below this number are on disk in the append-only file. `u64::MAX` while replies need not
-    /// wait for an fsync.
-    pub(super) on_disk: AtomicU64,
-    /// On a group's primary: all write-log batches below this number are on a majority of the members.
-    pub(super) committed: AtomicU64,
-    /// On a group's primary: the end of its lease, by [`clock::lease_us`].
-    pub(super) lease_until_us: AtomicU64,
-    /// Number of [`UnloggedWrite`](crate::session::hold::UnloggedWrite)s that have begun.
-    pub(super) unlogged_writes: AtomicU64,
-    /// The group's [`Access`](crate::group::Access).
-    pub(super) group_access: AtomicU8,
     /// The [`DiskTrouble`] that blocks writes, or 0.
     pub disk_trouble: AtomicU8,
-    /// The source code of scripts and functions. A shard reads it only on its first use of a script.
-    pub scripts: Arc<Registry>,
-    /// Number of scripts that hold locks and have passed `busy-reply-threshold`.
-    pub busy_scripts: AtomicUsize,
-    pub long_scripts: LongScripts,
-    /// The `CLIENT TRACKING ... REDIRECT` targets of all clients.
-    pub(super) routes: Routes,
-    /// The endpoint for the HTTP server's connections, if there is an HTTP server.
-    pub in_process: Option<Arc<InProcess>>,
-    /// The link to the thread of the Sentinel port and the primary port, on a member that has either.
-    pub group_ports: Option<Arc<GroupPorts>>,
-    /// The channel to the main thread, which starts executors.
-    pub starter: mpsc::Sender<Request>,
+}
+
+/// The progress that the reply gate waits for.
+#[repr(align(128))]
+#[derive(Default)]
+pub(super) struct Progress {
+    /// All write-log batches below this number are on disk in the append-only file. `u64::MAX` while replies need not
+    /// wait for an fsync.
+    pub on_disk: AtomicU64,
+    /// On a group's primary: all write-log batches below this number are on a majority of the members.
+    pub committed: AtomicU64,
+    /// On a group's primary: the end of its lease, by [`clock::lease_us`].
+    pub lease_until_us: AtomicU64,
+    /// Number of [`UnloggedWrite`](crate::session::hold::UnloggedWrite)s that have begun.
+    pub unlogged_writes: AtomicU64,
+}
+
+/// Counters that any shard advances.
+#[repr(align(128))]
+#[derive(Default)]
+pub(crate) struct Counters {
+    /// The next entry id for each kind of command log.
+    pub next_log_ids: [Arc<AtomicU64>; commandlog::Kind::COUNT],
+    /// The number of keys that background removals of slots have found, and that they have removed.
+    pub slot_keys_found: AtomicU64,
+    pub slot_keys_removed: AtomicU64,
 }
 
 /// The state of one shard that others may read, in its own cache lines.
@@ -137,83 +202,82 @@ pub(super) struct PerShard {
 impl Shared {
     pub(crate) fn new(shards: usize, replication_id: String, starter: mpsc::Sender<Request>) -> Shared {
         Shared {
-            per_shard: (0..MAX_SHARDS).map(|_| OnceLock::new()).collect(),
-            active: AtomicUsize::new(shards),
-            avoided: AtomicUsize::new(usize::MAX),
-            poll_interval_us: AtomicU64::new(0),
-            processors: Processors::of_process(),
-            initial_slots: SlotMap::even(shards),
-            run_id: random_hex(),
-            replication_id,
-            started: Instant::now(),
-            all_clients: AtomicUsize::new(0),
-            transit: MoveExclusion::default(),
-            next_client_id: AtomicU64::new(1),
-            slot_keys_found: AtomicU64::new(0),
-            slot_keys_removed: AtomicU64::new(0),
-            next_log_ids: Default::default(),
+            process: Process {
+                run_id: random_hex(),
+                started: Instant::now(),
+                stopping: AtomicBool::new(false),
+                starter,
+                in_process: None,
+                group_ports: None,
+            },
+            shards: Shards {
+                per_shard: (0..MAX_SHARDS).map(|_| OnceLock::new()).collect(),
+                active: AtomicUsize::new(shards),
+                avoided: AtomicUsize::new(usize::MAX),
+                poll_interval_us: AtomicU64::new(0),
+                moves_slots: AtomicBool::new(false),
+                processors: Processors::of_process(),
+                initial_slots: SlotMap::even(shards),
+            },
+            clients: Clients {
+                count: AtomicUsize::new(0),
+                next_id: AtomicU64::new(1),
+                transit: MoveExclusion::default(),
+                totals: ClientTotals::default(),
+            },
+            tracking: Tracking::default(),
+            memory: Memory::default(),
+            scripting: Scripting::default(),
+            replication: Replication {
+                initial_id: replication_id,
+                replicas: AtomicUsize::new(0),
+                good_replicas: AtomicUsize::new(0),
+                upstream_fd: AtomicI32::new(-1),
+                group_access: AtomicU8::new(0),
+            },
+            persistence: Persistence {
+                last_save_s: AtomicU64::new(clock::unix_ms() / 1000),
+                saved_changes: AtomicU64::new(0),
+                disk_trouble: AtomicU8::new(0),
+            },
+            progress: Progress::default(),
+            counters: Counters::default(),
             sequencer: Sequencer::default(),
             tickets: Tickets::default(),
-            replicas: AtomicUsize::new(0),
-            good_replicas: AtomicUsize::new(0),
-            tracking_clients: AtomicUsize::new(0),
-            upstream_fd: AtomicI32::new(-1),
-            adaptive: AdaptiveNode::default(),
-            client_totals: ClientTotals::default(),
-            memory_gauge: Gauge::default(),
-            stopping: AtomicBool::new(false),
-            moves_slots: AtomicBool::new(false),
-            miss_ratio: Arc::default(),
-            startup_memory: AtomicUsize::new(0),
-            last_save_s: AtomicU64::new(clock::unix_ms() / 1000),
-            saved_changes: AtomicU64::new(0),
-            on_disk: AtomicU64::new(0),
-            committed: AtomicU64::new(0),
-            lease_until_us: AtomicU64::new(0),
-            unlogged_writes: AtomicU64::new(0),
-            group_access: AtomicU8::new(0),
-            disk_trouble: AtomicU8::new(0),
-            starter,
-            routes: Routes::default(),
-            in_process: None,
-            group_ports: None,
-            scripts: Arc::default(),
-            busy_scripts: AtomicUsize::new(0),
-            long_scripts: LongScripts::default(),
         }
     }
 
     #[inline]
     pub(super) fn of(&self, shard: usize) -> &PerShard {
-        self.per_shard[shard].get_or_init(|| Box::new(PerShard { node_id: random_hex(), ..PerShard::default() }))
+        self.shards.per_shard[shard].get_or_init(|| Box::new(PerShard { node_id: random_hex(), ..PerShard::default() }))
     }
 
     /// Returns the number of changes to the data since start-up. May be slightly stale.
     pub(crate) fn changes(&self) -> u64 {
-        self.per_shard.iter().filter_map(OnceLock::get).map(|shard| shard.changes.load(Ordering::Relaxed)).sum()
+        self.shards.per_shard.iter().filter_map(OnceLock::get).map(|shard| shard.changes.load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) fn active_shards(&self) -> usize {
-        self.active.load(Ordering::Relaxed)
+        self.shards.active.load(Ordering::Relaxed)
     }
 
     /// Chooses the number of active shards at start-up: the minimum allowed, or the maximum if the node has data to
     /// load from files or a primary.
     pub(crate) fn choose_initial_shards(&mut self, config: &Config, restores: bool) {
-        let shards = self.initial_slots.shard_count();
+        let shards = self.shards.initial_slots.shard_count();
         let (least, most) = config.active_shards(shards).into_inner();
         let active = if restores || config.replicaof.is_some() { most } else { least };
-        (self.active, self.initial_slots) = (active.into(), SlotMap::even_over(active, shards));
+        (self.shards.active, self.shards.initial_slots) = (active.into(), SlotMap::even_over(active, shards));
     }
 
     /// Returns the source code of each function library.
     pub(crate) fn library_codes(&self) -> Vec<Bytes> {
-        self.scripts.libraries().codes().map(Bytes::copy_from_slice).collect()
+        self.scripting.registry.libraries().codes().map(Bytes::copy_from_slice).collect()
     }
 
     pub(crate) fn add_client(&self, shard: usize) {
         self.of(shard).clients.fetch_add(1, Ordering::Relaxed);
-        self.all_clients.fetch_add(1, Ordering::Relaxed);
+        self.clients.count.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn move_client(&self, from: usize, to: usize) {
@@ -223,11 +287,11 @@ impl Shared {
 
     pub(crate) fn remove_client(&self, shard: usize) {
         self.of(shard).clients.fetch_sub(1, Ordering::Relaxed);
-        self.all_clients.fetch_sub(1, Ordering::Relaxed);
+        self.clients.count.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Returns the count that `maxclients` limits: clients and, as in Redis, replicas.
     pub(crate) fn client_count(&self) -> usize {
-        self.all_clients.load(Ordering::Relaxed) + self.replicas.load(Ordering::Relaxed)
+        self.clients.count.load(Ordering::Relaxed) + self.replication.replicas.load(Ordering::Relaxed)
     }
 }

@@ -333,7 +333,7 @@ impl ClusterSide {
         if state != mem::replace(&mut self.replication, state) {
             self.send_event(Event::Replication(state));
         }
-        let has_busy_script = shared.busy_scripts.load(Ordering::Relaxed) > 0;
+        let has_busy_script = shared.scripting.busy.load(Ordering::Relaxed) > 0;
         if has_busy_script != mem::replace(&mut self.has_busy_script, has_busy_script) {
             self.send_event(Event::BusyScript(has_busy_script));
         }

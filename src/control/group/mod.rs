@@ -114,7 +114,7 @@ impl GroupSide {
 
     /// Sets the state that the shards start with.
     pub(crate) fn prepare(&mut self, config: &Config, shared: &Shared) {
-        self.ports = shared.group_ports.clone().map(PortFeed::new);
+        self.ports = shared.process.group_ports.clone().map(PortFeed::new);
         shared.set_group_access(Access::default());
         if config.durability == Durability::Async {
             shared.set_committed(u64::MAX);

@@ -252,7 +252,7 @@ impl Files {
         } else {
             0
         };
-        if env.shared.disk_trouble.swap(trouble, Ordering::Relaxed) != trouble {
+        if env.shared.persistence.disk_trouble.swap(trouble, Ordering::Relaxed) != trouble {
             order_all(io, || Order::DiskTroubleChanged);
         }
     }

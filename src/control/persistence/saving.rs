@@ -260,8 +260,8 @@ impl Files {
         self.stats.last_save = Some((changes.is_some(), took_s));
         if let Some(changes) = changes {
             self.stats.saves += 1;
-            env.shared.saved_changes.fetch_max(changes, Ordering::Relaxed);
-            env.shared.last_save_s.store(now_s, Ordering::Relaxed);
+            env.shared.persistence.saved_changes.fetch_max(changes, Ordering::Relaxed);
+            env.shared.persistence.last_save_s.store(now_s, Ordering::Relaxed);
         } else {
             self.save_retry = Retry::after_save(now_s);
         }

@@ -37,12 +37,12 @@ const SNAPSHOT_BUSY_ERROR: Error = Error::text(
 
 /// Returns the number of changes since the last snapshot. It may be slightly stale.
 fn unsaved_changes(shared: &Shared) -> u64 {
-    shared.changes().saturating_sub(shared.saved_changes.load(Ordering::Relaxed))
+    shared.changes().saturating_sub(shared.persistence.saved_changes.load(Ordering::Relaxed))
 }
 
 /// Returns whether a script may keep a cut waiting without end.
 fn has_endless_script(env: &Env) -> bool {
-    let scripts = &env.shared.long_scripts;
+    let scripts = &env.shared.scripting.long;
     scripts.busy_kind().is_some() || env.config.busy_reply_threshold == 0 && scripts.is_any_blocking()
 }
 
@@ -87,7 +87,7 @@ impl Files {
     /// Schedules a save if a save point is due, and a rewrite if the append-only file has grown enough.
     fn schedule_due_saves(&mut self, env: &Env) {
         let now_s = clock::unix_ms() / 1000;
-        let age_s = now_s.saturating_sub(env.shared.last_save_s.load(Ordering::Relaxed));
+        let age_s = now_s.saturating_sub(env.shared.persistence.last_save_s.load(Ordering::Relaxed));
         if self.save_retry.is_allowed(now_s)
             && let Some(point) = schedule::due_save_point(&env.config.save.0, unsaved_changes(&env.shared), age_s)
         {

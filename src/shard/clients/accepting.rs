@@ -64,7 +64,7 @@ pub(crate) fn is_refused_by_protected_mode(config: &Config, users: &Users, ends:
 /// Returns the active shard with the fewest clients, preferring this one in a tie.
 fn shard_with_fewest_clients(env: &Env) -> usize {
     let count = |shard: usize| env.shared.of(shard).clients.load(Ordering::Relaxed);
-    let (active, avoided) = (env.shared.active_shards(), env.shared.avoided.load(Ordering::Relaxed));
+    let (active, avoided) = (env.shared.active_shards(), env.shared.shards.avoided.load(Ordering::Relaxed));
     (0..active).min_by_key(|shard| (*shard == avoided, count(*shard), *shard != env.id)).unwrap_or(env.id)
 }
 
@@ -85,7 +85,7 @@ impl Shard {
         }
         self.metrics.stats.counters.connections_received += 1;
         let socket = listeners::attach(io, fd, listener, &self.env.config);
-        let id = self.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
+        let id = self.env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
         let mut client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
         client.identity.is_forwarded = listener == LISTENER_FORWARDED;

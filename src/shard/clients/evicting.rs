@@ -50,7 +50,8 @@ impl Excess {
                 is_critical: memory.headroom.is_critical(),
             });
         }
-        (limit > 0 && env.shared.client_totals.bytes.load(Ordering::Relaxed) > limit).then_some(Excess::Total { limit })
+        (limit > 0 && env.shared.clients.totals.bytes.load(Ordering::Relaxed) > limit)
+            .then_some(Excess::Total { limit })
     }
 
     fn may_close(self, client: &Client, now_ms: u64) -> bool {
@@ -145,7 +146,7 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
     let find = |shard: &mut Shard, _: &mut ShardIo| {
         retired::sweep();
         shard.client_memory.read_headroom();
-        shard.env.shared.client_totals.wanted_bytes.store(shard.client_memory.unread.wanted_bytes, Ordering::Relaxed);
+        shard.env.shared.clients.totals.wanted_bytes.store(shard.client_memory.unread.wanted_bytes, Ordering::Relaxed);
         Excess::find(&shard.env, &shard.client_memory)
     };
     while let Some(excess) = core.with(find) {
@@ -171,7 +172,7 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
         core.tasks.sleep(CLIENT_EVICTION_PAUSE).await;
     }
     core.with(|shard, _| {
-        let totals = &shard.env.shared.client_totals;
+        let totals = &shard.env.shared.clients.totals;
         totals.wanted_bytes.store(0, Ordering::Relaxed);
         totals.is_evicting.store(false, Ordering::Release);
     });
@@ -181,7 +182,7 @@ impl ClientMemory {
     /// Starts closing clients if they hold too much memory, unless a shard already does.
     #[inline]
     pub(super) fn enforce_limits(&self, env: &Env) {
-        let is_evicting = &env.shared.client_totals.is_evicting;
+        let is_evicting = &env.shared.clients.totals.is_evicting;
         if Excess::find(env, self).is_some()
             && !is_evicting.load(Ordering::Relaxed)
             && let Some((core, tasks)) = env.executor()

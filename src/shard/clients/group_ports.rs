@@ -155,7 +155,7 @@ impl GroupPorts {
 impl Env {
     /// Returns the group's ports if this is the shard that keeps them informed.
     pub(in crate::shard) fn group_ports(&self) -> Option<&GroupPorts> {
-        self.shared.group_ports.as_deref().filter(|_| self.id == 0)
+        self.shared.process.group_ports.as_deref().filter(|_| self.id == 0)
     }
 }
 

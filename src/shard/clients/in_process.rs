@@ -84,7 +84,7 @@ impl InProcess {
 /// Refuses the waiting connections or assigns them to shards. Returns those that this shard is to serve.
 #[cold]
 pub(in crate::shard) fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo) -> Vec<Arrival> {
-    let Some(in_process) = &env.shared.in_process else { return Vec::new() };
+    let Some(in_process) = &env.shared.process.in_process else { return Vec::new() };
     in_process.signal.take();
     let waiting = std::mem::take(&mut in_process.state().waiting);
     let mut own = Vec::new();

@@ -188,7 +188,7 @@ impl ClientMemory {
         self.unpublished_bytes += bytes as isize - std::mem::replace(&mut client.output.charged_bytes, bytes) as isize;
         if self.unpublished_bytes.unsigned_abs() >= CHARGE_STEP_BYTES {
             let change = std::mem::take(&mut self.unpublished_bytes);
-            env.shared.client_totals.bytes.fetch_add(change as usize, Ordering::Relaxed);
+            env.shared.clients.totals.bytes.fetch_add(change as usize, Ordering::Relaxed);
         }
     }
 }

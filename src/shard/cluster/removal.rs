@@ -127,7 +127,7 @@ impl Removal {
             let keys = data.remove_from_slot(slot, budget, env.now_ms);
             data.log_deletions(&keys);
             self.removed_keys += keys.len();
-            env.shared.slot_keys_removed.fetch_add(keys.len() as u64, Ordering::Relaxed);
+            env.shared.counters.slot_keys_removed.fetch_add(keys.len() as u64, Ordering::Relaxed);
             budget -= keys.len();
             if budget == 0 {
                 break;
@@ -246,7 +246,7 @@ impl Shard {
         let added = slots.difference(&removal.pending).intersection(keyspace.slots());
         let count = |db| added.ranges().map(|range| keyspace.count_in_slots(db, range)).sum::<usize>();
         let found: usize = (0..keyspace.databases()).filter(|db| keyspace.len(*db) > 0).map(count).sum();
-        self.env.shared.slot_keys_found.fetch_add(found as u64, Ordering::Relaxed);
+        self.env.shared.counters.slot_keys_found.fetch_add(found as u64, Ordering::Relaxed);
         removal.pending.extend(slots.iter());
         if removal.state == State::Idle {
             removal.state = State::Unlocked;
@@ -258,7 +258,7 @@ impl Shard {
     /// Requests the all-keys lock for the next slot removal step, ahead of all later commands. Call this whenever
     /// writes to a slot that is still being emptied may have become possible.
     pub(in crate::shard) fn lock_for_removal(&mut self) {
-        if !self.env.shared.long_scripts.is_any_blocking() || self.cluster.has_writable_pending_slots() {
+        if !self.env.shared.scripting.long.is_any_blocking() || self.cluster.has_writable_pending_slots() {
             self.queue_removal_step();
         }
     }

@@ -101,7 +101,7 @@ pub(crate) fn start(core: &Rc<Core<Shard>>) {
     lazy_free::enable();
     core.with(|shard, _| {
         if shard.env.id == 0 {
-            shard.env.shared.memory_gauge.start();
+            shard.env.shared.memory.gauge.start();
         }
     });
     core.tasks.spawn(run_periodic_work(core.clone()));

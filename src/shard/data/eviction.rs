@@ -169,13 +169,13 @@ impl Data {
     pub(in crate::shard) fn begin_eviction_tick(&mut self, env: &Env) {
         self.eviction.estimate = Estimate::default();
         if self.policy.kind.is_adaptive() {
-            self.keyspace.sync_adaptive(&mut self.policy, &env.shared.adaptive);
+            self.keyspace.sync_adaptive(&mut self.policy, &env.shared.memory.adaptive);
         }
     }
 
     /// Lets the adaptive policy's bookkeeping follow the number of keys, or frees it under another policy.
     pub(in crate::shard) fn maintain_eviction_policy(&mut self, env: &Env) {
-        self.keyspace.report_adaptive(&mut self.policy, &env.shared.adaptive);
+        self.keyspace.report_adaptive(&mut self.policy, &env.shared.memory.adaptive);
     }
 }
 
@@ -428,7 +428,7 @@ impl Evictor<'_> {
         let previous = policy(previous);
         if previous.kind != self.data.policy.kind {
             if self.data.policy.kind.is_adaptive() && !previous.kind.is_adaptive() {
-                self.env.shared.adaptive.take_over_from(&previous, self.env.now_ms);
+                self.env.shared.memory.adaptive.take_over_from(&previous, self.env.now_ms);
             }
             own_report(self.env).set_coldness(Coldness::Unknown);
             self.data.maintain_eviction_policy(self.env);

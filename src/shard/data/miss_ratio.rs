@@ -19,16 +19,16 @@ impl Data {
         // A replica that leaves eviction to its primary receives evictions as deletions, so it cannot simulate them.
         let is_on = config.miss_ratio_estimate && enforces_maxmemory(env);
         let settings = rules(config).filter(|_| is_on).map(|rules| Settings { maxmemory: config.maxmemory, rules });
-        let startup = shared.startup_memory.load(Ordering::Relaxed) as u64;
+        let startup = shared.memory.startup_bytes.load(Ordering::Relaxed) as u64;
         let backlog = if self.logs_for_stream { config.repl_backlog_size } else { 0 };
         let overhead = Overhead {
             min_bytes: startup,
             max_bytes: (startup + env.shards() as u64 * MAX_SHARD_OVERHEAD_BYTES).saturating_add(backlog),
         };
         if env.id == 0 && settings.is_some() {
-            shared.miss_ratio.review();
+            shared.memory.miss_ratio.review();
         }
-        self.keyspace.update_estimator(&shared.miss_ratio, settings, overhead, env.now_ms);
+        self.keyspace.update_estimator(&shared.memory.miss_ratio, settings, overhead, env.now_ms);
     }
 }
 

@@ -61,7 +61,7 @@ impl Metrics {
     pub(crate) fn new(shared: &Shared, config: &Config, commands: usize) -> Metrics {
         let mut metrics = Metrics {
             stats: ShardStats::new(commands),
-            logs: shared.next_log_ids.clone().map(|ids| CommandLog::new(ids, -1, 0)),
+            logs: shared.counters.next_log_ids.clone().map(|ids| CommandLog::new(ids, -1, 0)),
             hot_keys: None,
             slots: SlotStats::default(),
             latency: LatencyMonitor::new(config.latency_monitor_threshold),
@@ -324,7 +324,7 @@ impl Metrics {
     fn count_for_slot(&mut self, env: &Env, command: &Command, args: &Args<'_>, mut usage: Usage) {
         let Some(slot) = first_slot(command, args) else { return };
         if command.flags.has(Flags::WRITE) {
-            usage.bytes_out += usage.bytes_in * env.shared.replicas.load(Ordering::Relaxed) as u64;
+            usage.bytes_out += usage.bytes_in * env.shared.replication.replicas.load(Ordering::Relaxed) as u64;
         }
         self.slots.add(slot, usage);
     }

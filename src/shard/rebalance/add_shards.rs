@@ -81,8 +81,10 @@ pub(crate) struct NodeState {
 pub(in crate::shard) async fn start(core: &Core<Shard>, config: &Config) -> Result<Option<PendingShards>, String> {
     let (reply, started) = mpsc::channel();
     let config = Arc::new(config.clone());
-    core.with(|shard, io| shard.env.shared.starter.send(Request::Start { config, members: io.members(), reply }))
-        .map_err(|_| SHUTTING_DOWN_MESSAGE)?;
+    core.with(|shard, io| {
+        shard.env.shared.process.starter.send(Request::Start { config, members: io.members(), reply })
+    })
+    .map_err(|_| SHUTTING_DOWN_MESSAGE)?;
     loop {
         match started.try_recv() {
             Ok(result) => return result,
@@ -101,7 +103,7 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     // it knew the new shards.
     ask_control(core, |answer| ControlRequest::AddShards { links, slots: slots.copy(), cpus, answer }).await;
     // Do not admit shards during a shutdown, because they would miss the order to stop.
-    if core.with(|shard, _| shard.env.shared.stopping.load(Ordering::SeqCst)) {
+    if core.with(|shard, _| shard.env.shared.process.stopping.load(Ordering::SeqCst)) {
         return;
     }
     let link = |(id, links)| {
@@ -114,7 +116,7 @@ pub(in crate::shard) async fn admit(core: &Rc<Core<Shard>>) {
     core.with(|shard, _| {
         // These sends cannot fail: the new shards are waiting, and the main thread's receiver outlives this executor.
         admissions.iter().for_each(|admission| drop(admission.send(shard.node_state())));
-        drop(shard.env.shared.starter.send(Request::Joined(executors)));
+        drop(shard.env.shared.process.starter.send(Request::Joined(executors)));
     });
     for linked in linked {
         linked.await;

@@ -199,8 +199,8 @@ impl Drop for CountGuard {
 /// Waits for clients in transit to arrive, and blocks new moves until the guard is dropped.
 pub(crate) async fn hold_moves(core: &Rc<Core<Shard>>) -> CountGuard {
     let shared = core.with(|shard, _| shard.env.shared.clone());
-    let hold = CountGuard::new(&shared.transit.holds);
-    while shared.transit.clients.load(Ordering::SeqCst) > 0 {
+    let hold = CountGuard::new(&shared.clients.transit.holds);
+    while shared.clients.transit.clients.load(Ordering::SeqCst) > 0 {
         core.tasks.sleep(TRANSIT_POLL).await;
     }
     hold
@@ -219,7 +219,7 @@ impl Shard {
             let is_possible = may_move(connection) && !self.stop && *to < self.env.shared.active_shards();
             if is_possible
                 && is_drained(io, &connection.client)
-                && let Some(in_transit) = self.env.shared.transit.enter()
+                && let Some(in_transit) = self.env.shared.clients.transit.enter()
             {
                 self.depart(io, *socket, *to, in_transit);
                 return false;

@@ -50,7 +50,7 @@ impl LoadMeter {
     ) -> LoadMetrics {
         let schedstat = self.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
-            uptime: env.shared.started.elapsed(),
+            uptime: env.shared.process.started.elapsed(),
             ran: sys::thread_cpu_time().unwrap_or_default(),
             waited: schedstat.as_ref().and_then(time_in_run_queue).unwrap_or_default(),
             parks: io.counters.parks,

@@ -59,7 +59,7 @@ impl LateReads {
             return false;
         }
         if self.waiting.is_empty() {
-            let fd = env.shared.upstream_fd.load(Ordering::Relaxed);
+            let fd = env.shared.replication.upstream_fd.load(Ordering::Relaxed);
             if fd < 0 || (runtime::unread_bytes(fd) == 0 && io.is_quiet(CONTROL)) {
                 self.due = false;
                 return false;

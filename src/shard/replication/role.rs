@@ -66,7 +66,7 @@ impl Shard {
     /// may still commit, and clients retry after an error. Idle clients must look for the primary too, or they would
     /// read stale data.
     pub(crate) fn close_clients_of_primary(&mut self, io: &mut ShardIo) {
-        self.replication.first_current_client = self.env.shared.next_client_id.load(Ordering::Relaxed);
+        self.replication.first_current_client = self.env.shared.clients.next_id.load(Ordering::Relaxed);
         let clients = self.clients.iter().map(|connection| &connection.client);
         let is_ungated = |client: &Client| client.output.withheld.is_none() && client.output.hold == Hold::NONE;
         let closed = clients.filter(|client| !(client.replica_handover.is_some() && is_ungated(client)));

@@ -128,7 +128,7 @@ async fn stats(call: Rc<TaskCall>) -> Result<Out, Error> {
         functions.max_by_key(|(_, running)| *running).map(|(status, running)| (status.args.clone(), running))
     });
     let longest = longest.await.into_iter().flatten().max_by_key(|(_, running)| *running);
-    let counts = call.here(|shard, _| shard.env.shared.scripts.stats());
+    let counts = call.here(|shard, _| shard.env.shared.scripting.registry.stats());
     build_reply(call.proto, |out| {
         out.map(2);
         out.bulk_str("running_script");

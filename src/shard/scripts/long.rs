@@ -95,13 +95,13 @@ impl LongScripts {
 /// Fails with BUSY if a busy script holds locks. For commands such as SAVE, which need the whole node and cannot be
 /// refused later.
 pub(crate) fn check_no_busy_locks(env: &Env) -> Outcome {
-    if env.shared.busy_scripts.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
+    if env.shared.scripting.busy.load(Ordering::Relaxed) > 0 { Err(ScriptKind::Eval.busy()) } else { Ok(()) }
 }
 
 impl Shard {
     /// Moves the script at `index` of `Scripts::pending` to `stage`. Called after each time slice of a busy script.
     pub(super) fn set_script_stage(&mut self, io: &mut ShardIo, index: usize, stage: Stage) {
-        let long_scripts = &self.env.shared.long_scripts;
+        let long_scripts = &self.env.shared.scripting.long;
         if stage == Stage::Busy && self.pubsub.registry().subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes()) > 0 {
             long_scripts.is_watched.store(true, Ordering::Relaxed);
         }

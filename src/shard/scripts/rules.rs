@@ -123,7 +123,7 @@ impl<'a> Rules<'a> {
             let in_script = true;
             self.env.check_node_state(traits, in_script)?;
             if command.flags.has(Flags::WRITE) && !footprint.is_busy {
-                self.env.shared.long_scripts.check_writes(self.env.role)?;
+                self.env.shared.scripting.long.check_writes(self.env.role)?;
             }
         }
         if !footprint.wrote && footprint.is_out_of_memory && command.flags.has(Flags::DENYOOM) {

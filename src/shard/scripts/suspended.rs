@@ -116,7 +116,7 @@ impl Scripts {
     fn end_attempt(&mut self, env: &Env, job: &mut Job) {
         self.pending[job.status].running_since = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
-            env.shared.busy_scripts.fetch_sub(1, Ordering::Relaxed);
+            env.shared.scripting.busy.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -309,7 +309,7 @@ impl Shard {
         // A running script never releases a lock, so a higher count means that it has new locks to mark.
         if locks.len() > job.busy_locks {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
-                self.env.shared.busy_scripts.fetch_add(1, Ordering::Relaxed);
+                self.env.shared.scripting.busy.fetch_add(1, Ordering::Relaxed);
             }
             locks.into_iter().for_each(|(shard, ticket)| self.notify(io, shard, Notice::LockIsBusy(ticket, kind)));
         }

@@ -125,7 +125,7 @@ fn cursor(position: u64, fingerprint: &str) -> String {
 /// Returns the fingerprint that ties a scan cursor to this process, which is needed because scan positions depend on
 /// the process's hash seed. The fingerprint is longer than Valkey's six characters, so it never equals one of Valkey's.
 fn scan_fingerprint(env: &Env) -> String {
-    env.shared.run_id.chars().take(10).collect()
+    env.shared.process.run_id.chars().take(10).collect()
 }
 
 #[cfg(test)]

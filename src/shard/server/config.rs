@@ -43,7 +43,7 @@ pub(super) async fn config(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Err
                 shard.metrics.stats.reset();
                 shard.metrics.slots.reset_where(|_| true);
                 shard.data.keyspace_mut().reset_stats();
-                shard.env.shared.scripts.reset_stats();
+                shard.env.shared.scripting.registry.reset_stats();
             })
             .await;
             reset.await;

@@ -252,8 +252,8 @@ fn node_info(
         memory: memory_info(env, used, reports, &status),
         persistence: PersistenceInfo {
             changes_since_last_save: total(|report| report.changes)
-                .saturating_sub(env.shared.saved_changes.load(Ordering::Relaxed)),
-            last_save_time: env.shared.last_save_s.load(Ordering::Relaxed),
+                .saturating_sub(env.shared.persistence.saved_changes.load(Ordering::Relaxed)),
+            last_save_time: env.shared.persistence.last_save_s.load(Ordering::Relaxed),
             snapshot: reports.iter().filter_map(|report| report.snapshot).reduce(SnapshotInfo::merge),
             last_snapshot_s: reports.iter().filter_map(|report| report.last_snapshot_s).max(),
         },
@@ -268,7 +268,7 @@ fn node_info(
             tracking_keys: total(|report| report.tracked_keys as u64),
             tracking_items: total(|report| report.tracked_items as u64),
             tracking_prefixes: prefixes as u64,
-            miss_ratio: env.shared.miss_ratio.estimate(),
+            miss_ratio: env.shared.memory.miss_ratio.estimate(),
             eviction_exceeded_ms: total(|report| report.above_limit_ms),
             defrag_ms: reports
                 .iter()
@@ -282,7 +282,7 @@ fn node_info(
         latency_percentiles: config.latency_tracking_info_percentiles.clone(),
         databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
         active_shards: env.shared.active_shards(),
-        poll_interval_us: env.shared.poll_interval_us.load(Ordering::Relaxed),
+        poll_interval_us: env.shared.shards.poll_interval_us.load(Ordering::Relaxed),
         balance: BalanceInfo {
             slot_map: env.slots.to_string(),
             ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
@@ -297,7 +297,7 @@ fn replication_info(env: &Env, status: Status) -> ReplicationInfo {
     let config: &Config = &env.config;
     let counts = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
     ReplicationInfo {
-        good_replicas: counts.then(|| env.shared.good_replicas.load(Ordering::Relaxed) as u64),
+        good_replicas: counts.then(|| env.shared.replication.good_replicas.load(Ordering::Relaxed) as u64),
         priority: config.replica_priority,
         read_only: config.replica_read_only,
         announced: config.replica_announced,
@@ -330,11 +330,11 @@ fn server_info(env: &Env, driver: DriverKind) -> ServerInfo {
         io_driver: driver.name(),
         process_id: std::process::id(),
         supervised: config.supervised.name().into(),
-        run_id: env.shared.run_id.clone(),
+        run_id: env.shared.process.run_id.clone(),
         tcp_port: config.main_port(),
         certificates: config.tls.as_ref().map(|tls| tls.certificates().clone()),
         time_us: now_us,
-        uptime_seconds: env.shared.started.elapsed().as_secs(),
+        uptime_seconds: env.shared.process.started.elapsed().as_secs(),
         hz,
         configured_hz: config.hz.into(),
         lru_clock: (now_us / 1_000_000) as u32 & 0x00ff_ffff,
@@ -367,9 +367,9 @@ fn memory_info(env: &Env, UsedMemory { used, data }: UsedMemory, reports: &[Repo
         used,
         rss,
         lua: reports.iter().map(|report| report.lua_bytes as u64).sum(),
-        scripts: env.shared.scripts.stats(),
+        scripts: env.shared.scripting.registry.stats(),
         peak: memory::peak_bytes() as u64,
-        startup: env.shared.startup_memory.load(Ordering::Relaxed) as u64,
+        startup: env.shared.memory.startup_bytes.load(Ordering::Relaxed) as u64,
         allocator_allocated: used,
         allocator_active: rss,
         allocator_resident: rss,

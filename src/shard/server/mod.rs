@@ -94,7 +94,7 @@ impl Shard {
             Server::Ping => self.answer(client, id, args, |shard, client, out| {
                 shard.env.check_can_persist()?;
                 if !client.session.modes.in_block {
-                    shard.env.shared.long_scripts.check_not_busy()?;
+                    shard.env.shared.scripting.long.check_not_busy()?;
                 }
                 session::ping(client, args, out)
             }),
@@ -134,7 +134,8 @@ impl Shard {
             Server::WaitAof => self.wait(io, client, id, args, replication::parse_wait_aof(&self.env, args)),
             Server::Time => self.answer(client, id, args, |_, client, out| session::time(client, out)),
             Server::LastSave => self.answer(client, id, args, |shard, client, out| {
-                Writer::new(out, client.session.proto).int(shard.env.shared.last_save_s.load(Ordering::Relaxed) as i64);
+                Writer::new(out, client.session.proto)
+                    .int(shard.env.shared.persistence.last_save_s.load(Ordering::Relaxed) as i64);
                 Ok(())
             }),
             Server::Lolwut => self.answer(client, id, args, |_, client, out| {

@@ -44,7 +44,7 @@ pub(super) async fn shutdown(call: Rc<TaskCall>) -> Result<Out, Error> {
 impl Shard {
     /// Starts an orderly stop of all executors.
     pub(crate) fn shut_down(&mut self, io: &mut ShardIo) {
-        if self.env.shared.stopping.swap(true, Ordering::SeqCst) {
+        if self.env.shared.process.stopping.swap(true, Ordering::SeqCst) {
             return;
         }
         let own = self.env.id;

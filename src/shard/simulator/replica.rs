@@ -19,7 +19,7 @@ fn replica() -> World {
 #[test]
 fn a_read_waits_for_the_stream_once() {
     let mut world = replica();
-    world.with(0, |shard, _| shard.env.shared.upstream_fd.store(0, Ordering::Relaxed));
+    world.with(0, |shard, _| shard.env.shared.replication.upstream_fd.store(0, Ordering::Relaxed));
     let reader = world.connect(0);
     world.send(reader, "GET k\nGET k");
     world.settle();
@@ -34,7 +34,7 @@ fn a_read_waits_for_the_stream_once() {
 #[test]
 fn a_read_is_not_released_with_an_earlier_one() {
     let mut world = replica();
-    world.with(0, |shard, _| shard.env.shared.upstream_fd.store(0, Ordering::Relaxed));
+    world.with(0, |shard, _| shard.env.shared.replication.upstream_fd.store(0, Ordering::Relaxed));
     let (first, second) = (world.connect(0), world.connect(0));
     for reader in [first, second] {
         world.send(reader, "GET k");

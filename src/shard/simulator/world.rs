@@ -86,7 +86,7 @@ impl World {
     pub(super) fn connect(&self, core: usize) -> Peer {
         self.with(core, |shard, io| {
             let socket = io.reserve();
-            let id = shard.env.shared.next_client_id.fetch_add(1, Ordering::Relaxed);
+            let id = shard.env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed);
             shard.env.shared.add_client(core);
             let mut client = Client::new(
                 id,
@@ -261,7 +261,7 @@ impl World {
                     self.with(core, |shard, _| shard.data.is_evicting() && !eviction::enforces_maxmemory(&shard.env));
             }
             // A slot move also sleeps between checks, so the node is not idle while one runs.
-            moved |= self.shared.moves_slots.load(Ordering::Relaxed);
+            moved |= self.shared.shards.moves_slots.load(Ordering::Relaxed);
             quiet = if moved { 0 } else { quiet + 1 };
             if quiet == QUIET_ROUNDS {
                 return;

@@ -202,7 +202,7 @@ impl Locks {
         claims: &Claims,
         job: Job,
     ) {
-        if claims.whole().is_some() && env.shared.long_scripts.is_any_blocking() {
+        if claims.whole().is_some() && env.shared.scripting.long.is_any_blocking() {
             self.deferred.push((claims.clone(), job));
         } else {
             self.acquire(gates, counters, claims, Waiter::Job(job));

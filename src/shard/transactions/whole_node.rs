@@ -88,7 +88,7 @@ impl WholeNodeQueue {
 }
 
 fn is_deferred(env: &Env, replication: &Replication, work: &Work) -> bool {
-    env.shared.long_scripts.is_any_blocking() && work.can_be_refused(replication)
+    env.shared.scripting.long.is_any_blocking() && work.can_be_refused(replication)
 }
 
 impl Shard {

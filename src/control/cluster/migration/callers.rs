@@ -145,7 +145,7 @@ impl Migrations {
         });
         let task = task.ok_or_else(|| Error::concat(&[b"ERR No slot migration task in progress: ", clipped(name)]))?;
         caller.reply(SNAPSHOT_ACCEPTED);
-        let libraries = env.shared.scripts.libraries();
+        let libraries = env.shared.scripting.registry.libraries();
         if libraries.codes().next().is_some() {
             let words: [&[u8]; 4] = [b"FUNCTION", b"RESTORE", &dump_libraries(&libraries), b"REPLACE"];
             write_command(&mut caller.link.unsent, words.len(), words.into_iter());

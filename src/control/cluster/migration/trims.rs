@@ -26,7 +26,7 @@ impl Trims {
 }
 
 fn key_counts(shared: &Shared) -> [u64; 2] {
-    [&shared.slot_keys_found, &shared.slot_keys_removed].map(|count| count.load(Ordering::Relaxed))
+    [&shared.counters.slot_keys_found, &shared.counters.slot_keys_removed].map(|count| count.load(Ordering::Relaxed))
 }
 
 impl Migrations {

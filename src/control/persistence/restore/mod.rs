@@ -485,7 +485,7 @@ impl ControlExecutor {
         }
         let logs = self.files.log.is_some() || self.env.config.appendonly || is_placed;
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
-            executor.env.shared.saved_changes.store(0, Ordering::Relaxed);
+            executor.env.shared.persistence.saved_changes.store(0, Ordering::Relaxed);
             if let Some(target) = target {
                 executor.change_role(io, Some(target), number);
             }

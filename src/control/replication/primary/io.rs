@@ -401,11 +401,11 @@ impl ControlExecutor {
             self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes() + self.migrations.received_bytes();
         self.primary.transit.set(stream_bytes);
         if stream_bytes > SMALL_BYTES || self.primary.machine.holds_writers() {
-            let wanted_bytes = self.env.shared.client_totals.wanted_bytes.load(Ordering::Relaxed);
+            let wanted_bytes = self.env.shared.clients.totals.wanted_bytes.load(Ordering::Relaxed);
             self.primary.machine.check_headroom(Headroom::now(), wanted_bytes, now_ms);
             self.regulate_writers(io);
         }
-        self.env.shared.replicas.store(self.primary.links.len(), Ordering::Relaxed);
+        self.env.shared.replication.replicas.store(self.primary.links.len(), Ordering::Relaxed);
         self.run_primary_actions(io);
         self.primary.flush_grants(io);
     }
@@ -436,7 +436,7 @@ impl ControlExecutor {
                     order_all(io, || Order::Wake);
                 }
             }
-            Action::GoodReplicas(count) => self.env.shared.good_replicas.store(count, Ordering::Relaxed),
+            Action::GoodReplicas(count) => self.env.shared.replication.good_replicas.store(count, Ordering::Relaxed),
             Action::Answer { who, acknowledged } => match self.primary.waiting.remove(&who) {
                 Some(WaitRequester::Client(who)) => {
                     io.post(who.shard, Message::order(Order::WaitEnded { who, acknowledged }));

@@ -367,7 +367,7 @@ impl ReplicaSide {
             return None;
         }
         let socket = self.connection.as_ref().filter(|_| up).map(|connection| connection.socket);
-        shared.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
+        shared.replication.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
         order_all(io, || Order::LinkIsUp(up));
         Some(up)
     }
@@ -384,7 +384,7 @@ impl ReplicaSide {
         };
         self.connection = Some(Connection {
             socket: self.links.open(io, target),
-            client_id: env.shared.next_client_id.fetch_add(1, Ordering::Relaxed),
+            client_id: env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed),
             connected_ms: clock::unix_ms(),
             receiving: None,
         });

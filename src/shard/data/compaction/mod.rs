@@ -137,7 +137,7 @@ impl Data {
     pub(super) fn maintain_memory(&mut self, env: &Env) {
         slab::collect();
         self.start_pass_if_due(env, CALM_READING_MS);
-        let releases = env.shared.memory_gauge.releases();
+        let releases = env.shared.memory.gauge.releases();
         if self.compaction.seen_releases != releases {
             memory::collect();
             resident::release_in_background();
@@ -154,7 +154,7 @@ impl Data {
     }
 
     fn start_pass_if_due(&mut self, env: &Env, max_reading_age_ms: u64) -> Reading {
-        let (gauge, compaction) = (&env.shared.memory_gauge, &mut self.compaction);
+        let (gauge, compaction) = (&env.shared.memory.gauge, &mut self.compaction);
         gauge.refresh(&compaction.settings, env.now_ms, max_reading_age_ms);
         let reading = gauge.reading();
         compaction.backoff.note_gap(reading);
@@ -172,7 +172,7 @@ impl Data {
 
     fn start_pass(&mut self, env: &Env, is_purge: bool) {
         let Some((core, tasks)) = env.executor() else { return };
-        let (reading, number) = (env.shared.memory_gauge.reading(), self.compaction.passes);
+        let (reading, number) = (env.shared.memory.gauge.reading(), self.compaction.passes);
         self.compaction.passes = number.wrapping_add(1);
         let skips_largest = !is_purge
             && self.compaction.settings.is_under_pressure(reading)
@@ -200,7 +200,7 @@ impl Data {
         pass.take_if(|pass| pass.is_complete);
         let pass = pass.as_mut()?;
         // As in Redis, the effort does not drop while the pass closes the gap.
-        pass.cpu_percent = pass.cpu_percent.max(settings.cpu_percent(env.shared.memory_gauge.reading())).max(1);
+        pass.cpu_percent = pass.cpu_percent.max(settings.cpu_percent(env.shared.memory.gauge.reading())).max(1);
         Some(spent * (100 - pass.cpu_percent) / pass.cpu_percent)
     }
 
@@ -224,7 +224,7 @@ impl Data {
             }
         }
         if pass.is_complete {
-            let reading = env.shared.memory_gauge.reading();
+            let reading = env.shared.memory.gauge.reading();
             let moved_bytes = pass.walk.moved_bytes() * env.shared.active_shards();
             let (visited_keys, moved_keys) = (pass.walk.visited_keys(), pass.walk.moved_keys());
             backoff.after_pass(reading, self.changes, Outcome { visited_keys, moved_keys, moved_bytes });
@@ -234,7 +234,7 @@ impl Data {
             memory::collect();
             resident::release_in_background();
             // The pass may have emptied pages of other threads, which only they can give up.
-            env.shared.memory_gauge.note_release();
+            env.shared.memory.gauge.note_release();
         }
         let spent = spent();
         count_step(counters, pass.walk.visited_keys() - visited_before, pass.walk.moved_keys() - moved_before, spent);

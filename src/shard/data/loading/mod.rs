@@ -196,7 +196,7 @@ impl Data {
 
 fn install_libraries(env: &Env, libraries: Libraries) {
     if env.id == LIBRARIES_SHARD {
-        env.shared.scripts.set_libraries(libraries);
+        env.shared.scripting.registry.set_libraries(libraries);
     }
 }
 

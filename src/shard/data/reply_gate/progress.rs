@@ -15,19 +15,19 @@ use crate::shard::{Env, Shared};
 impl Shared {
     /// Records that every batch numbered below `below` is on disk. Returns whether that is a change.
     pub(crate) fn set_on_disk(&self, below: u64) -> bool {
-        self.on_disk.swap(below, Ordering::SeqCst) != below
+        self.progress.on_disk.swap(below, Ordering::SeqCst) != below
     }
 
     /// Records that every batch numbered below `below` is on a majority of the group.
     pub(crate) fn set_committed(&self, below: u64) {
-        self.committed.store(below, Ordering::SeqCst);
+        self.progress.committed.store(below, Ordering::SeqCst);
     }
 
     /// Sets the end of the lease. A lease that is given up ends at this moment, so other members must learn of that
     /// only afterwards.
     pub(crate) fn set_lease(&self, until_ms: u64) {
-        let covered_us = self.lease_until_us.load(Ordering::SeqCst).min(clock::lease_us());
-        self.lease_until_us.store(until_ms.saturating_mul(1000).max(covered_us), Ordering::SeqCst);
+        let covered_us = self.progress.lease_until_us.load(Ordering::SeqCst).min(clock::lease_us());
+        self.progress.lease_until_us.store(until_ms.saturating_mul(1000).max(covered_us), Ordering::SeqCst);
     }
 
     /// Returns the shards that have asked to be notified of progress.
@@ -41,13 +41,13 @@ impl Env {
     /// Returns the number of the first write-log batch that is not durable.
     #[inline]
     pub(super) fn durable_below(&self) -> u64 {
-        let on_disk = self.shared.on_disk.load(Ordering::SeqCst);
-        if self.leads_group() { on_disk.min(self.shared.committed.load(Ordering::SeqCst)) } else { on_disk }
+        let on_disk = self.shared.progress.on_disk.load(Ordering::SeqCst);
+        if self.leads_group() { on_disk.min(self.shared.progress.committed.load(Ordering::SeqCst)) } else { on_disk }
     }
 
     /// Returns the serial number of a new unlogged write. The first is 1.
     pub(super) fn count_unlogged_write(&self) -> u64 {
-        self.shared.unlogged_writes.fetch_add(1, Ordering::SeqCst) + 1
+        self.shared.progress.unlogged_writes.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     pub(super) fn set_oldest_unlogged_write(&self, serial: Option<u64>) {
@@ -64,7 +64,7 @@ impl Env {
             // logged write that this output can reveal.
             below: if awaits_unlogged || hold.has(Hold::WRITES) { shared.sequencer.next() } else { 0 },
             at_us: if leads && hold.has(Hold::LEASE) { clock::lease_us() } else { 0 },
-            unlogged: if awaits_unlogged { shared.unlogged_writes.load(Ordering::SeqCst) } else { 0 },
+            unlogged: if awaits_unlogged { shared.progress.unlogged_writes.load(Ordering::SeqCst) } else { 0 },
         }
     }
 
@@ -79,7 +79,7 @@ impl Env {
             (release.unlogged, release.below) = (0, self.shared.sequencer.next());
         }
         (release.below == 0 || release.below <= self.durable_below())
-            && (release.at_us == 0 || release.at_us < self.shared.lease_until_us.load(Ordering::SeqCst))
+            && (release.at_us == 0 || release.at_us < self.shared.progress.lease_until_us.load(Ordering::SeqCst))
     }
 
     /// Returns whether `release` is reached. If not, this shard will be notified of the next progress.

@@ -46,7 +46,7 @@ pub(crate) enum DiskTrouble {
 
 impl DiskTrouble {
     fn of(shared: &Shared) -> Option<DiskTrouble> {
-        match shared.disk_trouble.load(Ordering::Relaxed) {
+        match shared.persistence.disk_trouble.load(Ordering::Relaxed) {
             0 => None,
             1 => Some(DiskTrouble::Snapshot),
             _ => Some(DiskTrouble::AppendOnly),
@@ -56,12 +56,12 @@ impl DiskTrouble {
 
 impl Shared {
     fn group_access(&self) -> Access {
-        Access::ALL[usize::from(self.group_access.load(Ordering::Relaxed))]
+        Access::ALL[usize::from(self.replication.group_access.load(Ordering::Relaxed))]
     }
 
     /// Publishes which data commands the group allows. The shards must then recompute their gates.
     pub(crate) fn set_group_access(&self, access: Access) {
-        self.group_access.store(access as u8, Ordering::Relaxed);
+        self.replication.group_access.store(access as u8, Ordering::Relaxed);
     }
 }
 
@@ -78,7 +78,7 @@ impl Env {
             || self.shared.group_access() != Access::Open
             || requires_replicas(&self.config)
             || DiskTrouble::of(&self.shared).is_some()
-            || self.shared.long_scripts.busy_kind().is_some()
+            || self.shared.scripting.long.busy_kind().is_some()
     }
 
     /// Checks that the node's state allows commands with the flags in `traits` to run or be queued. `in_script` is true
@@ -99,7 +99,7 @@ impl Env {
             // Skip this BUSY check for a script's commands. `Rules::check_call` does it for them, and exempts the busy
             // script itself.
             if !in_script {
-                self.shared.long_scripts.check_writes(self.role)?;
+                self.shared.scripting.long.check_writes(self.role)?;
             }
         }
         match self.role {
@@ -151,7 +151,7 @@ impl Env {
 
     fn has_good_replicas(&self) -> bool {
         let wanted = self.config.min_replicas_to_write as usize;
-        !requires_replicas(&self.config) || self.shared.good_replicas.load(Ordering::Relaxed) >= wanted
+        !requires_replicas(&self.config) || self.shared.replication.good_replicas.load(Ordering::Relaxed) >= wanted
     }
 }
 

@@ -12,7 +12,7 @@ use crate::tracking::{Messages, Place, Reason, Redirect, Text, Tracker, Value};
 impl Invalidator<'_> {
     /// Sends an invalidation to a client, or to the target of its redirection. A client of this shard gets it at once.
     pub(super) fn send_invalidation(&mut self, to: Tracker, reason: Reason, place: Place, text: &Text) {
-        let (to, reason, place) = match self.tracking.routes.get(&self.env.shared.routes, to) {
+        let (to, reason, place) = match self.tracking.routes.get(&self.env.shared.tracking.routes, to) {
             Some(route) if route.interest.wants(reason) => (route.target, Reason::Redirected(to), Place::First),
             Some(_) => return,
             None => (to, reason, place),

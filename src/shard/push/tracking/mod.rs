@@ -107,7 +107,7 @@ impl Tracking {
 
     /// Returns whether a write to this shard may have to be reported. Recorded reads outlive their clients.
     pub(crate) fn may_invalidate(&self, env: &Env) -> bool {
-        self.watches_keys() && env.shared.tracking_clients.load(Ordering::Relaxed) > 0
+        self.watches_keys() && env.shared.tracking.clients.load(Ordering::Relaxed) > 0
     }
 
     #[inline]
@@ -140,13 +140,13 @@ impl Tracking {
         let tracker = Tracker { shard: env.id, socket: client.socket };
         if client.tracking.is_none() {
             self.clients += 1;
-            env.shared.tracking_clients.fetch_add(1, Ordering::Relaxed);
+            env.shared.tracking.clients.fetch_add(1, Ordering::Relaxed);
         }
         if settings.mode == Mode::Broadcast {
             self.add_prefixes(tracker, &settings);
             post_notice_to_others(env, io, || Notice::TracksPrefixes(client.socket, settings.clone()));
         }
-        env.shared.routes.set(tracker, settings.route(tracker));
+        env.shared.tracking.routes.set(tracker, settings.route(tracker));
         client.tracks = settings.tracks_reads();
         client.tracking = Some(Box::new(settings));
     }
@@ -157,9 +157,9 @@ impl Tracking {
         let Some(settings) = client.tracking.take() else { return false };
         let tracker = Tracker { shard: env.id, socket: client.socket };
         client.tracks = false;
-        env.shared.routes.set(tracker, None);
+        env.shared.tracking.routes.set(tracker, None);
         self.clients -= 1;
-        env.shared.tracking_clients.fetch_sub(1, Ordering::Relaxed);
+        env.shared.tracking.clients.fetch_sub(1, Ordering::Relaxed);
         if settings.mode == Mode::Broadcast {
             self.remove_prefixes(tracker, &settings);
             post_notice_to_others(env, io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));
@@ -293,8 +293,11 @@ impl Invalidator<'_> {
         }
         // The table limit is divided among the active shards. During a slot move, each shard may use the whole limit,
         // because a shard receives the tracked keys of its new slots before the number of active shards drops.
-        let shares =
-            if self.env.shared.moves_slots.load(Ordering::Relaxed) { 1 } else { self.env.shared.active_shards() };
+        let shares = if self.env.shared.shards.moves_slots.load(Ordering::Relaxed) {
+            1
+        } else {
+            self.env.shared.active_shards()
+        };
         let limit = (limit / shares as u64).max(1) as usize;
         for _ in 0..max_keys {
             let tracking = &mut *self.tracking;

@@ -56,7 +56,7 @@ pub(super) fn report_broken_redirect(env: &Env, clients: &mut ClientTable, clien
     let Some(redirect) = client.tracking.as_mut().and_then(|settings| settings.redirect.as_mut()) else { return };
     redirect.target = None;
     let id = redirect.id as i64;
-    env.shared.routes.set(Tracker { shard: env.id, socket: client.socket }, None);
+    env.shared.tracking.routes.set(Tracker { shard: env.id, socket: client.socket }, None);
     if client.session.proto == Proto::Resp3 {
         push(env, clients, client, Place::Last, |out| {
             out.push(2);

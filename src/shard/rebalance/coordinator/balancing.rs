@@ -191,7 +191,7 @@ impl Driver {
     }
 
     fn now_ms(&self) -> u64 {
-        self.shared.started.elapsed().as_millis() as u64
+        self.shared.process.started.elapsed().as_millis() as u64
     }
 
     /// Measures the active shards, and also returns each one's CPU share. If `since` is `None`, only starts a new
@@ -232,7 +232,7 @@ impl Driver {
             && (!self.balancer.is_settled()
                 || self.gauge.age_ms().is_none_or(|age_ms| age_ms >= IDLE_CPU_CHECK_INTERVAL_MS))
         {
-            self.gauge.read(&self.shared.processors);
+            self.gauge.read(&self.shared.shards.processors);
         }
         self.gauge.available
     }
@@ -306,7 +306,7 @@ impl Driver {
         let slots = self.core.with(|shard, _| shard.env.slots.clone());
         let isolated = self.balancer.disturbing_slot(self.now_ms()).filter(|slot| slots.isolates(*slot));
         let avoided = isolated.map(|slot| slots.shard_of(slot));
-        self.shared.avoided.store(avoided.unwrap_or(usize::MAX), Ordering::Relaxed);
+        self.shared.shards.avoided.store(avoided.unwrap_or(usize::MAX), Ordering::Relaxed);
         avoided
     }
 

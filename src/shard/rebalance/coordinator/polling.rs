@@ -30,8 +30,8 @@ pub(super) struct PollingDriver {
 impl PollingDriver {
     pub(super) async fn round(&mut self, core: &Rc<Core<Shard>>, shared: &Shared) {
         let interval = self.next_interval(core, shared).await.unwrap_or_default().as_micros() as u64;
-        if shared.poll_interval_us.load(Ordering::Relaxed) != interval {
-            shared.poll_interval_us.store(interval, Ordering::Relaxed);
+        if shared.shards.poll_interval_us.load(Ordering::Relaxed) != interval {
+            shared.shards.poll_interval_us.store(interval, Ordering::Relaxed);
         }
     }
 
@@ -45,7 +45,7 @@ impl PollingDriver {
         let cpu_seconds = (cpu.sys_us + cpu.user_us) as f64 / 1e6;
         let (then, cpu_seconds_then) = self.last.replace((now, cpu_seconds))?;
         let (seconds, used_seconds) = ((now - then).as_secs_f64(), cpu_seconds - cpu_seconds_then);
-        let allowed_seconds = seconds * shared.processors.quota() as f64;
+        let allowed_seconds = seconds * shared.shards.processors.quota() as f64;
         let used = used_seconds / allowed_seconds;
         if !self.polling.needs_round(used) {
             return None;
@@ -63,7 +63,7 @@ impl PollingDriver {
 
 /// Returns `None` if the kernel reports no idle time.
 async fn measure(core: &Rc<Core<Shard>>, shared: &Shared) -> Option<Totals> {
-    let mut totals = Totals { commands: 0, sleeps: 0, idle_seconds: shared.processors.idle_seconds()? };
+    let mut totals = Totals { commands: 0, sleeps: 0, idle_seconds: shared.shards.processors.idle_seconds()? };
     let count = |id| ask(core, id, |shard, io| (shard.metrics.stats.counters.commands_processed, io.counters.parks));
     for answer in (0..shared.active_shards()).map(count).collect::<Vec<_>>() {
         let (commands, sleeps) = answer.await?;

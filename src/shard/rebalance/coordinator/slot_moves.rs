@@ -120,12 +120,12 @@ pub(crate) async fn set_active_shards(core: &Rc<Core<Shard>>, active: usize) {
     if active > shared.active_shards() {
         dormancy::revive(core, active).await;
     }
-    shared.active.store(active, Ordering::Relaxed);
+    shared.shards.active.store(active, Ordering::Relaxed);
 }
 
 /// Runs `steps`, unless another move is in progress.
 async fn run_exclusively(core: &Rc<Core<Shard>>, steps: impl Future<Output = Outcome>) -> Outcome {
-    let flag = |to: bool| core.with(|shard, _| shard.env.shared.moves_slots.swap(to, Ordering::AcqRel));
+    let flag = |to: bool| core.with(|shard, _| shard.env.shared.shards.moves_slots.swap(to, Ordering::AcqRel));
     if flag(true) {
         return Err(MOVE_IN_PROGRESS_ERROR);
     }
