@@ -7,11 +7,11 @@ REDIS_SERVER, VALKEY_SERVER and REDIS_BENCHMARK name programs that are not on th
 """
 
 import argparse
-import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from harness.cache.common import verdict
 from harness.cache.compression import compression
 from harness.cache.container import container
 from harness.cache.evicting import evicting
@@ -19,12 +19,11 @@ from harness.cache.hits import hits
 from harness.cache.latency import latency
 from harness.cache.memory import overhead, resident
 from harness.cache.value_types import TYPES, types
-from harness.programs import BenchError, Program, parse_build
+from harness.programs import Program, parse_build, run_script
+from harness.tables import Row
 from scaling import positive
 
-from group import ReplyError
-
-Scenario = Callable[[Program, argparse.Namespace], bool]
+Scenario = Callable[[Program, argparse.Namespace], list[Row]]
 # The function that parses an option, and its default.
 Option = tuple[Callable[[str], object], str]
 POLICY = "allkeys-adaptive"
@@ -38,7 +37,7 @@ def names(text: str) -> list[str]:
     return text.split(",")
 
 
-def parse_arguments() -> argparse.Namespace:
+def parse_arguments(words: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("build", metavar="BUILD")
     scenarios = parser.add_subparsers(required=True, metavar="SCENARIO")
@@ -66,16 +65,14 @@ def parse_arguments() -> argparse.Namespace:
     sizes = {"maxmemory": (str, "64mb"), "policy": (str, POLICY)}
     add(compression, keys=(positive, "100000"), shards=(int, "0"), rounds=(positive, "21"), **sizes)
     add(latency, keys=(positive, "3000000"), shards=(numbers, "1,2"), rounds=(positive, "3"))
-    return parser.parse_args()
+    return parser.parse_args(words)
+
+
+def main() -> None:
+    arguments = parse_arguments(sys.argv[1:])
+    rows = arguments.scenario(parse_build("Basalt", arguments.build), arguments)
+    sys.exit(1 if any(verdict(False) in row.values() for row in rows) else 0)
 
 
 if __name__ == "__main__":
-    # Unwind on SIGTERM too, so that a container is removed.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        arguments = parse_arguments()
-        sys.exit(0 if arguments.scenario(parse_build("Basalt", arguments.build), arguments) else 1)
-    except TimeoutError as error:
-        sys.exit(f"error: timed out: {error}")
-    except (BenchError, ReplyError, ConnectionError) as error:
-        sys.exit(f"error: {error}")
+    run_script(main)

@@ -15,7 +15,9 @@ import subprocess
 import time
 from statistics import median, quantiles
 
-PORTS = itertools.cycle(range(7390, 7398))
+from harness.programs import CPUS, Kind, Program
+from harness.servers import Setup, start_empty
+
 CORE_PORT = 7398
 # A virtual machine changes its speed within seconds, so nodes that are compared run side by side and get their load in turns of this length.
 TURN_S = 0.3
@@ -35,12 +37,8 @@ def cpu_seconds(process):
 class Node:
     def __init__(self, process, port):
         self.process, self.port = process, port
-        while True:
-            assert process.poll() is None, "the node has ended"
-            with contextlib.suppress(ConnectionError):
-                self.stream = socket.create_connection(("127.0.0.1", self.port)).makefile("rwb")
-                self.ask("ping")
-                return
+        self.stream = socket.create_connection(("127.0.0.1", self.port)).makefile("rwb")
+        self.ask("ping")
 
     def ask(self, line):
         self.stream.write(line.encode() + b"\r\n")
@@ -81,9 +79,9 @@ def running(words, **options):
 
 @contextlib.contextmanager
 def start(options, binary=None):
-    port = next(PORTS)
-    with running([binary or args.binary, "--save", "", *f"--port {port} --enable-debug-command yes {options}".split()]) as process:
-        node = Node(process, port)
+    setup = Setup(Program("the node", Kind.REDIS if binary else Kind.BASALT, binary or args.binary))
+    with start_empty(setup, CPUS, "--enable-debug-command", "yes", *options.split()) as server:
+        node = Node(server, server.port)
         node.ask("""eval "for n = 0, 99999 do redis.call('set', ('key:%012d'):format(n), ('x'):rep(64)) end" 0""")
         for n in range(64):
             node.ask(f"setrange big:{n:012} 200000 x")

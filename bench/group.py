@@ -6,79 +6,75 @@
     bench/group.py BINARY reads      GET on the primary beside a plain node, and beside BASELINE if that is set
     bench/group.py BINARY steady     counts the failovers under a steady load
 
-It runs in a network namespace of its own, and needs unshare, ip and nft, and root or user namespaces.
+It runs in a network namespace of its own, and needs ip and nft, and root or user namespaces.
 MEMTIER and REDIS_SERVER name memtier_benchmark and the Redis to compare with.
 """
 
 import argparse
 import json
 import os
-import socket
+import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
-import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+
+from harness.loads import Generator
+from harness.programs import (
+    CPUS,
+    Kind,
+    MissingError,
+    Program,
+    ReplyError,
+    forked,
+    isolate_network,
+    parse_build,
+    require_peer,
+    run_script,
+)
+from harness.servers import KEYS, Connection, Server, Setup, start_empty, until
+from harness.tables import Row, print_table
 
 PORT = 6379
 SENTINEL_PORT = PORT + 20000
-KEYS = 100_000
-
-
-class ReplyError(Exception):
-    pass
+TURN_SECONDS = 1
 
 
 def ask(host: str, *words: object, port: int = PORT, timeout: float = 2) -> str:
     """Sends one command on a new connection. Returns a simple reply, or the first string of a longer one."""
-    with socket.create_connection((host, port), timeout, ("127.0.0.1", 0)) as link, link.makefile("rb") as replies:
-        link.sendall(" ".join(map(str, words)).encode() + b"\r\n")
-        line = replies.readline().decode().rstrip()
-        if line[:1] == "*" and line != "*-1":
-            line = replies.readline().decode().rstrip()
-        if line[:1] in ("", "-") or line[1:] == "-1":
-            raise ReplyError(line)
-        return replies.read(int(line[1:])).decode() if line[0] == "$" else line[1:]
+    with closing(Connection(port, host, timeout)) as link:
+        return link.ask(*words)[0]
 
 
 def info(host: str) -> dict[str, str]:
-    return dict(line.split(":", 1) for line in ask(host, "info").splitlines() if ":" in line)
-
-
-def until(what: str, holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 30
-    while time.monotonic() < deadline:
-        with suppress(OSError, ReplyError):
-            if holds():
-                return
-        time.sleep(0.002)
-    raise TimeoutError(what)
+    with closing(Connection(PORT, host, timeout=2)) as link:
+        return link.info()
 
 
 class Servers:
-    """Processes that listen on 127.0.NET.1 and up."""
+    """Servers that listen on 127.0.NET.1 and up, and keep their files and options when they restart."""
 
-    def __init__(self, binary: str, net: int, count: int, folder: Path) -> None:
-        self.binary, self.folder = binary, folder
+    def __init__(self, program: Program, net: int, count: int, folder: Path) -> None:
+        self.program, self.folder = program, folder
         self.hosts = [f"127.0.{net}.{number}" for number in range(1, count + 1)]
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.running: dict[str, tuple[Server, ExitStack]] = {}
         self.options: dict[str, list[str]] = {}
 
     def start(self, host: str, *options: str) -> None:
-        (self.folder / host).mkdir(exist_ok=True)
-        own = ["--bind", host, "--bind-source-addr", host, "--dir", str(self.folder / host), "--logfile", "log"]
-        chosen = self.options.setdefault(host, list(options))
-        self.processes[host] = subprocess.Popen([self.binary, *own, "--save", "", "--protected-mode", "no", *chosen])
-        until("a server starts", lambda: bool(info(host)))
+        folder, stack = self.folder / host, ExitStack()
+        folder.mkdir(exist_ok=True)
+        chosen = self.options.setdefault(host, ["--bind-source-addr", host, "--protected-mode", "no", *options])
+        server = start_empty(Setup(self.program, host=host), CPUS, *chosen, port=PORT, folder=str(folder))
+        self.running[host] = stack.enter_context(server), stack
 
     def kill(self, host: str) -> None:
-        self.processes[host].kill()
-        self.processes.pop(host).wait()
+        _, stack = self.running.pop(host)
+        stack.close()
 
     def primary(self) -> str:
         return next(host for host in self.hosts if info(host)["role"] == "master")
@@ -87,24 +83,23 @@ class Servers:
         until("the group is whole", lambda: all(info(host)["group_voters_up"] == "3" for host in self.hosts))
 
     def cpu_seconds(self) -> float:
-        stats = (path for p in self.processes.values() for path in Path(f"/proc/{p.pid}/task").glob("*/schedstat"))
-        return sum(int(path.read_text().split()[0]) for path in stats) / 1e9
+        return sum(server.usage().cpu_ns() for server, _ in self.running.values()) / 1e9
 
 
 @contextmanager
-def servers(binary: str, net: int, count: int) -> Iterator[Servers]:
+def servers(program: Program, net: int, count: int) -> Iterator[Servers]:
     with tempfile.TemporaryDirectory(prefix="bench-group-") as folder:
-        running = Servers(binary, net, count, Path(folder))
+        nodes = Servers(program, net, count, Path(folder))
         try:
-            yield running
+            yield nodes
         finally:
-            for host in list(running.processes):
-                running.kill(host)
+            for host in list(nodes.running):
+                nodes.kill(host)
 
 
 @contextmanager
-def group(binary: str, net: int, *options: str) -> Iterator[Servers]:
-    with servers(binary, net, 3) as members:
+def group(program: Program, net: int, *options: str) -> Iterator[Servers]:
+    with servers(program, net, 3) as members:
         for host in members.hosts:
             members.start(host, "--group", "g", *(f"{member}:{PORT}" for member in members.hosts), *options)
         members.await_group()
@@ -112,8 +107,8 @@ def group(binary: str, net: int, *options: str) -> Iterator[Servers]:
 
 
 @contextmanager
-def replicated(binary: str, net: int, replicas: int) -> Iterator[Servers]:
-    with servers(binary, net, 1 + replicas) as nodes:
+def replicated(program: Program, net: int, replicas: int) -> Iterator[Servers]:
+    with servers(program, net, 1 + replicas) as nodes:
         nodes.start(nodes.hosts[0], "--repl-diskless-sync-delay", "0")
         for host in nodes.hosts[1:]:
             nodes.start(host, "--replicaof", nodes.hosts[0], str(PORT))
@@ -123,7 +118,7 @@ def replicated(binary: str, net: int, replicas: int) -> Iterator[Servers]:
 
 def memtier(host: str, seconds: int, *options: str) -> dict[str, dict[str, float]]:
     with tempfile.NamedTemporaryFile() as results:
-        program = os.environ.get("MEMTIER", "memtier_benchmark")
+        program = Generator.MEMTIER.require()
         load = ["-t", "1", "-c", "50", "-d", "64", "--key-maximum", str(KEYS), "--distinct-client-seed"]
         command = [program, "-s", host, *load, f"--test-time={seconds}", f"--json-out-file={results.name}", *options]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -138,28 +133,36 @@ class Contender:
     options: list[str]
 
 
-def compare(title: str, kind: str, contenders: list[Contender], rounds: int) -> None:
-    """Loads the contenders in turns of one second, and prints the medians."""
+def compare(title: str, kind: str, contenders: list[Contender], rounds: int) -> list[Row]:
+    """Loads the contenders in turns, and returns the medians."""
     rates: dict[str, list[float]] = {contender.name: [] for contender in contenders}
     costs: dict[str, list[float]] = {contender.name: [] for contender in contenders}
     for turn in range(rounds):
         for contender in contenders[:: -1 if turn % 2 else 1]:
             before = contender.nodes.cpu_seconds()
-            totals = memtier(contender.nodes.primary(), 1, *contender.options)[kind]
-            rates[contender.name].append(totals["Ops/sec"])
+            totals = memtier(contender.nodes.primary(), TURN_SECONDS, *contender.options)[kind]
+            # memtier's own rate is unusable here: it averages its clients' clocks with an error of up to a second.
+            rates[contender.name].append(totals["Count"] / TURN_SECONDS)
             costs[contender.name].append((contender.nodes.cpu_seconds() - before) / totals["Count"] * 1e6)
     first = rates[contenders[0].name]
-    for name, own in rates.items():
-        ratio = statistics.median(ours / theirs for ours, theirs in zip(first, own, strict=True))
-        rate, cost = statistics.median(own) / 1000, statistics.median(costs[name])
-        print(f"{title:17} {name:18} {rate:6.0f} k/s {cost:6.2f} CPU µs per request; the first has {ratio:.2f} of this")
+    return [
+        {
+            "load": title,
+            "servers": name,
+            "thousand/s": f"{statistics.median(own) / 1000:.0f}",
+            "CPU µs": f"{statistics.median(costs[name]):.2f}",
+            "the first's rate to this": f"{statistics.median(a / b for a, b in zip(first, own, strict=True)):.2f}",
+        }
+        for name, own in rates.items()
+    ]
 
 
-def writes(binary: str, rounds: int) -> None:
+def writes(program: Program, rounds: int) -> list[Row]:
+    rows = []
     with ExitStack() as stack:
-        quorum = stack.enter_context(group(binary, 1))
-        unconfirmed = stack.enter_context(group(binary, 2, "--durability", "async"))
-        redis = stack.enter_context(replicated(os.environ.get("REDIS_SERVER", "redis-server"), 3, 2))
+        quorum = stack.enter_context(group(program, 1))
+        unconfirmed = stack.enter_context(group(program, 2, "--durability", "async"))
+        redis = stack.enter_context(replicated(require_peer(Kind.REDIS), 3, 2))
         for depth in 1, 16:
             plain = ["--ratio=1:0", f"--pipeline={depth}"]
             # memtier sends a WAIT once the number of SETs exceeds the ratio, so that is a half less than the depth.
@@ -172,28 +175,32 @@ def writes(binary: str, rounds: int) -> None:
             if depth == 1:
                 # Only at this depth can memtier wait for all replies of a pipeline before it sends the WAIT.
                 contenders.append(Contender("Redis, WAIT after", redis, [*waits, "--pipeline=1"]))
-            compare(f"SET, pipeline {depth}", "Sets", contenders, rounds)
+            rows += compare(f"SET, pipeline {depth}", "Sets", contenders, rounds)
+    return rows
 
 
-def reads(binary: str, rounds: int) -> None:
+def reads(program: Program, rounds: int) -> list[Row]:
+    rows = []
     with ExitStack() as stack:
-        nodes = {"primary of a group": stack.enter_context(group(binary, 1))}
-        nodes["plain node"] = stack.enter_context(replicated(binary, 2, 0))
+        nodes = {"primary of a group": stack.enter_context(group(program, 1))}
+        nodes["plain node"] = stack.enter_context(replicated(program, 2, 0))
         if "BASELINE" in os.environ:
-            nodes["baseline"] = stack.enter_context(replicated(os.environ["BASELINE"], 3, 0))
+            nodes["baseline"] = stack.enter_context(replicated(parse_build("baseline", os.environ["BASELINE"]), 3, 0))
         for running in nodes.values():
             memtier(running.primary(), 1, "--ratio=1:0", "--pipeline=16", "--key-pattern=P:P")
         for depth in 1, 16:
             load = ["--ratio=0:1", f"--pipeline={depth}"]
-            compare(f"GET, pipeline {depth}", "Gets", [Contender(*pair, load) for pair in nodes.items()], rounds)
+            contenders = [Contender(*pair, load) for pair in nodes.items()]
+            rows += compare(f"GET, pipeline {depth}", "Gets", contenders, rounds)
+    return rows
 
 
-def steady(binary: str, seconds: int) -> None:
-    with group(binary, 1) as members:
+def steady(program: Program, seconds: int) -> list[Row]:
+    with group(program, 1) as members:
         before = int(info(members.hosts[0])["group_epoch"])
         totals = memtier(members.primary(), seconds, "--ratio=1:1", "--pipeline=16")["Totals"]
         failovers = int(info(members.hosts[0])["group_epoch"]) - before
-        print(f"{seconds} s at {totals['Ops/sec'] / 1000:.0f} k/s: {failovers} failovers")
+    return [{"seconds": str(seconds), "thousand/s": f"{totals['Ops/sec'] / 1000:.0f}", "failovers": str(failovers)}]
 
 
 def nft(rules: str) -> None:
@@ -225,26 +232,30 @@ def time_failover(members: Servers, fault: str) -> float:
     return seconds
 
 
-def failover(binary: str, rounds: int) -> None:
+def keep_writing(host: str) -> None:
+    while True:
+        time.sleep(0.005)
+        with suppress(OSError, ReplyError):
+            ask(host, "incr", "counter", timeout=0.2)
+
+
+def failover(program: Program, rounds: int) -> list[Row]:
+    if not shutil.which("nft"):
+        raise MissingError("nft is not on the path")
     nft("add table ip t\nadd chain ip t c { type filter hook input priority 0; }\n")
-    with group(binary, 1) as members:
-        stop = threading.Event()
-
-        def keep_writing(host: str) -> None:
-            while not stop.wait(0.005):
-                with suppress(OSError, ReplyError):
-                    ask(host, "incr", "counter", timeout=0.2)
-
+    rows = []
+    with group(program, 1) as members, ExitStack() as writers:
         for host in members.hosts:
-            threading.Thread(target=keep_writing, args=(host,), daemon=True).start()
-        for fault in "kill -9", "partition", "planned":
+            writers.enter_context(forked(partial(keep_writing, host)))
+        for fault in "kill -9", "partition", "FAILOVER":
             times = []
             for turn in range(rounds):
                 # Vary the moment of the fault between two beacons.
                 time.sleep(0.2 + turn * 0.007 % 0.05)
                 times.append(time_failover(members, fault) * 1000)
-            print(f"{fault:10} median {statistics.median(times):5.0f} ms, worst {max(times):5.0f} ms of {rounds}")
-        stop.set()
+            middle, worst = statistics.median(times), max(times)
+            rows.append({"event": fault, "median, ms": f"{middle:.0f}", "worst, ms": f"{worst:.0f}"})
+    return rows
 
 
 def main() -> None:
@@ -254,13 +265,10 @@ def main() -> None:
     parser.add_argument("scenario", choices=scenarios)
     parser.add_argument("--rounds", type=int, help="the number of rounds, or for steady the seconds")
     arguments = parser.parse_args()
-    if os.environ.get("BENCH_GROUP_PID") != str(os.getpid()):
-        os.environ["BENCH_GROUP_PID"] = str(os.getpid())
-        os.execvp("unshare", ["unshare", "-n" if os.geteuid() == 0 else "-rn", sys.executable, *sys.argv])
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    isolate_network()
     measure, rounds = scenarios[arguments.scenario]
-    measure(arguments.binary, arguments.rounds or rounds)
+    print_table(arguments.scenario, measure(parse_build("Basalt", arguments.binary), arguments.rounds or rounds))
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

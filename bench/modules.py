@@ -11,8 +11,6 @@ import json
 import multiprocessing
 import os
 import random
-import signal
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -24,13 +22,11 @@ from statistics import median
 
 from harness.comparisons import ratio
 from harness.loads import Load
-from harness.programs import BenchError, Kind, Program, divide_cpus, find, parse_build
-from harness.servers import HOST, Connection, Server, Setup, encode, free_port, start_empty
-from harness.tables import print_table
+from harness.programs import BenchError, Kind, Program, divide_cpus, find, parse_build, run_script
+from harness.servers import HOST, KEYS, Connection, Server, Setup, encode, free_port, start_empty, until
+from harness.tables import Row, print_table
 from harness.turns import PROBE_PAUSE_SECONDS, Bench, Options, Turn
 from scaling import SHARED_TURN_SECONDS, positive
-
-from group import KEYS, ReplyError, until
 
 # Random items repeat so rarely that nearly every BF.ADD sets bits.
 NEW_ITEM = "__rand_int__:__rand_int__"
@@ -113,10 +109,9 @@ class Run:
         return stack.enter_context(start_empty(setup, self.options.placement.servers, *options))
 
 
-def commands(run: Run) -> None:
+def commands(run: Run) -> list[Row]:
     """CPU time and throughput of JSON.GET and JSON.SET of one field, BF.ADD, BF.EXISTS and HGET"""
-    if not HGET.generator.path():
-        raise BenchError("redis-benchmark is not on the path and REDIS_BENCHMARK is not set")
+    HGET.generator.require()
     with ExitStack() as stack:
         bench = Bench(replace(run.options, rounds=1), stack)
         for server in map(bench.server, run.setups):
@@ -144,10 +139,10 @@ def commands(run: Run) -> None:
         for load, by_server in zip(LOADS, results, strict=True)
         for series, hget in zip(by_server, results[0], strict=True)
     ]
-    print_table(f"Commands, medians of {run.options.rounds} rounds", rows)
+    return print_table(f"Commands, medians of {run.options.rounds} rounds", rows)
 
 
-def memory(run: Run) -> None:
+def memory(run: Run) -> list[Row]:
     """memory per typical 1 KB document, including its key, against its compact text"""
     text = sum(len(typical_document(n)) for n in range(KEYS)) / KEYS
     rows = []
@@ -167,7 +162,7 @@ def memory(run: Run) -> None:
                 "RSS to text": f"{resident / text:.2f}",
             }
         )
-    print_table(f"Memory per document with {text:.0f} bytes of text", rows)
+    return print_table(f"Memory per document with {text:.0f} bytes of text", rows)
 
 
 Store = Callable[[Connection], object]
@@ -304,7 +299,7 @@ def migrated(run: Run, stack: ExitStack) -> tuple[Server, Callable[[], None]]:
     return source, action
 
 
-def waits(run: Run) -> None:
+def waits(run: Run) -> list[Row]:
     """the longest wait of another client while a large value is deleted, saved, replicated or migrated"""
     actions: dict[str, Prepare] = {
         "idle": idle,
@@ -328,7 +323,7 @@ def waits(run: Run) -> None:
                         action()
         cells = {title: f"{median(each) * 1000:.1f} ({max(each) * 1000:.1f})" for title, each in longest.items()}
         rows.append({"value": name, **cells})
-    print_table(f"Longest wait in ms beside {run.megabytes} MB, median (worst) of {run.wait_rounds} rounds", rows)
+    return print_table(f"Longest wait in ms beside {run.megabytes} MB, median (worst) of {run.wait_rounds} rounds", rows)
 
 
 SCENARIOS = {scenario.__name__: scenario for scenario in (commands, memory, waits)}
@@ -338,7 +333,6 @@ def find_redis() -> Program | None:
     path = find("REDIS_SERVER", "redis-server")
     modules = [os.environ.get(variable) for variable in ("REJSON_MODULE", "REDISBLOOM_MODULE")]
     if not path or not all(modules):
-        print("- Not measured: Redis (it needs REDIS_SERVER, REJSON_MODULE and REDISBLOOM_MODULE)")
         return None
     options = tuple(word for module in modules if module for word in ("--loadmodule", os.path.abspath(module)))
     return Program("Redis", Kind.REDIS, path, options=options)
@@ -363,8 +357,9 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     arguments = parse_arguments()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     basalt, redis = parse_build("Basalt", arguments.build), find_redis()
+    if not redis:
+        print("- Not measured: Redis (it needs REDIS_SERVER, REJSON_MODULE and REDISBLOOM_MODULE)")
     options = Options(
         builds=[basalt],
         peers=[redis] if redis else [],
@@ -385,9 +380,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except TimeoutError as error:
-        sys.exit(f"error: timed out waiting until: {error}")
-    except (BenchError, ReplyError, ConnectionError) as error:
-        sys.exit(f"error: {error}")
+    run_script(main)

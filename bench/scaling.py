@@ -12,22 +12,18 @@ import argparse
 import os
 import platform
 import re
-import resource
-import signal
-import sys
 from contextlib import ExitStack
 from dataclasses import replace
 
 from harness.ceilings import serial
 from harness.comparisons import always, defaults, latency, loads, shards
-from harness.programs import BenchError, Placement, divide_cpus, find_peers, parse_build
+from harness.programs import CPUS, Placement, divide_cpus, find_peers, parse_build, run_script
 from harness.turns import Bench, Options
-
-from group import ReplyError
 
 SCENARIOS = {scenario.__name__: scenario for scenario in (shards, loads, always, defaults, latency, serial)}
 # From this many CPUs on, the load gets half of them.
 LARGE_MACHINE_CPUS = 8
+LOAD_CPUS = len(CPUS) // 2 if len(CPUS) >= LARGE_MACHINE_CPUS else 0
 SHARED_SHARD_COUNTS = [1, 2, 4, 8, 16]
 # A small virtual machine changes its speed within seconds. On a large machine, many threads need longer to start.
 SHARED_TURN_SECONDS = 0.12
@@ -86,9 +82,7 @@ def default_shard_counts(placement: Placement) -> list[int]:
 
 
 def choose_options(arguments: argparse.Namespace) -> Options:
-    cpus = len(os.sched_getaffinity(0))
-    load_cpus = cpus // 2 if cpus >= LARGE_MACHINE_CPUS else 0
-    placement = divide_cpus(load_cpus if arguments.load_cpus is None else arguments.load_cpus)
+    placement = divide_cpus(LOAD_CPUS if arguments.load_cpus is None else arguments.load_cpus)
     builds = [parse_build("Basalt", arguments.build)]
     builds += [parse_build(f"Basalt #{number}", text) for number, text in enumerate(arguments.also, 2)]
     return Options(
@@ -116,9 +110,6 @@ def print_conditions(options: Options) -> None:
 
 def main() -> None:
     arguments = parse_arguments()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
     options = choose_options(arguments)
     os.sched_setaffinity(0, options.placement.load)
     print_conditions(options)
@@ -137,9 +128,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except TimeoutError as error:
-        sys.exit(f"error: timed out waiting until: {error}")
-    except (BenchError, ReplyError, ConnectionError) as error:
-        sys.exit(f"error: {error}")
+    run_script(main)

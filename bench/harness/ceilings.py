@@ -7,7 +7,7 @@ from statistics import linear_regression
 
 from .loads import DBSIZE, MSET_8, MULTI, PUBLISH, SET, Load
 from .servers import Setup
-from .tables import print_table
+from .tables import Row, print_table
 from .turns import Bench, Figure, Series, Turn
 
 CORE_COUNTS = 16, 64
@@ -44,24 +44,33 @@ FILE: dict[str, Figure] = {
 
 def serial(bench: Bench) -> None:
     """the cost of what is serial, and the ceilings that follow for 16 and 64 cores"""
-    options = bench.options
+    serial_stages(bench)
+    shard_visits(bench)
+
+
+def serial_stages(bench: Bench) -> list[Row]:
+    options, rows = bench.options, []
     replicated = [Setup(build, SHARDS, has_replica=True) for build in options.builds]
     for load, stages in (SET, REPLICATION), (MSET_8, REPLICATION | APPLIER), (MULTI, REPLICATION | APPLIER):
-        measure_stages(bench, replace(load, name=f"{load.name} with one replica"), replicated, stages)
+        rows += measure_stages(bench, replace(load, name=f"{load.name} with one replica"), replicated, stages)
     appending = [Setup(build, SHARDS, appendfsync="everysec") for build in options.builds]
-    measure_stages(bench, replace(SET, name="SET with appendfsync everysec"), appending, FILE)
-    subscribers = max(options.shard_counts)
-    for load in DBSIZE, replace(PUBLISH, name=f"PUBLISH to {subscribers} subscribers", subscribers=subscribers):
-        measure_visits(bench, load)
+    return rows + measure_stages(bench, replace(SET, name="SET with appendfsync everysec"), appending, FILE)
 
 
-def measure_stages(bench: Bench, load: Load, setups: list[Setup], stages: dict[str, Figure]) -> None:
+def shard_visits(bench: Bench) -> list[Row]:
+    subscribers = max(bench.options.shard_counts)
+    publish = replace(PUBLISH, name=f"PUBLISH to {subscribers} subscribers", subscribers=subscribers)
+    return measure_visits(bench, DBSIZE) + measure_visits(bench, publish)
+
+
+def measure_stages(bench: Bench, load: Load, setups: list[Setup], stages: dict[str, Figure]) -> list[Row]:
     results = bench.measure(load, setups)
     rows = [stage_row(series, name, figure) for name, figure in stages.items() for series in results]
     print_table(f"Serial stages of {load.title}", rows)
+    return [{"load": load.title} | row for row in rows]
 
 
-def stage_row(series: Series, name: str, figure: Figure) -> dict[str, str]:
+def stage_row(series: Series, name: str, figure: Figure) -> Row:
     """A stage on one thread serves at most one request per its CPU time, however many shards feed it."""
     stage_us, shards_us = series.median(figure), series.median(lambda turn: turn.cpu_us(SHARD))
     row = {
@@ -75,7 +84,7 @@ def stage_row(series: Series, name: str, figure: Figure) -> dict[str, str]:
     return row | {f"{cores} cores, million/s": f"{1 / max(stage_us, shards_us / cores):.2f}" for cores in CORE_COUNTS}
 
 
-def measure_visits(bench: Bench, load: Load) -> None:
+def measure_visits(bench: Bench, load: Load) -> list[Row]:
     """Measures a command that visits every shard, and extends the line through its costs to larger machines."""
     options = bench.options
     results = bench.measure(load, [Setup(build, shards) for build in options.builds for shards in options.shard_counts])
@@ -91,9 +100,10 @@ def measure_visits(bench: Bench, load: Load) -> None:
                     name = f"{build.name}, {cores} shards, extrapolated"
                     rows.append(visit_row(name, cores, fixed + per_shard * cores))
     print_table(f"{load.title}, by shards", rows)
+    return [{"load": load.title} | row for row in rows]
 
 
-def visit_row(name: str, shards: int, cpu_us: float) -> dict[str, str]:
+def visit_row(name: str, shards: int, cpu_us: float) -> Row:
     return {
         "server": name,
         "CPU µs": f"{cpu_us:.2f}",

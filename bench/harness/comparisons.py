@@ -3,13 +3,14 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from .loads import EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, SINGLE_SET, Load
+from .loads import EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, REPLICATED_SET, SYNCED_SET, Load
 from .programs import Kind
 from .servers import Setup
-from .tables import print_table
+from .tables import Row, print_table
 from .turns import Bench, Figure, Options, Series, Turn
 
 REDIS_AND_VALKEY = Kind.REDIS, Kind.VALKEY
+MULTI_KEY_LOADS = MGET_8, MGET_100, MSET_8, EVAL, MULTI
 
 
 def builds(options: Options, *shard_counts: int) -> list[Setup]:
@@ -57,17 +58,17 @@ def compare(bench: Bench, load: Load, setups: Sequence[Setup]) -> None:
 def loads(bench: Bench) -> None:
     """CPU time per request of seven common loads, by default and with two shards"""
     setups = builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY)
-    for load in GET, MGET_8, MGET_100, MSET_8, EVAL, MULTI:
+    for load in GET, *MULTI_KEY_LOADS:
         compare(bench, load, setups + peers(bench.options, Kind.POGOCACHE))
     replicated = [replace(setup, has_replica=True) for setup in setups]
-    compare(bench, replace(SINGLE_SET, name="SET with one replica"), replicated)
+    compare(bench, REPLICATED_SET, replicated)
 
 
 def always(bench: Bench) -> None:
     """throughput with `appendfsync always`"""
     setups = builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY)
     synced = [replace(setup, appendfsync="always") for setup in setups]
-    compare(bench, replace(SINGLE_SET, name="SET with appendfsync always"), synced)
+    compare(bench, SYNCED_SET, synced)
 
 
 def defaults(bench: Bench) -> None:
@@ -78,22 +79,17 @@ def defaults(bench: Bench) -> None:
 
 def latency(bench: Bench) -> None:
     """p50 and p99 of one client's GETs beside each multi-key load"""
-
-    def percentile_ms(series: Series, percent: int) -> float:
-        probes = sorted(seconds for turn in series.turns for seconds in turn.probe_seconds)
-        return probes[len(probes) * percent // 100] * 1000
-
     setups = builds(bench.options, 0, 2) + peers(bench.options, Kind.REDIS)
-    for load in MGET_8, MGET_100, MSET_8, EVAL, MULTI:
+    for load in MULTI_KEY_LOADS:
         results = bench.measure(load, setups, with_probe=True)
         redis = next(iter(of_kind(results, Kind.REDIS)), None)
         rows = [
             {
                 "server": series.name,
                 "GETs": str(sum(len(turn.probe_seconds) for turn in series.turns)),
-                "p50 ms": f"{percentile_ms(series, 50):.2f}",
-                "p99 ms": f"{percentile_ms(series, 99):.2f}",
-                "p99 to Redis": f"{percentile_ms(series, 99) / percentile_ms(redis, 99):.2f}" if redis else "",
+                "p50 ms": f"{series.probe_ms(50):.2f}",
+                "p99 ms": f"{series.probe_ms(99):.2f}",
+                "p99 to Redis": f"{series.probe_ms(99) / redis.probe_ms(99):.2f}" if redis else "",
                 "load, thousand/s": f"{series.median(Turn.rate) / 1000:.1f}",
             }
             for series in results
@@ -101,7 +97,7 @@ def latency(bench: Bench) -> None:
         print_table(f"One client's GET beside {load.title}", rows)
 
 
-def shards(bench: Bench) -> None:
+def shards(bench: Bench) -> list[Row]:
     """the scaling table: cost and throughput by the number of shards"""
     options, placement = bench.options, bench.options.placement
     setups = builds(options, *options.shard_counts)
@@ -109,13 +105,16 @@ def shards(bench: Bench) -> None:
     for threads in [0] if placement.is_shared else options.shard_counts:
         setups += peers(options, *Kind, threads=threads)
     load_threads = MIXED.threads if placement.is_shared else max(MIXED.threads, len(placement.load))
+    measured = []
     for load, base_shards in (MIXED.with_memtier(load_threads), 1), (MGET_8.with_memtier(load_threads), 2):
         results = bench.measure(load, setups)
         rows = [scaling_row(series, results, base_shards) for series in results]
         print_table(f"{load.title}, {load.connections} connections, by shards", rows)
+        measured += [{"load": load.title} | row for row in rows]
+    return measured
 
 
-def scaling_row(series: Series, results: Sequence[Series], base_shards: int) -> dict[str, str]:
+def scaling_row(series: Series, results: Sequence[Series], base_shards: int) -> Row:
     def per_request(counter: str) -> str:
         if series.setup.program.kind is not Kind.BASALT:
             return ""

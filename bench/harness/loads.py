@@ -5,10 +5,8 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from enum import Enum
 
-from group import KEYS
-
-from .programs import BenchError, Kind, find
-from .servers import FIRST_KEY, HOST, KEY_PREFIX, VALUE
+from .programs import BenchError, Kind, MissingError, find
+from .servers import FIRST_KEY, HOST, KEY_PREFIX, KEYS, VALUE
 
 KEY = f"{KEY_PREFIX}1__rand_int__"
 CHANNEL = "news"
@@ -28,6 +26,12 @@ class Generator(Enum):
     def path(self) -> str | None:
         variable, file, server = self.value
         return find(variable, file, os.environ.get(server))
+
+    def require(self) -> str:
+        variable, file, _ = self.value
+        if not (path := self.path()):
+            raise MissingError(f"{file} is not on the path and {variable} is not set")
+        return path
 
 
 @dataclass(frozen=True)
@@ -96,6 +100,8 @@ class Load:
 GET = Load("GET", ("get", KEY), ("get",), reads=1)
 SET = Load("SET", ("set", KEY, VALUE), ("set",))
 SINGLE_SET = replace(SET, pipeline=1)
+REPLICATED_SET = replace(SINGLE_SET, name="SET with one replica")
+SYNCED_SET = replace(SINGLE_SET, name="SET with appendfsync always")
 MGET_8 = Load("MGET of 8 keys", ("mget", *[KEY] * 8), ("mget",), reads=8)
 MGET_100 = Load("MGET of 100 keys", ("mget", *[KEY] * 100), ("mget",), pipeline=1, reads=100)
 MSET_8 = Load("MSET of 8 keys", ("mset", *[KEY, VALUE] * 8), ("mset",))

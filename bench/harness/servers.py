@@ -5,17 +5,16 @@ import socket
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from group import KEYS, ReplyError, until
-
-from .programs import BenchError, Kind, Program, running
+from .programs import BenchError, Kind, Program, ReplyError, running
 
 HOST = "127.0.0.1"
+KEYS = 100_000
 VALUE = "x" * 64
 # redis-benchmark pads a key's number to 12 digits and memtier does not. With a leading 1, both name the same keys.
 KEY_PREFIX = "key"
@@ -27,9 +26,19 @@ MAX_IDLE_WAIT_SECONDS = 2
 IDLE_POLL_SECONDS = 0.0005
 
 
+def until(what: str, holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + REPLY_TIMEOUT_SECONDS
+    while time.monotonic() < deadline:
+        with suppress(OSError, ReplyError):
+            if holds():
+                return
+        time.sleep(0.002)
+    raise TimeoutError(what)
+
+
 class Connection:
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection((HOST, port), REPLY_TIMEOUT_SECONDS)
+    def __init__(self, port: int, host: str = HOST, timeout: float = REPLY_TIMEOUT_SECONDS) -> None:
+        self.socket = socket.create_connection((host, port), timeout)
         self.replies = self.socket.makefile("rb")
 
     def close(self) -> None:
@@ -81,6 +90,7 @@ class Setup:
     has_replica: bool = False
     # None means that there is no append-only file.
     appendfsync: str | None = None
+    host: str = HOST
 
     @property
     def name(self) -> str:
@@ -92,9 +102,9 @@ class Setup:
     def command(self, port: int, folder: str) -> list[str]:
         program, threads = self.program, str(self.threads)
         if program.kind is Kind.POGOCACHE:
-            options = ["-h", HOST, "-p", str(port), "--maxconns", "10000"]
+            options = ["-h", self.host, "-p", str(port), "--maxconns", "10000"]
             return [program.path, *options, *(["--threads", threads] if self.threads else [])]
-        options = ["--bind", HOST, "--port", str(port), "--dir", folder, "--save", ""]
+        options = ["--bind", self.host, "--port", str(port), "--dir", folder, "--save", ""]
         if self.threads and program.kind is Kind.BASALT:
             options += ["--shards", threads, "--shards-active", threads]
         elif self.threads:
@@ -139,9 +149,9 @@ def stat_fields(folder: Path) -> list[str]:
 
 class Server:
     def __init__(self, setup: Setup, pid: int, port: int) -> None:
-        self.setup, self.port = setup, port
+        self.setup, self.pid, self.port = setup, pid, port
         self.proc = Path(f"/proc/{pid}")
-        self.connection = Connection(port)
+        self.connection = Connection(port, setup.host)
         self.replica: Server | None = None
 
     def counters(self) -> Counter[str]:
@@ -220,17 +230,18 @@ def free_port() -> int:
 
 
 @contextmanager
-def start_empty(setup: Setup, cpus: Sequence[int], *options: str) -> Iterator[Server]:
+def start_empty(setup: Setup, cpus: Sequence[int], *options: str, port: int = 0, folder: str = "") -> Iterator[Server]:
+    """Runs a server until the block ends, by default on a free port and in a temporary folder."""
     with ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-scaling-"))
-        log_path, port = Path(folder, "log"), free_port()
+        folder = folder or stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))
+        log_path, port = Path(folder, "log"), port or free_port()
         log = stack.enter_context(log_path.open("wb")).fileno()
         process = stack.enter_context(running([*setup.command(port, folder), *options], cpus, stdout=log, stderr=log))
 
         def is_listening() -> bool:
             if process.poll() is not None:
                 raise BenchError(f"{setup.name} has ended. Its log:\n{log_path.read_text()}")
-            Connection(port).close()
+            Connection(port, setup.host).close()
             return True
 
         until(f"{setup.name} listens", is_listening)

@@ -1,16 +1,28 @@
-"""Prints Markdown tables whose columns also line up in a terminal."""
+"""Writes and reads Markdown tables whose columns also line up in a terminal."""
 
 from collections.abc import Sequence
 
+# Maps headings to cells.
+Row = dict[str, str]
 
-def print_table(title: str, rows: Sequence[dict[str, str]]) -> None:
-    """Prints rows that map headings to cells. A column without any content is left out, and so is an empty table."""
-    if not rows:
-        return
+
+def format_table(rows: Sequence[Row]) -> str:
+    """Leaves out columns without any content."""
     headings = [heading for heading in rows[0] if any(row[heading] for row in rows)]
     widths = [max(len(heading), *(len(row[heading]) for row in rows)) for heading in headings]
     lines = [headings, ["-" * width for width in widths], *([row[heading] for heading in headings] for row in rows)]
-    print(f"### {title}\n")
-    for cells in lines:
-        print("|", " | ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True)), "|")
-    print(flush=True)
+    return "\n".join(f"| {' | '.join(map(str.ljust, cells, widths))} |" for cells in lines)
+
+
+def parse_table(text: str) -> list[Row]:
+    """Returns the rows of the only table in `text`."""
+    lines = (line.split("|")[1:-1] for line in text.splitlines() if line.startswith("|"))
+    headings, _, *rows = ([cell.strip() for cell in cells] for cells in lines)
+    return [dict(zip(headings, cells, strict=True)) for cells in rows]
+
+
+def print_table(title: str, rows: list[Row]) -> list[Row]:
+    """Prints the rows, if there are any, and returns them."""
+    if rows:
+        print(f"### {title}\n\n{format_table(rows)}\n", flush=True)
+    return rows

@@ -17,11 +17,9 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from statistics import median
 
-from group import KEYS, until
-
 from .loads import CHANNEL, Load
 from .programs import BenchError, Kind, Placement, Program, running
-from .servers import FIRST_KEY, KEY_PREFIX, Connection, Server, Setup, Usage, start
+from .servers import FIRST_KEY, KEY_PREFIX, KEYS, Connection, Server, Setup, Usage, start, until
 
 # The part of a turn's length for which the load runs unmeasured first, to refill the CPU's caches.
 WARM_UP_SHARE = 1 / 3
@@ -65,6 +63,10 @@ class Series:
 
     def median(self, figure: Figure) -> float:
         return median(map(figure, self.turns))
+
+    def probe_ms(self, percent: int) -> float:
+        probes = sorted(seconds for turn in self.turns for seconds in turn.probe_seconds)
+        return probes[len(probes) * percent // 100] * 1000
 
     def ratio(self, other: "Series", figure: Figure) -> float:
         return median(figure(ours) / figure(theirs) for ours, theirs in zip(self.turns, other.turns, strict=True))

@@ -1,16 +1,13 @@
-"""What the scenarios share: starting a node, numbered commands, and tables with goals."""
+"""What the scenarios share: starting a node, numbered commands, and verdicts on goals."""
 
-import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice
 
-from ..programs import Program
+from ..programs import CPUS, Program
 from ..servers import Server, Setup, encode, start_empty
-from ..tables import print_table
 
 MIB = 1 << 20
-CPUS = sorted(os.sched_getaffinity(0))
 # The placeholder for a key's number in `numbered`. Its length is the number of digits.
 NUMBER = "N" * 12
 BYTES_PER_WRITE = 256 << 10
@@ -39,9 +36,3 @@ def shards_name(shards: int) -> str:
 
 def verdict(is_met: bool) -> str:
     return "met" if is_met else "MISSED"
-
-
-def report(title: str, rows: Sequence[dict[str, str]]) -> bool:
-    """Prints a table, and returns whether no row has missed its goal."""
-    print_table(title, rows)
-    return not any(verdict(False) in row.values() for row in rows)

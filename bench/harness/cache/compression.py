@@ -15,8 +15,9 @@ from pathlib import Path
 from ..loads import Load
 from ..programs import BenchError, Program, divide_cpus
 from ..servers import Connection, Setup
+from ..tables import Row, print_table
 from ..turns import Bench, Options, Turn
-from .common import NUMBER, in_writes, node, numbered, report, shards_name, verdict
+from .common import NUMBER, in_writes, node, numbered, shards_name, verdict
 from .latency import Comparison
 
 DOCUMENTS = 500
@@ -81,7 +82,7 @@ def keys_held(link: Connection, documents: list[str], ratio: float) -> int:
     return int(link.ask("DBSIZE")[0])
 
 
-def capacity(build: Program, options: Namespace, documents: list[str]) -> bool:
+def capacity(build: Program, options: Namespace, documents: list[str]) -> list[Row]:
     ratio, held = lz4_ratio(documents), []
     limits = "--maxmemory", options.maxmemory, "--maxmemory-policy", options.policy
     for extra, expected in ((), 1.0), (("--value-compression", "lz4"), ratio):
@@ -90,10 +91,10 @@ def capacity(build: Program, options: Namespace, documents: list[str]) -> bool:
     share = held[1] / (held[0] * ratio)
     row = {"plain": str(held[0]), "compressed": str(held[1]), "LZ4's ratio": f"{ratio:.2f}"}
     row |= {"share of what that allows": f"{share:.2f}", "goal": verdict(share >= KEYS_GOAL)}
-    return report(f"Keys held in {options.maxmemory}", [row])
+    return print_table(f"Keys held in {options.maxmemory}", [row])
 
 
-def hot_reads(build: Program, options: Namespace, documents: list[str]) -> bool:
+def hot_reads(build: Program, options: Namespace, documents: list[str]) -> list[Row]:
     class HotLoad(Load):
         def arguments(self, port: int) -> list[str]:
             arguments = super().arguments(port)
@@ -101,21 +102,20 @@ def hot_reads(build: Program, options: Namespace, documents: list[str]) -> bool:
             return arguments
 
     load = HotLoad("GET of hot keys", ("get", "doc:__rand_int__"), ("get",), reads=1)
+    load.generator.require()
     compressing = replace(build, options=(*build.options, "--value-compression", "lz4"))
     setups = [Setup(program, options.shards or 1) for program in (build, compressing)]
     with ExitStack() as stack:
         bench = Bench(Options([], [], divide_cpus(0), [], options.rounds, TURN_SECONDS, 0, [], []), stack)
         for setup in setups:
             bench.server(setup).connection.send_unanswered(islice(writes(documents), HOT_KEYS))
-        if not (measured := bench.measure(load, setups)):
-            return False
-    off, on = measured
+        off, on = bench.measure(load, setups)
     ratio = on.ratio(off, Turn.cpu_us)
     row = {"off": f"{off.median(Turn.cpu_us):.2f}", "on": f"{on.median(Turn.cpu_us):.2f}", "ratio": f"{ratio:.3f}"}
-    return report(f"{load.title}: CPU µs per request", [row | {"goal": verdict(ratio <= GET_GOAL)}])
+    return print_table(f"{load.title}: CPU µs per request", [row | {"goal": verdict(ratio <= GET_GOAL)}])
 
 
-def latency_while_compressing(build: Program, options: Namespace, documents: list[str]) -> bool:
+def latency_while_compressing(build: Program, options: Namespace, documents: list[str]) -> list[Row]:
     comparison = Comparison()
     with node(build, options.shards) as server:
         link = server.connection
@@ -129,12 +129,12 @@ def latency_while_compressing(build: Program, options: Namespace, documents: lis
 
         comparison.measure(link, ("value-compression", "lz4"), is_shrinking)
     row = {"shards": shards_name(options.shards), **comparison.row()}
-    return report("Latency of single requests, without and with compression at work", [row])
+    return print_table("Latency of single requests, without and with compression at work", [row])
 
 
-def compression(build: Program, options: Namespace) -> bool:
+def compression(build: Program, options: Namespace) -> list[Row]:
     """keys held, GET of hot keys and p99 with `value-compression lz4`"""
     rng = random.Random(1)
     documents = [document(rng) for _ in range(DOCUMENTS)]
-    results = [part(build, options, documents) for part in (capacity, hot_reads, latency_while_compressing)]
-    return all(results)
+    parts = capacity, hot_reads, latency_while_compressing
+    return [row for part in parts for row in part(build, options, documents)]

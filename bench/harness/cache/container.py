@@ -12,12 +12,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from group import ReplyError, until
-
-from ..programs import BenchError, Program
-from ..servers import HOST, Connection, Server, Setup, free_port
+from ..programs import BenchError, MissingError, Program, ReplyError
+from ..servers import HOST, Connection, Server, Setup, free_port, until
+from ..tables import Row, print_table
 from .churn import churn
-from .common import MIB, node, report, verdict
+from .common import MIB, node, verdict
 
 FILES = Path(__file__).resolve().parents[3] / "deploy/container"
 POLL_SECONDS = 0.2
@@ -76,8 +75,10 @@ def snapshots_and_syncs(primary: Server, replica: Connection, done: Counter[str]
         yield
 
 
-def container(build: Program, options: Namespace) -> bool:
+def container(build: Program, options: Namespace) -> list[Row]:
     """whether a container survives shifting value sizes, BGSAVE and full syncs"""
+    if not shutil.which("docker") or subprocess.run(["docker", "info"], capture_output=True, check=False).returncode:
+        raise MissingError("no Docker engine answers `docker info`")
     port = free_port()
     done: Counter[str] = Counter()
     peak, info, problem = 0, {}, ""
@@ -122,4 +123,4 @@ def container(build: Program, options: Namespace) -> bool:
         "killed": "for lack of memory" if final["OOMKilled"] else "no" if final["Running"] else "has ended",
         "goal": verdict(bool(final["Running"] and done["full syncs"] and not problem)),
     }
-    return report(f"{options.seconds:g} s in a container of {options.limit}", [row])
+    return print_table(f"{options.seconds:g} s in a container of {options.limit}", [row])

@@ -8,8 +8,9 @@ from itertools import count
 from ..loads import Load
 from ..programs import BenchError, Kind, Program, divide_cpus, find_peers
 from ..servers import VALUE, Connection, Setup
+from ..tables import Row, print_table
 from ..turns import Bench, Options, Turn
-from .common import NUMBER, in_writes, numbered, report, verdict
+from .common import NUMBER, in_writes, numbered, verdict
 
 # Two random numbers make nearly every key a new one.
 NEW_KEYS = Load("SET under eviction", ("set", "__rand_int__:__rand_int__", VALUE), ("set",))
@@ -30,13 +31,14 @@ def fill(link: Connection) -> None:
             return
 
 
-def evicting(build: Program, options: Namespace) -> bool:
+def evicting(build: Program, options: Namespace) -> list[Row]:
     """CPU time per SET under eviction, over the better peer's"""
 
     def limited(program: Program, policy: str) -> Program:
         limits = "--maxmemory", options.maxmemory, "--maxmemory-policy", policy
         return replace(program, name=f"{program.name}, {policy}", options=(*program.options, *limits))
 
+    NEW_KEYS.generator.require()
     peers = [Setup(limited(peer, options.peer_policy)) for peer in find_peers() if peer.kind is not Kind.POGOCACHE]
     if not peers:
         raise BenchError("no peer was found: set REDIS_SERVER or VALKEY_SERVER")
@@ -46,8 +48,6 @@ def evicting(build: Program, options: Namespace) -> bool:
         for setup in peers + ours:
             fill(bench.server(setup).connection)
         measured = bench.measure(NEW_KEYS, peers + ours)
-    if not measured:
-        return False
     best = min(measured[: len(peers)], key=lambda series: series.median(Turn.cpu_us))
     rows = []
     for series in measured:
@@ -63,4 +63,4 @@ def evicting(build: Program, options: Namespace) -> bool:
                 "goal": verdict(ratio <= goal) if goal else "",
             }
         )
-    return report(f"{NEW_KEYS.title}, medians of {options.rounds} turns", rows)
+    return print_table(f"{NEW_KEYS.title}, medians of {options.rounds} turns", rows)

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from ..programs import BenchError, Program
 from ..servers import Connection
-from .common import node, report, shards_name, verdict
+from ..tables import Row, print_table
+from .common import node, shards_name, verdict
 
 VALUE_BYTES = 1000
 # What a key with such a value takes, and room for the client's buffers.
@@ -77,12 +78,12 @@ def measure(build: Program, shards: int, policy: str, trace: list[bytes], with_e
     return row
 
 
-def hits(build: Program, options: Namespace) -> bool:
+def hits(build: Program, options: Namespace) -> list[Row]:
     """miss ratios on traces, and the estimates for half and twice the memory"""
     results = []
     for path in options.traces:
         trace = read_trace(path)
         setups = [(shards, policy) for policy in options.policies for shards in options.shards]
         rows = [measure(build, shards, policy, trace, not options.no_estimates) for shards, policy in setups]
-        results.append(report(f"{path.name}: {len(trace)} requests for {len(set(trace))} keys", rows))
-    return all(results)
+        results += print_table(f"{path.name}: {len(trace)} requests for {len(set(trace))} keys", rows)
+    return results

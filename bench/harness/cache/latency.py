@@ -7,7 +7,8 @@ from statistics import quantiles
 
 from ..programs import BenchError, Program
 from ..servers import Connection
-from .common import NUMBER, in_writes, node, numbered, report, shards_name, verdict
+from ..tables import Row, print_table
+from .common import NUMBER, in_writes, node, numbered, shards_name, verdict
 
 PROBE_PAUSE_SECONDS = 0.0002
 PROBES_PER_CHECK = 20
@@ -78,7 +79,7 @@ def measure_compaction(link: Connection, keys: int, comparison: Comparison) -> N
     comparison.measure(link, ("activedefrag", "yes"), lambda: link.info("memory")["active_defrag_running"] != "0")
 
 
-def latency(build: Program, options: Namespace) -> bool:
+def latency(build: Program, options: Namespace) -> list[Row]:
     """p99 while the node compacts, and without"""
     rows = []
     for shards in options.shards:
@@ -87,4 +88,4 @@ def latency(build: Program, options: Namespace) -> bool:
             with node(build, shards, "--activedefrag", "no") as server:
                 measure_compaction(server.connection, options.keys, comparison)
         rows.append({"shards": shards_name(shards), **comparison.row()})
-    return report("Latency of single requests, without and with compaction", rows)
+    return print_table("Latency of single requests, without and with compaction", rows)

@@ -6,9 +6,9 @@ from contextlib import closing
 
 from ..programs import BenchError, Program
 from ..servers import encode
-from ..tables import print_table
+from ..tables import Row, print_table
 from .churn import churn
-from .common import MIB, NUMBER, in_writes, node, numbered, report, shards_name, verdict
+from .common import MIB, NUMBER, in_writes, node, numbered, shards_name, verdict
 
 SAMPLE_SECONDS = 0.01
 STRING_DATA_BYTES = 20 + 64
@@ -16,7 +16,7 @@ STRING_GOAL_BYTES = 22
 HASH_GOAL_BYTES = 135
 
 
-def resident(build: Program, options: Namespace) -> bool:
+def resident(build: Program, options: Namespace) -> list[Row]:
     """the peak of resident memory while value sizes shift under eviction"""
     limits = "--maxmemory", options.maxmemory, "--maxmemory-policy", options.policy
     samples: dict[int, list[int]] = {}
@@ -50,7 +50,7 @@ def resident(build: Program, options: Namespace) -> bool:
         "at most": f"{goal / MIB:.0f}",
         "goal": verdict(peak <= goal),
     }
-    return report(f"{options.seconds:g} s with maxmemory {options.maxmemory} and {options.policy}", [row])
+    return print_table(f"{options.seconds:g} s with maxmemory {options.maxmemory} and {options.policy}", [row])
 
 
 def small_hash(number: int) -> bytes:
@@ -59,7 +59,7 @@ def small_hash(number: int) -> bytes:
     return encode("HSET", f"key:{number:07}", *pairs)
 
 
-def overhead(build: Program, options: Namespace) -> bool:
+def overhead(build: Program, options: Namespace) -> list[Row]:
     """resident bytes per string key and per small hash"""
     string = numbered("SET", f"key:0000{NUMBER}", "v" * 64)
     kinds = (
@@ -91,4 +91,4 @@ def overhead(build: Program, options: Namespace) -> bool:
                     "goal": verdict(rss <= goal),
                 }
             )
-    return report(f"Bytes per key, of {options.keys} keys", rows)
+    return print_table(f"Bytes per key, of {options.keys} keys", rows)

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from itertools import cycle, islice
 
 from ..programs import BenchError, Program
-from .common import MIB, NUMBER, in_writes, node, numbered, report, shards_name, verdict
+from ..tables import Row, print_table
+from .common import MIB, NUMBER, in_writes, node, numbered, shards_name, verdict
 
 # The number of keys that grow side by side in the layout "few".
 FEW_KEYS = 32
@@ -95,10 +96,10 @@ def measure(build: Program, options: Namespace, name: str, layout: str) -> dict[
     }
 
 
-def types(build: Program, options: Namespace) -> bool:
+def types(build: Program, options: Namespace) -> list[Row]:
     """the peak of resident memory for every type while element sizes shift under eviction"""
     if unknown := set(options.only) - set(TYPES):
         raise BenchError(f"unknown types: {', '.join(sorted(unknown))}")
     rows = [measure(build, options, name, layout) for name in options.only for layout in TYPES[name].layouts]
     setting = f"maxmemory {options.maxmemory}, shards: {shards_name(options.shards)}"
-    return report(f"Peak resident MiB by the bytes per element being written ({setting})", rows)
+    return print_table(f"Peak resident MiB by the bytes per element being written ({setting})", rows)
