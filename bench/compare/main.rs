@@ -18,7 +18,6 @@ mod load;
 mod memory;
 mod peers;
 mod pubsub;
-mod report;
 mod rounds;
 mod scenarios;
 mod startup;
@@ -60,7 +59,7 @@ fn command() -> Command {
         .arg(flag("list", "List the scenarios"))
         .arg(flag("quick", "One round of a tenth of the requests: to see that everything works"))
         .arg(flag("syscalls", "Also count system calls per request, in separate runs (perf, else strace)"))
-        .arg(flag("report", "Instead: measure and rewrite the figures and the plot of bench/README.md"))
+        .arg(flag("report", "Instead: run bench/report.py, which renews the published figures"))
         .arg(flag("memory", "Instead: memory overhead per key, for a million keys"))
         .arg(flag("growth", "Instead: pings while twenty million keys are inserted"))
         .arg(flag("pubsub", "Instead: messages to subscribers"))
@@ -74,7 +73,6 @@ fn command() -> Command {
 }
 
 /// The command-line options.
-#[derive(Clone)]
 pub struct Options {
     pub rounds: usize,
     pub requests: Option<u64>,
@@ -103,17 +101,32 @@ impl Options {
     }
 }
 
+/// Runs `bench/report.py` with the options that it shares with this program.
+fn report(matches: &ArgMatches) -> Result<(), Error> {
+    let mut script = std::process::Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/bench/report.py"));
+    script.arg(peers::basalt_binary());
+    if matches.get_flag("quick") {
+        script.arg("--quick");
+    }
+    for name in ["rounds", "seconds"] {
+        if let Some(number) = matches.get_one::<u64>(name) {
+            script.arg(format!("--{name}={number}"));
+        }
+    }
+    if script.status()?.success() { Ok(()) } else { Err("bench/report.py has failed".into()) }
+}
+
 fn run(matches: &ArgMatches) -> Result<(), Error> {
     let options = Options::of(matches);
     if matches.get_flag("list") {
         scenarios::list();
         return Ok(());
     }
+    if matches.get_flag("report") {
+        return report(matches);
+    }
     let peers = peers::find()?;
     println!("{}", stats::machine());
-    if matches.get_flag("report") {
-        return report::run(&options, &peers);
-    }
     if matches.get_flag("memory") {
         return memory::run(&options, &peers);
     }

@@ -27,12 +27,6 @@ fn measure(peer: &Peer, keys: u64) -> Result<Sample, Error> {
 }
 
 pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
-    table(options, peers)?.print(1);
-    Ok(())
-}
-
-/// Measures every peer and returns the medians.
-pub(crate) fn table(options: &Options, peers: &[Peer]) -> Result<Table, Error> {
     let keys = options.keys.unwrap_or(if options.quick { KEYS / 10 } else { KEYS });
     let data = (KEY_BYTES + VALUE_BYTES) as f64;
     println!("{keys} keys of {KEY_BYTES} bytes with values of {VALUE_BYTES}, {} rounds", options.rounds);
@@ -55,5 +49,6 @@ pub(crate) fn table(options: &Options, peers: &[Peer]) -> Result<Table, Error> {
         ];
         table.row(cells.to_vec());
     }
-    Ok(table)
+    table.print(1);
+    Ok(())
 }

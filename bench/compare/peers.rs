@@ -52,10 +52,13 @@ pub(crate) fn program(variable: &str, name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
+/// Returns the binary that BASALT_BIN names, else cargo's build.
+pub(crate) fn basalt_binary() -> PathBuf {
+    std::env::var_os("BASALT_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_basalt")), PathBuf::from)
+}
+
 pub(crate) fn find() -> Result<Vec<Peer>, Error> {
-    let basalt =
-        std::env::var_os("BASALT_BIN").map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_basalt")), PathBuf::from);
-    let mut peers = vec![Peer::new("basalt", Kind::Basalt, basalt)?];
+    let mut peers = vec![Peer::new("basalt", Kind::Basalt, basalt_binary())?];
     let others = [
         ("redis", Kind::Redis, "REDIS_SERVER", "redis-server"),
         ("valkey", Kind::Redis, "VALKEY_SERVER", "valkey-server"),

@@ -22,7 +22,7 @@ struct Scenario {
     factor: u64,
 }
 
-pub(crate) const PLOT_FILE: &str = "compare.svg";
+const PLOT_FILE: &str = "compare.svg";
 
 const BASE_REQUESTS: u64 = 500_000;
 
@@ -93,28 +93,24 @@ pub(crate) fn list() {
 
 /// One run of one server: the generator's report and the server's resource use.
 #[derive(Clone, Copy)]
-pub(crate) struct Sample {
-    pub load: Load,
-    pub cpu_us: f64,
+struct Sample {
+    load: Load,
+    cpu_us: f64,
     /// The fraction of CPU time spent in user mode.
     user_share: f64,
     rss_mib: f64,
 }
 
 /// The runs of one server in one scenario.
-pub(crate) struct Row<'a> {
+struct Row<'a> {
     scenario: &'static Scenario,
-    pub peer: &'a Peer,
+    peer: &'a Peer,
     samples: Vec<Sample>,
     calls: Option<Calls>,
 }
 
 impl Row<'_> {
-    pub(crate) fn scenario_name(&self) -> &'static str {
-        self.scenario.name
-    }
-
-    pub(crate) fn median(&self, of: fn(&Sample) -> f64) -> f64 {
+    fn median(&self, of: fn(&Sample) -> f64) -> f64 {
         median(&self.samples.iter().map(of).collect::<Vec<_>>())
     }
 }
@@ -176,11 +172,11 @@ pub(crate) fn run(options: &Options, peers: &[Peer]) -> Result<(), Error> {
         |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part.as_str()));
     let rows = measure_all(options, peers, is_chosen)?;
     print(&rows, options);
-    plot(&rows, |name| name)
+    plot(&rows)
 }
 
 /// Runs the chosen scenarios against every peer, interleaved within each round.
-pub(crate) fn measure_all<'a>(
+fn measure_all<'a>(
     options: &Options,
     peers: &'a [Peer],
     is_chosen: impl Fn(&str) -> bool,
@@ -282,11 +278,11 @@ fn print(rows: &[Row], options: &Options) {
     }
 }
 
-/// Plots the CPU time per request. `label` maps a scenario's name to its caption.
-pub(crate) fn plot(rows: &[Row], label: fn(&str) -> &str) -> Result<(), Error> {
+/// Plots the CPU time per request.
+fn plot(rows: &[Row]) -> Result<(), Error> {
     let mut groups: Vec<Group> = Vec::new();
     for row in rows {
-        let name = label(row.scenario.name);
+        let name = row.scenario.name;
         if groups.last().is_none_or(|group| group.name != name) {
             groups.push(Group { name: name.to_owned(), bars: Vec::new() });
         }

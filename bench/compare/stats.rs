@@ -36,13 +36,6 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// Returns the table in Markdown.
-    pub(crate) fn markdown(&self) -> String {
-        let mut lines: Vec<String> = self.rows.iter().map(|row| format!("| {} |\n", row.join(" | "))).collect();
-        lines.insert(1, format!("{}|\n", "|---".repeat(self.rows[0].len())));
-        lines.concat()
-    }
-
     /// Prints the table. The first `text_columns` columns are left-aligned, the others right-aligned.
     pub(crate) fn print(&self, text_columns: usize) {
         let columns = self.rows[0].len();

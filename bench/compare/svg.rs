@@ -107,13 +107,8 @@ pub(crate) fn lines(file: &str, title: &str, note: &str, lines: &[Line]) -> Resu
     save(file, LEFT + WIDE + 130.0, TOP + HIGH + 30.0, &body)
 }
 
-/// Returns the folder that receives the plots.
-pub(crate) fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/bench")
-}
-
 fn save(file: &str, wide: f64, high: f64, body: &str) -> Result<(), Error> {
-    let dir = folder();
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("target/bench");
     fs::create_dir_all(&dir)?;
     let path = dir.join(file);
     let svg = format!(

@@ -1,0 +1,329 @@
+#!/usr/bin/env python3
+"""Measures the published figures, and rewrites bench/README.md, bench/figures.svg and the headline in README.md.
+
+Each section is written as soon as it is measured. A section that fails, or whose peer or generator is missing, is left
+as it is. Only a failure gives the exit status 1. bench/README.md names the programs and has the methods.
+"""
+
+import argparse
+import os
+import platform
+import re
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import cache
+import modules
+import scaling
+from harness import ceilings, comparisons
+from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
+from harness.loads import GET, MIXED, REPLICATED_SET, SYNCED_SET, Generator
+from harness.pages import ROOT, Pages
+from harness.programs import (
+    CPUS,
+    Kind,
+    MissingError,
+    Program,
+    divide_cpus,
+    forked,
+    isolate_network,
+    parse_build,
+    require_peer,
+    run_script,
+)
+from harness.servers import Setup
+from harness.tables import Row, format_table
+from harness.turns import Bench, Options, Turn
+
+import group
+
+QUICK_FOLDER = ROOT / "target/bench/quick"
+QUICK_TURN_SECONDS = 0.3
+# The exit status of a section's process if a program is missing.
+MISSING = 3
+
+
+class Run:
+    """One section's measurement. It records the programs and settings that the section uses, for its caption."""
+
+    def __init__(self, build: Program, arguments: argparse.Namespace, stack: ExitStack) -> None:
+        self.build, self.arguments, self.stack = build, arguments, stack
+        self.programs = [build]
+        self.settings: list[str] = []
+
+    def peers(self, *kinds: Kind) -> list[Setup]:
+        found = [require_peer(kind) for kind in kinds]
+        self.programs += found
+        return [Setup(peer) for peer in found]
+
+    def amount(self, unit: str, full: int, quick: int) -> int:
+        amount = quick if self.arguments.quick else full
+        self.settings.append(f"{amount} {unit}")
+        return amount
+
+    def rounds(self, default: int) -> int:
+        return self.amount("rounds", self.arguments.rounds or default, self.arguments.rounds or 1)
+
+    def bench(self, rounds: int, seconds: float, *generators: Generator) -> Bench:
+        for generator in generators:
+            generator.require()
+        placement = divide_cpus(scaling.LOAD_CPUS)
+        os.sched_setaffinity(0, placement.load)
+        if not placement.is_shared:
+            seconds = max(seconds, scaling.SEPARATE_TURN_SECONDS)
+            self.settings.append(f"{len(placement.load)} CPUs for the load")
+        options = Options(
+            builds=[self.build],
+            peers=[],
+            placement=placement,
+            shard_counts=scaling.default_shard_counts(placement),
+            rounds=self.rounds(rounds),
+            turn_seconds=self.arguments.seconds or (QUICK_TURN_SECONDS if self.arguments.quick else seconds),
+            settle_seconds=QUICK_TURN_SECONDS if self.arguments.quick else 2,
+            only=[],
+            skip=[],
+        )
+        self.settings.append(f"turns of {options.turn_seconds:g} s")
+        return Bench(options, self.stack)
+
+    def cache(self, command: str, program: Program | None = None) -> list[Row]:
+        """Runs a scenario of cache.py with its options."""
+        arguments = cache.parse_arguments([self.build.path, *command.split()])
+        return list(arguments.scenario(program or self.build, arguments))
+
+    def with_modules(self) -> modules.Run:
+        if not (redis := modules.find_redis()):
+            raise MissingError("it needs REDIS_SERVER, REJSON_MODULE and REDISBLOOM_MODULE")
+        self.programs.append(redis)
+        options = Options([], [], divide_cpus(0), [], 1, scaling.SHARED_TURN_SECONDS, 0, [], [])
+        return modules.Run(Setup(self.build, 1), Setup(redis), options, megabytes=0, wait_rounds=0)
+
+    def caption(self) -> str:
+        model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+        kernel = ".".join(platform.release().split(".")[:2])
+        machine = f"{len(CPUS)} CPUs ({model[1] if model else platform.machine()}), Linux {kernel}"
+        versions = ", ".join(program.version() for program in self.programs)
+        return "; ".join(filter(None, (machine, versions, ", ".join(self.settings)))) + "."
+
+
+def columns(rows: Sequence[Row], *headings: str) -> list[Row]:
+    return [{heading: row[heading] for heading in headings} for row in rows]
+
+
+def throughput(run: Run) -> list[Row]:
+    """every server with its defaults, and with `appendfsync always`"""
+    setups = [Setup(run.build), *run.peers(*REDIS_AND_VALKEY, Kind.POGOCACHE)]
+    synced = [replace(setup, appendfsync="always") for setup in setups[:-1]]
+    bench, rows = run.bench(11, 0.4, Generator.MEMTIER, Generator.REDIS), []
+    for load in replace(MIXED, pipeline=1, threads=1), replace(MIXED, pipeline=1), MIXED, SYNCED_SET:
+        ours, *others = bench.measure(load, synced if load is SYNCED_SET else setups)
+        references, pogocache = of_kind(others, *REDIS_AND_VALKEY), fastest(of_kind(others, Kind.POGOCACHE))
+        rows.append(
+            {
+                "load": f"{load.title}, {load.connections} connections",
+                "active shards": str(ours.active_shards),
+                "thousand/s": f"{ours.median(Turn.rate) / 1000:.0f}",
+                "rate ratio": ratio(ours, fastest(references), Turn.rate),
+                "rate to pogocache": ratio(ours, pogocache, Turn.rate),
+                "CPU µs": f"{ours.median(Turn.cpu_us):.2f}",
+                "CPU ratio": ratio(ours, cheapest(references), Turn.cpu_us),
+                "CPU to pogocache": ratio(ours, pogocache, Turn.cpu_us),
+            }
+        )
+    return rows
+
+
+def loads(run: Run) -> list[Row]:
+    """CPU time per request of seven loads, by default and with two shards"""
+    setups = [Setup(run.build), Setup(run.build, 2), *run.peers(*REDIS_AND_VALKEY)]
+    replicated = [replace(setup, has_replica=True) for setup in setups]
+    bench, rows = run.bench(13, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY), []
+    for load in GET, *MULTI_KEY_LOADS, REPLICATED_SET:
+        default, two, *others = bench.measure(load, replicated if load is REPLICATED_SET else setups)
+        rows.append(
+            {
+                "load": load.title,
+                "active shards": str(default.active_shards),
+                "thousand/s": f"{default.median(Turn.rate) / 1000:.0f}",
+                "rate ratio": ratio(default, fastest(others), Turn.rate),
+                "CPU µs": f"{default.median(Turn.cpu_us):.2f}",
+                "CPU ratio": ratio(default, cheapest(others), Turn.cpu_us),
+                "two shards: CPU µs": f"{two.median(Turn.cpu_us):.2f}",
+                "two shards: CPU ratio": ratio(two, cheapest(others), Turn.cpu_us),
+            }
+        )
+    return rows
+
+
+def memory(run: Run) -> list[Row]:
+    """resident bytes per string key and per small hash"""
+    setups = [Setup(run.build), Setup(run.build, 3), *run.peers(*REDIS_AND_VALKEY)]
+    keys, rows = run.amount("keys", 1_000_000, 50_000), []
+    for setup in setups:
+        kinds = run.cache(f"overhead --keys {keys} --shards {setup.threads} --settle 2", setup.program)
+        rows.append({"server": setup.name} | {kind["key"]: kind["after 2 s"] for kind in kinds})
+    return rows
+
+
+def failover(run: Run) -> list[Row]:
+    """the time until a group accepts writes again"""
+    return group.failover(run.build, run.rounds(9))
+
+
+def groups(run: Run) -> list[Row]:
+    """writes and reads of a group"""
+    run.peers(Kind.REDIS)
+    rounds = run.rounds(5)
+    rows = group.writes(run.build, rounds) + group.reads(run.build, rounds)
+    return columns(rows, "load", "servers", "thousand/s", "CPU µs")
+
+
+def latency(run: Run) -> list[Row]:
+    """p99 of a light client beside the multi-key loads"""
+    setups = [Setup(run.build), Setup(run.build, 2), *run.peers(Kind.REDIS)]
+    bench = run.bench(3, scaling.MIN_LATENCY_TURN_SECONDS, Generator.REDIS, Generator.VALKEY)
+    ratios: dict[str, list[float]] = {}
+    for load in MULTI_KEY_LOADS:
+        *ours, redis = bench.measure(load, setups, with_probe=True)
+        for series in ours:
+            ratios.setdefault(series.setup.name, []).append(series.probe_ms(99) / redis.probe_ms(99))
+    return [{"server": name, "p99 to Redis": f"{min(own):.2f} to {max(own):.2f}"} for name, own in ratios.items()]
+
+
+def shards(run: Run) -> list[Row]:
+    """cost and throughput by the number of active shards"""
+    rows = comparisons.shards(run.bench(3, scaling.MIN_SHARDS_TURN_SECONDS, Generator.MEMTIER))
+    return columns(rows, "load", "server", "thousand/s", "CPU µs", "messages")
+
+
+def serial(run: Run) -> list[Row]:
+    """the stages of a write that more shards cannot divide"""
+    rows = ceilings.serial_stages(run.bench(7, scaling.SHARED_TURN_SECONDS, Generator.REDIS, Generator.VALKEY))
+    return columns(rows, "load", "stage", "CPU µs", "ceiling, million/s", "shards fed")
+
+
+def visits(run: Run) -> list[Row]:
+    """commands that visit every shard"""
+    rows = ceilings.shard_visits(run.bench(5, scaling.SHARED_TURN_SECONDS, Generator.REDIS))
+    return columns(rows, "load", "server", "CPU µs", "ceiling with a core per shard, million/s")
+
+
+def evicting(run: Run) -> list[Row]:
+    """CPU time per SET into a full cache"""
+    run.peers(*REDIS_AND_VALKEY)
+    rows = run.cache(f"evicting --policies allkeys-lru,allkeys-adaptive --rounds {run.rounds(7)}")
+    return columns(rows, "server", "CPU µs", "over the better peer")
+
+
+def compaction(run: Run) -> list[Row]:
+    """p99 while the node compacts"""
+    rows = run.cache(f"latency --keys {run.amount('keys', 3_000_000, 1_000_000)} --rounds {run.rounds(1)}")
+    rises = {row["shards"]: float(row["p99 with, ms"]) - float(row["p99 without, ms"]) for row in rows}
+    return [{"shards": count, "rise of p99, ms": f"{rise:.2f}"} for count, rise in rises.items()]
+
+
+def resident(run: Run) -> list[Row]:
+    """the peak of resident memory while value sizes shift"""
+    command = f"resident --maxmemory {run.amount('MiB of maxmemory', 256, 32)}mb --seconds {run.amount('s', 30, 2)}"
+    return columns(run.cache(f"{command} --shards 1") + run.cache(f"{command} --shards 4"), "shards", "VmHWM, MiB")
+
+
+def types(run: Run) -> list[Row]:
+    """the highest peak of resident memory of any type"""
+    sizes = "--sizes 2000,30000" if run.arguments.quick else ""
+    rows = run.cache(f"types --maxmemory {run.amount('MiB of maxmemory', 64, 8)}mb {sizes}")
+    peak, name = max((int(cell), row["type"]) for row in rows for size, cell in row.items() if size.isdigit())
+    return [{"type with the highest peak": name, "VmHWM, MiB": str(peak)}]
+
+
+def container(run: Run) -> list[Row]:
+    """a container with a memory limit; needs Docker"""
+    rows = run.cache(f"container --seconds {run.amount('s', 45, 5)}")
+    return columns(rows, "snapshots", "full syncs", "killed", "VmHWM, MiB")
+
+
+def module_commands(run: Run) -> list[Row]:
+    """JSON and Bloom commands; this and the next two need Redis's modules"""
+    rows = modules.commands(replace(run.with_modules(), options=run.bench(9, scaling.SHARED_TURN_SECONDS).options))
+    return columns(rows, "load", "server", "thousand/s", "CPU µs", "to Redis")
+
+
+def module_memory(run: Run) -> list[Row]:
+    """memory per JSON document"""
+    return columns(modules.memory(run.with_modules()), "server", "used_memory bytes", "RSS bytes")
+
+
+def module_waits(run: Run) -> list[Row]:
+    """another client's longest wait beside a large document or filter"""
+    return modules.waits(replace(run.with_modules(), megabytes=run.amount("MB", 100, 8), wait_rounds=run.rounds(3)))
+
+
+# The sections that the headline quotes come first, so that an interrupted run has renewed them.
+SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
+    section.__name__.replace("_", "-"): section
+    for section in (
+        *(throughput, loads, memory, failover, groups, latency, shards, serial, visits),
+        *(evicting, compaction, resident, container, types, module_commands, module_memory, module_waits),
+    )
+}
+
+
+def renew(name: str, build: Program, arguments: argparse.Namespace, pages: Pages) -> None:
+    """Runs in a process of its own, so that a section's namespace, packet filter and CPU affinity end with it."""
+    try:
+        # The container listens in the engine's namespace.
+        if name != "container":
+            isolate_network()
+        with ExitStack() as stack:
+            run = Run(build, arguments, stack)
+            rows = SECTIONS[name](run)
+    except MissingError as error:
+        print(f"The section {name} is left as it is: {error}.\n")
+        sys.exit(MISSING)
+    text = f"{format_table(rows)}\n\n{run.caption()}"
+    print(text, end="\n\n")
+    pages.publish(name, text)
+
+
+def parse_arguments() -> argparse.Namespace:
+    epilog = "sections:\n" + "\n".join(f"  {name:17}{section.__doc__}" for name, section in SECTIONS.items())
+    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
+    add = parser.add_argument
+    add("build", metavar="BINARY")
+    add("sections", metavar="SECTION", nargs="*", default=list(SECTIONS), help="default: all")
+    add("--quick", action="store_true", help=f"a short trial that writes to {QUICK_FOLDER.relative_to(ROOT)}")
+    add("--rounds", type=scaling.positive, help="the number of rounds, instead of each section's own")
+    add("--seconds", type=float, help="the length of a turn, in the sections whose caption names one")
+    arguments = parser.parse_intermixed_args()
+    for name in arguments.sections:
+        if name not in SECTIONS:
+            parser.error(f"there is no section '{name}'; choose from {', '.join(SECTIONS)}")
+    if arguments.seconds is not None and arguments.seconds <= 0:
+        parser.error("--seconds must be positive")
+    return arguments
+
+
+def main() -> None:
+    arguments = parse_arguments()
+    build = parse_build("Basalt", arguments.build)
+    pages = Pages(QUICK_FOLDER if arguments.quick else ROOT, arguments.sections)
+    outcomes: dict[int | None, str] = {0: "renewed", MISSING: "left: a program is missing"}
+    rows = []
+    for name in arguments.sections:
+        print(f"## {name}\n", flush=True)
+        began = time.monotonic()
+        with forked(partial(run_script, partial(renew, name, build, arguments, pages))) as process:
+            process.join()
+        outcome = outcomes.get(process.exitcode, "FAILED")
+        rows.append({"section": name, "outcome": outcome, "seconds": f"{time.monotonic() - began:.0f}"})
+    print(f"{format_table(rows)}\n\nThe figures are in {pages.figures}.")
+    sys.exit(1 if any(row["outcome"] == "FAILED" for row in rows) else 0)
+
+
+if __name__ == "__main__":
+    run_script(main)
