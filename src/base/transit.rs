@@ -165,9 +165,10 @@ impl Headroom {
     }
 }
 
-/// Returns whether one queue may hold `bytes`, which leaves half of the headroom for its copies and for clients.
+/// Returns whether one queue may hold `bytes`. Beyond half of the headroom, it must give way when that is exhausted.
 pub(crate) fn may_queue(bytes: usize) -> bool {
-    bytes <= SMALL_BYTES || bytes <= Headroom::now().half()
+    let allows = |headroom: Headroom| bytes <= headroom.half() || !headroom.is_exhausted();
+    bytes <= SMALL_BYTES || allows(Headroom::now())
 }
 
 /// Returns whether a command may allocate `bytes` at once without endangering the node.

@@ -292,6 +292,10 @@ fn a_stalled_migration_target_does_not_push_the_source_out_of_its_container() {
     conn.ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 9999 NODE {id}"));
     let job = |conn: &mut Conn, field| conn.ok("CLUSTER GETSLOTMIGRATIONS").items()[0].get(field).unwrap().text();
     wait_until("the snapshot is sent", || job(&mut conn, "state") == "waiting-to-pause");
+    // This leaves little headroom for a large write. Neither key is in a moving slot.
+    conn.ok(&format!("SETRANGE {{a}}data {} x", 72 * MIB));
+    assert_eq!(conn.argv(&["SET", "a", &"v".repeat(5 * MIB as usize)]).text(), "OK");
+    assert_eq!(job(&mut conn, "state"), "waiting-to-pause");
     target.signal(libc::SIGSTOP);
     let value = "v".repeat(100_000);
     while job(&mut conn, "state") != "failed" {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::task::{Side, Task};
+use crate::base::transit::Transit;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::Config;
 use crate::net::{Links, Target};
@@ -16,6 +17,8 @@ use crate::slots::Endpoint;
 pub(super) struct Link {
     pub socket: Option<SocketId>,
     pub unsent: Vec<u8>,
+    /// The spare capacity of `unsent`. Its content is counted with the stream for replicas.
+    spare: Transit,
     /// Whether the peer has disconnected. Data received earlier is still processed.
     pub is_lost: bool,
     is_outgoing: bool,
@@ -76,9 +79,11 @@ impl Link {
         let Some(socket) =
             self.socket.filter(|socket| !self.unsent.is_empty() && !self.is_lost && !io.is_sending(*socket))
         else {
+            self.spare.set(self.unsent.capacity() - self.unsent.len());
             return false;
         };
         let bytes = std::mem::take(&mut self.unsent);
+        self.spare.set(0);
         self.sent += bytes.len() as u64;
         if self.is_outgoing {
             self.is_lost = !links.send(io, socket, &bytes);

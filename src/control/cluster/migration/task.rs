@@ -161,9 +161,6 @@ impl Migrations {
         if limit > 0 && buffered as u64 > limit {
             return Err("The target is behind by more than 'client-output-buffer-limit replica' allows".to_owned());
         }
-        if !transit::may_queue(buffered) {
-            return Err("The target is behind by more than half of the source's headroom".to_owned());
-        }
         if job.phase() == Phase::Establishing || !matches!(self.journal, Switch::On(_)) {
             return Ok(());
         }
@@ -176,6 +173,10 @@ impl Migrations {
             );
         }
         export.feed.check_storable()?;
+        // The feed has now dropped the writes to other slots, and the target has had no time to take the new ones.
+        if !transit::may_queue(export.feed.held_bytes() + backlog.saturating_sub(export.feed.snapshot_allowance())) {
+            return Err("The target is behind by more than the source's headroom allows".to_owned());
+        }
         export.repairs_since_ms = export.feed.needs_pause().then(|| export.repairs_since_ms.unwrap_or(now_ms));
         if export.repairs_since_ms.is_some_and(|since_ms| now_ms - since_ms > job.timeouts.pause_ms) {
             return Err("Timed out before streaming completed".to_owned());
