@@ -224,10 +224,17 @@ async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
     })
 }
 
-/// Has the other shards run the commands that they hold back for killed clients, so that none follows the reply of CLIENT
-/// KILL. Dropping them would leave gaps in a pipeline. This runs on the clients' shard, whose messages arrive in order.
+/// Has the other shards run the commands that backpressure holds for killed clients, before CLIENT KILL replies. Dropping
+/// them would leave gaps in a pipeline. A command that needs a lock or the end of a pause still waits for that.
+///
+/// This runs on the clients' shard, whose messages arrive in order.
 async fn run_last_commands(core: Rc<Core<Shard>>, killed: Killed) {
-    let live = core.with(|shard, _| shard.env.live.clone());
+    let live = core.with(|shard, io| {
+        // A polling shard may still be filling the batches with these commands.
+        shard.post_publications(io);
+        shard.batches.post_all(&mut shard.metrics.stats.counters, io, None);
+        shard.env.live.clone()
+    });
     let run = move |shard: &mut Shard, io: &mut ShardIo| shard.run_last_commands(io, killed.shard, &killed.unanswered);
     while on_each(&core, &live, run.clone()).await.contains(&true) {
         // The rest waits for eviction, or follows large replies.
