@@ -133,7 +133,8 @@ def container(binary, folder, options):
         for path in [binary, *re.findall(r"/\S+", subprocess.check_output(["ldd", binary], text=True))]:
             files.add(path)
     image = docker("import", "-", input=archive.getvalue())
-    limits = [f"--memory={CONTAINER_BYTES}", f"--memory-swap={CONTAINER_BYTES}", *options]
+    limits = [f"--memory={CONTAINER_BYTES}", f"--memory-swap={CONTAINER_BYTES}", f"--user={os.getuid()}:{os.getgid()}"]
+    limits += options
     name = Path(folder).name
     try:
         yield ["docker", "run", "--name", name, "--network=host", "-v", f"{folder}:{folder}", *limits, image, binary]

@@ -62,8 +62,8 @@ proptest! {
     }
 
     #[test]
-    fn cells_cover_circles(centre in point(), east in -1.0..1.0f64, north in -1.0..1.0f64, km in 0.1..300.0f64) {
-        prop_assume!(centre.latitude.abs() < 75.0 && centre.longitude.abs() < 160.0);
+    fn cells_cover_circles(centre in (-160.0..160.0f64, -75.0..75.0f64), east in -1.0..1.0f64, north in -1.0..1.0f64, km in 0.1..300.0f64) {
+        let centre = Point::new(centre.0, centre.1).expect("within the limits");
         let degrees = km / 111.0;
         let Some(place) = Point::new(centre.longitude + east * degrees, centre.latitude + north * degrees) else {
             return Ok(());
