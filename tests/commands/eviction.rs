@@ -2,7 +2,7 @@
 //! choose. `expiry_memory.rs` tests the limit itself and Redis's older policies.
 
 use crate::common::conn::{Conn, encode_into};
-use crate::common::{Server, info_number, shard_of, wait_until};
+use crate::common::{Server, info_number, shard_of, wait_until, wait_until_data_fits};
 
 const SHARDS: usize = 3;
 const VALUE_BYTES: usize = 2000;
@@ -154,9 +154,8 @@ fn the_adaptive_policy_survives_changes_to_a_full_node() {
     assert!(left >= HOT_KEYS * 9 / 10, "{left} hot keys are left");
     conn.ok("CONFIG SET maxmemory-policy allkeys-lfu");
     write(&mut conn, &keys("last", ROOM_KEYS, None), Path::Single);
-    wait_until("memory is within the limit", || {
-        info_number(&mut conn, "used_memory") < info_number(&mut conn, "maxmemory") + 64 * 1024
-    });
+    let limit = info_number(&mut conn, "maxmemory");
+    wait_until_data_fits(&mut conn, limit);
 }
 
 #[test]

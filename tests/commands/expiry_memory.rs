@@ -3,7 +3,7 @@
 //! Eviction is based on sampling, so the tests compare survival rates of large groups of keys, never single keys.
 
 use crate::common::conn::{Conn, Reply, encode_into};
-use crate::common::{Server, info_number, sized, wait_until};
+use crate::common::{Server, info_number, sized, wait_until, wait_until_data_fits};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -330,18 +330,15 @@ fn a_skewed_key_space_fills_the_budget() {
     assert!(survivors(&mut conn, "{one}", 0..FILL_KEYS) > held * 9 / 10);
 }
 
-/// Lowering the limit evicts without any write. Only INFO runs meanwhile, and its client holds a few buffers.
+/// Lowering the limit evicts without any write.
 #[test]
 fn a_lowered_limit_is_met_at_once() {
-    const BUFFER_BYTES: u64 = 32 * 1024;
     for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-ttl", "volatile-random"] {
         let (_server, mut conn) = limited(policy);
         assert_eq!(fill_with_ttl(&mut conn, "k", 10_000, |i| 1000 + i as u64), 0);
         let limit = info_number(&mut conn, "used_memory") - 6 * MIB;
         conn.ok(&format!("CONFIG SET maxmemory {limit}"));
-        wait_until("used memory is below the new limit", || {
-            info_number(&mut conn, "used_memory") <= limit + BUFFER_BYTES
-        });
+        wait_until_data_fits(&mut conn, limit);
         let left = conn.cmd("DBSIZE").int();
         assert!((2000..8000).contains(&left), "{left} of 10000 keys are left with {policy}");
     }

@@ -159,6 +159,19 @@ pub(crate) fn info_number(conn: &mut Conn, field: &str) -> u64 {
     text.trim().parse().unwrap_or_else(|_| panic!("INFO {field} is {text:?}"))
 }
 
+/// Returns the bytes that count towards `maxmemory`. `used_memory` also has the buffers for INFO's own reply, which vary.
+pub(crate) fn data_bytes(conn: &mut Conn) -> u64 {
+    let info = conn.cmd("INFO memory").text();
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok()).expect(name);
+    field("used_memory:").saturating_sub(field("mem_not_counted_for_evict:"))
+}
+
+/// Waits until eviction has met a limit. The state of the INFO command that checks it takes a few kilobytes more.
+#[track_caller]
+pub(crate) fn wait_until_data_fits(conn: &mut Conn, limit: u64) {
+    wait_until("the data is within the limit", || data_bytes(conn) <= limit + (8 << 10));
+}
+
 /// One field of one line of CLIENT LIST.
 pub(crate) fn line_field<'a>(line: &'a str, field: &str) -> Option<&'a str> {
     line.split_whitespace().find_map(|pair| pair.strip_prefix(field)?.strip_prefix('='))

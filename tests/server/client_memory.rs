@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::conn::{Conn, Reply, encode, encode_into};
 use crate::common::server::Launch;
-use crate::common::{Server, config, info_number, line_field, ok, pong, wait_until};
+use crate::common::{Server, config, data_bytes, info_number, line_field, ok, pong, wait_until};
 
 const MIB: usize = 1 << 20;
 const KEYS: usize = 2000;
@@ -339,7 +339,7 @@ fn reports_that_wait_for_other_shards_evict_nothing() {
         }
     };
     ask_all();
-    let limit = info_number(&mut conn, "used_memory") - info_number(&mut conn, "mem_not_counted_for_evict");
+    let limit = data_bytes(&mut conn);
     conn.ok(&format!("CONFIG SET maxmemory {}", limit + MIB as u64));
     (0..3).for_each(|_| ask_all());
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);

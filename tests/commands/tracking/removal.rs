@@ -2,7 +2,7 @@
 
 use super::harness::{Client, KEYS, flush_message, key, keys, launch, marker_keys, on_all_servers};
 use crate::common::conn::Reply;
-use crate::common::{Launch, info_number, wait_until};
+use crate::common::{Launch, data_bytes, info_number, wait_until, wait_until_data_fits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -136,18 +136,10 @@ fn invalidations_for_evicted_keys_do_not_empty_the_node() {
             other.ok(&format!("SET {key} v"));
             clients.iter_mut().for_each(|client| assert_eq!(client.cmd(&format!("GET {key}")).text(), "v"));
         }
-        let limit = info_number(&mut other.conn, "used_memory") - EXCESS_BYTES;
+        let limit = data_bytes(&mut other.conn) - EXCESS_BYTES;
         other.ok(&format!("CONFIG SET maxmemory {limit}"));
-        // Do not poll INFO: answering it takes as much memory as half of these keys.
-        let mut left = KEYS;
-        wait_until("eviction has ended", || {
-            std::mem::replace(&mut left, other.cmd("DBSIZE").int()) == left && left < KEYS
-        });
-        wait_until("memory is within the limit", || {
-            // The latency histogram of INFO itself can pass the limit. A command over keys evicts for it at once.
-            other.ok("GET missing");
-            info_number(&mut other.conn, "used_memory") <= limit
-        });
+        wait_until_data_fits(&mut other.conn, limit);
+        let left = other.cmd("DBSIZE").int();
         // The exact number of evictions depends on timing. A cascade would evict all keys.
         assert!((KEYS / 2..KEYS).contains(&left), "{left} of {KEYS} keys are left with {shards} shards {how}");
     }
