@@ -66,7 +66,7 @@ impl Shard {
         }
     }
 
-    /// Closes this shard's matching clients and returns their number.
+    /// Closes this shard's matching clients.
     fn kill(&mut self, io: &mut ShardIo, request: &KillRequest, asking: u64) -> Killed {
         let matching: HashSet<u64> = describe_all(&self.env, self.pubsub.registry(), &self.clients, io)
             .into_iter()

@@ -42,3 +42,18 @@ fn no_write_of_a_killed_client_follows_the_kill() {
     world.settle();
     assert_eq!(world.data(), at_reply);
 }
+
+#[test]
+fn an_empty_block_is_answered() {
+    let mut world = World::new(2);
+    let client = world.connect(0);
+    world.send(client, &format!("WATCH {}\nMULTI", key(1, "k")));
+    world.settle();
+    hold_writers(&world, true);
+    world.send(client, "EXEC");
+    world.settle();
+    hold_writers(&world, false);
+    world.settle();
+    assert_eq!(world.replies(client), "+OK +OK *0 ");
+    world.assert_idle(&[client]);
+}

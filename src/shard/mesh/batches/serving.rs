@@ -22,7 +22,7 @@ use crate::tracking::Reader;
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
-        if self.gates.log_backpressure {
+        if self.gates.log_backpressure && batch.block.is_none() {
             self.run_reads_first(io, from, &mut batch);
             if batch.requests.is_empty() {
                 return self.batches.recycle(batch);
@@ -57,7 +57,7 @@ impl Shard {
             command.flags.has(Flags::READONLY) && !is_script(command) && !request.origin.from_primary
         };
         let has_room = !self.client_memory.tick.is_resting() && !backpressure::is_outbox_full(&self.env, io);
-        if batch.block.is_some() || !has_room || !batch.requests.iter().any(is_read) {
+        if !has_room || !batch.requests.iter().any(is_read) {
             return;
         }
         let mut waiting: HashSet<SocketId> = self.batches.held_back.clients_of(from).collect();
