@@ -101,3 +101,15 @@ fn pipelined_subscriptions_share_their_round_trips() {
     let messages = all_messages(&mut conn) - before;
     assert!(messages < 2 * CHANNELS as u64, "{messages} messages");
 }
+
+/// Clients wait during a move, so its messages must not grow with the square of the number of shards.
+#[test]
+fn a_slot_move_drains_only_the_mailboxes_that_hold_messages() {
+    let server = start("64", "1");
+    let mut conn = server.conn();
+    let messages = messages_during(&mut conn, 63, || {
+        server.conn().ok("CONFIG SET shards-active 64");
+        wait_until("the slots have moved", || server.log().contains("Moved slots between shards"));
+    });
+    assert!(messages < 63, "{messages} messages");
+}

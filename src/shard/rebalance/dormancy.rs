@@ -28,7 +28,7 @@ use std::sync::atomic::Ordering;
 
 use crate::pubsub::{Change, Kind};
 use crate::runtime::Core;
-use crate::shard::mesh::tasks::{ask_task, on_all, on_each, sync_with_live};
+use crate::shard::mesh::tasks::{ask_task, drain_mailboxes, on_all, on_each};
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 use crate::tracking::Mode;
 
@@ -38,7 +38,7 @@ pub(super) async fn revive(core: &Rc<Core<Shard>>, count: usize) {
         core.with(|shard, io| shard.set_live(io, |id, is_live| is_live || id < count));
         // This delivers the announcements. It also completes what this shard sent under its shorter list, such as a
         // FLUSHALL, before a client of a revived shard can observe it.
-        sync_with_live(&core).await;
+        drain_mailboxes(&core).await;
     };
     let answers: Vec<_> = (0..core.with(|shard, _| shard.env.shards())).map(|id| ask_task(core, id, add)).collect();
     for answer in answers {

@@ -11,7 +11,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use questions::question;
-pub(crate) use questions::{Answer, Questions, ask, ask_control, ask_task, on_all, on_each, sync_with_live};
+pub(crate) use questions::{
+    Answer, Questions, ask, ask_control, ask_task, drain_mailboxes, on_all, on_each, sync_with_live,
+};
 
 use crate::base::{clock, transit};
 use crate::commands::lookup::CommandId;

@@ -27,7 +27,7 @@ use crate::commands::{Error, Outcome};
 use crate::runtime::{Core, ExecutorId};
 use crate::shard::barrier::lock_all;
 use crate::shard::control::ControlRequest;
-use crate::shard::mesh::tasks::{ask, ask_control, ask_task, on_all};
+use crate::shard::mesh::tasks::{ask, ask_control, ask_task, drain_mailboxes, on_all};
 use crate::shard::rebalance::slot_moves::{Obstacle, Phase, Step, TRANSFERS_PER_STEP, longest_step};
 use crate::shard::rebalance::{add_shards, dormancy};
 use crate::shard::{Shard, ShardIo};
@@ -228,20 +228,25 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Resu
     }
 }
 
-/// Drains in-flight messages with an all-to-all round trip. Of the obstacles to `step` that the shards report, returns
-/// the kind that tends to last longest. `holder` is the shard whose task holds all locks.
+/// Drains in-flight messages. Of the obstacles to `step` that the shards report before and after that, returns the kind
+/// that tends to last longest. `holder` is the shard whose task holds all locks.
 async fn find_obstacle(core: &Rc<Core<Shard>>, step: &Step, holder: Option<ExecutorId>) -> Option<Obstacle> {
     let mut found = ask_control(core, ControlRequest::PauseStream).await.flatten();
-    let ask_all = |shard: usize| {
-        let step = step.clone();
-        let look = move |shard: &mut Shard, _: &mut ShardIo| shard.obstacle(&step, holder);
-        ask_task(core, shard, |core| async move { on_all(&core, look).await.into_iter().flatten().max() })
+    let step = step.clone();
+    let look = move |shard: &mut Shard, _: &mut ShardIo| shard.obstacle(&step, holder);
+    let look_and_drain = |shard: usize| {
+        let look = look.clone();
+        ask_task(core, shard, |core| async move {
+            let before = core.with(look);
+            drain_mailboxes(&core).await;
+            before
+        })
     };
-    let answers: Vec<_> = (0..core.with(|shard, _| shard.env.shards())).map(ask_all).collect();
+    let answers: Vec<_> = (0..core.with(|shard, _| shard.env.shards())).map(look_and_drain).collect();
     for answer in answers {
         found = found.max(answer.await.flatten());
     }
-    found
+    on_all(core, look).await.into_iter().fold(found, Option::max)
 }
 
 /// Makes every shard hand over the slots it loses and adopt the new map. The node must be quiesced.
