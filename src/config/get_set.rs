@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::directives::{Config, Origin};
+use super::derived::Origin;
+use super::directives::Config;
 use super::table::{self, Change, Directive};
 use super::values::Reason;
 use crate::types::byte_text;

@@ -20,6 +20,7 @@ mod absent;
 mod checks;
 pub mod cli;
 mod cpu_list;
+mod derived;
 mod directives;
 pub mod document;
 mod error;
@@ -43,7 +44,8 @@ mod tls;
 mod values;
 mod warnings;
 
-pub use directives::{BUS_PORT_OFFSET, Config, MAX_SHARDS, Origin};
+pub use derived::{BUS_PORT_OFFSET, Origin};
+pub use directives::{Config, MAX_SHARDS};
 pub use error::{ConfigError, LineError, Origin as LineOrigin};
 pub use events::{EventChannel, KeyspaceEvents};
 pub use fields::{

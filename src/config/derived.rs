@@ -1,0 +1,114 @@
+//! Settings that are computed from directives, such as default ports and effective limits.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use super::directives::Config;
+use super::fields::{AppendFsync, Balance, Permission, TlsAuthClients};
+use crate::resp::parser::MAX_BULK_BYTES;
+
+const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
+pub const BUS_PORT_OFFSET: u16 = 10_000;
+const GROUP_SENTINEL_PORT_OFFSET: u16 = 20_000;
+const DEFAULT_PIDFILE: &str = "/var/run/basalt.pid";
+
+impl Config {
+    /// Returns the maximum string size: `proto-max-bulk-len`, capped at the parser's limit.
+    #[inline]
+    pub fn max_bulk_bytes(&self) -> u64 {
+        self.proto_max_bulk_len.min(MAX_BULK_BYTES)
+    }
+
+    /// Returns whether `appendfsync always` is in effect. If so, a reply is held back until the writes that it depends
+    /// on are on disk.
+    #[inline]
+    pub fn syncs_always(&self) -> bool {
+        self.appendonly && self.appendfsync == AppendFsync::Always
+    }
+
+    /// Returns the effective `shards-balance`. Core endpoints disable balancing, because their clients are not notified
+    /// when a slot moves to another shard.
+    pub fn balance(&self) -> Balance {
+        if self.core_endpoints { Balance::No } else { self.shards_balance }
+    }
+
+    /// Returns the allowed range for the number of active shards, given that the process has `started` shards.
+    pub fn active_shards(&self, started: usize) -> RangeInclusive<usize> {
+        let bounded = |count: u32, most: usize| if count == 0 { most } else { most.min(count as usize) };
+        let most = bounded(self.shards_active, bounded(self.shards, started));
+        if self.shards_active == 0 && self.balance() == Balance::Yes { 1..=most } else { most..=most }
+    }
+
+    /// Returns the port of the core endpoint of `shard`, or `None` if it would exceed 65535.
+    pub fn core_port(&self, shard: u32) -> Option<u16> {
+        let base = match self.core_port_base {
+            0 => self.main_port().checked_add(DEFAULT_CORE_PORT_OFFSET)?,
+            base => base,
+        };
+        base.checked_add(u16::try_from(shard).ok()?)
+    }
+
+    /// Returns the cluster bus port, or `None` if it would exceed 65535.
+    pub fn bus_port(&self) -> Option<u16> {
+        match self.cluster_port {
+            0 => if self.tls_cluster { self.tls_port } else { self.port }.checked_add(BUS_PORT_OFFSET),
+            port => Some(port),
+        }
+    }
+
+    /// Returns a member's Sentinel port, or `None` if it is disabled or would exceed 65535.
+    pub fn sentinel_port_of_group(&self) -> Option<u16> {
+        match self.group_sentinel_port {
+            -1 => self.main_port().checked_add(GROUP_SENTINEL_PORT_OFFSET),
+            port => u16::try_from(port).ok().filter(|port| *port != 0),
+        }
+    }
+
+    /// Returns the descriptors that each of `maxclients` may need. A member's Sentinel port and primary port each take
+    /// as many connections again, and the primary port may dial the primary for each.
+    pub(crate) fn descriptors_per_client(&self) -> u64 {
+        let for_ports =
+            u64::from(self.sentinel_port_of_group().is_some()) + 2 * u64::from(self.group_primary_port != 0);
+        if self.group.is_some() { 1 + for_ports } else { 1 }
+    }
+
+    /// Returns the path of the PID file, if there is one. `in_background` is set if the process has daemonized.
+    pub fn pidfile_path(&self, in_background: bool) -> Option<PathBuf> {
+        match (self.pidfile.is_empty(), in_background) {
+            (true, false) => None,
+            (true, true) => Some(PathBuf::from(DEFAULT_PIDFILE)),
+            (false, _) => Some(PathBuf::from(&self.pidfile)),
+        }
+    }
+
+    /// Returns whether the configuration has any address to listen on.
+    pub fn listens_anywhere(&self) -> bool {
+        (self.main_port() != 0 && !self.bind.is_empty()) || !self.unixsocket.is_empty()
+    }
+
+    /// Returns whether only a password keeps other machines out: protected mode is off, and a port that asks for no
+    /// certificate listens on more than loopback.
+    pub(crate) fn admits_other_machines(&self) -> bool {
+        let is_local = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        let has_open_port = self.port != 0 || (self.tls_port != 0 && self.tls_auth_clients != TlsAuthClients::Yes);
+        !self.protected_mode && has_open_port && !self.bind.iter().all(|address| is_local(&address.host))
+    }
+
+    /// Returns whether `permission` allows a client that connects from `origin`.
+    pub fn permits(permission: Permission, origin: Origin) -> bool {
+        match permission {
+            Permission::No => false,
+            Permission::Yes => true,
+            Permission::Local => origin == Origin::Local,
+        }
+    }
+}
+
+/// Where a client is connected from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// This machine: a loopback address or the Unix socket.
+    Local,
+    Remote,
+}
