@@ -1,5 +1,6 @@
 //! Tests the link against a scripted primary whose replies are split at every byte.
 
+use super::handshake::MAX_FIRST_OFFSET;
 use super::*;
 use crate::resp::parser::{Limits, Parsed, Parser};
 
