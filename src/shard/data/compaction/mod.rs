@@ -75,6 +75,24 @@ struct Pass {
     resident_at_start: usize,
 }
 
+impl Pass {
+    /// Records the outcome of a complete pass, and releases the pages that it has emptied.
+    fn finish(&self, env: &Env, backoff: &mut Backoff, changes: u64) {
+        let reading = env.shared.memory.gauge.reading();
+        let moved_bytes = self.walk.moved_bytes() * env.shared.active_shards();
+        let (visited_keys, moved_keys) = (self.walk.visited_keys(), self.walk.moved_keys());
+        backoff.after_pass(reading, changes, Outcome { visited_keys, moved_keys, moved_bytes });
+        if moved_bytes > reading.used / 32 {
+            huge_pages::suspend_until_used(reading.resident);
+        }
+        // `maintain_memory` repeats this release, but writes can raise resident memory before its next run.
+        memory::collect();
+        resident::release_in_background();
+        // The pass may have emptied pages of other threads, which only they can give up.
+        env.shared.memory.gauge.note_release();
+    }
+}
+
 impl Compaction {
     pub(super) fn new(config: &Config) -> Compaction {
         Compaction { settings: Settings::of(config), ..Compaction::default() }
@@ -224,17 +242,7 @@ impl Data {
             }
         }
         if pass.is_complete {
-            let reading = env.shared.memory.gauge.reading();
-            let moved_bytes = pass.walk.moved_bytes() * env.shared.active_shards();
-            let (visited_keys, moved_keys) = (pass.walk.visited_keys(), pass.walk.moved_keys());
-            backoff.after_pass(reading, self.changes, Outcome { visited_keys, moved_keys, moved_bytes });
-            if moved_bytes > reading.used / 32 {
-                huge_pages::suspend_until_used(reading.resident);
-            }
-            memory::collect();
-            resident::release_in_background();
-            // The pass may have emptied pages of other threads, which only they can give up.
-            env.shared.memory.gauge.note_release();
+            pass.finish(env, backoff, self.changes);
         }
         let spent = spent();
         count_step(counters, pass.walk.visited_keys() - visited_before, pass.walk.moved_keys() - moved_before, spent);
