@@ -199,7 +199,7 @@ impl Service for Shard {
         match message {
             Message::Requests(batch) => self.on_requests(io, from, batch),
             Message::Replies(batch) => self.deliver_replies(io, batch),
-            Message::BundlesPending => self.on_bundles_pending(),
+            Message::BundlesPending => self.transactions.locks.incoming.on_notification(),
             Message::BundleFinished(bundle) => self.on_bundle_finished(io, bundle),
             Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
             Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),

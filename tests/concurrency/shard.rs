@@ -64,7 +64,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Follows `Shard::offer` up to the notification. Returns `None` if the bundle is withdrawn.
+    /// Follows `Sequenced::offer` up to the notification. Returns `None` if the bundle is withdrawn.
     fn offer(&self, is_logged: bool) -> Option<Arc<Bundle>> {
         let bundle = Arc::new(Bundle { is_logged, ..Bundle::default() });
         Inbox::offer([&*self.inbox].into_iter(), &bundle);
@@ -132,7 +132,7 @@ fn the_owner_catches_up_after_a_sender_has_placed(is_logged: bool) -> Verdict {
     ensure(!must_run || owner.ran.len() == 1, "the owner shows the state before a placed bundle")
 }
 
-/// Follows `Shard::keep_writes_before_bundles`.
+/// Follows `Incoming::keep_writes_before_bundles`.
 fn the_owner_numbers_a_batch_while_a_sender_places() -> Verdict {
     let mut owner = Owner::new();
     let sender = owner.spawn(|shared| shared.offer(LOGGED));

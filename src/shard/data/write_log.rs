@@ -154,7 +154,7 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn close_batch(&mut self) -> Option<Box<LogBatch>> {
         let mut batch = self.data.close_batch(&self.env)?;
-        self.keep_writes_before_bundles(&mut batch);
+        self.transactions.locks.incoming.keep_writes_before_bundles(&self.env, &mut batch);
         Some(batch)
     }
 

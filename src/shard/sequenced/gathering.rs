@@ -11,6 +11,7 @@ use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::limits::{BUNDLES_IN_FLIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT};
 use crate::shard::mesh::backpressure;
+use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
 use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::transactions::multi::forget_block;
@@ -27,7 +28,7 @@ impl Shard {
         args: &Args<'_>,
     ) -> bool {
         let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
-        if !self.may_sequence_for(client)
+        if !self.sequenced.accepts_from(&self.gates, client)
             || matches!(self.dispatch.route(call.id), Route::Blocking)
             || !self.sequenced.draft.of_command(router, call.id, args)
             || !self.admit_draft(client, args.request_bytes())
@@ -52,7 +53,7 @@ impl Shard {
         let follows = client.output.replies.is_sequenced();
         let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
         let qualifies = (follows || !self.env.slots.owns_all_slots(self.env.id))
-            && self.may_sequence_for(client)
+            && self.sequenced.accepts_from(&self.gates, client)
             && !self.gates.monitors
             && client.block.watched.is_empty()
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
@@ -71,11 +72,6 @@ impl Shard {
         forget_block(&mut self.batches, client);
         self.after_gathering(io, client);
         true
-    }
-
-    fn may_sequence_for(&self, client: &Client) -> bool {
-        let has_room = self.sequenced.in_flight + self.sequenced.ready.len() < BUNDLES_IN_FLIGHT;
-        has_room && !self.gates.cluster && client.tracking.is_none()
     }
 
     /// Returns whether the drafted work may be sequenced now. If not, the ordinary path waits or reports the error.
@@ -108,6 +104,12 @@ impl Shard {
 }
 
 impl Sequenced {
+    /// Returns whether a client's commands may be sequenced now.
+    fn accepts_from(&self, gates: &Gates, client: &Client) -> bool {
+        let has_room = self.in_flight + self.ready.len() < BUNDLES_IN_FLIGHT;
+        has_room && !gates.cluster && client.tracking.is_none()
+    }
+
     /// Adds the drafted command or block to the tick's bundle, and reserves the place of its reply.
     #[inline]
     fn gather<'a>(

@@ -139,7 +139,8 @@ impl Incoming {
         self.pending.is_empty() && self.inbox.bundles.is_empty()
     }
 
-    pub(super) fn on_notification(&self) {
+    /// Handles a notification. The bundles that it announces run by the end of the tick.
+    pub(in crate::shard) fn on_notification(&self) {
         self.inbox.is_notified.swap(false, SeqCst);
     }
 

@@ -16,8 +16,10 @@ use crate::commands::{Error, Outcome};
 use crate::runtime::SocketId;
 use crate::session::client::PauseReason;
 use crate::shard::limits::BUNDLE_OFFERS;
+use crate::shard::pipeline::admission::Gates;
+use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::transactions::Work;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 
 /// The diverted units, in one bundle per client.
@@ -48,60 +50,19 @@ impl Shard {
     }
 
     fn place(&mut self, io: &mut ShardIo, mut bundle: Bundle, diverted: &mut Diverted) {
-        let is_allowed = !self.is_paused_for(bundle.traits) && self.check_traits(bundle.traits).is_ok();
-        if !(is_allowed && diverted.is_empty() && self.are_keys_free(&bundle)) {
+        let is_allowed =
+            !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
+        if !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
             bundle = self.sift(io, &bundle, diverted, false);
         }
         for offers in 1.. {
             if bundle.units.is_empty() {
                 return self.sequenced.recycle(bundle);
             }
-            let Err(withdrawn) = self.offer(io, bundle) else { return };
+            bundle.is_logged = bundle.writes && self.data.log().is_on();
+            let Err(withdrawn) = self.sequenced.offer(&self.env, &mut self.metrics, io, bundle) else { return };
             bundle = self.sift(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
         }
-    }
-
-    /// Puts a bundle into its owners' inboxes and takes its place. Withdraws and returns it if a key is locked.
-    fn offer(&mut self, io: &mut ShardIo, mut bundle: Bundle) -> Result<(), Arc<Bundle>> {
-        (bundle.sender, bundle.now_ms) = (self.env.id, self.env.now_ms);
-        bundle.is_logged = bundle.writes && self.data.log().is_on();
-        let (bundle, shared) = (Arc::new(bundle), &self.env.shared);
-        Inbox::offer(bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles), &bundle);
-        let is_free = self.are_keys_free(&bundle);
-        if is_free {
-            bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
-            self.sequenced.in_flight += 1;
-            self.sequenced.forecast.on_placed(read_keys(&bundle));
-            self.metrics.stats.counters.bundles += 1;
-            let others = bundle.participants.iter().filter(|owner| **owner != self.env.id);
-            self.metrics.stats.counters.bundle_parts_sent += others.count() as u64;
-        } else {
-            bundle.placement.withdraw();
-        }
-        for &owner in &bundle.participants {
-            if owner == self.env.id {
-                io.tick_again();
-            } else if shared.of(owner).bundles.needs_notification() {
-                io.post(owner, Message::BundlesPending);
-            }
-        }
-        if is_free { Ok(()) } else { Err(bundle) }
-    }
-
-    fn are_keys_free(&self, bundle: &Bundle) -> bool {
-        let is_free = |owner: &usize| {
-            let (part, summary) = (&bundle.parts[*owner], &self.sequenced.summaries[*owner]);
-            part.is_free(summary) && !part.is_write_refused(summary)
-        };
-        bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)
-    }
-
-    fn is_paused_for(&self, traits: CombinedFlags) -> bool {
-        self.gates.paused && traits.may_propagate()
-    }
-
-    fn check_traits(&self, traits: CombinedFlags) -> Outcome {
-        if self.gates.guarded { self.env.check_node_state(traits, false) } else { Ok(()) }
     }
 
     /// Returns the units of a bundle that can run now, and refuses or diverts the others. If `diverts_all` is true, all
@@ -115,13 +76,13 @@ impl Shard {
             let needs_locks =
                 bundle.transaction.is_none() && (!draft.is_free(summaries) || draft.is_write_refused(summaries));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
-            if earlier.is_some() || diverts_all || needs_locks || self.is_paused_for(unit.traits) {
+            if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
                     diverted.push((unit.socket, self.sequenced.new_bundle()));
                     diverted.len() - 1
                 });
                 diverted[at].1.copy_unit(bundle, unit, &self.sequenced.draft);
-            } else if let Err(error) = self.check_traits(unit.traits) {
+            } else if let Err(error) = check_traits(&self.env, &self.gates, unit.traits) {
                 self.refuse_unit(bundle, unit, &error);
             } else {
                 kept.copy_unit(bundle, unit, &self.sequenced.draft);
@@ -147,7 +108,7 @@ impl Shard {
         if let Some(connection) = self.clients.get_mut(socket) {
             connection.client.paused_by.add(PauseReason::BARRIER);
         }
-        if self.is_paused_for(bundle.units[0].traits) {
+        if is_paused_for(&self.gates, bundle.units[0].traits) {
             return self.sequenced.postponed.push(bundle);
         }
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
@@ -189,4 +150,54 @@ impl Shard {
         // This may be the end of the tick, and waiters for the locks have to resume.
         io.tick_again();
     }
+}
+
+impl Sequenced {
+    /// Puts a bundle into its owners' inboxes and takes its place. Withdraws and returns it if a key is locked.
+    fn offer(
+        &mut self,
+        env: &Env,
+        metrics: &mut Metrics,
+        io: &mut ShardIo,
+        mut bundle: Bundle,
+    ) -> Result<(), Arc<Bundle>> {
+        (bundle.sender, bundle.now_ms) = (env.id, env.now_ms);
+        let (bundle, shared) = (Arc::new(bundle), &env.shared);
+        Inbox::offer(bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles), &bundle);
+        let is_free = self.are_keys_free(&bundle);
+        if is_free {
+            bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
+            self.in_flight += 1;
+            self.forecast.on_placed(read_keys(&bundle));
+            metrics.stats.counters.bundles += 1;
+            let others = bundle.participants.iter().filter(|owner| **owner != env.id);
+            metrics.stats.counters.bundle_parts_sent += others.count() as u64;
+        } else {
+            bundle.placement.withdraw();
+        }
+        for &owner in &bundle.participants {
+            if owner == env.id {
+                io.tick_again();
+            } else if shared.of(owner).bundles.needs_notification() {
+                io.post(owner, Message::BundlesPending);
+            }
+        }
+        if is_free { Ok(()) } else { Err(bundle) }
+    }
+
+    fn are_keys_free(&self, bundle: &Bundle) -> bool {
+        let is_free = |owner: &usize| {
+            let (part, summary) = (&bundle.parts[*owner], &self.summaries[*owner]);
+            part.is_free(summary) && !part.is_write_refused(summary)
+        };
+        bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)
+    }
+}
+
+fn is_paused_for(gates: &Gates, traits: CombinedFlags) -> bool {
+    gates.paused && traits.may_propagate()
+}
+
+fn check_traits(env: &Env, gates: &Gates, traits: CombinedFlags) -> Outcome {
+    if gates.guarded { env.check_node_state(traits, false) } else { Ok(()) }
 }

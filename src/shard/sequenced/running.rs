@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::Bundle;
 use super::bundle::{Fragment, FragmentResult, Output, Part};
 use super::omission::Rule;
-use super::order::Place;
+use super::order::{Incoming, Place};
 use crate::commands::split::{Combine, Split};
 use crate::journal::log::LogBatch;
 use crate::keyspace::PREFETCH_BATCH;
@@ -16,7 +16,7 @@ use crate::shard::data::eviction::is_memory_full;
 use crate::shard::limits::FRAGMENT_KEYS;
 use crate::shard::mesh::backpressure::may_run_remote_commands;
 use crate::shard::pipeline::call::Call;
-use crate::shard::{Message, Shard, ShardIo};
+use crate::shard::{Env, Message, Shard, ShardIo};
 
 impl Shard {
     /// Runs the bundles that must take effect before an event or a message that has just arrived.
@@ -46,11 +46,6 @@ impl Shard {
         }
         // A request may also have waited for a bundle that was withdrawn.
         self.transactions.locks.resume_after_bundles();
-    }
-
-    /// Handles a notification. The bundles that it announces run by the end of the tick.
-    pub(in crate::shard) fn on_bundles_pending(&mut self) {
-        self.transactions.locks.incoming.on_notification();
     }
 
     fn run_part(&mut self, io: &mut ShardIo, bundle: &Bundle, mut prelude: LogBatch) {
@@ -173,20 +168,6 @@ impl Shard {
         FragmentResult { nanoseconds: self.metrics.lap(), count, changed, overflow, hold, ..FragmentResult::default() }
     }
 
-    /// Moves the writes of a batch that has just been numbered into the prelude of a bundle, if that bundle has a lower
-    /// number but runs after them.
-    #[inline]
-    pub(in crate::shard) fn keep_writes_before_bundles(&mut self, batch: &mut LogBatch) {
-        let incoming = &mut self.transactions.locks.incoming;
-        if !incoming.is_empty()
-            && let Some(prelude) = incoming.prelude_below(batch.number)
-        {
-            self.env.shared.sequencer.withdraw(batch);
-            prelude.extend(batch);
-            batch.clear();
-        }
-    }
-
     /// Publishes whether bundles may write to this shard. They could not wait here for the log, a snapshot, an outbox
     /// or eviction, and their invalidations would not all leave at one moment.
     #[inline]
@@ -213,5 +194,20 @@ impl Shard {
             }
         }
         self.sequenced.finished = finished;
+    }
+}
+
+impl Incoming {
+    /// Moves the writes of a batch that has just been numbered into the prelude of a bundle, if that bundle has a lower
+    /// number but runs after them.
+    #[inline]
+    pub(in crate::shard) fn keep_writes_before_bundles(&mut self, env: &Env, batch: &mut LogBatch) {
+        if !self.is_empty()
+            && let Some(prelude) = self.prelude_below(batch.number)
+        {
+            env.shared.sequencer.withdraw(batch);
+            prelude.extend(batch);
+            batch.clear();
+        }
     }
 }
