@@ -32,10 +32,11 @@ pub(super) use slots::MovedData;
 use super::Env;
 use super::clients::pauses::Pauses;
 use super::limits::MAX_STRING_BYTES;
+use super::pipeline::admission::Gates;
 use super::pipeline::call::{Call, Route};
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
-use crate::commands::{Ctx, Error, Outcome};
+use crate::commands::{Ctx, Error, Flags, Outcome};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::journal::log::Log;
 use crate::keyspace::{Changes, ExpiryMode, KeyView, Keyspace, Policy};
@@ -285,6 +286,29 @@ impl Data {
     #[inline]
     pub(super) fn set_unlogged(&mut self, is_unlogged: bool) {
         self.is_unlogged = is_unlogged;
+    }
+
+    /// Sets the expiry mode for one command, if it differs from the shard's. Returns whether it does.
+    ///
+    /// Replicas, paused nodes and nodes in `import-mode` normally do not delete expired keys. For a command from the
+    /// primary or an import source, even a read that caches state in a value, keys never count as expired. Any other
+    /// client's write deletes expired keys as usual, so that its effect is the same on a replica.
+    #[inline]
+    pub(super) fn override_expiry_mode(&mut self, env: &Env, gates: &Gates, call: &Call) -> bool {
+        if !(env.role.is_replica() | gates.paused | gates.import_mode) {
+            return false;
+        }
+        let mode = if call.applied {
+            ExpiryMode::Ignored
+        } else if env.shows_expired_to(call.routing) {
+            ExpiryMode::Imported
+        } else if env.commands.get(call.id).flags.has(Flags::WRITE) {
+            ExpiryMode::Own
+        } else {
+            return false;
+        };
+        self.keyspace.set_expiry_mode(mode);
+        true
     }
 
     /// Restores the default handling of expired keys, which applies to commands that do not come from a primary. On a

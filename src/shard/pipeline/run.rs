@@ -2,8 +2,6 @@
 
 use super::call::Call;
 use crate::base::memory;
-use crate::commands::Flags;
-use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Out, Overflow, Writer};
 use crate::session::batch::Response;
@@ -70,7 +68,7 @@ impl Shard {
         let needs_admission = self.gates.guarded | self.gates.memory_limit | self.gates.cluster;
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
-        let overrides_expiry_mode = self.override_expiry_mode(call);
+        let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let (outcome, changed) = match refused {
             Ok(()) => {
                 let route = self.dispatch.route(id);
@@ -110,28 +108,5 @@ impl Shard {
             };
         let nanoseconds = self.metrics.lap();
         Response { end: out.end(), nanoseconds, reply_bytes, result, overflow, deferred: false, hold }
-    }
-
-    /// Sets the expiry mode for one command, if it differs from the shard's. Returns whether it does.
-    ///
-    /// Replicas, paused nodes and nodes in `import-mode` normally do not delete expired keys. For a command from the
-    /// primary or an import source, even a read that caches state in a value, keys never count as expired. Any other
-    /// client's write deletes expired keys as usual, so that its effect is the same on a replica.
-    #[inline]
-    pub(in crate::shard) fn override_expiry_mode(&mut self, call: &Call) -> bool {
-        if !(self.env.role.is_replica() | self.gates.paused | self.gates.import_mode) {
-            return false;
-        }
-        let mode = if call.applied {
-            ExpiryMode::Ignored
-        } else if self.env.shows_expired_to(call.routing) {
-            ExpiryMode::Imported
-        } else if self.env.commands.get(call.id).flags.has(Flags::WRITE) {
-            ExpiryMode::Own
-        } else {
-            return false;
-        };
-        self.data.keyspace_mut().set_expiry_mode(mode);
-        true
     }
 }

@@ -147,7 +147,7 @@ impl Shard {
     ) -> FragmentResult {
         let (hashes, arguments) = (&part.hashes[keys.clone()], &part.arguments[keys]);
         let Output { replies, ends, .. } = output;
-        let overrides_expiry_mode = self.override_expiry_mode(call);
+        let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let mut count = 0;
         let out = Writer::new(replies, call.proto).with_limit(self.dispatch.max_reply_bytes);
         let changed = self.data.run_for_keys(call, out, self.env.now_ms, |ctx| {
