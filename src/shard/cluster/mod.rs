@@ -29,6 +29,7 @@ use crate::commands::Error;
 use crate::pubsub::Kind;
 use crate::runtime::SocketId;
 use crate::session::client::PauseReason;
+use crate::session::table::ClientTable;
 use crate::slots::Topology;
 
 pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
@@ -53,13 +54,21 @@ impl ClusterPart {
     pub(super) fn serves_slot(&self, env: &Env, slot: u16) -> bool {
         !env.config.cluster_enabled || self.view.is_owned_by_self_or_primary(slot)
     }
+
+    /// Resumes the clients that waited for this node's replication role to agree with the cluster topology. Called when
+    /// either changes.
+    pub(super) fn release_awaiting_role(&mut self, env: &Env, clients: &mut ClientTable) {
+        for socket in std::mem::take(&mut self.awaiting_role) {
+            clients.resume_socket(&env.commands, socket, PauseReason::PAUSE);
+        }
+    }
 }
 
 impl Shard {
     pub(crate) fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
         self.lock_for_removal();
-        self.release_awaiting_role();
+        self.cluster.release_awaiting_role(&self.env, &mut self.clients);
         if !before.has_same_slots(&self.cluster.view) {
             self.metrics.slots.reset_where(|slot| {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
@@ -67,14 +76,6 @@ impl Shard {
             self.redirect_blocked(io);
             let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
             self.pubsub.close_shard_channels(&self.env, &mut self.clients, io, &lost);
-        }
-    }
-
-    /// Resumes the clients that waited for this node's replication role to agree with the cluster topology. Called when
-    /// either changes.
-    pub(super) fn release_awaiting_role(&mut self) {
-        for socket in std::mem::take(&mut self.cluster.awaiting_role) {
-            self.clients.resume_socket(&self.env.commands, socket, PauseReason::PAUSE);
         }
     }
 }

@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 
 use crate::runtime::{self, CONTROL, SocketId};
 use crate::session::client::{Client, PauseReason};
+use crate::session::table::ClientTable;
 use crate::shard::control::ControlRequest;
-use crate::shard::{Env, Shard, ShardIo, send_to_control};
+use crate::shard::{Env, ShardIo, send_to_control};
 
 #[derive(Default)]
 pub(crate) struct LateReads {
@@ -76,22 +77,15 @@ impl LateReads {
         send_to_control(io, ControlRequest::LateReads { shard: env.id });
     }
 
-    /// Returns the clients whose reads may run now that the control executor has answered. Sends a new request for the
+    /// Resumes the clients whose reads may run now that the control executor has answered. Sends a new request for the
     /// clients whose reads arrived after the previous request.
-    fn take_released(&mut self, env: &Env, io: &mut ShardIo) -> Vec<SocketId> {
+    pub(crate) fn release(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
         let released = std::mem::replace(&mut self.waiting, std::mem::take(&mut self.later));
         if !self.waiting.is_empty() {
             self.ask_for_stream(env, io);
         }
-        released
-    }
-}
-
-impl Shard {
-    /// Resumes waiting reads. This shard has now received the part of the primary's stream that they waited for.
-    pub(crate) fn release_late_reads(&mut self, io: &mut ShardIo) {
-        for socket in self.replication.late_reads.take_released(&self.env, io) {
-            self.clients.resume_socket(&self.env.commands, socket, PauseReason::STREAM);
+        for socket in released {
+            clients.resume_socket(&env.commands, socket, PauseReason::STREAM);
         }
         io.tick_again();
     }

@@ -124,7 +124,7 @@ impl Shard {
             // Nothing to do: the shard rechecks whatever it is waiting for after every message anyway.
             Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
-            Order::ReleaseLateReads => self.release_late_reads(io),
+            Order::ReleaseLateReads => self.replication.late_reads.release(&self.env, &mut self.clients, io),
             Order::RepliesMayLeave => self.on_gate_progress(),
             Order::GroupAccessChanged { closes_clients } => {
                 if closes_clients && self.env.leads_group() {

@@ -123,7 +123,7 @@ impl Shard {
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
         self.lock_for_removal();
-        self.release_awaiting_role();
+        self.cluster.release_awaiting_role(&self.env, &mut self.clients);
         self.data.update_miss_ratio(&self.env);
         // A replica may hold more than its own `maxmemory`, which applies from here on.
         self.evictor().enforce_maxmemory();

@@ -24,7 +24,7 @@ fn a_read_waits_for_the_stream_once() {
     world.send(reader, "GET k\nGET k");
     world.settle();
     assert_eq!(world.replies(reader), "");
-    world.with(0, |shard, io| shard.release_late_reads(io));
+    world.with(0, |shard, io| shard.replication.late_reads.release(&shard.env, &mut shard.clients, io));
     world.settle();
     assert_eq!(world.replies(reader), "$-1 $-1 ");
     world.assert_idle(&[reader]);
@@ -41,7 +41,7 @@ fn a_read_is_not_released_with_an_earlier_one() {
         world.settle();
     }
     for (one, other) in [("$-1 ", ""), ("", "$-1 ")] {
-        world.with(0, |shard, io| shard.release_late_reads(io));
+        world.with(0, |shard, io| shard.replication.late_reads.release(&shard.env, &mut shard.clients, io));
         world.settle();
         assert_eq!((world.replies(first), world.replies(second)), (one.to_owned(), other.to_owned()));
     }
