@@ -442,9 +442,4 @@ impl Shard {
         self.env.now_ms = clock::unix_ms();
         self.metrics.begin_tick();
     }
-
-    /// Stops the executor after this tick.
-    pub(crate) fn stop(&mut self) {
-        self.stop = true;
-    }
 }

@@ -57,7 +57,7 @@ impl Shard {
     /// Stops accepting connections, and stops the executor after this tick.
     pub(crate) fn stop_serving(&mut self, io: &mut ShardIo) {
         io.retain_listeners(|_, _| false);
-        self.stop();
+        self.stop = true;
         io.tick_again();
     }
 }
