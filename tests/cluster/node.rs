@@ -65,6 +65,8 @@ fn unknown_variables_in_nodes_conf_are_ignored() {
 fn a_table_that_cannot_be_saved_is_saved_later() {
     let mut node = start_node(Basalt(1), &[]);
     let file = node.server().dir().join("nodes.conf");
+    // A node saves once more after it has loaded its data. This reply waits for that write.
+    node.conn().ok("CLUSTER SAVECONFIG");
     fs::remove_file(&file).and_then(|()| fs::create_dir(&file)).expect("something in its way");
     for line in ["CLUSTER ADDSLOTS 77", "CLUSTER SAVECONFIG"] {
         assert!(node.conn().cmd(line).text().starts_with("ERR error saving"), "{line}");
