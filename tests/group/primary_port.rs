@@ -41,7 +41,7 @@ fn assert_error(reply: Reply, part: &str) {
 
 #[test]
 fn every_kind_of_client_reaches_the_primary() {
-    let group = start(&[("shards", "2"), ("group-timeout", "2000")]);
+    let group = start(&[("shards", "2"), ("group-timeout", "5000")]);
     let primary = group.settle();
     let value = Rng::new(1).bytes(3 << 20);
     for member in [primary, group.others(primary)[0]] {
@@ -69,7 +69,7 @@ fn every_kind_of_client_reaches_the_primary() {
 
 #[test]
 fn a_long_pipeline_waits_on_the_primary_and_not_in_the_relay() {
-    let group = start(&[("group-timeout", "2000")]);
+    let group = start(&[("group-timeout", "5000")]);
     let member = group.others(group.settle())[0];
     let text = vec![b'x'; 8000];
     let request = encode(&[b"ECHO", &text[..]]);
@@ -86,7 +86,7 @@ fn a_long_pipeline_waits_on_the_primary_and_not_in_the_relay() {
 
 #[test]
 fn a_failover_closes_the_connections_and_new_ones_reach_the_successor() {
-    let mut group = start(&[("group-timeout", "1000")]);
+    let mut group = start(&[("group-timeout", "5000")]);
     let old = group.settle();
     let replica = Launch::basalt().args(&["--repl-diskless-sync-delay", "0"]).start();
     replica.conn().ok(&format!("REPLICAOF 127.0.0.1 {}", port_of(&group, old)));
@@ -120,6 +120,7 @@ fn a_member_that_loses_sight_of_the_primary_closes_and_refuses() {
 #[test]
 fn the_primary_judges_the_real_client() {
     let group = start(&[
+        ("group-timeout", "5000"),
         ("requirepass", "secret"),
         ("user", "member on >pw +psync +replconf +ping"),
         ("masteruser", "member"),
@@ -154,7 +155,7 @@ fn the_primary_judges_the_real_client() {
 
 #[test]
 fn protected_mode_and_maxclients_apply() {
-    let group = start(&[]);
+    let group = start(&[("group-timeout", "5000")]);
     let primary = group.settle();
     let mut forwarder = group[primary].conn();
     forwarder.ok("REPLCONF group-client g from 203.0.113.7:1");

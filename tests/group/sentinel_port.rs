@@ -41,7 +41,7 @@ fn next_event(subscriber: &mut Conn, channel: &str) -> String {
 
 #[test]
 fn every_member_describes_the_group_as_a_sentinel_would() {
-    let group = Group::start(3, &[]);
+    let group = Group::start(3, &[("group-timeout", "5000")]);
     let primary = group.settle();
     let own_ids: Vec<String> = (0..3).map(|member| sentinel(&group, member).ok("SENTINEL myid").text()).collect();
     for (member, proto) in [(0, "2"), (1, "3"), (2, "2")] {
@@ -96,7 +96,7 @@ fn the_connection_commands_match_those_of_a_redis_sentinel() {
 
 #[test]
 fn clients_follow_planned_and_unplanned_failovers() {
-    let mut group = Group::start(3, &[]);
+    let mut group = Group::start(3, &[("group-timeout", "5000")]);
     let first = group.settle();
     let witness = group.others(first)[0];
     let urls: Vec<String> = (0..3).map(|member| format!("redis://127.0.0.1:{}", group[member].sentinel_port)).collect();
@@ -178,7 +178,7 @@ fn a_query_waits_for_a_hand_over_but_not_for_ever() {
 
 #[test]
 fn only_a_failover_needs_a_user() {
-    let group = Group::start(3, &[("requirepass", "secret"), ("masterauth", "secret")]);
+    let group = Group::start(3, &[("group-timeout", "5000"), ("requirepass", "secret"), ("masterauth", "secret")]);
     let primary = group.settle();
     let member = group.others(primary)[0];
     let (mut admin, mut conn) = (group[member].conn(), sentinel(&group, member));
