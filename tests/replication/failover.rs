@@ -4,7 +4,7 @@
 use crate::common::{Conn, Kind, Link, Node, seed, wait_until};
 use crate::support::{Load, Mix, in_parallel, wait_link_up, wait_synced};
 
-const DIRECTIVES: &[(&str, &str)] = &[("repl-backlog-size", "32mb")];
+const DIRECTIVES: &[(&str, &str)] = &[("repl-backlog-size", "32mb"), ("repl-timeout", "60")];
 /// Directives with which the stream is idle when there are no writes.
 const QUIET: &[(&str, &str)] =
     &[("repl-backlog-size", "32mb"), ("repl-ping-replica-period", "3600"), ("repl-timeout", "60")];

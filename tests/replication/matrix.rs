@@ -15,7 +15,7 @@ struct Pair {
 
 const SOCKET: &[(&str, &str)] = &[("repl-diskless-load", "swapdb")];
 const DISK: &[(&str, &str)] = &[("repl-diskless-sync", "no"), ("repl-diskless-load", "disabled")];
-const BACKLOG: &[(&str, &str)] = &[("repl-backlog-size", "32mb")];
+const BACKLOG: &[(&str, &str)] = &[("repl-backlog-size", "32mb"), ("repl-timeout", "60")];
 
 /// A replica joins a primary under write load, loses its link, and reconnects.
 fn full_then_partial(pair: &Pair, seed: u64) {

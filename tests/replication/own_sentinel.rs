@@ -221,7 +221,7 @@ fn a_planned_failover_loses_nothing() {
 #[test]
 fn a_planned_failover_that_cannot_finish_is_cancelled() {
     in_parallel(vec![OWN, THEIRS], |kind| {
-        let nodes = group(&[*kind, *kind], &[]);
+        let nodes = group(&[*kind, *kind], &[("repl-timeout", "60")]);
         let lines =
             format!("sentinel monitor group 127.0.0.1 {} 1\nsentinel failover-timeout group 2000", nodes[0].port);
         let sentinel = Sentinels(vec![Node::start_sentinel(OWN, &lines)]);

@@ -37,7 +37,12 @@ fn the_last_writes_of_many_clients_count_in_the_offset_and_reach_the_replica() {
     const CLIENTS: usize = 32;
     const ROUNDS: usize = 20;
     in_parallel(vec!["everysec", "always"], |policy| {
-        let directives = [("appendonly", "yes"), ("appendfsync", policy), ("repl-ping-replica-period", "3600")];
+        let directives = [
+            ("appendonly", "yes"),
+            ("appendfsync", policy),
+            ("repl-ping-replica-period", "3600"),
+            ("repl-timeout", "60"),
+        ];
         let (primary, replica) = pair(&(Kind::Basalt(2), Kind::Basalt(1)), &directives);
         let mut conns: Vec<Conn> = (0..CLIENTS).map(|_| primary.conn()).collect();
         let mut write = || {
@@ -531,6 +536,7 @@ fn a_promoted_replica_expires_by_itself() {
     in_parallel(vec![(Kind::Redis, Kind::Basalt(2)), (Kind::Basalt(2), Kind::Basalt(4))], |kinds| {
         let (mut primary, replica) = pair(kinds, &[]);
         let mut writer = primary.conn();
+        writer.ok("DEBUG SET-ACTIVE-EXPIRE 0");
         for i in 0..50 {
             writer.ok(&format!("SET short:{i} v"));
         }
@@ -683,7 +689,7 @@ fn a_replica_counts_the_commands_of_its_primary() {
 #[test]
 fn both_ends_are_clients() {
     in_parallel(PAIRS.to_vec(), |kinds| {
-        let (primary, replica) = pair(kinds, &[]);
+        let (primary, replica) = pair(kinds, &[("repl-timeout", "60"), ("repl-backlog-size", "32mb")]);
         let load = Load::start(primary.port, seed(), Mix::ALL);
         let line = |node: &Node, kind: &str| node.conn().cmd(&format!("CLIENT LIST TYPE {kind}")).text();
         assert!(line(&primary, "replica").contains("flags=S"), "{}", line(&primary, "replica"));

@@ -131,7 +131,7 @@ fn a_primary_that_restarts_empty_is_replaced() {
 
 #[test]
 fn a_primary_takes_its_role_back_when_the_target_of_its_failover_is_gone() {
-    let (primary, mut target) = (Node::start(OWN, &[]), Node::start(OWN, &[]));
+    let (primary, mut target) = (Node::start(OWN, &[("repl-timeout", "60")]), Node::start(OWN, &[]));
     target.replicate(primary.port);
     wait_link_up(&target);
     wait_until("it is online", || primary.info().text("slave0").contains("state=online"));
