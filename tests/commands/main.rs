@@ -26,3 +26,11 @@ mod sorted_sets;
 mod stream_groups;
 mod tracking;
 mod transactions;
+
+/// Sets up a state that needs live keys with a short TTL. `prepare` receives the TTL in milliseconds, and returns `None`
+/// if a key expired before the state was complete. The TTL then doubles, so it adapts to the machine's speed.
+#[track_caller]
+fn prepare_within_ttl<T>(prepare: impl FnMut(u64) -> Option<T>) -> T {
+    const TTLS_MS: [u64; 8] = [50, 100, 200, 400, 800, 1600, 3200, 6400];
+    TTLS_MS.into_iter().find_map(prepare).expect("the keys outlive their preparation")
+}

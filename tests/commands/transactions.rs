@@ -1,7 +1,8 @@
 //! Black-box tests of multi-shard commands, MULTI and WATCH. `tests/atomicity` checks atomicity under load, and
 //! `tests/differential` compares the replies with Redis's.
 
-use crate::common::{Conn, Reply, Server, wait_until};
+use crate::common::{Conn, Reply, Server, info_number, wait_until};
+use crate::prepare_within_ttl;
 
 fn node(shards: &str) -> Server {
     Server::basalt(&["--shards", shards, "--enable-debug-command", "yes"])
@@ -236,6 +237,19 @@ fn watched_keys() {
     }
 }
 
+/// Watches a new key while it is alive, and waits for its expiry time without accessing it again.
+fn watch_until_expired(conn: &mut Conn, key: &str) {
+    let ttl_ms = prepare_within_ttl(|ttl_ms| {
+        conn.ok("UNWATCH");
+        conn.ok(&format!("SET {key} v PX {ttl_ms}"));
+        conn.ok(&format!("WATCH {key}"));
+        (conn.ok(&format!("EXISTS {key}")).int() == 1).then_some(ttl_ms)
+    });
+    // The hash tag makes both keys use the same shard's clock.
+    conn.ok(&format!("SET {{{key}}}later v PX {}", ttl_ms + 1));
+    wait_until("the time has passed", || conn.ok(&format!("EXISTS {{{key}}}later")).int() == 0);
+}
+
 #[test]
 fn a_watched_key_that_expires_or_is_evicted() {
     for shards in ["1", "4"] {
@@ -243,19 +257,14 @@ fn a_watched_key_that_expires_or_is_evicted() {
         let (mut conn, mut other) = (server.conn(), server.conn());
         other.ok("DEBUG SET-ACTIVE-EXPIRE 0");
         for i in 0..4 {
-            // The key expires while watched, and is not accessed afterwards.
-            other.ok(&format!("SET soon:{i} v PX 200"));
-            conn.ok(&format!("WATCH soon:{i}"));
-            other.ok(&format!("SET until:{i} v PX 230"));
-            wait_until("the time has passed", || other.cmd(&format!("EXISTS until:{i}")).int() == 0);
+            watch_until_expired(&mut conn, &format!("soon:{i}"));
             assert!(exec(&mut conn, &["PING"]).is_nil(), "soon:{i} with {shards} shards");
             // Gone before it was watched.
             conn.ok(&format!("WATCH soon:{i}"));
             assert!(!exec(&mut conn, &["PING"]).is_nil(), "soon:{i} with {shards} shards");
         }
         other.ok("DEBUG SET-ACTIVE-EXPIRE 1");
-        other.ok("SET volatile v PX 30");
-        conn.ok("WATCH volatile");
+        watch_until_expired(&mut conn, "volatile");
         wait_until("it was collected", || other.cmd("DBSIZE").int() == 0);
         assert!(exec(&mut conn, &["PING"]).is_nil());
 
@@ -305,6 +314,8 @@ fn clients_that_vanish_leave_no_lock() {
     let all = keys.join(" ");
     for round in 0..200 {
         let mut conn = server.conn();
+        // The node must count the client before it vanishes.
+        conn.ok("PING");
         let mut bytes = Vec::new();
         for line in [
             "WATCH key:1 key:7",
@@ -326,6 +337,7 @@ fn clients_that_vanish_leave_no_lock() {
         }
     }
     let mut conn = server.conn();
+    wait_until("the other clients are gone", || info_number(&mut conn, "connected_clients") == 1);
     assert_eq!(conn.cmd("FLUSHALL").text(), "OK");
     wait_until("every lock is free", || {
         conn.cmd("FLUSHALL");
@@ -448,10 +460,7 @@ fn expired_keys_that_are_exchanged_do_not_count_as_changes() {
             assert_eq!(exec(&mut conn, &["PING"]).items().len(), 1, "{databases:?}");
         }
         // A key that was alive when WATCH ran counts as changed.
-        conn.ok("SET x v PX 300");
-        conn.ok("WATCH x");
-        conn.ok("SET later v PX 301");
-        wait_until("it has expired", || conn.cmd("GET later").is_nil());
+        watch_until_expired(&mut conn, "x");
         conn.ok("SWAPDB 0 1");
         assert!(exec(&mut conn, &["PING"]).is_nil());
     }

@@ -3,6 +3,7 @@
 use super::harness::{Client, KEYS, flush_message, key, keys, launch, marker_keys, on_all_servers};
 use crate::common::conn::Reply;
 use crate::common::{Launch, data_bytes, info_number, wait_until, wait_until_data_fits};
+use crate::prepare_within_ttl;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -44,30 +45,28 @@ fn a_flush_is_reported_once() {
 #[test]
 fn expired_keys_are_invalidated() {
     on_all_servers(|server, shards| {
-        let mut client = Client::tracking(server, "");
-        let mut noloop = Client::tracking(server, "NOLOOP");
-        let mut broadcast = Client::tracking(server, "BCAST NOLOOP PREFIX key:");
         let mut other = Client::resp2(server);
-        // No client accesses the keys, so active expiry removes them.
-        for n in 0..KEYS {
-            other.ok(&format!("SET {} v PX 500", key(n)));
-        }
-        client.read_all();
-        noloop.read_all();
+        let (mut client, mut noloop, mut broadcast) = prepare_within_ttl(|ttl_ms| {
+            other.ok("FLUSHALL");
+            let mut client = Client::tracking(server, "");
+            let mut noloop = Client::tracking(server, "NOLOOP");
+            let broadcast = Client::tracking(server, "BCAST NOLOOP PREFIX key:");
+            for n in 0..KEYS {
+                other.ok(&format!("SET {} v PX {ttl_ms}", key(n)));
+            }
+            client.read_all();
+            noloop.read_all();
+            let alive = other.ok(&format!("EXISTS {}", Vec::from_iter(keys()).join(" "))).int();
+            (alive == KEYS as i64).then_some((client, noloop, broadcast))
+        });
+        // No client accesses the keys again, so active expiry removes them.
         assert_eq!(client.invalidated_keys(KEYS), keys());
         assert_eq!(noloop.invalidated_keys(KEYS), keys());
         assert_eq!(broadcast_counts(&mut broadcast, 2 * KEYS), keys().into_iter().map(|key| (key, 2)).collect());
         // A client that triggers lazy expiry gets the invalidation after its reply.
         other.ok("DEBUG SET-ACTIVE-EXPIRE 0");
-        let expire = |other: &mut Client, client: &mut Client, key: &str| {
-            other.ok(&format!("SET {key} v PX 20"));
-            client.ok(&format!("GET {key}"));
-            let due = Instant::now() + Duration::from_millis(40);
-            wait_until("its time has passed", || Instant::now() > due);
-        };
         for n in 0..4 {
-            let key = format!("late:{n}");
-            expire(&mut other, &mut client, &key);
+            let key = expired_after_read(&mut other, &mut client, &format!("late:{n}"));
             client.send(&format!("GET {key}"));
             assert_eq!(client.conn.read().unwrap(), Reply::Null);
             assert_eq!(client.next_invalidation(), *std::slice::from_ref(&key));
@@ -75,21 +74,38 @@ fn expired_keys_are_invalidated() {
             other.ok(&format!("SET {key} v"));
             assert_eq!(client.next_invalidation(), [key]);
             // With NOLOOP, an expiry that the client triggers itself is not reported.
-            let key = format!("loop:{n}");
-            expire(&mut other, &mut noloop, &key);
+            let key = expired_after_read(&mut other, &mut noloop, &format!("loop:{n}"));
             assert!(noloop.cmd(&format!("GET {key}")).is_nil());
         }
         noloop.assert_no_invalidation(&mut other, shards);
         // For a BCAST client, an expiry never counts as its own change.
         for n in 0..4 {
             let key = format!("key:late:{n}");
-            expire(&mut other, &mut client, &key);
+            other.ok(&format!("SET {key} v PX 20"));
+            wait_beyond_ttl(20);
             assert_eq!(broadcast.next_invalidation(), *std::slice::from_ref(&key));
             assert!(broadcast.cmd(&format!("GET {key}")).is_nil());
             assert_eq!(broadcast.next_invalidation(), [key]);
         }
         other.ok("DEBUG SET-ACTIVE-EXPIRE 1");
     });
+}
+
+/// Returns a new key that `reader` has read while it was alive, and whose expiry time has passed since.
+fn expired_after_read(writer: &mut Client, reader: &mut Client, prefix: &str) -> String {
+    let (key, ttl_ms) = prepare_within_ttl(|ttl_ms| {
+        let key = format!("{prefix}:{ttl_ms}");
+        writer.ok(&format!("SET {key} v PX {ttl_ms}"));
+        (!reader.ok(&format!("GET {key}")).is_nil()).then_some((key, ttl_ms))
+    });
+    wait_beyond_ttl(ttl_ms);
+    key
+}
+
+/// Waits by the clock, because a command that checks the key would remove it.
+fn wait_beyond_ttl(ttl_ms: u64) {
+    let due = Instant::now() + Duration::from_millis(ttl_ms + 20);
+    wait_until("its time has passed", || Instant::now() > due);
 }
 
 /// Reads invalidations until `total` keys have arrived, and returns the count for each key.
@@ -134,7 +150,8 @@ fn invalidations_for_evicted_keys_do_not_empty_the_node() {
         for n in 0..KEYS {
             let key = format!("{n}:{}", "k".repeat(1000));
             other.ok(&format!("SET {key} v"));
-            clients.iter_mut().for_each(|client| assert_eq!(client.cmd(&format!("GET {key}")).text(), "v"));
+            clients.iter_mut().for_each(|client| client.conn.send(&["GET", &key]).unwrap());
+            clients.iter_mut().for_each(|client| assert_eq!(client.reply().text(), "v"));
         }
         let limit = data_bytes(&mut other.conn) - EXCESS_BYTES;
         other.ok(&format!("CONFIG SET maxmemory {limit}"));
@@ -156,8 +173,9 @@ fn invalidations_for_evicted_keys_are_uncounted_until_sent() {
         let mut other = Client::resp2(&server);
         let name = "k".repeat(1024 * 1024);
         for n in 0..LARGE_KEYS {
-            other.ok(&format!("SET {name}{n} v"));
-            clients.iter_mut().for_each(|client| assert_eq!(client.cmd(&format!("GET {name}{n}")).text(), "v"));
+            let key = format!("{name}{n}");
+            assert_eq!(other.conn.argv(&["SET", &key, "v"]).text(), "OK");
+            clients.iter_mut().for_each(|client| assert_eq!(client.conn.argv(&["GET", &key]).text(), "v"));
         }
         let ids: Vec<i64> = clients.iter_mut().map(Client::id).collect();
         clients.iter_mut().for_each(|client| client.pushes.clear());
