@@ -227,6 +227,8 @@ fn allkeys_lru_evicts_the_idle() {
 #[test]
 fn allkeys_lfu_evicts_the_rarely_used() {
     let (_server, mut conn) = limited("allkeys-lfu");
+    // Without decay, the turn of a minute does not cool the hot keys.
+    conn.ok("CONFIG SET lfu-decay-time 0");
     const KEYS: usize = 4000;
     fill(&mut conn, "hot", KEYS);
     for _ in 0..30 {

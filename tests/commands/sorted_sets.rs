@@ -38,12 +38,11 @@ fn blocked_clients_are_served_in_order() {
             format!("BZMPOP 0 2 none {key} MIN COUNT 2"),
             format!("BZMPOP 0 1 {key} MAX"),
             format!("BZPOPMIN {key} 0"),
-            format!("BZPOPMIN {key} 0.05"),
         ];
         for (conn, line) in waiters.iter_mut().zip(&lines) {
             block(conn, &mut admin, line);
         }
-        assert_eq!(texts(&waiters[5].read().unwrap()), ["(nil)"], "its time is over");
+        assert_eq!(texts(&waiters[5].cmd(&format!("BZPOPMIN {key} 0.05"))), ["(nil)"], "its time is over");
         // A value of another type does not wake the waiters.
         admin.ok(&format!("SET {key} x"));
         admin.cmd(&format!("DEL {key}"));
