@@ -10,6 +10,8 @@ use crate::wait_loaded;
 
 /// Slows snapshots enough that the following commands arrive in the middle of one.
 const SLOW_SAVE: &str = "CONFIG SET rdb-key-save-delay 2000";
+/// Makes a snapshot last until it is cancelled.
+const ENDLESS_SAVE: &str = "CONFIG SET rdb-key-save-delay 1000000000";
 const NOTHING_TO_CANCEL: &str = "ERR Background saving is currently not in progress or scheduled";
 const SAVED: (&str, &str) = ("save", "10000 100000000");
 
@@ -131,10 +133,9 @@ fn a_node_that_ends_leaves_nothing_half_written() {
     let mut node = Node::start(Kind::Basalt(2), &[]);
     fill(&node);
     let mut conn = node.conn();
-    conn.ok(SLOW_SAVE);
+    conn.ok(ENDLESS_SAVE);
     conn.cmd("BGSAVE");
     wait_until("it is being written", || node.files().iter().any(|name| name.starts_with("temp-")));
-    conn.ok("CONFIG SET rdb-key-save-delay 0");
     node.stop();
     assert!(node.files().iter().all(|name| !name.ends_with(".rdb")), "{:?}", node.files());
 }
@@ -156,7 +157,7 @@ fn flushed_keys_do_not_come_back() {
     fill(&node);
     let mut conn = node.conn();
     conn.ok("SAVE");
-    conn.ok(SLOW_SAVE);
+    conn.ok(ENDLESS_SAVE);
     conn.cmd("BGSAVE");
     conn.ok("FLUSHALL");
     wait_until("that is saved", || node.info().number("rdb_saves") == 2);
