@@ -2,7 +2,8 @@
 
 use crate::common::conn::{Conn, Reply, encode, encode_into};
 use crate::common::{Rng, Server, info_number, line_field, proc, seed, wait_until};
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1024 * 1024;
@@ -118,6 +119,9 @@ fn commands_in_flight_to_other_shards_wait_for_a_client_that_does_not_read() {
     }
     let mut conn = server.conn();
     let element = "v".repeat(1000);
+    // Gigabytes of replies are compared as bytes, because parsing them would take most of the test's time.
+    let replies: Vec<Vec<u8>> = (0..9).map(|list| encode(&vec![element.as_str(); 1000 + list])).collect();
+    let mut received = Vec::new();
     // Lists of about a megabyte, with distinct lengths. First all are on one shard, remote for most clients, then on
     // all shards.
     for name in ["{one}", "all:"] {
@@ -129,11 +133,12 @@ fn commands_in_flight_to_other_shards_wait_for_a_client_that_does_not_read() {
             (0..REQUESTS).flat_map(|i| encode(&["LRANGE", &format!("{name}{}", i % 9), "0", "-1"])).collect();
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
-            let mut slow = server.conn();
+            let socket = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+            let mut slow = Conn::over(socket.try_clone().unwrap()).unwrap();
             let id = slow.cmd("CLIENT ID").int();
             slow.send_raw(&pipeline).unwrap();
             wait_until("its output has reached the bound", || output_bytes(&mut conn, id) > NEAR_THE_BOUND);
-            clients.push(slow);
+            clients.push((slow, socket));
         }
         for _ in 0..100 {
             for list in 0..9 {
@@ -143,10 +148,14 @@ fn commands_in_flight_to_other_shards_wait_for_a_client_that_does_not_read() {
         let held = (server.peak_rss() - before) / MIB;
         assert!(held < 300 * CLIENTS as u64, "{held} MiB held for clients that do not read");
         // One client disconnects, and the others read everything.
-        clients.pop().expect("a client").reset();
-        for client in &mut clients {
-            for i in 0..REQUESTS {
-                assert_eq!(client.read().unwrap().items().len(), 1000 + i % 9, "reply {i}");
+        let (leaving, socket) = clients.pop().expect("a client");
+        drop(socket);
+        leaving.reset();
+        for (client, socket) in &mut clients {
+            for (i, expected) in replies.iter().cycle().take(REQUESTS).enumerate() {
+                received.resize(expected.len(), 0);
+                socket.read_exact(&mut received).unwrap();
+                assert!(received == *expected, "reply {i}");
             }
             assert_eq!(client.cmd("PING"), pong());
         }
@@ -550,27 +559,25 @@ fn every_waiting_client_is_counted() {
     assert!(info_number(&mut conn, "eventloop_duration_sum") > 0);
 }
 
+/// Returns whether a shard's thread is in a timed sleep, as opposed to running or waiting for events.
+fn is_asleep(server: &Server, shard: usize) -> bool {
+    std::fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten().any(|task| {
+        let read = |name| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
+        let call = read("syscall").split(' ').next().and_then(|number| number.parse().ok());
+        read("comm").starts_with(&format!("basalt-{shard}"))
+            && matches!(call, Some(libc::SYS_nanosleep | libc::SYS_clock_nanosleep))
+    })
+}
+
 /// The whole server sleeps at once, not one shard after another.
 #[test]
 fn debug_sleep_stops_all_cores_at_once() {
-    const PAUSE: Duration = Duration::from_millis(500);
     let server = Server::basalt(&["--shards", "2", "--enable-debug-command", "yes"]);
     let mut sleeper = server.conn();
-    let shard = client_info_field(&mut sleeper, "shard");
-    let mut others: Vec<Conn> = (0..10).map(|_| server.conn()).collect();
-    let other = others.iter_mut().find_map(|other| (client_info_field(other, "shard") != shard).then_some(other));
-    let other = other.expect("a client of the other shard");
-    let began = Instant::now();
-    sleeper.send(&["DEBUG", "SLEEP", "0.5"]).unwrap();
-    let stopped = loop {
-        let asked = Instant::now();
-        other.cmd("PING");
-        if asked.elapsed() > PAUSE / 2 {
-            break asked;
-        }
-    };
-    assert!(stopped < began + PAUSE, "it answered until the first shard was awake again");
-    assert_eq!(sleeper.read().unwrap().text(), "OK");
+    assert_eq!(sleeper.cmd("DEBUG SLEEP 0.01").text(), "OK");
+    // This sleep outlasts the test.
+    sleeper.send(&["DEBUG", "SLEEP", "1000"]).unwrap();
+    wait_until("both shards sleep", || (0..2).all(|shard| is_asleep(&server, shard)));
 }
 
 #[test]
