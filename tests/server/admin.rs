@@ -2,7 +2,7 @@
 
 use crate::common::conn::{Conn, Reply, encode};
 use crate::common::server::free_port;
-use crate::common::{Server, config, info_field, info_number, line_field, shard_of, slot_of, wait_until};
+use crate::common::{Server, config, info_field, info_number, line_field, proc, shard_of, slot_of, wait_until};
 
 /// Starts a node with two shards, where the keys `a` and `b` are on different shards.
 fn node(args: &[&str]) -> Server {
@@ -231,6 +231,7 @@ fn redirection_waits_for_the_end_of_a_failover() {
     admin.ok("SET a 1");
     wait_until("the replica follows", || admin.cmd("WAIT 1 100").int() == 1);
     replica.signal(libc::SIGSTOP);
+    wait_until("the replica stands still", || proc::is_stopped(replica.pid()));
     admin.ok(&format!("FAILOVER TO 127.0.0.1 {} FORCE TIMEOUT 1", replica.port));
     wait_until("both are replicas", || info_field(&mut admin, "role").as_deref() == Some("slave"));
     conn.send(&["GET", "a"]).unwrap();

@@ -121,7 +121,7 @@ fn blocked_clients_that_hang_up() {
 /// A reply queued while an earlier one waits for socket space follows it immediately, not at the server's next wake-up.
 #[test]
 fn a_reply_behind_one_that_waits_for_its_reader() {
-    const ROUNDS: u32 = 20;
+    const PROMPT_ROUNDS: usize = 5;
     const PAUSE: Duration = Duration::from_millis(20);
     let server = launch("1").with_unix_socket().start();
     if !server.is_basalt_or_skip("a choice of drivers") {
@@ -130,8 +130,10 @@ fn a_reply_behind_one_that_waits_for_its_reader() {
     let mut conn = Conn::open_unix(&server.unix_socket()).unwrap();
     // More than the socket buffer holds.
     assert_eq!(conn.argv(&["SET", "large", &"v".repeat(300_000)]), ok());
-    let mut reading = Duration::ZERO;
-    for _ in 0..ROUNDS {
+    // An idle server wakes up every 100 ms. If replies waited for that, each round would begin at a wake-up and read for
+    // 60 ms. A busy machine only delays the series of prompt rounds.
+    let mut prompt_rounds = 0;
+    wait_until("several replies in a row arrive between two wake-ups", || {
         conn.send(&["GETRANGE", "large", "0", "-1"]).unwrap();
         std::thread::sleep(PAUSE);
         conn.send(&["PING"]).unwrap();
@@ -139,10 +141,9 @@ fn a_reply_behind_one_that_waits_for_its_reader() {
         let began = Instant::now();
         assert_eq!(conn.read().unwrap().bytes().len(), 300_000);
         assert_eq!(conn.read().unwrap(), pong());
-        reading += began.elapsed();
-    }
-    // An idle server wakes up ten times per second.
-    assert!(reading < ROUNDS * Duration::from_millis(20), "{reading:?}");
+        prompt_rounds = if began.elapsed() < PAUSE { prompt_rounds + 1 } else { 0 };
+        prompt_rounds == PROMPT_ROUNDS
+    });
 }
 
 #[test]

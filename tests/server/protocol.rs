@@ -398,37 +398,25 @@ fn a_value_of_512_mb() {
 
 #[test]
 fn one_client_too_many() {
+    const REFUSED: u64 = 15;
     let mut server = Server::basalt(&["--maxclients", "10", "--shards", "2"]);
-    wait_until("the harness's own connection is gone", || connected_clients(&server) == 1);
-    let mut held = Vec::new();
-    let refusal = b"-ERR max number of clients reached\r\n";
-    let mut refused = 0;
-    for _ in 0..25 {
+    let mut held = vec![server.conn()];
+    wait_until("the harness's own connection is gone", || info_number(&mut held[0], "connected_clients") == 1);
+    while held.len() < 10 {
         let mut conn = server.conn();
-        // The refusal arrives unprompted, followed by EOF. Writing first could turn it into a reset.
-        conn.set_timeout(Duration::from_millis(300));
-        match conn.read() {
-            Ok(Reply::Error(text)) => {
-                assert_eq!(text, refusal[1..refusal.len() - 2]);
-                assert!(conn.closed());
-                refused += 1;
-            }
-            Ok(other) => panic!("{other:?}"),
-            Err(_) => held.push(conn),
-        }
+        conn.ok("PING");
+        held.push(conn);
     }
-    assert!(held.len() <= 10 && held.len() + refused == 25, "{} held, {refused} refused", held.len());
-    assert!(held.len() >= 9, "only {} clients got in", held.len());
+    for _ in 0..REFUSED {
+        // The refusal arrives unprompted, followed by EOF. Writing first could turn it into a reset.
+        assert_eq!(server.conn().read_to_end().unwrap(), b"-ERR max number of clients reached\r\n");
+    }
     for conn in &mut held {
-        conn.set_timeout(Duration::from_secs(10));
         assert_eq!(conn.cmd("PING"), Reply::Simple(b"PONG".to_vec()));
     }
-    assert_eq!(info_number(&mut held[0], "rejected_connections"), refused as u64);
-    drop(held);
-    wait_until("there is room again", || {
-        let mut conn = server.conn();
-        conn.send(&["PING"]).is_ok() && matches!(conn.read(), Ok(Reply::Simple(_)))
-    });
+    assert_eq!(info_number(&mut held[0], "rejected_connections"), REFUSED);
+    held.truncate(1);
+    wait_until("the other clients are gone", || info_number(&mut held[0], "connected_clients") == 1);
     server.assert_healthy();
 }
 
@@ -467,6 +455,8 @@ fn a_reader_too_slow_for_its_output_buffer_limit_is_closed() {
         let before = server.rss();
         let mut slow: Vec<Conn> = (0..5).map(|_| server.conn()).collect();
         for conn in &mut slow {
+            // A client that is not accepted yet would pass for a closed one.
+            conn.ok("PING");
             let mut pipeline = Vec::new();
             for i in 0..2000 {
                 encode_into(&mut pipeline, &["GET", &format!("k:{}", i % 4)]);
@@ -602,10 +592,10 @@ fn a_unix_socket_serves_too() {
 #[test]
 fn idle_clients_time_out() {
     let server = Server::basalt(&["--timeout", "1"]);
+    let start = std::time::Instant::now();
     let mut idle = server.conn();
     assert_eq!(idle.cmd("PING"), Reply::Simple(b"PONG".to_vec()));
     let mut busy = server.conn();
-    let start = std::time::Instant::now();
     idle.set_timeout(Duration::from_millis(20));
     wait_until("the idle client is closed", || {
         assert_eq!(busy.cmd("PING"), Reply::Simple(b"PONG".to_vec()), "a client that talks stays");

@@ -53,6 +53,8 @@ fn commands_without_keys_are_answered_in_their_turn() {
     for shards in ["1", "2", "3"] {
         let server = Server::basalt(&["--shards", shards, "--enable-debug-command", "yes"]);
         let mut conn = server.conn();
+        // Any command is slow if its thread is preempted, and would then change the reply to SLOWLOG LEN.
+        conn.ok("CONFIG SET slowlog-log-slower-than -1");
         for i in 0..20 {
             conn.ok(&format!("SET key:{i} value:{i}"));
         }
