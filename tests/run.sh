@@ -76,7 +76,9 @@ start=$(date +%s)
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 profile="--features omit-rules"
 if [ "$CARGO_INCREMENTAL" = 0 ]; then
-    profile="$profile --config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=4"
+    # The two compilations run side by side, so half as many units as CPUs keep all CPUs busy.
+    units=$((($(nproc) + 1) / 2))
+    profile="$profile --config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=$units"
 fi
 cargo_test() {
     cargo test $profile "$@"
