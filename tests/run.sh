@@ -71,14 +71,13 @@ beside=$(mktemp)
 trap 'rm -f "$log" "$beside"' EXIT
 start=$(date +%s)
 
-# Compiling the crate twice, as the server and with its unit tests, is the largest part of a run. An incremental build has 256 codegen units, and optimises
-# each inline function again in every unit that uses it. Panics name their file and line without debug information too.
+# Compiling the crate twice, as the server and with its unit tests, is the largest part of a run. An incremental build
+# has 256 codegen units, and optimises each inline function again in every unit that uses it. A single unit is slow too,
+# because LLVM's time grows faster than a unit's size. Panics name their file and line without debug information too.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 profile="--features omit-rules"
 if [ "$CARGO_INCREMENTAL" = 0 ]; then
-    # The two compilations run side by side, so half as many units as CPUs keep all CPUs busy.
-    units=$((($(nproc) + 1) / 2))
-    profile="$profile --config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=$units"
+    profile="$profile --config profile.dev.package.basalt.debug=false --config profile.dev.package.basalt.codegen-units=4"
 fi
 cargo_test() {
     cargo test $profile "$@"
