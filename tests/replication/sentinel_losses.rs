@@ -140,6 +140,7 @@ fn a_primary_takes_its_role_back_when_the_target_of_its_failover_is_gone() {
     conn.ok("SET before 1");
     conn.ok(&format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 50 FORCE", target.port));
     target.kill();
+    primary.set("repl-timeout", "3");
     wait_up_to(FAILOVER_TIMEOUT, "it has given up", || primary.info().text("master_failover_state") == "no-failover");
     conn.ok("SET after 1");
     assert_eq!(conn.cmd("EXISTS before after").int(), 2);
