@@ -242,8 +242,14 @@ fn watch_until_expired(conn: &mut Conn, key: &str) {
     let ttl_ms = prepare_within_ttl(|ttl_ms| {
         conn.ok("UNWATCH");
         conn.ok(&format!("SET {key} v PX {ttl_ms}"));
+        // The control: the same steps do not abort a block while the key lives.
         conn.ok(&format!("WATCH {key}"));
-        (conn.ok(&format!("EXISTS {key}")).int() == 1).then_some(ttl_ms)
+        conn.ok(&format!("EXISTS {key}"));
+        let is_aborted = exec(conn, &["PING"]).is_nil();
+        conn.ok(&format!("WATCH {key}"));
+        let is_alive = conn.ok(&format!("EXISTS {key}")).int() == 1;
+        assert!(!(is_alive && is_aborted), "{key} has not changed");
+        is_alive.then_some(ttl_ms)
     });
     // The hash tag makes both keys use the same shard's clock.
     conn.ok(&format!("SET {{{key}}}later v PX {}", ttl_ms + 1));

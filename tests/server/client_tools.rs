@@ -223,7 +223,7 @@ fn latency_and_statistics() {
     let server = server();
     let latency = run_ok(cli(&server).args(["--latency", "-i", "1", "--raw"]), "");
     let numbers: Vec<f64> = latency.split_whitespace().map(|n| n.parse().unwrap()).collect();
-    assert!(numbers.len() == 4 && numbers[3] >= 1.0, "minimum, maximum, average, samples: {latency}");
+    assert!(numbers.len() == 4 && numbers[3] > 10.0, "minimum, maximum, average, samples: {latency}");
 
     let mut child = cli(&server).args(["--stat", "-i", "0.05"]).stdout(Stdio::piped()).spawn().unwrap();
     let killer = Killer::after(TOOL_TIMEOUT, &child);
