@@ -63,10 +63,7 @@ pub(super) fn members(now: &InfoSnapshot) -> Option<Panel> {
         Row { is_alarming: !is_caught_up, ..Row::new(cells) }
     };
     is_member(now).then(|| Panel {
-        note: format!(
-            "durability {}; * is this node; lag is behind the commit",
-            printable(now.text("group_durability"))
-        ),
+        note: format!("durability {}; * is this node; lag to commit", printable(now.text("group_durability"))),
         rows: now.numbered_lines("group_member").map(row).collect(),
     })
 }
@@ -120,7 +117,7 @@ mod tests {
         let now = snapshot(&format!("{link}{}", info_text(&degraded())));
         let (group, links) = (members(&now).unwrap(), replication(&now));
         assert_eq!((group.rows[1].cells[3].as_str(), links.rows[1].cells[2].as_str()), ("0 B", "500 B"));
-        assert!(group.note.contains("behind the commit") && links.note.contains("once per second"));
+        assert!(group.note.contains("lag to commit") && links.note.contains("once per second"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::frame::{Panel, Row, bytes, count};
 use super::{Client, Failure, InfoSnapshot, Reply, bulk, items, query};
 use crate::types::Kind;
 
-const KEYS_PER_SCAN_PAGE: &str = "200";
+pub(super) const KEYS_PER_SCAN_PAGE: &str = "200";
 /// The maximum number of keys measured with MEMORY USAGE per data type and SCAN page.
 const MAX_MEASURED_KEYS_PER_TYPE: usize = 6;
 /// The number of recent SCAN pages that the estimate uses.

@@ -130,17 +130,26 @@ impl Sampler {
     }
 }
 
-/// Builds the panel of slow commands. The sampler's INFO waits for every shard, and would fill it on a busy node.
+/// Returns whether a logged command is one of the sampler's. Its CLIENT LIST and MEMORY USAGE do not count, because
+/// applications send the same words.
+fn is_own_query(words: &[&[u8]]) -> bool {
+    match words {
+        [b"HOTKEYS", ..] | [b"LATENCY", b"HISTOGRAM"] => true,
+        [b"SCAN", _, b"COUNT", count, b"TYPE", _] => *count == memory::KEYS_PER_SCAN_PAGE.as_bytes(),
+        _ => words == INFO_COMMAND.map(str::as_bytes) || words == SLOWLOG_COMMAND.map(str::as_bytes),
+    }
+}
+
+/// Builds the panel of slow commands. The sampler's queries wait for every shard, and would fill it on a busy node.
 fn slow_commands(log: &Reply, unix_seconds: f64) -> Panel {
-    let own = [INFO_COMMAND.join(" ").into_bytes(), SLOWLOG_COMMAND.join(" ").into_bytes()];
     let row = |entry: &Reply| {
         let [_, time, took, words, ..] = items(entry) else { return None };
-        let line = items(words).iter().map(bulk).collect::<Vec<_>>().join(&b' ');
-        if own.contains(&line) {
+        let words: Vec<_> = items(words).iter().map(bulk).collect();
+        if is_own_query(&words) {
             return None;
         }
         let ago = frame::age(unix_seconds - number(time));
-        Some(Row::new([printable(line), ago, frame::microseconds(number(took))]))
+        Some(Row::new([printable(words.join(&b' ')), ago, frame::microseconds(number(took))]))
     };
     let rows: Vec<Row> = items(log).iter().filter_map(row).take(MAX_ROWS).collect();
     let note = match (items(log).is_empty(), rows.is_empty()) {
@@ -218,6 +227,10 @@ mod tests {
     fn the_samplers_own_queries_are_not_listed_as_slow() {
         let mut commands: Vec<&[&str]> = vec![&INFO_COMMAND[..]; MAX_ROWS];
         commands.push(&SLOWLOG_COMMAND);
+        commands.push(&["HOTKEYS", "GET"]);
+        commands.push(&["LATENCY", "HISTOGRAM"]);
+        commands.push(&["SCAN", "7", "COUNT", memory::KEYS_PER_SCAN_PAGE, "TYPE", "set"]);
+        assert_eq!(slow_panel(&[&["SCAN", "7", "COUNT", "1000000", "TYPE", "set"]]).rows.len(), 1);
         assert!(slow_panel(&commands).note.contains("own queries"));
         commands.resize(3 * MAX_ROWS, &["INFO", "server"]);
         let rows = slow_panel(&commands).rows;

@@ -73,7 +73,7 @@ pub(crate) async fn sync_with_live(core: &Rc<Core<Shard>>) {
 }
 
 /// Waits until every shard has taken the messages that this shard has posted so far. A shard handles a message before
-/// it does anything else. Empty mailboxes get no question, so all shards of a large node can call this at once.
+/// it takes the next one. Empty mailboxes get no question, so all shards of a large node can call this at once.
 pub(crate) async fn drain_mailboxes(core: &Rc<Core<Shard>>) {
     let receivers: Vec<usize> =
         core.with(|shard, io| (0..shard.env.shards()).filter(|to| io.untaken(*to) > 0).collect());
