@@ -53,6 +53,21 @@ fn sentinels_replace_a_primary_whose_script_cannot_be_killed() {
 }
 
 #[test]
+fn no_command_gets_busy_after_the_script_has_ended() {
+    let (primary, replica) = (Node::start(NODE, &[]), Node::start(Kind::Basalt(1), &[THRESHOLD]));
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    let (mut runner, mut operator) = (replica.conn(), replica.conn());
+    runner.send_raw(b"EVAL_RO 'while true do end' 1 held\r\nEXISTS held\r\n").expect("sent");
+    wait_until("the node is busy", || is_busy(&operator.cmd("PING")));
+    primary.conn().ok("MSET held 1 other 1");
+    wait_until("the stream waits for the script", || is_busy(&operator.cmd("EXISTS other")));
+    operator.ok("SCRIPT KILL");
+    assert!(runner.read().expect("a reply").text().contains("Script killed by user"));
+    assert_eq!(runner.read().expect("a reply").int(), 1);
+}
+
+#[test]
 fn sentinels_kill_the_script_of_a_replica() {
     in_parallel(vec![Kind::Redis, Kind::Basalt(1)], |kind| {
         let primary = Node::start(NODE, &[]);

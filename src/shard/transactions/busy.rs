@@ -12,6 +12,7 @@ use crate::observe::stats::{CallResult, ShardStats};
 use crate::resp::Writer;
 use crate::session::batch::{Batch, Response, Verdict};
 use crate::session::client::PauseReason;
+use crate::shard::scripts::check_no_busy_locks;
 use crate::shard::{Notice, Shard, ShardIo};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +42,7 @@ impl Shard {
     /// Refuses the work that waits for the locks of busy scripts.
     #[cold]
     pub(super) fn refuse_waiters(&mut self, io: &mut ShardIo) {
-        self.transactions.locks.prune_busy();
+        self.transactions.locks.prune_busy(check_no_busy_locks(&self.env).is_err());
         if self.transactions.lock_table().waiting() == 0 && !self.transactions.whole_node.has_waiting() {
             return;
         }

@@ -231,9 +231,10 @@ impl Locks {
         !self.busy.is_empty()
     }
 
-    /// Drops the busy marks of locks that have been released.
-    pub(super) fn prune_busy(&mut self) {
-        self.busy.retain(|ticket, _| self.table.contains(*ticket));
+    /// Drops the busy marks of locks that have been released, or all marks if no script is busy. Work that waited for a
+    /// script holds its marked locks after the script has ended.
+    pub(super) fn prune_busy(&mut self, is_any_script_busy: bool) {
+        self.busy.retain(|ticket, _| is_any_script_busy && self.table.contains(*ticket));
     }
 
     pub(super) fn busy(&self) -> HashMap<Ticket, ScriptKind> {
@@ -297,7 +298,7 @@ mod tests {
         assert_eq!(locks.refusable_waiters(script), [job]);
 
         locks.release(&mut gates, script);
-        locks.prune_busy();
+        locks.prune_busy(true);
         assert!(!locks.has_busy());
     }
 }
