@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use super::ControlExecutor;
+use crate::observe::replication::LoadingStatus;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::orders::Order;
 use crate::shard::{Message, ShardIo, WritePauseReason};
@@ -21,6 +22,8 @@ pub(crate) struct Barriers {
     queued: VecDeque<(BarrierWork, AfterBarrier)>,
     /// The continuation of the barrier in progress.
     running: Option<AfterBarrier>,
+    /// The final status of each load that a queued or running barrier ends.
+    ending_loads: VecDeque<LoadingStatus>,
 }
 
 impl Barriers {
@@ -29,6 +32,20 @@ impl Barriers {
     pub(crate) fn request(&mut self, io: &mut ShardIo, work: BarrierWork, after: AfterBarrier) {
         self.queued.push_back((work, after));
         self.start_next(io);
+    }
+
+    /// Requests a barrier that ends a load. Shards answer LOADING until it has passed, so INFO shows `load` meanwhile.
+    pub(crate) fn end_load(&mut self, io: &mut ShardIo, load: LoadingStatus, work: BarrierWork, after: AfterBarrier) {
+        self.ending_loads.push_back(load);
+        let after = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
+            executor.barriers.ending_loads.pop_front();
+            after(executor, io, number);
+        };
+        self.request(io, work, Box::new(after));
+    }
+
+    pub(crate) fn ending_load(&self) -> Option<LoadingStatus> {
+        self.ending_loads.front().copied()
     }
 
     /// Ends a pause of client writes. This is queued as a barrier, so that it cannot overtake the barrier that starts

@@ -44,6 +44,27 @@ fn start(name: &str, bytes: &[u8]) -> Result<Server, String> {
 }
 
 #[test]
+fn info_shows_a_load_until_commands_are_served() {
+    let file = encode(&["SET", "key", "1"]).repeat(20_000);
+    for _ in 0..10 {
+        let launch = Launch::basalt().args(&["--shards", "8", "--appendonly", "yes"]);
+        put_file(&launch, INCREMENT, &file);
+        let server = launch.start();
+        let mut conn = server.conn();
+        // The end of a load is brief, so each poll is a series of commands without a pause.
+        wait_until("the load has ended", || {
+            (0..1000).any(|_| {
+                conn.send_raw(b"INFO persistence\r\nEXISTS key\r\n").unwrap();
+                let has_ended = conn.read().unwrap().text().contains("\nloading:0");
+                let reply = conn.read().unwrap();
+                assert!(!(has_ended && reply.is_error()), "{reply:?}");
+                has_ended
+            })
+        });
+    }
+}
+
+#[test]
 fn systemd_is_notified_only_after_loading() {
     let launch = Launch::basalt().args(&["--appendonly", "yes", "--supervised", "systemd"]);
     let path = launch.dir().join("notify");

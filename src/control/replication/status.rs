@@ -69,7 +69,7 @@ impl ControlExecutor {
         self.primary.describe(&mut status);
         self.replica.describe(&mut status);
         status.files = self.files.stats(self.primary.machine.stream());
-        status.loading = self.files.loading().or(status.loading);
+        status.loading = self.files.loading().or(status.loading).or(self.barriers.ending_load());
         status.shutdown_in = self.shutdown.time_left();
         status
     }

@@ -434,6 +434,7 @@ impl ControlExecutor {
             trial::succeed();
         }
         let Some(restore) = self.files.restore.take() else { return };
+        let load = restore.status();
         let Restore {
             began,
             files,
@@ -498,7 +499,7 @@ impl ControlExecutor {
                 warn!("{error}");
             }
         };
-        self.barriers.request(io, BarrierWork::Restored { logs }, Box::new(then));
+        self.barriers.end_load(io, load, BarrierWork::Restored { logs }, Box::new(then));
     }
 }
 

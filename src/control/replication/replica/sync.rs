@@ -404,11 +404,12 @@ impl ReplicaSide {
     pub(super) fn abort_sync(&mut self, io: &mut ShardIo, barriers: &mut Barriers) {
         let Some(sync) = self.sync.take() else { return };
         self.guard.cancel();
-        if sync.is_on_shards() {
+        if let Some(load) = sync.status() {
             let id = sync.id;
             self.aborting += 1;
-            barriers.request(
+            barriers.end_load(
                 io,
+                load,
                 BarrierWork::AbortLoading { id },
                 Box::new(|executor, io, _| {
                     executor.replica.aborting -= 1;
