@@ -94,7 +94,15 @@ impl Faulty<'_> {
         // Count from when the primary has dropped the link, because earlier data may still be in a socket buffer.
         let written = || {
             let before = self.primary.info().offset();
-            wait_until("the stream advances without the replica", || self.primary.info().offset() > before + bytes);
+            // The load is slow on a busy machine, so the timeout applies to each step.
+            let mut offset = before;
+            while offset <= before + bytes {
+                let goal = offset + 1000;
+                wait_until("the stream advances without the replica", || {
+                    offset = self.primary.info().offset();
+                    offset > goal
+                });
+            }
         };
         match fault {
             Fault::Cut(ending) => {
