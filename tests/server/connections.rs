@@ -559,13 +559,14 @@ fn every_waiting_client_is_counted() {
     assert!(info_number(&mut conn, "eventloop_duration_sum") > 0);
 }
 
-/// Returns whether a shard's thread is in a timed sleep, as opposed to running or waiting for events.
+/// Returns whether a shard's thread is in a timed sleep, as opposed to running or waiting for events. A completion of
+/// io_uring interrupts the sleep, which then continues as `restart_syscall`.
 fn is_asleep(server: &Server, shard: usize) -> bool {
     std::fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten().any(|task| {
         let read = |name| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
         let call = read("syscall").split(' ').next().and_then(|number| number.parse().ok());
         read("comm").starts_with(&format!("basalt-{shard}"))
-            && matches!(call, Some(libc::SYS_nanosleep | libc::SYS_clock_nanosleep))
+            && matches!(call, Some(libc::SYS_nanosleep | libc::SYS_clock_nanosleep | libc::SYS_restart_syscall))
     })
 }
 
