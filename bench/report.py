@@ -241,6 +241,16 @@ def types(run: Run) -> list[Row]:
     return [{"type with the highest peak": name, "VmHWM, MiB": str(peak)}]
 
 
+def compression(run: Run) -> list[Row]:
+    """keys held and CPU time per GET with `value-compression`; needs lz4"""
+    size = run.amount("MiB of maxmemory", 64, 16)
+    held, reads, _ = run.cache(f"compression --maxmemory {size}mb --rounds {run.rounds(21)}")
+    return [
+        {"value-compression": "no", "keys held": held["plain"], "CPU µs": reads["off"]},
+        {"value-compression": "lz4", "keys held": held["compressed"], "CPU µs": reads["on"]},
+    ]
+
+
 def container(run: Run) -> list[Row]:
     """a container with a memory limit; needs Docker"""
     rows = run.cache(f"container --seconds {run.amount('s', 45, 5)}")
@@ -268,7 +278,7 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
         *(throughput, loads, memory, failover, groups, latency, shards, serial, visits),
-        *(evicting, compaction, resident, container, types, module_commands, module_memory, module_waits),
+        *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
     )
 }
 

@@ -13,7 +13,7 @@ from itertools import count, islice
 from pathlib import Path
 
 from ..loads import Load
-from ..programs import BenchError, Program, divide_cpus
+from ..programs import MissingError, Program, divide_cpus
 from ..servers import Connection, Setup
 from ..tables import Row, print_table
 from ..turns import Bench, Options, Turn
@@ -54,7 +54,7 @@ def document(rng: random.Random) -> str:
 def lz4_ratio(documents: list[str]) -> float:
     """Compresses each document separately with the reference program."""
     if not shutil.which("lz4"):
-        raise BenchError("lz4 is not on the path")
+        raise MissingError("it needs lz4 on the path")
     command = ["lz4", "-1", "--no-frame-crc", "--multiple", "--quiet"]
     with tempfile.TemporaryDirectory() as folder:
         files = [Path(folder, str(number)) for number in range(len(documents))]
