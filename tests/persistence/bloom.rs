@@ -34,22 +34,16 @@ fn a_snapshot_has_a_large_filter_as_it_was_at_the_start() {
     let mut conn = node.conn();
     create_large(&mut conn, "large");
     write_randomly(&mut conn, &mut Rng::new(seed()), &KEYS, 50);
-    let (mut digest, mut items) = (None, 0);
-    // A snapshot may end before the first write arrives.
-    wait_until("a write runs during a snapshot", || {
-        digest = Some(conn.ok("DEBUG DIGEST"));
-        let (original, mut writes) = (contents(&mut conn, "large"), 0);
-        conn.ok("BGSAVE");
-        wait_until("the snapshot is written", || {
-            items += 1;
-            writes += conn.ok(&format!("BF.ADD large later{items}")).int();
-            node.info().number("rdb_bgsave_in_progress") == 0
-        });
-        assert!(contents(&mut conn, "large") != original, "{writes} writes");
-        writes > 1
+    let (digest, original) = (conn.ok("DEBUG DIGEST"), contents(&mut conn, "large"));
+    conn.ok("BGSAVE");
+    let mut writes = 0;
+    wait_until("the snapshot is written", || {
+        writes += conn.ok(&format!("BF.ADD large later{writes}")).int();
+        node.info().number("rdb_bgsave_in_progress") == 0
     });
+    assert!(writes > 1 && contents(&mut conn, "large") != original, "{writes} writes");
     kill_and_restart(&mut node);
-    assert_eq!(Some(node.conn().ok("DEBUG DIGEST")), digest);
+    assert_eq!(node.conn().ok("DEBUG DIGEST"), digest);
 }
 
 #[test]

@@ -50,23 +50,19 @@ fn documents_survive_a_kill_with_an_append_only_file() {
 fn a_snapshot_has_a_large_document_as_it_was_at_the_start() {
     let mut node = Node::start(Kind::Basalt(1), &[("rdb-key-save-delay", "20000")]);
     let mut conn = node.conn();
-    let mut digest = String::new();
-    // A snapshot may end before the first writes arrive.
-    wait_until("writes run during a snapshot", || {
-        create_huge(&mut conn, "doc", 2);
-        digest = conn.ok("DEBUG DIGEST").text();
-        conn.ok("BGSAVE");
-        let mut rounds = 0;
-        wait_until("the snapshot is written", || {
-            rounds += 1;
-            conn.ok("JSON.ARRINSERT doc $.a 0 null");
-            conn.ok("JSON.NUMINCRBY doc $.a[-1][0] 1");
-            conn.ok(&format!("JSON.DEL doc $.o.k{rounds}"));
-            conn.ok(r#"JSON.STRAPPEND doc $.s "later""#);
-            node.info().number("rdb_bgsave_in_progress") == 0
-        });
-        rounds > 1
+    create_huge(&mut conn, "doc", 2);
+    let digest = conn.ok("DEBUG DIGEST").text();
+    conn.ok("BGSAVE");
+    let mut rounds = 0;
+    wait_until("the snapshot is written", || {
+        rounds += 1;
+        conn.ok("JSON.ARRINSERT doc $.a 0 null");
+        conn.ok("JSON.NUMINCRBY doc $.a[-1][0] 1");
+        conn.ok(&format!("JSON.DEL doc $.o.k{rounds}"));
+        conn.ok(r#"JSON.STRAPPEND doc $.s "later""#);
+        node.info().number("rdb_bgsave_in_progress") == 0
     });
+    assert!(rounds > 1, "no write ran during the snapshot");
     assert_ne!(conn.ok("DEBUG DIGEST").text(), digest);
     assert_eq!(digest_after_a_kill(&mut node), digest);
 }
