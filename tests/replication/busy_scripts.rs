@@ -57,9 +57,32 @@ fn no_command_gets_busy_after_the_script_has_ended() {
     let (primary, replica) = (Node::start(NODE, &[]), Node::start(Kind::Basalt(1), &[THRESHOLD]));
     replica.replicate(primary.port);
     wait_link_up(&replica);
+    assert_a_killed_script_frees_its_key(&primary, &replica);
+}
+
+#[test]
+fn another_busy_script_does_not_prolong_busy() {
+    const LIBRARY: &str = "#!lua name=endless\nredis.register_function{function_name='spin', \
+        callback=function() while true do end end, flags={'no-writes'}}";
+    let (primary, replica) = (Node::start(NODE, &[]), Node::start(Kind::Basalt(1), &[THRESHOLD]));
+    let mut loader = primary.conn();
+    loader.send(&["FUNCTION", "LOAD", LIBRARY]).expect("sent");
+    assert_eq!(loader.read().expect("a reply").text(), "endless");
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    // SCRIPT KILL spares a function.
+    let (mut runner, mut observer) = (replica.conn(), replica.conn());
+    runner.send(&["FCALL_RO", "spin", "1", "unrelated"]).expect("sent");
+    wait_until("the function is busy", || is_busy(&observer.cmd("EXISTS unrelated")));
+    assert_a_killed_script_frees_its_key(&primary, &replica);
+    assert!(is_busy(&observer.cmd("EXISTS unrelated")));
+}
+
+/// Kills a script for which the primary's stream waits, and reads its key in the next command.
+fn assert_a_killed_script_frees_its_key(primary: &Node, replica: &Node) {
     let (mut runner, mut operator) = (replica.conn(), replica.conn());
     runner.send_raw(b"EVAL_RO 'while true do end' 1 held\r\nEXISTS held\r\n").expect("sent");
-    wait_until("the node is busy", || is_busy(&operator.cmd("PING")));
+    wait_until("the script is busy", || is_busy(&operator.cmd("EXISTS held")) && is_busy(&operator.cmd("PING")));
     primary.conn().ok("MSET held 1 other 1");
     wait_until("the stream waits for the script", || is_busy(&operator.cmd("EXISTS other")));
     operator.ok("SCRIPT KILL");

@@ -29,7 +29,7 @@ use crate::shard::push::tracking::FlushId;
 use crate::shard::rebalance::client_moves::MovedClient;
 use crate::shard::sequenced::Bundle;
 use crate::shard::transactions::blocking::WaitRequest;
-use crate::shard::transactions::busy::ScriptKind;
+use crate::shard::transactions::busy::BusyScript;
 use crate::shard::transactions::ready_keys::{ReadyKey, Serving};
 use crate::shard::{Env, Shard, ShardIo};
 use crate::snapshot::Chunk;
@@ -128,7 +128,7 @@ pub(crate) enum Notice {
         transaction: usize,
     },
     /// The given lock on the receiving shard is held by a script that has run for too long.
-    LockIsBusy(Ticket, ScriptKind),
+    LockIsBusy(Ticket, BusyScript),
     /// A long script has ended, or has passed `busy-reply-threshold`.
     LongScriptsChanged,
     /// Reports, for ACL LOG, the denials of a script run by the given client of the receiving shard. The client may
@@ -136,7 +136,7 @@ pub(crate) enum Notice {
     ScriptDenials(SocketId, Vec<Denial>),
     /// The given transaction of the receiving shard waits for a lock held by a script that is past
     /// `busy-reply-threshold`. The sending shard cannot refuse the lock request itself.
-    TransactionIsStuck(usize, ScriptKind),
+    TransactionIsStuck(usize, BusyScript),
     /// One client has stopped watching these keys.
     Unwatch(Vec<Watched>),
     /// A client blocks on these keys.
@@ -229,7 +229,7 @@ impl Shard {
         let tracker = |socket| Tracker { shard: from, socket };
         match notice {
             Notice::CancelCheckOut { transaction } => self.cancel_check_out(io, from, transaction),
-            Notice::LockIsBusy(ticket, kind) => self.transactions.locks.mark_busy(ticket, kind),
+            Notice::LockIsBusy(ticket, script) => self.transactions.locks.mark_busy(ticket, &script),
             Notice::LongScriptsChanged => self.on_long_scripts_changed(io),
             Notice::ScriptDenials(socket, denials) => {
                 let client = self
@@ -238,8 +238,8 @@ impl Shard {
                     .map(|client| client_line(&self.env, self.pubsub.registry(), Some(io), client));
                 self.access.log_script_denials(&self.env.config, denials, &client.unwrap_or_default());
             }
-            Notice::TransactionIsStuck(transaction, kind) => {
-                self.on_transaction_blocked_by_script(io, transaction, kind)
+            Notice::TransactionIsStuck(transaction, script) => {
+                self.on_transaction_blocked_by_script(io, transaction, &script)
             }
             Notice::Unwatch(keys) => keys.iter().for_each(|watched| self.unwatch_here(watched)),
             Notice::Blocked(requests) => {

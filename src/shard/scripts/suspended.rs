@@ -1,6 +1,7 @@
 //! Suspended scripts: those that wait for locks, for keys of other shards, or for their next time slice. Once a script
 //! runs longer than `busy-reply-threshold`, commands that wait for its locks are refused. SCRIPT KILL is in `admin.rs`.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use crate::session::client::PauseReason;
 use crate::shard::limits::SCRIPT_LONG_AFTER;
 use crate::shard::mesh::tasks::sync_with_live;
 use crate::shard::transactions::Work;
-use crate::shard::transactions::busy::ScriptKind;
+use crate::shard::transactions::busy::{BusyScript, ScriptKind};
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 use crate::transaction::locks::Mode;
@@ -37,6 +38,8 @@ pub(crate) struct Job {
     status: usize,
     /// The number of the script's locks that are marked as held past `busy-reply-threshold`.
     busy_locks: usize,
+    /// Keeps the marks of this attempt in force. See [`BusyScript`].
+    busy_token: Option<Arc<()>>,
     /// The purpose of the transaction that the script is waiting for, if any.
     awaits: Option<Awaited>,
     has_retried: bool,
@@ -108,13 +111,23 @@ impl Scripts {
             is_killed: false,
             stage: Stage::Unnoticed,
         });
-        Box::new(Job { invocation, batch, started, status, busy_locks: 0, awaits: None, has_retried: false })
+        Box::new(Job {
+            invocation,
+            batch,
+            started,
+            status,
+            busy_locks: 0,
+            busy_token: None,
+            awaits: None,
+            has_retried: false,
+        })
     }
 
     /// Marks a script as not running after it has finished or been rolled back, and removes it from the count of busy
     /// scripts.
     fn end_attempt(&mut self, env: &Env, job: &mut Job) {
         self.pending[job.status].running_since = None;
+        job.busy_token = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
             env.shared.scripting.busy.fetch_sub(1, Ordering::Relaxed);
         }
@@ -311,7 +324,10 @@ impl Shard {
             if std::mem::replace(&mut job.busy_locks, locks.len()) == 0 {
                 self.env.shared.scripting.busy.fetch_add(1, Ordering::Relaxed);
             }
-            locks.into_iter().for_each(|(shard, ticket)| self.notify(io, shard, Notice::LockIsBusy(ticket, kind)));
+            let script = BusyScript::new(kind, job.busy_token.get_or_insert_default());
+            for (shard, ticket) in locks {
+                self.notify(io, shard, Notice::LockIsBusy(ticket, script.clone()));
+            }
         }
         // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys queue
         // for those locks, and they must be refused at once.

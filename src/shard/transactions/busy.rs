@@ -3,6 +3,8 @@
 //! The primary's stream and blocked clients that are being served cannot be refused, and keep waiting. Other work that
 //! waits for their locks is then refused too.
 
+use std::sync::{Arc, Weak};
+
 use super::Transactions;
 use super::in_progress::Work;
 use super::locks::Waiter;
@@ -12,7 +14,6 @@ use crate::observe::stats::{CallResult, ShardStats};
 use crate::resp::Writer;
 use crate::session::batch::{Batch, Response, Verdict};
 use crate::session::client::PauseReason;
-use crate::shard::scripts::check_no_busy_locks;
 use crate::shard::{Notice, Shard, ShardIo};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,27 +39,52 @@ impl ScriptKind {
     }
 }
 
+/// The busy script for which a lock is marked. Every shard sees the script's end without a message, which the script's
+/// reply could overtake.
+#[derive(Clone)]
+pub(crate) struct BusyScript {
+    kind: ScriptKind,
+    token: Weak<()>,
+}
+
+impl BusyScript {
+    /// Names a script that is busy until it drops `token`.
+    pub(crate) fn new(kind: ScriptKind, token: &Arc<()>) -> BusyScript {
+        BusyScript { kind, token: Arc::downgrade(token) }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.token.strong_count() > 0
+    }
+}
+
+impl PartialEq for BusyScript {
+    fn eq(&self, other: &BusyScript) -> bool {
+        self.token.ptr_eq(&other.token)
+    }
+}
+
 impl Shard {
     /// Refuses the work that waits for the locks of busy scripts.
     #[cold]
     pub(super) fn refuse_waiters(&mut self, io: &mut ShardIo) {
-        self.transactions.locks.prune_busy(check_no_busy_locks(&self.env).is_err());
+        self.transactions.locks.prune_busy();
         if self.transactions.lock_table().waiting() == 0 && !self.transactions.whole_node.has_waiting() {
             return;
         }
-        for (busy, kind) in self.transactions.locks.busy() {
-            for (shard, transaction) in self.transactions.locks.propagate_busy(io, busy, kind) {
-                self.notify(io, shard, Notice::TransactionIsStuck(transaction, kind));
+        for (busy, script) in self.transactions.locks.busy() {
+            for (shard, transaction) in self.transactions.locks.propagate_busy(io, busy, &script) {
+                self.notify(io, shard, Notice::TransactionIsStuck(transaction, script.clone()));
             }
             for ticket in self.transactions.locks.refusable_waiters(busy) {
                 if let Some(waiter) = self.transactions.locks.cancel(ticket) {
-                    self.refuse_waiter(io, waiter, kind.busy());
+                    self.refuse_waiter(io, waiter, script.kind.busy());
                 }
             }
             // Also refuse the queued requests to lock all keys of the node. They are not in the lock table yet, and may
             // be queued after the script's own request.
             let Transactions { whole_node, in_progress, .. } = &mut self.transactions;
-            whole_node.refuse_waiting(&self.replication, |work| in_progress.refuse(work, kind.busy()));
+            whole_node.refuse_waiting(&self.replication, |work| in_progress.refuse(work, script.kind.busy()));
         }
     }
 
@@ -67,10 +93,10 @@ impl Shard {
         &mut self,
         io: &mut ShardIo,
         transaction: usize,
-        kind: ScriptKind,
+        script: &BusyScript,
     ) {
         for (shard, ticket) in self.transactions.in_progress.tickets_of(transaction).collect::<Vec<_>>() {
-            self.notify(io, shard, Notice::LockIsBusy(ticket, kind));
+            self.notify(io, shard, Notice::LockIsBusy(ticket, script.clone()));
         }
     }
 

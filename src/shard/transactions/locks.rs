@@ -7,7 +7,7 @@
 
 use hashbrown::HashMap;
 
-use super::busy::ScriptKind;
+use super::busy::BusyScript;
 use crate::commands::{Command, Outcome};
 use crate::keyspace::Hasher;
 use crate::observe::stats::Counters;
@@ -62,8 +62,8 @@ pub(crate) struct Locks {
     /// The lock tickets of waiting transaction requests, by requesting shard and transaction number, so that they can
     /// be cancelled.
     check_outs: HashMap<(usize, usize), Ticket>,
-    /// The locks of scripts that have run for too long.
-    busy: HashMap<Ticket, ScriptKind>,
+    /// The locks of busy scripts and of the work that waits for them. Such work may wait for several scripts.
+    busy: HashMap<Ticket, Vec<BusyScript>>,
     /// Jobs that need all keys of this shard and wait for a long script to end. They stay outside the lock table, so
     /// that other commands do not queue after them. See [`whole_node`](super::whole_node).
     deferred: Vec<(Claims, Job)>,
@@ -221,9 +221,9 @@ impl Locks {
 
     // Locks of busy scripts
 
-    /// Marks a lock as held by a busy script, until it is released.
-    pub(crate) fn mark_busy(&mut self, ticket: Ticket, kind: ScriptKind) {
-        self.busy.insert(ticket, kind);
+    /// Marks a lock as held by a busy script, until the lock is released or the script ends.
+    pub(crate) fn mark_busy(&mut self, ticket: Ticket, script: &BusyScript) {
+        add_mark(self.busy.entry(ticket).or_default(), script);
     }
 
     #[inline]
@@ -231,14 +231,17 @@ impl Locks {
         !self.busy.is_empty()
     }
 
-    /// Drops the busy marks of locks that have been released, or all marks if no script is busy. Work that waited for a
+    /// Drops the busy marks of locks that have been released, and of scripts that have ended. Work that waited for a
     /// script holds its marked locks after the script has ended.
-    pub(super) fn prune_busy(&mut self, is_any_script_busy: bool) {
-        self.busy.retain(|ticket, _| is_any_script_busy && self.table.contains(*ticket));
+    pub(super) fn prune_busy(&mut self) {
+        self.busy.retain(|ticket, scripts| {
+            scripts.retain(BusyScript::is_running);
+            !scripts.is_empty() && self.table.contains(*ticket)
+        });
     }
 
-    pub(super) fn busy(&self) -> HashMap<Ticket, ScriptKind> {
-        self.busy.clone()
+    pub(super) fn busy(&self) -> Vec<(Ticket, BusyScript)> {
+        self.busy.iter().flat_map(|(ticket, scripts)| scripts.iter().map(|script| (*ticket, script.clone()))).collect()
     }
 
     /// Returns the requests that are waiting for a busy script's lock and may be refused with BUSY.
@@ -252,10 +255,15 @@ impl Locks {
 
     /// Finds the requests that wait for a busy script's lock but cannot be refused, and marks them as busy too. Returns
     /// the transactions among them, as pairs of coordinating shard and transaction number.
-    pub(super) fn propagate_busy(&mut self, io: &mut ShardIo, busy: Ticket, kind: ScriptKind) -> Vec<(usize, usize)> {
+    pub(super) fn propagate_busy(
+        &mut self,
+        io: &mut ShardIo,
+        busy: Ticket,
+        script: &BusyScript,
+    ) -> Vec<(usize, usize)> {
         let mut stuck = Vec::new();
         for (ticket, waiter) in self.table.requests_blocked_by(busy).filter(|(_, waiter)| !waiter.can_be_refused()) {
-            if self.busy.len() < BUSY_LOCKS && self.busy.insert(ticket, kind).is_none() {
+            if self.busy.len() < BUSY_LOCKS && add_mark(self.busy.entry(ticket).or_default(), script) {
                 io.tick_again();
                 if let Waiter::CheckOut { from, checkout } = waiter {
                     stuck.push((*from, checkout.transaction));
@@ -266,9 +274,21 @@ impl Locks {
     }
 }
 
+/// Adds `script` to the marks of a lock. Returns whether the mark is new.
+fn add_mark(marks: &mut Vec<BusyScript>, script: &BusyScript) -> bool {
+    let is_new = !marks.contains(script);
+    if is_new {
+        marks.push(script.clone());
+    }
+    is_new
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::shard::transactions::busy::ScriptKind;
     use crate::transaction::locks::Mode;
 
     #[test]
@@ -294,11 +314,27 @@ mod tests {
         let script = locks.try_acquire(&all).unwrap();
         let job = locks.acquire(&mut gates, &mut counters, &all, Waiter::Job(Box::new(|_, _, _| ()))).unwrap();
         locks.acquire(&mut gates, &mut counters, &all, Waiter::SlotRemoval);
-        locks.mark_busy(script, ScriptKind::Eval);
+        let token = Arc::default();
+        locks.mark_busy(script, &BusyScript::new(ScriptKind::Eval, &token));
         assert_eq!(locks.refusable_waiters(script), [job]);
 
         locks.release(&mut gates, script);
-        locks.prune_busy(true);
+        locks.prune_busy();
         assert!(!locks.has_busy());
+    }
+
+    #[test]
+    fn a_lock_is_busy_until_its_last_script_ends() {
+        for first_to_end in 0..2 {
+            let (mut locks, mut tokens) = (Locks::default(), vec![Arc::new(()), Arc::new(())]);
+            let ticket = locks.try_acquire(&Claims::all(Mode::Exclusive)).unwrap();
+            tokens.iter().for_each(|token| locks.mark_busy(ticket, &BusyScript::new(ScriptKind::Eval, token)));
+            tokens.remove(first_to_end);
+            locks.prune_busy();
+            assert!(locks.has_busy());
+            tokens.clear();
+            locks.prune_busy();
+            assert!(!locks.has_busy());
+        }
     }
 }
