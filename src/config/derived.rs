@@ -27,6 +27,12 @@ impl Config {
         self.appendonly && self.appendfsync == AppendFsync::Always
     }
 
+    /// Returns the effective `replica-read-only`. A member of a group never takes writes as a replica.
+    #[inline]
+    pub(crate) fn is_read_only_as_replica(&self) -> bool {
+        self.replica_read_only || self.group.is_some()
+    }
+
     /// Returns the effective `shards-balance`. Core endpoints disable balancing, because their clients are not notified
     /// when a slot moves to another shard.
     pub fn balance(&self) -> Balance {

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::common::server::{TempDir, basalt_binary};
-use crate::common::{Rng, Server, seed};
+use crate::common::{Rng, Server, free_port, seed};
 use crate::unloadable::{INCREMENT, LISTING, MANIFEST, commands, start_from};
 
 /// The end of RDB data without a checksum.
@@ -86,6 +86,17 @@ fn check_aof_agrees_with_the_loader() {
     assert!(!loads(&[(MANIFEST, b"file a.base.rdb seq 1 type b\n"), ("appendonlydir/a.base.rdb", b"")], None));
     assert!(!loads(&[(MANIFEST, b"")], None));
     assert!(loads(&[(MANIFEST, format!("\n{LISTING}").as_bytes()), (INCREMENT, &commands("SET a 1"))], None));
+}
+
+/// A member has no local writes that could explain a conflict.
+#[test]
+fn a_member_skips_no_command_for_being_writable() {
+    let [one, two, three] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let member = format!("replica-read-only no\ngroup-sentinel-port 0\ngroup g {one} {two} {three}");
+    let conflict = commands("SET a 1; LPUSH a x");
+    assert!(log_loads(&conflict, Some("replica-read-only no")));
+    assert!(log_loads(&commands("SET a 1"), Some(&member)));
+    assert!(!log_loads(&conflict, Some(&member)));
 }
 
 /// `BASALT_FUZZ_FILES` sets the number of files of each kind.

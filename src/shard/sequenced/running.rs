@@ -27,7 +27,7 @@ impl Shard {
         }
         // Only the primary's stream writes to a read-only replica. Reads then wait for the end of the tick, so that
         // they see the part of the stream that their clients have waited for (`replication/late_reads.rs`).
-        let is_read_only = self.env.role.is_replica() && self.env.config.replica_read_only;
+        let is_read_only = self.env.role.is_replica() && self.env.config.is_read_only_as_replica();
         if !is_read_only || self.transactions.locks.incoming.has_writes() {
             self.run_bundles(io);
         }

@@ -229,9 +229,9 @@ impl ControlExecutor {
     fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
         self.replica.check_propagation_errors(&self.env.config);
         // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
-        // stream continues. A member of a group is never writable.
+        // stream continues.
         if let Some(failure) = self.replica.applier.take_failure()
-            && (self.env.config.replica_read_only || self.group.is_some() || !failure.may_depend_on_data())
+            && (self.env.config.is_read_only_as_replica() || !failure.may_depend_on_data())
             // While files are being loaded, each failure was already handled when it was reported.
             && !self.files.is_restoring()
         {
