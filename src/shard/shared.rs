@@ -280,6 +280,17 @@ impl Shared {
         self.clients.count.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a new client if `maxclients` leaves room, and returns whether it did. As in Redis, replicas count too.
+    pub(crate) fn try_add_client(&self, shard: usize, maxclients: usize) -> bool {
+        let replicas = self.replication.replicas.load(Ordering::Relaxed);
+        let add = |count| (count + replicas < maxclients).then_some(count + 1);
+        let is_added = self.clients.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        if is_added {
+            self.of(shard).clients.fetch_add(1, Ordering::Relaxed);
+        }
+        is_added
+    }
+
     pub(crate) fn move_client(&self, from: usize, to: usize) {
         self.of(to).clients.fetch_add(1, Ordering::Relaxed);
         self.of(from).clients.fetch_sub(1, Ordering::Relaxed);
@@ -289,9 +300,27 @@ impl Shared {
         self.of(shard).clients.fetch_sub(1, Ordering::Relaxed);
         self.clients.count.fetch_sub(1, Ordering::Relaxed);
     }
+}
 
-    /// Returns the count that `maxclients` limits: clients and, as in Redis, replicas.
-    pub(crate) fn client_count(&self) -> usize {
-        self.clients.count.load(Ordering::Relaxed) + self.replication.replicas.load(Ordering::Relaxed)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_that_accept_at_once_stay_within_maxclients() {
+        let shared = &Shared::new(2, String::new(), mpsc::channel().0);
+        std::thread::scope(|scope| {
+            for shard in 0..2 {
+                scope.spawn(move || {
+                    for _ in 0..200_000 {
+                        if shared.try_add_client(shard, 1) {
+                            assert_eq!(shared.clients.count.load(Ordering::Relaxed), 1);
+                            shared.remove_client(shard);
+                        }
+                    }
+                });
+            }
+        });
+        assert!(shared.try_add_client(0, 1) && !shared.try_add_client(1, 1));
     }
 }

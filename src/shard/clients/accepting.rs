@@ -23,7 +23,9 @@ pub(crate) const PROTECTED_MODE_ERROR_REPLY: &[u8] = b"-DENIED Redis is running 
 fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
     let Arrival { fd, ends, listener } = arrival;
     let is_plain = !listeners::uses_tls(listener, &env.config);
-    if env.shared.client_count() >= env.config.maxclients as usize {
+    // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
+    let target = if listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };
+    if !env.shared.try_add_client(target, env.config.maxclients as usize) {
         counters.connections_rejected += 1;
         // As in Redis, no TLS handshake is performed just to report the error.
         if is_plain {
@@ -33,18 +35,23 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
     }
     // A TLS client gets the error after its handshake.
     if is_plain && is_refused_by_protected_mode(&env.config, users, &ends) {
+        env.shared.remove_client(target);
         counters.connections_rejected += 1;
         net::refuse(fd, PROTECTED_MODE_ERROR_REPLY);
         return None;
     }
-    assign_to_shard(env, io, Arrival { fd, ends, listener })
+    send_to_shard(env, io, target, Arrival { fd, ends, listener })
 }
 
-/// Assigns an accepted connection to a shard. Returns the connection if this shard was chosen.
+/// Assigns a connection to a shard regardless of `maxclients`. Returns the connection if this shard was chosen.
 pub(super) fn assign_to_shard(env: &Env, io: &mut ShardIo, arrival: Arrival) -> Option<Arrival> {
-    // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
-    let target = if arrival.listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };
+    let target = shard_with_fewest_clients(env);
     env.shared.add_client(target);
+    send_to_shard(env, io, target, arrival)
+}
+
+/// Sends a counted connection to the shard `target`, or returns it if that is this shard.
+fn send_to_shard(env: &Env, io: &mut ShardIo, target: usize, arrival: Arrival) -> Option<Arrival> {
     if target == env.id {
         Some(arrival)
     } else {
