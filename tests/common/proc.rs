@@ -27,6 +27,17 @@ pub(crate) fn is_stopped(pid: u32) -> bool {
     })
 }
 
+/// Returns whether a thread whose name starts with `named` is in a timed sleep, as opposed to running or waiting for
+/// events. A completion of io_uring interrupts the sleep, which then continues as `restart_syscall`.
+pub(crate) fn is_asleep(pid: u32, named: &str) -> bool {
+    tasks(pid).any(|dir| {
+        let read = |name| fs::read_to_string(format!("{dir}/{name}")).unwrap_or_default();
+        let call = read("syscall").split(' ').next().and_then(|number| number.parse().ok());
+        read("comm").starts_with(named)
+            && matches!(call, Some(libc::SYS_nanosleep | libc::SYS_clock_nanosleep | libc::SYS_restart_syscall))
+    })
+}
+
 /// CPU time that a process has used so far, summed over its threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cpu {

@@ -559,17 +559,6 @@ fn every_waiting_client_is_counted() {
     assert!(info_number(&mut conn, "eventloop_duration_sum") > 0);
 }
 
-/// Returns whether a shard's thread is in a timed sleep, as opposed to running or waiting for events. A completion of
-/// io_uring interrupts the sleep, which then continues as `restart_syscall`.
-fn is_asleep(server: &Server, shard: usize) -> bool {
-    std::fs::read_dir(format!("/proc/{}/task", server.pid())).unwrap().flatten().any(|task| {
-        let read = |name| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
-        let call = read("syscall").split(' ').next().and_then(|number| number.parse().ok());
-        read("comm").starts_with(&format!("basalt-{shard}"))
-            && matches!(call, Some(libc::SYS_nanosleep | libc::SYS_clock_nanosleep | libc::SYS_restart_syscall))
-    })
-}
-
 /// The whole server sleeps at once, not one shard after another.
 #[test]
 fn debug_sleep_stops_all_cores_at_once() {
@@ -578,7 +567,7 @@ fn debug_sleep_stops_all_cores_at_once() {
     assert_eq!(sleeper.cmd("DEBUG SLEEP 0.01").text(), "OK");
     // This sleep outlasts the test.
     sleeper.send(&["DEBUG", "SLEEP", "1000"]).unwrap();
-    wait_until("both shards sleep", || (0..2).all(|shard| is_asleep(&server, shard)));
+    wait_until("both shards sleep", || (0..2).all(|shard| proc::is_asleep(server.pid(), &format!("basalt-{shard}"))));
 }
 
 #[test]
