@@ -63,7 +63,8 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     replays.add_argument("--no-estimates", action="store_true", help="leave out the replays at other sizes")
     replays.add_argument("traces", metavar="TRACE", nargs="+", type=Path, help="one key per line; may end in .xz")
     sizes = {"maxmemory": (str, "64mb"), "policy": (str, POLICY)}
-    add(compression, keys=(positive, "100000"), shards=(int, "0"), rounds=(positive, "21"), **sizes)
+    compressing = add(compression, keys=(positive, "100000"), shards=(int, "0"), rounds=(positive, "21"), **sizes)
+    compressing.add_argument("--no-latency", action="store_true", help="leave out p99 while values are compressed")
     add(latency, keys=(positive, "3000000"), shards=(numbers, "1,2"), rounds=(positive, "3"))
     return parser.parse_args(words)
 

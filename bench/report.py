@@ -244,7 +244,7 @@ def types(run: Run) -> list[Row]:
 def compression(run: Run) -> list[Row]:
     """keys held and CPU time per GET with `value-compression`; needs lz4"""
     size = run.amount("MiB of maxmemory", 64, 16)
-    held, reads, _ = run.cache(f"compression --maxmemory {size}mb --rounds {run.rounds(21)}")
+    held, reads = run.cache(f"compression --no-latency --maxmemory {size}mb --rounds {run.rounds(21)}")
     return [
         {"value-compression": "no", "keys held": held["plain"], "CPU µs": reads["off"]},
         {"value-compression": "lz4", "keys held": held["compressed"], "CPU µs": reads["on"]},

@@ -136,5 +136,5 @@ def compression(build: Program, options: Namespace) -> list[Row]:
     """keys held, GET of hot keys and p99 with `value-compression lz4`"""
     rng = random.Random(1)
     documents = [document(rng) for _ in range(DOCUMENTS)]
-    parts = capacity, hot_reads, latency_while_compressing
+    parts = (capacity, hot_reads) if options.no_latency else (capacity, hot_reads, latency_while_compressing)
     return [row for part in parts for row in part(build, options, documents)]
