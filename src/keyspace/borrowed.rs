@@ -68,9 +68,6 @@ impl Keyspace {
     pub fn check_in(&mut self, db: usize, hash: KeyHash, visit: Borrowed, was_there: bool) {
         self.checked_out[db] -= usize::from(was_there);
         if let Borrowed::Moved(mut entry) = visit {
-            // Clear the entry's snapshot mark, which makes a snapshot skip the entry. The snapshot that set it may have
-            // ended.
-            entry.set_mark(0);
             if !was_there {
                 self.adaptive.recall_entry(db, hash, &mut entry);
             }

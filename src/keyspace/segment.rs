@@ -28,8 +28,7 @@ pub(super) const NEVER: u64 = u64::MAX;
 pub(super) struct Segment {
     array: EntryArray,
     pub earliest_ms: u64,
-    /// The epoch (sequence number) of the last snapshot that wrote this segment. A running snapshot with a higher epoch
-    /// still has to write it.
+    /// Gives the [`Stage`](super::snapshot::Stage) of the segment in the running snapshot.
     pub version: u64,
     /// Sum of [`capped_expiry`] over the entries. With it, a table can update its average TTL in one step when a whole
     /// segment is added or removed.
@@ -38,11 +37,21 @@ pub(super) struct Segment {
     volatile: u32,
     /// Number of leading bits that the positions (slot, then hash) of all entries have in common.
     pub depth: u8,
+    /// False if no entry has a snapshot mark, which spares a look at each of them.
+    may_have_marks: bool,
 }
 
 impl Default for Segment {
     fn default() -> Self {
-        Self { array: EntryArray::default(), earliest_ms: NEVER, version: 0, expiry_sum_ms: 0, volatile: 0, depth: 0 }
+        Self {
+            array: EntryArray::default(),
+            earliest_ms: NEVER,
+            version: 0,
+            expiry_sum_ms: 0,
+            volatile: 0,
+            depth: 0,
+            may_have_marks: false,
+        }
     }
 }
 
@@ -191,8 +200,28 @@ impl Segment {
         if let Some(at_ms) = entry.expire_at_ms() {
             self.note_expiry(at_ms);
         }
+        self.may_have_marks |= entry.is_marked();
         self.push(entry);
         self.array.len() - 1
+    }
+
+    /// Sets the snapshot mark of an entry. Returns the entry, unless it was marked already.
+    pub(super) fn mark(&mut self, bucket: usize) -> Option<&Entry> {
+        let entry = self.array.entries_mut().get_mut(bucket).filter(|entry| !entry.is_marked())?;
+        entry.set_marked(true);
+        self.may_have_marks = true;
+        Some(entry)
+    }
+
+    /// Clears the snapshot marks, except those of lent entries. Returns whether any remain.
+    pub(super) fn clear_marks(&mut self) -> bool {
+        if std::mem::take(&mut self.may_have_marks) {
+            self.iter().for_each(Entry::prefetch_header);
+            for entry in self.array.entries_mut().iter_mut().filter(|entry| entry.is_marked()) {
+                if entry.is_lent() { self.may_have_marks = true } else { entry.set_marked(false) }
+            }
+        }
+        self.may_have_marks
     }
 
     #[inline]
@@ -287,6 +316,7 @@ impl Segment {
     pub(super) fn merge(&mut self, other: Segment) {
         self.array.reserve(self.len() + other.len());
         self.version = self.version.min(other.version);
+        self.may_have_marks |= other.may_have_marks;
         self.volatile += other.volatile;
         self.expiry_sum_ms += other.expiry_sum_ms;
         self.earliest_ms = self.earliest_ms.min(other.earliest_ms);

@@ -15,9 +15,6 @@ use crate::slots::SlotSet;
 pub struct MovedKeys {
     /// The detached segments of each database.
     tables: Vec<(usize, DetachedKeys)>,
-    /// Whether entries may still carry marks from a snapshot on their previous shard. A snapshot on the new shard must
-    /// not mistake these for its own "skip this entry" marks.
-    has_marks: bool,
 }
 
 impl Keyspace {
@@ -71,7 +68,7 @@ impl Keyspace {
     pub fn take_slots(&mut self, slots: &Range<u16>) -> MovedKeys {
         let used = self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0);
         let tables = used.map(|(db, table)| (db, table.detach(&self.hasher, slots))).collect();
-        MovedKeys { tables, has_marks: self.stale_marks.is_some() }
+        MovedKeys { tables }
     }
 
     /// Adds keys taken from another shard.
@@ -80,9 +77,6 @@ impl Keyspace {
             self.tables[db].attach(&self.hasher, detached);
         }
         self.compressor.request_pass();
-        if moving.has_marks {
-            self.disable_marks_until_cleared();
-        }
     }
 }
 

@@ -88,8 +88,6 @@ pub struct Keyspace {
     pub(super) strays: Option<Box<StrayAccesses>>,
     /// The sequence number of the most recently started snapshot.
     pub(super) epoch: u64,
-    /// The sequence number of the oldest snapshot that may have left its "skip this entry" marks on entries.
-    pub(super) stale_marks: Option<u64>,
     /// The running snapshot.
     pub(super) snapshot: Option<Box<Snapshot>>,
 }
@@ -116,7 +114,6 @@ impl Keyspace {
             claims: Claims::default(),
             strays: None,
             epoch: 0,
-            stale_marks: None,
             snapshot: None,
             slots: slots.collect(),
         }

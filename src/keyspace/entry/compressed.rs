@@ -155,7 +155,7 @@ impl Entry {
     }
 
     fn exchange_for(&mut self, mut entry: Entry) {
-        entry.set_mark(self.mark());
+        entry.set_marked(self.is_marked());
         *self = entry;
     }
 

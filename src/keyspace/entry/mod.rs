@@ -7,7 +7,7 @@
 //!
 //! | bytes | |
 //! |---|---|
-//! | 4 | "modified in place" flag (1 bit), snapshot mark (2 bits), encoding (5 bits) and access clock (24 bits) |
+//! | 4 | "modified in place" flag (1 bit), unused (1 bit), snapshot mark (1 bit), encoding (5 bits) and access clock (24 bits) |
 //! | 4 | key length (8 bits) and length of an inline value (24 bits), or `WIDE` |
 //! | 8 | only if `WIDE`: key length and value length, 4 bytes each |
 //! | 8 | only if the pointer's expiry bit is set: expiry as Unix time in milliseconds |
@@ -59,9 +59,8 @@ const EXPIRY_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS);
 const LENT_BIT: usize = 1 << (ADDRESS_BITS + TAG_BITS + 1);
 
 const CLOCK_MASK: u32 = (1 << 24) - 1;
-/// Bit offset of the snapshot mark. See [`Entry::mark`].
-const MARK_SHIFT: u32 = 29;
-const MARK_MASK: u32 = 3 << MARK_SHIFT;
+/// Header flag for [`Entry::is_marked`].
+const MARK_BIT: u32 = 1 << 29;
 /// Header flag that is set when an inline string is modified in place. OBJECT ENCODING then reports `raw` for any
 /// length.
 const MODIFIED_IN_PLACE_BIT: u32 = 1 << 31;
@@ -220,19 +219,19 @@ impl Entry {
         self.set_header_word(self.header_word() & !CLOCK_MASK | clock & CLOCK_MASK);
     }
 
-    /// Returns the entry's snapshot mark (0 to 3), by which a running snapshot recognises entries to skip. A new entry
-    /// has mark 0, and changing the value keeps the mark.
+    /// Returns whether the entry has the mark by which a running snapshot recognises entries to skip. A new entry has
+    /// none, and changing the value keeps it.
     #[inline]
-    pub fn mark(&self) -> u8 {
-        ((self.header_word() & MARK_MASK) >> MARK_SHIFT) as u8
+    pub fn is_marked(&self) -> bool {
+        self.header_word() & MARK_BIT != 0
     }
 
     /// Sets the snapshot mark. The entry must not be lent to another shard, which could be updating the access clock in
     /// the same header word.
     #[inline]
-    pub fn set_mark(&mut self, mark: u8) {
-        debug_assert!(mark <= 3 && !self.is_lent());
-        self.set_header_word(self.header_word() & !MARK_MASK | u32::from(mark) << MARK_SHIFT);
+    pub fn set_marked(&mut self, is_marked: bool) {
+        debug_assert!(!self.is_lent());
+        self.set_header_word(self.header_word() & !MARK_BIT | if is_marked { MARK_BIT } else { 0 });
     }
 
     /// Returns the value of a plain string entry. Panics for other types and for a compressed string.
@@ -543,7 +542,7 @@ impl Entry {
     fn reallocate_wide(&mut self, value: StoredValue<'_>, with_expiry: bool) {
         let expire_at_ms = with_expiry.then(|| self.expire_at_ms().unwrap_or_default());
         let mut wide = Self::from_stored(self.tag(), self.key(), value, expire_at_ms, self.clock());
-        wide.set_mark(self.mark());
+        wide.set_marked(self.is_marked());
         *self = wide;
     }
 
@@ -599,7 +598,7 @@ impl Entry {
     /// memory.
     #[inline]
     unsafe fn write_value(&mut self, shape: EntryLayout, value: StoredValue<'_>) {
-        let word = self.header_word() & (CLOCK_MASK | MARK_MASK) | (value.encoding() as u32) << Encoding::SHIFT;
+        let word = self.header_word() & (CLOCK_MASK | MARK_BIT) | (value.encoding() as u32) << Encoding::SHIFT;
         self.set_header_word(word);
         // SAFETY: the caller guarantees that the allocation has the layout `shape`, in which `value_at` is aligned for
         // a `Bytes` or `BytesMut`.

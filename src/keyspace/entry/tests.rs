@@ -146,12 +146,15 @@ fn a_value_outgrows_its_header() {
     for key in [&[b'k'; 3][..], &[b'k'; 254], &[b'k'; 255]] {
         for expiry in [None, Some(77)] {
             let mut entry = Entry::new(9, key, NewStr::Int(5), expiry, 3);
-            entry.set_mark(2);
+            entry.set_marked(true);
             for length in [10, MAX_NARROW_VALUE_BYTES, MAX_NARROW_VALUE_BYTES + 1, 10, MAX_NARROW_VALUE_BYTES + 2] {
                 let packed = of(length);
                 entry.assign_collection(NewCollection::Packed(Kind::Hash, &packed), expiry);
                 assert!(matches!(entry.value(), ValueRef::Packed(Kind::Hash, bytes) if bytes == packed));
-                assert_eq!((entry.key(), entry.expire_at_ms(), entry.clock(), entry.mark()), (key, expiry, 3, 2));
+                assert_eq!(
+                    (entry.key(), entry.expire_at_ms(), entry.clock(), entry.is_marked()),
+                    (key, expiry, 3, true)
+                );
                 entry.set_expire_at_ms(Some(88));
                 assert_eq!((entry.key(), entry.expire_at_ms(), entry.tag()), (key, Some(88), 9));
                 entry.set_expire_at_ms(expiry);

@@ -5,16 +5,16 @@
 //! serialised and *marked*. New entries of such a segment are marked too. The walk skips marked entries and clears
 //! their marks.
 //!
+//! Aborted snapshots and lent entries leave stale marks. So a snapshot first *opens* a segment, which removes those.
+//!
 //! Invariants
 //! - Every key present at the cut is written once, with the value and expiry that it had then. No other key is written.
 //! - Every update, insertion and removal first calls [`Keyspace::before_change`] or [`Keyspace::before_insert`]. Access
 //!   clock updates, lending, and re-encoding of the same value are exempt.
-//! - Both halves of a split inherit the version. A pending segment is never merged with a non-pending one.
+//! - Both halves of a split inherit the version. Only segments at the same [`Stage`] are merged.
 //! - A table that is flushed during the snapshot is handed to the snapshot, which frees its segments as it writes them.
 //! - A table without a cut has no pending segment.
-//! - Only pending segments hold marks of this snapshot. There are three mark values, which distinguish current marks
-//!   from stale ones (left by an aborted snapshot, or on entries that were lent when the walk passed). If no value is
-//!   known to be unused, the snapshot uses no marks, and a change serialises the whole segment.
+//! - In an open segment, exactly the entries that are written or newer than the cut are marked.
 //!
 //! Keys that have expired at the cut are written too, because their deletion is ordered after it.
 
@@ -45,8 +45,8 @@ const MAX_OPEN_CHUNKS: usize = 8;
 /// Backpressure threshold: with this many bytes queued, writers wait until the consumer catches up.
 pub const BACKLOG_BYTES: usize = 4 << 20;
 
-/// Number of non-zero values of an entry's 2-bit snapshot mark. Successive snapshots use them in rotation.
-const MARK_VALUE_COUNT: u64 = 3;
+/// The distance between two epochs. The version between them is that of the later snapshot's open segments.
+const EPOCH_STEP: u64 = 2;
 
 /// The number of bytes that visiting one segment counts against the byte budget of a snapshot step.
 const SEGMENT_VISIT_COST_BYTES: usize = 256;
@@ -55,11 +55,29 @@ const SEGMENT_VISIT_COST_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotProgress {
     /// The running snapshot's sequence number. Segments with a lower `version` have yet to be written.
-    pub epoch: u64,
+    epoch: u64,
     /// The table's database number when the snapshot started.
     db: u32,
     /// The key position at which the snapshot's background scan resumes.
     at: u64,
+}
+
+/// How far the running snapshot is with a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Untouched,
+    Open,
+    Written,
+}
+
+impl SnapshotProgress {
+    pub(super) fn stage_of(self, segment: &Segment) -> Stage {
+        match self.epoch.saturating_sub(segment.version) {
+            0 => Stage::Written,
+            1 => Stage::Open,
+            EPOCH_STEP.. => Stage::Untouched,
+        }
+    }
 }
 
 /// Consecutive snapshot records of one database.
@@ -97,12 +115,10 @@ pub enum Walk {
 #[derive(Debug)]
 pub(super) struct Snapshot {
     writer: RecordWriter,
-    /// The value with which this snapshot marks entries that its scan must skip, or `None` if it uses no marks.
-    mark: Option<u8>,
-    /// Whether the scan could not clear the mark of some entry, because that entry was lent to another shard.
-    leaves_marks: bool,
     /// Tables that were flushed after the snapshot started and that it still has to write.
     detached: Vec<Table>,
+    /// The partly written segment of such a table, with the slots of its keys.
+    detached_segment: Option<(SnapshotProgress, RangeInclusive<u16>, Segment)>,
     open: Vec<SnapshotChunk>,
     closed: VecDeque<SnapshotChunk>,
     /// Large values that still have to be written, as they were when the snapshot started. The first may be partly
@@ -160,12 +176,11 @@ impl RecordWriter {
 }
 
 impl Snapshot {
-    fn new(writer: RecordWriter, mark: Option<u8>) -> Self {
+    fn new(writer: RecordWriter) -> Self {
         Self {
             writer,
-            mark,
-            leaves_marks: false,
             detached: Vec::new(),
+            detached_segment: None,
             open: Vec::new(),
             closed: VecDeque::new(),
             large: VecDeque::new(),
@@ -179,27 +194,28 @@ impl Snapshot {
         }
     }
 
-    /// Writes the entries of a segment, except those marked as already written or newer than the snapshot, and clears
-    /// the marks. All keys of the segment are in the range `slots`. Returns the number of bytes written.
-    fn write_segment(&mut self, db: u32, slots: RangeInclusive<u16>, segment: &mut Segment) -> usize {
-        let before = self.queued_bytes;
-        let mut chunk = self.take_open_chunk(db);
-        for entry in segment.iter_mut() {
-            let mark = entry.mark();
-            if mark != 0 {
-                if entry.is_lent() {
-                    self.leaves_marks = true;
-                } else {
-                    entry.set_mark(0);
-                }
-                if self.mark == Some(mark) {
-                    continue;
-                }
-            }
+    /// Makes the marks of a pending segment valid for this snapshot. A lent entry cannot lose its mark, so it is written.
+    fn open_segment(&mut self, cut: SnapshotProgress, segment: &mut Segment) {
+        if cut.stage_of(segment) != Stage::Untouched {
+            return;
+        }
+        segment.version = cut.epoch - 1;
+        if segment.clear_marks() {
+            segment.iter().filter(|entry| entry.is_marked()).for_each(|entry| self.write_alone(cut.db, entry));
+        }
+    }
+
+    /// Writes the unmarked entries of an open segment, whose keys are all in the range `slots`.
+    fn write_segment(&mut self, cut: SnapshotProgress, slots: RangeInclusive<u16>, segment: &mut Segment) {
+        debug_assert_eq!(cut.stage_of(segment), Stage::Open);
+        let mut chunk = self.take_open_chunk(cut.db);
+        for entry in segment.iter().filter(|entry| !entry.is_marked()) {
             chunk = self.write_entry(chunk, &slots, entry);
         }
         self.store_open_chunk(chunk);
-        self.queued_bytes - before
+        segment.clear_marks();
+        segment.version = cut.epoch;
+        self.stats.walked_segments += 1;
     }
 
     /// Appends an entry to a chunk. Returns the chunk to use for the next entry.
@@ -304,85 +320,66 @@ impl Snapshot {
         self.open.push(chunk);
     }
 
-    /// Advances the background scan of a table by one segment, and writes that segment unless the snapshot already has.
-    /// Returns the bytes written.
+    /// Advances the background scan of a table by one segment, or by one long string. Returns the bytes written.
     fn walk_next_segment(&mut self, hasher: &Hasher, table: &mut Table, cut: SnapshotProgress) -> usize {
         let (number, last) = table.segment_at(table.clamp_position(cut.at));
-        let mut written = 0;
-        if table.is_pending_in_snapshot(number) {
-            table.segment(number).iter().for_each(Entry::prefetch);
-            if let Some(written) = self.write_long_string(cut.db, table.segment_mut(number)) {
-                return written;
-            }
-            written = self.write_whole_segment(hasher, table, number, cut);
-            self.stats.walked_segments += 1;
+        let (before, slots) = (self.queued_bytes, table.slots_of(hasher, table.segment(number)));
+        if self.write_part_of(cut, slots, table.segment_mut(number)) == Walk::Done {
+            table.cut = table.position_after(last).map(|at| SnapshotProgress { at, ..cut });
         }
-        table.cut = table.position_after(last).map(|at| SnapshotProgress { at, ..cut });
-        written
+        self.queued_bytes - before
     }
 
-    /// Writes and marks one long string of a pending segment, because a copy of all of them at once could be most of the
-    /// node's data. Returns the bytes written, or `None` if there is no such string or the snapshot uses no marks.
-    fn write_long_string(&mut self, db: u32, segment: &mut Segment) -> Option<usize> {
-        let mark = self.mark?;
-        let is_long = |entry: &Entry| match entry.value() {
-            ValueRef::Str(StrRef::Shared(_)) => true,
-            ValueRef::Str(StrRef::Inline(text)) => text.len() >= SHARED_BYTES,
-            ValueRef::Compressed(text) => text.plain_len() >= SHARED_BYTES,
-            ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => false,
-        };
-        let entry = segment.iter_mut().find(|entry| is_long(entry) && entry.mark() != mark && !entry.is_lent())?;
-        let before = self.queued_bytes;
-        self.write_and_mark(db, entry, mark);
-        Some(self.queued_bytes - before)
+    /// Writes one long string of a segment, or else all that is left of the segment. A copy of all its long strings at
+    /// once could be most of the node's data.
+    fn write_part_of(&mut self, cut: SnapshotProgress, slots: RangeInclusive<u16>, segment: &mut Segment) -> Walk {
+        if cut.stage_of(segment) == Stage::Written {
+            return Walk::Done;
+        }
+        segment.iter().for_each(Entry::prefetch);
+        self.open_segment(cut, segment);
+        let long = segment.iter().position(|entry| is_long_string(entry) && !entry.is_marked() && !entry.is_lent());
+        if let Some(entry) = long.and_then(|bucket| segment.mark(bucket)) {
+            self.write_alone(cut.db, entry);
+            return Walk::More;
+        }
+        self.write_segment(cut, slots, segment);
+        Walk::Done
     }
 
-    fn write_and_mark(&mut self, db: u32, entry: &mut Entry, mark: u8) {
+    fn write_alone(&mut self, db: u32, entry: &Entry) {
         let slot = slots::slot_of(entry.key());
         let chunk = self.take_open_chunk(db);
         let chunk = self.write_entry(chunk, &(slot..=slot), entry);
         self.store_open_chunk(chunk);
-        entry.set_mark(mark);
     }
 
-    fn write_whole_segment(&mut self, hasher: &Hasher, table: &mut Table, number: u32, cut: SnapshotProgress) -> usize {
-        let slots = table.slots_of(hasher, table.segment(number));
-        let segment = table.segment_mut(number);
-        segment.version = cut.epoch;
-        self.write_segment(cut.db, slots, segment)
-    }
-
-    /// Frees one segment of the most recently flushed table (FLUSHDB, FLUSHALL). Writes the segment first if the
-    /// snapshot still needs it. Returns the bytes written.
-    fn pop_segment(&mut self, hasher: &Hasher) -> usize {
-        let Some(table) = self.detached.last_mut() else { return 0 };
-        let (Some(cut), Some(mut segment)) = (table.cut, table.pop_segment()) else {
+    /// Advances the most recently flushed table (FLUSHDB, FLUSHALL), and frees each segment that is written. Returns the
+    /// bytes written.
+    fn walk_detached(&mut self, hasher: &Hasher) -> usize {
+        let pop = |table: &mut Table| {
+            let (cut, segment) = (table.cut?, table.pop_segment()?);
+            Some((cut, table.slots_of(hasher, &segment), segment))
+        };
+        let next = self.detached_segment.take().or_else(|| self.detached.last_mut().and_then(pop));
+        let Some((cut, slots, mut segment)) = next else {
             self.detached.pop();
             return 0;
         };
-        if segment.version >= cut.epoch || segment.len() == 0 {
-            return 0;
+        let before = self.queued_bytes;
+        if segment.len() > 0 && self.write_part_of(cut, slots.clone(), &mut segment) == Walk::More {
+            self.detached_segment = Some((cut, slots, segment));
         }
-        segment.iter().for_each(Entry::prefetch);
-        let slots = table.slots_of(hasher, &segment);
-        self.stats.walked_segments += 1;
-        self.write_segment(cut.db, slots, &mut segment)
+        self.queued_bytes - before
     }
+}
 
-    /// Writes the entry at `place` to the snapshot before it is modified, unless it is marked as already written or
-    /// new. If the snapshot uses no marks, writes the entry's whole segment.
-    fn write_before_change(&mut self, hasher: &Hasher, table: &mut Table, place: EntryPlace, cut: SnapshotProgress) {
-        let before = self.stats.keys;
-        match self.mark {
-            None => drop(self.write_whole_segment(hasher, table, place.segment, cut)),
-            Some(mark) => {
-                let entry = table.entry_mut(place);
-                if entry.mark() != mark {
-                    self.write_and_mark(cut.db, entry, mark);
-                }
-            }
-        }
-        self.stats.forced_keys += self.stats.keys - before;
+fn is_long_string(entry: &Entry) -> bool {
+    match entry.value() {
+        ValueRef::Str(StrRef::Shared(_)) => true,
+        ValueRef::Str(StrRef::Inline(text)) => text.len() >= SHARED_BYTES,
+        ValueRef::Compressed(text) => text.plain_len() >= SHARED_BYTES,
+        ValueRef::Str(StrRef::Int(_)) | ValueRef::Packed(..) | ValueRef::Object(_) => false,
     }
 }
 
@@ -405,14 +402,12 @@ impl Keyspace {
     pub fn begin_snapshot(&mut self, format: RecordFormat, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
         debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
-        self.epoch += 1;
+        self.epoch += EPOCH_STEP;
         for (db, table) in self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0) {
             table.cut = Some(SnapshotProgress { epoch: self.epoch, db: db as u32, at: 0 });
         }
-        let ambiguous = self.stale_marks.is_some_and(|oldest| self.epoch - oldest >= MARK_VALUE_COUNT);
-        let mark = (!ambiguous).then_some((self.epoch % MARK_VALUE_COUNT) as u8 + 1);
         let writer = RecordWriter { format, policy: *policy, now_ms };
-        self.snapshot = Some(Box::new(Snapshot::new(writer, mark)));
+        self.snapshot = Some(Box::new(Snapshot::new(writer)));
     }
 
     /// Writes about `budget` more bytes of the snapshot. Tables that were flushed during the snapshot are written
@@ -427,7 +422,7 @@ impl Keyspace {
             } else if let Some((db, entry, _transit)) = snapshot.compressed.pop() {
                 spent += snapshot.write_compressed(db, &entry);
             } else if !snapshot.detached.is_empty() {
-                spent += snapshot.pop_segment(&self.hasher);
+                spent += snapshot.walk_detached(&self.hasher);
             } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {
                 match table.cut {
                     Some(cut) => spent += snapshot.walk_next_segment(&self.hasher, table, cut),
@@ -451,11 +446,13 @@ impl Keyspace {
     }
 
     /// Returns the bytes that are serialised but not yet taken.
+    #[inline]
     pub fn queued_bytes(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.queued_bytes)
     }
 
     /// Returns whether so much data is queued that writers should wait.
+    #[inline]
     pub fn snapshot_backlogged(&self) -> bool {
         self.queued_bytes() >= BACKLOG_BYTES
     }
@@ -473,21 +470,7 @@ impl Keyspace {
     /// for the caller to free.
     pub fn end_snapshot(&mut self) -> Garbage {
         self.tables.iter_mut().for_each(|table| table.cut = None);
-        let Some(snapshot) = self.snapshot.take() else { return Garbage::new(Vec::new()) };
-        self.stale_marks = match (snapshot.walk, snapshot.leaves_marks) {
-            // A scan that ran to the end has also cleared the marks that earlier snapshots left on entries.
-            (Walk::Done, false) => None,
-            (Walk::Done, true) => Some(self.stale_marks.unwrap_or(self.epoch)),
-            (Walk::More, _) => Some(self.stale_marks.unwrap_or(self.epoch)),
-        };
-        Garbage::new(snapshot.detached)
-    }
-
-    /// Stops snapshots from marking the entries that they must skip, until one complete snapshot has cleared all old
-    /// marks. Needed when entries may carry stale marks of any value, which a snapshot could mistake for its own.
-    pub(super) fn disable_marks_until_cleared(&mut self) {
-        self.stale_marks.get_or_insert(self.epoch);
-        self.epoch += MARK_VALUE_COUNT;
+        Garbage::new(self.snapshot.take().map_or_else(Vec::new, |snapshot| snapshot.detached))
     }
 
     /// Lets a running snapshot write the entry at `place` first. Must be called before the entry is modified in any
@@ -511,8 +494,13 @@ impl Keyspace {
     fn write_before_change(&mut self, db: usize, place: EntryPlace) {
         let table = &mut self.tables[db];
         let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
-        if table.is_pending_in_snapshot(place.segment) {
-            snapshot.write_before_change(&self.hasher, table, place, cut);
+        let segment = table.segment_mut(place.segment);
+        if cut.stage_of(segment) != Stage::Written {
+            snapshot.open_segment(cut, segment);
+            if let Some(entry) = segment.mark(place.bucket) {
+                snapshot.write_alone(cut.db, entry);
+                snapshot.stats.forced_keys += 1;
+            }
         }
     }
 
@@ -520,17 +508,10 @@ impl Keyspace {
     fn exclude_new_entry_from_snapshot(&mut self, db: usize, hash: KeyHash, entry: &mut Entry) {
         let table = &mut self.tables[db];
         let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
-        let number = table.segment_of(hash);
-        if !table.is_pending_in_snapshot(number) {
-            return;
-        }
-        match snapshot.mark {
-            Some(mark) => entry.set_mark(mark),
-            None => {
-                let before = snapshot.stats.keys;
-                snapshot.write_whole_segment(&self.hasher, table, number, cut);
-                snapshot.stats.forced_keys += snapshot.stats.keys - before;
-            }
+        let segment = table.segment_mut(table.segment_of(hash));
+        if cut.stage_of(segment) != Stage::Written {
+            snapshot.open_segment(cut, segment);
+            entry.set_marked(true);
         }
     }
 

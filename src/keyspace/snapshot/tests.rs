@@ -35,6 +35,14 @@ fn contents(space: &Keyspace) -> Contents {
     all
 }
 
+fn marks(space: &Keyspace) -> usize {
+    let mut count = 0;
+    for db in 0..space.databases() {
+        space.walk(db, 0, SLOTS, usize::MAX, |entry| count += usize::from(entry.is_marked()));
+    }
+    count
+}
+
 /// Adds a chunk's records to `found`, and asserts that no key appears twice.
 fn read(found: &mut Contents, chunk: &SnapshotChunk) {
     let mut records = 0;
@@ -74,8 +82,8 @@ struct World {
     cut: Option<(Contents, Contents)>,
     complete: usize,
     forced: u64,
-    /// Number of snapshots that could not mark single entries, and so wrote a whole segment before each change.
-    unmarked: usize,
+    /// Number of snapshots that began while entries had stale marks.
+    after_stale_marks: usize,
 }
 
 impl World {
@@ -95,7 +103,7 @@ impl World {
             cut: None,
             complete: 0,
             forced: 0,
-            unmarked: 0,
+            after_stale_marks: 0,
         }
     }
 
@@ -252,7 +260,7 @@ impl World {
         self.cut = Some((contents(&self.space), Contents::new()));
         self.space.begin_snapshot(COMPRESSED, &self.policy, self.now_ms);
         assert_eq!(self.space.snapshot_stats(), SnapshotStats::default(), "the cut writes nothing");
-        self.unmarked += usize::from(self.space.snapshot.as_ref().is_some_and(|snapshot| snapshot.mark.is_none()));
+        self.after_stale_marks += usize::from(marks(&self.space) > 0);
     }
 
     fn walk(&mut self) {
@@ -275,20 +283,20 @@ impl World {
 
 #[test]
 fn a_snapshot_has_the_contents_at_its_start_despite_concurrent_changes() {
-    let (mut complete, mut forced, mut unmarked) = (0, 0, 0);
+    let (mut complete, mut forced, mut stale) = (0, 0, 0);
     for seed in 0..60 {
         let world = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
             (0..1500).for_each(|_| world.change());
             world.check_in_all();
-            (world.complete, world.forced, world.unmarked)
+            (world.complete, world.forced, world.after_stale_marks)
         });
         let Ok(counts) = world else { panic!("seed {seed}") };
         complete += counts.0;
         forced += counts.1;
-        unmarked += counts.2;
+        stale += counts.2;
     }
-    assert!(complete > 60 && forced > 1000 && unmarked > 20, "too little was tried: {complete}, {forced}, {unmarked}");
+    assert!(complete > 60 && forced > 1000 && stale > 20, "too little was tried: {complete}, {forced}, {stale}");
 }
 
 fn filled_keyspace(keys: usize) -> Keyspace {
@@ -307,7 +315,8 @@ fn starting_a_snapshot_touches_no_segment_and_empty_databases_finish_at_once() {
     space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     assert_eq!((space.queued_bytes(), space.snapshot_stats()), (0, SnapshotStats::default()));
     for table in &space.tables {
-        let unwritten = (0..table.segments() as u32).filter(|number| table.is_pending_in_snapshot(*number)).count();
+        let unwritten =
+            (0..table.segments() as u32).filter(|number| table.snapshot_stage(*number) == Stage::Untouched).count();
         assert_eq!(unwritten, if table.len() > 0 { table.segments() } else { 0 });
         assert!((0..table.segments() as u32).all(|number| table.segment(number).version == 0));
     }
@@ -406,6 +415,17 @@ fn a_slow_consumer_causes_backpressure() {
     assert!(!space.snapshot_backlogged());
 }
 
+#[test]
+fn long_strings_of_a_flushed_table_are_copied_one_at_a_time() {
+    let (mut space, policy, value) = (Keyspace::new(0..SLOTS, 1, 7), Policy::default(), vec![b'x'; 100_000]);
+    (0..50u8).for_each(|key| space.view(0, 0, &policy).set_string(&[key], NewStr::Copy(&value), Expiry::None));
+    space.begin_snapshot(RecordFormat::PLAIN, &policy, 0);
+    drop(space.flush(0));
+    space.snapshot_some(10_000);
+    assert_eq!(space.snapshot_stats().keys, 1);
+    assert_eq!(finish(&mut space).len(), 50);
+}
+
 /// Overwrites the first `keys` keys.
 fn overwrite(space: &mut Keyspace, keys: usize) {
     let policy = Policy::default();
@@ -424,34 +444,34 @@ fn a_change_makes_the_snapshot_write_only_the_changed_key() {
         assert_eq!((space.snapshot_stats().forced_keys, space.snapshot_stats().keys), (100, 100));
     }
     assert_eq!(finish(&mut space), before);
-    assert_eq!(space.stale_marks, None);
+    assert_eq!(marks(&space), 0);
 }
 
 #[test]
 fn stale_marks_are_never_mistaken_for_current_ones() {
     let mut space = filled_keyspace(5000);
-    let mut with_marks = Vec::new();
     for _ in 0..8 {
         space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
-        with_marks.push(space.snapshot.as_ref().is_some_and(|snapshot| snapshot.mark.is_some()));
         overwrite(&mut space, 1000);
+        assert_eq!(space.snapshot_stats().keys, 1000, "aborted snapshots make a change write no other key");
         drop(space.end_snapshot());
     }
-    assert_eq!(with_marks, [true, true, true, false, false, false, false, false]);
     for _ in 0..4 {
         let before = contents(&space);
         space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
         overwrite(&mut space, 2000);
         assert_eq!(finish(&mut space), before);
     }
-    assert_eq!(space.stale_marks, None);
+    assert_eq!(marks(&space), 0);
     // An entry that is lent to another shard when the snapshot's scan reaches it keeps its snapshot mark.
     space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     overwrite(&mut space, 1);
     let hash = space.hasher().hash(b"key:0");
     let visit = space.check_out(0, hash, b"key:0", 0, false);
     assert_eq!(finish(&mut space).len(), 5000);
-    assert_eq!(space.stale_marks, Some(space.epoch));
+    assert_eq!(marks(&space), 1);
+    space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
+    assert_eq!(finish(&mut space).len(), 5000);
     drop(visit);
     space.end_lending(0, hash, b"key:0");
     for _ in 0..4 {
@@ -549,7 +569,7 @@ fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
 #[test]
 fn keys_moved_from_another_shard_are_all_in_the_next_snapshot() {
     let policy = Policy::default();
-    for earlier in 0..=MARK_VALUE_COUNT {
+    for earlier in 0..4 {
         let [mut giver, mut taker] = [(); 2].map(|()| Keyspace::new(0..SLOTS, 1, 7));
         for _ in 0..=earlier {
             giver.begin_snapshot(RecordFormat::PLAIN, &policy, 0);

@@ -22,7 +22,7 @@ use super::field_expiry::FieldExpiries;
 use super::hash::{Hasher, KeyHash, Rng, first_position, slot_at};
 use super::prefetch;
 use super::segment::{Candidates, NEVER, Segment, capped_expiry};
-use super::snapshot::SnapshotProgress;
+use super::snapshot::{SnapshotProgress, Stage};
 use super::{NewCollection, NewStr};
 use crate::slots::SLOTS;
 use crate::types::extendible::{MAX_MERGED_LEN, MAX_SEGMENT_LEN};
@@ -188,9 +188,9 @@ impl Table {
         slot_at(self.clamp_position(position & !free))..=slot_at(self.clamp_position(position | free))
     }
 
-    /// Returns whether the running snapshot has yet to write the segment.
-    pub(super) fn is_pending_in_snapshot(&self, number: u32) -> bool {
-        self.cut.is_some_and(|cut| self.segments.get(number).version < cut.epoch)
+    /// Returns how far the running snapshot is with a segment.
+    pub(super) fn snapshot_stage(&self, number: u32) -> Stage {
+        self.cut.map_or(Stage::Written, |cut| cut.stage_of(self.segments.get(number)))
     }
 
     #[inline]
@@ -348,7 +348,7 @@ impl Table {
             let number = self.directory.find(position);
             let depth = self.segments.get(number).depth;
             let Neighbour::Segment(other) = self.directory.neighbour(position, depth) else { return };
-            if self.is_pending_in_snapshot(number) != self.is_pending_in_snapshot(other) {
+            if self.snapshot_stage(number) != self.snapshot_stage(other) {
                 return;
             }
             let (segment, neighbour) = self.segments.pair_mut(number, other);

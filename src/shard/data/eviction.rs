@@ -360,7 +360,7 @@ impl Evictor<'_> {
             if evicted == max_keys {
                 return Stop::StepDone;
             }
-            // Each victim may add to the snapshot's queue: its whole segment, after several aborted snapshots.
+            // Each victim may add to the snapshot's queue.
             if self.data.snapshot_holds_writers(env) {
                 return self.stop_without_victim();
             }
