@@ -204,6 +204,23 @@ fn large_replies_that_do_not_fit_side_by_side_are_built_one_after_another() {
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
 }
 
+/// Each write queues its key's old value for the snapshot.
+#[test]
+fn short_writes_to_long_strings_during_a_snapshot_stay_within_the_headroom() {
+    for (container, shards) in Container::of_each_version(256 * MIB).iter().zip(["1", "3"]) {
+        let server = container.start(&["--shards", shards, "--shards-active", shards, "--rdb-key-save-delay", "1000"]);
+        let mut conn = server.conn();
+        (0..400).for_each(|key| _ = conn.argv(&["SET", &key.to_string(), &"v".repeat(400_000)]));
+        // A new connection is light, so no time slice ends its turn.
+        let (before, mut light) = (server.peak_rss(), server.conn());
+        conn.ok("BGSAVE");
+        light.send_raw((0..400).map(|key| format!("EXPIRE {key} 1000\r\n")).collect::<String>().as_bytes()).unwrap();
+        (0..400).for_each(|_| assert_eq!(light.read().unwrap().int(), 1));
+        let grown = server.peak_rss() - before;
+        assert!(grown < 55 * MIB, "{shards} shards: {} MiB", grown / MIB);
+    }
+}
+
 #[test]
 fn a_percentage_is_reported_in_bytes_and_rewritten_as_a_percentage() {
     let server = Launch::basalt().config("node.conf", "maxmemory 100%\n").start();

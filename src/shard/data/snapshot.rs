@@ -280,6 +280,16 @@ impl Data {
         }
     }
 
+    /// Throttles writers if the last write has filled the snapshot's queue. A short command such as EXPIRE queues its
+    /// key's whole value, so one tick could otherwise copy all data.
+    #[inline]
+    pub(crate) fn throttle_for_snapshot(&self, env: &Env, gates: &mut Gates) {
+        if self.keyspace.snapshot_backlogged() {
+            gates.log_backpressure |=
+                self.snapshots.awaits_consumer(env.now_ms, false) || is_queue_full(env, self.keyspace.queued_bytes());
+        }
+    }
+
     /// Returns whether throttled writers must keep waiting for the snapshot.
     pub(super) fn snapshot_holds_writers(&self, env: &Env) -> bool {
         let queued = self.keyspace.queued_bytes();

@@ -173,18 +173,20 @@ impl Shard {
         }
     }
 
-    /// Executes commands from another shard until `slice_end`, but at least one. If memory fills up or the replies grow
-    /// large, the remaining commands move to a new batch, which waits for eviction or the next tick. Returns false in
-    /// that case.
+    /// Executes commands from another shard until `slice_end`, but at least one. If memory fills up, writers are
+    /// throttled or the replies grow large, the remaining commands move to a new batch, which is held back. Returns false
+    /// in that case.
     fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
         self.metrics.begin_command();
         let slice_end = slice_end.max(self.metrics.command_began());
         let mut rest: Option<Box<Batch>> = None;
         // Only a batch of one script has a user, so it never ends with its time slice.
         let user = batch.user.take();
+        let was_throttled = self.gates.log_backpressure;
         self.run_each(batch, |shard, request, args, out| {
             let is_script = is_script(shard.env.commands.get(request.command));
             let is_enough = out.len() > OUTPUT_PER_TURN_BYTES
+                || shard.gates.log_backpressure && !was_throttled
                 || shard.gates.full && is_script && is_memory_full(&shard.env, &mut shard.gates)
                 || shard.gates.full && shard.evictor().must_delay_remote_command(request.command);
             if rest.is_some() || is_enough {
