@@ -34,7 +34,9 @@ const MAX_COMPUTED_CLASS_BYTES: usize = 32 << 10;
 pub(crate) const LARGE_BLOCK_BYTES: Range<usize> = 16 << 10..(512 << 10) + 1;
 
 /// A page is sparse if at most this percentage of its blocks is in use. This bounds what compaction leaves unused.
-pub(super) const SPARSE_PERCENT: usize = 90;
+const SPARSE_PERCENT: usize = 90;
+/// The percentage under pressure. A tenth of the data would be most of a small container's margin.
+const SPARSE_PERCENT_UNDER_PRESSURE: usize = 96;
 
 /// Whether memory comes from the system allocator, the only allocator that AddressSanitizer checks. Allocations are
 /// still counted.
@@ -76,7 +78,7 @@ static SHARED_SLOT: Slot = Slot::new(true);
 /// The counters in `REGISTRY` at or above this index have never been claimed by a thread.
 static CLAIMED_SLOT_COUNT: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
-static RELEASES_LARGE_BLOCKS: AtomicBool = AtomicBool::new(false);
+static IS_UNDER_PRESSURE: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     /// This thread's byte counter. It is const-initialized and has no destructor, so it is usable throughout the
@@ -151,7 +153,7 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         adjust(-(good_size(layout.size()) as i64));
-        if LARGE_BLOCK_BYTES.contains(&layout.size()) && RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) {
+        if LARGE_BLOCK_BYTES.contains(&layout.size()) && IS_UNDER_PRESSURE.load(Ordering::Relaxed) {
             // SAFETY: the caller gives the block up. Its first page stays, because mimalloc writes a link there.
             unsafe { sys::discard(block.addr() + 1..block.addr() + good_size(layout.size())) };
         }
@@ -336,12 +338,17 @@ pub fn release() {
     mi_collect(true);
 }
 
-/// Sets whether a freed block of [`LARGE_BLOCK_BYTES`] is returned to the operating system at once, but for its first
-/// 4 KiB. That makes its next use slower.
-pub(crate) fn release_large_blocks_when_freed(is_on: bool) {
-    if RELEASES_LARGE_BLOCKS.load(Ordering::Relaxed) != is_on {
-        RELEASES_LARGE_BLOCKS.store(is_on, Ordering::Relaxed);
+/// Sets whether resident memory nears its bound. More pages then count as sparse, and a freed block of
+/// [`LARGE_BLOCK_BYTES`] is returned to the operating system at once, but for its first 4 KiB. Both cost CPU time.
+pub(crate) fn set_pressure(is_on: bool) {
+    if IS_UNDER_PRESSURE.load(Ordering::Relaxed) != is_on {
+        IS_UNDER_PRESSURE.store(is_on, Ordering::Relaxed);
     }
+}
+
+#[inline]
+pub(super) fn sparse_percent() -> usize {
+    if IS_UNDER_PRESSURE.load(Ordering::Relaxed) { SPARSE_PERCENT_UNDER_PRESSURE } else { SPARSE_PERCENT }
 }
 
 /// Returns whether `block` is on a sparse page of mimalloc. Compaction moves such blocks so that the page can be freed.
@@ -355,7 +362,7 @@ pub(super) fn is_sparse<T>(block: *const T) -> bool {
     }
     // SAFETY: this reads the counters of the block's page, which lives as long as the block. Another thread that
     // allocates in the page may be changing them, in which case the result reflects the old or the new value.
-    unsafe { mi_unsafe_heap_page_is_under_utilized(std::ptr::null_mut(), block.cast(), SPARSE_PERCENT) }
+    unsafe { mi_unsafe_heap_page_is_under_utilized(std::ptr::null_mut(), block.cast(), sparse_percent()) }
 }
 
 /// Returns the process's bytes in anonymous huge pages (`AnonHugePages` in `/proc/self/smaps_rollup`), or 0 if

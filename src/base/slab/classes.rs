@@ -1,12 +1,13 @@
 //! The block sizes of the slab allocator.
 //!
-//! Sizes go up in steps of 4 bytes to 128, in steps of 8 to 256, and then in eight steps per doubling. Finer steps
-//! would waste less per block, but each class in use keeps a partly filled page per thread.
+//! Sizes go up in steps of 4 bytes to 128, in steps of 8 to 256, and in eight steps per doubling to 8 KiB. The last
+//! four are a seventh to a quarter of a page. Finer steps would waste less per block, but each class in use keeps a
+//! partly filled page per thread.
 
 use super::pool::PAGE_BYTES;
 
-/// The largest block. A page holds eight of them.
-pub(super) const MAX_BLOCK_BYTES: usize = PAGE_BYTES / 8;
+/// The largest block. A page holds four of them.
+pub(super) const MAX_BLOCK_BYTES: usize = PAGE_BYTES / 4;
 const MIN_BLOCK_BYTES: usize = 8;
 const GRANULE_BYTES: usize = 4;
 

@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - A block is aligned to 4 bytes, and to 8 if its size is a multiple of 8.
-//! - The size alone decides where a block comes from: above 8 KiB it is the global allocator. Under a limit on
+//! - The size alone decides where a block comes from: above 16 KiB it is the global allocator. Under a limit on
 //!   [`address_space`], that has all blocks.
 //! - Blocks count towards [`memory::used_bytes`] by their size class.
 //! - Any thread may free a block. Neither allocating nor freeing takes a lock, unless the pool must grow.

@@ -13,7 +13,7 @@ use super::classes::Class;
 use super::heap::Heap;
 use super::pool::{self, PAGE_BYTES};
 use super::remote::RemoteFrees;
-use crate::base::memory::SPARSE_PERCENT;
+use crate::base::memory::sparse_percent;
 
 /// The end of a list of blocks. No block has an odd offset.
 const END: u16 = u16::MAX;
@@ -75,11 +75,11 @@ impl Page {
         self.used() == self.capacity.load(Ordering::Relaxed)
     }
 
-    /// Returns whether at most [`SPARSE_PERCENT`] of the blocks are in use. Any thread may call this.
+    /// Returns whether at most [`sparse_percent`] of the blocks are in use. Any thread may call this.
     #[inline]
     pub(super) fn is_sparse(&self) -> bool {
         let live = self.used().saturating_sub(self.remote.len());
-        usize::from(live) * 100 <= usize::from(self.capacity.load(Ordering::Relaxed)) * SPARSE_PERCENT
+        usize::from(live) * 100 <= usize::from(self.capacity.load(Ordering::Relaxed)) * sparse_percent()
     }
 
     #[inline]

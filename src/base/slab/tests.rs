@@ -60,7 +60,8 @@ fn pages_of(blocks: &[Block]) -> HashSet<usize> {
 fn a_page_holds_at_least_as_many_blocks_as_one_of_the_global_allocator() {
     for bytes in 8..=MAX_BLOCK_BYTES {
         let block = block_bytes(bytes);
-        assert!(block >= bytes && block <= bytes + 3.max(bytes / 7), "{bytes} in {block}");
+        let max_waste = 3.max(if bytes <= 8 << 10 { bytes / 7 } else { block / 4 });
+        assert!(block >= bytes && block <= bytes + max_waste, "{bytes} in {block}");
         assert!(PAGE_BYTES / block >= PAGE_BYTES / memory::good_size(bytes), "{bytes} in {block}");
         assert!(!bytes.is_multiple_of(8) || block.is_multiple_of(8), "{bytes} in {block}");
     }
@@ -117,7 +118,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
     #[test]
     fn blocks_keep_their_contents(steps in proptest::collection::vec((0..8u8, any::<u16>(), 1..40usize), 1..3000)) {
-        let size = |choice: usize| if choice < 30 { 8 + choice * 3 } else { (choice - 29) * 1000 };
+        let size = |choice: usize| if choice < 30 { 8 + choice * 3 } else { (choice - 29) * 2000 };
         let mut blocks = vec![Block::new(8, 0)];
         let mut counted = memory::thread_bytes();
         for (action, pick, choice) in steps {

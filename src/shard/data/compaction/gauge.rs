@@ -73,7 +73,7 @@ impl Gauge {
         self.gap.store(gap, Ordering::Relaxed);
 
         let is_under_pressure = settings.is_under_pressure(reading);
-        memory::release_large_blocks_when_freed(is_under_pressure);
+        memory::set_pressure(is_under_pressure);
         if is_under_pressure {
             huge_pages::suspend_until_used(reading.resident);
         }
