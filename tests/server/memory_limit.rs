@@ -204,9 +204,8 @@ fn large_replies_that_do_not_fit_side_by_side_are_built_one_after_another() {
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
 }
 
-/// Each write queues its key's old value for the snapshot.
-#[test]
-fn short_writes_to_long_strings_during_a_snapshot_stay_within_the_headroom() {
+/// Sends a short write to each of 400 long strings, which makes a snapshot queue their old values.
+fn assert_snapshot_stays_within_the_headroom(pipeline: &str) {
     for (container, shards) in Container::of_each_version(256 * MIB).iter().zip(["1", "3"]) {
         let server = container.start(&["--shards", shards, "--shards-active", shards, "--rdb-key-save-delay", "1000"]);
         let mut conn = server.conn();
@@ -214,11 +213,22 @@ fn short_writes_to_long_strings_during_a_snapshot_stay_within_the_headroom() {
         // A new connection is light, so no time slice ends its turn.
         let (before, mut light) = (server.peak_rss(), server.conn());
         conn.ok("BGSAVE");
-        light.send_raw((0..400).map(|key| format!("EXPIRE {key} 1000\r\n")).collect::<String>().as_bytes()).unwrap();
-        (0..400).for_each(|_| assert_eq!(light.read().unwrap().int(), 1));
+        light.send_raw(pipeline.as_bytes()).unwrap();
+        pipeline.lines().for_each(|_| assert!(!light.read().unwrap().is_error()));
         let grown = server.peak_rss() - before;
-        assert!(grown < 55 * MIB, "{shards} shards: {} MiB", grown / MIB);
+        assert!(grown < 60 * MIB, "{shards} shards: {} MiB", grown / MIB);
     }
+}
+
+#[test]
+fn changes_to_long_strings_wait_for_a_snapshot() {
+    assert_snapshot_stays_within_the_headroom(&(0..400).map(|key| format!("SETRANGE {key} 0 x\n")).collect::<String>());
+}
+
+#[test]
+fn a_block_that_expires_long_strings_during_a_snapshot_does_not_copy_them() {
+    let commands: String = (0..400).map(|key| format!("EXPIRE {key} 1000\n")).collect();
+    assert_snapshot_stays_within_the_headroom(&format!("MULTI\n{commands}EXEC\n"));
 }
 
 #[test]

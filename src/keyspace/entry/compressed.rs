@@ -127,6 +127,11 @@ impl Entry {
         self.with_compressed_value(self.inline_part(), self.tail(), self.header().plain_bytes as usize)
     }
 
+    /// Returns a new entry with this key, expiry and access clock, and an empty value.
+    pub fn duplicate_key(&self) -> Entry {
+        self.with_value(StoredValue::Inline(&[]))
+    }
+
     /// Returns what [`Entry::set_reads`] stored in a compressed entry, or 0.
     pub fn reads(&self) -> u16 {
         self.header().reads

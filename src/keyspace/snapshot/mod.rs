@@ -21,6 +21,8 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
+
 use super::entry::Entry;
 use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
@@ -124,15 +126,14 @@ pub(super) struct Snapshot {
     /// Large values that still have to be written, as they were when the snapshot started. The first may be partly
     /// written.
     large: VecDeque<LargeValue>,
-    /// Copies of long compressed strings that still have to be written, with their databases. Writing those of a whole
-    /// segment in one step could take many times the memory that they occupy.
-    compressed: Vec<(u32, Entry, Transit)>,
+    /// The long strings that still have to be written.
+    long_strings: Vec<LongString>,
     /// Completed chunks of large values.
     closed_large: VecDeque<SnapshotChunk>,
     /// Whether the most recently taken chunk ends in the middle of a record.
     mid_record: bool,
     /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, and of the
-    /// entries in `compressed`.
+    /// `long_strings`.
     queued_bytes: usize,
     stats: SnapshotStats,
     /// The database that the background scan is writing. It has finished all lower-numbered databases.
@@ -148,6 +149,24 @@ struct LargeValue {
     writer: LargeWriter,
 }
 
+/// A long string as it was when the snapshot started. One MULTI block or script can touch any number of them, and their
+/// records would be a second copy, or many times their compressed size.
+#[derive(Debug)]
+struct LongString {
+    db: u32,
+    /// A copy of the entry. It has the value only if that is compressed.
+    entry: Entry,
+    /// The uncompressed value, which its key may still share.
+    shared: Option<Bytes>,
+    _transit: Transit,
+}
+
+impl LongString {
+    fn bytes(&self) -> usize {
+        self.entry.heap_bytes() + self.shared.as_ref().map_or(0, Bytes::len)
+    }
+}
+
 /// The settings for serialising entries as records.
 #[derive(Debug)]
 struct RecordWriter {
@@ -158,8 +177,7 @@ struct RecordWriter {
 
 impl RecordWriter {
     #[inline]
-    fn write(&self, out: &mut Vec<u8>, entry: &Entry) {
-        let value = entry.value();
+    fn write(&self, out: &mut Vec<u8>, entry: &Entry, value: ValueRef<'_>) {
         let compression = match value {
             // Compressing a large value would stall the write that triggered its serialisation.
             ValueRef::Str(StrRef::Shared(_)) => Compression::None,
@@ -184,7 +202,7 @@ impl Snapshot {
             open: Vec::new(),
             closed: VecDeque::new(),
             large: VecDeque::new(),
-            compressed: Vec::new(),
+            long_strings: Vec::new(),
             closed_large: VecDeque::new(),
             mid_record: false,
             queued_bytes: 0,
@@ -224,16 +242,27 @@ impl Snapshot {
         self.stats.keys += 1;
         match entry.value() {
             ValueRef::Object(object) if is_large(object) => self.defer_large_value(chunk.db, object, entry),
-            ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => self.defer_compressed(chunk.db, entry),
-            _ => return self.append_record(chunk, slots, entry),
+            ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => {
+                self.defer_string(chunk.db, entry.duplicate_compressed(), None)
+            }
+            ValueRef::Str(StrRef::Shared(text)) => {
+                self.defer_string(chunk.db, entry.duplicate_key(), Some(text.clone()))
+            }
+            value => return self.append_record(chunk, slots, entry, value),
         }
         chunk
     }
 
     #[inline]
-    fn append_record(&mut self, mut chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
+    fn append_record(
+        &mut self,
+        mut chunk: SnapshotChunk,
+        slots: &RangeInclusive<u16>,
+        entry: &Entry,
+        value: ValueRef<'_>,
+    ) -> SnapshotChunk {
         let length = chunk.bytes.len();
-        self.writer.write(&mut chunk.bytes, entry);
+        self.writer.write(&mut chunk.bytes, entry, value);
         chunk.transit.cover([chunk.bytes.capacity()]);
         chunk.records += 1;
         chunk.widen_slot_range(slots);
@@ -257,19 +286,20 @@ impl Snapshot {
     }
 
     #[cold]
-    fn defer_compressed(&mut self, db: u32, entry: &Entry) {
-        let copy = entry.duplicate_compressed();
-        self.queued_bytes += copy.heap_bytes();
-        let transit = Transit::of(copy.heap_bytes());
-        self.compressed.push((db, copy, transit));
+    fn defer_string(&mut self, db: u32, entry: Entry, shared: Option<Bytes>) {
+        let string = LongString { db, _transit: Transit::of(entry.heap_bytes()), entry, shared };
+        self.queued_bytes += string.bytes();
+        self.long_strings.push(string);
     }
 
-    /// Writes a string that [`Snapshot::defer_compressed`] has copied. Returns the bytes written.
-    fn write_compressed(&mut self, db: u32, entry: &Entry) -> usize {
-        self.queued_bytes -= entry.heap_bytes();
+    /// Writes the record of a deferred string. Returns the bytes written.
+    fn write_long_string(&mut self, string: &LongString) -> usize {
+        let LongString { db, entry, shared, .. } = string;
+        self.queued_bytes -= string.bytes();
         let (before, slot) = (self.queued_bytes, slots::slot_of(entry.key()));
-        let chunk = self.take_open_chunk(db);
-        let chunk = self.append_record(chunk, &(slot..=slot), entry);
+        let value = shared.as_ref().map_or_else(|| entry.value(), |text| ValueRef::Str(StrRef::Shared(text)));
+        let chunk = self.take_open_chunk(*db);
+        let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
         self.store_open_chunk(chunk);
         self.queued_bytes - before
     }
@@ -417,10 +447,11 @@ impl Keyspace {
         let mut spent = 0;
         while spent < budget {
             spent += SEGMENT_VISIT_COST_BYTES;
-            if !snapshot.large.is_empty() {
+            // Writers may wait for the long strings, but no record can leave in the middle of another.
+            if !snapshot.large.is_empty() && (snapshot.mid_record || snapshot.long_strings.is_empty()) {
                 spent += snapshot.write_large();
-            } else if let Some((db, entry, _transit)) = snapshot.compressed.pop() {
-                spent += snapshot.write_compressed(db, &entry);
+            } else if let Some(string) = snapshot.long_strings.pop() {
+                spent += snapshot.write_long_string(&string);
             } else if !snapshot.detached.is_empty() {
                 spent += snapshot.walk_detached(&self.hasher);
             } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {

@@ -410,6 +410,7 @@ fn a_slow_consumer_causes_backpressure() {
     }
     assert!(space.snapshot_backlogged());
     while space.queued_bytes() >= BACKLOG_BYTES {
+        space.snapshot_some(1);
         assert!(space.take_chunk().is_some());
     }
     assert!(!space.snapshot_backlogged());

@@ -280,7 +280,7 @@ impl Data {
         }
     }
 
-    /// Throttles writers if the last write has filled the snapshot's queue. A short command such as EXPIRE queues its
+    /// Throttles writers if the last write has filled the snapshot's queue. A short command such as APPEND copies its
     /// key's whole value, so one tick could otherwise copy all data.
     #[inline]
     pub(crate) fn throttle_for_snapshot(&self, env: &Env, gates: &mut Gates) {
