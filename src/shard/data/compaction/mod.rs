@@ -49,6 +49,9 @@ const PURGE_CPU_PERCENT: u32 = 100;
 /// Under pressure, large blocks are released as they are freed. Only one pass in this many then moves the largest
 /// blocks, which fills the blocks that were freed before the pressure began.
 const FULL_PASS_ONE_IN: u32 = 16;
+/// The interval at which a shard under pressure takes back the blocks that other shards have freed. After a slot move,
+/// the keys are in their old shard's pages, and a pass on the new shard needs those pages for the keys that it moves.
+const COLLECT_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
 pub(crate) struct Compaction {
@@ -62,6 +65,8 @@ pub(crate) struct Compaction {
     seen_evictions: u64,
     /// The node's count of releases when this thread last gave up its empty pages.
     seen_releases: u64,
+    /// Whether the task [`collect_under_pressure`] runs.
+    is_collecting: bool,
 }
 
 struct Pass {
@@ -154,7 +159,14 @@ impl Data {
     /// The periodic work: gives up this thread's empty pages, and starts a pass if one is due.
     pub(super) fn maintain_memory(&mut self, env: &Env) {
         slab::collect();
-        self.start_pass_if_due(env, CALM_READING_MS);
+        let reading = self.start_pass_if_due(env, CALM_READING_MS);
+        if env.shards() > 1
+            && self.compaction.settings.is_under_pressure(reading)
+            && let Some((core, tasks)) = env.executor()
+            && !std::mem::replace(&mut self.compaction.is_collecting, true)
+        {
+            tasks.spawn(collect_under_pressure(core));
+        }
         let releases = env.shared.memory.gauge.releases();
         if self.compaction.seen_releases != releases {
             memory::collect();
@@ -233,9 +245,11 @@ impl Data {
         let started = sys::thread_cpu_time().unwrap_or_default();
         let (visited_before, moved_before) = (pass.walk.visited_keys(), pass.walk.moved_keys());
         let spent = || sys::thread_cpu_time().map_or(duration, |now| now.saturating_sub(started));
-        // Otherwise a page that other threads have emptied looks nearly full, and is filled again.
-        slab::collect();
         loop {
+            // Otherwise a page that other threads have emptied looks nearly full, and no shard can reuse it.
+            if slab::has_remote_frees() {
+                slab::collect();
+            }
             pass.is_complete = !self.keyspace.compact_some(&mut pass.walk, ITEMS_PER_SLICE);
             if pass.is_complete || spent() >= duration {
                 break;
@@ -262,6 +276,18 @@ fn count_step(counters: &mut Counters, visited: usize, moved: usize, spent: Dura
     counters.defrag_key_hits += moved as u64;
     counters.defrag_key_misses += (visited - moved) as u64;
     counters.defrag_nanos += spent.as_nanos() as u64;
+}
+
+async fn collect_under_pressure(core: Rc<Core<Shard>>) {
+    let step = |shard: &mut Shard| {
+        slab::collect();
+        let compaction = &mut shard.data.compaction;
+        compaction.is_collecting = compaction.settings.is_under_pressure(shard.env.shared.memory.gauge.reading());
+        compaction.is_collecting
+    };
+    while core.with(|shard, _| step(shard)) {
+        core.tasks.sleep(COLLECT_INTERVAL).await;
+    }
 }
 
 async fn run_in_background(core: Rc<Core<Shard>>) {

@@ -1,5 +1,6 @@
 //! Decides when free pages are released, when a compaction pass starts, and how fast it runs. No I/O and no clock.
 
+use crate::base::cgroup;
 use crate::config::Config;
 
 const MIB: usize = 1 << 20;
@@ -23,6 +24,8 @@ const THOROUGH_FACTOR: usize = 3;
 
 /// Resident memory may exceed `maxmemory` by a quarter plus this: the program, stacks, and partly filled pages.
 const FIXED_ALLOWANCE_BYTES: usize = 24 * MIB;
+/// The quarter shrinks, at most by half, to keep this fraction of a container free for the kernel and for overshoots.
+const RESERVE_DIVISOR: usize = 16;
 /// The share of that allowance from which the node is under pressure.
 const PRESSURE_PERCENT: usize = 40;
 /// The share of that allowance by which a pass must be complete. The rest is for bursts of replies, and for the delay
@@ -62,8 +65,9 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    fn of(maxmemory: usize) -> Bounds {
-        let allowance = maxmemory / 4 + FIXED_ALLOWANCE_BYTES;
+    fn of(maxmemory: usize, available: usize) -> Bounds {
+        let room = (available - available / RESERVE_DIVISOR).saturating_sub(maxmemory);
+        let allowance = room.clamp(maxmemory / 8 + FIXED_ALLOWANCE_BYTES, maxmemory / 4 + FIXED_ALLOWANCE_BYTES);
         let at = |percent: usize| maxmemory.saturating_add(allowance / 100 * percent);
         Bounds { pressure: at(PRESSURE_PERCENT), deadline: at(DEADLINE_PERCENT), emergency: at(EMERGENCY_PERCENT) }
     }
@@ -106,7 +110,8 @@ impl Settings {
                 config.active_defrag_threshold_upper as usize,
             ),
             cpu_percents: (config.active_defrag_cycle_min, config.active_defrag_cycle_max),
-            bounds: (config.maxmemory > 0).then(|| Bounds::of(config.maxmemory as usize)),
+            bounds: (config.maxmemory > 0)
+                .then(|| Bounds::of(config.maxmemory as usize, cgroup::available_bytes() as usize)),
         }
     }
 
@@ -294,12 +299,18 @@ mod tests {
     #[test]
     fn a_pass_is_due_before_resident_memory_reaches_its_bound() {
         for maxmemory in [MIB, 256 * MIB, 100_000 * MIB] {
-            let (bounds, bound) = (Bounds::of(maxmemory), maxmemory + maxmemory / 4 + 24 * MIB);
+            let (bounds, bound) = (Bounds::of(maxmemory, usize::MAX), maxmemory + maxmemory / 4 + 24 * MIB);
             assert_eq!(bounds.due_share(0, maxmemory + 8 * MIB), 0.0);
             assert!(bounds.due_share(0, bound) > 1.0 && bounds.due_share(bounds.deadline, bound) > 1.0);
             assert_eq!(bounds.due_share(2 * bound, 2 * bound), 0.0);
         }
-        assert_eq!(Bounds::of(usize::MAX).due_share(0, 1 << 40), 0.0);
+        assert_eq!(Bounds::of(usize::MAX, MIB).due_share(0, 1 << 40), 0.0);
+    }
+
+    #[test]
+    fn a_small_container_lowers_the_bounds() {
+        let emergency_mib = |available| Bounds::of(384 * MIB, available * MIB).emergency.div_ceil(MIB);
+        assert_eq!([4096, 512, 256].map(emergency_mib), [474, 456, 438]);
     }
 
     fn after_passes(count: usize, moved_keys: usize, moved_mib: usize) -> Backoff {
