@@ -3,6 +3,7 @@
 
 use tracing::warn;
 
+use super::link::{Link, Phase};
 use super::{LinkId, Primary, Reason};
 use crate::base::transit::Headroom;
 
@@ -61,7 +62,9 @@ impl Primary {
         let (max_bytes, end) =
             (self.settings.backlog_bytes.saturating_add(headroom.half() as u64), self.stream.offset());
         let lagging = || self.links.values().filter(|link| link.unsent_stream_bytes(end) > max_bytes);
-        self.writer_hold.update(lagging().any(|link| now_ms - link.progress_ms < STALL_MS), now_ms);
+        // A replica takes nothing while it loads its snapshot. Closing it then would only start the next one.
+        let makes_progress = |link: &Link| link.phase == Phase::Loading || now_ms - link.progress_ms < STALL_MS;
+        self.writer_hold.update(lagging().any(makes_progress), now_ms);
         if headroom.is_critical() || headroom.shortage(wanted_bytes) > 0 && !self.writer_hold.is_on {
             let lags = lagging().map(|link| (link.id, link.unsent_stream_bytes(end))).collect();
             self.close_lagging(lags, "lack of headroom", now_ms);
