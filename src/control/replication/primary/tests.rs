@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::*;
+use crate::base::transit::Headroom;
 use crate::commands::replication::ReplicaCapabilities;
 use crate::config::OutputLimit;
 use crate::journal::log::LogBatch;
@@ -762,6 +763,21 @@ fn the_hard_output_limit_is_at_least_the_backlog_size() {
         world.write(0, &["SET", "x", &value]);
     }
     assert_eq!(world.closed[&1], Reason::OutputLimit);
+}
+
+#[test]
+fn writers_wait_a_while_for_a_loading_replica_that_fills_the_headroom() {
+    let mut world = World::new(Settings { backlog_bytes: 16 << 10, ..settings() });
+    world.join(1);
+    world.whole_snapshot();
+    world.write(0, &["SET", "x", &"v".repeat(100_000)]);
+    let states = [1000, 2000, 2000].map(|ms| {
+        world.advance_time(ms);
+        world.machine.check_headroom(Headroom::default(), 1, world.now_ms);
+        world.settle();
+        (world.machine.holds_writers(), world.closed.len())
+    });
+    assert_eq!(states, [(true, 0), (true, 0), (false, 1)]);
 }
 
 #[test]
