@@ -60,6 +60,9 @@ pub(super) struct Sequenced {
     finished: Vec<Arc<Bundle>>,
     spare: Vec<Bundle>,
     joiner: replies::Joiner,
+    /// Simulates a key that another thread locks just as a bundle is offered.
+    #[cfg(test)]
+    pub loses_next_offer: bool,
 }
 
 impl Sequenced {

@@ -108,13 +108,13 @@ impl Shard {
         if let Some(connection) = self.clients.get_mut(socket) {
             connection.client.paused_by.add(PauseReason::BARRIER);
         }
-        if is_paused_for(&self.gates, bundle.units[0].traits) {
-            return self.sequenced.postponed.push(bundle);
-        }
+        // The units of a withdrawn offer were added after the later ones that had been taken out of it.
+        let mut units: Vec<&Unit> = bundle.units.iter().collect();
+        units.sort_by_key(|unit| unit.sequence.wrapping_sub(bundle.units[0].sequence) as i32);
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
         let (mut first, mut rest) = (self.sequenced.new_bundle(), self.sequenced.new_bundle());
         let mut plan = Plan::new(&self.env.slots, socket);
-        for (at, unit) in bundle.units.iter().enumerate() {
+        for (at, unit) in units.into_iter().enumerate() {
             self.draft_unit(&bundle, unit);
             let draft = &self.sequenced.draft;
             if at == 0 {
@@ -125,6 +125,9 @@ impl Shard {
             }
         }
         self.sequenced.recycle(bundle);
+        if is_paused_for(&self.gates, first.traits) {
+            return self.sequenced.postponed.extend([first, rest]);
+        }
         self.begin_transaction(io, plan, Work::Sequenced { socket, bundles: Box::new([first, rest]) });
         io.tick_again();
     }
@@ -165,6 +168,8 @@ impl Sequenced {
         let (bundle, shared) = (Arc::new(bundle), &env.shared);
         Inbox::offer(bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles), &bundle);
         let is_free = self.are_keys_free(&bundle);
+        #[cfg(test)]
+        let is_free = is_free && (bundle.transaction.is_some() || !std::mem::take(&mut self.loses_next_offer));
         if is_free {
             bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
             self.in_flight += 1;

@@ -3,6 +3,7 @@
 use super::shards::key;
 use super::world::World;
 use crate::journal::log::{BACKPRESSURE_BYTES, LogBatch};
+use crate::shard::WritePauseReason;
 use crate::shard::limits::BUNDLES_IN_FLIGHT;
 
 /// The MSET is gathered while no client caches a key, and a client begins to cache one before the MSET has a place.
@@ -50,6 +51,23 @@ fn diverted_commands_of_a_disconnected_client_release_their_locks() {
     assert_eq!(world.replies(holder), "*2 $2 12 $2 12 ");
     world.assert_idle(&[holder]);
     assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
+}
+
+/// The MSET is taken out of the bundle for a pause, and then the offer of the MGET before it is withdrawn.
+#[test]
+fn a_withdrawn_offer_keeps_the_order_of_a_pipeline() {
+    let mut world = World::new(2);
+    let (here, there, client) = (key(0, "k"), key(1, "k"), world.connect(0));
+    world.send(client, &format!("MGET {here} {there}\nMSET {here} 1 {there} 1"));
+    world.with(0, |shard, _| {
+        shard.hold_writes(WritePauseReason::Failover, true);
+        shard.sequenced.loses_next_offer = true;
+    });
+    world.tick(0, || usize::MAX);
+    world.with(0, |shard, _| shard.hold_writes(WritePauseReason::Failover, false));
+    world.settle();
+    assert_eq!(world.replies(client), "*2 $-1 $-1 +OK ");
+    world.assert_idle(&[client]);
 }
 
 /// A shard that gathers more bundles than it may have in flight runs its further commands with locks.
