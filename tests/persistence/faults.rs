@@ -83,8 +83,7 @@ fn a_failed_snapshot_keeps_the_previous_one() {
     conn.ok("SET a b");
     conn.ok("CONFIG SET stop-writes-on-bgsave-error yes");
     assert_refused(&mut conn, "SET a b", "MISCONF");
-    let left: Vec<String> = node.files().into_iter().filter(|name| name.contains("temp")).collect();
-    assert!(left.is_empty(), "{left:?}");
+    wait_until("the file's thread has removed it", || !node.files().iter().any(|name| name.contains("temp")));
     node.kill();
     node.restart();
     wait_loaded(&node);

@@ -130,8 +130,7 @@ fn accepts_only_the_valid_snapshot(&(load, form): &(&str, SnapshotFraming), seed
     assert_eq!(conn.cmd("DEBUG DIGEST"), source.conn().cmd("DEBUG DIGEST"));
     assert_eq!(conn.cmd("PEXPIRETIME key:7").int(), 4_102_444_800_123);
     assert_eq!(replica.info().offset(), OFFSET);
-    let left: Vec<String> = replica.files().into_iter().filter(|name| name.starts_with("temp-")).collect();
-    assert!(left.is_empty(), "temporary files are taken away: {left:?}");
+    wait_until("the temporary files are removed", || !replica.files().iter().any(|name| name.starts_with("temp-")));
 }
 
 #[test]

@@ -249,8 +249,7 @@ fn aborted_syncs(&(primary, replica, load, direction): &(Kind, Kind, &str, Direc
     replicaof(&mut own, &format!("127.0.0.1 {}", link.port));
     wait_link_up(&replica);
     wait_synced(&primary, &[&replica]);
-    let left: Vec<String> = replica.files().into_iter().filter(|name| name.starts_with("temp-")).collect();
-    assert!(left.is_empty(), "temporary files are taken away: {left:?}");
+    wait_until("the temporary files are removed", || !replica.files().iter().any(|name| name.starts_with("temp-")));
 }
 
 #[test]
