@@ -11,7 +11,9 @@ pub(crate) const FAMILY: Family =
 const KNOWN: &[KnownDifference] = &[KnownDifference {
     reason: "DEBUG DIGEST-VALUE shows no expired values",
     matches: |args, _, basalt| {
-        args[0].eq_ignore_ascii_case(b"DEBUG") && *basalt == Reply::Array(vec![Reply::Simple(vec![b'0'; 40])])
+        // A mutation may add a second key, which never exists.
+        let absent = args.iter().skip(2).map(|_| Reply::Simple(vec![b'0'; 40]));
+        args[0].eq_ignore_ascii_case(b"DEBUG") && args.len() > 2 && *basalt == Reply::Array(absent.collect())
     },
 }];
 
