@@ -180,12 +180,16 @@ fn hints_on_a_terminal() {
             all.extend(shown.try_iter());
             all.contains(what)
         });
+        all.drain(..all.find(what).unwrap() + what.len());
     };
-    see(&format!("127.0.0.1:{}>", server.port));
+    let prompt = format!("127.0.0.1:{}>", server.port);
+    see(&prompt);
     typing.write_all(b"setrange k ").unwrap();
     see("offset value");
     typing.write_all(b"0 abc\r").unwrap();
     see("(integer) 3");
+    // redis-cli discards what is typed before it returns to raw mode for its next prompt.
+    see(&prompt);
     typing.write_all(b"quit\r").unwrap();
     wait_until("redis-cli ends", || child.try_wait().unwrap().is_some());
 }
