@@ -25,7 +25,6 @@ mod group_tools;
 mod growth;
 mod health;
 mod hosts;
-mod implicit_tags;
 mod large_host;
 mod log_output;
 mod memory_limit;

@@ -190,8 +190,7 @@ impl Shard {
                     }
                 }
             };
-            let known = LookaheadHints { is_last: length == rest.len(), ..LookaheadHints::default() };
-            match self.execute(io, client, &parser.args(rest), known) {
+            match self.execute(io, client, &parser.args(rest), LookaheadHints::default()) {
                 Step::Done | Step::Queued => {
                     at += length;
                     parser.reset();

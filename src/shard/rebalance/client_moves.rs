@@ -258,7 +258,6 @@ impl Shard {
             block: _,
             paused_by: _,
             blocked: _,
-            has_awaited_moves: _,
             monitor: _,
             subscribed: _,
             is_subscribing: _,

@@ -377,7 +377,6 @@ impl World {
         }
         self.settle();
         assert_eq!(self.blocked_clients(), blocked, "a client was blocked on a ready key");
-        assert_eq!(self.shared.blocked_moves.period(), None, "a move is still due");
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
                 assert!(
@@ -397,13 +396,6 @@ impl World {
                 assert!(client.output.replies.is_empty(), "{peer:?} waits for replies");
                 assert!(waits || !client.paused_by.any(), "{peer:?} is held up: {:?}", client.paused_by);
             });
-        }
-    }
-
-    /// Sets `shards-pipeline-order no`.
-    pub(super) fn relax_pipeline_order(&self) {
-        for core in 0..self.cores.len() {
-            self.with(core, |shard, _| Arc::make_mut(&mut shard.env.config).shards_pipeline_order = false);
         }
     }
 

@@ -11,7 +11,6 @@
 //! | `watch` | WATCH and SWAPDB |
 //! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
 //! | `rounds`, `ready_keys` | reserves a ready key on its owner, and offers it to its blocked clients |
-//! | `due_moves` | delays the commands after a push until the BLMOVEs that it wakes have run |
 //! | `postponed` | work that waits for a client pause to end |
 //! | `busy` | BUSY errors for work that waits for a long script |
 //!
@@ -23,7 +22,6 @@ mod blocked_clients;
 pub(super) mod blocking;
 pub(super) mod busy;
 mod cross_shard;
-mod due_moves;
 mod in_progress;
 mod locks;
 pub(super) mod multi;
@@ -66,7 +64,6 @@ pub(super) struct Transactions {
 
     // State for both this shard's keys and its clients
     pub postponed: postponed::PostponedQueue,
-    due_moves: due_moves::DueMoves,
 }
 
 impl Transactions {
