@@ -1,7 +1,7 @@
 //! Black-box tests of `value-compression`: clients, files and replicas see no difference, and the memory is saved.
 
 use crate::common::conn::{Conn, Reply, encode_into};
-use crate::common::{Kind, Node, Rng, config, info_number, seed, wait_until};
+use crate::common::{Kind, Node, Rng, config, data_bytes, info_number, seed, wait_until};
 
 const ON: (&str, &str) = ("value-compression", "lz4");
 const MIB: u64 = 1 << 20;
@@ -55,7 +55,7 @@ fn read_all(conn: &mut Conn, keys: usize, times: usize) {
 
 /// Sets `maxmemory` to leave this much room.
 fn limit(conn: &mut Conn, room: u64) -> u64 {
-    let limit = info_number(conn, "used_memory") + room;
+    let limit = data_bytes(conn) + room;
     conn.ok(&format!("CONFIG SET maxmemory {limit}"));
     limit
 }
@@ -176,7 +176,7 @@ fn a_full_cache_holds_more_keys_and_reads_do_not_inflate_it() {
         read_all(&mut conn, KEYS / 4, 5);
         let (left, compressed) = (conn.ok("DBSIZE").int(), info_number(&mut conn, "compressed_values"));
         assert!(left > held * 3 / 4, "{policy}: {left} of {held} keys are left");
-        assert!(info_number(&mut conn, "used_memory") < maxmemory + MIB);
+        assert!(data_bytes(&mut conn) < maxmemory + MIB);
         assert_eq!(compressed == left as u64, policy == "noeviction", "{policy}: {compressed} of {left}");
     }
 }
