@@ -39,6 +39,11 @@ impl Config {
         if self.core_endpoints { Balance::No } else { self.shards_balance }
     }
 
+    /// Returns the effective `shards-implicit-tags`. Clients that route by slot need each key in Redis's slot.
+    pub(crate) fn implicit_tags(&self) -> &[String] {
+        if self.cluster_enabled || self.core_endpoints { &[] } else { &self.shards_implicit_tags }
+    }
+
     /// Returns the allowed range for the number of active shards, given that the process has `started` shards.
     pub fn active_shards(&self, started: usize) -> RangeInclusive<usize> {
         let bounded = |count: u32, most: usize| if count == 0 { most } else { most.min(count as usize) };

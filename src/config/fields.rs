@@ -132,6 +132,17 @@ impl Field for Vec<BindAddress> {
     }
 }
 
+impl Field for Vec<String> {
+    fn load(&mut self, setting: &Setting) {
+        let Setting::Words(words) = setting else { kind_mismatch(setting) };
+        self.clone_from(words);
+    }
+
+    fn store(&self) -> Setting {
+        Setting::Words(self.clone())
+    }
+}
+
 impl Field for Vec<f64> {
     fn load(&mut self, setting: &Setting) {
         let Setting::Words(words) = setting else { kind_mismatch(setting) };

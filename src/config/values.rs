@@ -15,6 +15,7 @@ use super::events::KeyspaceEvents;
 use super::fields::{OutputLimit, OutputLimits, Secret};
 use super::names::Name;
 use super::proc_title;
+use crate::slots::ImplicitTags;
 use crate::types::byte_text::{decode, decode_os, encode};
 use crate::types::numbers::{parse_f64, parse_i64, parse_memory};
 use crate::types::quote::{quote, quote_if_needed};
@@ -74,6 +75,8 @@ pub enum Kind {
     CpuList,
     Secret,
     Addresses,
+    /// Patterns of implicit tags.
+    KeyPrefixes,
     OutputLimits,
     Percentiles,
     OomScores,
@@ -108,6 +111,7 @@ impl Kind {
             self,
             Kind::Choices(_)
                 | Kind::Addresses
+                | Kind::KeyPrefixes
                 | Kind::OutputLimits
                 | Kind::Percentiles
                 | Kind::OomScores
@@ -160,6 +164,7 @@ impl Kind {
             Kind::Line(_)
             | Kind::Choices(_)
             | Kind::Addresses
+            | Kind::KeyPrefixes
             | Kind::OutputLimits
             | Kind::Percentiles
             | Kind::OomScores
@@ -173,6 +178,7 @@ impl Kind {
         match self {
             Kind::Choices(names) => read_choices(words, names),
             Kind::Addresses => read_addresses(words),
+            Kind::KeyPrefixes => read_key_prefixes(words),
             Kind::OutputLimits => read_output_limits(words, current),
             Kind::Percentiles => read_percentiles(words),
             Kind::OomScores => read_oom_scores(words),
@@ -257,6 +263,7 @@ impl Kind {
             Kind::OutputLimits => {
                 "normal|replica|pubsub HARD-LIMIT SOFT-LIMIT SOFT-SECONDS, repeated for each class".to_owned()
             }
+            Kind::KeyPrefixes => "prefixes, in which * is the text between two colons, or \"\" for none".to_owned(),
             Kind::Percentiles => "percentiles from 0 to 100, or \"\" for none".to_owned(),
             Kind::OomScores => format!("three integers from -{OOM_SCORE_LIMIT} to {OOM_SCORE_LIMIT}"),
             Kind::SavePoints => "one or more pairs of SECONDS CHANGES, or \"\" for none".to_owned(),
@@ -403,6 +410,14 @@ fn read_addresses(words: &[String]) -> Result<Setting, Reason> {
         return Err("argument must be a list of addresses".into());
     }
     Ok(Setting::Words(words.to_vec()))
+}
+
+fn read_key_prefixes(words: &[String]) -> Result<Setting, Reason> {
+    let patterns = if is_empty_value(words) { &[] } else { words };
+    for pattern in patterns {
+        ImplicitTags::check(pattern).map_err(|reason| format!("pattern {} {reason}", quote(&decode(pattern))))?;
+    }
+    Ok(Setting::Words(patterns.to_vec()))
 }
 
 fn read_output_limits(words: &[String], current: Option<&Setting>) -> Result<Setting, Reason> {

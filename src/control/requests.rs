@@ -146,6 +146,13 @@ impl ControlExecutor {
                     self.choose_sync_destination(io);
                 }
             }
+            ControlRequest::ForwardParcel { id, shard, parcel } => {
+                let loader = if self.files.is_restore(id) { self.files.loader() } else { self.replica.loader_of(id) };
+                if let Some(loader) = loader {
+                    loader.on_parcel_forwarded(parcel.len());
+                    io.post(shard, Message::order(Order::Load { id, parcel }));
+                }
+            }
             ControlRequest::ParcelLoaded { id, bytes, result } if self.files.is_restore(id) => {
                 self.files.on_parcel_loaded(bytes, &result);
                 self.continue_restore(io);

@@ -42,7 +42,7 @@ use crate::sentinel::driver::Watcher;
 use crate::shard::rebalance::add_shards;
 use crate::shard::rebalance::add_shards::{PendingShards, Request};
 use crate::shard::{self, InProcess, Message, Shard, ShardIo, Shared, listeners};
-use crate::slots::SlotMap;
+use crate::slots::{ImplicitTags, SlotMap};
 use crate::types::quote::Quoted;
 
 /// Shards added at run time may together use at most the memory limit divided by this number. The limit exists because
@@ -114,6 +114,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     config.warnings.iter().chain(&cpu_warning).for_each(|warning| warn!("{warning}"));
     oom_score::init(&config);
     readers::set_older(config.rdb_older_readers);
+    ImplicitTags::new(config.implicit_tags().to_vec()).install();
     let users = Arc::new(declared_users(&config, &commands)?);
     let cpus = runtime::available_cpus();
     let cpu_order = if config.pin { CpuOrder::of_host(&cpus) } else { CpuOrder::default() };

@@ -48,6 +48,8 @@ pub(crate) struct BalanceInfo {
     pub last: String,
     /// The slot ranges and the shards that own them.
     pub slot_map: String,
+    /// The patterns of the implicit tags in effect, separated by spaces.
+    pub implicit_tags: String,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -431,6 +431,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
         "rebalances_put_off": "{}", node.balance.postponed;
         "last_rebalance": "{}", node.balance.last.replace([',', '=', ':'], ";");
         "slot_map": "{}", node.balance.slot_map;
+        "implicit_tags": "{}", node.balance.implicit_tags;
     );
     for (index, shard) in node.shards.iter().enumerate() {
         let counters = &shard.counters;

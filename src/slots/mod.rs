@@ -3,11 +3,16 @@
 //!
 //! As in the Redis Cluster specification, the slot is the CRC16 (XMODEM) of the key's hash tag, or of the whole key if
 //! it has none. The tag is the text between the first `{` and the next `}`, unless that text is empty.
+//!
+//! Outside a cluster, an implicit tag can place a key in another slot. [`slot_of`] is therefore private to the node, and
+//! [`cluster_slot_of`] is for clients and other nodes. With `cluster-enabled` or `core-endpoints` the two are equal.
 
+mod implicit_tags;
 mod map;
 mod set;
 mod topology;
 
+pub(crate) use implicit_tags::{ImplicitTags, implicit_slot_of, implicit_slots};
 pub use map::{SlotHandover, SlotMap};
 pub use set::SlotSet;
 pub use topology::{CoreEndpoint, Endpoint, NodeIndex, Topology};
@@ -76,10 +81,21 @@ pub fn crc16(bytes: &[u8]) -> u16 {
     crc
 }
 
-/// Returns the hash slot of a key.
+/// Returns the slot in which this node keeps a key.
 #[inline]
 pub fn slot_of(key: &[u8]) -> u16 {
-    crc16(hashed_part(key)) & (SLOTS - 1)
+    implicit_slot_of(key).unwrap_or_else(|| cluster_slot_of(key))
+}
+
+/// Returns the slot that Redis Cluster gives a key, whatever this node's implicit tags are.
+#[inline]
+pub fn cluster_slot_of(key: &[u8]) -> u16 {
+    slot_of_part(hashed_part(key))
+}
+
+#[inline]
+fn slot_of_part(part: &[u8]) -> u16 {
+    crc16(part) & (SLOTS - 1)
 }
 
 /// Returns the slot shared by all keys that match a glob pattern, or `None` if they can be in different slots. They

@@ -25,6 +25,7 @@ mod group_tools;
 mod growth;
 mod health;
 mod hosts;
+mod implicit_tags;
 mod large_host;
 mod log_output;
 mod memory_limit;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::frame::{Panel, Row, age, percent, printable, share};
 use super::{Client, Failure, InfoSnapshot, MAX_ROWS, Reply, bulk, entry, items, number, pairs, query};
-use crate::slots::slot_of;
+use crate::slots::{ImplicitTags, cluster_slot_of};
 
 /// The number of console samples between two one-second HOTKEYS runs. Runs are spaced out because they slow down every
 /// command slightly.
@@ -75,9 +75,12 @@ fn panels(report: &Reply, now: &InfoSnapshot, origin: &str) -> [Panel; 2] {
     if keys.is_empty() {
         return [&format!("No key was used ({origin})"); 2].map(Panel::with_note);
     }
-    let mut slots = BTreeMap::<u16, f64>::new();
+    // Rows show Redis's slot, but the shard follows from the slot in which the sampled node keeps the key.
+    let tags = ImplicitTags::new(now.text("implicit_tags").split_whitespace().map(String::from).collect());
+    let slot_of = |key: &[u8]| tags.slot_of(key).unwrap_or_else(|| cluster_slot_of(key));
+    let mut slots = BTreeMap::<(u16, u16), f64>::new();
     for (key, weight) in &keys {
-        *slots.entry(slot_of(key)).or_default() += weight;
+        *slots.entry((cluster_slot_of(key), slot_of(key))).or_default() += weight;
     }
     let sampled = number(entry(report, total)) / number(entry(report, "sample-ratio"));
     let total = sampled.max(slots.values().sum());
@@ -90,6 +93,6 @@ fn panels(report: &Reply, now: &InfoSnapshot, origin: &str) -> [Panel; 2] {
         Panel { note, rows: all.into_iter().take(MAX_ROWS).map(row).collect() }
     };
     let by_key = keys.iter().map(|&(key, weight)| (printable(key), slot_of(key), weight)).collect();
-    let by_slot = slots.into_iter().map(|(slot, weight)| (slot.to_string(), slot, weight)).collect();
+    let by_slot = slots.into_iter().map(|((shown, slot), weight)| (shown.to_string(), slot, weight)).collect();
     [ranked(format!("{origin}, by {metric}"), by_key), ranked("sums of the hottest keys".into(), by_slot)]
 }

@@ -87,7 +87,7 @@ impl SnapshotProgress {
 pub struct SnapshotChunk {
     pub db: u32,
     pub records: u64,
-    /// A slot range that contains all keys of the chunk.
+    /// A range that contains the [`slots::cluster_slot_of`] of all keys of the chunk.
     pub slots: RangeInclusive<u16>,
     /// Whether the last record continues in the next chunk.
     pub open: bool,
@@ -265,7 +265,13 @@ impl Snapshot {
         self.writer.write(&mut chunk.bytes, entry, value);
         chunk.transit.cover([chunk.bytes.capacity()]);
         chunk.records += 1;
-        chunk.widen_slot_range(slots);
+        if slots::implicit_slot_of(entry.key()).is_some() {
+            // `slots` may be the range of the key's segment, which means nothing to another node.
+            let slot = slots::cluster_slot_of(entry.key());
+            chunk.widen_slot_range(&(slot..=slot));
+        } else {
+            chunk.widen_slot_range(slots);
+        }
         let written = chunk.bytes.len() - length;
         self.queued_bytes += written;
         self.stats.bytes += written as u64;
@@ -282,7 +288,7 @@ impl Snapshot {
     fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
         let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, self.writer.format);
-        self.large.push_back(LargeValue { db, slot: slots::slot_of(entry.key()), writer });
+        self.large.push_back(LargeValue { db, slot: slots::cluster_slot_of(entry.key()), writer });
     }
 
     #[cold]
@@ -296,7 +302,7 @@ impl Snapshot {
     fn write_long_string(&mut self, string: &LongString) -> usize {
         let LongString { db, entry, shared, .. } = string;
         self.queued_bytes -= string.bytes();
-        let (before, slot) = (self.queued_bytes, slots::slot_of(entry.key()));
+        let (before, slot) = (self.queued_bytes, slots::cluster_slot_of(entry.key()));
         let value = shared.as_ref().map_or_else(|| entry.value(), |text| ValueRef::Str(StrRef::Shared(text)));
         let chunk = self.take_open_chunk(*db);
         let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
@@ -378,7 +384,7 @@ impl Snapshot {
     }
 
     fn write_alone(&mut self, db: u32, entry: &Entry) {
-        let slot = slots::slot_of(entry.key());
+        let slot = slots::cluster_slot_of(entry.key());
         let chunk = self.take_open_chunk(db);
         let chunk = self.write_entry(chunk, &(slot..=slot), entry);
         self.store_open_chunk(chunk);

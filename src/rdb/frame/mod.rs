@@ -24,7 +24,7 @@
 //! frames and records. A frame with the library flag holds the code of a function library instead of records.
 //!
 //! Invariants
-//! - All records of a frame belong to its database and its slot range.
+//! - All records of a frame belong to its database and its slot range. Slots are Redis's: implicit tags do not count.
 //! - No record is returned before the checksum of its frame has been verified.
 //! - Memory for a frame grows with the bytes received, whatever length its header claims.
 

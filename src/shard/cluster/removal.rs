@@ -33,7 +33,7 @@ use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_task};
 use crate::shard::role::Role;
 use crate::shard::transactions::Waiter;
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason};
-use crate::slots::SlotSet;
+use crate::slots::{SlotSet, implicit_slots};
 use crate::transaction::locks::{Claims, Mode, Ticket};
 
 /// The cost of looking up the keys of one slot, expressed as the number of key removals that take as long.
@@ -191,18 +191,28 @@ pub(crate) async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
     flush(&call, [slot].into_iter().collect()).await
 }
 
-/// Removes the keys of `slots` in steps, while the whole node is locked.
-pub(super) async fn flush(call: &TaskCall, mut slots: SlotSet) -> Result<Out, Error> {
+/// Removes the keys of the `wanted` slots in steps, while the whole node is locked.
+///
+/// A node with implicit tags gets here through the stream or file of a cluster node. The slot of such a tag holds keys
+/// of any of Redis's slots, so it is searched too, in one step.
+pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error> {
     let lock = call.lock_all(Mode::Exclusive).await?;
     let author = call.sender;
+    let mixed = implicit_slots();
+    let mut slots = wanted.union(&mixed);
     let outcome = loop {
         let Some(first) = slots.iter().next() else { break call.ok() };
-        let mut left = slots.clone();
+        let (mut left, wanted, mixed) = (slots.clone(), wanted.clone(), mixed.clone());
         let step = move |shard: &mut Shard, io: &mut ShardIo| {
             let own = left.intersection(shard.data.keyspace().slots());
             let mut keys = Vec::new();
             let others = own.iter().filter(|slot| *slot != first);
             for slot in std::iter::once(first).chain(others).take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP) {
+                if mixed.contains(slot) {
+                    keys.append(&mut shard.data.remove_by_cluster_slot(slot, &wanted, shard.env.now_ms));
+                    left.remove(slot);
+                    break;
+                }
                 if shard.data.importing().contains(slot) {
                     shard.data.importing().fail_all(io);
                 }

@@ -6,7 +6,7 @@ use super::Data;
 use super::own_expiries::MovedExpiries;
 use crate::keyspace::MovedKeys;
 
-use crate::slots::SlotSet;
+use crate::slots::{SlotSet, cluster_slot_of};
 
 /// Keys with their databases.
 pub(super) type Keys = Vec<(usize, Vec<u8>)>;
@@ -58,6 +58,23 @@ impl Data {
         for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
             space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
         }
+        self.discard_keys(keys, now_ms)
+    }
+
+    /// Removes and returns all keys in `slot` whose slot in Redis Cluster is in `wanted`.
+    pub(crate) fn remove_by_cluster_slot(&mut self, slot: u16, wanted: &SlotSet, now_ms: u64) -> Keys {
+        let (space, mut keys) = (&self.keyspace, Keys::new());
+        for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
+            space.keys_in_slot(db, slot, usize::MAX, |key| {
+                if wanted.contains(cluster_slot_of(key)) {
+                    keys.push((db, key.to_vec()));
+                }
+            });
+        }
+        self.discard_keys(keys, now_ms)
+    }
+
+    fn discard_keys(&mut self, keys: Keys, now_ms: u64) -> Keys {
         for (db, key) in &keys {
             self.view(*db, now_ms, false).discard(key);
         }

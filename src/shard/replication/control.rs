@@ -15,6 +15,7 @@ use crate::observe::replication::Status;
 use crate::resp::{Out, OwnedArgs, Proto};
 use crate::runtime::Links;
 use crate::shard::Message;
+use crate::shard::loading::Parcel;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::rebalance::slot_moves::Obstacle;
 use crate::slots::{SlotMap, SlotSet};
@@ -209,6 +210,9 @@ pub(crate) enum ControlRequest {
     /// The number of keys on one shard that the primary's snapshot will replace, and an estimate of how many of them
     /// have expired.
     KeysCounted { id: u64, keys: usize, expired: usize },
+    /// Records of a frame that implicit tags place on `shard`. This precedes the frame's `ParcelLoaded`, so the load
+    /// cannot end without them.
+    ForwardParcel { id: u64, shard: usize, parcel: Parcel },
     /// The result of loading a part of the primary's snapshot.
     ParcelLoaded { id: u64, bytes: usize, result: Result<(), String> },
 }

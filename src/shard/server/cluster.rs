@@ -31,7 +31,7 @@ pub(super) async fn cluster(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
         "setslot" if call.applied => apply_replicated_set_slot(&call).await,
         "flushslot" if call.applied || config.cluster_enabled => flush_slot(call).await,
         _ if !config.cluster_enabled && !config.core_endpoints => Err(NOT_ENABLED),
-        "keyslot" => call.int(slots::slot_of(call.args().get(2)).into()),
+        "keyslot" => call.int(slots::cluster_slot_of(call.args().get(2)).into()),
         "countkeysinslot" => {
             let (slot, db) = (parse_slot(&call.args())?, call.database);
             call.int(with_slot_locked(&call, slot, move |keys| keys.count_in_slots(db, slot..=slot)).await? as i64)

@@ -285,6 +285,7 @@ fn node_info(
         poll_interval_us: env.shared.shards.poll_interval_us.load(Ordering::Relaxed),
         balance: BalanceInfo {
             slot_map: env.slots.to_string(),
+            implicit_tags: config.implicit_tags().join(" "),
             ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
         },
         shards: reports.iter().map(shard_info).collect(),

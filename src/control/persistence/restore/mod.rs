@@ -207,9 +207,15 @@ impl Files {
         if let Err(error) = result {
             exit_with_error(&format!("Fatal error loading {}: {error}", restore.display_path()));
         }
-        if let Stage::Data(loader) | Stage::Loaded(loader) = &mut restore.stage {
+        if let Some(loader) = self.loader() {
             loader.on_parcel_loaded(bytes);
         }
+    }
+
+    /// Returns the loader of the snapshot that is being restored.
+    pub(crate) fn loader(&mut self) -> Option<&mut Loader> {
+        let (Stage::Data(loader) | Stage::Loaded(loader)) = &mut self.restore.as_mut()?.stage else { return None };
+        Some(loader)
     }
 
     /// Replaces the empty data set with the loaded one.

@@ -346,6 +346,11 @@ impl ReplicaSide {
         Ok(())
     }
 
+    /// Returns the loader of sync `id`, unless that sync has ended.
+    pub(crate) fn loader_of(&mut self, id: u64) -> Option<&mut Loader> {
+        self.sync_of(id).map(|sync| &mut sync.loader)
+    }
+
     /// Handles a shard's result of loading one group of snapshot records, of `bytes` bytes.
     pub(crate) fn on_parcel_loaded(
         &mut self,

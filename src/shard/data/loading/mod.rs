@@ -4,7 +4,12 @@
 //! shards at the same moment. Until then the live one is either served or empty, as the caller decides.
 //!
 //! Each data set has an id, so that leftovers of an aborted load are not mixed into the next one.
+//!
+//! A frame arrives at the shard that owns its range of Redis's slots. If an implicit tag places one of its keys on
+//! another shard, the record is forwarded through the control executor. All parts of a large value take the same way,
+//! so they stay in order.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::Data;
@@ -19,6 +24,7 @@ use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::role::{Loading, Role};
 use crate::shard::scripts::Scripts;
 use crate::shard::{Env, Shard, ShardIo, send_to_control};
+use crate::slots::implicit_slot_of;
 use crate::types::{Encodings, Object};
 
 /// Number of records whose memory is prefetched together.
@@ -35,7 +41,7 @@ pub(crate) const LIBRARIES_SHARD: usize = 0;
 pub(crate) enum Parcel {
     /// Serialised records of keys that the receiving shard owns.
     Records { database: u16, bytes: Vec<u8>, offset: u64 },
-    /// A snapshot frame (a batch of encoded records) whose keys all belong to the receiving shard.
+    /// A snapshot frame (a batch of encoded records) whose slot range belongs to the receiving shard.
     Frame(Box<Frame>),
     /// The source code of all function libraries.
     Libraries(Vec<Vec<u8>>),
@@ -126,7 +132,7 @@ impl Data {
 
     /// Loads one piece of a snapshot and reports the result to the control executor.
     pub(crate) fn on_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
-        let loaded = self.load_parcel(env, scripts, id, parcel).map_err(|error| error.to_string());
+        let loaded = self.load_parcel(env, scripts, io, id, parcel).map_err(|error| error.to_string());
         let delay =
             loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(env.config.key_load_delay, *keys, env.shards()));
         let report = ControlRequest::ParcelLoaded { id, bytes: parcel.len(), result: loaded.map(drop) };
@@ -146,7 +152,14 @@ impl Data {
 
     /// Inserts one parcel (a piece of a snapshot) and returns the number of keys inserted. The parcel is dropped unless
     /// `id` is the load in progress.
-    fn load_parcel(&mut self, env: &Env, scripts: &mut Scripts, id: u64, parcel: &Parcel) -> Result<u64, LoadError> {
+    fn load_parcel(
+        &mut self,
+        env: &Env,
+        scripts: &mut Scripts,
+        io: &mut ShardIo,
+        id: u64,
+        parcel: &Parcel,
+    ) -> Result<u64, LoadError> {
         let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return Ok(0) };
         let max_string_bytes = MAX_STRING_BYTES;
         let run = |database: u16, offset: u64| RecordContext {
@@ -169,7 +182,20 @@ impl Data {
             }
             Parcel::Frame(frame) => {
                 let records = decode_frame(frame, &mut load.scratch, max_string_bytes)?;
+                let mut foreign = BTreeMap::<usize, Vec<u8>>::new();
+                let records = records.filter(|record| {
+                    let Ok(record) = record else { return true };
+                    let owner = implicit_slot_of(&record.key).map_or(env.id, |slot| env.slots.shard_of(slot));
+                    if owner != env.id {
+                        foreign.entry(owner).or_default().extend_from_slice(record.raw);
+                    }
+                    owner == env.id
+                });
                 let loaded = insert_all(&mut load.incoming, &run(frame.db(), frame.offset), records);
+                for (shard, bytes) in foreign {
+                    let parcel = Parcel::Records { database: frame.db(), bytes, offset: frame.offset };
+                    send_to_control(io, ControlRequest::ForwardParcel { id, shard, parcel });
+                }
                 if load.scratch.capacity() > MAX_KEPT_SCRATCH_BYTES {
                     load.scratch = Vec::new();
                 }

@@ -2,8 +2,10 @@
 //!
 //! Invariants
 //! - Every record goes to the shard that owns its key. Consecutive records of one database are sent together.
+//!   A frame goes by its slot range, and its shard forwards the records that implicit tags place elsewhere.
 //! - Bytes that the shards have not loaded yet are bounded by [`IN_FLIGHT_BYTES`] plus one call of [`Loader::feed`].
-//!   The caller checks [`Loader::is_full`] first.
+//!   The caller checks [`Loader::is_full`] first. Forwarded records count too, but can exceed the bound by their
+//!   compression ratio.
 //! - A snapshot is complete only when [`Loader::finish`] succeeds: the end mark was reached and the checksum is right.
 //!
 //! The first byte identifies the format: an RDB stream, or Basalt's frames, which are forwarded without decoding.
@@ -220,6 +222,11 @@ impl Loader {
     /// Whether the shards have loaded everything that was posted.
     pub(crate) fn is_drained(&self) -> bool {
         self.in_flight == 0
+    }
+
+    /// Records that `bytes` bytes of a frame's records are on their way to another shard.
+    pub(crate) fn on_parcel_forwarded(&mut self, bytes: usize) {
+        self.in_flight += bytes;
     }
 
     /// Records that a shard has loaded one group of records, of `bytes` bytes.
