@@ -160,6 +160,9 @@ directives! {
     /// While several shards are active and no CPU is idle, shards check for work at an interval instead of being woken,
     /// which saves CPU time. This is the longest interval, in microseconds. 0 means that shards are always woken.
     shards_max_poll_interval: u32 = ("shards-max-poll-interval", [], Kind::Number { min: 0, max: 10_000 }, "1500", Runtime, Threads),
+    /// Whether pipelined commands on keys of different shards take effect in the order sent, as in Redis. With no, only
+    /// commands on the same key do, and pipelines cost less CPU time.
+    shards_pipeline_order: bool = ("shards-pipeline-order", [], Kind::YesNo, "yes", Runtime, Threads),
     /// Whether to pin each shard's thread to one CPU. Use it only if nothing else runs on those CPUs.
     pin: bool = ("pin", [], Kind::YesNo, "no", Start, Threads),
     /// CPUs on which all threads of the process run, such as 0-3,8 or 0-7:2 for every second one. The default of

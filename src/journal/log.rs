@@ -138,6 +138,11 @@ impl LogBlock {
         self.writes.bytes.len()
     }
 
+    #[inline]
+    pub fn end(&self) -> LogMark {
+        LogMark { bytes: self.bytes(), count: self.count }
+    }
+
     pub fn extend(&mut self, other: &LogBlock) {
         self.writes.extend(&other.writes);
         self.count += other.count;
@@ -250,12 +255,6 @@ impl Log {
     #[inline]
     pub fn is_in_block(&self) -> bool {
         self.block.is_some()
-    }
-
-    /// Returns the end of the writes that are being collected.
-    #[inline]
-    pub fn block_end(&self) -> LogMark {
-        self.block.as_ref().map_or_else(LogMark::default, |block| LogMark { bytes: block.bytes(), count: block.count })
     }
 
     /// Moves the commands of the batch that is being filled to the end of `batch`.

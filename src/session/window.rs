@@ -1,5 +1,5 @@
-//! The number of replies that a client may await from other shards. Their size is unknown until they arrive, so under
-//! `maxmemory` the window starts at one reply, and grows as far as the recent replies are small.
+//! The number of replies that a client may await from other shards. Their size and their commands' time are unknown
+//! until they arrive, so the window starts small, and grows as far as the recent replies are small and quick.
 
 use super::limits::MAX_PENDING_REPLIES;
 
@@ -10,6 +10,9 @@ pub(crate) struct Window {
     /// The number and size of the replies that have left the reply queue since the last adjustment.
     released: usize,
     released_bytes: usize,
+    /// The time that their commands have run outside time slices, and the time that a full window may take.
+    nanoseconds: u64,
+    slice_ns: u64,
 }
 
 impl Default for Window {
@@ -23,7 +26,7 @@ impl Window {
     const GROWTH: usize = 4;
 
     pub(crate) fn of(replies: usize) -> Window {
-        Window { replies, was_reached: false, released: 0, released_bytes: 0 }
+        Window { replies, was_reached: false, released: 0, released_bytes: 0, nanoseconds: 0, slice_ns: u64::MAX }
     }
 
     /// Returns whether a client that awaits `pending` replies must pause.
@@ -49,16 +52,23 @@ impl Window {
     }
 
     #[inline]
+    pub(crate) fn note_time(&mut self, nanoseconds: u64, slice_ns: u64) {
+        self.slice_ns = slice_ns;
+        self.nanoseconds = self.nanoseconds.wrapping_add(nanoseconds);
+    }
+
+    #[inline]
     pub(crate) fn has_news(&self) -> bool {
         self.released > 0
     }
 
-    /// Resizes the window, so that replies like the recent ones fill about `room_bytes`.
+    /// Resizes the window, so that replies like the recent ones fill at most `room_bytes` and one time slice.
     #[inline]
     pub(crate) fn adjust(&mut self, room_bytes: usize) {
         let fitting = room_bytes.saturating_mul(self.released) / self.released_bytes.max(1);
+        let quick = (self.slice_ns.saturating_mul(self.released as u64) / self.nanoseconds.max(1)) as usize;
         let wanted = if self.was_reached { self.replies * Window::GROWTH } else { self.replies };
-        *self = Window::of(wanted.min(fitting).clamp(1, MAX_PENDING_REPLIES));
+        *self = Window::of(wanted.min(fitting).min(quick).clamp(1, MAX_PENDING_REPLIES));
     }
 }
 
@@ -72,6 +82,13 @@ mod tests {
         window.note_released(window.replies, window.replies * bytes);
         window.adjust(1 << 20);
         window.replies
+    }
+
+    #[test]
+    fn a_window_closes_for_slow_commands() {
+        let mut window = Window::of(64);
+        window.note_time(8000, 1000);
+        assert_eq!(round_trip(&mut window, 10), 8);
     }
 
     #[test]

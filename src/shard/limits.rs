@@ -41,10 +41,14 @@ pub const BATCH_BYTES: usize = 1024 * 1024;
 pub const BUNDLE_KEYS: usize = 2048;
 /// Maximum bundles of one shard that have not returned. Beyond it, multi-shard commands take locks.
 pub const BUNDLES_IN_FLIGHT: usize = 256;
-/// Number of keys and fields in a client's sequenced commands at which its next command waits for their replies. Each
-/// command counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys, because its reply may be larger than a string.
+/// Number of keys and fields in a client's sequenced commands at which its next command waits for their replies. A
+/// multi-shard command, and each command of a block, counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys.
 pub const SEQUENCED_KEYS_PER_CLIENT: usize = 2048;
 pub(crate) const SEQUENCED_COMMAND_WEIGHT: usize = 8;
+/// The keys that a command on one shard counts as if its arguments do not show its cost, as for HGETALL.
+pub(crate) const COSTLY_COMMAND_WEIGHT: usize = 32;
+/// The keys that a command counts as if it may copy a string of any length for a running snapshot, as APPEND does.
+pub(crate) const STRING_COPY_WEIGHT: usize = 256;
 /// Maximum keys of a split command that an owner prefetches and runs in one step. They fit in the L1 cache.
 pub(crate) const FRAGMENT_KEYS: usize = 64;
 /// Number of times that a bundle is offered while its keys keep getting locked. Its commands then take locks.

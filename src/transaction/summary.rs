@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::SUMMARY_BUCKETS;
 use super::locks::Mode;
-use crate::base::sync::{AtomicBool, AtomicU64, OnceLock};
+use crate::base::sync::{AtomicU8, AtomicU64, OnceLock};
 
 /// A number of marks: shared ones in the low half, and exclusive ones in the high half.
 #[derive(Debug, Default)]
@@ -30,6 +30,16 @@ impl Marks {
     }
 }
 
+/// The writes without locks that a shard does not take. Each level includes those before it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Refusal {
+    None,
+    /// Clients cache its keys (CLIENT TRACKING), and the invalidations of a multi-shard write must leave at one moment.
+    MultiShardWrites,
+    /// It is holding back writers.
+    AllWrites,
+}
+
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct LockSummary {
@@ -38,7 +48,7 @@ pub(crate) struct LockSummary {
     whole_shard: Marks,
     /// Allocated by the first mark on a key.
     buckets: OnceLock<Box<[Marks]>>,
-    refuses_writes: AtomicBool,
+    refusal: AtomicU8,
 }
 
 impl LockSummary {
@@ -70,17 +80,20 @@ impl LockSummary {
                 && self.buckets.get().is_none_or(|buckets| buckets[hash as usize % SUMMARY_BUCKETS].allow(mode))
     }
 
-    /// Returns whether the shard takes no writes without locks, because clients cache its keys (CLIENT TRACKING) or it
-    /// is holding back writers.
     #[inline]
-    pub(crate) fn refuses_writes(&self) -> bool {
-        self.refuses_writes.load(Ordering::Acquire)
+    pub(crate) fn refuses(&self, writes: Refusal) -> bool {
+        self.refusal() >= writes as u8
     }
 
     #[inline]
-    pub(crate) fn set_refuses_writes(&self, refuses: bool) {
-        if self.refuses_writes() != refuses {
-            self.refuses_writes.store(refuses, Ordering::Release);
+    fn refusal(&self) -> u8 {
+        self.refusal.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn set_refusal(&self, refusal: Refusal) {
+        if self.refusal() != refusal as u8 {
+            self.refusal.store(refusal as u8, Ordering::Release);
         }
     }
 }

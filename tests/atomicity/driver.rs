@@ -8,7 +8,7 @@ use crate::checker::{BUDGET, Op, Verdict, check};
 use crate::common::conn::{Conn, Reply, encode_into, escape, wait_readable};
 use crate::common::{Rng, Server, WAIT_TIMEOUT, wait_until};
 use crate::model::{Cmd, DATABASES, Data, KEYS, NONE, Out, SLOTS, Values, decode, slot};
-use crate::workload::{Expect, Script, Slots, Then, args, database_of, script};
+use crate::workload::{Expect, Script, Then, args, database_of, script};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -39,7 +39,6 @@ pub(crate) struct Tally {
 pub(crate) struct Driver<'a> {
     server: &'a Server,
     seed: u64,
-    slots: Slots,
     /// Picks who sends next.
     rng: Rng,
     clients: Vec<Client>,
@@ -63,7 +62,7 @@ fn connect(server: &Server, database: u8) -> Conn {
 }
 
 impl<'a> Driver<'a> {
-    pub(crate) fn new(server: &'a Server, seed: u64, clients: usize, slots: Slots) -> Driver<'a> {
+    pub(crate) fn new(server: &'a Server, seed: u64, clients: usize) -> Driver<'a> {
         let client = |i: usize| Client {
             conn: connect(server, database_of(i)),
             script: Script { planned: Vec::new(), units: Vec::new() },
@@ -76,7 +75,6 @@ impl<'a> Driver<'a> {
         Driver {
             server,
             seed,
-            slots,
             rng: Rng::new(seed),
             clients: (0..clients).map(client).collect(),
             readers,
@@ -105,7 +103,7 @@ impl<'a> Driver<'a> {
 
     fn plan(&mut self, values: &mut Values) {
         for (i, client) in self.clients.iter_mut().enumerate() {
-            client.script = script(self.seed, self.tally.windows, i, self.slots, values);
+            client.script = script(self.seed, self.tally.windows, i, values);
             client.unit = 0;
             client.first_op = self.history.len();
             let first = client.first_op;

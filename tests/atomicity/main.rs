@@ -23,9 +23,15 @@ use driver::Driver;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use support::Group;
-use workload::Slots;
 
 const CLIENTS: usize = 50;
+
+/// Whether slots move between shards during the test.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Slots {
+    Stay,
+    Move,
+}
 
 fn seconds() -> Duration {
     let text = std::env::var("BASALT_ATOMICITY_SECONDS").unwrap_or_else(|_| "3".to_owned());
@@ -89,12 +95,7 @@ fn check_histories(server: &Server, slots: Slots) {
     std::thread::scope(|scope| {
         let ends = SetOnDrop(&over);
         let mover = (slots == Slots::Move).then(|| scope.spawn(|| move_slots(server, seed, &over)));
-        // Ordering within a pipeline depends on the shards of the keys, which are known only if automatic balancing is
-        // off.
-        let config = server.conn().cmd("CONFIG GET shards-balance");
-        let slots =
-            if config.get("shards-balance").is_some_and(|mode| mode.text() != "no") { Slots::Move } else { slots };
-        let mut driver = Driver::new(server, seed, CLIENTS, slots);
+        let mut driver = Driver::new(server, seed, CLIENTS);
         let end = Instant::now() + seconds();
         while Instant::now() < end || driver.tally.windows < workload::LOCKING_PERCENT.len() {
             driver.window();

@@ -1,7 +1,7 @@
 //! Generates the requests of one window from a seed: commands, MULTI blocks and Lua scripts, alone or in pipelines,
 //! blocks under WATCH, pauses, and clients that disconnect without reading their replies.
 
-use crate::common::{Rng, shard_of};
+use crate::common::Rng;
 use crate::model::{BitOp, Cmd, FIRST_SINK, Id, KEYS, Key, Values};
 
 /// Units that a client sends in a window, so that a window of 50 clients has some 400 commands.
@@ -17,7 +17,6 @@ const PAUSE_ONE_IN: usize = 200;
 /// Of a hundred units, how many may take locks, in consecutive windows. The keys are hot, so commands over several
 /// shards run without locks only while few others take any.
 pub(crate) const LOCKING_PERCENT: [usize; 4] = [100, 0, 30, 5];
-/// The shard count, which determines which commands of a pipeline are ordered.
 pub(crate) const SHARDS: usize = 4;
 
 /// Runs the commands in ARGV, each preceded by its length, and replies as EXEC would. The first argument is a number of
@@ -70,21 +69,12 @@ struct Item {
     cmd: Cmd,
     /// The last request's reply is that of `cmd`. The others are acknowledged.
     requests: Vec<Args>,
-    /// Whether it keeps its place among commands on any keys.
-    is_barrier: bool,
 }
 
 /// The requests of one client in one window.
 pub(crate) struct Script {
     pub planned: Vec<Planned>,
     pub units: Vec<Unit>,
-}
-
-/// Whether slots move between shards during the test.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Slots {
-    Stay,
-    Move,
 }
 
 /// The database that a client stays in.
@@ -94,7 +84,6 @@ pub(crate) fn database_of(client: usize) -> u8 {
 
 pub(crate) struct ScriptBuilder<'a> {
     rng: Rng,
-    slots: Slots,
     database: u8,
     values: &'a mut Values,
     /// The prefix of every value in this script. `written` counts the values.
@@ -106,13 +95,13 @@ pub(crate) struct ScriptBuilder<'a> {
 }
 
 /// Returns the script of one client in one window. It is deterministic for a given seed.
-pub(crate) fn script(seed: u64, window: usize, client: usize, slots: Slots, values: &mut Values) -> Script {
+pub(crate) fn script(seed: u64, window: usize, client: usize, values: &mut Values) -> Script {
     let mut rng = Rng::new(seed ^ (window as u64) << 20 ^ client as u64);
     rng.next();
     let script = Script { planned: Vec::new(), units: Vec::new() };
     let prefix = format!("{window}.{client}.");
     let database = database_of(client);
-    let mut maker = ScriptBuilder { rng, slots, database, values, prefix, written: 0, may_lock: true, script };
+    let mut maker = ScriptBuilder { rng, database, values, prefix, written: 0, may_lock: true, script };
     for _ in 0..UNITS {
         maker.may_lock = maker.rng.below(100) < LOCKING_PERCENT[window % LOCKING_PERCENT.len()];
         maker.unit();
@@ -260,7 +249,7 @@ impl ScriptBuilder<'_> {
                 let commands = cmds.iter().map(|cmd| args(cmd, self.values));
                 let requests =
                     [vec!["MULTI".into()]].into_iter().chain(commands).chain([vec!["EXEC".into()]]).collect();
-                Item { cmd: Cmd::Exec(cmds), requests, is_barrier: true }
+                Item { cmd: Cmd::Exec(cmds), requests }
             }
             1 if self.may_lock => self.eval(),
             _ => {
@@ -271,7 +260,7 @@ impl ScriptBuilder<'_> {
     }
 
     fn plain(&self, cmd: Cmd) -> Item {
-        Item { requests: vec![args(&cmd, self.values)], is_barrier: !may_be_on_one_shard(&cmd, self.slots), cmd }
+        Item { requests: vec![args(&cmd, self.values)], cmd }
     }
 
     fn block(&mut self) -> Vec<Cmd> {
@@ -299,7 +288,7 @@ impl ScriptBuilder<'_> {
             request.push(words.len().to_string().into());
             request.extend(words);
         }
-        Item { cmd: Cmd::Exec(cmds), requests: vec![request], is_barrier: false }
+        Item { cmd: Cmd::Exec(cmds), requests: vec![request] }
     }
 
     fn plan(&mut self, cmd: Cmd, after: Vec<usize>, watch: Option<usize>) -> usize {
@@ -311,15 +300,12 @@ impl ScriptBuilder<'_> {
         self.script.units.push(Unit { requests, expects: takes, then });
     }
 
-    /// Adds a pipeline. Two of its items must take effect in order if they share a key, or if either is a barrier.
+    /// Adds a pipeline, whose items must take effect in order.
     fn pipeline(&mut self, items: Vec<Item>, then: Then) {
-        let (first, database) = (self.script.planned.len(), self.database);
+        let first = self.script.planned.len();
         let (mut requests, mut expects) = (Vec::new(), Vec::new());
         for (i, item) in items.iter().enumerate() {
-            let precedes = |earlier: &Item| {
-                earlier.is_barrier || item.is_barrier || earlier.cmd.slots(database) & item.cmd.slots(database) != 0
-            };
-            let after = (0..i).filter(|&earlier| precedes(&items[earlier])).map(|earlier| first + earlier).collect();
+            let after = (first..first + i).collect();
             requests.extend_from_slice(&item.requests);
             expects.resize(requests.len() - 1, Expect::Ack);
             expects.push(Expect::Reply(self.plan(item.cmd.clone(), after, None)));
@@ -368,14 +354,6 @@ impl ScriptBuilder<'_> {
         takes.push(Expect::Reply(exec));
         self.push(requests, takes, then);
     }
-}
-
-/// Returns whether a command has keys, and all may be on one shard. If slots move, any keys may.
-fn may_be_on_one_shard(cmd: &Cmd, placed: Slots) -> bool {
-    let slots = cmd.slots(0) | cmd.slots(1);
-    let mut shards = (0..KEYS.len()).filter(|k| slots & (1 << k) != 0).map(|k| shard_of(KEYS[k].as_bytes(), SHARDS));
-    let first = shards.next();
-    first.is_some() && (placed == Slots::Move || shards.all(|shard| Some(shard) == first))
 }
 
 /// Encodes a command as request arguments.

@@ -29,7 +29,7 @@ use order::{Inbox, Incoming, Place, Placement, Tickets};
 use crate::base::sync::AtomicBool;
 use crate::journal::log::Sequencer;
 use crate::transaction::locks::Mode;
-use crate::transaction::summary::LockSummary;
+use crate::transaction::summary::{LockSummary, Refusal};
 use crate::transaction::{KEY, lock_key, lock_shard};
 use crate::weakening::{Exception, Model, Verdict, check, ensure};
 use crate::{journal, transaction};
@@ -68,7 +68,7 @@ impl Shared {
     fn offer(&self, is_logged: bool) -> Option<Arc<Bundle>> {
         let bundle = Arc::new(Bundle { is_logged, ..Bundle::default() });
         Inbox::offer([&*self.inbox].into_iter(), &bundle);
-        if !bundle.parts[0].is_free(&self.summary) || self.summary.refuses_writes() {
+        if !bundle.parts[0].is_free(&self.summary) || self.summary.refuses(Refusal::MultiShardWrites) {
             bundle.placement.withdraw();
             return None;
         }
@@ -154,7 +154,7 @@ fn the_owner_locks_while_a_sender_offers(lock: fn(&LockSummary)) -> Verdict {
 
 fn a_notification_arrives_while_a_sender_offers(is_withdrawn: bool) -> Verdict {
     let mut owner = Owner::new();
-    owner.shared.summary.set_refuses_writes(is_withdrawn);
+    owner.shared.summary.set_refusal(if is_withdrawn { Refusal::AllWrites } else { Refusal::None });
     ensure(owner.shared.inbox.needs_notification(), "the first sender does not notify")?;
     let sender = owner.spawn(|shared| {
         shared.offer(UNLOGGED);
@@ -193,8 +193,8 @@ const EXCEPTIONS: &[Exception] = &[
     ("on_notification/self.inbox.is_notified.swap", AcqRel, ONE_FLAG),
     ("withdraw/self.state.store", Relaxed, WITHDRAWAL),
     ("is_withdrawn/self.state.load", Relaxed, WITHDRAWAL),
-    ("refuses_writes/self.refuses_writes.load", Relaxed, REFUSAL),
-    ("set_refuses_writes/self.refuses_writes.store", Relaxed, REFUSAL),
+    ("refusal/self.refusal.load", Relaxed, REFUSAL),
+    ("set_refusal/self.refusal.store", Relaxed, REFUSAL),
     ("hold/self.held.swap", Relaxed, HOLD),
     ("must_keep_waiting/self.held.load", Relaxed, HOLD),
     ("merged/self.waited_for.swap", Relaxed, "The load before it decides, and a message to every shard follows."),

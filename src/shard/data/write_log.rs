@@ -45,6 +45,14 @@ impl Data {
         self.log.begin_block(block);
     }
 
+    /// Moves all writes and removals that no batch has yet to the end of `batch`.
+    pub(crate) fn move_log_to(&mut self, batch: &mut LogBatch) {
+        if self.log.is_on() {
+            self.log_removals();
+            self.log.move_open_to(batch);
+        }
+    }
+
     /// Returns whether no write is left in an open log batch, other than writes that the log is deliberately holding
     /// back.
     pub(crate) fn is_log_closed(&self) -> bool {

@@ -7,6 +7,7 @@
 //! Invariants
 //! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, MULTI
 //!   block or script is never interrupted, nor is the remaining input of a broken connection.
+//! - Sequenced commands run outside the slices. Each client's window holds about one slice of them.
 //! - Waiting heavy work gets a slice at least every second tick. On a saturated executor, it gets between 20% and 50%
 //!   of the time.
 //! - While many heavy clients wait, their replies are sent once per [`LONG_SLICE_NS`], however short the slices are.
@@ -60,7 +61,7 @@ impl Fairness {
         self.slice_ns = if self.has_light_clients(now_ms) { SLICE_NS } else { LONG_SLICE_NS };
     }
 
-    fn has_light_clients(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_light_clients(&self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.light_seen_ms) < LIGHT_CLIENTS_SEEN_MS
     }
 

@@ -37,7 +37,8 @@ impl ParsedCommand {
     fn parse(&mut self, bytes: &[u8], start: usize, limits: &Limits) -> bool {
         match self.parser.parse(&bytes[start..], limits) {
             Ok(Parsed::Command { consumed }) => {
-                (self.start, self.end, self.known) = (start, start + consumed, LookaheadHints::default());
+                (self.start, self.end) = (start, start + consumed);
+                self.known = LookaheadHints { is_last: self.end == bytes.len(), ..LookaheadHints::default() };
                 true
             }
             Ok(Parsed::Nothing { .. } | Parsed::Incomplete | Parsed::Large { .. }) | Err(_) => {
@@ -55,8 +56,10 @@ pub(crate) struct LookaheadHints {
     pub command: Option<CommandId>,
     /// The slot of the command's key, if the command has exactly one key.
     pub slot: Option<u16>,
-    /// The hash of the command's only key, if this shard owns the key.
+    /// The hash of the command's only key, if this shard owns the key or may sequence the command.
     pub hash: Option<KeyHash>,
+    /// Whether no input follows the command so far.
+    pub is_last: bool,
 }
 
 #[derive(Default)]
@@ -80,7 +83,8 @@ impl Lookahead {
     ) {
         self.clear();
         self.hashes.clear();
-        let mut at = 0;
+        // The owners prefetch the keys of sequenced commands.
+        let (mut at, mut is_sequenced) = (0, client.output.replies.is_sequenced());
         while let Some(command) = self.commands.get_mut(self.count)
             && command.parse(bytes, at, limits)
         {
@@ -93,10 +97,14 @@ impl Lookahead {
             {
                 let slot = slots::slot_of(key);
                 command.known.slot = Some(slot);
-                if keyspace.slots().contains(slot) {
+                let is_here = keyspace.slots().contains(slot);
+                is_sequenced |= !is_here && env.config.shards_pipeline_order && !command.known.is_last;
+                if is_here || is_sequenced {
                     let hash = keyspace.hash(key, slot);
                     command.known.hash = Some(hash);
-                    self.hashes.push(hash);
+                    if !is_sequenced {
+                        self.hashes.push(hash);
+                    }
                 }
             } else if let Some(key) = first_script_key(env.commands.get(id), &args) {
                 let hash = keyspace.hasher().hash(key);

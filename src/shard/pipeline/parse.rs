@@ -190,7 +190,8 @@ impl Shard {
                     }
                 }
             };
-            match self.execute(io, client, &parser.args(rest), LookaheadHints::default()) {
+            let known = LookaheadHints { is_last: length == rest.len(), ..LookaheadHints::default() };
+            match self.execute(io, client, &parser.args(rest), known) {
                 Step::Done | Step::Queued => {
                     at += length;
                     parser.reset();

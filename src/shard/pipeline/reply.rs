@@ -26,12 +26,12 @@ impl Shard {
         if client.session.reply_mode == ReplyMode::On {
             return self.check_and_execute(io, client, args, known);
         }
-        self.execute_muted(io, client, args)
+        self.execute_muted(io, client, args, known)
     }
 
     /// Executes a command and drops its reply, for CLIENT REPLY OFF or SKIP. Skips the reads of a client that has gone.
     #[cold]
-    fn execute_muted(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>) -> Step {
+    fn execute_muted(&mut self, io: &mut ShardIo, client: &mut Client, args: &Args<'_>, known: LookaheadHints) -> Step {
         let is_read = |id| self.env.commands.get(id).flags.has(Flags::READONLY);
         if client.output.is_broken && !client.session.modes.any() && self.env.commands.lookup(args).is_some_and(is_read)
         {
@@ -44,7 +44,7 @@ impl Shard {
             client.session.reply_mode = ReplyMode::On;
         }
         client.output.muted = true;
-        let step = self.check_and_execute(io, client, args, LookaheadHints::default());
+        let step = self.check_and_execute(io, client, args, known);
         // CLIENT REPLY ON clears `muted` so that its own reply is kept. RESET does the same if replies were off.
         if client.output.muted {
             client.drop_reply(start);

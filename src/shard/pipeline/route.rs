@@ -1,6 +1,9 @@
 //! Routing: sends an admitted command to the MULTI queue, to a server handler, or to the shards that own its keys.
+//!
+//! Applies `shards-pipeline-order`: a client has either one command in a batch or any number of sequenced ones in flight.
 
 use super::call::{Call, Route};
+use super::lookahead::LookaheadHints;
 use super::{Dispatch, Request, Step};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
@@ -48,7 +51,7 @@ impl Shard {
             Handler::Data(handler) => {
                 let touches = client.touches(&self.env.commands, id);
                 let call = Call { hash: known.hash, ..Call::of(client, id, handler, touches) };
-                self.execute_data(io, client, &call, args, known.slot)
+                self.execute_data(io, client, &call, args, known)
             }
             Handler::Server(server) => {
                 self.execute_server(io, client, id, server, args);
@@ -97,11 +100,15 @@ impl Shard {
         client: &mut Client,
         call: &Call,
         args: &Args<'_>,
-        slot: Option<u16>,
+        LookaheadHints { slot, is_last, .. }: LookaheadHints,
     ) -> Step {
-        if client.output.replies.is_sequenced() {
-            let is_sequenced = self.sequence_command(io, client, call, args);
-            return if is_sequenced { Step::Done } else { Step::after_earlier_commands(client) };
+        if client.output.replies.awaits_key_command() {
+            let is_sequenced = client.output.replies.is_sequenced();
+            if is_sequenced && self.sequence_command(io, client, call, args) {
+                return Step::Done;
+            } else if is_sequenced || keeps_order(&self.env, call) {
+                return Step::after_earlier_commands(client);
+            }
         }
         let is_locked =
             || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace().hasher());
@@ -109,6 +116,10 @@ impl Shard {
             KeyLocation::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
             KeyLocation::Here => self.execute_here(io, client, call, args),
             KeyLocation::There(shard) => {
+                let begins_sequence = !is_last && keeps_order(&self.env, call) && client.output.replies.is_empty();
+                if begins_sequence && self.sequence_command(io, client, call, args) {
+                    return Step::Done;
+                }
                 let counters = &mut self.metrics.stats.counters;
                 counters.remote_commands_sent += 1;
                 if self.batches.gather(shard, client, call, args, slot) == BatchFill::Full {
@@ -129,6 +140,13 @@ impl Shard {
         }
         Step::Done
     }
+}
+
+/// Returns whether a command must take effect after its client's earlier commands on other keys. The control executor
+/// orders the commands of a primary.
+#[inline]
+fn keeps_order(env: &Env, call: &Call) -> bool {
+    env.config.shards_pipeline_order && !call.applied
 }
 
 /// Finds the shard that owns a command's keys. `slot` is the slot of its single key, if already computed.

@@ -23,7 +23,16 @@ use crate::session::batch::{Batch, Origin, Request};
 use crate::session::hold::Hold;
 use crate::shard::limits::{BATCH_BYTES, BUNDLE_KEYS, FRAGMENT_KEYS, REUSED_BUNDLE_BYTES};
 use crate::transaction::locks::Mode;
-use crate::transaction::summary::LockSummary;
+use crate::transaction::summary::{LockSummary, Refusal};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UnitKind {
+    /// A command on one shard, which is sequenced to keep its place in a pipeline. Its owner admits it as usual.
+    Single,
+    /// A command on several shards.
+    Split,
+    Block,
+}
 
 /// A command or a MULTI block: the work behind one reply.
 #[derive(Clone)]
@@ -31,7 +40,7 @@ pub(super) struct Unit {
     pub socket: SocketId,
     /// The reply's number in the client's reply queue.
     pub sequence: u32,
-    pub is_block: bool,
+    pub kind: UnitKind,
     /// The flags that decide whether the unit may run. They are empty for a unit from this node's primary.
     pub traits: CombinedFlags,
     pub commands: Range<usize>,
@@ -52,6 +61,7 @@ pub(super) struct Fragment {
     /// The end of the fragment's keys in its part. They start where those of the previous fragment end.
     pub keys_end: u32,
     pub mode: Mode,
+    pub kind: UnitKind,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -78,6 +88,8 @@ pub(super) struct Output {
     pub prelude: LogBatch,
     /// The fragments' writes. For a split command they are only the removals of expired keys.
     pub log: LogBlock,
+    /// Whether the owner has recently served a light client.
+    pub has_light_clients: bool,
     transit: Transit,
 }
 
@@ -126,9 +138,10 @@ impl Part {
         })
     }
 
-    /// Returns whether the part writes to a shard that takes no writes without locks.
+    /// Returns whether the part has a multi-shard write that its owner takes only with locks.
     pub(super) fn is_write_refused(&self, summary: &LockSummary) -> bool {
-        summary.refuses_writes() && self.fragments.iter().any(|fragment| fragment.mode == Mode::Exclusive)
+        let is_refused = |fragment: &Fragment| fragment.mode == Mode::Exclusive && fragment.kind != UnitKind::Single;
+        summary.refuses(Refusal::MultiShardWrites) && self.fragments.iter().any(is_refused)
     }
 
     /// Returns whether no key conflicts with a mark in its owner's summary.
@@ -152,6 +165,8 @@ pub(crate) struct Bundle {
     /// The shards whose parts are not empty.
     pub(super) participants: Vec<ExecutorId>,
     pub(super) keys: usize,
+    /// The number of keys in the units that only read.
+    pub(super) read_keys: usize,
     /// The combined [`Unit::traits`].
     pub(super) traits: CombinedFlags,
     /// Whether any command may write, including those from this node's primary.
@@ -186,6 +201,7 @@ impl Bundle {
 
     /// Appends a command or block that `draft` describes. `unit.commands` is ignored. Returns the size of its
     /// arguments.
+    #[inline]
     pub(super) fn add<'a>(
         &mut self,
         unit: Unit,
@@ -196,12 +212,13 @@ impl Bundle {
         for ((origin, id, args), (keys, split)) in commands.zip(draft.commands()) {
             bytes += self.batch.push(origin, id, &args, None);
             let start = self.owners.len();
-            self.add_keys(keys, split.is_some());
+            self.add_keys(keys, split.is_some(), unit.kind);
             let named = if split.is_some() { keys } else { &keys[..1] };
             self.owners.extend(named.iter().map(|key| key.owner));
             self.cuts.push(Cut { split, owners: start..self.owners.len() });
         }
         self.keys += draft.keys().len();
+        self.read_keys += if draft.traits().may_propagate() { 0 } else { draft.keys().len() };
         self.traits = self.traits.and(unit.traits);
         self.writes |= draft.traits().may_propagate();
         self.units.push(Unit { commands: first..self.cuts.len(), ..unit });
@@ -218,7 +235,7 @@ impl Bundle {
 
     /// Adds the keys of the next command to their owners' parts.
     #[inline]
-    fn add_keys(&mut self, keys: &[DraftKey], is_split: bool) {
+    fn add_keys(&mut self, keys: &[DraftKey], is_split: bool, kind: UnitKind) {
         let (unit, command) = (self.units.len() as u32, self.cuts.len() as u32);
         for key in keys {
             let owner = usize::from(key.owner);
@@ -233,7 +250,8 @@ impl Bundle {
                 Some(last) if last.command == command && !begins_step => last.keys_end += 1,
                 last => {
                     self.participants.extend(last.is_none().then_some(owner));
-                    part.fragments.push(Fragment { unit, command, keys_end: part.hashes.len() as u32, mode: key.mode });
+                    let keys_end = part.hashes.len() as u32;
+                    part.fragments.push(Fragment { unit, command, keys_end, mode: key.mode, kind });
                 }
             }
         }
@@ -259,7 +277,8 @@ impl Bundle {
         self.units.clear();
         self.cuts.clear();
         self.owners.clear();
-        (self.keys, self.traits, self.writes, self.transaction, self.placement, self.finished) = Default::default();
+        (self.keys, self.read_keys, self.traits, self.writes) = Default::default();
+        (self.transaction, self.placement, self.finished) = Default::default();
         Some(self)
     }
 }

@@ -14,8 +14,9 @@ use crate::resp::Args;
 use crate::session::batch::{Batch, Request};
 use crate::shard::Env;
 use crate::shard::pipeline::Dispatch;
+use crate::shard::pipeline::call::{Call, Route};
 use crate::transaction::locks::Mode;
-use crate::transaction::summary::LockSummary;
+use crate::transaction::summary::{LockSummary, Refusal};
 
 /// The parts of a shard that a draft is made from.
 #[derive(Clone, Copy)]
@@ -52,12 +53,26 @@ pub(super) struct Draft {
     transit: Transit,
 }
 
+fn mode_of(traits: CombinedFlags) -> Mode {
+    if traits.may_propagate() { Mode::Exclusive } else { Mode::Shared }
+}
+
 impl Draft {
     /// Drafts one command. Returns whether it can be sequenced.
     #[inline]
-    pub(super) fn of_command(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
+    pub(super) fn of_command(&mut self, router: Router<'_>, call: &Call, args: &Args<'_>) -> bool {
         self.clear();
-        self.add(router, id, args)
+        let (argument, hash) = match (router.dispatch.route(call.id), call.hash) {
+            (Route::Blocking, _) => return false,
+            (Route::One(argument), Some(hash)) => (argument.into(), hash),
+            _ => return self.add(router, call.id, args),
+        };
+        self.traits = CombinedFlags::of_flags(router.env.commands.get(call.id).flags);
+        let owner = router.env.slots.shard_of(hash.slot) as u16;
+        self.keys.push(DraftKey { hash, argument, owner, mode: mode_of(self.traits) });
+        self.commands.push(DraftCommand { keys_end: 1, split: None });
+        (self.has_costly_command, self.items) = (!router.dispatch.is_cheap(call.id), args.len() - 1);
+        true
     }
 
     /// Drafts some requests of a batch as one block. Returns whether they can be sequenced.
@@ -78,7 +93,7 @@ impl Draft {
             return false;
         }
         let traits = CombinedFlags::of_flags(command.flags);
-        let mode = if traits.may_propagate() { Mode::Exclusive } else { Mode::Shared };
+        let mode = mode_of(traits);
         let first = self.keys.len();
         let found = keys::for_each_key(command, args, |argument| {
             let hash = router.hasher.hash(args.get(argument));
@@ -120,6 +135,10 @@ impl Draft {
         self.items
     }
 
+    pub(super) fn has_split_command(&self) -> bool {
+        self.commands.iter().any(|command| command.split.is_some())
+    }
+
     pub(super) fn spans_slots(&self) -> bool {
         self.keys.iter().any(|key| key.hash.slot != self.keys[0].hash.slot)
     }
@@ -134,8 +153,8 @@ impl Draft {
             || self.keys.iter().all(|key| summaries[usize::from(key.owner)].is_free(key.hash.hash, key.mode))
     }
 
-    /// Returns whether the draft writes, and uses a shard that takes no writes without locks.
-    pub(super) fn is_write_refused(&self, summaries: &[Arc<LockSummary>]) -> bool {
-        self.traits.may_propagate() && self.keys.iter().any(|key| summaries[usize::from(key.owner)].refuses_writes())
+    /// Returns whether the draft writes, and uses a shard that refuses such `writes`.
+    pub(super) fn is_write_refused(&self, summaries: &[Arc<LockSummary>], writes: Refusal) -> bool {
+        self.traits.may_propagate() && self.keys.iter().any(|key| summaries[usize::from(key.owner)].refuses(writes))
     }
 }

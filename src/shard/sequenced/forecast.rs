@@ -1,7 +1,6 @@
 //! Estimates the size of the replies that a shard's bundles will return. They are written on other shards, before any
 //! of them shows whether its client reads, so the shard limits them in advance (`shard/clients/tick_limit.rs`).
 
-use super::Bundle;
 use crate::shard::limits::SEQUENCED_VALUE_BYTES;
 
 pub(super) struct Forecast {
@@ -41,12 +40,6 @@ impl Forecast {
             self.bytes_per_key = bytes.clamp(*SEQUENCED_VALUE_BYTES.start(), *SEQUENCED_VALUE_BYTES.end());
         }
     }
-}
-
-/// Returns the number of keys in a bundle's commands and blocks that only read.
-pub(super) fn read_keys(bundle: &Bundle) -> usize {
-    let reads = bundle.units.iter().filter(|unit| !unit.traits.may_propagate());
-    reads.flat_map(|unit| &bundle.cuts[unit.commands.clone()]).map(|cut| cut.owners.len()).sum()
 }
 
 #[cfg(test)]

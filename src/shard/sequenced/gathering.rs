@@ -1,6 +1,6 @@
 //! Decides which commands and MULTI blocks are sequenced, and adds them to the tick's bundle.
 
-use super::bundle::Unit;
+use super::bundle::{Unit, UnitKind};
 use super::draft::Router;
 use super::{Bundle, Sequenced};
 use crate::base::transit;
@@ -9,13 +9,15 @@ use crate::commands::traits::CombinedFlags;
 use crate::resp::Args;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::limits::{BUNDLES_IN_FLIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT};
+use crate::shard::limits::{
+    BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT, STRING_COPY_WEIGHT,
+};
 use crate::shard::mesh::backpressure;
-use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::admission::acl::allows_block;
-use crate::shard::pipeline::call::{Call, Route};
+use crate::shard::pipeline::call::Call;
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
+use crate::transaction::summary::Refusal;
 
 impl Shard {
     /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
@@ -28,20 +30,23 @@ impl Shard {
         args: &Args<'_>,
     ) -> bool {
         let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
-        if !self.sequenced.accepts_from(&self.gates, client)
-            || matches!(self.dispatch.route(call.id), Route::Blocking)
-            || !self.sequenced.draft.of_command(router, call.id, args)
-            || !self.admit_draft(client, args.request_bytes())
-        {
+        if !self.sequenced.has_room() || !self.sequenced.draft.of_command(router, call, args) {
             return false;
         }
+        let (kind, weight) = match self.sequenced.draft.has_split_command() {
+            true => (UnitKind::Split, self.admit_multi_shard(client, args.request_bytes())),
+            false => (UnitKind::Single, self.admit_single(call.id)),
+        };
+        let Some(weight) = weight else { return false };
+        let is_remote = kind == UnitKind::Single && !self.sequenced.draft.is_all_on(self.env.id);
+        self.metrics.stats.counters.remote_commands_sent += u64::from(is_remote);
         // Routing has already counted a command that begins a sequence.
         if client.output.replies.is_sequenced() && self.sequenced.draft.spans_slots() {
             self.metrics.stats.counters.coordinated_commands += 1;
             self.metrics.stats.counters.extra_split_keys += self.sequenced.draft.keys().len() as u64 - 1;
         }
         let origin = Origin { touches: call.touches, ..client.origin() };
-        self.sequenced.gather(&self.env, client, false, std::iter::once((origin, call.id, *args)));
+        self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((origin, call.id, *args)));
         self.after_gathering(io, client);
         true
     }
@@ -53,20 +58,20 @@ impl Shard {
         let follows = client.output.replies.is_sequenced();
         let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
         let qualifies = (follows || !self.env.slots.owns_all_slots(self.env.id))
-            && self.sequenced.accepts_from(&self.gates, client)
+            && self.sequenced.has_room()
+            && !self.gates.cluster
             && !self.gates.monitors
             && client.block.watched.is_empty()
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
             && self.sequenced.draft.of_requests(router, &multi.batch, &multi.batch.requests)
             && (follows || !self.sequenced.draft.is_all_on(self.env.id));
-        if !qualifies || !self.admit_draft(client, multi.bytes()) {
-            return false;
-        }
+        let weight = if qualifies { self.admit_multi_shard(client, multi.bytes()) } else { None };
+        let Some(weight) = weight else { return false };
         self.metrics.stats.counters.coordinated_commands += 1;
         if let Some(multi) = client.block.queued.take() {
             let batch = &multi.batch;
             let commands = batch.requests.iter().map(|request| (request.origin, request.command, batch.args(request)));
-            self.sequenced.gather(&self.env, client, true, commands);
+            self.sequenced.gather(&self.env, client, UnitKind::Block, weight, commands);
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
@@ -74,21 +79,47 @@ impl Shard {
         true
     }
 
-    /// Returns whether the drafted work may be sequenced now. If not, the ordinary path waits or reports the error.
-    fn admit_draft(&mut self, client: &Client, request_bytes: usize) -> bool {
+    /// Returns the weight of the drafted command on one shard, if it may be sequenced now.
+    #[inline]
+    fn admit_single(&self, id: CommandId) -> Option<usize> {
+        let Sequenced { draft, summaries, .. } = &self.sequenced;
+        let copies_old_value = self.data.snapshots().is_running() && draft.traits().may_propagate();
+        let changes_string = || matches!(self.env.commands.get(id).name, "append" | "setrange" | "setbit" | "bitfield");
+        let extra_weight = if copies_old_value && changes_string() {
+            STRING_COPY_WEIGHT
+        } else if copies_old_value || draft.has_costly_command() {
+            COSTLY_COMMAND_WEIGHT
+        } else {
+            0
+        };
+        let is_admitted = draft.is_free(summaries) && !draft.is_write_refused(summaries, Refusal::AllWrites);
+        is_admitted.then_some(draft.items() + extra_weight)
+    }
+
+    /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
+    /// path waits or reports the error.
+    fn admit_multi_shard(&mut self, client: &Client, request_bytes: usize) -> Option<usize> {
         let Sequenced { draft, summaries, .. } = &self.sequenced;
         let traits = draft.traits();
         // A writable replica has to note the expiry of each key that its own clients write.
         let writes_to_replica =
             traits.may_propagate() && self.env.role.is_replica() && !client.session.modes.from_primary;
-        !writes_to_replica
+        let weight = match draft.has_costly_command() && !client.session.modes.from_primary {
+            true => SEQUENCED_KEYS_PER_CLIENT,
+            false => draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT,
+        };
+        let is_admitted = !writes_to_replica
+            && !self.gates.cluster
+            && client.tracking.is_none()
             && draft.is_free(summaries)
-            && !draft.is_write_refused(summaries)
+            && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
             // The bundle, the keys, the log and the stream may each copy the request.
             && transit::may_allocate(4 * request_bytes)
-            && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), request_bytes).is_ok())
+            && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), request_bytes).is_ok());
+        is_admitted.then_some(weight)
     }
 
+    #[inline]
     fn after_gathering(&mut self, io: &mut ShardIo, client: &mut Client) {
         let counters = &mut self.metrics.stats.counters;
         counters.sequenced_commands += self.sequenced.draft.commands().len() as u64;
@@ -104,10 +135,8 @@ impl Shard {
 }
 
 impl Sequenced {
-    /// Returns whether a client's commands may be sequenced now.
-    fn accepts_from(&self, gates: &Gates, client: &Client) -> bool {
-        let has_room = self.in_flight + self.ready.len() < BUNDLES_IN_FLIGHT;
-        has_room && !gates.cluster && client.tracking.is_none()
+    fn has_room(&self) -> bool {
+        self.in_flight + self.ready.len() < BUNDLES_IN_FLIGHT
     }
 
     /// Adds the drafted command or block to the tick's bundle, and reserves the place of its reply.
@@ -116,7 +145,8 @@ impl Sequenced {
         &mut self,
         env: &Env,
         client: &mut Client,
-        is_block: bool,
+        kind: UnitKind,
+        weight: usize,
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) {
         if self.ready.last().is_none_or(Bundle::is_full) {
@@ -125,15 +155,13 @@ impl Sequenced {
         }
         let (draft, Some(bundle)) = (&self.draft, self.ready.last_mut()) else { return };
         let replies = &mut client.output.replies;
-        let weight = draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT;
         let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
-        let unit = Unit { socket: client.socket, sequence, is_block, traits, commands: 0..0 };
+        let unit = Unit { socket: client.socket, sequence, kind, traits, commands: 0..0 };
         replies.add_request_bytes(bundle.add(unit, draft, commands));
         // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
         // limit the work that a client can order in advance.
-        let is_costly = draft.has_costly_command() && !client.session.modes.from_primary;
-        if is_costly || replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
+        if replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
             client.paused_by.add(PauseReason::BARRIER);
         }
     }

@@ -3,6 +3,8 @@
 //! A command or block qualifies if no shard needs another shard's result: it is one of `commands/split.rs`, or each of
 //! its commands is such a command or uses one shard. It is then atomic if all shards agree on when it happens.
 //!
+//! A pipeline is sequenced too, from its first command for another shard. Its commands then take effect in order.
+//!
 //! | step | file | job |
 //! |---|---|---|
 //! | gather | `gathering.rs`, `draft.rs` | Cuts the tick's qualifying commands into fragments, in one [`Bundle`]. |
@@ -14,7 +16,8 @@
 //! - A bundle takes effect at the moment when it gets its place. It is in every owner's inbox by then.
 //! - A shard *catches up* before it handles an event or a message: it runs, in order, its bundles that have a place.
 //!   So once a client has seen a bundle's effect on one shard, no shard shows the state before it.
-//! - A placed bundle never waits and is never refused. Its sender checks locks, pauses and the node's state first.
+//! - A placed bundle never waits, and no owner refuses a multi-shard unit. The sender checks locks, pauses and the
+//!   node's state first.
 //! - No lock is granted on a key of a bundle that may get a place and has not run here. The sender offers the bundle
 //!   and then reads the owners' lock summaries, while an owner marks its summary and then reads its inbox.
 //! - A bundle that writes is one log batch, whose number is its place. An owner's earlier writes that have no lower

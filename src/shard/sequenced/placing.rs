@@ -6,9 +6,8 @@
 
 use std::sync::Arc;
 
-use super::bundle::Unit;
+use super::bundle::{Unit, UnitKind};
 use super::draft::Router;
-use super::forecast::read_keys;
 use super::omission::Rule;
 use super::{Bundle, Inbox, Sequenced};
 use crate::commands::traits::CombinedFlags;
@@ -21,6 +20,7 @@ use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::transactions::Work;
 use crate::shard::{Env, Message, Shard, ShardIo};
 use crate::transaction::checkout::Plan;
+use crate::transaction::summary::Refusal;
 
 /// The diverted units, in one bundle per client.
 type Diverted = Vec<(SocketId, Bundle)>;
@@ -73,8 +73,9 @@ impl Shard {
         for unit in &bundle.units {
             self.draft_unit(bundle, unit);
             let Sequenced { draft, summaries, .. } = &self.sequenced;
-            let needs_locks =
-                bundle.transaction.is_none() && (!draft.is_free(summaries) || draft.is_write_refused(summaries));
+            let is_refused =
+                unit.kind != UnitKind::Single && draft.is_write_refused(summaries, Refusal::MultiShardWrites);
+            let needs_locks = bundle.transaction.is_none() && (is_refused || !draft.is_free(summaries));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
             if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
@@ -173,7 +174,7 @@ impl Sequenced {
         if is_free {
             bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
             self.in_flight += 1;
-            self.forecast.on_placed(read_keys(&bundle));
+            self.forecast.on_placed(bundle.read_keys);
             metrics.stats.counters.bundles += 1;
             let others = bundle.participants.iter().filter(|owner| **owner != env.id);
             metrics.stats.counters.bundle_parts_sent += others.count() as u64;

@@ -4,8 +4,7 @@ use std::mem::{replace, take};
 use std::sync::Arc;
 
 use super::Bundle;
-use super::bundle::{FragmentResult, Output, Unit};
-use super::forecast::read_keys;
+use super::bundle::{FragmentResult, Output, Unit, UnitKind};
 use crate::commands::Error;
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
@@ -13,6 +12,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::{Mark, Out, Overflow, Writer};
 use crate::session::batch::Response;
 use crate::session::client::Client;
+use crate::shard::limits::{LONG_SLICE_NS, SLICE_NS};
 use crate::shard::transactions::multi::execabort_error_for;
 use crate::shard::{Shard, ShardIo};
 
@@ -65,13 +65,16 @@ pub(super) struct Joiner {
     responses: Vec<Response>,
     /// The writes of the current unit.
     log: LogBlock,
+    /// Whether any owner has recently served a light client.
+    has_light_clients: bool,
 }
 
 impl Joiner {
     /// Writes the reply of the bundle's next unit.
+    #[inline]
     fn join_unit(&mut self, bundle: &Bundle, unit: &Unit, out: &mut Out) {
         self.responses.clear();
-        if unit.is_block {
+        if unit.kind == UnitKind::Block {
             Writer::new(out, Default::default()).array(unit.commands.len());
         }
         for command in unit.commands.clone() {
@@ -125,19 +128,20 @@ impl Shard {
         let mut joiner = take(&mut self.sequenced.joiner);
         joiner.readers.resize_with(self.env.shards(), Reader::default);
         let (mut log, mut reply_bytes) = (LogBatch::default(), 0);
+        joiner.has_light_clients = false;
         for &owner in &bundle.participants {
             let output = take(&mut *bundle.parts[owner].output());
             assert_eq!(output.results.len(), bundle.parts[owner].fragments.len(), "a bundle returns before it has run");
             log.extend(&output.prelude);
+            joiner.has_light_clients |= output.has_light_clients;
             reply_bytes += output.replies.buf.len();
             joiner.readers[owner] = Reader { output, ..Reader::default() };
         }
-        self.sequenced.forecast.on_finished(read_keys(&bundle), reply_bytes);
-        for unit in &bundle.units {
-            self.answer_unit(&bundle, unit, &mut joiner);
-            log.append_block(&joiner.log);
-            joiner.log.clear();
+        self.sequenced.forecast.on_finished(bundle.read_keys, reply_bytes);
+        for units in bundle.units.chunk_by(|a, b| a.socket == b.socket) {
+            self.answer_units(&bundle, units, &mut joiner, &mut log);
         }
+        self.client_memory.note_replies(reply_bytes, self.env.now_ms);
         for &owner in &bundle.participants {
             let mut output = take(&mut joiner.readers[owner].output);
             debug_assert_eq!(joiner.readers[owner].fragment, output.results.len(), "a fragment was not joined");
@@ -161,38 +165,53 @@ impl Shard {
         }
     }
 
-    fn answer_unit(&mut self, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
-        match self.clients.remove(unit.socket) {
-            Some(mut connection) => {
-                let client = &mut connection.client;
-                self.clients.ensure_output_buffer(client);
-                let output = &mut client.output;
-                let is_wanted = output
-                    .replies
-                    .answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out));
-                if is_wanted {
-                    joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);
-                }
-                self.charge_client(client, bundle, unit, &joiner.responses);
-                self.clients.on_remote_reply(&self.env.commands, client);
-                self.clients.insert(connection);
+    /// Answers consecutive units of one client, and appends their writes to `log`.
+    fn answer_units(&mut self, bundle: &Bundle, units: &[Unit], joiner: &mut Joiner, log: &mut LogBatch) {
+        let mut connection = self.clients.remove(units[0].socket);
+        for unit in units {
+            match &mut connection {
+                Some(connection) => self.answer_unit(&mut connection.client, bundle, unit, joiner),
+                None => joiner.join_unit(bundle, unit, &mut Out::default()),
             }
-            None => joiner.join_unit(bundle, unit, &mut Out::default()),
+            for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
+                self.metrics.record(request.command, response);
+            }
+            if unit.kind == UnitKind::Block {
+                let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
+                self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
+            }
+            if bundle.is_logged {
+                log.append_block(&joiner.log);
+                joiner.log.clear();
+            }
         }
-        for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
-            self.metrics.record(request.command, response);
-        }
-        if unit.is_block {
-            let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
-            self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
+        if let Some(mut connection) = connection {
+            if !connection.client.is_heavy() {
+                self.fairness.note_light_client();
+            }
+            self.clients.on_remote_reply(&self.env.commands, &mut connection.client);
+            self.clients.insert(connection);
         }
     }
 
-    fn charge_client(&mut self, client: &mut Client, bundle: &Bundle, unit: &Unit, responses: &[Response]) {
-        if !client.is_heavy() {
-            self.fairness.note_light_client();
-        }
-        for (request, response) in bundle.requests(unit).iter().zip(responses) {
+    #[inline]
+    fn answer_unit(&mut self, client: &mut Client, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
+        self.clients.ensure_output_buffer(client);
+        let output = &mut client.output;
+        let is_wanted =
+            output.replies.answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out));
+        for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
+            if is_wanted {
+                client.output.overflow |= response.overflow;
+            }
+            if unit.kind == UnitKind::Single {
+                let yields = joiner.has_light_clients && request.origin.heavy;
+                client
+                    .output
+                    .replies
+                    .window
+                    .note_time(response.nanoseconds, if yields { SLICE_NS } else { LONG_SLICE_NS });
+            }
             client.output.hold |= response.hold;
             client.traffic.usage.add(response.nanoseconds);
             if self.metrics.charge_and_should_observe(response.nanoseconds) {
@@ -205,9 +224,9 @@ impl Shard {
 
     /// Answers a unit that will not run.
     pub(super) fn refuse_unit(&mut self, bundle: &Bundle, unit: &Unit, error: &Error) {
-        let (id, error) = match unit.is_block {
-            true => (self.dispatch.exec_id, execabort_error_for(error)),
-            false => (bundle.requests(unit)[0].command, error.clone()),
+        let (id, error) = match unit.kind {
+            UnitKind::Block => (self.dispatch.exec_id, execabort_error_for(error)),
+            UnitKind::Single | UnitKind::Split => (bundle.requests(unit)[0].command, error.clone()),
         };
         self.metrics.stats.record_rejected(id.index());
         self.metrics.stats.record_error(error.message());

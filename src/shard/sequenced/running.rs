@@ -4,7 +4,7 @@ use std::mem::{replace, take};
 use std::ops::Range;
 
 use super::Bundle;
-use super::bundle::{Fragment, FragmentResult, Output, Part};
+use super::bundle::{Fragment, FragmentResult, Output, Part, UnitKind};
 use super::omission::Rule;
 use super::order::{Incoming, Place};
 use crate::commands::split::{Combine, Split};
@@ -17,6 +17,8 @@ use crate::shard::limits::FRAGMENT_KEYS;
 use crate::shard::mesh::backpressure::may_run_remote_commands;
 use crate::shard::pipeline::call::Call;
 use crate::shard::{Env, Message, Shard, ShardIo};
+use crate::tracking::Reader;
+use crate::transaction::summary::Refusal;
 
 impl Shard {
     /// Runs the bundles that must take effect before an event or a message that has just arrived.
@@ -57,24 +59,19 @@ impl Shard {
         debug_assert!(bundle.placement.place().is_some(), "a bundle runs without a place");
         assert!(output.results.is_empty(), "a shard runs its part of a bundle twice");
         assert!(bundle.is_logged || prelude.is_empty(), "a prelude would not reach the log");
-        // Inside a block, a command is not admitted a second time, and its writes are kept apart.
-        self.data.begin_block(take(&mut output.log));
         if bundle.is_logged {
-            self.data.log_mut().move_open_to(&mut prelude);
+            self.data.move_log_to(&mut prelude);
             output.prelude = prelude;
         }
         let now_ms = replace(&mut self.env.now_ms, bundle.now_ms);
         self.run_fragments(io, bundle, part, &mut output);
         self.env.now_ms = now_ms;
-        output.log = self.data.log_mut().leave_block();
-        if !bundle.is_logged && output.log.bytes() > 0 {
-            self.data.log_mut().enter_block(take(&mut output.log));
-        }
+        output.has_light_clients = self.fairness.has_light_clients(now_ms);
         *part.output() = output;
         if self.gates.memory_limit && bundle.writes {
             // Evict where the keys were written, as for single-key commands. The sender has decided about OOM.
             // One call evicts a bounded number of keys, so each fragment gets its own.
-            for _ in &part.fragments {
+            for _ in part.fragments.iter().filter(|fragment| fragment.kind != UnitKind::Single) {
                 _ = self.evictor().make_room_for(bundle.traits.flags());
             }
         }
@@ -82,7 +79,7 @@ impl Shard {
 
     fn run_fragments(&mut self, io: &mut ShardIo, bundle: &Bundle, part: &Part, output: &mut Output) {
         let max_reply_bytes = self.dispatch.max_reply_bytes;
-        let (mut prefetched, mut unit) = (0, u32::MAX);
+        let (mut prefetched, mut unit, mut unit_start) = (0, u32::MAX, 0);
         self.metrics.begin_command();
         for (fragment, keys) in part.fragments() {
             let request = &bundle.batch().requests[fragment.command as usize];
@@ -92,39 +89,68 @@ impl Shard {
                 self.data.keyspace().prefetch(request.origin.database.into(), &part.hashes[start..prefetched]);
             }
             if replace(&mut unit, fragment.unit) != fragment.unit {
-                // The output limit applies to each unit's reply, and not to the part's.
-                self.dispatch.max_reply_bytes = max_reply_bytes.saturating_add(output.replies.len());
+                unit_start = output.replies.len();
             }
-            let result = self.run_fragment(bundle, part, fragment, keys, output);
-            output.results.push(FragmentResult { log_end: self.data.log().block_end(), ..result });
+            let Some(call) = Call::of_request(&self.env.commands, request, false) else {
+                unreachable!("only data commands are sequenced");
+            };
+            let args = bundle.batch().args(request);
+            let result = if fragment.kind == UnitKind::Single {
+                self.metrics.stats.counters.remote_commands_executed += u64::from(bundle.sender != self.env.id);
+                let result = self.run_whole(&Call { hash: Some(part.hashes[keys.start]), ..call }, &args, output);
+                if bundle.is_logged {
+                    // These entries already have any MULTI that they need, so they count as one command.
+                    output.log.enter(1, |batch| self.data.move_log_to(batch));
+                }
+                result
+            } else {
+                // The output limit applies to each unit's reply, and not to the part's.
+                self.dispatch.max_reply_bytes = max_reply_bytes.saturating_add(unit_start);
+                let result = self.run_in_block(bundle, fragment, &call, &args, keys, output);
+                self.dispatch.max_reply_bytes = max_reply_bytes;
+                result
+            };
+            output.results.push(FragmentResult { log_end: output.log.end(), ..result });
             output.count();
+            let socket = request.origin.socket;
             if !self.data.keyspace().changes.is_empty() {
-                let unit = &bundle.units[fragment.unit as usize];
-                self.process_request_changes(io, (bundle.sender, unit.socket), unit.sequence);
+                self.process_request_changes(io, (bundle.sender, socket), bundle.units[unit as usize].sequence);
+            }
+            if call.tracks {
+                self.remember_reads(io, &call, &args, Reader::new(bundle.sender, socket, request.origin.sequence));
             }
         }
-        self.dispatch.max_reply_bytes = max_reply_bytes;
     }
 
+    /// Runs a fragment of a multi-shard unit. Inside a block, a command is not admitted a second time, and its writes
+    /// are kept apart.
     #[inline]
-    fn run_fragment(
+    fn run_in_block(
         &mut self,
         bundle: &Bundle,
-        part: &Part,
         fragment: &Fragment,
+        call: &Call,
+        args: &Args<'_>,
         keys: Range<usize>,
         output: &mut Output,
     ) -> FragmentResult {
-        let request = &bundle.batch().requests[fragment.command as usize];
-        let Some(call) = Call::of_request(&self.env.commands, request, false) else {
-            unreachable!("only data commands are sequenced");
+        let part = &bundle.parts[self.env.id];
+        self.data.log_mut().begin_block(take(&mut output.log));
+        let result = match bundle.cuts[fragment.command as usize].split {
+            Some(split) => self.run_split(call, args, split, (part, keys), output),
+            None => self.run_whole(&Call { hash: Some(part.hashes[keys.start]), ..*call }, args, output),
         };
-        let args = bundle.batch().args(request);
-        if let Some(split) = bundle.cuts[fragment.command as usize].split {
-            return self.run_split(&call, &args, split, (part, keys), output);
+        output.log = self.data.log_mut().leave_block();
+        if !bundle.is_logged && output.log.bytes() > 0 {
+            self.data.log_mut().enter_block(take(&mut output.log));
         }
-        let call = Call { hash: Some(part.hashes[keys.start]), ..call };
-        let response = self.run_handler(&call, &args, &mut output.replies);
+        result
+    }
+
+    /// Runs a command whose keys are all on this shard.
+    #[inline]
+    fn run_whole(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> FragmentResult {
+        let response = self.run_handler(call, args, &mut output.replies);
         output.ends.push(response.end);
         FragmentResult {
             nanoseconds: response.nanoseconds,
@@ -172,10 +198,15 @@ impl Shard {
     /// or eviction, and their invalidations would not all leave at one moment.
     #[inline]
     pub(in crate::shard) fn publish_write_refusal(&mut self, io: &ShardIo) {
-        let refuses = self.tracking.may_invalidate(&self.env)
-            || !may_run_remote_commands(&self.env, &self.gates, io)
-            || is_memory_full(&self.env, &mut self.gates);
-        self.transactions.lock_table().summary().set_refuses_writes(refuses);
+        let refusal =
+            if !may_run_remote_commands(&self.env, &self.gates, io) || is_memory_full(&self.env, &mut self.gates) {
+                Refusal::AllWrites
+            } else if self.tracking.may_invalidate(&self.env) {
+                Refusal::MultiShardWrites
+            } else {
+                Refusal::None
+            };
+        self.transactions.lock_table().summary().set_refusal(refusal);
     }
 
     /// Reports the parts that have run in this tick. Their results may reveal any earlier write, so the shard's log

@@ -15,6 +15,8 @@ fn reads_overtake_only_the_writes_of_other_clients() {
     let mut world = World::new(2);
     let (there, writer, reader) = (key(1, "k"), world.connect(0), world.connect(0));
     hold_writers(&world, true);
+    // The shard publishes its refusal of sequenced writes at the end of a tick.
+    world.tick(1, || usize::MAX);
     for request in [format!("INCR {there}\nEXISTS {there}"), format!("EXISTS {there}")] {
         world.send(writer, &request);
         world.send(reader, &format!("EXISTS {there}"));

@@ -37,13 +37,22 @@ fn numbers(replies: &str) -> Vec<u64> {
 
 #[test]
 fn a_light_client_overtakes_heavy_ones_and_does_not_starve_them() {
-    for owner in 0..2 {
+    for (owner, is_sequenced) in [(0, false), (1, false), (1, true)] {
         let (mut world, key) = (World::new(2), key(owner, "counter"));
+        if !is_sequenced {
+            world.relax_pipeline_order();
+        }
         let (heavy, light) = ([(); 3].map(|()| heavy_client(&mut world)), world.connect(0));
         // Time slices are short only on shards that have seen a light client.
         world.send(light, &format!("INCRBY {key} 0"));
         world.settle();
         let mut seen = numbers(&world.replies(light));
+        // A window follows the time of its client's last sequenced commands.
+        for client in heavy.iter().filter(|_| is_sequenced) {
+            world.send(*client, &format!("GET {key}\n").repeat(20));
+            world.settle();
+            world.replies(*client);
+        }
         heavy.iter().for_each(|client| world.send(*client, &format!("INCR {key}\n").repeat(300)));
         while seen.last() != Some(&900) {
             assert!(seen.len() < 900, "starved: {seen:?}");
@@ -167,6 +176,8 @@ fn too_many_heavy_batches_do_not_wait_for_slices() {
     // With three large replies, the first batch is split, and the queued batches wait until its remainder has run.
     for large_replies in [0, 3] {
         let (mut world, large) = (World::new(2), key(1, "large"));
+        // Otherwise one client has only one batch in flight.
+        world.relax_pipeline_order();
         let client = heavy_client(&mut world);
         world.send(client, &format!("SETRANGE {large} {OUTPUT_PER_TURN_BYTES} x"));
         world.settle();

@@ -4,7 +4,7 @@ use super::shards::key;
 use super::world::World;
 use crate::journal::log::{BACKPRESSURE_BYTES, LogBatch};
 use crate::shard::WritePauseReason;
-use crate::shard::limits::BUNDLES_IN_FLIGHT;
+use crate::shard::limits::{BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT};
 
 /// The MSET is gathered while no client caches a key, and a client begins to cache one before the MSET has a place.
 #[test]
@@ -124,17 +124,34 @@ fn no_read_sees_an_element_that_a_blocked_client_receives() {
     world.assert_idle(&[waiter, pusher, reader]);
 }
 
-/// Fragments run outside time slices, so a client may have only one costly command among them.
+/// Fragments run outside time slices, so a client may have only a limited number in flight.
 #[test]
-fn a_costly_command_ends_a_sequence() {
-    let (here, there) = (key(0, "k"), key(1, "k"));
-    for (command, sequenced) in [("SET @ v", 6), ("INCR @", 6), ("DEL @", 6), ("LREM @ 0 v", 2), ("SUNIONSTORE @ @", 2)]
+fn costly_commands_end_a_sequence_early() {
+    let costly = SEQUENCED_KEYS_PER_CLIENT.div_ceil(COSTLY_COMMAND_WEIGHT + 3) as u64;
+    for (command, sequenced) in
+        [("SET @ v", 100), ("DEL @", 100), ("LREM @ 0 v", costly), ("MULTI\nLREM @ 0 v\nEXEC", 1)]
     {
         let mut world = World::new(2);
-        let (client, followers) = (world.connect(0), format!("\n{}", command.replace('@', &there)).repeat(5));
-        world.send(client, &format!("MGET {here} {there}{followers}"));
-        world.settle();
+        let client = world.connect(0);
+        world.send(client, &vec![command.replace('@', &key(1, "k")); 100].join("\n"));
         assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.sequenced_commands), sequenced, "{command}");
+        world.settle();
         world.assert_idle(&[client]);
     }
+}
+
+#[test]
+fn a_flag_is_not_seen_before_the_data_that_was_pipelined_ahead_of_it() {
+    let mut world = World::new(2);
+    let (flag, data) = (key(0, "flag"), key(1, "data"));
+    let (producer, watcher, reader) = (world.connect(0), world.connect(0), world.connect(1));
+    world.send(producer, &format!("SET {data} d\nSET {flag} f"));
+    world.tick(0, || 0);
+    world.send(watcher, &format!("GET {flag}"));
+    world.send(reader, &format!("GET {data}"));
+    world.settle();
+    assert_eq!([watcher, reader, producer].map(|peer| world.replies(peer)), ["$1 f ", "$1 d ", "+OK +OK "]);
+    let log = world.log_as_text();
+    assert!(log.find(&data) < log.find(&flag) && !log.contains("MULTI"), "{log}");
+    world.assert_idle(&[producer, watcher, reader]);
 }

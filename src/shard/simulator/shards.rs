@@ -342,7 +342,8 @@ fn readers_do_not_wait_for_eviction_during_a_pause() {
     world.send(writer, &format!("MSET{pairs}"));
     world.settle();
     world.set_memory_pressure(1, true);
-    world.send(writer, &format!("SETRANGE {there} 4000000 x\nSET {there} v"));
+    world.send(writer, &format!("SETRANGE {there} 4000000 x"));
+    world.send(world.connect(0), &format!("SET {there} v"));
     world.tick(0, || usize::MAX);
     world.tick(1, || usize::MAX);
     assert!(!world.with(1, |shard, _| !shard.batches.has_held_back()), "the second has to wait");

@@ -6,8 +6,8 @@
 //! by one explains every reply (see [`history`](super::history)). The final state is read like any other, which shows
 //! that no entry was lost or left on the wrong shard.
 //!
-//! Two requests of a pipeline must take effect in order if they share a key, or if either is a block or a command on
-//! several shards.
+//! A client's requests must take effect in order. Some histories have `shards-pipeline-order no`. Two requests are then
+//! ordered only if they share a key, or if either is a block or a command on several shards.
 
 use std::collections::VecDeque;
 
@@ -36,6 +36,7 @@ struct HistoryParameters {
     move_every: usize,
     /// Other shards run in the middle of this shard's tick.
     overlap_every: usize,
+    keeps_order: bool,
 }
 
 struct SimulatedClient {
@@ -59,7 +60,7 @@ pub(super) struct Scenario {
     rng: Rng,
     deaths: Disconnects,
     now: usize,
-    world: World,
+    pub world: World,
     clients: Vec<SimulatedClient>,
     /// Whether messages are slow, indexed by sender and receiver.
     slow: Vec<Vec<bool>>,
@@ -85,7 +86,11 @@ impl Scenario {
             pause_every: [0, 0, 0, 15][rng.below(4)],
             move_every: [0, 0, 0, 0, 20][rng.below(5)],
             overlap_every: [0, 4, 2][rng.below(3)],
+            keeps_order: !seed.is_multiple_of(4),
         };
+        if !setting.keeps_order {
+            world.relax_pipeline_order();
+        }
         if !matches!(deaths, Disconnects::Random) {
             // Keep the history short and free of real timers, because it is replayed once for each of its steps.
             (setting.requests, setting.move_every) = (setting.requests.min(15), 0);
@@ -202,7 +207,10 @@ impl Scenario {
         let SimulatedClient { peer, unanswered, .. } = &mut self.clients[client];
         let must_precede = |earlier: &usize| {
             let earlier = &self.requests[*earlier];
-            earlier.shares_a_key(&request) || earlier.is_barrier(slots.as_ref()) || request.is_barrier(slots.as_ref())
+            self.setting.keeps_order
+                || earlier.shares_a_key(&request)
+                || earlier.is_barrier(slots.as_ref())
+                || request.is_barrier(slots.as_ref())
         };
         let mut after: Vec<usize> = unanswered.iter().copied().filter(must_precede).collect();
         let indirect: Vec<usize> = after.iter().flat_map(|earlier| self.operations[*earlier].after.clone()).collect();

@@ -399,6 +399,13 @@ impl World {
         }
     }
 
+    /// Sets `shards-pipeline-order no`.
+    pub(super) fn relax_pipeline_order(&self) {
+        for core in 0..self.cores.len() {
+            self.with(core, |shard, _| Arc::make_mut(&mut shard.env.config).shards_pipeline_order = false);
+        }
+    }
+
     pub(super) fn any_shard(&self, rng: &mut Rng) -> usize {
         rng.below(self.cores.len())
     }
