@@ -102,6 +102,8 @@ impl PauseReason {
     pub(crate) const MOVING: PauseReason = PauseReason(1 << 13);
     /// The client is classified as heavy (long pipelines or slow commands) and is waiting for its next time slice.
     pub(crate) const SLICE: PauseReason = PauseReason(1 << 14);
+    /// The next command waits for blocked moves, such as BLMOVE, whose sources have received data.
+    pub(crate) const DUE_MOVES: PauseReason = PauseReason(1 << 15);
     /// A command is in progress and has not replied yet.
     pub(crate) const WORKING: PauseReason = PauseReason(PauseReason::TASK.0 | PauseReason::TRANSACTION.0);
 
@@ -284,6 +286,8 @@ pub(crate) struct Client {
     pub paused_by: PauseReason,
     /// The command that the client is blocked on.
     pub blocked: Option<Box<Blocked>>,
+    /// Whether the next command has already waited with [`PauseReason::DUE_MOVES`].
+    pub has_awaited_moves: bool,
     pub monitor: bool,
     /// Whether the client is subscribed to any channel, pattern or shard channel.
     pub subscribed: bool,
@@ -359,6 +363,7 @@ impl Client {
             output,
             paused_by: PauseReason::default(),
             blocked: None,
+            has_awaited_moves: false,
             monitor: false,
             subscribed: false,
             is_subscribing: false,

@@ -272,6 +272,7 @@ impl Service for Shard {
         if self.moves.has_pending() {
             self.advance_moves(io);
         }
+        self.finish_due_moves(io);
         // Buffers that come and go leave free pages too.
         if self.data.has_written_under_maxmemory() || self.client_memory.is_tight() {
             self.data.compact_after_writes(&self.env, &mut self.metrics.stats.counters);

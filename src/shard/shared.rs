@@ -25,6 +25,7 @@ use crate::script::Registry;
 use crate::shard::data::compaction::Gauge;
 use crate::slots::SlotMap;
 use crate::tracking::{Inbox, Routes};
+use crate::transaction::blocked_moves::BlockedMoves;
 use crate::transaction::summary::LockSummary;
 
 /// State readable by all executors. Each group has its own cache lines, so writes to one do not slow reads of another.
@@ -43,6 +44,7 @@ pub(crate) struct Shared {
     pub sequencer: Sequencer,
     /// Orders the bundles of sequenced commands that are not logged.
     pub(super) tickets: Tickets,
+    pub(super) blocked_moves: BlockedMoves,
 }
 
 /// The identity of the process, and its links to threads that are not executors.
@@ -190,6 +192,8 @@ pub(super) struct PerShard {
     pub changes: AtomicU64,
     /// Whether the shard has replies that wait in its reply gate.
     pub has_withheld_replies: AtomicBool,
+    /// Whether the shard has clients that wait for due moves, such as BLMOVE.
+    pub awaits_moves: AtomicBool,
     /// The serial number of the shard's oldest write that is not logged yet, or 0.
     pub oldest_unlogged_write: AtomicU64,
     /// Tracking invalidations waiting for delivery to the shard's clients.
@@ -244,6 +248,7 @@ impl Shared {
             counters: Counters::default(),
             sequencer: Sequencer::default(),
             tickets: Tickets::default(),
+            blocked_moves: BlockedMoves::default(),
         }
     }
 

@@ -6,6 +6,7 @@
 //!
 //! Sans-I/O: knows nothing about sessions or messages. `shard/transactions/` drives it.
 
+pub(crate) mod blocked_moves;
 pub(crate) mod checkout;
 pub(crate) mod coordinator;
 pub(crate) mod locks;

@@ -143,6 +143,8 @@ pub(crate) enum Notice {
     Blocked(Vec<WaitRequest>),
     /// A client has stopped blocking.
     Unblocked(Waiter),
+    /// Wakes the receiver, as the due moves that its clients wait for have run.
+    MovesServed,
     /// Asks the receiving shard to lend a second key, such as the destination of BLMOVE, to a blocked command that is
     /// being served.
     SecondKeyWanted(Serving, Box<CheckOut>),
@@ -250,6 +252,7 @@ impl Shard {
                 self.transactions.remove_waiter(waiter);
                 self.set_gates();
             }
+            Notice::MovesServed => {}
             Notice::SecondKeyWanted(serving, checkout) => self.hand_out_second_key(io, from, serving, checkout),
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
             Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),

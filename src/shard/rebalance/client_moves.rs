@@ -258,6 +258,7 @@ impl Shard {
             block: _,
             paused_by: _,
             blocked: _,
+            has_awaited_moves: _,
             monitor: _,
             subscribed: _,
             is_subscribing: _,

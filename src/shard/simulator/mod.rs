@@ -5,6 +5,7 @@
 //! `BASALT_TEST_SEED` replays one.
 
 mod backpressure;
+mod blocked_moves;
 mod dormancy;
 mod fairness;
 mod history;

@@ -377,6 +377,7 @@ impl World {
         }
         self.settle();
         assert_eq!(self.blocked_clients(), blocked, "a client was blocked on a ready key");
+        assert_eq!(self.shared.blocked_moves.period(), None, "a move is still due");
         for core in 0..self.cores.len() {
             self.with(core, |shard, _| {
                 assert!(

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Transactions;
+use super::due_moves::keys_of_move;
 use crate::commands::blocking::{Block, Blocking, TimeoutReply};
 use crate::commands::clients::UnblockReason;
 use crate::commands::lookup::CommandId;
@@ -127,7 +128,7 @@ impl Shard {
         for (shard, requests) in requests.into_iter().enumerate().filter(|(_, requests)| !requests.is_empty()) {
             self.notify(io, shard, Notice::Blocked(requests));
         }
-        client.blocked = Some(Box::new(Blocked {
+        let blocked = client.blocked.insert(Box::new(Blocked {
             waiter,
             command: call.id,
             args: self.data.blocking_mut().retry_args.take().unwrap_or_else(|| args.to_owned()),
@@ -140,6 +141,9 @@ impl Shard {
             ack_wait_id: None,
             nanoseconds,
         }));
+        if let Some(keys) = keys_of_move(self.data.keyspace().hasher(), blocked) {
+            self.env.shared.blocked_moves.insert(keys);
+        }
         client.paused_by.add(PauseReason::BLOCKED);
         // Schedule the client, so that a hang-up in the meantime is noticed.
         self.clients.schedule(client.socket);
@@ -190,6 +194,9 @@ impl Shard {
             send_to_control(io, ControlRequest::WaitOver(number));
         }
         self.transactions.blocked.remove(waiter, blocked.until_ms);
+        if let Some(keys) = keys_of_move(self.data.keyspace().hasher(), &blocked) {
+            self.env.shared.blocked_moves.remove(keys);
+        }
         if self.slot_moves.postpones_notices() {
             self.slot_moves.postpone_unblocked(waiter);
             return Some(blocked);

@@ -214,6 +214,7 @@ impl Shard {
         if !checkout.changes.is_empty() {
             self.process_returned_changes(io, &checkout);
         }
+        self.transactions.due_moves.on_check_in(&checkout);
         if let Some(name) = checkout.resumes {
             self.rounds().resume(name);
         }

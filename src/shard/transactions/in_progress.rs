@@ -5,6 +5,7 @@
 
 use slab::Slab;
 
+use super::due_moves::{hold_until_check_in, may_wake_move};
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::keyspace::Change;
@@ -249,6 +250,9 @@ impl InProgress {
         let owner = env.slots.shard_of(change.hash.slot);
         if let Some(part) = self.part(number, owner) {
             part.changes.push(change.db, change.hash, key, change.what);
+            if may_wake_move(env, change.hash, change.what) {
+                hold_until_check_in(env, part);
+            }
         }
     }
 

@@ -11,6 +11,7 @@
 //! | `watch` | WATCH and SWAPDB |
 //! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
 //! | `rounds`, `ready_keys` | reserves a ready key on its owner, and offers it to its blocked clients |
+//! | `due_moves` | delays the commands after a push until the BLMOVEs that it wakes have run |
 //! | `postponed` | work that waits for a client pause to end |
 //! | `busy` | BUSY errors for work that waits for a long script |
 //!
@@ -22,6 +23,7 @@ mod blocked_clients;
 pub(super) mod blocking;
 pub(super) mod busy;
 mod cross_shard;
+mod due_moves;
 mod in_progress;
 mod locks;
 pub(super) mod multi;
@@ -64,6 +66,7 @@ pub(super) struct Transactions {
 
     // State for both this shard's keys and its clients
     pub postponed: postponed::PostponedQueue,
+    due_moves: due_moves::DueMoves,
 }
 
 impl Transactions {

@@ -12,11 +12,12 @@
 //! returned, its lock is released, and an ordinary transaction over all the command's keys serves the waiter. Meanwhile
 //! the round stays open without a lock, so that no later waiter is served first. When the transaction checks the
 //! offered key in, a new round begins under its lock. Only transactions ever wait for a lock while holding one, and
-//! they cannot deadlock.
+//! they cannot deadlock. In both cases, [`due_moves`](super::due_moves) keeps later commands away from the two keys.
 //!
 //! No waiter is served during a client pause. The keys are rechecked when it ends.
 
 use super::blocked_clients::{plan_of_waiter, second_key_of};
+use super::due_moves::{hold_until_check_in, may_wake_move};
 use super::in_progress::Work;
 use super::rounds::ReadyKeys;
 use crate::commands::blocking::ValueView;
@@ -186,7 +187,12 @@ impl Shard {
         }
         match second {
             Some((owner, checkout)) if owner == here => self.on_check_in(io, checkout),
-            Some((owner, checkout)) => io.post(owner, Message::CheckIn(checkout)),
+            Some((owner, mut checkout)) => {
+                if checkout.changes.iter().any(|(change, _)| may_wake_move(&self.env, change.hash, change.what)) {
+                    hold_until_check_in(&self.env, &mut checkout);
+                }
+                io.post(owner, Message::CheckIn(checkout));
+            }
             None => {}
         }
         serving.return_key_to_owner(&self.env, io, &mut self.transactions.ready_keys);

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use hashbrown::{HashMap, HashSet};
 
 use super::Transactions;
+use super::due_moves::DueMoves;
 use super::locks::{Locks, Waiter};
 use crate::keyspace::{KeyHash, Keyspace, Kind};
 use crate::observe::stats::Counters;
@@ -31,6 +32,8 @@ pub(super) struct ReadyKeys {
     ready: VecDeque<KeyId>,
     /// Keys that have data for blocked clients, but are still locked by the transaction that wrote them.
     unclaimed: OrderedKeySet,
+    /// Keys whose lock has been requested for a round.
+    queued: HashSet<KeyId>,
     /// Keys that received data for blocked clients during a client pause.
     parked: OrderedKeySet,
 }
@@ -71,6 +74,11 @@ impl ReadyKeys {
         !self.ready.is_empty()
     }
 
+    /// Returns whether a key waits for the lock under which its round will run.
+    pub(super) fn awaits_lock(&self, name: KeyId) -> bool {
+        self.unclaimed.known.contains(&name) || self.queued.contains(&name)
+    }
+
     /// Takes the next key whose blocked clients can be served now.
     pub(super) fn next_round(&mut self) -> Option<KeyId> {
         self.ready.pop_front()
@@ -102,6 +110,7 @@ pub(crate) struct Rounds<'a> {
     locks: &'a mut Locks,
     waiters: &'a mut WaiterTable,
     ready_keys: &'a mut ReadyKeys,
+    due_moves: &'a mut DueMoves,
 }
 
 impl<'a> Rounds<'a> {
@@ -114,8 +123,8 @@ impl<'a> Rounds<'a> {
         gates: &'a mut Gates,
         counters: &'a mut Counters,
     ) -> Rounds<'a> {
-        let Transactions { locks, waiters, ready_keys, .. } = transactions;
-        Rounds { env, keyspace, pauses, gates, counters, locks, waiters, ready_keys }
+        let Transactions { locks, waiters, ready_keys, due_moves, .. } = transactions;
+        Rounds { env, keyspace, pauses, gates, counters, locks, waiters, ready_keys, due_moves }
     }
 
     /// Locks a changed key for the clients blocked on it, if the change lets any of them be served.
@@ -127,6 +136,7 @@ impl<'a> Rounds<'a> {
         if self.pauses.is_paused() {
             return self.ready_keys.parked.add(name);
         }
+        self.due_moves.on_ready(self.env, name);
         match self.locks.try_acquire(&claims(name)) {
             Some(ticket) => self.begin_round(name, ticket),
             // A bundle holds no lock that could pass to the blocked clients.
@@ -141,6 +151,7 @@ impl<'a> Rounds<'a> {
 
     /// Requests a key's lock. Whether the key is ready for its blocked clients is checked once the lock is granted.
     fn queue_round(&mut self, name: KeyId) {
+        self.ready_keys.queued.insert(name);
         self.locks.acquire(self.gates, self.counters, &claims(name), Waiter::Round(name));
     }
 
@@ -207,6 +218,7 @@ impl<'a> Rounds<'a> {
     /// served.
     pub(crate) fn unpark(&mut self) {
         for name in self.ready_keys.parked.take() {
+            self.due_moves.on_ready(self.env, name);
             self.queue_round(name);
         }
     }
@@ -214,6 +226,7 @@ impl<'a> Rounds<'a> {
     /// Starts serving the clients blocked on a key whose lock was granted. Releases the lock if no client can be
     /// served.
     pub(super) fn on_lock_granted(&mut self, name: KeyId, ticket: Ticket) {
+        self.ready_keys.queued.remove(&name);
         self.offer_round(name, ticket);
         if !self.ready_keys.rounds_of.contains_key(&ticket) {
             self.release_lock(ticket);

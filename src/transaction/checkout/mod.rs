@@ -79,6 +79,8 @@ pub struct CheckOut {
     pub readers: HashMap<Box<[u8]>, Readers>,
     /// A key with blocked clients. Its shard resumes serving those clients when the borrowed keys are returned.
     pub resumes: Option<KeyId>,
+    /// Whether a change may wake a blocked move. The keys then return with a [hold](super::blocked_moves).
+    pub has_due_move: bool,
     transit: Transit,
 }
 
@@ -104,6 +106,7 @@ impl CheckOut {
             changes: Changes::default(),
             readers: HashMap::new(),
             resumes: None,
+            has_due_move: false,
             transit: Transit::default(),
         }
     }

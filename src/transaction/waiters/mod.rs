@@ -206,6 +206,11 @@ impl WaiterTable {
         self.queues.get(&name).is_some_and(wants)
     }
 
+    /// Returns whether the key's waiters are being served.
+    pub(crate) fn has_round(&self, name: KeyId) -> bool {
+        self.queues.get(&name).is_some_and(|queue| queue.round.is_some())
+    }
+
     /// Returns the keys with a waiter whose condition time alone can meet.
     pub(crate) fn timed_keys(&mut self) -> Vec<KeyId> {
         let is_timed = |queue: &Queue| queue.waiting.values().any(|waiting| waiting.want.is_timed());

@@ -6,6 +6,7 @@
 //! |---|---|---|
 //! | an HTTP request | connection ends | this file |
 //! | unknown command, wrong arity | ERR | this file |
+//! | a woken BLMOVE may be about to change its keys | waits | `transactions/due_moves.rs` |
 //! | subscriptions await their confirmation | waits, unless it subscribes too | this file |
 //! | not logged in | NOAUTH | `acl.rs` |
 //! | the user lacks a permission | NOPERM | `acl.rs` |
@@ -42,7 +43,7 @@
 //! Errors that are specific to a command are not admission. Those of queueing in MULTI, including OOM, start in
 //! `pipeline/route.rs`. Those of server commands, such as BUSY for PING and SAVE, are in `server/`.
 //!
-//! In the usual state a command pays three branches: one for its session, one for BARRIER and one for the [`Gates`].
+//! In the usual state a command pays four branches: for due moves, its session, BARRIER and the [`Gates`].
 
 pub(in crate::shard) mod acl;
 mod gates;
@@ -103,6 +104,11 @@ impl Shard {
             }
         };
         let request = &Request { id, command, args, known };
+        if self.env.shared.blocked_moves.period().is_some() | client.has_awaited_moves
+            && self.delay_for_due_moves(client, request)
+        {
+            return Step::Wait;
+        }
         if client.session.needs_acl_check() | client.subscribed | client.is_subscribing {
             if client.is_subscribing && !joins_unconfirmed(command) {
                 return Step::after_earlier_commands(client);
