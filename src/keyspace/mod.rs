@@ -20,6 +20,7 @@ mod changes;
 mod claims;
 mod compaction;
 mod compression;
+mod copies;
 mod directory;
 #[expect(unsafe_code)]
 mod entry;
@@ -52,6 +53,7 @@ pub use borrowed::Borrowed;
 pub use changes::{Change, ChangeKind, Changes, EventClass, EventDetails};
 pub use compaction::Compaction;
 pub use compression::{CompressionStep, Compressor, HotLimits};
+pub(crate) use copies::{CopyReader, KeyCopy};
 pub use entry::compressed::CompressionTotals;
 pub use entry::{EMBEDDED_BYTES, SHARED_BYTES, parse_canonical};
 pub(crate) use eviction::MAX_SAMPLING_ROUNDS;

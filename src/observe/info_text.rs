@@ -444,7 +444,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
              transactions_waited={},lock_waits={},locks={},watched_keys={},net_input_bytes={},net_output_bytes={},\
              snapshot_walked_segments={},snapshot_forced_keys={},snapshot_bytes={},\
              slot_moves={},keys_moved_in={},journal_batches={},journal_bytes={},cpu_usec={},\
-             sequenced_commands={},sequenced_keys={},bundles={},bundles_diverted={}\r\n",
+             sequenced_commands={},sequenced_keys={},bundles={},bundles_diverted={},deferred_reads={}\r\n",
             shard.slots,
             shard.keys,
             shard.expires,
@@ -483,6 +483,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
             counters.sequenced_keys,
             counters.bundles,
             counters.bundles_diverted,
+            counters.deferred_reads,
         );
     }
 }

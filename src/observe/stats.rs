@@ -123,6 +123,8 @@ counters! {
     bundle_parts_sent,
     /// The number of times that a client's sequenced commands had to wait for locks or a pause after all.
     bundles_diverted,
+    /// The number of sequenced reads that ran later, on a copy of their key.
+    deferred_reads,
     /// Transactions started by this shard's clients: multi-shard commands, MULTI blocks, and other commands that took
     /// key locks.
     transactions,

@@ -270,6 +270,11 @@ impl Output {
     pub(crate) fn withheld_bytes(&self) -> usize {
         self.withheld.as_ref().map_or(0, |withheld| withheld.bytes())
     }
+
+    /// Returns the size of the output that waits for no earlier reply.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.ready.len() + self.withheld_bytes() + self.sending_bytes
+    }
 }
 
 /// The state of a connection on its shard, excluding its input.

@@ -3,8 +3,6 @@
 /// The maximum number of replies that a connection may await from other shards. At the limit, parsing pauses until half
 /// of them have arrived.
 pub const MAX_PENDING_REPLIES: usize = 4096;
-/// The number of replies that a new connection may await, without and with `maxmemory`.
-pub(crate) const FIRST_WINDOWS: [usize; 2] = [32, 1];
 
 /// The maximum total size of a connection's commands in flight to other shards. At the limit, parsing pauses. The
 /// command that reaches the limit may exceed it.

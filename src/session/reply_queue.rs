@@ -86,6 +86,11 @@ impl Replies {
         (sequence.wrapping_sub(self.head) as usize) < self.slots.len()
     }
 
+    /// Returns whether all replies before the one with this sequence number have left the queue.
+    pub(crate) fn is_next(&self, sequence: u32) -> bool {
+        sequence == self.head
+    }
+
     /// Writes a push to be sent immediately after the queued reply `sequence`.
     pub(crate) fn insert_after(&mut self, sequence: u32, write: impl FnOnce(&mut Out)) {
         debug_assert!(self.contains(sequence), "the reply has already been released; write to the output");

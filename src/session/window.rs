@@ -1,5 +1,5 @@
 //! The number of replies that a client may await from other shards. Their size and their commands' time are unknown
-//! until they arrive, so the window starts small, and grows as far as the recent replies are small and quick.
+//! until they arrive, so the window follows the recent replies. Under `maxmemory` it starts at one reply.
 
 use super::limits::MAX_PENDING_REPLIES;
 

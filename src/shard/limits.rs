@@ -45,10 +45,15 @@ pub const BUNDLES_IN_FLIGHT: usize = 256;
 /// multi-shard command, and each command of a block, counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys.
 pub const SEQUENCED_KEYS_PER_CLIENT: usize = 2048;
 pub(crate) const SEQUENCED_COMMAND_WEIGHT: usize = 8;
-/// The keys that a command on one shard counts as if its arguments do not show its cost, as for HGETALL.
+/// The keys that a write on one shard counts as if its arguments do not show its cost, as for LREM.
 pub(crate) const COSTLY_COMMAND_WEIGHT: usize = 32;
 /// The keys that a command counts as if it may copy a string of any length for a running snapshot, as APPEND does.
 pub(crate) const STRING_COPY_WEIGHT: usize = 256;
+/// The replies that one client gets from each part of a bundle before its reads of large values may be deferred.
+pub(crate) const UNDEFERRED_REPLY_BYTES: usize = 32 * 1024;
+/// How long deferred reads wait for a client that reads nothing. Their copies keep old data alive, so the replies are
+/// then written, and fall under the limits on output.
+pub(crate) const DEFERRED_READ_WAIT_MS: u64 = 30_000;
 /// Maximum keys of a split command that an owner prefetches and runs in one step. They fit in the L1 cache.
 pub(crate) const FRAGMENT_KEYS: usize = 64;
 /// Number of times that a bundle is offered while its keys keep getting locked. Its commands then take locks.

@@ -12,7 +12,7 @@
 //! 4. `after_tasks` closes the log batch of any writes that tasks have made.
 //!
 //! Invariants
-//! - Replies are sent in command order. One connection's commands on one key take effect in the order sent.
+//! - Replies are sent in command order. A connection's commands take effect in the order sent (`pipeline/route.rs`).
 //! - A command that depends on all earlier ones (table flag BARRIER) starts only when they have been answered.
 //! - A tick never blocks. Messages that another shard cannot take yet stay in an outbox, and the clients that feed it
 //!   are not read.
@@ -227,6 +227,9 @@ impl Service for Shard {
     /// Ends the tick: finishes deferred work, closes the log batch, and sends replies and batches.
     fn end_tick(&mut self, io: &mut ShardIo) {
         self.run_bundles(io);
+        if self.has_deferred_reads() {
+            self.run_deferred_reads();
+        }
         self.continue_pipelines(io);
         if self.fairness.has_heavy_work(&self.batches) {
             self.run_heavy_work(io);
@@ -279,7 +282,7 @@ impl Service for Shard {
         }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
-        if self.clients.has_runnable() || self.fairness.has_queued() {
+        if self.clients.has_runnable() || self.fairness.has_queued() || self.is_deferred_read_due() {
             // A bundle that returns wakes this shard.
             let waits =
                 self.client_memory.tick.waits_for_bundles(self.env.now_ms, self.sequenced.expected_reply_bytes());

@@ -155,6 +155,26 @@ fn a_pipeline_that_is_written_before_any_reply_is_read_completes() {
     assert_nothing_was_evicted(&mut conn);
 }
 
+#[test]
+fn large_replies_after_small_ones_wait_for_their_client() {
+    const READS: usize = 600;
+    let (server, mut conn) = full_cache(&["--shards", "2"], 8 * MIB);
+    // The hashes `a` and `b` are on different shards.
+    let (mut client, large) = (with_small_buffer(server.conn()), page(1));
+    for key in ["a", "b"] {
+        conn.argv(&["HSET", key, "small", "v", "large", &large]);
+    }
+    let reads = |field: &str, count: usize| format!("HGET a {field}\r\nHGET b {field}\r\n").repeat(count / 2);
+    client.send_raw(reads("small", 4000).as_bytes()).unwrap();
+    assert!((0..4000).all(|_| client.read().unwrap().text() == "v"));
+    client.send_raw(reads("large", READS).as_bytes()).unwrap();
+    wait_until_quiet(&mut conn);
+    let waiting = info_number(&mut conn, "mem_clients_normal") as usize;
+    assert!(waiting < 16 * MIB, "{waiting} bytes wait");
+    assert!((0..READS).all(|_| client.read().unwrap().text() == large));
+    assert_nothing_was_evicted(&mut conn);
+}
+
 /// Writes `pairs` of SET and GET with values of 100 KB, without reading.
 fn write_pairs(server: &Server, key: &str, pairs: usize) -> Conn {
     let mut client = server.conn();

@@ -339,6 +339,7 @@ pub(super) const INFO_LINE_METRICS: &[InfoLineMetrics] = &[
             counter("sequenced_keys", "basalt_core_sequenced_keys_total"),
             counter("bundles", "basalt_core_bundles_total"),
             counter("bundles_diverted", "basalt_core_bundles_diverted_total"),
+            counter("deferred_reads", "basalt_core_deferred_reads_total"),
             counter("transactions", "basalt_core_transactions_total"),
             counter("transactions_refused", "basalt_core_transactions_refused_total"),
             counter("transactions_waited", "basalt_core_transactions_waited_total"),

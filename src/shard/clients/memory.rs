@@ -12,7 +12,6 @@ use crate::base::transit::Headroom;
 use crate::config::Config;
 use crate::pubsub::Registry;
 use crate::session::client::{Client, Connection, Input};
-use crate::session::limits::FIRST_WINDOWS;
 use crate::session::table::ClientTable;
 use crate::session::window::Window;
 use crate::shard::Env;
@@ -154,13 +153,13 @@ impl ClientMemory {
 
     /// Prepares a client that is new on this shard.
     pub(in crate::shard) fn admit(&self, client: &mut Client) {
-        client.output.replies.window = Window::of(FIRST_WINDOWS[usize::from(self.limits.maxmemory > 0)]);
+        client.output.replies.window = if self.limits.maxmemory > 0 { Window::of(1) } else { Window::default() };
     }
 
     /// Sizes a client's window for replies from other shards by the replies that have just arrived.
     #[inline]
     pub(super) fn adjust_window(&self, client: &mut Client) {
-        client.output.replies.window.adjust(self.turn_bytes());
+        client.output.replies.window.adjust(if self.limits.maxmemory > 0 { self.turn_bytes() } else { usize::MAX });
     }
 
     /// Returns whether a client has a charge or needs one.

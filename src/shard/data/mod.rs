@@ -199,6 +199,13 @@ impl Data {
         changes > 0
     }
 
+    /// Calls a read's handler on other keys than this shard's.
+    pub(super) fn read_from(&self, keys: KeyView<'_>, call: &Call, args: &Args<'_>, out: Writer<'_>) -> Outcome {
+        let mut ctx = Ctx::new(keys, out, self.max_bulk_bytes, &self.encodings);
+        (ctx.compression, ctx.dialect) = (self.compression, self.dialect);
+        (call.handler)(&mut ctx, args)
+    }
+
     /// Fails a command that touched keys it had not locked. The changes to those keys are already undone. The command's
     /// other changes are not propagated.
     #[cold]

@@ -68,12 +68,11 @@ pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &S
 /// Asks other shards to hold or resume a client's commands, depending on its unread output.
 #[cold]
 pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
-    let unread = client.output.ready.len() + client.output.withheld_bytes() + client.output.sending_bytes;
     // A client may be postponed between any two turns, and with little output that is not worth the notices.
     let is_stalled = client.paused_by.has(PauseReason::OUTPUT) && client.output_bytes() > OUTPUT_PER_TURN_BYTES;
     let held = if !is_stalled || client.output.replies.is_empty() {
         HeldBackOn::Nowhere
-    } else if unread > OUTPUT_PER_TURN_BYTES {
+    } else if client.output.unread_bytes() > OUTPUT_PER_TURN_BYTES {
         HeldBackOn::Everywhere
     } else {
         // The client's queued output cannot be sent until the oldest missing reply arrives, so the shard that owes that

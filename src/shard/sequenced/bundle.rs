@@ -3,6 +3,7 @@
 //! The sender fills a bundle and then shares it. From then on only its place and each part's [`Output`] change. An
 //! output is used by the part's owner and later by the sender, so its mutex is never contended.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +16,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
-use crate::keyspace::KeyHash;
+use crate::keyspace::{KeyCopy, KeyHash};
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Mark, Out, Overflow};
 use crate::runtime::{ExecutorId, SocketId};
@@ -72,6 +73,8 @@ pub(super) struct FragmentResult {
     pub count: u32,
     /// For a split command, whether data changed.
     pub changed: bool,
+    /// Whether the fragment is a read that has a copy of its key instead of a reply.
+    pub is_deferred: bool,
     pub result: CallResult,
     pub overflow: Overflow,
     pub hold: Hold,
@@ -84,6 +87,8 @@ pub(super) struct Output {
     /// The end of each piece in `replies`: a whole command's reply, or one key's value.
     pub ends: Vec<Mark>,
     pub results: Vec<FragmentResult>,
+    /// The keys of the deferred reads, in order.
+    pub copies: VecDeque<KeyCopy>,
     /// The owner's earlier writes that the log must show before the bundle.
     pub prelude: LogBatch,
     /// The fragments' writes. For a split command they are only the removals of expired keys.

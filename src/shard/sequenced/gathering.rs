@@ -88,7 +88,7 @@ impl Shard {
         let extra_weight = if copies_old_value && changes_string() {
             STRING_COPY_WEIGHT
         } else if copies_old_value || draft.has_costly_command() {
-            COSTLY_COMMAND_WEIGHT
+            if draft.traits().may_propagate() { COSTLY_COMMAND_WEIGHT } else { SEQUENCED_COMMAND_WEIGHT }
         } else {
             0
         };

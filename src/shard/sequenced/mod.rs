@@ -10,7 +10,7 @@
 //! | gather | `gathering.rs`, `draft.rs` | Cuts the tick's qualifying commands into fragments, in one [`Bundle`]. |
 //! | place | `placing.rs` | Offers the bundle to the owners, and gives it a place in the node's order (`order.rs`). |
 //! | run | `running.rs` | Each owner runs its fragments. The last one to finish returns the bundle. |
-//! | reply | `replies.rs` | Joins the fragments' results into replies and one log batch. |
+//! | reply | `replies.rs`, `deferred.rs` | Joins the fragments' results into replies and one log batch. |
 //!
 //! Invariants
 //! - A bundle takes effect at the moment when it gets its place. It is in every owner's inbox by then.
@@ -28,6 +28,7 @@
 //! keys, keys with blocked clients, and client-side caching, whose invalidations must all leave at one moment.
 
 mod bundle;
+mod deferred;
 mod draft;
 mod forecast;
 mod gathering;
@@ -63,6 +64,7 @@ pub(super) struct Sequenced {
     finished: Vec<Arc<Bundle>>,
     spare: Vec<Bundle>,
     joiner: replies::Joiner,
+    deferred: deferred::DeferredReads,
     /// Simulates a key that another thread locks just as a bundle is offered.
     #[cfg(test)]
     pub loses_next_offer: bool,
@@ -88,6 +90,7 @@ impl Sequenced {
     pub(super) fn trim(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
         self.draft = Default::default();
+        self.deferred.trim();
     }
 
     fn new_bundle(&mut self) -> Bundle {

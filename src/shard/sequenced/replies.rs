@@ -1,16 +1,18 @@
 //! Joins the results of a finished bundle into its clients' replies and its log batch.
 
 use std::mem::{replace, take};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::Bundle;
-use super::bundle::{FragmentResult, Output, Unit, UnitKind};
+use super::bundle::{FragmentResult, Output, Part, Unit, UnitKind};
+use super::deferred::DeferredRead;
 use crate::commands::Error;
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
 use crate::observe::stats::CallResult;
 use crate::resp::{Mark, Out, Overflow, Writer};
-use crate::session::batch::Response;
+use crate::session::batch::{Request, Response};
 use crate::session::client::Client;
 use crate::shard::limits::{LONG_SLICE_NS, SLICE_NS};
 use crate::shard::transactions::multi::execabort_error_for;
@@ -30,29 +32,67 @@ struct Reader {
 
 impl Reader {
     #[inline]
-    fn copy_piece(&mut self, out: &mut Out) {
+    fn next_piece(&mut self) -> Range<Mark> {
         let end = self.output.ends[self.piece];
         self.piece += 1;
-        let start = replace(&mut self.reply_start, end);
-        if out.try_reserve(end.bytes - start.bytes) {
-            out.append_range(&self.output.replies, start..end);
+        replace(&mut self.reply_start, end)..end
+    }
+
+    #[inline]
+    fn copy(&self, piece: Range<Mark>, out: &mut Out) {
+        if out.try_reserve(piece.end.bytes - piece.start.bytes) {
+            out.append_range(&self.output.replies, piece);
         }
     }
 
-    /// Adds the next fragment's result to that of its command, and its writes to `log`.
     #[inline]
-    fn add_result(&mut self, sum: &mut FragmentResult, log: &mut LogBlock) {
-        let next = &self.output.results[self.fragment];
+    fn copy_piece(&mut self, out: &mut Out) {
+        let piece = self.next_piece();
+        self.copy(piece, out);
+    }
+
+    /// Returns the next fragment's result, and adds its writes to `log`.
+    #[inline]
+    fn next_result(&mut self, log: &mut LogBlock) -> FragmentResult {
+        let next = self.output.results[self.fragment];
         self.fragment += 1;
-        sum.nanoseconds += next.nanoseconds;
-        sum.count += next.count;
-        sum.changed |= next.changed;
-        sum.overflow |= next.overflow;
-        sum.hold |= next.hold;
-        sum.result = next.result;
         if next.log_end != self.log_start {
             log.extend_range(&self.output.log, replace(&mut self.log_start, next.log_end)..next.log_end);
         }
+        next
+    }
+
+    /// Returns the result of the next command, whose keys are all in this part, and adds its writes to `log`.
+    #[inline]
+    fn whole_result(&mut self, part: &Part, log: &mut LogBlock) -> FragmentResult {
+        self.key = part.fragments[self.fragment].keys_end;
+        self.next_result(log)
+    }
+}
+
+impl FragmentResult {
+    /// Adds the result of another fragment of the same command.
+    #[inline]
+    fn add(&mut self, next: FragmentResult) {
+        self.nanoseconds += next.nanoseconds;
+        self.count += next.count;
+        self.changed |= next.changed;
+        self.overflow |= next.overflow;
+        self.hold |= next.hold;
+    }
+
+    #[inline]
+    fn response(&self) -> Response {
+        let FragmentResult { nanoseconds, result, overflow, hold, .. } = *self;
+        Response { nanoseconds, result, overflow, hold, ..Response::default() }
+    }
+
+    /// Returns the response of a command whose reply follows the first `bytes_before` bytes of `out`.
+    #[inline]
+    fn response_in(&self, out: &Out, bytes_before: usize) -> Response {
+        let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
+        let overflow = if out.is_incomplete() { Overflow::Headroom } else { self.overflow };
+        Response { reply_bytes, overflow, ..self.response() }
     }
 }
 
@@ -79,10 +119,8 @@ impl Joiner {
         }
         for command in unit.commands.clone() {
             let before = out.len();
-            let FragmentResult { nanoseconds, result, overflow, hold, .. } = self.join_command(bundle, command, out);
-            let reply_bytes = u32::try_from(out.len() - before).unwrap_or(u32::MAX);
-            let overflow = if out.is_incomplete() { Overflow::Headroom } else { overflow };
-            self.responses.push(Response { nanoseconds, reply_bytes, result, overflow, hold, ..Response::default() });
+            let result = self.join_command(bundle, command, out);
+            self.responses.push(result.response_in(out, before));
         }
     }
 
@@ -92,13 +130,9 @@ impl Joiner {
         let owners = bundle.owners[cut.owners.clone()].iter().map(|owner| usize::from(*owner));
         let mut sum = FragmentResult::default();
         let Some(split) = cut.split else {
-            for owner in owners {
-                let reader = &mut self.readers[owner];
-                reader.copy_piece(out);
-                reader.key = bundle.parts[owner].fragments[reader.fragment].keys_end;
-                reader.add_result(&mut sum, &mut self.log);
-            }
-            return sum;
+            let owner = usize::from(bundle.owners[cut.owners.start]);
+            self.readers[owner].copy_piece(out);
+            return self.readers[owner].whole_result(&bundle.parts[owner], &mut self.log);
         };
         let args = bundle.batch().args(request);
         split.begin_reply(&mut Writer::new(out, request.origin.proto), &args);
@@ -109,7 +143,7 @@ impl Joiner {
             }
             reader.key += 1;
             if reader.key == bundle.parts[owner].fragments[reader.fragment].keys_end {
-                reader.add_result(&mut sum, &mut self.log);
+                sum.add(reader.next_result(&mut self.log));
             }
         }
         split.end_reply(&mut Writer::new(out, request.origin.proto), sum.count as usize);
@@ -166,19 +200,16 @@ impl Shard {
     }
 
     /// Answers consecutive units of one client, and appends their writes to `log`.
-    fn answer_units(&mut self, bundle: &Bundle, units: &[Unit], joiner: &mut Joiner, log: &mut LogBatch) {
+    fn answer_units(&mut self, bundle: &Arc<Bundle>, units: &[Unit], joiner: &mut Joiner, log: &mut LogBatch) {
         let mut connection = self.clients.remove(units[0].socket);
+        if let Some(connection) = &mut connection {
+            self.clients.ensure_output_buffer(&mut connection.client);
+        }
         for unit in units {
-            match &mut connection {
-                Some(connection) => self.answer_unit(&mut connection.client, bundle, unit, joiner),
-                None => joiner.join_unit(bundle, unit, &mut Out::default()),
-            }
-            for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
-                self.metrics.record(request.command, response);
-            }
-            if unit.kind == UnitKind::Block {
-                let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
-                self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
+            let client = connection.as_mut().map(|connection| &mut connection.client);
+            match unit.kind {
+                UnitKind::Single => self.answer_single(client, bundle, unit, joiner),
+                UnitKind::Split | UnitKind::Block => self.answer_multi_shard(client, bundle, unit, joiner),
             }
             if bundle.is_logged {
                 log.append_block(&joiner.log);
@@ -195,31 +226,69 @@ impl Shard {
     }
 
     #[inline]
-    fn answer_unit(&mut self, client: &mut Client, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
-        self.clients.ensure_output_buffer(client);
-        let output = &mut client.output;
-        let is_wanted =
-            output.replies.answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out));
-        for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
-            if is_wanted {
-                client.output.overflow |= response.overflow;
-            }
-            if unit.kind == UnitKind::Single {
-                let yields = joiner.has_light_clients && request.origin.heavy;
-                client
-                    .output
-                    .replies
-                    .window
-                    .note_time(response.nanoseconds, if yields { SLICE_NS } else { LONG_SLICE_NS });
-            }
-            client.output.hold |= response.hold;
-            client.traffic.usage.add(response.nanoseconds);
-            if self.metrics.charge_and_should_observe(response.nanoseconds) {
-                let (args, bytes) = (bundle.batch().args(request), response.reply_bytes as usize);
-                self.metrics.observe(&self.env, client, request.command, &args, response.nanoseconds, bytes);
-            }
-            self.replication.applier.note_result(client, request.command, response.result);
+    fn answer_single(&mut self, client: Option<&mut Client>, bundle: &Arc<Bundle>, unit: &Unit, joiner: &mut Joiner) {
+        let command = unit.commands.start;
+        let owner = usize::from(bundle.owners[bundle.cuts[command].owners.start]);
+        let (reader, request) = (&mut joiner.readers[owner], &bundle.batch().requests[command]);
+        let piece = reader.next_piece();
+        let result = reader.whole_result(&bundle.parts[owner], &mut joiner.log);
+        if let Some(copy) = result.is_deferred.then(|| reader.output.copies.pop_front()).flatten() {
+            let read = DeferredRead { command, sequence: unit.sequence, copy, hold: result.hold };
+            return self.sequenced.deferred.push(unit.socket, bundle, read);
         }
+        let mut response = result.response();
+        self.metrics.record(request.command, &response);
+        let Some(client) = client else { return };
+        let output = &mut client.output;
+        let write = |out: &mut Out| {
+            let before = out.len();
+            reader.copy(piece, out);
+            response = result.response_in(out, before);
+        };
+        if output.replies.answer_with(unit.sequence, &mut output.ready, write) {
+            output.overflow |= response.overflow;
+        }
+        let yields = joiner.has_light_clients && request.origin.heavy;
+        output.replies.window.note_time(response.nanoseconds, if yields { SLICE_NS } else { LONG_SLICE_NS });
+        self.charge_client(client, bundle, request, &response);
+    }
+
+    fn answer_multi_shard(&mut self, client: Option<&mut Client>, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
+        if let Some(client) = client {
+            let output = &mut client.output;
+            if output.replies.answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out)) {
+                joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);
+            }
+            for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
+                self.charge_client(client, bundle, request, response);
+            }
+        } else {
+            joiner.join_unit(bundle, unit, &mut Out::default());
+        }
+        for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
+            self.metrics.record(request.command, response);
+        }
+        if unit.kind == UnitKind::Block {
+            let nanoseconds = joiner.responses.iter().map(|response| response.nanoseconds).sum();
+            self.metrics.stats.record_call(self.dispatch.exec_id.index(), nanoseconds, CallResult::Ok);
+        }
+    }
+
+    #[inline]
+    pub(super) fn charge_client(
+        &mut self,
+        client: &mut Client,
+        bundle: &Bundle,
+        request: &Request,
+        response: &Response,
+    ) {
+        client.output.hold |= response.hold;
+        client.traffic.usage.add(response.nanoseconds);
+        if self.metrics.charge_and_should_observe(response.nanoseconds) {
+            let (args, bytes) = (bundle.batch().args(request), response.reply_bytes as usize);
+            self.metrics.observe(&self.env, client, request.command, &args, response.nanoseconds, bytes);
+        }
+        self.replication.applier.note_result(client, request.command, response.result);
     }
 
     /// Answers a unit that will not run.

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::Bundle;
 use super::bundle::{Fragment, FragmentResult, Output, Part, UnitKind};
+use super::deferred::Budget;
 use super::omission::Rule;
 use super::order::{Incoming, Place};
 use crate::commands::split::{Combine, Split};
@@ -80,6 +81,7 @@ impl Shard {
     fn run_fragments(&mut self, io: &mut ShardIo, bundle: &Bundle, part: &Part, output: &mut Output) {
         let max_reply_bytes = self.dispatch.max_reply_bytes;
         let (mut prefetched, mut unit, mut unit_start) = (0, u32::MAX, 0);
+        let (mut budget, turn_bytes) = (Budget::default(), self.client_memory.turn_bytes());
         self.metrics.begin_command();
         for (fragment, keys) in part.fragments() {
             let request = &bundle.batch().requests[fragment.command as usize];
@@ -97,7 +99,15 @@ impl Shard {
             let args = bundle.batch().args(request);
             let result = if fragment.kind == UnitKind::Single {
                 self.metrics.stats.counters.remote_commands_executed += u64::from(bundle.sender != self.env.id);
-                let result = self.run_whole(&Call { hash: Some(part.hashes[keys.start]), ..call }, &args, output);
+                let call = Call { hash: Some(part.hashes[keys.start]), ..call };
+                let result = if budget.is_spent_by(request.origin.socket, output.replies.buf.len(), turn_bytes)
+                    && let Some(result) = self.defer_read(&call, &args, output)
+                {
+                    result
+                } else {
+                    self.run_whole(&call, &args, output)
+                };
+                budget.charge(result.nanoseconds);
                 if bundle.is_logged {
                     // These entries already have any MULTI that they need, so they count as one command.
                     output.log.enter(1, |batch| self.data.move_log_to(batch));
@@ -149,7 +159,7 @@ impl Shard {
 
     /// Runs a command whose keys are all on this shard.
     #[inline]
-    fn run_whole(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> FragmentResult {
+    pub(super) fn run_whole(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> FragmentResult {
         let response = self.run_handler(call, args, &mut output.replies);
         output.ends.push(response.end);
         FragmentResult {

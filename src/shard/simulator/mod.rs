@@ -6,6 +6,7 @@
 
 mod backpressure;
 mod blocked_moves;
+mod deferred_reads;
 mod dormancy;
 mod fairness;
 mod history;

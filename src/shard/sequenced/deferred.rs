@@ -1,0 +1,202 @@
+//! Deferred reads, which bound the memory and time of a bundle.
+//!
+//! An owner cannot make a placed bundle wait, and a pipeline's replies may be far larger than expected. So once a client
+//! has used its [`Budget`], the owner returns a copy-on-write copy of each large value that the client reads. The
+//! client's shard runs the command on that copy when the client has room for the reply.
+//!
+//! Invariants
+//! - The owner admits a deferred read and records the access. The copy and the bundle's time decide the reply.
+//! - A deferred read holds no lock. It counts as in flight, so `SEQUENCED_KEYS_PER_CLIENT` bounds their number.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::Bundle;
+use super::bundle::{FragmentResult, Output};
+use crate::commands::{Flags, Group};
+use crate::keyspace::{CopyReader, KeyCopy};
+use crate::observe::stats::CallResult;
+use crate::resp::{Args, Overflow, Writer};
+use crate::runtime::SocketId;
+use crate::session::batch::Response;
+use crate::session::client::{Client, PauseReason};
+use crate::session::hold::Hold;
+use crate::shard::Shard;
+use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEFERRED_REPLY_BYTES};
+use crate::shard::pipeline::call::{Call, Route};
+
+/// The reply bytes and the time that one part has used, in all and before its current client.
+#[derive(Default)]
+pub(super) struct Budget {
+    client: Option<SocketId>,
+    nanoseconds: u64,
+    nanoseconds_before: u64,
+    bytes_before: usize,
+}
+
+impl Budget {
+    /// Returns whether the part, which has `bytes` of replies, has passed a limit to which `client` has contributed.
+    #[inline]
+    pub(super) fn is_spent_by(&mut self, client: SocketId, bytes: usize, max_bytes: usize) -> bool {
+        if self.client != Some(client) {
+            (self.client, self.nanoseconds_before, self.bytes_before) = (Some(client), self.nanoseconds, bytes);
+        }
+        bytes > max_bytes && bytes - self.bytes_before > UNDEFERRED_REPLY_BYTES
+            || self.nanoseconds > LONG_SLICE_NS && self.nanoseconds - self.nanoseconds_before > SLICE_NS
+    }
+
+    #[inline]
+    pub(super) fn charge(&mut self, nanoseconds: u64) {
+        self.nanoseconds += nanoseconds;
+    }
+}
+
+pub(super) struct DeferredRead {
+    /// The index of the read's request in its bundle.
+    pub command: usize,
+    pub sequence: u32,
+    pub copy: KeyCopy,
+    pub hold: Hold,
+}
+
+/// One client's deferred reads from one bundle, in order. There is at least one.
+struct Queue {
+    socket: SocketId,
+    bundle: Arc<Bundle>,
+    reads: VecDeque<DeferredRead>,
+}
+
+/// The deferred reads of this shard's clients.
+#[derive(Default)]
+pub(super) struct DeferredReads {
+    queues: VecDeque<Queue>,
+    reader: Option<CopyReader>,
+}
+
+impl DeferredReads {
+    pub(super) fn push(&mut self, socket: SocketId, bundle: &Arc<Bundle>, read: DeferredRead) {
+        match self.queues.back_mut() {
+            Some(queue) if queue.socket == socket && Arc::ptr_eq(&queue.bundle, bundle) => queue.reads.push_back(read),
+            _ => self.queues.push_back(Queue { socket, bundle: bundle.clone(), reads: [read].into() }),
+        }
+    }
+
+    pub(super) fn trim(&mut self) {
+        self.reader = None;
+    }
+}
+
+impl Shard {
+    /// Copies the key of a read instead of running it. Returns `None` if the command or its value does not qualify.
+    #[cold]
+    pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<FragmentResult> {
+        let command = self.env.commands.get(call.id);
+        let reads_value = command.flags.has(Flags::READONLY)
+            && (command.group != Group::Generic || command.name == "dump")
+            && matches!(self.dispatch.route(call.id), Route::One(1));
+        // An import source sees expired keys.
+        let hash = call.hash.filter(|_| reads_value && !self.gates.import_mode)?;
+        let copy = self.data.keyspace_mut().copy_if_large(call.database, hash, args.get(1), command.name == "get")?;
+        let access = Call {
+            handler: |ctx, args| {
+                ctx.keys.touch(args.get(1));
+                Ok(())
+            },
+            ..*call
+        };
+        let result = self.run_whole(&access, args, output);
+        let is_deferred = result.result == CallResult::Ok;
+        output.copies.extend(is_deferred.then_some(copy));
+        Some(FragmentResult { is_deferred, ..result })
+    }
+
+    #[inline]
+    pub(in crate::shard) fn has_deferred_reads(&self) -> bool {
+        !self.sequenced.deferred.queues.is_empty()
+    }
+
+    /// Returns whether a deferred read can run, or has lost its client.
+    pub(in crate::shard) fn is_deferred_read_due(&self) -> bool {
+        let is_due = |queue: &Queue| self.clients.get(queue.socket).is_none_or(|client| self.is_due(client, queue));
+        self.sequenced.deferred.queues.iter().any(is_due)
+    }
+
+    fn is_due(&self, client: &Client, queue: &Queue) -> bool {
+        let output = &client.output;
+        // Replies that wait for this one may be what postpones the client, so they do not count.
+        let is_behind = client.paused_by.has(PauseReason::OUTPUT)
+            && output.unread_bytes() > self.client_memory.turn_bytes()
+            && self.env.now_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
+        !is_behind && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
+    }
+
+    /// Runs deferred reads for one time slice. Their clients take turns.
+    #[cold]
+    pub(in crate::shard) fn run_deferred_reads(&mut self) {
+        self.metrics.begin_command();
+        let slice_end = self.fairness.slice_end(&self.metrics);
+        for _ in 0..self.sequenced.deferred.queues.len() {
+            let Some(mut queue) = self.sequenced.deferred.queues.pop_front() else { break };
+            let has_client = self.with_connection(queue.socket, |shard, connection| {
+                shard.run_queue(&mut connection.client, &mut queue, slice_end);
+            });
+            if has_client.is_some() && !queue.reads.is_empty() {
+                self.sequenced.deferred.queues.push_back(queue);
+            }
+            if self.metrics.command_began() > slice_end || self.client_memory.tick.is_reached() {
+                break;
+            }
+        }
+    }
+
+    fn run_queue(&mut self, client: &mut Client, queue: &mut Queue, slice_end: u64) {
+        let mut bytes = 0;
+        while bytes <= self.client_memory.turn_bytes()
+            && self.metrics.command_began() <= slice_end
+            && !self.client_memory.tick.is_resting()
+            && self.is_due(client, queue)
+            && let Some(read) = queue.reads.pop_front()
+        {
+            let request = &queue.bundle.batch().requests[read.command];
+            let response = self.run_deferred_read(client, &queue.bundle, read);
+            self.metrics.record(request.command, &response);
+            self.charge_client(client, &queue.bundle, request, &response);
+            client.output.replies.window.note_time(response.nanoseconds, LONG_SLICE_NS);
+            self.clients.on_remote_reply(&self.env.commands, client);
+            bytes += response.reply_bytes as usize;
+        }
+        self.client_memory.tick.note_output(bytes);
+        self.client_memory.note_replies(bytes, self.env.now_ms);
+    }
+
+    fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: DeferredRead) -> Response {
+        let request = &bundle.batch().requests[read.command];
+        let Some(call) = Call::of_request(&self.env.commands, request, false) else {
+            unreachable!("only data commands are sequenced");
+        };
+        let reader = self.sequenced.deferred.reader.get_or_insert_with(|| self.data.keyspace_mut().new_copy_reader());
+        let mut response = Response { hold: read.hold, ..Response::default() };
+        self.clients.ensure_output_buffer(client);
+        let is_wanted = client.output.replies.answer_with(read.sequence, &mut client.output.ready, |out| {
+            let (start, bytes_before) = (out.end(), out.len());
+            let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
+            let outcome = reader.read(read.copy, bundle.now_ms, |keys| {
+                let out = Writer::new(out, call.proto).with_limit(max_bytes);
+                self.data.read_from(keys, &call, &bundle.batch().args(request), out)
+            });
+            if let Err(error) = outcome {
+                out.truncate(start);
+                Writer::new(out, call.proto).error(error.message());
+                self.metrics.stats.record_error(error.message());
+                response.result = CallResult::Failed;
+            }
+            response.reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
+            response.overflow = Overflow::of(out.len(), max_bytes);
+        });
+        if is_wanted {
+            client.output.overflow |= response.overflow;
+        }
+        self.metrics.stats.counters.deferred_reads += 1;
+        Response { nanoseconds: self.metrics.lap(), ..response }
+    }
+}
