@@ -104,7 +104,7 @@ pub(crate) fn check_address_is_free(
             {
                 check_no_foreign_listener(address, held, error)
             }
-            probed => probed,
+            probed => probed.map(drop),
         };
         match probed {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < deadline => {
@@ -153,14 +153,15 @@ fn parse_proc_net_listener(line: &str) -> Option<(SocketAddr, u64)> {
     is_listener.then_some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
 }
 
-fn try_exclusive_bind(address: SocketAddr) -> io::Result<()> {
+/// Binds a socket, which fails if another listens there. It does not listen, since closing it would reset early clients.
+fn try_exclusive_bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
-    socket.listen(1)
+    Ok(socket)
 }
 
 /// Returns whether a process listens at `path`, even if it is too busy to accept.
@@ -231,6 +232,11 @@ mod tests {
         drop(busy);
         drop(listen_unix(&path, 0, None, 1).unwrap());
         std::fs::remove_file(&path).unwrap();
+    }
+
+    #[test]
+    fn the_check_of_an_address_accepts_no_client() {
+        assert!(!try_exclusive_bind("127.0.0.1:0".parse().unwrap()).unwrap().is_listener().unwrap());
     }
 
     #[test]
