@@ -105,7 +105,7 @@ pub(crate) fn threads(pid: u32) -> usize {
     tasks(pid).count()
 }
 
-fn tasks(pid: u32) -> impl Iterator<Item = String> {
+pub(crate) fn tasks(pid: u32) -> impl Iterator<Item = String> {
     let entries = fs::read_dir(format!("/proc/{pid}/task")).ok();
     entries.into_iter().flatten().flatten().map(|entry| entry.path().to_string_lossy().into_owned())
 }

@@ -339,9 +339,18 @@ impl Server {
             {
                 return;
             }
-            assert!(start.elapsed() < WAIT_TIMEOUT, "the server does not answer\n{}", self.log());
+            assert!(start.elapsed() < WAIT_TIMEOUT, "the server does not answer\n{}\n{}", self.waits(), self.log());
             std::thread::sleep(Duration::from_millis(2));
         }
+    }
+
+    /// Describes where each thread waits in the kernel, and how long it has run and waited for a CPU.
+    fn waits(&self) -> String {
+        let describe = |task: String| {
+            ["comm", "wchan", "schedstat"]
+                .map(|file| std::fs::read_to_string(format!("{task}/{file}")).unwrap_or_default())
+        };
+        format!("{:?}", super::proc::tasks(self.pid()).map(describe).collect::<Vec<_>>())
     }
 
     fn poll_end(&mut self) -> Option<ExitStatus> {

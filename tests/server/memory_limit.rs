@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::common::conn::{Conn, encode};
@@ -195,10 +196,16 @@ fn large_replies_that_do_not_fit_side_by_side_are_built_one_after_another() {
     let request = encode(&[&["MGET"][..], &["k"; 200]].concat());
     server.signal(libc::SIGSTOP);
     clients.iter_mut().for_each(|client| client.send_raw(&request).unwrap());
+    // A reader whose thread has yet to start is a client that does not read, and may be closed.
+    let started = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for client in &mut clients {
-            scope.spawn(move || assert_eq!(client.read().unwrap().items().len(), 200));
+            scope.spawn(move || {
+                started.fetch_add(1, Ordering::Relaxed);
+                assert_eq!(client.read().unwrap().items().len(), 200);
+            });
         }
+        wait_until("all readers run", || started.load(Ordering::Relaxed) == 80);
         server.signal(libc::SIGCONT);
     });
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
