@@ -16,11 +16,11 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 from harness.ceilings import serial
-from harness.comparisons import always, defaults, latency, loads, shards
-from harness.programs import CPUS, Placement, divide_cpus, find_peers, parse_build, run_script
+from harness.comparisons import always, crossing, defaults, latency, loads, shards
+from harness.programs import CPUS, Placement, Program, divide_cpus, find_peers, parse_build, run_script
 from harness.turns import Bench, Options
 
-SCENARIOS = {scenario.__name__: scenario for scenario in (shards, loads, always, defaults, latency, serial)}
+SCENARIOS = {scenario.__name__: scenario for scenario in (shards, loads, crossing, always, defaults, latency, serial)}
 # From this many CPUs on, the load gets half of them.
 LARGE_MACHINE_CPUS = 8
 LOAD_CPUS = len(CPUS) // 2 if len(CPUS) >= LARGE_MACHINE_CPUS else 0
@@ -81,12 +81,15 @@ def default_shard_counts(placement: Placement) -> list[int]:
     return sorted({cpus, *(2**power for power in range(cpus.bit_length()))})
 
 
+def parse_builds(arguments: argparse.Namespace) -> list[Program]:
+    others = [parse_build(f"Basalt #{number}", text) for number, text in enumerate(arguments.also, 2)]
+    return [parse_build("Basalt", arguments.build), *others]
+
+
 def choose_options(arguments: argparse.Namespace) -> Options:
     placement = divide_cpus(LOAD_CPUS if arguments.load_cpus is None else arguments.load_cpus)
-    builds = [parse_build("Basalt", arguments.build)]
-    builds += [parse_build(f"Basalt #{number}", text) for number, text in enumerate(arguments.also, 2)]
     return Options(
-        builds=builds,
+        builds=parse_builds(arguments),
         peers=find_peers(),
         placement=placement,
         shard_counts=arguments.shards or default_shard_counts(placement),
@@ -105,7 +108,7 @@ def print_conditions(options: Options) -> None:
     load = "shared with the load" if placement.is_shared else f"and {len(placement.load)} for the load"
     print(f"- Linux {platform.release()}; CPUs: {len(placement.servers)} for the servers, {load}")
     print(f"- Medians of {options.rounds} rounds. CPU times and counts are per request.")
-    print("- A plain ratio is to the better of Redis and Valkey.\n", flush=True)
+    print("- A plain ratio is to the better of Redis and Valkey.\n" if options.peers else "", flush=True)
 
 
 def main() -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from .loads import EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, REPLICATED_SET, SYNCED_SET, Load
+from .loads import CROSSING_LOADS, EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, REPLICATED_SET, SYNCED_SET, Load
 from .programs import Kind
 from .servers import Setup
 from .tables import Row, print_table
@@ -62,6 +62,12 @@ def loads(bench: Bench) -> None:
         compare(bench, load, setups + peers(bench.options, Kind.POGOCACHE))
     replicated = [replace(setup, has_replica=True) for setup in setups]
     compare(bench, REPLICATED_SET, replicated)
+
+
+def crossing(bench: Bench) -> None:
+    """CPU time per request of scripts and COPY, whose keys can be on different shards"""
+    for load in CROSSING_LOADS:
+        compare(bench, load, builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY))
 
 
 def always(bench: Bench) -> None:

@@ -6,7 +6,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -70,7 +70,8 @@ class Connection:
 
 
 def encode(*words: object) -> bytes:
-    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in map(str, words))).encode()
+    encoded = (word if isinstance(word, bytes) else str(word).encode() for word in words)
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in encoded)
 
 
 @cache
@@ -176,6 +177,13 @@ class Server:
                 counters.update({f"shard_{key}": int(count) for key, count in re.findall(r"(\w+)=(\d+)", value)})
         return counters
 
+    def check_no_errors(self, requests: str, generator_log: str = "") -> None:
+        """Fails if the server has sent an error reply. INFO has only the error's code, but memtier logs its text."""
+        if self.counters()["total_error_replies"]:
+            logged = re.search(r"error response: -(.{1,60})", generator_log)
+            codes = ", ".join(name.removeprefix("errorstat_") for name in self.connection.info("errorstats"))
+            raise BenchError(f"{self.setup.name} answers {requests} with errors: {logged[1] if logged else codes}")
+
     def usage(self) -> Usage:
         threads = {}
         for task in (self.proc / "task").iterdir():
@@ -238,16 +246,16 @@ def start_empty(setup: Setup, cpus: Sequence[int], *options: str, port: int = 0,
         log = stack.enter_context(log_path.open("wb")).fileno()
         process = stack.enter_context(running([*setup.command(port, folder), *options], cpus, stdout=log, stderr=log))
 
-        def is_listening() -> bool:
+        def answers() -> bool:
             if process.poll() is not None:
                 raise BenchError(f"{setup.name} has ended. Its log:\n{log_path.read_text()}")
-            Connection(port, setup.host).close()
-            return True
+            # A server that tests whether its port is free resets the connections that arrive during the test.
+            with closing(Connection(port, setup.host)) as connection:
+                return connection.ask("PING") == ["PONG"]
 
-        until(f"{setup.name} listens", is_listening)
+        until(f"{setup.name} answers", answers)
         server = Server(setup, process.pid, port)
         stack.callback(server.connection.close)
-        until(f"{setup.name} answers", lambda: server.connection.ask("PING") == ["PONG"])
         yield server
 
 

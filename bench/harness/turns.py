@@ -114,6 +114,8 @@ class LoadedServer:
         usage, *replica = (node.usage().since(then) for node, then in zip(self.nodes, before, strict=True))
         counted = self.server.counters() - counters_before
         counted.subtract({"cmdstat_get": len(probes), "keyspace_hits": len(probes)})
+        if counted["total_error_replies"]:
+            self.server.check_no_errors(self.load.title, self.errors())
         requests = self.load.requests(self.server.setup.program.kind, counted)
         self.load.check(self.server.setup.name, requests, counted)
         return Turn(requests, elapsed, counted, usage, replica[0] if replica else None, probes)
@@ -186,7 +188,7 @@ class Bench:
                 subscriber.ask("SUBSCRIBE", CHANNEL)
                 subscriber.socket.setblocking(True)
                 stack.enter_context(running(["cat"], cpus, stdin=subscriber.socket.fileno()))
-            log = stack.enter_context(tempfile.TemporaryFile("w+"))
+            log = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
 
             def errors() -> str:
                 log.seek(0)
