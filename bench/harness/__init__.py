@@ -1,1 +1,1 @@
-"""The parts of bench/scaling.py and bench/cache.py. bench/README.md has the method."""
+"""The parts of the scripts in bench/. bench/README.md has the method."""
