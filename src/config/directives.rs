@@ -155,8 +155,8 @@ directives! {
     /// for tests.
     shards_balance: Balance = ("shards-balance", [], Kind::Choice(Balance::NAMES), "yes", Runtime, Threads),
     /// Key prefixes that keep their keys on one shard, as a `{tag}` does, which makes scripts and transactions on them
-    /// cheaper. The default covers BullMQ, Bull, Dramatiq and rq. Ignored with `cluster-enabled` or `core-endpoints`.
-    shards_implicit_tags: Vec<String> = ("shards-implicit-tags", [], Kind::KeyPrefixes, "bull:*: dramatiq: rq:", Start, Threads),
+    /// cheaper. The default covers common job queue libraries. Ignored with `cluster-enabled` or `core-endpoints`.
+    shards_implicit_tags: Vec<String> = ("shards-implicit-tags", [], Kind::KeyPrefixes, "bull:*: dramatiq: rq: celery%06 unacked_", Start, Threads),
     /// While several shards are active and no CPU is idle, shards check for work at an interval instead of being woken,
     /// which saves CPU time. This is the longest interval, in microseconds. 0 means that shards are always woken.
     shards_max_poll_interval: u32 = ("shards-max-poll-interval", [], Kind::Number { min: 0, max: 10_000 }, "1500", Runtime, Threads),

@@ -414,9 +414,8 @@ fn read_addresses(words: &[String]) -> Result<Setting, Reason> {
 
 fn read_key_prefixes(words: &[String]) -> Result<Setting, Reason> {
     let patterns = if is_empty_value(words) { &[] } else { words };
-    for pattern in patterns {
-        ImplicitTags::check(pattern).map_err(|reason| format!("pattern {} {reason}", quote(&decode(pattern))))?;
-    }
+    ImplicitTags::check(patterns)
+        .map_err(|(pattern, reason)| format!("pattern {} {reason}", quote(&decode(pattern))))?;
     Ok(Setting::Words(patterns.to_vec()))
 }
 

@@ -1,5 +1,8 @@
 //! Implicit tags (`shards-implicit-tags`): key prefixes that place their keys in one slot, as a `{tag}` does.
 //!
+//! The tag is the prefix without the separators at its end. A key that consists of the bare name, such as `dramatiq` for
+//! the pattern `dramatiq:`, therefore hashes to the same slot.
+//!
 //! Invariants
 //! - A node installs its patterns before it has a key, and they never change. A process that runs no node has none.
 //! - A node that shows slots to clients for routing has no patterns.
@@ -9,41 +12,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{SLOTS, SlotSet, hashed_part, slot_of_part};
 
+/// Bounds the time to locate a key, which may be compared with each pattern.
+const MAX_PATTERNS: usize = 64;
 const START_BYTES: usize = (1 << u16::BITS) / 8;
 const USED_WORDS: usize = SLOTS as usize / 64;
 
 static INSTALLED: OnceLock<ImplicitTags> = OnceLock::new();
 
-/// A list of prefix patterns, in which `*` stands for the text between two colons. The first match counts.
+/// A list of prefix patterns, in which `*` stands for the text between two colons, and `%XX` for a byte.
+/// The first match counts.
 pub(crate) struct ImplicitTags {
     /// A bitmap of the patterns' first two bytes. It rules out most keys with one lookup.
     starts: [u8; START_BYTES],
-    patterns: Vec<String>,
+    patterns: Vec<Vec<u8>>,
     /// A bitmap of the slots that matching keys have had.
     used: [AtomicU64; USED_WORDS],
 }
 
 impl ImplicitTags {
-    /// Returns the reason why a pattern is invalid, if it is.
-    pub(crate) fn check(pattern: &str) -> Result<(), &'static str> {
-        let is_segment = |at: usize| pattern[..at].ends_with(':') && pattern[at + 1..].starts_with(':');
-        // Braces and glob syntax would not do what they suggest. Commas and equals signs are separators in INFO.
-        if !pattern.bytes().all(|byte| byte.is_ascii_graphic() && !b"{}?[]\\,=".contains(&byte)) {
-            Err("must be printable ASCII without spaces or any of {}?[]\\,=")
-        } else if pattern.find('*').unwrap_or(pattern.len()) < 2 {
-            Err("must begin with two characters other than *")
-        } else if !pattern.match_indices('*').all(|(at, _)| is_segment(at)) {
-            Err("is a prefix, and may have * only between two colons, as in bull:*:")
-        } else {
-            Ok(())
+    /// Returns the first invalid pattern, with the reason.
+    pub(crate) fn check(patterns: &[String]) -> Result<(), (&str, String)> {
+        if let Some(pattern) = patterns.get(MAX_PATTERNS) {
+            return Err((pattern, format!("is beyond the limit of {MAX_PATTERNS} patterns")));
         }
+        patterns.iter().try_for_each(|text| parse(text).map(drop).map_err(|reason| (text.as_str(), reason.into())))
     }
 
     /// Compiles patterns that have passed [`ImplicitTags::check`].
     pub(crate) fn new(patterns: Vec<String>) -> ImplicitTags {
+        let patterns = patterns.iter().filter_map(|text| parse(text).ok()).collect();
         let mut tags =
             ImplicitTags { starts: [0; START_BYTES], patterns, used: [const { AtomicU64::new(0) }; USED_WORDS] };
-        for start in tags.patterns.iter().filter_map(|pattern| start_of(pattern.as_bytes())) {
+        for start in tags.patterns.iter().filter_map(|pattern| start_of(pattern)) {
             tags.starts[start / 8] |= 1 << (start % 8);
         }
         tags
@@ -67,7 +67,7 @@ impl ImplicitTags {
         if hashed_part(key).len() < key.len() {
             return None;
         }
-        let slot = slot_of_part(prefix);
+        let slot = slot_of_part(without_final_separators(prefix));
         let (word, bit) = self.used_bit(slot);
         // Reading first keeps the cache line shared between the shards.
         if word.load(Ordering::Relaxed) & bit == 0 {
@@ -102,9 +102,37 @@ fn start_of(bytes: &[u8]) -> Option<usize> {
     bytes.first_chunk().map(|pair| u16::from_le_bytes(*pair).into())
 }
 
-fn matched_prefix<'a>(pattern: &str, key: &'a [u8]) -> Option<&'a [u8]> {
+/// Returns a pattern with its escapes decoded, or the reason why it is invalid.
+fn parse(text: &str) -> Result<Vec<u8>, &'static str> {
+    // Braces and glob syntax would not do what they suggest. Commas and equals signs are separators in INFO.
+    if !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"{}?[]\\,=".contains(&byte)) {
+        return Err("must be printable ASCII without spaces or any of {}?[]\\,= (write other bytes as %XX)");
+    }
+    if !text.match_indices('*').all(|(at, _)| text[..at].ends_with(':') && text[at + 1..].starts_with(':')) {
+        return Err("is a prefix, and may have * only between two colons, as in bull:*:");
+    }
+    let mut parts = text.split('%');
+    let mut pattern = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let digits = part.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).filter(|byte| *byte != b'*');
+        pattern.push(byte.ok_or("must have two hexadecimal digits other than 2A after each %")?);
+        pattern.extend(part[2..].bytes());
+    }
+    if pattern.get(..2).is_none_or(|start| start.contains(&b'*')) {
+        return Err("must begin with two characters other than *");
+    }
+    Ok(pattern)
+}
+
+fn without_final_separators(prefix: &[u8]) -> &[u8] {
+    let last = prefix.iter().rposition(|byte| byte.is_ascii_alphanumeric() || !byte.is_ascii());
+    last.map_or(prefix, |last| &prefix[..=last])
+}
+
+fn matched_prefix<'a>(pattern: &[u8], key: &'a [u8]) -> Option<&'a [u8]> {
     let mut length = 0;
-    for wanted in pattern.bytes() {
+    for &wanted in pattern {
         length += match wanted {
             b'*' => key[length..].iter().position(|byte| *byte == b':')?,
             _ if key.get(length) == Some(&wanted) => 1,
@@ -120,19 +148,21 @@ mod tests {
     use crate::slots::{cluster_slot_of, slot_of};
 
     fn tags() -> ImplicitTags {
-        ImplicitTags::new(["bull:*:", "rq:", "a:*:q:*:", "a:"].map(String::from).to_vec())
+        ImplicitTags::new(["bull:*:", "rq:", "a:*:q:*:", "a:", "c%06"].map(String::from).to_vec())
     }
 
     #[test]
     fn the_first_matching_prefix_is_the_tag() {
         let (tags, mut used) = (tags(), SlotSet::default());
         for (key, tag) in [
-            ("bull:mail:", "bull:mail:"),
-            ("bull:mail:1:lock", "bull:mail:"),
-            ("bull::1", "bull::"),
-            ("rq:job:{}", "rq:"),
-            ("a:x:q:y:z", "a:x:q:y:"),
-            ("a:x:y:q:z:", "a:"),
+            ("bull:mail:", "bull:mail"),
+            ("bull:mail:1:lock", "bull:mail"),
+            ("bull:é:1", "bull:é"),
+            ("bull::1", "bull"),
+            ("rq:job:{}", "rq"),
+            ("a:x:q:y:z", "a:x:q:y"),
+            ("a:x:y:q:z:", "a"),
+            ("c\x06\x163", "c"),
         ] {
             let slot = cluster_slot_of(tag.as_bytes());
             assert_eq!(tags.slot_of(key.as_bytes()), Some(slot), "{key}");
@@ -155,11 +185,16 @@ mod tests {
 
     #[test]
     fn patterns_are_checked() {
-        for valid in ["rq:", "a:*:*:", ":1:", "jobs-"] {
-            assert_eq!(ImplicitTags::check(valid), Ok(()), "{valid}");
+        for valid in ["rq:", "a:*:*:", ":1:", "jobs-", "%c3%A9"] {
+            assert!(parse(valid).is_ok(), "{valid}");
         }
         for invalid in ["", "a", "*:a:", ":*:", "a:*", "ab*:", "a:**:", "{a}:", "a?:", "a: b:", "a:,b:", "é:"] {
-            assert!(ImplicitTags::check(invalid).is_err(), "{invalid}");
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
+        for invalid in ["%06", "ab%", "ab%6", "ab%+6", "ab%zz", "a:%2a:"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
+        let many = vec!["ab".to_owned(); MAX_PATTERNS + 1];
+        assert!(ImplicitTags::check(&many[1..]).is_ok() && ImplicitTags::check(&many).is_err());
     }
 }

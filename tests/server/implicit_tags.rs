@@ -23,7 +23,7 @@ fn names(prefixes: &[&str]) -> Vec<String> {
 }
 
 fn mixed_keys() -> Vec<String> {
-    names(&["bull:mail:", "bull:video:", "bull:mail:{x}", "rq:job:", "user:", "{rq:}"])
+    names(&["bull:mail:", "bull:video:", "bull:mail:{x}", "rq:job:", "user:", "{rq}"])
 }
 
 fn fill(conn: &mut Conn, keys: &[String]) {
@@ -58,18 +58,31 @@ fn a_queue_lives_on_one_shard() {
     let fixed = ["--shards", &SHARDS.to_string(), "--shards-balance", "no"];
     let node = Server::basalt(&fixed);
     let mut conn = node.conn();
-    for tag in ["bull:mail:", "bull:video:", "dramatiq:", "rq:"] {
-        assert_placed(&mut conn, &format!("{tag}job:"), Some(tag));
+    for tag in ["bull:mail", "bull:video", "dramatiq", "rq"] {
+        assert_placed(&mut conn, &format!("{tag}:job:"), Some(tag));
     }
-    for prefix in ["user:", "bull:", "rq:{a}", "rq:{b}"] {
+    for prefix in ["user:", "celery-task-meta-", "bull:", "rq:{a}", "rq:{b}"] {
         assert_placed(&mut conn, prefix, None);
     }
-    assert_eq!(info_field(&mut conn, "implicit_tags").unwrap(), "bull:*: dramatiq: rq:");
+    assert_eq!(info_field(&mut conn, "implicit_tags").unwrap(), "bull:*: dramatiq: rq: celery%06 unacked_");
     assert!(conn.cmd("CONFIG SET shards-implicit-tags user:").is_error());
 
     let node = Server::basalt(&[&fixed[..], &["--shards-implicit-tags", "user:"]].concat());
-    assert_placed(&mut node.conn(), "user:", Some("user:"));
+    assert_placed(&mut node.conn(), "user:", Some("user"));
     assert_placed(&mut node.conn(), "rq:", None);
+}
+
+#[test]
+fn a_bare_name_lives_with_the_keys_that_extend_it() {
+    if !is_basalt() {
+        return;
+    }
+    let node = Server::basalt(&["--shards", "7", "--shards-balance", "no"]);
+    let mut conn = node.conn();
+    for (name, suffix) in [("dramatiq", ":default.msgs"), ("celery", "\x06\x163"), ("unacked", "_index")] {
+        assert_eq!(conn.argv(&["EVAL", "return redis.call('INCR', KEYS[1] .. ARGV[1])", "1", name, suffix]).int(), 1);
+        assert_eq!(info_field(&mut conn, "script_fetches").unwrap(), "0", "{name}");
+    }
 }
 
 #[test]
@@ -109,7 +122,7 @@ fn scan_and_keys_find_every_key_while_slots_move() {
     let mut conn = node.conn();
     fill(&mut conn, &keys);
     let mut maps = ["1 1 16382", "16382 1 1", "1 16382 1"].iter().cycle();
-    for prefix in ["", "bull:mail:", "bull:mail:{x}", "{rq:}"] {
+    for prefix in ["", "bull:mail:", "bull:mail:{x}", "{rq}"] {
         let (mut cursor, mut scanned) = ("0".to_owned(), Vec::new());
         loop {
             let page = conn.ok(&format!("SCAN {cursor} MATCH {prefix}* COUNT 150")).items();
@@ -194,7 +207,7 @@ fn slots_in_the_log_of_a_cluster_node_are_those_of_redis() {
     let (mut node, mut keys) = (start(&[("appendonly", "yes")]), mixed_keys());
     let dir = node.server().dir().to_owned();
     node.stop();
-    let flushed = [slot_of(b"rq:"), slot_of(b"bull:mail:7")];
+    let flushed = [slot_of(b"rq"), slot_of(b"bull:mail:7")];
     let mut log = Vec::new();
     keys.iter().for_each(|key| encode_into(&mut log, &["SET", key, "v"]));
     flushed.iter().for_each(|slot| encode_into(&mut log, &["CLUSTER", "FLUSHSLOT", &slot.to_string()]));
