@@ -67,7 +67,7 @@ pub struct KeyspaceEvents(u32);
 
 impl KeyspaceEvents {
     /// Parses the flag letters of `notify-keyspace-events`. Returns `None` if a letter is unknown.
-    pub(super) fn parse(letters: &str) -> Option<KeyspaceEvents> {
+    pub(crate) fn parse(letters: &str) -> Option<KeyspaceEvents> {
         let bits = |letter: char| match letter {
             'A' => Some(CLASSES_OF_FLAG_A),
             _ => FLAGS.iter().find(|(known, _)| *known == letter).map(|(_, bit)| *bit),

@@ -6,12 +6,14 @@
 //! - A name with no subscribers on any shard has no entry.
 //! - The subscribers of a name are served in subscription order.
 //!
-//! Treats sockets as opaque IDs. Knows nothing about protocols, messages or communication between shards.
+//! Treats sockets as opaque IDs. Knows nothing about protocols or published messages.
 
+mod announcements;
 mod registry;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use announcements::{Announcement, Announcements};
 pub(crate) use registry::{Change, Counts, Kind, Registry};
 
 /// The channel to which Sentinels subscribe on every node that they watch.

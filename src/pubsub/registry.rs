@@ -229,6 +229,7 @@ impl Registry {
         }
     }
 
+    #[cfg(test)]
     pub(crate) fn is_subscribed(&self, kind: Kind, name: &[u8], client: SocketId) -> bool {
         self.clients.get(&client).is_some_and(|subscriptions| subscriptions.of(kind).contains_key(name))
     }

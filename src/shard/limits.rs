@@ -176,6 +176,9 @@ pub const TRACKING_EVICTIONS_PER_ROUND: usize = 2_500;
 pub const GATHER_SUBSCRIBERS: usize = 8;
 /// Maximum ticks for which pub/sub messages are held for batching.
 pub const GATHER_TICKS: u32 = 4;
+/// Bytes of announced subscriptions that may wait for one shard. Beyond this, a change of subscriptions waits until the
+/// shards have received them.
+pub const ANNOUNCEMENT_BYTES: usize = 64 << 10;
 
 /// The longest string accepted from a primary, whether in its stream, in a snapshot or as a command's result. It is the
 /// most that any primary allows, since the primary's `proto-max-bulk-len` may differ.

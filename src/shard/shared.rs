@@ -21,6 +21,7 @@ use crate::journal::log::Sequencer;
 use crate::keyspace::AdaptiveNode;
 use crate::keyspace::miss_ratio::Estimator;
 use crate::observe::commandlog;
+use crate::pubsub::Announcements;
 use crate::script::Registry;
 use crate::shard::data::compaction::Gauge;
 use crate::slots::SlotMap;
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     pub shards: Shards,
     pub clients: Clients,
     pub(super) tracking: Tracking,
+    pub(super) subscriptions: Announcements,
     pub memory: Memory,
     pub scripting: Scripting,
     pub replication: Replication,
@@ -198,6 +200,8 @@ pub(super) struct PerShard {
     pub oldest_unlogged_write: AtomicU64,
     /// Tracking invalidations waiting for delivery to the shard's clients.
     pub inbox: Inbox,
+    /// Number of batches of published messages that are on their way to the shard.
+    pub incoming_publications: AtomicUsize,
     /// The bundles of sequenced commands that have been offered to the shard.
     pub bundles: Arc<sequenced::Inbox>,
     pub lock_summary: Arc<LockSummary>,
@@ -230,6 +234,7 @@ impl Shared {
                 totals: ClientTotals::default(),
             },
             tracking: Tracking::default(),
+            subscriptions: Announcements::default(),
             memory: Memory::default(),
             scripting: Scripting::default(),
             replication: Replication {

@@ -89,6 +89,7 @@ fn pipelined_subscriptions_share_their_round_trips() {
     const CHANNELS: i64 = 500;
     let server = start("3", "3");
     let [mut conn, mut subscriber] = [(); 2].map(|()| server.conn());
+    conn.ok("CONFIG SET notify-keyspace-events KA");
     let pipeline: String = (0..CHANNELS).map(|n| format!("SUBSCRIBE channel{n}\r\n")).collect();
     let all_messages = |conn: &mut Conn| (0..3).map(|shard| shard_field(conn, shard, "messages_sent")).sum::<u64>();
     let before = all_messages(&mut conn);

@@ -50,7 +50,7 @@ impl Shard {
         }
         self.stop_monitor(io, &mut connection.client);
         if connection.client.subscribed {
-            self.pubsub.unsubscribe_all(&self.env, io, socket);
+            self.pubsub.unsubscribe_all(&self.env, socket);
         }
         Some(connection)
     }

@@ -75,7 +75,7 @@ impl Shard {
             });
             self.redirect_blocked(io);
             let lost = self.cluster.lost_shard_channels(&before, self.pubsub.registry().names(Kind::ShardChannel));
-            self.pubsub.close_shard_channels(&self.env, &mut self.clients, io, &lost);
+            self.pubsub.close_shard_channels(&self.env, &mut self.clients, &lost);
         }
     }
 }

@@ -115,6 +115,7 @@ impl Shard {
     /// Delivers messages from other nodes to the subscribers on all shards.
     pub(in crate::shard) fn on_bus_messages(&mut self, io: &mut ShardIo, batch: &Arc<BusMessages>) {
         for Publication { is_sharded, channel, message } in &batch.messages {
+            self.pubsub.receive_announcements(&self.env);
             self.publisher().publish_now(
                 io,
                 if *is_sharded { Kind::ShardChannel } else { Kind::Channel },

@@ -159,7 +159,7 @@ impl Shard {
         // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
         self.clients.trim_spare_buffers();
         self.batches.trim_spare_batches();
-        self.pubsub.trim_spare_batches();
+        self.pubsub.maintain(&self.env);
         self.sequenced.trim();
         io.free_idle_mailboxes();
         self.data.maintain_eviction_policy(&self.env);

@@ -10,13 +10,10 @@ use std::any::Any;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::acl::Denial;
 use crate::commands::replication::ReplicaCapabilities;
 use crate::journal::log::LogBatch;
 use crate::net::Endpoints;
-use crate::pubsub::{Change, Kind};
 use crate::resp::{Out, OwnedArgs};
 use crate::runtime::{CONTROL, Detached, ExecutorId, SocketId};
 use crate::session::batch::Batch;
@@ -153,12 +150,6 @@ pub(crate) enum Notice {
     /// A client has stopped reading its replies, so its commands must wait.
     StopsReading(SocketId),
     ReadsAgain(SocketId),
-    /// Clients have subscribed or unsubscribed.
-    Subscriptions {
-        kind: Kind,
-        names: Arc<[Bytes]>,
-        change: Change,
-    },
     /// Sent after cluster bus messages that were forwarded to the receiving shard. Those messages count as undelivered
     /// until every shard has received this notice.
     BusMessagesDelivered(Arc<BusMessages>),
@@ -257,9 +248,6 @@ impl Shard {
             Notice::SecondKey(serving, checkout) => self.on_second_key(io, serving, from, checkout),
             Notice::StopsReading(socket) => self.batches.hold_commands_of((from, socket)),
             Notice::ReadsAgain(socket) => self.batches.release_commands_of((from, socket)),
-            Notice::Subscriptions { kind, names, change } => {
-                self.pubsub.on_subscription_change(from, kind, &names, change)
-            }
             Notice::BusMessagesDelivered(messages) => drop(messages),
             Notice::Monitors(count) => {
                 self.monitors.set_count(from, count);

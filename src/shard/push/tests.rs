@@ -47,7 +47,7 @@ fn a_message_to_the_running_client_follows_its_reply() {
     let (mut pubsub, mut slot_stats) = (PubSub::new(0), SlotStats::default());
     pubsub.set_shards(1);
     clients.with_client(SOCKET, |clients, client| {
-        pubsub.subscribe(client, Kind::Channel, &[Bytes::from("c")], &mut Out::default());
+        pubsub.subscribe(&env, client, Kind::Channel, &[Bytes::from("c")], &mut Out::default());
         let mut publisher = Publisher { pubsub: &mut pubsub, env: &env, clients, slot_stats: &mut slot_stats };
         assert_eq!(publisher.publish_now(&mut io, Kind::Channel, b"c", b"m"), 1);
         clients.write(client, |out| out.buf.extend(b":1\r\n"));

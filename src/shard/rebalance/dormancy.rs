@@ -16,7 +16,7 @@
 //! - A shard is in every list before it gets a slot or a client ([`revive`]), and leaves the first list only after it
 //!   has none ([`retire_unused`]). Lists therefore differ only in shards that no command can be on.
 //! - Shard B knows the subscriptions and `BCAST` prefixes of shard A exactly if B is in A's list. A announces them when
-//!   it adds B and withdraws them when it removes B, through the same mailbox as each later change.
+//!   it adds B and withdraws them when it removes B, by the same way as each later change.
 //! - A request for the whole-node lock covers the list at its time. Slots move only while no such request exists, and
 //!   after the revival, so the lock covers every key.
 //! - The first shard and the active shards are live. With `core-endpoints`, every shard is, because a client may
@@ -26,7 +26,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::pubsub::{Change, Kind};
+use crate::pubsub::Change;
 use crate::runtime::Core;
 use crate::shard::mesh::tasks::{ask_task, drain_mailboxes, on_all, on_each};
 use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
@@ -102,14 +102,9 @@ impl Shard {
     }
 
     /// Announces or withdraws the subscriptions and `BCAST` prefixes of this shard's clients.
-    fn announce_clients(&self, io: &mut ShardIo, to: &[usize], change: Change) {
+    fn announce_clients(&mut self, io: &mut ShardIo, to: &[usize], change: Change) {
         let mut post = |notice: &dyn Fn() -> Notice| to.iter().for_each(|id| post_notice(io, *id, notice()));
-        for kind in Kind::ALL {
-            let names = self.pubsub.announced_names(kind);
-            if !names.is_empty() {
-                post(&|| Notice::Subscriptions { kind, names: names.clone(), change });
-            }
-        }
+        self.pubsub.announce_all(&self.env, to, change);
         for client in self.clients.iter().map(|connection| &connection.client) {
             if let Some(settings) = client.tracking.as_deref().filter(|settings| settings.mode == Mode::Broadcast) {
                 post(&|| match change {

@@ -137,6 +137,7 @@ impl Shard {
                 self.metrics.latency.observe(event, crate::base::clock::unix_ms() / 1000, latency_ms)
             }
             Order::Publish { channel, message } => {
+                self.pubsub.receive_announcements(&self.env);
                 self.publisher().publish_now(io, Kind::Channel, channel.as_bytes(), message.as_bytes());
             }
             Order::FindUsedSlots => {
@@ -157,6 +158,7 @@ impl Shard {
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
             Order::LookForSentinels => {
+                self.pubsub.receive_announcements(&self.env);
                 let sentinels = self.pubsub.registry().subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());
                 send_to_control(io, ControlRequest::SentinelsFound(sentinels > 0));
             }

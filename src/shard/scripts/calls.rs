@@ -54,6 +54,7 @@ impl Shard {
         }
         let now_ms = std::mem::replace(&mut self.env.now_ms, attempt.footprint.now_ms);
         self.data.set_in_script(true);
+        self.pubsub.receive_announcements(&self.env);
         let result = self.run_events(io, invocation, attempt);
         self.env.now_ms = now_ms;
         self.data.set_in_script(false);

@@ -122,6 +122,7 @@ async fn gather(call: &TaskCall, with_dormant: bool) -> Result<NodeInfo, Error> 
     let reports = call.reports(&shards, Shard::report).await;
     drop(hold);
     Ok(call.here(|shard, io| {
+        shard.pubsub.receive_announcements(&shard.env);
         node_info(
             &shard.env,
             shard.pubsub.registry(),

@@ -121,13 +121,14 @@ impl Shard {
             Server::Subscribe => self.subscribe(client, id, Kind::Channel, args),
             Server::Psubscribe => self.subscribe(client, id, Kind::Pattern, args),
             Server::Ssubscribe => self.subscribe(client, id, Kind::ShardChannel, args),
-            Server::Unsubscribe => self.unsubscribe(io, client, id, Kind::Channel, args),
-            Server::Punsubscribe => self.unsubscribe(io, client, id, Kind::Pattern, args),
-            Server::Sunsubscribe => self.unsubscribe(io, client, id, Kind::ShardChannel, args),
+            Server::Unsubscribe => self.unsubscribe(client, id, Kind::Channel, args),
+            Server::Punsubscribe => self.unsubscribe(client, id, Kind::Pattern, args),
+            Server::Sunsubscribe => self.unsubscribe(client, id, Kind::ShardChannel, args),
             Server::Publish => self.publish(io, client, id, Kind::Channel, args),
             Server::Spublish => self.publish(io, client, id, Kind::ShardChannel, args),
             Server::PubSub => self.answer(client, id, args, |shard, client, out| {
                 let name = shard.env.commands.get(id).name;
+                shard.pubsub.receive_announcements(&shard.env);
                 pubsub::query(shard.pubsub.registry(), name, args, &mut Writer::new(out, client.session.proto))
             }),
             Server::Wait => self.wait(io, client, id, args, replication::parse_wait(&self.env, args)),

@@ -1,12 +1,11 @@
 //! PUBLISH, SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB. The state and the delivery are in `push::pubsub`.
 //!
-//! A subscription is confirmed once every live shard has counted it, so a message published on any shard after the
-//! confirmation reaches the subscriber. The client is not a subscriber before that, so no message can precede the
-//! confirmation. Consecutive SUBSCRIBE and PSUBSCRIBE commands wait together, and the client's next command of any
-//! other kind waits for them.
+//! A change of subscriptions is announced to every live shard before its confirmation, so each later publish on any
+//! shard counts it. That takes no message. If earlier messages may still be on their way to this shard, the change
+//! follows a round trip, so that they reach the earlier subscribers. Consecutive SUBSCRIBE and PSUBSCRIBE commands
+//! then wait together, and the client's next command of any other kind waits for them.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,15 +13,15 @@ use crate::base::clock;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Command, Error, Handler, Outcome, Server};
 use crate::observe::stats::CallResult;
-use crate::pubsub::{Change, Kind, Registry};
+use crate::pubsub::{Kind, Registry};
 use crate::resp::{Args, Out, Writer};
 use crate::runtime::Core;
 use crate::session::client::Client;
 use crate::session::hold::Hold;
 use crate::shard::mesh::backpressure;
-use crate::shard::mesh::tasks::{TaskCall, build_reply, sync_with_live};
+use crate::shard::mesh::tasks::{TaskCall, on_each};
 use crate::shard::pipeline::metrics::Metrics;
-use crate::shard::push::pubsub::{announce_to_others, confirm_from_task};
+use crate::shard::push::pubsub::confirm_from_task;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::types::glob::{self, Case};
 
@@ -58,34 +57,48 @@ pub(in crate::shard) fn joins_unconfirmed(command: &Command) -> bool {
     matches!(command.handler, Handler::Server(Server::Subscribe | Server::Psubscribe))
 }
 
+/// Waits until the live shards' earlier messages have arrived, and those shards have received all announcements.
+async fn round_trip(core: &Rc<Core<Shard>>) {
+    let live = core.with(|shard, _| shard.env.live.clone());
+    let synchronise = |shard: &mut Shard, _: &mut ShardIo| shard.pubsub.receive_announcements(&shard.env);
+    on_each(core, &live, synchronise).await;
+}
+
 /// Confirms the queued subscriptions, with one round trip for all that queued during the previous one.
 async fn confirm_queued(core: Rc<Core<Shard>>) {
-    while let Some(round) = core.with(|shard, io| shard.pubsub.begin_round(&shard.env, io)) {
-        sync_with_live(&core).await;
-        core.with(|shard, io| shard.pubsub.end_round(&shard.env, &mut shard.clients, io, round));
+    while let Some(round) = core.with(|shard, _| shard.pubsub.begin_round()) {
+        round_trip(&core).await;
+        core.with(|shard, _| shard.pubsub.end_round(&shard.env, &mut shard.clients, round));
     }
 }
 
-/// Runs SUBSCRIBE or a variant with a round trip of its own.
-async fn subscribe(call: Rc<TaskCall>, id: CommandId, kind: Kind, fresh: Arc<[Bytes]>) -> Result<Out, Error> {
-    let announcement = call.here(|shard, io| shard.pubsub.announce(&shard.env, io, kind, fresh.clone()));
-    sync_with_live(&call.core).await;
-    let (check, names) = (call.slot_check(id), names(&call.args()));
-    call.here(|shard, io| {
-        shard.pubsub.end_announcement(announcement);
-        let confirmed = check(shard).map(|()| {
-            shard.clients.with_client(call.socket, |clients, client| {
-                let mut out = Out::default();
-                shard.pubsub.confirm(clients, client, kind, &names, &mut out);
-                confirm_from_task(&shard.env, clients, client, out)
-            })
+/// Runs SUBSCRIBE or a variant after a round trip of its own.
+async fn subscribe(call: Rc<TaskCall>, id: CommandId, kind: Kind, names: Vec<Bytes>) -> Result<Out, Error> {
+    round_trip(&call.core).await;
+    let check = call.slot_check(id);
+    call.here(|shard, _| {
+        check(shard)?;
+        let confirmations = shard.clients.with_client(call.socket, |clients, client| {
+            let mut out = Out::default();
+            shard.pubsub.confirm(&shard.env, clients, client, kind, &names, &mut out);
+            confirm_from_task(&shard.env, clients, client, out)
         });
-        if !matches!(confirmed, Ok(Some(_))) {
-            // The slot has left the node, or the client has disconnected.
-            announce_to_others(&shard.env, io, kind, fresh, Change::Left);
-        }
-        confirmed.map(Option::unwrap_or_default)
+        Ok(confirmations.unwrap_or_default())
     })
+}
+
+/// Runs UNSUBSCRIBE or a variant after a round trip.
+async fn unsubscribe(call: Rc<TaskCall>, kind: Kind) -> Result<Out, Error> {
+    round_trip(&call.core).await;
+    let names = names(&call.args());
+    let confirmations = call.here(|shard, _| {
+        shard.clients.with_client(call.socket, |clients, client| {
+            let mut out = Out::default();
+            shard.pubsub.unsubscribe(&shard.env, client, kind, names, &mut out);
+            confirm_from_task(&shard.env, clients, client, out)
+        })
+    });
+    Ok(confirmations.unwrap_or_default())
 }
 
 impl Shard {
@@ -144,16 +157,11 @@ impl Shard {
         }
         let started = clock::ticks();
         let names = names(args);
-        let fresh = if self.env.is_alone() {
-            Arc::default()
-        } else {
-            self.pubsub.new_subscriptions(kind, client.socket, &names)
-        };
-        if client.is_subscribing || !fresh.is_empty() {
+        if client.is_subscribing || self.pubsub.needs_round_trip(&self.env) {
             // A shard channel needs its slot checked again, and in the other two cases the confirmations are no
             // ordinary reply.
             if kind == Kind::ShardChannel || client.output.muted || client.session.modes.in_block {
-                return self.start_call(client, id, args, move |call| subscribe(call, id, kind, fresh));
+                return self.start_call(client, id, args, move |call| subscribe(call, id, kind, names));
             }
             // The confirmations are not written yet, so record only the size of their names.
             let reply_bytes = names.iter().map(Bytes::len).sum();
@@ -165,49 +173,19 @@ impl Shard {
             return record_success(&self.env, &mut self.metrics, client, id, args, started, reply_bytes);
         }
         let mut out = Out::default();
-        self.pubsub.subscribe(client, kind, &names, &mut out);
+        self.pubsub.subscribe(&self.env, client, kind, &names, &mut out);
         self.pubsub.send_confirmations(&mut self.clients, client, &out);
         record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
     }
 
-    pub(super) fn unsubscribe(
-        &mut self,
-        io: &mut ShardIo,
-        client: &mut Client,
-        id: CommandId,
-        kind: Kind,
-        args: &Args<'_>,
-    ) {
-        let started = clock::ticks();
-        let mut out = Out::default();
-        let left = self.pubsub.unsubscribe(client, kind, names(args), &mut out);
-        if self.env.is_alone() || left.is_empty() {
-            self.pubsub.send_confirmations(&mut self.clients, client, &out);
-            return record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
+    pub(super) fn unsubscribe(&mut self, client: &mut Client, id: CommandId, kind: Kind, args: &Args<'_>) {
+        if client.subscribed && self.pubsub.needs_round_trip(&self.env) {
+            return self.start_call(client, id, args, move |call| unsubscribe(call, kind));
         }
-        announce_to_others(&self.env, io, kind, left, Change::Left);
-        self.start_call(client, id, args, move |call| async move {
-            sync_with_live(&call.core).await;
-            let unmuted = |shard: &mut Shard, _: &mut ShardIo| {
-                shard
-                    .clients
-                    .with_client(call.socket, |clients, client| confirm_from_task(&shard.env, clients, client, out))
-            };
-            Ok(call.here(unmuted).unwrap_or_default())
-        });
-    }
-
-    /// Runs RESET for a subscriber. Replies once the live shards know that its subscriptions have ended.
-    pub(super) fn reset_subscriber(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        self.pubsub.unsubscribe_all(&self.env, io, client.socket);
-        client.subscribed = false;
-        self.start_call(client, id, args, move |call| async move {
-            sync_with_live(&call.core).await;
-            build_reply(call.proto, |out| {
-                out.simple("RESET");
-                Ok(())
-            })
-        });
+        let (started, mut out) = (clock::ticks(), Out::default());
+        self.pubsub.unsubscribe(&self.env, client, kind, names(args), &mut out);
+        self.pubsub.send_confirmations(&mut self.clients, client, &out);
+        record_success(&self.env, &mut self.metrics, client, id, args, started, out.len());
     }
 }
 

@@ -145,8 +145,8 @@ impl Shard {
         self.unwatch(io, client);
         self.stop_tracking(io, client);
         client.reset(&self.access.users);
-        if client.subscribed {
-            return self.reset_subscriber(io, client, id, args);
+        if std::mem::take(&mut client.subscribed) {
+            self.pubsub.unsubscribe_all(&self.env, client.socket);
         }
         self.answer(client, id, args, |_, client, out| {
             Writer::new(out, client.session.proto).simple("RESET");

@@ -2,9 +2,11 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::world::{Peer, World};
 use super::{Disconnects, Seed, number_from_env, seeds};
+use crate::config::KeyspaceEvents;
 use crate::keyspace::Rng;
 use crate::pubsub::Kind;
 use crate::shard::rebalance::coordinator::slot_moves::{
@@ -48,6 +50,7 @@ fn live(world: &World, core: usize) -> Vec<usize> {
 fn counted(world: &World, core: usize, owner: usize, channel: &str) -> u32 {
     let mut count = 0;
     world.with(core, |shard, _| {
+        shard.pubsub.receive_announcements(&shard.env);
         let registry = shard.pubsub.registry();
         registry.for_each_match(Kind::Channel, channel.as_bytes(), |_, topic| count += topic.counts()[owner]);
     });
@@ -127,9 +130,19 @@ fn a_client_keeps_only_its_own_shard_live() {
     assert_eq!(live(&world, 0), [0, 1]);
 }
 
+/// Returns a node whose subscriptions always wait for a round trip.
+fn world_with_keyspace_events() -> World {
+    let world = World::new(2);
+    for core in 0..2 {
+        let events = KeyspaceEvents::parse("KA").expect("valid letters");
+        world.with(core, |shard, _| Arc::make_mut(&mut shard.env.config).notify_keyspace_events = events);
+    }
+    world
+}
+
 #[test]
 fn replies_keep_their_order_around_pipelined_subscriptions() {
-    let mut world = World::new(2);
+    let mut world = world_with_keyspace_events();
     let client = world.connect(0);
     world.send(client, "SUBSCRIBE a\nNOSUCH\nPSUBSCRIBE b*\nSUBSCRIBE a\nGET k\nUNSUBSCRIBE a");
     assert_eq!(world.replies(client), "");
@@ -145,7 +158,7 @@ fn replies_keep_their_order_around_pipelined_subscriptions() {
 
 #[test]
 fn a_permission_lost_before_the_confirmation_ends_the_client() {
-    let mut world = World::new(2);
+    let mut world = world_with_keyspace_events();
     let (admin, client) = (world.connect(0), world.connect(0));
     world.send(admin, "ACL SETUSER u on nopass +@all &a");
     world.settle();

@@ -18,6 +18,7 @@ mod scripts;
 mod sequenced;
 mod shards;
 mod slot_moves;
+mod subscriptions;
 mod transactions;
 mod workload;
 mod world;

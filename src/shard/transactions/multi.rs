@@ -289,6 +289,7 @@ impl Shard {
     /// shards.
     pub(in crate::shard) fn continue_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
+        self.pubsub.receive_announcements(&self.env);
         while running.next < running.batch.requests.len() {
             if running.fetches
                 && running.next >= running.fetched

@@ -20,7 +20,11 @@ impl Publisher<'_> {
     /// Publishes a keyspace event on the channels that `notify-keyspace-events` enables.
     pub(crate) fn publish_event(&mut self, io: &mut ShardIo, event: &KeyEvent<'_>) {
         let wanted = self.env.config.notify_keyspace_events;
-        if !wanted.has(event.class) || self.pubsub.registry.is_empty() {
+        if !wanted.has(event.class) {
+            return;
+        }
+        self.pubsub.receive_announcements(self.env);
+        if self.pubsub.registry.is_empty() {
             return;
         }
         let (name, key, db) = (event.name.as_bytes(), event.key, event.db.to_string());

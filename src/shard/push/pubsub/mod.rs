@@ -23,7 +23,7 @@ use slab::Slab;
 pub(crate) use batch::Publications;
 pub(crate) use events::KeyEvent;
 pub(crate) use publish::Publisher;
-pub(crate) use subscriptions::{announce_to_others, confirm_from_task};
+pub(crate) use subscriptions::confirm_from_task;
 
 use self::deferred::DeferredMessages;
 use self::unconfirmed::Unconfirmed;
@@ -48,6 +48,10 @@ struct PendingPublish {
 /// Per-shard pub/sub state.
 pub(crate) struct PubSub {
     registry: Registry,
+    /// The node's number of announcements when this shard last received them.
+    received_announcements: u64,
+    /// Whether this shard's last announcement left an inbox over its limit.
+    has_filled_inbox: bool,
     unconfirmed: Unconfirmed,
     outgoing: Vec<Option<Box<Publications>>>,
     #[allow(clippy::vec_box)] // batches are sent between shards in these boxes
@@ -77,6 +81,8 @@ impl PubSub {
     pub(crate) fn new(here: usize) -> PubSub {
         PubSub {
             registry: Registry::new(here, 0),
+            received_announcements: 0,
+            has_filled_inbox: false,
             unconfirmed: Unconfirmed::default(),
             outgoing: Vec::new(),
             spare: Vec::new(),
@@ -90,8 +96,9 @@ impl PubSub {
         }
     }
 
-    /// Frees half of the spare batches.
-    pub(crate) fn trim_spare_batches(&mut self) {
+    /// Receives announcements, and frees half of the spare batches. Part of housekeeping.
+    pub(crate) fn maintain(&mut self, env: &Env) {
+        self.receive_announcements(env);
         self.spare.truncate(self.spare.len() / 2);
     }
 
@@ -101,7 +108,7 @@ impl PubSub {
         self.reach.resize(shards, 0);
     }
 
-    /// Returns this shard's subscriptions, with the counts that other shards have announced.
+    /// Returns this shard's subscriptions, with the other shards' counts as of [`PubSub::receive_announcements`].
     pub(crate) fn registry(&self) -> &Registry {
         &self.registry
     }

@@ -1,6 +1,8 @@
 //! Publishing (PUBLISH, SPUBLISH and keyspace notifications): writes a message to this shard's subscribers, and batches
 //! it for each other shard that has subscribers.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 
 use super::batch::Payload;
@@ -34,6 +36,7 @@ impl Publisher<'_> {
         kind: Kind,
         args: &Args<'_>,
     ) -> Option<i64> {
+        self.pubsub.receive_announcements(self.env);
         let channel = args.get(1);
         let large = args.get(2).len() >= ATTACH_MIN_BYTES;
         let shared = large.then(|| match args.separate(2) {
@@ -55,6 +58,9 @@ impl Publisher<'_> {
 
     /// Publishes without waiting for other shards, for transactions, scripts and keyspace events. Returns the receiver
     /// count, trusting the counts that other shards have announced.
+    ///
+    /// Call [`PubSub::receive_announcements`] first. A block or script does so when it starts or resumes, so that a new
+    /// subscriber does not join between two of its messages.
     pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
         let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| shared_copy(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
@@ -67,6 +73,7 @@ impl Publisher<'_> {
     /// Delivers another shard's publications to this shard's subscribers.
     pub(crate) fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
         batch.deliver(|kind, channel, payload| self.publish_here(kind, channel, payload));
+        self.env.shared.of(self.env.id).incoming_publications.fetch_sub(1, Ordering::Relaxed);
         if batch.is_awaited() {
             io.post(from, Message::Published(batch));
         }
@@ -143,7 +150,10 @@ impl Publisher<'_> {
             }
             shards += 1;
             let PubSub { outgoing, spare, .. } = &mut *self.pubsub;
-            let batch = outgoing[shard].get_or_insert_with(|| spare.pop().unwrap_or_default());
+            let batch = outgoing[shard].get_or_insert_with(|| {
+                self.env.shared.of(shard).incoming_publications.fetch_add(1, Ordering::Relaxed);
+                spare.pop().unwrap_or_default()
+            });
             batch.push(kind, channel, payload, ticket);
             if batch.is_full() {
                 self.pubsub.post_to(io, shard);

@@ -1,45 +1,46 @@
 //! Adds and removes subscriptions, writes their confirmations, and keeps the other shards' counts up to date.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
 use super::{PubSub, push_message};
-use crate::pubsub::{Change, Counts, Kind};
+use crate::pubsub::{Announcement, Change, Counts, Kind};
 use crate::resp::{Out, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::{Env, Notice, ShardIo, post_notice_to_others};
+use crate::shard::Env;
+use crate::shard::limits::ANNOUNCEMENT_BYTES;
 
 impl PubSub {
-    /// Returns the distinct `names` that the client is not yet subscribed to.
-    pub(crate) fn new_subscriptions(&self, kind: Kind, client: SocketId, names: &[Bytes]) -> Arc<[Bytes]> {
-        let mut seen = hashbrown::HashSet::new();
-        let is_new = |name: &&Bytes| !self.registry.is_subscribed(kind, name, client) && seen.insert((*name).clone());
-        names.iter().filter(is_new).cloned().collect()
+    /// Returns whether a change of subscriptions must follow a round trip to the live shards: if an inbox of
+    /// announcements is full, or an earlier message may not have arrived yet. The latter always holds with keyspace
+    /// events, because the owner of a lent key publishes them after the command's reply.
+    pub(crate) fn needs_round_trip(&self, env: &Env) -> bool {
+        !env.is_alone()
+            && (self.has_filled_inbox
+                || env.config.notify_keyspace_events.any()
+                || env.shared.of(env.id).incoming_publications.load(Ordering::Relaxed) > 0)
     }
 
     /// Subscribes a client and writes the confirmations.
-    pub(crate) fn subscribe(&mut self, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
-        let registry = &mut self.registry;
+    pub(crate) fn subscribe(&mut self, env: &Env, client: &mut Client, kind: Kind, names: &[Bytes], out: &mut Out) {
+        let (registry, mut joined) = (&mut self.registry, Vec::new());
         for name in names {
-            registry.subscribe(kind, name.clone(), client.socket);
+            if registry.subscribe(kind, name.clone(), client.socket) {
+                joined.push(name.clone());
+            }
             let counts = registry.counts(client.socket);
             write_confirmation(&mut Writer::new(out, client.session.proto), kind, Change::Joined, Some(name), counts);
         }
         client.subscribed = true;
+        self.announce(env, &env.live, kind, joined, Change::Joined);
     }
 
     /// Unsubscribes a client from `names`, or from everything of this kind if there are none, and writes the
-    /// confirmations. Returns the names that it had been subscribed to.
-    pub(crate) fn unsubscribe(
-        &mut self,
-        client: &mut Client,
-        kind: Kind,
-        names: Vec<Bytes>,
-        out: &mut Out,
-    ) -> Arc<[Bytes]> {
+    /// confirmations.
+    pub(crate) fn unsubscribe(&mut self, env: &Env, client: &mut Client, kind: Kind, names: Vec<Bytes>, out: &mut Out) {
         let registry = &mut self.registry;
         let names = if names.is_empty() { registry.subscriptions(kind, client.socket) } else { names };
         let mut out = Writer::new(out, client.session.proto);
@@ -55,29 +56,21 @@ impl PubSub {
             write_confirmation(&mut out, kind, Change::Left, None, counts);
         }
         client.subscribed = counts.total() > 0;
-        left.into()
+        self.announce(env, &env.live, kind, left, Change::Left);
     }
 
     /// Ends all subscriptions of a client that disconnects or resets.
     #[cold]
-    pub(crate) fn unsubscribe_all(&mut self, env: &Env, io: &mut ShardIo, client: SocketId) {
+    pub(crate) fn unsubscribe_all(&mut self, env: &Env, client: SocketId) {
         let left = self.registry.unsubscribe_all(client);
         for kind in Kind::ALL {
-            let names: Arc<[Bytes]> = left.iter().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone()).collect();
-            if !names.is_empty() {
-                announce_to_others(env, io, kind, names, Change::Left);
-            }
+            let names = left.iter().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone()).collect();
+            self.announce(env, &env.live, kind, names, Change::Left);
         }
     }
 
     /// Unsubscribes this shard's clients from shard channels, and notifies them.
-    pub(crate) fn close_shard_channels(
-        &mut self,
-        env: &Env,
-        clients: &mut ClientTable,
-        io: &mut ShardIo,
-        names: &[Bytes],
-    ) {
+    pub(crate) fn close_shard_channels(&mut self, env: &Env, clients: &mut ClientTable, names: &[Bytes]) {
         let (kind, mut left) = (Kind::ShardChannel, Vec::new());
         for name in names {
             let mut subscribers = Vec::new();
@@ -95,14 +88,39 @@ impl PubSub {
                 });
             }
         }
-        if !left.is_empty() {
-            announce_to_others(env, io, kind, left.into(), Change::Left);
+        self.announce(env, &env.live, kind, left, Change::Left);
+    }
+
+    /// Announces or withdraws all subscriptions of this shard's clients, for shards that become live or dormant.
+    pub(crate) fn announce_all(&mut self, env: &Env, to: &[usize], change: Change) {
+        for kind in Kind::ALL {
+            let names = self.registry.all_subscriptions(kind).cloned().collect();
+            self.announce(env, to, kind, names, change);
         }
     }
 
-    /// Updates the subscription counts after another shard has added or removed subscriptions.
-    pub(crate) fn on_subscription_change(&mut self, owner: usize, kind: Kind, names: &[Bytes], change: Change) {
-        names.iter().for_each(|name| self.registry.on_announcement(kind, name, owner, change));
+    fn announce(&mut self, env: &Env, to: &[usize], kind: Kind, names: Vec<Bytes>, change: Change) {
+        if !names.is_empty() && to != [env.id] {
+            let announcement = Announcement { from: env.id, kind, names: names.into(), change };
+            self.has_filled_inbox = env.shared.subscriptions.send(to, &announcement) > ANNOUNCEMENT_BYTES;
+        }
+    }
+
+    /// Updates the counts of the other shards' subscribers. Call it before using them.
+    #[inline]
+    pub(crate) fn receive_announcements(&mut self, env: &Env) {
+        if env.shared.subscriptions.count() != self.received_announcements {
+            self.empty_inbox(env);
+        }
+    }
+
+    #[cold]
+    fn empty_inbox(&mut self, env: &Env) {
+        let (announcements, count) = env.shared.subscriptions.receive(env.id);
+        self.received_announcements = count;
+        for Announcement { from, kind, names, change } in announcements {
+            names.iter().for_each(|name| self.registry.on_announcement(kind, name, from, change));
+        }
     }
 
     /// Sends (un)subscribe confirmations to the client whose command is running. CLIENT REPLY does not silence them.
@@ -122,11 +140,6 @@ pub(crate) fn confirm_from_task(env: &Env, clients: &mut ClientTable, client: &m
     }
     push_message(env, clients, client, &out);
     Out::default()
-}
-
-/// Notifies every other live shard of added or removed subscriptions, without waiting.
-pub(crate) fn announce_to_others(env: &Env, io: &mut ShardIo, kind: Kind, names: Arc<[Bytes]>, change: Change) {
-    post_notice_to_others(env, io, || Notice::Subscriptions { kind, names: names.clone(), change });
 }
 
 fn confirmation(kind: Kind, change: Change) -> &'static str {
