@@ -45,6 +45,8 @@ pub(crate) struct Placement {
     pub weighed_commands: u64,
     /// The time of the last attempted move.
     pub moved_ms: u64,
+    /// The shard to which a blocked client moves when its wait ends.
+    pub after_wait: Option<u16>,
 }
 
 /// A running majority vote on which shard owns a client's keys.
@@ -87,6 +89,8 @@ pub(crate) struct Candidate<Id> {
     /// Whether the connection has not moved recently. Only such connections are moved to follow their keys or to
     /// relieve a saturated shard.
     pub is_settled: bool,
+    /// Whether the connection can move only after its blocking command, which is too late for rules 3 and 4.
+    pub is_blocked: bool,
 }
 
 /// Returns the connections that shard `own` should move, each with its target shard.
@@ -101,6 +105,7 @@ pub(crate) fn plan<Id: Copy>(own: usize, shards: &[ShardLoad], mut candidates: V
         });
     } else {
         plan.move_connections_to_their_keys(&mut candidates);
+        candidates.retain(|candidate| !candidate.is_blocked);
         plan.even_out_counts(&mut candidates);
         plan.offload_if_saturated(&mut candidates);
     }
@@ -210,7 +215,8 @@ mod tests {
         for _ in 0..8 {
             let on = |shard: usize| -> Vec<_> {
                 let own = all.iter().enumerate().filter(|(_, connection)| connection.0 == shard);
-                own.map(|(id, &(_, load, home))| Candidate { id, load, home, is_settled: true }).collect()
+                own.map(|(id, &(_, load, home))| Candidate { id, load, home, is_settled: true, is_blocked: false })
+                    .collect()
             };
             let state = |shard: usize| ShardLoad {
                 busy: (base[shard] + on(shard).iter().map(|candidate| candidate.load).sum::<f64>()).min(1.0),

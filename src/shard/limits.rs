@@ -247,6 +247,9 @@ pub const TRANSIT_POLL: Duration = Duration::from_micros(100);
 /// Command time between two samples of slot heat (time spent per slot) and client affinity (which shard owns a client's
 /// keys).
 pub const SAMPLE_PERIOD_US: u32 = 40;
+/// Commands per shard and balancing round that count towards client affinity in addition to the samples. Under a light
+/// load, samples alone would take thousands of commands to place a client.
+pub(crate) const AFFINITY_VOTES_PER_ROUND: u32 = 256;
 /// Maximum number of sampling periods that one load sample may represent. This amounts to one second.
 pub const MAX_PERIODS_PER_SAMPLE: u32 = 25_000;
 /// Maximum buffered samples of slot heat. Further samples are dropped.

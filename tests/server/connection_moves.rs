@@ -5,7 +5,7 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use crate::common::conn::{encode, encode_into};
-use crate::common::{Conn, Launch, Rng, Server, info_number, line_field, ok, pong, seed, wait_until};
+use crate::common::{Conn, Launch, Rng, Server, info_number, line_field, ok, pong, seed, shard_of, wait_until};
 
 const DRIVERS: [&str; 2] = ["auto", "epoll"];
 /// Number of moves that each client must observe.
@@ -202,4 +202,33 @@ fn no_client_escapes_in_transit() {
             }
         });
     }
+}
+
+#[test]
+fn a_blocked_client_moves_when_its_wait_ends() {
+    for driver in DRIVERS {
+        let server = start(driver);
+        let [mut worker, mut producer] = [(); 2].map(|()| server.conn());
+        across_moves(&mut worker, |worker| {
+            worker.send_raw(b"BLPOP jobs 0\r\nLLEN jobs\r\n").unwrap();
+            wait_until("the worker blocks", || info_number(&mut producer, "blocked_clients") == 1);
+            producer.ok("DEBUG SHUFFLE-CLIENTS");
+            producer.ok("RPUSH jobs job");
+            assert_eq!(worker.read().unwrap().items()[1].text(), "job");
+            assert_eq!(worker.read().unwrap().int(), 0);
+        });
+    }
+}
+
+#[test]
+fn a_worker_follows_its_queue() {
+    let server = Server::basalt(&["--shards", "2", "--shards-active", "2", "--shards-balance", "yes"]);
+    let mut worker = server.conn();
+    let shard = |worker: &mut Conn| field(&worker.cmd("CLIENT INFO").text(), "shard").parse::<usize>().unwrap();
+    let other = 1 - shard(&mut worker);
+    let queue = (0..).map(|n| format!("jobs{n}")).find(|key| shard_of(key.as_bytes(), 2) == other).unwrap();
+    wait_until("the worker has moved", || {
+        (0..10).for_each(|_| drop(worker.ok(&format!("BLPOP {queue} 0.002"))));
+        shard(&mut worker) == other
+    });
 }

@@ -24,7 +24,7 @@ use crate::resp::Args;
 use crate::session::batch::Response;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::limits::{HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
+use crate::shard::limits::{AFFINITY_VOTES_PER_ROUND, HEAT_SAMPLES, MAX_PERIODS_PER_SAMPLE, SAMPLE_PERIOD_US};
 use crate::shard::{Env, Shared};
 use crate::slots::slot_of;
 
@@ -51,6 +51,8 @@ pub(crate) struct Metrics {
     sample_after_nanoseconds: Option<i64>,
     /// Load samples: each is a slot and the microseconds of command time attributed to it.
     heat: Vec<(u16, u32)>,
+    /// How many of the next commands count towards client affinity even if they are not load samples.
+    affinity_votes: u32,
     rate: TickRate,
     /// When the tick and the running command began, in clock ticks.
     tick_began: u64,
@@ -70,6 +72,7 @@ impl Metrics {
             budget_nanoseconds: 0,
             sample_after_nanoseconds: None,
             heat: Vec::new(),
+            affinity_votes: 0,
             rate: TickRate::measure(),
             tick_began: clock::ticks(),
             command_began: 0,
@@ -121,7 +124,7 @@ impl Metrics {
         let overdue = -after.saturating_add(left).max(-i64::MAX);
         let periods = overdue.div_euclid(SAMPLE_PERIOD_NANOSECONDS) + 1;
         let until_next = SAMPLE_PERIOD_NANOSECONDS - overdue.rem_euclid(SAMPLE_PERIOD_NANOSECONDS);
-        self.budget_nanoseconds = threshold.min(until_next);
+        self.budget_nanoseconds = if self.affinity_votes > 0 { 0 } else { threshold.min(until_next) };
         *after = until_next - self.budget_nanoseconds;
         periods.clamp(0, MAX_PERIODS_PER_SAMPLE.into()) as u32 * SAMPLE_PERIOD_US
     }
@@ -248,7 +251,8 @@ impl Metrics {
     ) {
         let command = env.commands.get(id);
         let sampled_us = self.renew_budget();
-        if sampled_us > 0 {
+        if sampled_us > 0 || self.affinity_votes > 0 {
+            self.affinity_votes = self.affinity_votes.saturating_sub(1);
             self.sample(env, client, command, args, sampled_us);
         }
         if nanoseconds < self.observed_from_nanoseconds {
@@ -283,11 +287,17 @@ impl Metrics {
 
     fn sample(&mut self, env: &Env, client: &Client, command: &Command, args: &Args<'_>, sampled_us: u32) {
         let Some(slot) = first_slot(command, args) else { return };
-        if self.heat.len() < HEAT_SAMPLES {
+        if sampled_us > 0 && self.heat.len() < HEAT_SAMPLES {
             self.heat.push((slot, sampled_us));
         }
         client.placement.sampled_us.update(|us| us.saturating_add(sampled_us));
         client.placement.affinity.update(|affinity| affinity.with_sample(env.slots.shard_of(slot)));
+    }
+
+    /// Lets the next [`AFFINITY_VOTES_PER_ROUND`] commands count towards their clients' affinity.
+    pub(crate) fn renew_affinity_votes(&mut self) {
+        self.affinity_votes = AFFINITY_VOTES_PER_ROUND;
+        self.renew_budget();
     }
 
     /// Counts a command or login that access control has denied.
@@ -351,4 +361,22 @@ fn logged_from_nanoseconds(config: &Config) -> u64 {
         ms => ms.saturating_mul(1_000_000),
     };
     log.min(monitor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn affinity_votes_observe_quick_commands_without_adding_load_samples() {
+        let shared = Shared::new(2, String::new(), std::sync::mpsc::channel().0);
+        let mut metrics = Metrics::new(&shared, &Config::default(), 1);
+        metrics.set_shards(2);
+        metrics.renew_affinity_votes();
+        let run_for_a_microsecond = |_| {
+            assert!(metrics.charge_and_should_observe(1000));
+            metrics.renew_budget()
+        };
+        assert_eq!((0..3 * SAMPLE_PERIOD_US).map(run_for_a_microsecond).sum::<u32>(), 3 * SAMPLE_PERIOD_US);
+    }
 }

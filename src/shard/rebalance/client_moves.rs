@@ -3,7 +3,8 @@
 //!
 //! A move pauses the client between two commands and stops its receive. Once every reply is sent, the socket, the
 //! session and the unparsed input travel in one message. A move is cancelled when it has stalled for
-//! [`MOVE_STALL_TIMEOUT`], or after [`MOVE_TIMEOUT`] in total.
+//! [`MOVE_STALL_TIMEOUT`], or after [`MOVE_TIMEOUT`] in total. A blocked client begins its move when its wait ends,
+//! because a queue's worker is hardly ever found between two commands.
 //!
 //! Invariants
 //! - Nothing refers to a departing client by shard and socket. Clients with such state stay ([`may_move`]).
@@ -108,6 +109,7 @@ impl ClientMoves {
                 load: take_load(client, now_ms),
                 home: client.placement.affinity.get().home(),
                 is_settled: now_ms.abs_diff(client.placement.moved_ms) >= MOVE_COOLDOWN_MS,
+                is_blocked: client.blocked.is_some(),
             };
             weighed += 1;
             total += candidate.load;
@@ -132,6 +134,29 @@ impl ClientMoves {
         to: ExecutorId,
     ) {
         let Some(Connection { client, .. }) = clients.get_mut(socket) else { return };
+        if client.blocked.is_some() {
+            client.placement.after_wait = Some(to as u16);
+        } else {
+            self.pause_for_move(env, fairness, io, client, to);
+        }
+    }
+
+    /// Begins the move that was planned while a client was blocked, if any.
+    pub(crate) fn on_wait_ended(&mut self, env: &Env, fairness: &mut Fairness, io: &mut ShardIo, client: &mut Client) {
+        if let Some(to) = client.placement.after_wait.take() {
+            self.pause_for_move(env, fairness, io, client, to.into());
+        }
+    }
+
+    fn pause_for_move(
+        &mut self,
+        env: &Env,
+        fairness: &mut Fairness,
+        io: &mut ShardIo,
+        client: &mut Client,
+        to: ExecutorId,
+    ) {
+        let socket = client.socket;
         client.paused_by.add(PauseReason::MOVING);
         fairness.dequeue(client);
         client.placement.moved_ms = env.now_ms;
@@ -216,7 +241,10 @@ impl Shard {
         departures.retain_mut(|Departure { socket, to, began, stalled_since }| {
             let Some(connection) = self.clients.get_mut(*socket) else { return false };
             // A shard that has become inactive meanwhile may be about to fall dormant.
-            let is_possible = may_move(connection) && !self.stop && *to < self.env.shared.active_shards();
+            let is_possible = may_move(connection)
+                && connection.client.blocked.is_none()
+                && !self.stop
+                && *to < self.env.shared.active_shards();
             if is_possible
                 && is_drained(io, &connection.client)
                 && let Some(in_transit) = self.env.shared.clients.transit.enter()
@@ -320,17 +348,18 @@ fn may_begin_move(io: &mut ShardIo, connection: &Connection, now_ms: u64) -> boo
         && u128::from(now_ms.saturating_sub(client.output.sent_ms)) > MOVE_STALL_TIMEOUT.as_millis();
     may_move(connection)
         && !client.paused_by.has(PauseReason::MOVING)
+        && client.placement.after_wait.is_none()
         && !reads_slowly
         && !io.is_handshaking(client.socket)
 }
 
-/// Returns whether nothing ties a client to its shard, apart from commands and replies in flight.
+/// Returns whether nothing ties a client to its shard, apart from unfinished commands and replies in flight.
 fn may_move(Connection { input, client }: &Connection) -> bool {
     let is_in_transaction =
         client.session.modes.any() || client.block.running.is_some() || !client.block.watched.is_empty();
     let is_pushed_to =
         client.subscribed || client.monitor || client.tracking.is_some() || client.output.missed_invalidations;
-    let waits = client.blocked.is_some() || client.paused_by.has(PauseReason::PAUSE);
+    let waits = client.paused_by.has(PauseReason::PAUSE);
     let ends = input.ended
         || client.disconnected
         || client.replica_handover.is_some()

@@ -189,6 +189,7 @@ impl Shard {
     /// Unregisters a client's blocked command and returns it.
     pub(in crate::shard) fn end_waiting(&mut self, io: &mut ShardIo, client: &mut Client) -> Option<Box<Blocked>> {
         let blocked = client.blocked.take()?;
+        self.moves.on_wait_ended(&self.env, &mut self.fairness, io, client);
         let waiter = blocked.waiter;
         if let Some(number) = blocked.ack_wait_id {
             send_to_control(io, ControlRequest::WaitOver(number));

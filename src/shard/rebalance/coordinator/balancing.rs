@@ -321,6 +321,9 @@ impl Driver {
         let request = |id| {
             let busy = busy.clone();
             ask(&self.core, id, move |shard, io| {
+                if busy.len() > 1 {
+                    shard.metrics.renew_affinity_votes();
+                }
                 shard.moves.balance(&shard.env, &mut shard.clients, &mut shard.fairness, io, &busy)
             })
         };
