@@ -50,6 +50,8 @@ pub(crate) struct BalanceInfo {
     pub slot_map: String,
     /// The patterns of the implicit tags in effect, separated by spaces.
     pub implicit_tags: String,
+    /// A pattern that would save check-outs and fetches, or an empty string.
+    pub implicit_tag_hint: String,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -432,6 +432,7 @@ fn shards(text: &mut String, node: &NodeInfo) {
         "last_rebalance": "{}", node.balance.last.replace([',', '=', ':'], ";");
         "slot_map": "{}", node.balance.slot_map;
         "implicit_tags": "{}", node.balance.implicit_tags;
+        "implicit_tag_hint": "{}", node.balance.implicit_tag_hint;
     );
     for (index, shard) in node.shards.iter().enumerate() {
         let counters = &shard.counters;

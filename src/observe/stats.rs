@@ -89,9 +89,9 @@ counters! {
     /// The number of multi-slot commands, MULTI blocks and scripts. On a node with several shards, the client's later
     /// pipelined commands must wait for such a command.
     coordinated_commands,
-    /// For the balancer, and counted even if one shard has all keys: the commands, blocks and scripts that need a
-    /// check-out across shards, the scripts that travel to their one key instead, and the keys after the first of
-    /// multi-slot commands that can be split.
+    /// For the balancer, and counted even if one shard has all keys: the check-outs and fetches that several shards
+    /// would need, the scripts and watched blocks that travel to their one slot instead, and the keys after the first
+    /// of multi-slot commands that can be split. The first two are partly estimated from samples.
     check_out_commands,
     single_key_scripts,
     extra_split_keys,

@@ -124,6 +124,7 @@ pub(crate) struct Shard {
     sequenced: sequenced::Sequenced,
     questions: mesh::tasks::Questions,
     slot_moves: rebalance::slot_moves::SlotMoves,
+    key_usage: rebalance::key_usage::KeyUsage,
     load_meter: rebalance::load_meter::LoadMeter,
     coordinator: rebalance::coordinator::Coordinator,
 }
@@ -337,6 +338,7 @@ impl Shard {
             sequenced: Default::default(),
             questions: Default::default(),
             slot_moves: Default::default(),
+            key_usage: Default::default(),
             load_meter: Default::default(),
             coordinator: Default::default(),
             env: Env::new(id, slots, shared, config, commands),

@@ -218,3 +218,18 @@ fn slots_in_the_log_of_a_cluster_node_are_those_of_redis() {
     keys.retain(|key| !flushed.contains(&slot_of(key.as_bytes())));
     assert_holds(&mut node.conn(), &keys);
 }
+
+#[test]
+fn the_node_names_a_prefix_that_would_gain() {
+    if !is_basalt() {
+        return;
+    }
+    let node = Server::basalt(&["--shards", "2", "--shards-active", "1"]);
+    let mut conn = node.conn();
+    for (prefix, hint) in [("bull:", ""), ("cart:", "cart:*:")] {
+        for key in names(&[prefix, prefix]) {
+            conn.argv(&["EVAL", "return redis.call('INCR', KEYS[1] .. ':total')", "1", &key]).int();
+        }
+        assert_eq!(info_field(&mut conn, "implicit_tag_hint").unwrap(), hint);
+    }
+}

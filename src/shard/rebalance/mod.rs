@@ -7,5 +7,7 @@ pub(crate) mod add_shards;
 pub(crate) mod client_moves;
 pub(crate) mod coordinator;
 pub(super) mod dormancy;
+pub(super) mod key_usage;
 pub(super) mod load_meter;
 pub(crate) mod slot_moves;
+pub(super) mod tag_hint;

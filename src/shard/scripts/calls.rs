@@ -116,6 +116,9 @@ impl Shard {
             self.metrics.stats.record_rejected(id.index());
             return Ok(fail_call(&mut self.metrics, call, &error));
         }
+        if let Some(sample) = &mut footprint.sample {
+            sample.add_command(command, &call.args);
+        }
         let writes = command.flags.has(Flags::WRITE);
         let is_task = match command.handler {
             Handler::Data(_) => uses_pattern_keys(command.name, &call.args),

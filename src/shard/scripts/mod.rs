@@ -245,9 +245,6 @@ impl Shard {
             self.metrics.begin_command();
         } else {
             self.metrics.stats.counters.coordinated_commands += 1;
-            let counters = &mut self.metrics.stats.counters;
-            // A script without declared keys may use any.
-            *if args.get(2) == b"1" { &mut counters.single_key_scripts } else { &mut counters.check_out_commands } += 1;
         }
         let started = self.metrics.command_began();
         client.wrote |= !self.env.commands.get(id).flags.has(Flags::READONLY);
@@ -373,6 +370,7 @@ impl Shard {
             self.scripts.recycle(footprint);
             return Progress::Waits(Scope::DeclaredKeys);
         }
+        footprint.sample = self.key_usage.begin(&self.env, invocation::declared_keys(args, invocation.keys));
         let flags = invocation.program.flags();
         footprint.is_out_of_memory = is_out_of_memory && !flags.is_some_and(|flags| flags.allow_oom);
         let rules = Rules::new(&self.env, &self.gates, invocation);
@@ -390,6 +388,9 @@ impl Shard {
     fn advance(&mut self, io: &mut ShardIo, invocation: &Invocation, mut attempt: Attempt) -> Progress {
         match self.run_slice(io, invocation, &mut attempt) {
             Ok(()) => {
+                if let Some(sample) = &attempt.footprint.sample {
+                    self.key_usage.finish(&mut self.metrics.stats.counters, sample);
+                }
                 let delivers = attempt.footprint.has_receivers && !self.env.is_alone() && !invocation.in_block;
                 let hold = self.commit(io, invocation, attempt.footprint);
                 let ending = Ending::Ran { run: attempt.run, hold, denials: attempt.denials };

@@ -28,6 +28,7 @@ use crate::session::client::{Connection, PauseReason};
 use crate::shard::clients::memory::total_bytes;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::rebalance::client_moves::hold_moves;
+use crate::shard::rebalance::tag_hint::TagHint;
 use crate::shard::{Env, Shard, ShardIo};
 
 /// The sections to which a dormant shard contributes nothing. The others include what it counted or allocated earlier.
@@ -44,6 +45,7 @@ struct Report {
     watched_keys: usize,
     cpu_us: u64,
     balance: BalanceInfo,
+    tag_hint: TagHint,
     clients: usize,
     watching: usize,
     blocked: usize,
@@ -161,6 +163,7 @@ impl Shard {
             watched_keys: self.transactions.watches().len(),
             cpu_us: sys::thread_cpu_time().map_or(0, |time| time.as_micros() as u64),
             balance: self.coordinator.balance_info().clone(),
+            tag_hint: self.key_usage.hint().clone(),
             clients: 0,
             watching: 0,
             blocked: self.transactions.blocked().len(),
@@ -287,6 +290,7 @@ fn node_info(
         balance: BalanceInfo {
             slot_map: env.slots.to_string(),
             implicit_tags: config.implicit_tags().join(" "),
+            implicit_tag_hint: TagHint::best(reports.iter().map(|report| &report.tag_hint)),
             ..reports.first().map(|report| report.balance.clone()).unwrap_or_default()
         },
         shards: reports.iter().map(shard_info).collect(),

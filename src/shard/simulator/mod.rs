@@ -10,6 +10,7 @@ mod deferred_reads;
 mod dormancy;
 mod fairness;
 mod history;
+mod key_usage;
 mod omissions;
 mod own_expiries;
 mod readers;

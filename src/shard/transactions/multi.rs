@@ -156,6 +156,7 @@ impl Shard {
         if client.session.restricted_user().is_some_and(|user| !allows_block(&self.env, user, &batch)) {
             needs = needs.max(Needs::HomeShard);
         }
+        self.key_usage.count_block(&self.env, &mut self.metrics.stats.counters, &batch, &watched, needs);
         let (started, fetches) = (clock::ticks(), needs == Needs::Everything);
         let log = LogBlock::default();
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { traits };
@@ -175,7 +176,6 @@ impl Shard {
         };
         client.block.running = Some(Box::new(running));
         self.metrics.stats.counters.coordinated_commands += 1;
-        self.metrics.stats.counters.check_out_commands += u64::from(!watched.is_empty() || needs > Needs::Keys);
         if self.gates.holds_replies && !watched.is_empty() {
             // Even a block without keys reveals that the watched keys are unchanged.
             client.output.hold |= Hold::LEASE;

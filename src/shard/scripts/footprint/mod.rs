@@ -23,6 +23,7 @@ use crate::shard::cluster::ScriptSlots;
 use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_DEFERRED_BYTES, SCRIPT_FETCHES, SCRIPT_KEYS};
 use crate::shard::pipeline::call::Call;
+use crate::shard::rebalance::key_usage::KeySample;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
 use crate::transaction::checkout::Plan;
@@ -59,6 +60,8 @@ pub(super) struct Footprint {
     pub log: LogBlock,
     /// The slots that the script uses. Set in cluster mode, unless the script comes from the primary.
     pub slots: Option<ScriptSlots>,
+    /// The keys used so far, if this attempt is sampled for the balancer.
+    pub sample: Option<KeySample>,
 
     holds_whole_node: bool,
     pub was_suspended: bool,
