@@ -147,6 +147,18 @@ pub const READERS_PER_VISIT: usize = 1024;
 /// time.
 pub const COMMANDS_PER_FETCH: usize = 256;
 
+/// The commands that may share one check-out, and the time after which no further one begins. Other clients that need
+/// the keys wait meanwhile.
+pub const RUN_COMMANDS: usize = 32;
+pub const RUN_NS: u64 = 1_000_000;
+/// Maximum keys of a shared check-out. Each command searches them linearly.
+pub const RUN_KEYS: usize = 128;
+/// How far a run reads ahead in a client's input, which it parses twice.
+pub const RUN_INPUT_BYTES: usize = 64 * 1024;
+/// Maximum commands that wait for a shared check-out of the same keys, including those of disconnected clients. Further
+/// ones request the keys themselves.
+pub const RUN_QUEUE_LENGTH: usize = 1024;
+
 /// Maximum keys per shard that a writable replica expires itself. Further keys stay until a client writes to them.
 pub const MAX_OWN_EXPIRIES: usize = 1024 * 1024;
 

@@ -105,6 +105,11 @@ pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
     (literal.len() == pattern.len() || hashed_part(literal).len() < literal.len()).then(|| slot_of(literal))
 }
 
+/// Returns whether a key has an explicit or implicit hash tag.
+pub(crate) fn has_tag(key: &[u8]) -> bool {
+    hashed_part(key).len() < key.len() || implicit_slot_of(key).is_some()
+}
+
 /// Returns the hash tag, or the whole key if it has none.
 #[inline]
 fn hashed_part(key: &[u8]) -> &[u8] {

@@ -83,3 +83,21 @@ fn waiting_requests_are_refused_when_the_script_becomes_busy() {
     conn.ok("FUNCTION KILL");
     assert_eq!(conn.cmd("PING").text(), "PONG");
 }
+
+#[test]
+fn scripts_that_wait_to_share_the_keys_of_a_busy_script_are_refused() {
+    let server = node();
+    // More clients than shards, so that some queue on the shard of the script that runs.
+    let mut waiting: Vec<Conn> = (0..3 * SHARDS).map(|_| server.conn()).collect();
+    for conn in &mut waiting {
+        conn.send(&["EVAL", "while true do end", "3", "a", "b", "c"]).expect("sent");
+    }
+    let mut conn = server.conn();
+    wait_until("all scripts have arrived", || conn.cmd("CLIENT LIST").text().matches("cmd=eval").count() == 3 * SHARDS);
+    conn.ok("CONFIG SET busy-reply-threshold 1");
+    wait_until("all but the running script are refused", || {
+        waiting.retain_mut(|conn| conn.try_read().expect("open").is_none_or(|reply| !reply.text().starts_with("BUSY")));
+        waiting.len() == 1
+    });
+    conn.ok("SCRIPT KILL");
+}

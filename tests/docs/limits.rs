@@ -207,6 +207,17 @@ fn commands_and_scripts() -> Table {
             format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_DEFERRED_BYTES)),
             "The script locks the whole node.",
         )
+        .row(
+            "commands that share one fetch of locked keys; their keys; their input; their time",
+            format!(
+                "{}; {}; {}; {} ms",
+                shard::RUN_COMMANDS,
+                shard::RUN_KEYS,
+                bytes(shard::RUN_INPUT_BYTES),
+                shard::RUN_NS / 1_000_000
+            ),
+            "The keys return to their shards, and the next command requests them again.",
+        )
 }
 
 fn replication_and_persistence() -> Table {

@@ -10,9 +10,10 @@
 //!
 //! `fairness.rs` decides when a heavy client gets its turn, and `metrics.rs` records finished commands. A command for
 //! another shard continues in `mesh/batches/`, and rejoins this path there at `run.rs`. A command for several shards
-//! continues in `sequenced/` or `transactions/`.
+//! continues in `sequenced/` or `transactions/`. `borrowing.rs` lets the commands after it use the same check-out.
 
 pub(crate) mod admission;
+mod borrowing;
 pub(crate) mod call;
 pub(super) mod fairness;
 pub(super) mod lookahead;
@@ -85,6 +86,7 @@ pub(in crate::shard) struct Dispatch {
     pub max_reply_bytes: usize,
     /// Reusable buffer for commands parsed ahead.
     lookahead: Option<Box<Lookahead>>,
+    pub borrowing: borrowing::Borrowing,
     /// When the warning about HTTP requests was last logged.
     http_logged_ms: u64,
 }
@@ -98,6 +100,7 @@ impl Dispatch {
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
+            borrowing: Default::default(),
             http_logged_ms: 0,
         }
     }

@@ -11,6 +11,7 @@ use crate::resp::parser::{Limits, Parsed};
 use crate::session::client::{Client, Connection, Input, PauseReason};
 use crate::session::table::ClientTable;
 use crate::shard::limits::{COMMANDS_PER_TURN, MAX_STRING_BYTES, STALLED_INPUT_BYTES};
+use crate::shard::scripts::is_script;
 use crate::shard::{Shard, ShardIo};
 
 /// Why parsing stopped.
@@ -125,15 +126,21 @@ impl Shard {
         let bytes_before = client.buffered_output_bytes();
         let turn = Turn { enough_bytes: bytes_before + self.client_memory.turn_bytes(), slice_end };
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
-        let output_bytes = connection.client.buffered_output_bytes().saturating_sub(bytes_before);
+        self.charge_turn(&mut connection.client, began, bytes_before, is_heavy);
+        stopped
+    }
+
+    /// Accounts for the time and output of a client's commands, given the clock and its buffered output before them.
+    #[inline]
+    pub(super) fn charge_turn(&mut self, client: &mut Client, began: u64, bytes_before: usize, is_heavy: bool) {
+        let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
         self.client_memory.tick.note_output(output_bytes);
         self.client_memory.note_replies(output_bytes, self.env.now_ms);
         let nanoseconds = self.metrics.nanoseconds_since(began);
-        connection.client.traffic.usage.add(nanoseconds);
+        client.traffic.usage.add(nanoseconds);
         if is_heavy {
             self.fairness.charge(nanoseconds);
         }
-        stopped
     }
 
     /// Executes the commands in `bytes` until the client pauses or reaches a limit in `turn`.
@@ -227,7 +234,15 @@ impl Shard {
             && self.metrics.command_began() <= turn.slice_end
         {
             let (args, known) = ahead.get(count, bytes);
-            if let Step::Wait = self.execute(io, client, &args, known) {
+            let may_begin_run = known.slot.is_none()
+                && !known.is_last
+                && known.command.is_some_and(|id| is_script(self.env.commands.get(id)));
+            let step = if may_begin_run {
+                self.execute_pipelined_script(io, client, &args, known, &bytes[ahead.end(count)..])
+            } else {
+                self.execute(io, client, &args, known)
+            };
+            if let Step::Wait = step {
                 break;
             }
             length = ahead.end(count);
@@ -253,7 +268,7 @@ fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, eno
 }
 
 #[inline]
-fn request_limits(config: &Config, client: &Client) -> Limits {
+pub(super) fn request_limits(config: &Config, client: &Client) -> Limits {
     Limits {
         // Accept any length that the primary has accepted.
         max_bulk_bytes: if client.session.modes.from_primary { MAX_STRING_BYTES } else { config.max_bulk_bytes() },

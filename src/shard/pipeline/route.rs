@@ -113,6 +113,9 @@ impl Shard {
         let is_locked =
             || !self.transactions.locks.are_free(self.env.commands.get(call.id), args, self.data.keyspace().hasher());
         match locate(&self.env, &self.dispatch, &mut self.metrics.stats.counters, call.id, args, slot) {
+            _ if self.transactions.runs.current.is_some() => {
+                self.execute_here(io, client, &Call { visiting: true, ..*call }, args)
+            }
             KeyLocation::Here if self.gates.locks && is_locked() => self.defer_here(client, call, args),
             KeyLocation::Here => self.execute_here(io, client, call, args),
             KeyLocation::There(shard) => {

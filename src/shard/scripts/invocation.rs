@@ -119,8 +119,13 @@ pub(crate) fn first_script_key<'a>(command: &Command, args: &Args<'a>) -> Option
     args.opt(FIRST_KEY).filter(|_| is_script(command) && args.get(FIRST_KEY - 1) != b"0")
 }
 
+/// Returns the keys that a script declares, or none if the key count is invalid.
+pub(crate) fn script_keys<'a>(command: &Command, args: &Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+    declared_keys(args, key_count(command, args).unwrap_or(0))
+}
+
 /// Returns the shard that owns all the declared keys, if there is one.
-pub(super) fn shard_of_script(env: &Env, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
+pub(crate) fn shard_of_script(env: &Env, id: CommandId, args: &Args<'_>) -> Option<ExecutorId> {
     if env.slots.owns_all_slots(env.id) {
         return Some(env.id);
     }

@@ -7,6 +7,8 @@
 //! holding one. If a key is already locked, the script's writes are undone and it restarts under the whole-node lock.
 //! If it had to queue for that lock, it first tries once more without it.
 //!
+//! Scripts of one pipeline, and scripts on the same keys, share a check-out (`transactions/runs.rs`).
+//!
 //! | module | job |
 //! |---|---|
 //! | `invocation` | parses EVAL and FCALL |
@@ -35,7 +37,7 @@ mod suspended;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use invocation::{first_script_key, is_script};
+pub(super) use invocation::{first_script_key, is_script, script_keys, shard_of_script};
 pub(super) use long::{LongScripts, check_no_busy_locks};
 pub(super) use suspended::Job;
 
@@ -44,6 +46,7 @@ use super::mesh::batches::{BatchFill, Batches};
 use super::pipeline::admission::acl::client_line;
 use super::pipeline::metrics::Metrics;
 use super::replication::Replication;
+use super::transactions::Work;
 use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
@@ -57,7 +60,7 @@ use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, PauseReason};
 use crate::session::hold::Hold;
 use footprint::Footprint;
-use invocation::{Caller, Invocation, shard_of_script};
+use invocation::{Caller, Invocation};
 use rules::Rules;
 
 pub(super) struct Scripts {
@@ -251,18 +254,23 @@ impl Shard {
         if self.gates.monitors {
             self.feed_monitors(io, client, id, args);
         }
-        if !in_block && let Some(shard) = shard_of_script(&self.env, id, args).filter(|shard| *shard != self.env.id) {
+        let run = self.transactions.runs.current;
+        let stays = in_block || run.is_some() || self.dispatch.borrowing.keeps_script;
+        if !stays && let Some(shard) = shard_of_script(&self.env, id, args).filter(|shard| *shard != self.env.id) {
             return self.send_script(io, client, shard, id, args);
         }
         let user = client.session.restricted_user().cloned();
         let caller = Caller { client_shard: self.env.id, origin: client.origin(), user, in_block };
         let mut ending = match self.scripts.invoke(&self.env, caller, id, args) {
-            Ok(invocation) => match self.begin_script(io, &invocation, args) {
+            Ok(invocation) => match self.begin_script(io, &invocation, args, run) {
                 Progress::Ended(ending) => ending,
                 progress => {
                     let batch = await_script(&mut self.batches, client, self.env.id, id, args);
                     self.pubsub.flush_deferred(&mut self.clients, client);
                     let job = self.scripts.register_pending_script(&self.env, invocation, batch, started);
+                    if matches!(progress, Progress::Waits(Scope::DeclaredKeys)) && self.may_join_run(client) {
+                        return self.queue_for_run(io, client, job);
+                    }
                     return self.continue_script(io, job, progress);
                 }
             },
@@ -280,6 +288,12 @@ impl Shard {
         self.metrics.record_run(&self.env, &mut self.clients, client, id, args, &response);
         self.pubsub.flush_deferred(&mut self.clients, client);
         backpressure::apply(&self.env, &mut self.clients, io, client);
+    }
+
+    /// Requests the declared keys of a script that has not started.
+    fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
+        let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
+        self.join_run(io, client.socket, plan, Work::Script(job));
     }
 
     /// Sends a script to the shard that owns its declared keys. It shares a batch with other clients' commands, unless
@@ -319,7 +333,7 @@ impl Shard {
         let user = user.map(|name| self.access.user_of_script(name));
         let caller = Caller { client_shard: from, origin: request.origin, user, in_block: false };
         let ending = match self.scripts.invoke(&self.env, caller, request.command, args) {
-            Ok(invocation) => match self.begin_script(io, &invocation, args) {
+            Ok(invocation) => match self.begin_script(io, &invocation, args, None) {
                 Progress::Ended(ending) => ending,
                 progress => {
                     let mut batch = self.batches.take();
@@ -335,15 +349,24 @@ impl Shard {
         Some(self.write_script_reply(io, from, request, started, ending, out))
     }
 
-    /// Runs a script as far as it can get without waiting.
-    fn begin_script(&mut self, io: &mut ShardIo, invocation: &Invocation, args: &Args<'_>) -> Progress {
+    /// Runs a script as far as it can get without waiting. `run` is a transaction that has its remote keys already.
+    fn begin_script(
+        &mut self,
+        io: &mut ShardIo,
+        invocation: &Invocation,
+        args: &Args<'_>,
+        run: Option<usize>,
+    ) -> Progress {
         if invocation.in_block {
             return self.attempt(io, invocation, args, Scope::WholeNode, None);
         }
         if self.gates.paused && invocation.traits.may_propagate() {
             return Progress::Waits(Scope::DeclaredKeys);
         }
-        self.attempt(io, invocation, args, Scope::DeclaredKeys, None)
+        if let Some(number) = run {
+            self.run_of(number).begin_use();
+        }
+        self.attempt(io, invocation, args, Scope::DeclaredKeys, run)
     }
 
     /// Begins an attempt to run a script. `transaction` holds the locks of `scope`. If `transaction` is `None`, either
@@ -367,7 +390,7 @@ impl Shard {
             footprint.slots = invocation.slots(&self.cluster, args);
         }
         if scope == Scope::DeclaredKeys && !self.key_claims().claim_declared(invocation, &mut footprint, args) {
-            self.scripts.recycle(footprint);
+            self.release_footprint(io, footprint);
             return Progress::Waits(Scope::DeclaredKeys);
         }
         footprint.sample = self.key_usage.begin(&self.env, invocation::declared_keys(args, invocation.keys));

@@ -75,7 +75,7 @@ impl Job {
 
     /// Records that the script waits for the locks of `scope`, and returns the plan for the transaction that acquires
     /// them.
-    fn await_locks(&mut self, env: &Env, hasher: &Hasher, scope: Scope) -> Plan {
+    pub(super) fn await_locks(&mut self, env: &Env, hasher: &Hasher, scope: Scope) -> Plan {
         let Invocation { client_shard, origin, keys, .. } = self.invocation;
         let mut plan = Plan::new(&env.slots, origin.socket).with_client_shard(client_shard);
         self.awaits = Some(Awaited::Locks(scope));

@@ -15,6 +15,7 @@ mod omissions;
 mod own_expiries;
 mod readers;
 mod replica;
+mod runs;
 mod scripts;
 mod sequenced;
 mod shards;

@@ -14,10 +14,11 @@ use crate::net;
 use crate::runtime::SocketId;
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::{Message, Notice, Shard, ShardIo};
-use crate::transaction::checkout::{CheckOut, Parts, Plan};
+use crate::shard::{Message, Notice, Route, Shard, ShardIo};
+use crate::transaction::checkout::{CheckOut, KeyUse, Parts, Plan};
 use crate::transaction::coordinator::Action;
 use crate::transaction::locks::{Claims, Ticket};
+use crate::transaction::waiters::KeyId;
 
 impl Shard {
     // The coordinator's side
@@ -54,7 +55,9 @@ impl Shard {
                 Action::CheckIn(shard) => self.send_check_in(io, number, shard),
                 Action::Run => self.transactions.in_progress.mark_ready(number),
                 Action::Done => {
-                    self.transactions.in_progress.remove(number);
+                    if let Some(run) = self.transactions.in_progress.remove(number) {
+                        self.transactions.runs.on_done(run.queue);
+                    }
                     if self.transactions.whole_node.on_done(number) {
                         self.begin_next_whole_node(io);
                     }
@@ -108,9 +111,16 @@ impl Shard {
         }
     }
 
-    /// Ends a transaction: returns all borrowed entries and releases the locks.
+    /// Ends the work of a transaction. Its keys return to their owners, unless a [run](super::runs) keeps them.
     pub(in crate::shard) fn end_transaction(&mut self, io: &mut ShardIo, number: usize) {
         self.collect_changes(number);
+        if !self.keep_for_run(number) {
+            self.return_keys(io, number);
+        }
+    }
+
+    /// Returns all borrowed entries of a transaction and releases its locks.
+    pub(super) fn return_keys(&mut self, io: &mut ShardIo, number: usize) {
         self.transactions.in_progress.reclaim_borrowed(&self.env, &mut self.data, &mut self.tracking, number);
         let actions = self.transactions.in_progress.check_in_all(number);
         self.execute_actions(io, number, actions);
@@ -123,15 +133,24 @@ impl Shard {
         }
         let broken =
             self.transactions.in_progress.accept_borrowed(&self.env, &mut self.data, &mut self.tracking, number);
-        match self.transactions.in_progress.take_work(number) {
-            Some(Work::Command { socket, batch }) => {
+        let Some(work) = self.transactions.in_progress.take_work(number) else {
+            unreachable!("a transaction runs once")
+        };
+        self.on_run_granted(number);
+        self.run_work(io, number, work, broken);
+    }
+
+    /// Runs work whose keys the transaction `number` has brought here. `broken` is true if a watched key has changed.
+    pub(super) fn run_work(&mut self, io: &mut ShardIo, number: usize, work: Work, broken: bool) {
+        match work {
+            Work::Command { socket, batch } => {
                 self.with_connection(socket, |shard, connection| {
                     shard.run_checked_out_command(io, &mut connection.client, &batch);
                 });
                 self.batches.recycle(batch);
                 self.end_transaction(io, number);
             }
-            Some(Work::Block { socket }) => {
+            Work::Block { socket } => {
                 let started = self.with_connection(socket, |shard, connection| {
                     shard.start_block(io, &mut connection.client, Some(number), broken);
                 });
@@ -139,13 +158,13 @@ impl Shard {
                     self.end_transaction(io, number);
                 }
             }
-            Some(Work::Step { socket }) => {
+            Work::Step { socket } => {
                 let client = self.with_connection(socket, |shard, connection| {
                     shard.run_step(io, &mut connection.client, number);
                 });
                 debug_assert!(client.is_some(), "a client stays until its block has run");
             }
-            Some(Work::Serve { turn, name }) => {
+            Work::Serve { turn, name } => {
                 self.serve_waiter(io, turn);
                 let owner = self.env.slots.shard_of(name.slot);
                 if let Some(part) = self.transactions.in_progress.part(number, owner) {
@@ -153,16 +172,16 @@ impl Shard {
                 }
                 self.end_transaction(io, number);
             }
-            Some(Work::Task { sender, .. }) => sender.send(Ok(number)),
-            Some(Work::Script(job)) => self.on_script_transaction(io, job, Ok(number)),
-            Some(Work::Sequenced { bundles, .. }) => self.on_bundle_locked(*bundles, Ok(number)),
-            None => unreachable!("a transaction runs once"),
+            Work::Task { sender, .. } => sender.send(Ok(number)),
+            Work::Script(job) => self.on_script_transaction(io, job, Ok(number)),
+            Work::Sequenced { bundles, .. } => self.on_bundle_locked(*bundles, Ok(number)),
         }
     }
 
     // The owner's side
 
-    pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, checkout: Box<CheckOut>) {
+    pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, mut checkout: Box<CheckOut>) {
+        checkout.drop_unavailable_keys(|key| key.is_free(self.transactions.lock_table()) && !self.may_wake_client(key));
         if checkout.locked {
             // This request fetches keys for a running MULTI block or script, which already holds their locks. Lend
             // expired keys instead of removing them: the block or script may have written them, so the removal must be
@@ -180,9 +199,15 @@ impl Shard {
         self.transactions.locks.update_gate(&mut self.gates);
     }
 
+    fn may_wake_client(&self, key: KeyUse<'_>) -> bool {
+        key.changes && self.transactions.waiters.key(KeyId::new(key.db, key.hash)).is_some()
+    }
+
     fn hand_out(&mut self, io: &mut ShardIo, from: usize, ticket: Option<Ticket>, mut checkout: Box<CheckOut>) {
         checkout.granted = true;
         checkout.ticket = ticket;
+        checkout.has_blocked_clients =
+            !self.transactions.waiters.is_empty() && checkout.keys().any(|key| self.may_wake_client(key));
         checkout.watch_failed = !checkout.watched.iter().all(|watched| self.is_unchanged(io, watched));
         if from != self.env.id {
             self.lend(io, &mut checkout);
@@ -242,6 +267,7 @@ impl Shard {
     /// Resumes all work that has been granted its locks.
     pub(in crate::shard) fn run_granted(&mut self, io: &mut ShardIo) {
         self.resume_after_pause(io);
+        self.check_run_queues(io);
         loop {
             if self.transactions.locks.has_busy() {
                 self.refuse_waiters(io);
@@ -260,7 +286,9 @@ impl Shard {
             }
             for number in self.transactions.in_progress.take_ready() {
                 self.run_transaction(io, number);
+                self.advance_runs(io);
             }
+            self.advance_runs(io);
             while let Some(name) = self.transactions.ready_keys.next_round() {
                 self.continue_round(io, name);
             }
@@ -305,18 +333,31 @@ impl Shard {
     ) {
         client.paused_by.add(PauseReason::TRANSACTION);
         let socket = client.socket;
-        client.block.transaction = Some(self.begin_transaction(io, plan, Work::Command { socket, batch }));
+        let may_block = matches!(self.dispatch.route(batch.requests[0].command), Route::Blocking);
+        let work = Work::Command { socket, batch };
+        client.block.transaction = if !may_block && self.may_join_run(client) {
+            self.join_run(io, socket, plan, work)
+        } else {
+            Some(self.begin_transaction(io, plan, work))
+        };
     }
 
     /// Begins a queued transaction and returns its number, unless its client has disconnected.
     pub(super) fn begin_queued(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
-        let client = work.client();
-        if let Some(socket) = client {
+        if let Some(socket) = work.client() {
             // Drop the client only if its socket is broken. A half-closed client can still receive its reply, and a
             // fully closed one looks the same until something is sent to it.
             if io.fd(socket).is_some_and(net::is_broken) {
                 self.close(io, socket);
             }
+        }
+        self.begin_if_connected(io, parts, work)
+    }
+
+    /// Begins a transaction and returns its number, unless its client has been closed.
+    pub(super) fn begin_if_connected(&mut self, io: &mut ShardIo, parts: Parts, work: Work) -> Option<usize> {
+        let client = work.client();
+        if let Some(socket) = client {
             self.clients.get(socket)?;
         }
         let number = self.begin_transaction(io, parts, work);

@@ -6,6 +6,7 @@
 use slab::Slab;
 
 use super::due_moves::{hold_until_check_in, may_wake_move};
+use super::runs::Run;
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
 use crate::keyspace::Change;
@@ -17,7 +18,7 @@ use crate::shard::push::tracking::Tracking;
 use crate::shard::replication::Replication;
 use crate::shard::sequenced::Bundle;
 use crate::shard::{Env, scripts};
-use crate::transaction::checkout::{CheckOut, Parts};
+use crate::transaction::checkout::{CheckOut, KeyUse, Parts};
 use crate::transaction::coordinator::{Action, Answer, Coordinator, ShardSet};
 use crate::transaction::locks::Ticket;
 use crate::transaction::waiters::{KeyId, Turn};
@@ -59,6 +60,10 @@ impl Work {
         }
     }
 
+    pub(super) fn is_script(&self) -> bool {
+        matches!(self, Work::Script(_))
+    }
+
     /// Returns the client whose disconnection cancels this work, if there is one.
     pub(super) fn client(&self) -> Option<SocketId> {
         match self {
@@ -79,6 +84,8 @@ struct Transaction {
     work: Option<Work>,
     /// The error that the transaction's work receives if the transaction ends without running.
     refusal: Option<Error>,
+    /// Set if further commands may use the keys after `work`.
+    run: Option<Run>,
 }
 
 /// This shard's transactions, by number.
@@ -113,7 +120,7 @@ impl InProgress {
         for part in parts.iter_mut().filter_map(|(_, part)| part.as_mut()) {
             (part.transaction, part.can_be_refused) = (number, can_be_refused);
         }
-        entry.insert(Transaction { coordinator, parts, work: Some(work), refusal });
+        entry.insert(Transaction { coordinator, parts, work: Some(work), refusal, run: None });
         (number, actions)
     }
 
@@ -150,10 +157,36 @@ impl InProgress {
         transaction.coordinator.waits_for()
     }
 
-    /// Removes a transaction that is done. If it was refused, its work is queued with the error.
-    pub(super) fn remove(&mut self, number: usize) {
-        let Transaction { work, refusal, .. } = self.slab.remove(number);
+    /// Removes a transaction that is done. If it was refused, its work is queued with the error. Returns its run.
+    pub(super) fn remove(&mut self, number: usize) -> Option<Run> {
+        let Transaction { work, refusal, run, .. } = self.slab.remove(number);
         self.refused.extend(work.zip(refusal));
+        run
+    }
+
+    // Runs
+
+    pub(super) fn set_run(&mut self, number: usize, run: Run) {
+        self.slab[number].run = Some(run);
+    }
+
+    pub(super) fn run(&mut self, number: usize) -> Option<&mut Run> {
+        self.slab[number].run.as_mut()
+    }
+
+    pub(crate) fn is_run(&self, number: usize) -> bool {
+        self.slab[number].run.is_some()
+    }
+
+    /// Returns whether a granted transaction is a run that holds a key for this use.
+    pub(crate) fn run_holds(&self, env: &Env, number: usize, key: KeyUse<'_>) -> bool {
+        let (Transaction { parts, run, .. }, owner) = (&self.slab[number], env.slots.shard_of(key.hash.slot));
+        run.is_some()
+            && parts.iter().any(|(shard, part)| *shard == owner && part.as_ref().is_some_and(|part| part.covers(key)))
+    }
+
+    pub(super) fn has_blocked_clients(&self, number: usize) -> bool {
+        self.slab[number].parts.iter().any(|(_, part)| part.as_ref().is_some_and(|part| part.has_blocked_clients))
     }
 
     // Work that can resume
@@ -213,8 +246,15 @@ impl InProgress {
         self.slab[number].parts.iter().filter_map(|(shard, part)| Some((*shard, part.as_ref()?.ticket?)))
     }
 
-    /// Records that a finished transaction has written nothing, so that later reads of its keys need not wait.
+    /// Records that a transaction's work has written nothing, so that later reads of its keys need not wait.
     pub(crate) fn mark_unchanged(&mut self, number: usize) {
+        match self.run(number) {
+            Some(run) => run.unchanged += 1,
+            None => self.mark_parts_unchanged(number),
+        }
+    }
+
+    pub(super) fn mark_parts_unchanged(&mut self, number: usize) {
         let parts = self.slab[number].parts.iter_mut().filter_map(|(_, part)| part.as_mut());
         parts.for_each(|part| part.is_unchanged = true);
     }

@@ -6,6 +6,7 @@
 //! | `locks` | the locks on this shard's keys, and their waiters |
 //! | `in_progress` | the state of the transactions that this shard coordinates |
 //! | `cross_shard` | borrows and returns keys, and runs the work that holds its locks |
+//! | `runs` | lets several commands or scripts use one check-out in turn |
 //! | `whole_node` | the queue for the whole-node lock |
 //! | `multi`, `placement` | MULTI and EXEC, and where a MULTI block runs |
 //! | `watch` | WATCH and SWAPDB |
@@ -31,12 +32,13 @@ mod placement;
 mod postponed;
 pub(super) mod ready_keys;
 mod rounds;
+mod runs;
 pub(super) mod watch;
 mod whole_node;
 
 use std::ops::Range;
 
-pub(super) use in_progress::Work;
+pub(super) use in_progress::{InProgress, Work};
 pub(super) use locks::Waiter;
 pub(super) use rounds::Rounds;
 
@@ -60,7 +62,8 @@ pub(super) struct Transactions {
     ready_keys: rounds::ReadyKeys,
 
     // State for this shard's clients
-    pub in_progress: in_progress::InProgress,
+    pub in_progress: InProgress,
+    pub runs: runs::Runs,
     pub whole_node: whole_node::WholeNodeQueue,
     pub blocked: blocked_clients::BlockedClients,
 
@@ -111,7 +114,10 @@ impl Transactions {
     /// Returns whether any work can resume: a granted lock request, a transaction, or the serving of blocked clients.
     #[inline]
     fn has_runnable(&self) -> bool {
-        self.locks.has_granted() || self.in_progress.has_runnable() || self.ready_keys.has_runnable()
+        self.locks.has_granted()
+            || self.in_progress.has_runnable()
+            || self.runs.has_runnable()
+            || self.ready_keys.has_runnable()
     }
 
     /// Postpones a batch until the client pause ends. The batch must not have requested any lock.

@@ -6,7 +6,7 @@
 
 use hashbrown::HashMap;
 
-use super::locks::{Claims, LockKey, Mode, Ticket};
+use super::locks::{Claims, LockKey, LockTable, Mode, Ticket};
 use super::waiters::KeyId;
 use super::watch::Watched;
 use crate::base::transit::{Transit, capacity_of};
@@ -27,6 +27,26 @@ fn mode(changes: bool) -> Mode {
     if changes { Mode::Exclusive } else { Mode::Shared }
 }
 
+/// A command's use of one key.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyUse<'a> {
+    pub db: usize,
+    pub hash: KeyHash,
+    pub name: &'a [u8],
+    pub changes: bool,
+}
+
+impl KeyUse<'_> {
+    /// Returns whether no lock of the key's shard conflicts with this use.
+    #[inline]
+    pub(crate) fn is_free<W>(self, locks: &LockTable<W>) -> bool {
+        locks.is_free(lock_key(self.hash), mode(self.changes))
+    }
+}
+
+/// The number of keys that a check-out prefetches together, and for which it reserves room at its first optional key.
+const KEY_GROUP: usize = 16;
+
 /// One key that a transaction locks and borrows from the shard that owns it.
 struct Key {
     db: usize,
@@ -34,6 +54,8 @@ struct Key {
     start: usize,
     length: usize,
     changes: bool,
+    /// For an optional key, the position of its command in the pipeline. 0 for a key that the transaction needs.
+    position: usize,
     /// Whether the key's entry was moved out of the owner's table.
     was_moved: bool,
     lent: bool,
@@ -68,6 +90,8 @@ pub struct CheckOut {
     pub ticket: Option<Ticket>,
     /// Whether a watched key has changed.
     pub watch_failed: bool,
+    /// Whether a client is blocked on a writable key.
+    pub(crate) has_blocked_clients: bool,
     /// Whether a key may have a write that is not durable yet, which the reply gate must wait for.
     pub has_recent_writes: bool,
     /// Whether the transaction is known to have written nothing, although it may hold exclusive locks.
@@ -101,6 +125,7 @@ impl CheckOut {
             refusal: None,
             ticket: None,
             watch_failed: false,
+            has_blocked_clients: false,
             has_recent_writes: false,
             is_unchanged: false,
             changes: Changes::default(),
@@ -122,8 +147,8 @@ impl CheckOut {
         self.claims.add(lock_key(hash), mode(changes));
         let start = self.bytes.len();
         self.bytes.extend_from_slice(key);
-        let (was_there, lent, visit) = (false, false, Borrowed::None);
-        self.keys.push(Key { db, hash, start, length: key.len(), changes, was_moved: was_there, lent, visit });
+        let (position, was_moved, lent, visit) = (0, false, false, Borrowed::None);
+        self.keys.push(Key { db, hash, start, length: key.len(), changes, position, was_moved, lent, visit });
         self.transit.cover([capacity_of(&self.keys), self.bytes.capacity(), self.claims.capacity_bytes()]);
     }
 
@@ -142,6 +167,47 @@ impl CheckOut {
         }
     }
 
+    fn use_of(&self, key: &Key) -> KeyUse<'_> {
+        KeyUse { db: key.db, hash: key.hash, name: &self.bytes[key.start..][..key.length], changes: key.changes }
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = KeyUse<'_>> {
+        self.keys.iter().map(|key| self.use_of(key))
+    }
+
+    /// Returns whether the request includes a key, with a lock that is strong enough for this use.
+    pub(crate) fn covers(&self, wanted: KeyUse<'_>) -> bool {
+        let mut same = self.keys.iter().filter(|key| key.hash == wanted.hash).map(|key| self.use_of(key));
+        same.any(|key| key.db == wanted.db && key.changes >= wanted.changes && key.name == wanted.name)
+    }
+
+    /// Removes the first optional key that is not available, and all after it, whose commands cannot run either.
+    pub(crate) fn drop_unavailable_keys(&mut self, is_available: impl Fn(KeyUse<'_>) -> bool) {
+        let first = self.keys.iter().position(|key| key.position > 0 && !is_available(self.use_of(key)));
+        self.drop_keys_from(first);
+    }
+
+    fn drop_keys_from(&mut self, first: Option<usize>) {
+        if let Some(first) = first {
+            debug_assert_eq!(self.keys.len(), self.claims.keys().len(), "each key has one claim");
+            self.keys.truncate(first);
+            self.claims.truncate(first);
+        }
+    }
+
+    /// Overlaps the cache misses on the keys of a request with optional keys, which are few enough to stay cached.
+    fn prefetch(&self, space: &Keyspace) {
+        let mut hashes = [KeyHash::default(); KEY_GROUP];
+        for keys in self.keys.chunks(KEY_GROUP) {
+            hashes.iter_mut().zip(keys).for_each(|(hash, key)| *hash = key.hash);
+            space.prefetch(keys[0].db, &hashes[..keys.len()]);
+        }
+    }
+
+    fn has_optional_keys(&self) -> bool {
+        self.keys.last().is_some_and(|key| key.position > 0)
+    }
+
     /// Iterates over the writable keys, each with its slot.
     pub fn writable_keys(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let writable = self.keys.iter().filter(|key| key.changes);
@@ -152,6 +218,9 @@ impl CheckOut {
     /// handled before read-only keys, which are only lent. This order ensures that a key requested both ways is not
     /// moved while it is lent.
     pub fn collect(&mut self, space: &mut Keyspace, now_ms: u64) {
+        if self.has_optional_keys() {
+            self.prefetch(space);
+        }
         for changes in [true, false] {
             for key in self.keys.iter_mut().filter(|key| key.changes == changes) {
                 let name = &self.bytes[key.start..key.start + key.length];
@@ -248,6 +317,46 @@ impl Plan {
     /// Adds one writable key.
     pub fn key(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
         self.part(self.slots.shard_of(hash.slot)).key(db, hash, key, true);
+    }
+
+    /// Adds a key that its owner may leave out, for the pipelined command at `position`, counted from 1. Optional keys
+    /// must be added last, in the order of their commands.
+    pub(crate) fn optional_key(&mut self, key: KeyUse<'_>, position: usize) {
+        let part = self.part(self.slots.shard_of(key.hash.slot));
+        if part.covers(key) {
+            return;
+        }
+        if !part.has_optional_keys() {
+            part.keys.reserve(KEY_GROUP);
+        }
+        part.key(key.db, key.hash, key.name, key.changes);
+        if let Some(added) = part.keys.last_mut() {
+            added.position = position;
+        }
+    }
+
+    /// Removes the optional keys of the commands after `position`.
+    pub(crate) fn drop_keys_after(&mut self, position: usize) {
+        for part in &mut self.parts {
+            part.take_if(|part| {
+                part.drop_keys_from(part.keys.iter().position(|key| key.position > position));
+                part.claims.is_empty()
+            });
+        }
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = KeyUse<'_>> {
+        self.parts.iter().flatten().flat_map(|part| part.keys())
+    }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.parts.iter().flatten().map(|part| part.keys.len()).sum()
+    }
+
+    /// Returns a hash of the keys, their databases and their lock modes that does not depend on their order.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let of_key = |key: KeyUse<'_>| (key.hash.hash ^ key.db as u64).rotate_left(key.changes.into());
+        self.keys().map(of_key).fold(0, u64::wrapping_add)
     }
 
     /// Adds an exclusive lock on a key without borrowing the key's entry from the shard that owns it.

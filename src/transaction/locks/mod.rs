@@ -122,6 +122,11 @@ impl Claims {
         self.keys.is_empty() && self.whole.is_none()
     }
 
+    /// Keeps only the first `count` keys.
+    pub(crate) fn truncate(&mut self, count: usize) {
+        self.keys.truncate(count);
+    }
+
     /// Removes all requested locks and keeps the allocation.
     pub fn clear(&mut self) {
         self.keys.clear();

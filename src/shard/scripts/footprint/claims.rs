@@ -9,9 +9,9 @@ use crate::shard::data::Data;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::scripts::Need;
 use crate::shard::scripts::invocation::{Invocation, declared_keys};
-use crate::shard::transactions::Waiter;
+use crate::shard::transactions::{InProgress, Waiter};
 use crate::shard::{Env, Route};
-use crate::transaction::checkout::{Plan, for_each_claim, lock_key};
+use crate::transaction::checkout::{KeyUse, Plan, for_each_claim, lock_key};
 use crate::transaction::locks::{LockTable, Mode};
 
 /// A shard's keys and their locks, as a script sees them.
@@ -19,21 +19,31 @@ pub(in crate::shard::scripts) struct KeyClaims<'a> {
     pub env: &'a Env,
     pub gates: &'a Gates,
     pub locks: &'a LockTable<Waiter>,
+    pub transactions: &'a InProgress,
     pub data: &'a mut Data,
 }
 
 impl KeyClaims<'_> {
     /// Reserves the keys that a script declares in KEYS. If `footprint` has a transaction, that transaction has already
-    /// locked them. Returns `false` if the script must wait for the keys.
+    /// locked them, but a run may lack the local ones. Returns `false` if the script must wait for the keys.
     pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
         for key in declared_keys(args, invocation.keys) {
             let hash = footprint.hash(self.data.keyspace().hasher(), key);
-            if footprint.transaction.is_none() && !self.claim_here(footprint, hash) {
+            let holder = footprint.transaction.filter(|number| {
+                !self.transactions.is_run(*number) || self.is_held_by_run(footprint, footprint.database, hash, key)
+            });
+            if holder.is_none() && !self.claim_here(footprint, hash) {
                 return false;
             }
-            footprint.add((footprint.database, hash.hash), footprint.transaction);
+            footprint.add((footprint.database, hash.hash), holder);
         }
         true
+    }
+
+    /// Returns whether the script is part of a run that holds a key, possibly for another of its scripts.
+    fn is_held_by_run(&self, footprint: &Footprint, db: usize, hash: KeyHash, name: &[u8]) -> bool {
+        let key = KeyUse { db, hash, name, changes: true };
+        footprint.transaction.is_some_and(|number| self.transactions.run_holds(self.env, number, key))
     }
 
     /// Reserves a key for the script if the key is on this shard and unlocked. Returns whether it did.
@@ -114,6 +124,7 @@ impl KeyClaims<'_> {
         match footprint.keys.get(&name).copied() {
             Some(known) if known.has_image || known.was_read && !changes => return hash,
             Some(_) => {}
+            None if self.is_held_by_run(footprint, db, hash, key) => footprint.add(name, footprint.transaction),
             None if !is_here => {
                 let are_locked = footprint.covers(hash);
                 let new = || {

@@ -255,7 +255,13 @@ impl Scripts {
 impl Shard {
     #[inline]
     pub(super) fn key_claims(&mut self) -> KeyClaims<'_> {
-        KeyClaims { env: &self.env, gates: &self.gates, locks: self.transactions.lock_table(), data: &mut self.data }
+        KeyClaims {
+            env: &self.env,
+            gates: &self.gates,
+            locks: self.transactions.lock_table(),
+            transactions: &self.transactions.in_progress,
+            data: &mut self.data,
+        }
     }
 
     /// Locks the keys that the script has touched, because other commands are about to run. Returns false if a

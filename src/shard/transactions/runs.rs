@@ -1,0 +1,233 @@
+//! Runs: several commands or scripts use one check-out in turn, which saves their round trips.
+//!
+//! Work that needs keys of other shards waits in a *queue* with this shard's other work on the same keys. The first in
+//! the queue begins a transaction, which also borrows keys for its client's next commands (`pipeline/borrowing.rs`).
+//! When that work has ended, its client's pipeline continues. Then the next in the queue takes over the transaction.
+//!
+//! Invariants
+//! - One command or script uses a run's keys at a time. A run is not atomic: each is admitted, logged and counted alone.
+//! - A run never waits for a client. It ends when no command is ready, or after [`RUN_COMMANDS`] or [`RUN_NS`].
+//! - The owners run the key-change hooks when the run ends. So a run ends after one command if a client is blocked on
+//!   one of its writable keys. No client can begin to block on them meanwhile, because that needs their locks.
+//! - Each queue has one transaction, or is listed in `Runs::unserved`.
+
+use std::collections::VecDeque;
+
+use hashbrown::HashMap;
+
+use super::in_progress::Work;
+use crate::base::clock;
+use crate::runtime::SocketId;
+use crate::session::client::Client;
+use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
+use crate::shard::{Shard, ShardIo};
+use crate::transaction::checkout::Plan;
+
+/// The state of a transaction that several commands may use.
+pub(crate) struct Run {
+    /// The [`Plan::fingerprint`] of its queue.
+    pub(super) queue: u64,
+    /// The client of the latest command.
+    client: SocketId,
+    /// Whether the run consists of scripts, or else of data commands. Only data commands take shared locks, under which
+    /// a script could not use a key.
+    pub has_scripts: bool,
+    /// The number of pipelined commands for which keys were requested in advance.
+    planned: usize,
+    commands: usize,
+    /// The number of commands that are known to have written nothing.
+    pub(super) unchanged: usize,
+    /// The time after which no further command begins, in clock ticks.
+    deadline: u64,
+    is_in_use: bool,
+}
+
+impl Run {
+    /// Returns whether another command may begin at `now`, in clock ticks.
+    pub(crate) fn has_room(&self, now: u64) -> bool {
+        !self.is_in_use && self.commands < RUN_COMMANDS && now < self.deadline
+    }
+
+    /// Counts a command that has been taken from a pipeline.
+    pub(crate) fn count_command(&mut self) {
+        self.commands += 1;
+    }
+
+    /// Reserves the keys for a script, until it ends the transaction.
+    pub(crate) fn begin_use(&mut self) {
+        self.is_in_use = true;
+    }
+}
+
+struct Waiting {
+    client: SocketId,
+    plan: Plan,
+    work: Work,
+}
+
+#[derive(Default)]
+pub(crate) struct Runs {
+    /// The work that waits for a transaction, by [`Plan::fingerprint`].
+    queues: HashMap<u64, VecDeque<Waiting>>,
+    /// The queues without a transaction.
+    unserved: VecDeque<u64>,
+    /// The transactions whose latest command has ended.
+    idle: VecDeque<usize>,
+    /// The transaction under which a pipelined command is being dispatched.
+    pub current: Option<usize>,
+}
+
+impl Runs {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_runnable(&self) -> bool {
+        !(self.unserved.is_empty() && self.idle.is_empty())
+    }
+
+    /// Records that a queue's transaction is over, whether or not it has run.
+    pub(super) fn on_done(&mut self, queue: u64) {
+        self.unserved.push_back(queue);
+    }
+}
+
+impl Shard {
+    /// Returns whether commands may share a check-out in the node's present state.
+    pub(in crate::shard) fn allows_runs(&self) -> bool {
+        // Only work with its own transaction can be postponed or get BUSY.
+        !self.gates.paused
+            && self.env.shared.scripting.long.busy_kind().is_none()
+            // Reads must not overtake the primary's writes in the lock queues.
+            && !self.env.role.is_replica()
+            // The events of local keys would overtake those of borrowed keys.
+            && !self.env.config.notify_keyspace_events.any()
+            && !self.gates.cluster
+    }
+
+    /// Returns whether a client's commands may be part of a run.
+    pub(in crate::shard) fn may_join_run(&self, client: &Client) -> bool {
+        client.tracking.is_none() && !client.session.modes.any() && self.allows_runs()
+    }
+
+    /// Acquires the keys for a command or script of this shard's `client`, as part of a run if possible. Returns the
+    /// transaction's number if the work has begun its own.
+    pub(in crate::shard) fn join_run(
+        &mut self,
+        io: &mut ShardIo,
+        client: SocketId,
+        plan: Plan,
+        work: Work,
+    ) -> Option<usize> {
+        if plan.involves_other_shards(self.env.id) && plan.key_count() <= RUN_KEYS {
+            let (Runs { queues, unserved, .. }, fingerprint) = (&mut self.transactions.runs, plan.fingerprint());
+            let queue = queues.entry(fingerprint).or_insert_with(|| {
+                unserved.push_back(fingerprint);
+                VecDeque::new()
+            });
+            if queue.len() < RUN_QUEUE_LENGTH {
+                queue.push_back(Waiting { client, plan, work });
+                return None;
+            }
+        }
+        Some(self.begin_transaction(io, plan, work))
+    }
+
+    /// Gives all queued work its own transactions, if runs are no longer allowed.
+    #[inline]
+    pub(super) fn check_run_queues(&mut self, io: &mut ShardIo) {
+        if !self.transactions.runs.is_empty() && !self.allows_runs() {
+            let queues = self.transactions.runs.queues.values_mut();
+            for waiting in queues.flat_map(std::mem::take).collect::<Vec<_>>() {
+                self.begin_waiting(io, waiting);
+            }
+        }
+    }
+
+    /// Continues the runs whose latest command has ended, and begins those that are due.
+    pub(super) fn advance_runs(&mut self, io: &mut ShardIo) {
+        while let Some(number) = self.transactions.runs.idle.pop_front() {
+            self.continue_run(io, number);
+        }
+        while let Some(queue) = self.transactions.runs.unserved.pop_front() {
+            match self.transactions.runs.queues.get_mut(&queue).and_then(VecDeque::pop_front) {
+                Some(first) => self.begin_run(io, queue, first),
+                None => drop(self.transactions.runs.queues.remove(&queue)),
+            }
+        }
+    }
+
+    fn begin_run(&mut self, io: &mut ShardIo, queue: u64, mut first: Waiting) {
+        let (client, has_scripts) = (first.client, first.work.is_script());
+        let planned = self.plan_ahead(client, has_scripts, &mut first.plan);
+        let Some(number) = self.begin_waiting(io, first) else { return self.transactions.runs.on_done(queue) };
+        let run = Run { queue, client, has_scripts, planned, commands: 1, unchanged: 0, deadline: 0, is_in_use: true };
+        self.transactions.in_progress.set_run(number, run);
+    }
+
+    /// Begins the transaction of queued work, unless its client's disconnection has cancelled it.
+    fn begin_waiting(&mut self, io: &mut ShardIo, Waiting { plan, work, .. }: Waiting) -> Option<usize> {
+        self.begin_if_connected(io, plan.into_parts(), work)
+    }
+
+    /// Starts the time limit of a run that has received its keys.
+    pub(super) fn on_run_granted(&mut self, number: usize) {
+        let has_blocked_clients = self.transactions.in_progress.has_blocked_clients(number);
+        if let Some(run) = self.transactions.in_progress.run(number).filter(|_| !has_blocked_clients) {
+            self.metrics.begin_command();
+            run.deadline = self.metrics.ticks_from_command(RUN_NS);
+        }
+    }
+
+    /// Keeps a transaction whose work has ended, if it is a run. Returns whether it is.
+    pub(super) fn keep_for_run(&mut self, number: usize) -> bool {
+        let Some(run) = self.transactions.in_progress.run(number) else { return false };
+        debug_assert!(run.is_in_use, "work ends its transaction once");
+        run.is_in_use = false;
+        if self.transactions.runs.current != Some(number) {
+            self.transactions.runs.idle.push_back(number);
+        }
+        true
+    }
+
+    /// Continues the latest client's pipeline, and then passes the keys to the next work in the queue or returns them.
+    fn continue_run(&mut self, io: &mut ShardIo, number: usize) {
+        let client = self.run_of(number).client;
+        self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
+        self.collect_changes(number);
+        if self.run_of(number).is_in_use {
+            return;
+        }
+        if let Some(Waiting { client, work, .. }) = self.take_next_in_queue(number) {
+            let run = self.run_of(number);
+            (run.client, run.commands, run.is_in_use) = (client, run.commands + 1, true);
+            return self.run_work(io, number, work, false);
+        }
+        let Run { planned, commands, unchanged, .. } = *self.run_of(number);
+        self.dispatch.borrowing.record_run(planned, commands - 1);
+        if unchanged == commands {
+            self.transactions.in_progress.mark_parts_unchanged(number);
+        }
+        self.return_keys(io, number);
+    }
+
+    fn take_next_in_queue(&mut self, number: usize) -> Option<Waiting> {
+        let Run { queue, has_scripts, .. } = *self.run_of(number);
+        let next = self.transactions.runs.queues.get(&queue)?.front()?;
+        // Different keys may have the same fingerprint.
+        let fits = next.work.is_script() == has_scripts
+            && next.plan.keys().all(|key| self.transactions.in_progress.run_holds(&self.env, number, key))
+            && self.allows_runs()
+            && self.run_of(number).has_room(clock::ticks());
+        self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop_front()
+    }
+
+    /// Returns the state of a transaction that is known to be a run.
+    pub(in crate::shard) fn run_of(&mut self, number: usize) -> &mut Run {
+        match self.transactions.in_progress.run(number) {
+            Some(run) => run,
+            None => unreachable!("transaction {number} is not a run"),
+        }
+    }
+}
