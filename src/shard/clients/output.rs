@@ -163,8 +163,12 @@ impl Shard {
 fn wait_for_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> Option<u64> {
     let output = &client.output;
     let awaits_replies = !client.paused_by.any() || client.paused_by == PauseReason::BARRIER;
-    let is_more_coming =
-        if awaits_replies { output.replies.awaits_key_command() } else { fairness.is_next(client.socket) };
+    let awaits_keys = client.paused_by == PauseReason::TRANSACTION && client.block.running.is_none();
+    let is_more_coming = if awaits_replies {
+        output.replies.awaits_key_command()
+    } else {
+        awaits_keys || fairness.is_next(client.socket)
+    };
     let began = output.pipeline_began_ms.filter(|_| is_more_coming && output.ready.len() <= COALESCE_BYTES)?;
     COALESCE_MS.checked_sub(now_ms.abs_diff(began)).filter(|left| *left > 0)
 }

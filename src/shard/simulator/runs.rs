@@ -204,3 +204,12 @@ fn contending_pipelines_get_the_results_of_one_shard() {
         world.assert_idle(&clients);
     }
 }
+
+#[test]
+fn earlier_replies_of_a_pipeline_wait_for_its_check_out() {
+    let mut world = World::new(2);
+    let (client, _socket) = world.connect_without_events(0);
+    world.send(client, &format!("PING\nCOPY {}", pair(0)));
+    tick_each(&mut world, &[0]);
+    assert_eq!(world.replies(client), "+PONG ", "the reply is unsent");
+}
