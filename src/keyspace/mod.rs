@@ -12,7 +12,8 @@
 //! A [`Keyspace`] holds one `Table` per database. A table is a `Directory` of `Segment`s, a segment is a small table of
 //! `Entry` pointers, and an entry is one allocation. Commands see only a [`KeyView`].
 //!
-//! A keyspace is bound to the thread that created it. Knows nothing about commands, connections or replication.
+//! A keyspace is bound to the thread that created it, but can lend keys and tables to another. Knows nothing about
+//! commands, connections or replication.
 
 mod arena;
 mod borrowed;
@@ -31,6 +32,7 @@ mod expiry;
 mod export;
 mod field_expiry;
 mod hash;
+mod lent_table;
 mod loading;
 pub mod miss_ratio;
 mod prefetch;
@@ -60,6 +62,7 @@ pub(crate) use eviction::MAX_SAMPLING_ROUNDS;
 pub use eviction::{AdaptiveNode, Evicted, LogicalTime, Policy, PolicyKind, Sample};
 pub use expiry::{ExpireProgress, ExpiryMode};
 pub use hash::{Hasher, KeyHash, Rng, first_position, slot_at};
+pub(crate) use lent_table::LentTable;
 pub use loading::{Duplicate, Incoming};
 pub(crate) use prefetch::PREFETCH_BATCH;
 pub use removals::Removals;

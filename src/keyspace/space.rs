@@ -12,6 +12,7 @@ use super::entry::Entry;
 use super::eviction::{Adaptive, Policy, Sampler};
 use super::expiry::ExpiryMode;
 use super::hash::{Hasher, KeyHash, Rng};
+use super::lent_table::AbsentTable;
 use super::miss_ratio::Recorder;
 use super::removals::Removals;
 use super::scan::Next;
@@ -82,6 +83,8 @@ pub struct Keyspace {
     /// For each key that other shards have borrowed for reading, the number of such borrows. Indexed by database and
     /// key hash.
     pub(super) lent: HashMap<(usize, u64), usize>,
+    /// The tables that another shard has borrowed as a whole.
+    pub(super) absent_tables: Vec<AbsentTable>,
     /// The access rights to keys borrowed from other shards. Used only in the keyspace that holds borrowed keys.
     pub(super) claims: Claims,
     /// The running command's accesses to keys that it did not declare. Normally `None`.
@@ -111,6 +114,7 @@ impl Keyspace {
             expiry_mode: ExpiryMode::Own,
             checked_out: vec![0; databases],
             lent: HashMap::new(),
+            absent_tables: Vec::new(),
             claims: Claims::default(),
             strays: None,
             epoch: 0,
@@ -146,7 +150,7 @@ impl Keyspace {
 
     /// Returns the number of keys in a database, including expired keys that have not been removed yet.
     pub fn len(&self, db: usize) -> usize {
-        self.tables[db].len()
+        self.absent_table(db).map_or(self.tables[db].len(), |absent| absent.stats.keys)
     }
 
     pub fn is_empty(&self, db: usize) -> bool {
@@ -154,6 +158,9 @@ impl Keyspace {
     }
 
     pub fn db_stats(&self, db: usize, now_ms: u64) -> DbStats {
+        if let Some(absent) = self.absent_table(db) {
+            return absent.stats;
+        }
         let table = &self.tables[db];
         DbStats {
             keys: table.len() + self.checked_out[db],
@@ -165,7 +172,9 @@ impl Keyspace {
 
     /// Returns the number of keys that a policy could evict: all keys, or only keys with an expiry.
     pub fn evictable(&self, only_volatile: bool) -> usize {
-        self.tables.iter().map(|table| if only_volatile { table.volatile() } else { table.len() }).sum()
+        let present = self.tables.iter().map(|table| (table.volatile(), table.len()));
+        let absent = self.absent_tables.iter().map(|absent| (absent.stats.expires, absent.stats.keys));
+        present.chain(absent).map(|(volatile, all)| if only_volatile { volatile } else { all }).sum()
     }
 
     pub fn stats(&self) -> Stats {

@@ -130,7 +130,7 @@ counters! {
     transactions,
     /// Attempts to lock keys that the owning shard refused because the keys were already locked.
     transactions_refused,
-    /// The number of times that a script fetched keys not declared in KEYS from other shards.
+    /// The number of times that a script fetched keys not declared in KEYS, or whole tables, from other shards.
     script_fetches,
     /// Scripts that were rolled back and rerun while holding a lock on all shards.
     scripts_restarted,

@@ -230,6 +230,7 @@ pub const SCRIPT_LONG_AFTER: Duration = Duration::from_millis(10);
 pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
 /// Limits on the keys that a script may touch, its fetches from other shards, and the bytes of messages and events that
 /// it may hold back. Beyond any of them it runs under the whole-node lock, where nothing has to be kept for a rollback.
+/// There it returns its borrowed tables at each limit, so that their owners can process the changes.
 pub const SCRIPT_KEYS: usize = 16 * 1024;
 pub const SCRIPT_FETCHES: usize = 256;
 pub const SCRIPT_DEFERRED_BYTES: usize = 16 << 20;

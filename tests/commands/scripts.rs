@@ -257,3 +257,40 @@ fn a_replica_reports_that_its_stream_waits_for_a_script() {
     conns[0].ok("SCRIPT KILL");
     wait_until("it serves again", || conns[0].cmd("GET held").is_nil());
 }
+
+#[test]
+fn a_killed_script_returns_the_tables_that_it_has_borrowed() {
+    let server = node(3);
+    let mut conn = server.conn();
+    (0..3).for_each(|shard| drop(conn.ok(&format!("SET {} v EX 1000", key_on(shard, 3, "k")))));
+    let script = "redis.call('scan', 0) redis.log(redis.LOG_WARNING, 'spinning') while true do end";
+    let mut runner = server.conn();
+    runner.send(&["EVAL", script, "0"]).expect("sent");
+    wait_until("the script is busy", || server.log().contains("spinning") && is_busy(&conn.cmd("PING")));
+    runner.reset();
+    assert!(info_field(&mut conn, "db0").expect("the line").starts_with("keys=3,expires=3,"));
+    conn.ok("SCRIPT KILL");
+    wait_until("the node is free", || conn.cmd("GET absent").is_nil());
+    assert_eq!(conn.cmd("KEYS *").items().len(), 3);
+}
+
+#[test]
+fn keys_in_borrowed_tables_stay_tracked() {
+    let server = Server::basalt(&["--shards", "2"]);
+    let (mut reader, mut writer) = (server.conn(), server.conn());
+    reader.cmd("HELLO 3");
+    reader.ok("CLIENT TRACKING ON");
+    let on_first_shard = key_on(0, 2, "k");
+    let run = |conn: &mut Conn, calls: &str, key: &str| {
+        let script = format!("redis.call('scan', 0) local k = ARGV[1] {calls}");
+        assert!(conn.argv(&["EVAL", &script, "1", &on_first_shard, key]).is_nil());
+    };
+    let [plain, untouched, in_script] = ["a", "b", "c"].map(|stem| key_on(1, 2, stem));
+    reader.argv(&["MGET", &plain, &untouched]);
+    run(&mut reader, "redis.call('get', k)", &in_script);
+    run(&mut writer, "redis.call('incr', k)", &plain);
+    writer.ok(&format!("MSET {plain} 1 {untouched} 1 {in_script} 1"));
+    for key in [plain, untouched, in_script] {
+        assert_eq!(reader.read().expect("an invalidation").items()[1].items()[0].text(), key);
+    }
+}

@@ -205,7 +205,7 @@ fn commands_and_scripts() -> Table {
         .row(
             "keys of one script; its fetches from other shards; messages and events that it holds back",
             format!("{}; {}; {}", shard::SCRIPT_KEYS, shard::SCRIPT_FETCHES, bytes(shard::SCRIPT_DEFERRED_BYTES)),
-            "The script locks the whole node.",
+            "The script locks the whole node. If it has that lock, it sends the messages and events, and fetches anew.",
         )
         .row(
             "commands that share one fetch of locked keys; their keys; their input; their time",

@@ -13,6 +13,7 @@
 //!   clock updates, lending, and re-encoding of the same value are exempt.
 //! - Both halves of a split inherit the version. Only segments at the same [`Stage`] are merged.
 //! - A table that is flushed during the snapshot is handed to the snapshot, which frees its segments as it writes them.
+//! - A lent table takes a branch of the snapshot along, and the walk waits for its return.
 //! - A table without a cut has no pending segment.
 //! - In an open segment, exactly the entries that are written or newer than the cut are marked.
 //!
@@ -168,7 +169,7 @@ impl LongString {
 }
 
 /// The settings for serialising entries as records.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct RecordWriter {
     format: RecordFormat,
     policy: Policy,
@@ -210,6 +211,24 @@ impl Snapshot {
             walk_db: 0,
             walk: Walk::More,
         }
+    }
+
+    /// Returns a snapshot that collects the records of a table while another shard has borrowed it.
+    pub(super) fn branch(&mut self, cut: SnapshotProgress) -> Snapshot {
+        let open = self.open.extract_if(.., |chunk| chunk.db == cut.db).collect();
+        Snapshot { open, ..Snapshot::new(self.writer.clone()) }
+    }
+
+    /// Takes over the records of a [branch](Snapshot::branch).
+    pub(super) fn join(&mut self, branch: Snapshot) {
+        self.closed.extend(branch.closed);
+        branch.open.into_iter().for_each(|chunk| self.store_open_chunk(chunk));
+        self.large.extend(branch.large);
+        self.long_strings.extend(branch.long_strings);
+        self.queued_bytes += branch.queued_bytes;
+        self.stats.forced_keys += branch.stats.forced_keys;
+        self.stats.keys += branch.stats.keys;
+        self.stats.bytes += branch.stats.bytes;
     }
 
     /// Makes the marks of a pending segment valid for this snapshot. A lent entry cannot lose its mark, so it is written.
@@ -438,6 +457,7 @@ impl Keyspace {
     pub fn begin_snapshot(&mut self, format: RecordFormat, policy: &Policy, now_ms: u64) {
         debug_assert!(self.snapshot.is_none(), "one snapshot at a time");
         debug_assert!(self.checked_out.iter().all(|away| *away == 0), "keys are checked out at the cut");
+        assert!(self.absent_tables.is_empty(), "a table is lent at the cut");
         self.epoch += EPOCH_STEP;
         for (db, table) in self.tables.iter_mut().enumerate().filter(|(_, table)| table.len() > 0) {
             table.cut = Some(SnapshotProgress { epoch: self.epoch, db: db as u32, at: 0 });
@@ -449,6 +469,7 @@ impl Keyspace {
     /// Writes about `budget` more bytes of the snapshot. Tables that were flushed during the snapshot are written
     /// before live tables, to free their memory early.
     pub fn snapshot_some(&mut self, budget: usize) -> Walk {
+        let awaits_table = self.snapshot_awaits_table();
         let Some(snapshot) = &mut self.snapshot else { return Walk::Done };
         let mut spent = 0;
         while spent < budget {
@@ -460,6 +481,8 @@ impl Keyspace {
                 spent += snapshot.write_long_string(&string);
             } else if !snapshot.detached.is_empty() {
                 spent += snapshot.walk_detached(&self.hasher);
+            } else if awaits_table {
+                break;
             } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {
                 match table.cut {
                     Some(cut) => spent += snapshot.walk_next_segment(&self.hasher, table, cut),

@@ -587,3 +587,38 @@ fn keys_moved_from_another_shard_are_all_in_the_next_snapshot() {
         }
     }
 }
+
+#[test]
+fn a_snapshot_waits_for_a_lent_table_and_has_its_old_values() {
+    let (policy, key) = (Policy::default(), |n: usize| format!("key:{n}").into_bytes());
+    for is_aborted in [false, true] {
+        let (mut owner, mut borrower) = (Keyspace::new(0..SLOTS, 2, 7), Keyspace::new(0..0, 2, 7));
+        for n in 0..2000 {
+            let value = vec![b'v'; if n % 100 == 0 { SHARED_BYTES } else { 200 }];
+            owner.view(1, NOW_MS, &policy).set_string(&key(n), NewStr::Copy(&value), Expiry::None);
+        }
+        let mut expected = contents(&owner);
+        owner.begin_snapshot(RecordFormat::PLAIN, &policy, NOW_MS);
+        owner.snapshot_some(50_000);
+        let (mut table, mut borrowed) = (owner.lend_table(1, NOW_MS), borrower.new_for_borrowed());
+        for n in 1000..3000 {
+            let hash = owner.hasher().hash(&key(n));
+            table.check_out(&mut borrowed, hash, &key(n));
+            let mut view = borrower.view(1, NOW_MS, &policy).with_borrowed(&mut borrowed);
+            view.set_string(&key(n), NewStr::Int(1), Expiry::None);
+            assert!(n % 2 == 0 || view.remove(&key(n)));
+            table.check_in(&mut borrowed, hash, &key(n));
+        }
+        assert_eq!((owner.snapshot_some(usize::MAX), owner.len(1), owner.evictable(false)), (Walk::More, 2000, 2000));
+        if is_aborted {
+            owner.end_snapshot();
+        }
+        owner.take_back_table(table);
+        if is_aborted {
+            assert!(owner.tables[1].cut.is_none());
+            expected = contents(&owner);
+            owner.begin_snapshot(RecordFormat::PLAIN, &policy, NOW_MS);
+        }
+        assert!(finish(&mut owner) == expected);
+    }
+}

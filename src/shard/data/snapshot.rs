@@ -149,7 +149,7 @@ enum Turn {
     Again,
     /// After clients have had their share of the time.
     AfterRest,
-    /// After `rdb-key-save-delay`.
+    /// After `rdb-key-save-delay`, or when a lent table may be back.
     After(Duration),
     Wait(Receiver<()>),
     Over,
@@ -222,6 +222,7 @@ impl Data {
                 let walk = self.keyspace.snapshot_some(TURN_BYTES);
                 match (walk, self.keyspace.take_chunk()) {
                     (_, Some(chunk)) => chunk,
+                    (Walk::More, None) if self.keyspace.snapshot_awaits_table() => return Turn::After(MAX_SLEEP),
                     (Walk::More, None) => return self.next_turn(gates, metrics),
                     (Walk::Done, None) => {
                         self.snapshots.last_took_ms = Some(env.now_ms.saturating_sub(sending.started_ms));

@@ -77,7 +77,9 @@ impl Shard {
                 }
                 Event::Call => {
                     *is_calling = true;
-                    let took = self.call_for_script(io, invocation, footprint, denials, &mut run.call())?;
+                    let outcome = self.call_for_script(io, invocation, footprint, denials, &mut run.call());
+                    footprint.loans.check_in_all(&mut self.data);
+                    let took = outcome?;
                     *is_calling = false;
                     if invocation.origin.from_primary {
                         self.replication.check_replayed_call(&self.env, run.call().reply);
@@ -131,6 +133,9 @@ impl Shard {
         if is_task || self.gates.paused && writes && !footprint.wrote {
             self.key_claims().claim_whole_node(footprint)?;
         }
+        if matches!(command.handler, Handler::Server(Server::Scan)) {
+            self.key_claims().claim_database(footprint)?;
+        }
         // A command that runs as a multi-shard task finds its keys itself. Reserve them for the script only in cluster
         // mode, where their slots must be checked first.
         let claims = !is_task || footprint.slots.is_some();
@@ -164,6 +169,7 @@ impl Shard {
                 publish_later(self.gates, &mut self.data, &mut self.pubsub, footprint, kind, call);
                 Ok(count_call(&mut self.metrics, id))
             }
+            Handler::Server(Server::Scan) => Ok(self.run_scan_call(invocation, footprint, id, call)),
             Handler::Server(Server::Time) => {
                 server::write_time(
                     &mut Writer::new(call.reply, call.proto),
@@ -211,6 +217,30 @@ impl Shard {
             fail_call(&mut self.metrics, call, &REPLY_TOO_LARGE);
         }
         response.nanoseconds
+    }
+
+    fn run_scan_call(
+        &mut self,
+        invocation: &Invocation,
+        footprint: &Footprint,
+        id: CommandId,
+        call: &mut ScriptCall<'_>,
+    ) -> u64 {
+        let database = server::HeldDatabase {
+            slots: &self.env.slots,
+            data: &self.data,
+            loans: &footprint.loans,
+            db: footprint.database,
+            now_ms: self.env.listing_ms(invocation.origin.routing),
+        };
+        let error = match database.scan(&call.args, &mut Writer::new(call.reply, call.proto)) {
+            Ok(()) if call.reply.len() as u64 > self.env.config.script_max_memory => REPLY_TOO_LARGE,
+            Ok(()) => return count_call(&mut self.metrics, id),
+            Err(error) => error,
+        };
+        let nanoseconds = fail_call(&mut self.metrics, call, &error);
+        self.metrics.stats.record_call(id.index(), nanoseconds, CallResult::Failed);
+        nanoseconds
     }
 
     /// Runs a command that needs only a session, such as PING or SELECT.
@@ -280,7 +310,7 @@ fn data_call(
     let Origin { touches, tracks, from_primary: applied, routing, .. } = invocation.origin;
     let touches = touches || env.commands.get(id).name == "touch";
     let (database, proto) = (footprint.database, call.proto);
-    let visiting = footprint.locks().1.next().is_some();
+    let visiting = footprint.locks().1.next().is_some() || !footprint.loans.is_empty();
     Call { id, handler, database, proto, touches, tracks, applied, routing, hash: None, visiting, blocks: false }
 }
 
@@ -309,8 +339,8 @@ fn new_client(now_ms: u64) -> Box<Client> {
 }
 
 fn replies_without_a_task(server: Server) -> bool {
-    use Server::{Command, Echo, LastSave, Lolwut, Ping, PubSub, Publish, Select, Spublish, Time};
-    matches!(server, Command | Echo | LastSave | Lolwut | Ping | PubSub | Publish | Select | Spublish | Time)
+    use Server::{Command, Echo, LastSave, Lolwut, Ping, PubSub, Publish, Scan, Select, Spublish, Time};
+    matches!(server, Command | Echo | LastSave | Lolwut | Ping | PubSub | Publish | Scan | Select | Spublish | Time)
 }
 
 /// Runs a script's pending command that queries other shards, such as KEYS. The script holds the lock on all keys.

@@ -47,6 +47,7 @@ use super::pipeline::admission::acl::client_line;
 use super::pipeline::metrics::Metrics;
 use super::replication::Replication;
 use super::transactions::Work;
+use super::transactions::loans::TableId;
 use super::{Env, Message, Notice, Shard, ShardIo};
 use crate::acl::Denial;
 use crate::commands::lookup::CommandId;
@@ -157,6 +158,8 @@ enum Need {
     Turn,
     /// Keys of other shards.
     Keys(Box<footprint::Fetch>),
+    /// Tables of other shards, under the whole-node lock.
+    Tables(Vec<TableId>),
     /// The whole-node lock.
     WholeNode,
     /// A task for a command that queries other shards.

@@ -258,9 +258,14 @@ impl Shard {
         let Some((core, tasks)) = self.env.executor() else { return };
         self.scripts.waiting_for_turn += 1;
         tasks.spawn(async move {
-            // Yield to the event loop even if the script waits for a multi-shard command, because that command may
-            // finish without ever yielding.
-            core.tasks.turn().await;
+            if let Need::Tables(tables) = &need {
+                core.with(|shard, _| shard.metrics.stats.counters.script_fetches += 1);
+                let Some(()) = attempt.footprint.loans.borrow(&core, tables).await else { return };
+            } else {
+                // Yield to the event loop even if the script waits for a multi-shard command, because that command may
+                // finish without ever yielding.
+                core.tasks.turn().await;
+            }
             if let Need::Task(id) = need {
                 calls::run_task(&core, &job.invocation, &mut attempt, id).await;
             }

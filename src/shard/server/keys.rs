@@ -203,7 +203,7 @@ pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
 pub(super) struct ScanOptions {
     pattern: Option<Vec<u8>>,
     kind: Option<Kind>,
-    count: usize,
+    pub count: usize,
 }
 
 impl Default for ScanOptions {
@@ -233,7 +233,7 @@ impl ScanOptions {
         self.pattern.as_deref()
     }
 
-    fn wants(&self, met: &ScannedKey<'_>) -> bool {
+    pub(super) fn wants(&self, met: &ScannedKey<'_>) -> bool {
         self.kind.is_none_or(|kind| kind == met.kind)
             && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, met.key, glob::Case::Sensitive))
     }

@@ -21,6 +21,7 @@ mod pubsub;
 pub(super) mod reconfigure;
 mod replication;
 mod saving;
+mod script_scan;
 mod sentinel;
 mod session;
 mod shutdown;
@@ -35,6 +36,7 @@ pub(super) use group::forwarded_peer;
 pub(super) use migrate::MigratePool;
 pub(crate) use pubsub::is_allowed_in_subscriber_mode;
 pub(super) use pubsub::joins_unconfirmed;
+pub(super) use script_scan::HeldDatabase;
 pub(crate) use session::{NO_PASSWORD, WRONGPASS};
 pub(super) use session::{log_in_as, write_time};
 

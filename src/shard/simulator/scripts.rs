@@ -1,6 +1,7 @@
 //! Tests of scripts that are suspended while other commands run.
 
 use super::world::World;
+use crate::shard::limits::SCRIPT_KEYS;
 
 /// Each of the script's keys is fetched from the other shard.
 #[test]
@@ -66,4 +67,55 @@ fn one_whole_node_lock_does_not_force_all_later_scripts_to_take_it() {
     world.settle();
     assert!(clients.iter().any(|client| world.replies(*client).ends_with(":200 ")));
     assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.scripts_restarted), 10);
+}
+
+const DELETE_ALL: &str = "EVAL \"local cursor = '0' repeat local page = redis.call('scan', cursor) cursor = page[1] \
+    for _, key in ipairs(page[2]) do redis.call('del', key) end until cursor == '0'\" 0";
+
+fn fetches(world: &World) -> u64 {
+    world.with(0, |shard, _| shard.metrics.stats.counters.script_fetches)
+}
+
+#[test]
+fn a_script_that_holds_the_node_fetches_once_for_all_keys_and_pages() {
+    let mut world = World::new(3);
+    let client = world.connect(0);
+    (0..200).for_each(|n| world.send(client, &format!("SET k{n} v")));
+    world.send(client, DELETE_ALL);
+    world.settle();
+    assert_eq!(fetches(&world), 1);
+    assert!(world.data().is_empty() && world.data_of_replica().is_empty());
+    world.assert_idle(&[client]);
+}
+
+#[test]
+fn a_script_returns_its_tables_at_the_limit_on_keys() {
+    let mut world = World::new(2);
+    let client = world.connect(0);
+    let script = "for i = 1, 20 do redis.call('exists', unpack(ARGV)) end return redis.call('exists', 'a', 'a')";
+    let keys = " a".repeat(SCRIPT_KEYS / 16);
+    world.send(client, &format!("SET a 1\nMULTI\nEVAL \"{script}\" 0{keys}\nEXEC"));
+    world.settle();
+    assert_eq!((&*world.replies(client), fetches(&world)), ("+OK +OK +QUEUED *1 :2 ", 2));
+}
+
+#[test]
+fn changes_in_borrowed_tables_reach_watchers_blocked_clients_and_the_log() {
+    let mut world = World::new(2);
+    let [runner, watcher, mover] = [0, 1, 1].map(|shard| world.connect(shard));
+    world.send(watcher, "SET {a}old 5 PX 10\nSET {a}moved 1\nWATCH {a}moved");
+    world.send(mover, "BLMOVE {a}list b LEFT LEFT 0");
+    world.settle();
+    world.now_ms += 20;
+    let script = "local live = #redis.call('scan', 0)[2] redis.call('move', '{a}moved', 1) \
+        redis.call('rpush', '{a}list', 'x') return {live, redis.call('dbsize'), redis.call('incr', '{a}old')}";
+    world.send(runner, &format!("EVAL \"{script}\" 0\nLLEN b"));
+    world.settle();
+    world.send(watcher, "MULTI\nEXEC");
+    world.settle();
+    assert_eq!(world.replies(runner), "*3 :1 :2 :1 :1 ");
+    assert_eq!(world.replies(watcher), "+OK +OK +OK +OK *-1 ");
+    assert_eq!(world.replies(mover), "$1 x ");
+    assert_eq!(world.data(), world.data_of_replica());
+    world.assert_idle(&[runner, watcher, mover]);
 }

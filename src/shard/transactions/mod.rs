@@ -8,6 +8,7 @@
 //! | `cross_shard` | borrows and returns keys, and runs the work that holds its locks |
 //! | `runs` | lets several commands or scripts use one check-out in turn |
 //! | `whole_node` | the queue for the whole-node lock |
+//! | `loans` | the tables that a script borrows under that lock |
 //! | `multi`, `placement` | MULTI and EXEC, and where a MULTI block runs |
 //! | `watch` | WATCH and SWAPDB |
 //! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
@@ -26,6 +27,7 @@ pub(super) mod busy;
 mod cross_shard;
 mod due_moves;
 mod in_progress;
+pub(super) mod loans;
 mod locks;
 pub(super) mod multi;
 mod placement;

@@ -109,7 +109,7 @@ pub struct CheckOut {
 }
 
 impl CheckOut {
-    fn new(author: SocketId) -> CheckOut {
+    pub(crate) fn new(author: SocketId) -> CheckOut {
         CheckOut {
             transaction: 0,
             client: author,

@@ -8,11 +8,12 @@
 //! - While a key is lent for writing, only the borrower's client can read it, and the borrower adds that client to the
 //!   copy.
 //! - After a change, the returned copy replaces the owner's readers. Without a change, the owner keeps its own.
+//! - A shard that lends whole tables of keys lends its tracking table itself, and records no reads until it is back.
 
 use super::{Invalidator, Tracking};
 use crate::keyspace::{ChangeKind, Changes, Keyspace};
 use crate::shard::data::key_changes::{Author, with_causes};
-use crate::tracking::{Place, Reader};
+use crate::tracking::{Place, Reader, Table};
 use crate::transaction::checkout::CheckOut;
 
 // Methods for the shard that owns the keys
@@ -32,11 +33,32 @@ impl Tracking {
             readers.for_each(|reader| self.table.remember(key, reader));
         }
     }
+
+    /// Gives up the tracking table, unless it is lent already.
+    pub(crate) fn lend_table(&mut self) -> Option<Box<Table>> {
+        self.lent_table_has_keys.is_none().then(|| {
+            self.lent_table_has_keys = Some(!self.table.is_empty());
+            Box::new(std::mem::take(&mut self.table))
+        })
+    }
+
+    pub(crate) fn take_back_table(&mut self, table: Table) {
+        debug_assert!(self.table.is_empty(), "a read was recorded while the table was lent");
+        (self.table, self.lent_table_has_keys) = (table, None);
+    }
 }
 
 // Methods for the shard that borrows the keys
 
 impl Tracking {
+    pub(crate) fn borrow_table(&mut self, owner: usize, table: Box<Table>) {
+        self.borrowed_tables.insert(owner, table);
+    }
+
+    pub(crate) fn return_table(&mut self, owner: usize) -> Box<Table> {
+        self.borrowed_tables.remove(&owner).unwrap_or_default()
+    }
+
     #[inline]
     pub(crate) fn borrow_readers(&mut self, checkout: &mut CheckOut) {
         if !checkout.readers.is_empty() {
@@ -73,11 +95,15 @@ impl Invalidator<'_> {
     /// Invalidates the borrowed keys that `changes` reports as modified, once per record.
     pub(crate) fn invalidate_borrowed_in(&mut self, changes: &mut Changes, author: Option<Author>) {
         let records = changes.unseen();
-        if self.tracking.borrowed.is_empty() && self.tracking.prefixes.is_empty() {
+        let Tracking { borrowed, borrowed_tables, prefixes, .. } = &*self.tracking;
+        if borrowed.is_empty() && prefixes.is_empty() && borrowed_tables.values().all(|table| table.is_empty()) {
             return;
         }
-        for (_, key, cause) in with_causes(records).filter(|(change, ..)| change.what == ChangeKind::Modified) {
-            let readers = self.tracking.borrowed.remove(key);
+        for (change, key, cause) in with_causes(records).filter(|(change, ..)| change.what == ChangeKind::Modified) {
+            let readers = match self.tracking.borrowed_tables.get_mut(&self.env.slots.shard_of(change.hash.slot)) {
+                Some(table) => table.take(key),
+                None => self.tracking.borrowed.remove(key),
+            };
             self.invalidate_for(readers, key, author, Place::Last, cause);
         }
     }

@@ -60,6 +60,10 @@ pub(crate) struct Tracking {
     routes: RouteCache,
     /// For each key that this shard has borrowed for writing, the tracking clients that have read it.
     borrowed: HashMap<Box<[u8]>, Readers>,
+    /// The tracking tables that came with borrowed tables of keys, by owner.
+    borrowed_tables: HashMap<usize, Box<Table>>,
+    /// While `table` is lent to another shard: whether it had any keys.
+    lent_table_has_keys: Option<bool>,
     /// Invalidations for the clients of other shards, by shard.
     outgoing: Vec<Messages>,
     has_outgoing: bool,
@@ -86,6 +90,8 @@ impl Tracking {
             texts: Texts::default(),
             routes: RouteCache::default(),
             borrowed: HashMap::new(),
+            borrowed_tables: HashMap::new(),
+            lent_table_has_keys: None,
             outgoing: Vec::new(),
             has_outgoing: false,
             deferred: Messages::default(),
@@ -102,7 +108,7 @@ impl Tracking {
 
     /// Returns whether any client tracks changes to this shard's keys.
     pub(crate) fn watches_keys(&self) -> bool {
-        !self.table.is_empty() || !self.prefixes.is_empty()
+        !self.table.is_empty() || !self.prefixes.is_empty() || self.lent_table_has_keys == Some(true)
     }
 
     /// Returns whether a write to this shard may have to be reported. Recorded reads outlive their clients.
@@ -206,6 +212,10 @@ impl Tracking {
             return false; // the handler has already rejected these arguments
         }
         for (owner, keys) in others.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
+            if let Some(table) = self.borrowed_tables.get_mut(&owner) {
+                keys.iter().for_each(|key| table.remember(key, reader));
+                continue;
+            }
             self.remember_borrowed_reads(data.borrowed(), call.database, &keys, reader);
             post_notice(io, owner, Notice::KeysRead { keys, reader });
         }

@@ -5,10 +5,12 @@ use super::{Fetch, FetchedKeys, Footprint};
 use crate::commands::{Command, Flags};
 use crate::keyspace::{KeyHash, UndoCost};
 use crate::resp::Args;
+use crate::session::hold::Hold;
 use crate::shard::data::Data;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::scripts::Need;
 use crate::shard::scripts::invocation::{Invocation, declared_keys};
+use crate::shard::transactions::loans::TableId;
 use crate::shard::transactions::{InProgress, Waiter};
 use crate::shard::{Env, Route};
 use crate::transaction::checkout::{KeyUse, Plan, for_each_claim, lock_key};
@@ -73,6 +75,46 @@ impl KeyClaims<'_> {
         Ok(())
     }
 
+    /// Ensures that the script holds the whole node, and has every shard's table of the selected database.
+    pub(crate) fn claim_database(&self, footprint: &mut Footprint) -> Result<(), Need> {
+        self.claim_whole_node(footprint)?;
+        self.hold_for_any_write(footprint);
+        let mut missing = Vec::new();
+        for id in self.env.slots.runs().map(|(_, owner)| TableId { owner, db: footprint.database }) {
+            if id.owner != self.env.id && footprint.loans.table(id).is_none() && !missing.contains(&id) {
+                missing.push(id);
+            }
+        }
+        if missing.is_empty() { Ok(()) } else { Err(Need::Tables(missing)) }
+    }
+
+    /// Makes the script's reply wait until all earlier writes are durable. Only a table's owner knows which of its keys
+    /// they have changed.
+    fn hold_for_any_write(&self, footprint: &mut Footprint) {
+        if self.gates.holds_replies {
+            footprint.hold |= Hold::WRITES;
+        }
+    }
+
+    /// Takes a key of another shard from its borrowed table, or adds that table to `need`.
+    fn claim_from_table(
+        &mut self,
+        footprint: &mut Footprint,
+        db: usize,
+        hash: KeyHash,
+        key: &[u8],
+        need: &mut Option<Need>,
+    ) {
+        let id = TableId { owner: self.env.slots.shard_of(hash.slot), db };
+        self.hold_for_any_write(footprint);
+        if !footprint.loans.check_out(self.data, id, hash, key)
+            && let Need::Tables(missing) = need.get_or_insert(Need::Tables(Vec::new()))
+            && !missing.contains(&id)
+        {
+            missing.push(id);
+        }
+    }
+
     /// Ensures that a command's keys are available and that its changes can be undone. Returns the hash of its single
     /// key, if that was computed.
     pub(crate) fn claim_keys(
@@ -121,6 +163,12 @@ impl KeyClaims<'_> {
     ) -> KeyHash {
         let hash = footprint.hash(self.data.keyspace().hasher(), key);
         let (name, is_here) = ((db, hash.hash), self.env.slots.shard_of(hash.slot) == self.env.id);
+        if footprint.holds_whole_node {
+            if !is_here {
+                self.claim_from_table(footprint, db, hash, key, need);
+            }
+            return hash;
+        }
         match footprint.keys.get(&name).copied() {
             Some(known) if known.has_image || known.was_read && !changes => return hash,
             Some(_) => {}
@@ -142,16 +190,13 @@ impl KeyClaims<'_> {
                 }
                 return hash;
             }
-            None if footprint.holds_whole_node => {}
             None if footprint.covers(hash) || self.claim_here(footprint, hash) => footprint.add(name, None),
             None => {
                 *need = Some(Need::WholeNode);
                 return hash;
             }
         }
-        if !footprint.holds_whole_node
-            && let Err(more) = self.save_before_image(footprint, db, hash, key, changes)
-        {
+        if let Err(more) = self.save_before_image(footprint, db, hash, key, changes) {
             *need = Some(more);
         }
         hash

@@ -6,7 +6,7 @@
 //!   suspended, all are locked.
 //! - Until it holds the whole-node lock, the old value (before-image) of each changed key is saved, and none of its
 //!   effects are visible.
-//! - An attempt that holds the whole-node lock is never rolled back.
+//! - An attempt that holds the whole-node lock is never rolled back. It borrows whole tables instead of keys.
 
 mod claims;
 
@@ -24,6 +24,7 @@ use crate::shard::data::Data;
 use crate::shard::limits::{SCRIPT_DEFERRED_BYTES, SCRIPT_FETCHES, SCRIPT_KEYS};
 use crate::shard::pipeline::call::Call;
 use crate::shard::rebalance::key_usage::KeySample;
+use crate::shard::transactions::loans::Loans;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
 use crate::transaction::checkout::Plan;
@@ -67,8 +68,7 @@ pub(super) struct Footprint {
     pub was_suspended: bool,
     /// Whether the script has run longer than `busy-reply-threshold`.
     pub is_busy: bool,
-    /// The keys that the script has reserved for its use. While the script holds the whole-node lock, only keys of
-    /// other shards are listed.
+    /// The keys that the script has reserved for its use. Empty while the script holds the whole-node lock.
     keys: HashMap<DatabaseAndKeyHash, Key>,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
@@ -81,6 +81,7 @@ pub(super) struct Footprint {
     transaction: Option<usize>,
     /// The transactions that fetched undeclared keys, in order.
     fetches: Vec<usize>,
+    pub loans: Loans,
 
     images: Vec<BeforeImage>,
     deferred_effects: Vec<Effect>,
@@ -165,9 +166,10 @@ impl Footprint {
     }
 
     /// Returns whether the script has too many keys, fetches or deferred effects to keep the state for a rollback.
+    /// Under the whole-node lock, it then applies its effects and returns its tables.
     pub(super) fn is_too_large(&self) -> bool {
         self.deferred_bytes > SCRIPT_DEFERRED_BYTES
-            || self.keys.len() > SCRIPT_KEYS
+            || self.keys.len() + self.loans.uses() > SCRIPT_KEYS
             || self.fetches.len() >= SCRIPT_FETCHES
     }
 
@@ -202,7 +204,7 @@ impl Footprint {
     }
 
     fn covers(&self, hash: KeyHash) -> bool {
-        self.holds_whole_node || self.databases.iter().any(|db| self.keys.contains_key(&(*db, hash.hash)))
+        self.databases.iter().any(|db| self.keys.contains_key(&(*db, hash.hash)))
     }
 
     #[inline]
@@ -280,17 +282,20 @@ impl Shard {
             footprint.tickets.push(ticket);
             footprint.unlocked.clear();
         }
-        // Return borrowed keys before a multi-shard command such as KEYS runs, because it expects each key to be on the
-        // shard that owns it.
-        let is_task = matches!(need, Need::Task(_));
-        if footprint.holds_whole_node && (is_task || footprint.is_too_large()) {
+        let owners_need_tables = match need {
+            // A multi-shard command such as KEYS expects each key to be on the shard that owns it.
+            Need::Task(_) => true,
+            // Only the owner can send the old values that its snapshot has got during the time slice.
+            Need::Turn => footprint.loans.delays_snapshot(),
+            Need::Keys(_) | Need::Tables(_) | Need::WholeNode => false,
+        };
+        if footprint.holds_whole_node && (owners_need_tables || footprint.is_too_large()) {
             if footprint.unlogged.is_none() && (footprint.wrote || !footprint.deferred_effects.is_empty()) {
                 footprint.unlogged = self.data.reply_gate_mut().begin_unlogged_write(&self.env);
             }
             self.apply_deferred_effects(io, invocation, footprint);
-            footprint.keys.clear();
             footprint.deferred_bytes = 0;
-            footprint.fetches.drain(..).for_each(|fetch| self.end_transaction(io, fetch));
+            self.return_tables(io, &mut footprint.loans);
         }
         true
     }
@@ -336,10 +341,12 @@ impl Shard {
                     );
                     for (change, key) in changes.iter() {
                         let known = footprint.keys.get(&(change.db.into(), change.hash.hash));
-                        let Some(transaction) = known.and_then(|known| known.transaction) else {
-                            unreachable!("every borrowed key belongs to a transaction");
-                        };
-                        self.transactions.in_progress.note_for_owner(&self.env, transaction, change, key);
+                        match known.and_then(|known| known.transaction) {
+                            Some(number) => {
+                                self.transactions.in_progress.note_for_owner(&self.env, number, change, key)
+                            }
+                            None => footprint.loans.note_for_owner(&self.env, change, key),
+                        }
                     }
                 }
                 Effect::Publish { kind, channel, payload } => {
@@ -358,6 +365,7 @@ impl Shard {
 
     /// Ends the transactions that a script has started, and releases its locks.
     pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
+        self.return_tables(io, &mut footprint.loans);
         // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
         // released.
         while let Some(transaction) = footprint.fetches.pop().or_else(|| footprint.transaction.take()) {
