@@ -46,6 +46,7 @@ pub mod table;
 #[cfg(test)]
 mod testing;
 pub(crate) mod traits;
+pub(crate) mod undo;
 pub(crate) mod zset;
 
 pub use error::{Error, Outcome, c_string, clipped};

@@ -45,6 +45,7 @@ mod snapshot;
 mod space;
 mod table;
 mod undo;
+mod undo_log;
 mod view;
 
 pub use crate::types::value::{
@@ -71,4 +72,6 @@ pub use slots::MovedKeys;
 pub use snapshot::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 pub use space::{DbStats, Garbage, Keyspace, Stats};
 pub use undo::{BeforeImage, UndoCost};
+pub use undo_log::MAX_UNDO_BYTES;
+pub(crate) use undo_log::{PartSaver, UndoLog};
 pub use view::{KeyView, StrPart};

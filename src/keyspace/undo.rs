@@ -1,7 +1,8 @@
 //! Before-images of keys, used to roll back a script's writes.
 //!
 //! An image is a copy of the entry. Collections are copy-on-write and large strings are shared, so taking an image does
-//! not copy a large value. The next write to the key pays for what it has to copy ([`UndoCost`]).
+//! not copy a large value. The next write to the key pays for what it has to copy ([`UndoCost`]). Most small
+//! writes to large values need no image: see `undo_log.rs`.
 
 use super::entry::Entry;
 use super::{KeyHash, Keyspace, StrRef, ValueRef};
@@ -40,13 +41,27 @@ impl Drop for BeforeImage {
     }
 }
 
+fn has_due(entry: &Entry, now_ms: u64) -> bool {
+    entry.is_due(now_ms) || entry.field_expiry().is_some_and(|deadline| deadline.has_due_fields(now_ms))
+}
+
 impl Keyspace {
     /// Returns whether the key or any of its fields has expired. If so, even a read command modifies the key.
     pub fn has_due(&self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64) -> bool {
         let table = &self.tables[db];
-        table.find(hash, key).map(|place| table.entry(place)).is_some_and(|entry| {
-            entry.is_due(now_ms) || entry.field_expiry().is_some_and(|deadline| deadline.has_due_fields(now_ms))
-        })
+        table.find(hash, key).is_some_and(|place| has_due(table.entry(place), now_ms))
+    }
+
+    /// Returns a key's value and expiry, unless the key or any of its fields has expired.
+    pub(crate) fn unexpired_value(
+        &self,
+        db: usize,
+        hash: KeyHash,
+        key: &[u8],
+        now_ms: u64,
+    ) -> Option<(ValueRef<'_>, Option<u64>)> {
+        let entry = self.tables[db].entry(self.tables[db].find(hash, key)?);
+        (!has_due(entry, now_ms)).then(|| (entry.value(), entry.expire_at_ms()))
     }
 
     /// Takes a before-image of a key: a copy with which a script's writes can be rolled back. Returns `None` if its

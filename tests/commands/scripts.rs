@@ -96,6 +96,29 @@ fn a_script_that_meets_a_held_key_leaves_nothing() {
 }
 
 #[test]
+fn small_writes_to_large_values_are_undone_together_with_whole_keys() {
+    const FILL: &str = "for _, k in ipairs(ARGV) do redis.call('setrange', k, 1e6, 'x') \
+        for i = 1, 600 do redis.call('hset', k..'h', i, i) redis.call('zadd', k..'z', i, i) end end";
+    const CHANGE: &str = "for _, k in ipairs(ARGV) do redis.call('setbit', k, 1, 1) redis.call('append', k, 'y') \
+        redis.call('expire', k, 1000) redis.call('hincrby', k..'h', 1, 1) redis.call('zpopmin', k..'z') \
+        redis.call('rename', k..'z', k..'h') redis.call('zadd', k..'h', 0, 0) end return redis.call('get', 'held')";
+    let server = node(2);
+    let mut conn = server.conn();
+    assert!(conn.argv(&["EVAL", FILL, "0", "{a}", "{b}"]).is_nil());
+    let before = conn.cmd("DEBUG DIGEST").text();
+    let mut runner = start_endless(&server, "EVAL", ENDLESS);
+    assert!(is_busy(&conn.argv(&["EVAL", CHANGE, "0", "{a}", "{b}"])));
+    conn.ok("SCRIPT KILL");
+    assert!(runner.read().expect("a reply").is_error());
+    assert_eq!(conn.cmd("DEBUG DIGEST").text(), before);
+
+    // The long strings are not copied, so the script does not need the whole node.
+    let restarts = info_number(&mut conn, "scripts_restarted");
+    assert!(conn.argv(&["EVAL", CHANGE, "0", "{a}", "{b}"]).is_nil());
+    assert_eq!(info_number(&mut conn, "scripts_restarted"), restarts);
+}
+
+#[test]
 fn a_pause_that_is_refused_is_not_in_force() {
     let server = node(2);
     let (mut runner, mut conn) = (server.conn(), server.conn());
@@ -218,7 +241,7 @@ fn a_script_too_large_to_be_undone_takes_the_whole_node() {
         "for i = 1, 700 do redis.call('incr', 'k'..i) end",
         "for i = 1, 17000 do redis.call('exists', '{k}'..i) end",
         "local m = string.rep('x', 2^20) for i = 1, 20 do redis.call('publish', 'c', m) end",
-        "redis.call('setbit', 'long', 1, 1)",
+        "redis.call('setrange', 'long', 0, string.rep('x', 2^19))",
     ];
     conn.cmd("SETRANGE long 1000000 x");
     for (before, script) in scripts.into_iter().enumerate() {

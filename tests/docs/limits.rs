@@ -7,7 +7,7 @@ use basalt::config::table;
 use basalt::control::group;
 use basalt::control::replication::replica::{apply, load};
 use basalt::journal::log;
-use basalt::keyspace::BACKLOG_BYTES;
+use basalt::keyspace::{BACKLOG_BYTES, MAX_UNDO_BYTES};
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
 use basalt::ports::limits as ports;
@@ -201,6 +201,11 @@ fn commands_and_scripts() -> Table {
             "time that a script runs without a break",
             format!("{} ms", shard::SCRIPT_SLICE.as_millis()),
             "The script locks its keys, and the shard serves other clients before it resumes.",
+        )
+        .row(
+            "elements and bytes that one script saves for a rollback",
+            bytes(MAX_UNDO_BYTES),
+            "Its further writes copy the nodes that they touch.",
         )
         .row(
             "keys of one script; its fetches from other shards; messages and events that it holds back",

@@ -30,6 +30,7 @@ pub(super) use member_list::{MemberList, propagate_result, store};
 pub(crate) use pop::{bzmpop, bzpopmax, bzpopmin, zmpop, zpopmax, zpopmin};
 pub(crate) use random_scan::{zrandmember, zscan};
 pub(crate) use range::{zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex, zrevrangebyscore};
+pub(super) use remove::ranks_to_remove;
 pub(crate) use remove::{zrem, zremrangebylex, zremrangebyrank, zremrangebyscore};
 
 use super::{Ctx, Error, Outcome};

@@ -150,6 +150,19 @@ pub(crate) fn zremrangebylex(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     remove_range(ctx, args, "zremrangebylex", |set| set.lex_range(min, max, Direction::Ascending))
 }
 
+/// Returns the ranks that the command `name` would remove, or `None` if it is not a valid removal of a range.
+pub(crate) fn ranks_to_remove(name: &str, args: &Args<'_>, set: &Zset) -> Option<Range<usize>> {
+    let (set, from, to) = (ZsetRef::Full(set), args.opt(2)?, args.opt(3)?);
+    match name {
+        "zremrangebyrank" => Some(range::ranks_between(int(from).ok()?, int(to).ok()?, set.len())),
+        "zremrangebyscore" => bounds::scores(from, to).ok().map(|(min, max)| set.score_range(min, max)),
+        "zremrangebylex" => {
+            bounds::names(from, to).ok().map(|(min, max)| set.lex_range(min, max, Direction::Ascending))
+        }
+        _ => None,
+    }
+}
+
 fn remove_range(
     ctx: &mut Ctx<'_>,
     args: &Args<'_>,

@@ -358,6 +358,19 @@ impl Entry {
         text
     }
 
+    /// Shortens a string to at most `length` bytes. Its buffer keeps its capacity.
+    pub(super) fn truncate_string(&mut self, length: usize) {
+        if self.bytes_mut(0).len() > length {
+            let mut text = match self.take_value() {
+                StoredValue::Growing(text) => text,
+                StoredValue::InlineOwned(text) => text.into(),
+                _ => unreachable!("a writable string is growing or inline"),
+            };
+            text.truncate(length);
+            self.replace(StoredValue::Growing(text), self.has_expiry());
+        }
+    }
+
     /// Returns a copy of the value. A large string is shared instead of copied.
     pub fn shared_value(&mut self) -> Value {
         self.share();

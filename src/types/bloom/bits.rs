@@ -114,6 +114,13 @@ impl Bits {
         }
     }
 
+    /// Clears the bit at `position`.
+    pub(super) fn clear(&mut self, position: u64) {
+        let (offset, mut byte) = (byte_of(position), 0);
+        self.read(offset..offset + 1, |piece| byte = piece[0]);
+        self.write(offset, &[byte & !mask_of(position)]);
+    }
+
     /// Starts to load the cache lines that [`Bits::set_all`] needs, so that their misses overlap.
     #[inline]
     pub(super) fn prefetch(&self, positions: impl Iterator<Item = u64>) {

@@ -185,6 +185,24 @@ impl Bloom {
         Ok(true)
     }
 
+    /// Returns the number of items in the newest layer, if that layer can take `more`.
+    pub(crate) fn newest_items_with_room_for(&self, more: usize) -> Option<u64> {
+        Some(self.newest.items).filter(|items| items.saturating_add(more as u64) <= self.newest.shape.capacity)
+    }
+
+    /// Returns the positions of the bits that adding `item` to the newest layer would change.
+    pub(crate) fn unset_bits(&self, item: &[u8]) -> impl Iterator<Item = u64> {
+        let (hash, Layer { shape, bits, .. }) = (ItemHash::of(item, self.options), &self.newest);
+        bits.prefetch(shape.positions(hash));
+        shape.positions(hash).filter(|bit| !bits.has_all(std::iter::once(*bit)))
+    }
+
+    /// Undoes the latest additions: resets the newest layer to `items` items, and clears their [`Bloom::unset_bits`].
+    pub(crate) fn take_back(&mut self, items: u64, bits: impl Iterator<Item = u64>) {
+        self.newest.items = items;
+        bits.for_each(|bit| self.newest.bits.clear(bit));
+    }
+
     /// Starts a new layer.
     #[cold]
     fn grow(&mut self, has_room: impl FnOnce(Growth) -> bool) -> Result<(), Refusal> {

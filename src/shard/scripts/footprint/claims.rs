@@ -2,8 +2,9 @@
 //! or needs the whole-node lock, and saves its old value for rollback.
 
 use super::{Fetch, FetchedKeys, Footprint};
+use crate::commands::undo::PlannedWrite;
 use crate::commands::{Command, Flags};
-use crate::keyspace::{KeyHash, UndoCost};
+use crate::keyspace::{KeyHash, UndoCost, ValueRef};
 use crate::resp::Args;
 use crate::session::hold::Hold;
 use crate::shard::data::Data;
@@ -129,16 +130,17 @@ impl KeyClaims<'_> {
             return Ok(None);
         }
         let (mut need, mut single) = (None, None);
+        let write = PlannedWrite { name: command.name, args, now_ms: footprint.now_ms };
         match route {
             // MOVE takes the general path below, because it uses its one key in two databases.
             Route::One(index) if command.name != "move" => {
                 let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
                 let (db, key) = (footprint.database, args.get(index.into()));
-                single = Some(self.claim_key(invocation, footprint, db, key, changes, &mut need));
+                single = Some(self.claim_key(invocation, footprint, db, key, changes.then_some(&write), &mut need));
             }
             _ => for_each_claim(command, args, footprint.database, |db, key, changes| {
                 if db < self.data.keyspace().databases() {
-                    self.claim_key(invocation, footprint, db, key, changes, &mut need);
+                    self.claim_key(invocation, footprint, db, key, changes.then_some(&write), &mut need);
                 }
             }),
         }
@@ -158,7 +160,7 @@ impl KeyClaims<'_> {
         footprint: &mut Footprint,
         db: usize,
         key: &[u8],
-        changes: bool,
+        write: Option<&PlannedWrite<'_>>,
         need: &mut Option<Need>,
     ) -> KeyHash {
         let hash = footprint.hash(self.data.keyspace().hasher(), key);
@@ -170,7 +172,7 @@ impl KeyClaims<'_> {
             return hash;
         }
         match footprint.keys.get(&name).copied() {
-            Some(known) if known.has_image || known.was_read && !changes => return hash,
+            Some(known) if known.has_image || known.was_read && write.is_none() => return hash,
             Some(_) => {}
             None if self.is_held_by_run(footprint, db, hash, key) => footprint.add(name, footprint.transaction),
             None if !is_here => {
@@ -196,27 +198,34 @@ impl KeyClaims<'_> {
                 return hash;
             }
         }
-        if let Err(more) = self.save_before_image(footprint, db, hash, key, changes) {
+        if let Err(more) = self.save_old_state(footprint, db, hash, key, write) {
             *need = Some(more);
         }
         hash
     }
 
-    /// Saves a key's current value for rollback, if the next command may change the key. If that would cost more than
-    /// locking all keys of the node, takes that lock instead, which makes rollback unnecessary.
-    fn save_before_image(
+    /// Saves what the next command may change in a key: some parts, or else the whole value. If that would cost more
+    /// than locking all keys of the node, takes that lock instead, which makes rollback unnecessary.
+    fn save_old_state(
         &mut self,
         footprint: &mut Footprint,
         db: usize,
         hash: KeyHash,
         key: &[u8],
-        changes: bool,
+        write: Option<&PlannedWrite<'_>>,
     ) -> Result<(), Need> {
         let most = if self.can_claim_node_immediately() { UndoCost::Small } else { UndoCost::Collection };
         let space = self.data.keyspace_with(hash.slot);
         let known = footprint.keys.entry((db, hash.hash)).or_default();
         known.was_read = true;
-        if changes || space.has_due(db, hash, key, footprint.now_ms) {
+        if let Some(write) = write
+            && let Some((value, expiry)) = space.unexpired_value(db, hash, key, footprint.now_ms)
+            && (most > UndoCost::Small || !matches!(value, ValueRef::Object(_)))
+            && footprint.parts.save(db, hash, |saver| write.save_parts(value, expiry, saver))
+        {
+            return Ok(());
+        }
+        if write.is_some() || space.has_due(db, hash, key, footprint.now_ms) {
             let Some(image) = space.before_image(db, hash, key, most) else { return self.claim_whole_node(footprint) };
             known.has_image = true;
             footprint.images.push(image);

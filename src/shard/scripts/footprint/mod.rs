@@ -4,8 +4,8 @@
 //! Invariants
 //! - While the script runs, each key that it has touched is either locked by it, or local and unlocked. While it is
 //!   suspended, all are locked.
-//! - Until it holds the whole-node lock, the old value (before-image) of each changed key is saved, and none of its
-//!   effects are visible.
+//! - Until it holds the whole-node lock, the changed parts or the old value (before-image) of each changed key are
+//!   saved, and none of its effects are visible.
 //! - An attempt that holds the whole-node lock is never rolled back. It borrows whole tables instead of keys.
 
 mod claims;
@@ -15,7 +15,7 @@ use hashbrown::HashMap;
 use super::invocation::Invocation;
 use super::{Need, Scope, Scripts};
 use crate::journal::log::LogBlock;
-use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash};
+use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoLog};
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, OwnedArgs};
 use crate::session::hold::{Hold, UnloggedWrite};
@@ -84,6 +84,7 @@ pub(super) struct Footprint {
     pub loans: Loans,
 
     images: Vec<BeforeImage>,
+    parts: UndoLog,
     deferred_effects: Vec<Effect>,
     deferred_bytes: usize,
 }
@@ -128,6 +129,9 @@ impl Footprint {
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
         for image in self.images.drain(..) {
             data.keyspace_with(image.slot()).restore(image);
+        }
+        while let Some(slot) = self.parts.last_slot() {
+            self.parts.undo_last(data.keyspace_with(slot));
         }
         (self.log, self.deferred_effects) = Default::default();
     }
@@ -247,6 +251,7 @@ impl Scripts {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= MAX_REUSED_KEY_CAPACITY {
             footprint.keys.clear();
             footprint.databases.clear();
+            footprint.parts.clear();
             footprint.unlocked.clear();
             footprint.deferred_bytes = 0;
             self.spare = Some(footprint);
