@@ -106,6 +106,14 @@ impl EntryArray {
         }
     }
 
+    /// Swaps two entries with their fingerprints.
+    #[inline]
+    pub(super) fn swap(&mut self, a: usize, b: usize) {
+        self.entries_mut().swap(a, b);
+        // SAFETY: the first `len` fingerprints are initialised, and `&mut self` makes the access exclusive.
+        unsafe { slice::from_raw_parts_mut(self.first_fingerprint(), self.len()) }.swap(a, b);
+    }
+
     /// Removes the entries one by one, from the last to the first.
     pub(super) fn into_entries(mut self) -> impl Iterator<Item = Entry> {
         std::iter::from_fn(move || self.swap_remove(self.len().checked_sub(1)?))

@@ -10,10 +10,13 @@
 //! - A segment has at most [`MAX_SEGMENT_LEN`] entries, unless they all have the same position and cannot be split.
 //! - Each entry is stored with the fingerprint of its tag.
 //! - Growing, shrinking and merging dereference no entry.
+//! - Entries are in position order only from [`Segment::sort`] until the next insertion or removal.
 //! - `earliest_ms` is no later than the segment's earliest expiry, and is `NEVER` if there is none.
 //!
 //! Separate from the segment of `Dict`. This type has expiry bounds and a snapshot version, which every set and hash
 //! would pay for, and it allocates fingerprints on demand instead of keeping all 112 inline.
+
+use smallvec::SmallVec;
 
 use super::entry::Entry;
 use super::entry_array::EntryArray;
@@ -39,6 +42,7 @@ pub(super) struct Segment {
     pub depth: u8,
     /// False if no entry has a snapshot mark, which spares a look at each of them.
     may_have_marks: bool,
+    is_sorted: bool,
 }
 
 impl Default for Segment {
@@ -51,6 +55,7 @@ impl Default for Segment {
             volatile: 0,
             depth: 0,
             may_have_marks: false,
+            is_sorted: false,
         }
     }
 }
@@ -185,6 +190,32 @@ impl Segment {
         self.array.entries().iter()
     }
 
+    /// Returns the entries if they are known to be in position order.
+    #[inline]
+    pub(super) fn sorted(&self) -> Option<&[Entry]> {
+        self.is_sorted.then(|| self.array.entries())
+    }
+
+    /// Puts the entries in position order, which changes their indexes.
+    pub(super) fn sort(&mut self, hasher: &Hasher) {
+        if std::mem::replace(&mut self.is_sorted, true) {
+            return;
+        }
+        self.iter().for_each(Entry::prefetch);
+        let mut order: SmallVec<[(u64, usize); MAX_SEGMENT_LEN.next_power_of_two()]> =
+            self.iter().map(|entry| hasher.position(entry.key())).zip(0..).collect();
+        order.sort_unstable_by_key(|(position, _)| *position);
+        for to in 0..order.len() {
+            // An entry below `to` has been swapped away, and `order` records where it went.
+            let mut from = order[to].1;
+            while from < to {
+                from = order[from].1;
+            }
+            order[to].1 = from;
+            self.array.swap(to, from);
+        }
+    }
+
     pub(super) fn into_entries(self) -> impl Iterator<Item = Entry> {
         self.array.into_entries()
     }
@@ -227,6 +258,7 @@ impl Segment {
     #[inline]
     fn push(&mut self, entry: Entry) {
         let fingerprint = fingerprint(entry.tag());
+        self.is_sorted = false;
         self.array.push(entry, fingerprint);
     }
 
@@ -234,6 +266,7 @@ impl Segment {
     #[inline]
     pub(super) fn take(&mut self, bucket: usize) -> Option<Entry> {
         let entry = self.array.swap_remove(bucket)?;
+        self.is_sorted = false;
         if let Some(at_ms) = entry.expire_at_ms() {
             self.forget_expiry(at_ms);
         }

@@ -65,6 +65,32 @@ fn count_is_honoured_exactly() {
 }
 
 #[test]
+fn sorting_changes_neither_pages_nor_lookups() {
+    let [mut plain, mut sorted] = [(); 2].map(|()| Keyspace::new(0..SLOTS, 1, 5));
+    for space in [&mut plain, &mut sorted] {
+        (0..1000).for_each(|n| put(space, &name(n), Expiry::None));
+    }
+    for n in 0..200 {
+        sorted.sort_for_scan(0, 0, usize::MAX);
+        assert!(sorted.tables[0].segments_of(0..SLOTS).all(|(segment, _)| segment.sorted().is_some()));
+        let cursor = plain.hasher.position(name(n).as_bytes());
+        let end = SLOTS.min(slot_at(cursor) + 1 + 30 * n as u16);
+        let [expected, found] = [&mut plain, &mut sorted].map(|space| {
+            match n % 3 {
+                0 => assert!(delete(space, &name(n))),
+                1 => put(space, &name(1000 + n), Expiry::None),
+                _ => {}
+            }
+            let mut keys = Vec::new();
+            (space.scan_below(0, cursor, end, 1 + n % 50, 0, |met| keys.push(met.key.to_vec())), keys)
+        });
+        assert_eq!(found, expected);
+        assert!(found.0 != Next::End || !sorted.surely_fills_page(0, cursor, end, 1 + n % 50));
+    }
+    assert!(sorted.surely_fills_page(0, 0, SLOTS / 2, 10));
+}
+
+#[test]
 fn reports_which_keys_have_expired() {
     let mut space = Keyspace::new(0..SLOTS, 1, 5);
     for n in 0..1000 {
@@ -147,6 +173,7 @@ proptest! {
                 },
                 Step::Scan(count) => {
                     let Some(at) = cursor else { break };
+if count % 2 == 0 { space.sort_for_scan(0, at, count); }
                     let next = space.scan(0, at, count, 0, |met| {
                         found.insert(String::from_utf8(met.key.to_vec()).expect("text"));
                     });

@@ -34,7 +34,7 @@ const MAX_RANDOM_PICKS: usize = 100;
 /// Segments whose arrays are compacted each time that one segment grows: all of them while a table grows by 2 %.
 const COMPACTED_SEGMENTS_PER_GROWTH: usize = 6;
 
-/// The location of an entry, valid until the next insertion or removal.
+/// The location of an entry, valid until the next insertion, removal or sort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryPlace {
     pub segment: u32,
