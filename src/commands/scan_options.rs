@@ -6,7 +6,7 @@
 use super::Error;
 use super::options::int;
 use super::scratch::with_scratch;
-use crate::resp::{Args, Writer};
+use crate::resp::{Args, Writer, write_bulk};
 use crate::types::glob;
 use crate::types::numbers::parse_u64;
 
@@ -92,11 +92,7 @@ impl ScanResults<'_> {
             return;
         }
         self.count += 1;
-        self.bytes.push(b'$');
-        self.bytes.extend_from_slice(itoa::Buffer::new().format(text.len()).as_bytes());
-        self.bytes.extend_from_slice(b"\r\n");
-        self.bytes.extend_from_slice(text);
-        self.bytes.extend_from_slice(b"\r\n");
+        write_bulk(self.bytes, text);
     }
 }
 

@@ -24,4 +24,4 @@ pub use double::DoubleText;
 #[cfg(test)]
 pub use writer::written;
 pub use writer::{ATTACH_MIN_BYTES, Mark, Out, Proto, Writer, write_command};
-pub(crate) use writer::{BLOCK_BYTES, Overflow, auth_command};
+pub(crate) use writer::{BLOCK_BYTES, Overflow, auth_command, write_bulk};

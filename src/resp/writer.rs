@@ -356,13 +356,17 @@ fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
 /// Appends a command of `count` words as a multibulk request.
 pub fn write_command<'a>(out: &mut Vec<u8>, count: usize, words: impl Iterator<Item = &'a [u8]>) {
     write_header(out, b'*', count as i64);
-    for word in words {
-        write_header(out, b'$', word.len() as i64);
-        // Otherwise the line end could double the buffer of a long word.
-        out.reserve(word.len() + BULK_FRAME_BYTES);
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
+    words.for_each(|word| write_bulk(out, word));
+}
+
+/// Appends a bulk string.
+#[inline]
+pub(crate) fn write_bulk(out: &mut Vec<u8>, text: &[u8]) {
+    write_header(out, b'$', text.len() as i64);
+    // Otherwise the line end could double the buffer of a long text.
+    out.reserve(text.len() + BULK_FRAME_BYTES);
+    out.extend_from_slice(text);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Returns the words of an AUTH command. Without a user it is the short form, which logs in as the default user.

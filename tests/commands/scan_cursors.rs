@@ -1,6 +1,7 @@
-//! Cursors survive clients that keep them in doubles, as JavaScript, PHP and Lua do.
+//! Cursors survive clients that keep them in doubles, as JavaScript, PHP and Lua do. A pipelined SCAN keeps its
+//! place among the connection's commands.
 
-use crate::common::{Conn, Server};
+use crate::common::{Conn, Reply, Server, info_number, wait_until};
 use std::collections::BTreeSet;
 
 const ELEMENTS: usize = 2000;
@@ -76,4 +77,43 @@ fn scans_of_collections_have_small_cursors() {
     for (command, parts) in [("SSCAN set", 1), ("HSCAN hash", 2), ("ZSCAN zset", 2)] {
         assert_eq!(scan(&mut conn, command, |_| ()).len(), parts * ELEMENTS, "{command}");
     }
+}
+
+fn pipeline(conn: &mut Conn, commands: Vec<String>) -> Vec<Reply> {
+    conn.send_raw((commands.join("\r\n") + "\r\n").as_bytes()).expect("a connection");
+    commands.iter().map(|_| conn.read().expect("a reply")).collect()
+}
+
+#[test]
+fn scan_and_dbsize_keep_their_place_in_a_pipeline() {
+    for shards in ["1", "3"] {
+        let server = Server::basalt(&["--shards", shards]);
+        let round = |n| [format!("SET key:{n} 1"), "SCAN 0".into(), "DBSIZE".into(), format!("DEL key:{n}")];
+        let replies = pipeline(&mut server.conn(), (0..20).flat_map(round).collect());
+        for (n, replies) in replies.chunks(4).enumerate() {
+            let keys: Vec<String> = replies[1].items()[1].items().iter().map(|key| key.text()).collect();
+            assert_eq!((keys, replies[2].int()), (vec![format!("key:{n}")], 1), "{shards} shards");
+        }
+    }
+}
+
+#[test]
+fn pipelined_scans_of_the_own_shard_share_sends() {
+    const SCANS: usize = 1000;
+    let server = Server::basalt(&["--shards", "1"]);
+    let mut conn = server.conn();
+    let before = info_number(&mut conn, "total_writes_processed");
+    pipeline(&mut conn, vec!["SCAN 0".into(); SCANS]);
+    let sends = info_number(&mut conn, "total_writes_processed") - before;
+    assert!((sends as usize) < SCANS, "{sends} sends");
+}
+
+#[test]
+fn a_key_that_scan_expires_is_invalidated_for_the_scanning_client() {
+    let server = Server::basalt(&["--shards", "1", "--enable-debug-command", "yes"]);
+    let mut conn = server.conn();
+    for command in ["HELLO 3", "DEBUG SET-ACTIVE-EXPIRE 0", "SET key 1 PX 1", "CLIENT TRACKING ON BCAST"] {
+        conn.ok(command);
+    }
+    wait_until("the invalidation", || matches!(conn.cmd("SCAN 0"), Reply::Push(_)));
 }

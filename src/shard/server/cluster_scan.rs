@@ -12,12 +12,13 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::LazyLock;
 
-use super::keys::{ScanOptions, scan_range, write_page};
+use super::scan::{ScanOptions, scan_range, write_page};
 use super::session::mode;
 use crate::commands::Error;
 use crate::commands::identity::Mode;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::slot;
+use crate::commands::sort::StringList;
 use crate::keyspace::{cursor_of, first_position, position_of, slot_at};
 use crate::resp::{Args, Out};
 use crate::shard::Env;
@@ -72,7 +73,7 @@ async fn scan_served_slots(
     from: u64,
     end: u16,
     options: ScanOptions,
-) -> Result<(Option<u64>, Vec<Vec<u8>>), Error> {
+) -> Result<(Option<u64>, Vec<StringList>), Error> {
     let first_foreign =
         |mut slots: Range<u16>| call.here(|shard, _| slots.find(|slot| !shard.cluster.serves_slot(&shard.env, *slot)));
     let first = slot_at(from);

@@ -1,30 +1,72 @@
-//! Commands on the whole keyspace: DBSIZE, SCAN, KEYS, RANDOMKEY, FLUSHALL and FLUSHDB (`lazyfree-lazy-user-flush`).
+//! Commands on the whole keyspace: DBSIZE, KEYS, RANDOMKEY, FLUSHALL and FLUSHDB (`lazyfree-lazy-user-flush`).
 //! `control/persistence/flushall.rs` empties the RDB file.
 
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::saving::sync_log;
 use crate::base::random::random_u64;
 use crate::commands::Error;
-use crate::commands::options::int;
+use crate::commands::lookup::CommandId;
 use crate::commands::sort::StringList;
-use crate::keyspace::{Kind, Next, ScannedKey, cursor_of, first_position, position_of, slot_at};
+use crate::keyspace::{Next, ScannedKey};
 use crate::resp::{Args, Out, Writer};
+use crate::session::client::Client;
+use crate::session::hold::Hold;
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::rebalance::dormancy::changes_of_dormant;
 use crate::shard::{Shard, ShardIo};
-use crate::slots::SLOTS;
-use crate::transaction::locks::{Claims, Mode};
+use crate::transaction::locks::Mode;
 use crate::types::glob;
-use crate::types::numbers::parse_u64;
 
 /// Interval at which a synchronous flush checks whether the memory has been freed.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The number of keys that KEYS sorts and then reads while they are in the CPU's cache.
+const KEYS_PER_STEP: usize = 1024;
+
+impl Shard {
+    /// Returns whether a command may read all of this shard's keys now, without a task and its lock.
+    pub(super) fn may_read_keyspace(&self, client: &Client) -> bool {
+        !self.gates.locks && !client.session.modes.in_block && !self.data.in_script()
+    }
+
+    /// Runs a read that [`Shard::may_read_keyspace`] has allowed. Its reply passes the reply gate.
+    pub(super) fn read_keyspace(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        read: impl FnOnce(&mut Data, &mut Writer<'_>),
+    ) {
+        if self.gates.holds_replies {
+            client.output.hold |= Hold::WRITES;
+        }
+        self.answer(client, id, args, |shard, client, out| {
+            read(&mut shard.data, &mut Writer::new(out, client.session.proto));
+            Ok(())
+        });
+        // The next command's duration and the client's time slice are measured from here.
+        self.metrics.begin_command();
+        // The read may have removed expired keys.
+        if !self.data.keyspace().changes.is_empty() {
+            self.process_key_changes(io, None);
+            self.pubsub.flush_deferred(&mut self.clients, client);
+        }
+    }
+
+    pub(super) fn dbsize_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        if !(self.env.slots.owns_all_slots(self.env.id) && self.may_read_keyspace(client)) {
+            return self.start_call(client, id, args, dbsize);
+        }
+        let database = client.session.database;
+        self.read_keyspace(io, client, id, args, |data, out| out.int(data.visible_keys(database) as i64));
+    }
+}
 
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
     let database = call.database;
@@ -134,7 +176,7 @@ pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (database, client) = (call.database, call.routing);
     let lock = call.lock_all(Mode::Shared).await?;
     let found =
-        call.on_live(move |shard, _| matching_keys(&shard.data, shard.env.listing_ms(client), database, &pattern));
+        call.on_live(move |shard, _| matching_keys(&mut shard.data, shard.env.listing_ms(client), database, &pattern));
     let found = found.await;
     call.unlock(lock);
     build_reply(call.proto, |writer| {
@@ -147,17 +189,19 @@ pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
 }
 
 /// Returns this shard's visible keys that match a glob pattern.
-fn matching_keys(data: &Data, now_ms: u64, database: usize, pattern: &[u8]) -> StringList {
+fn matching_keys(data: &mut Data, now_ms: u64, database: usize, pattern: &[u8]) -> StringList {
     let (mut found, mut cursor) = (StringList::default(), 0);
     loop {
-        let next = data.keyspace().scan(database, cursor, usize::MAX, now_ms, |ScannedKey { key, is_due, .. }| {
-            if !is_due
-                && !data.importing().hides(key)
-                && (pattern == b"*" || glob::matches(pattern, key, glob::Case::Sensitive))
-            {
-                found.push(Some(key));
-            }
-        });
+        data.keyspace_mut().sort_for_scan(database, cursor, KEYS_PER_STEP);
+        let next =
+            data.keyspace().scan(database, cursor, KEYS_PER_STEP, now_ms, |ScannedKey { key, is_due, .. }| {
+                if !is_due
+                    && !data.importing().hides(key)
+                    && (pattern == b"*" || glob::matches(pattern, key, glob::Case::Sensitive))
+                {
+                    found.push(Some(key));
+                }
+            });
         match next {
             Next::At(at) => cursor = at,
             Next::End => return found,
@@ -197,129 +241,4 @@ pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
         }
         Ok(())
     })
-}
-
-/// The options of SCAN.
-pub(super) struct ScanOptions {
-    pattern: Option<Vec<u8>>,
-    kind: Option<Kind>,
-    pub count: usize,
-}
-
-impl Default for ScanOptions {
-    fn default() -> ScanOptions {
-        ScanOptions { pattern: None, kind: None, count: 10 }
-    }
-}
-
-impl ScanOptions {
-    /// Parses the option at argument `at`, with its value.
-    pub(super) fn take(&mut self, args: &Args<'_>, at: usize) -> Result<(), Error> {
-        let value = args.opt(at + 1).ok_or(Error::Syntax)?;
-        if args.is(at, "count") {
-            self.count = usize::try_from(int(value)?).ok().filter(|count| *count > 0).ok_or(Error::Syntax)?;
-        } else if args.is(at, "match") {
-            self.pattern = (value != b"*").then(|| value.to_vec());
-        } else if args.is(at, "type") {
-            let unknown = || Error::concat(&[b"ERR unknown type name '", value, b"'"]);
-            self.kind = Some(Kind::named(value).ok_or_else(unknown)?);
-        } else {
-            return Err(Error::Syntax);
-        }
-        Ok(())
-    }
-
-    pub(super) fn pattern(&self) -> Option<&[u8]> {
-        self.pattern.as_deref()
-    }
-
-    pub(super) fn wants(&self, met: &ScannedKey<'_>) -> bool {
-        self.kind.is_none_or(|kind| kind == met.kind)
-            && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, met.key, glob::Case::Sensitive))
-    }
-}
-
-/// One shard's contribution to a SCAN reply.
-struct Page {
-    keys: Vec<Vec<u8>>,
-    /// Number of keys examined, matching or not.
-    examined: usize,
-    next: Next,
-}
-
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
-pub(super) async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let args = call.args();
-    let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
-    let mut options = ScanOptions::default();
-    (2..args.len()).step_by(2).try_for_each(|at| options.take(&args, at))?;
-    let (next, found) = scan_range(&call, position_of(cursor), SLOTS, options).await?;
-    write_page(&call, &next.map_or(0, cursor_of).to_string(), &found)
-}
-
-/// Scans one page of the slots below `end`. Also returns the position after the page, or `None` after the very last
-/// slot.
-///
-/// If a shard finishes a contiguous range of its slots before COUNT is reached, the scan continues on the owner of the
-/// next range. A small data set thus fits in one page, as clients that read only the first page expect.
-pub(super) async fn scan_range(
-    call: &TaskCall,
-    mut cursor: u64,
-    end: u16,
-    options: ScanOptions,
-) -> Result<(Option<u64>, Vec<Vec<u8>>), Error> {
-    let (slots, database, options) = (call.slots(), call.database, Arc::new(options));
-    let (mut left, client) = (options.count, call.routing);
-    let mut found = Vec::new();
-    while left > 0 {
-        let (owner, run_end) = slots.run_from(slot_at(cursor));
-        let options = options.clone();
-        let work = move |shard: &mut Shard, _: &mut ShardIo| {
-            scan_page(&mut shard.data, shard.env.listing_ms(client), database, cursor, run_end.min(end), left, &options)
-        };
-        // Lock the owning shard's keys. Otherwise the scan would miss keys that it has lent to another shard.
-        let page = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
-        found.extend(page.keys);
-        (cursor, left) = match page.next {
-            Next::At(at) => (at, 0),
-            Next::End if run_end < end => (first_position(run_end), left.saturating_sub(page.examined)),
-            Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
-        };
-    }
-    Ok((Some(cursor), found))
-}
-
-pub(super) fn write_page(call: &TaskCall, cursor: &str, keys: &[Vec<u8>]) -> Result<Out, Error> {
-    build_reply(call.proto, |writer: &mut Writer<'_>| {
-        writer.array(2);
-        writer.bulk_str(cursor);
-        writer.array(keys.len());
-        keys.iter().for_each(|key| writer.bulk(key));
-        Ok(())
-    })
-}
-
-/// Scans one page of this shard's keys, from `cursor` up to the slot `end`.
-fn scan_page(
-    data: &mut Data,
-    now_ms: u64,
-    database: usize,
-    cursor: u64,
-    end: u16,
-    count: usize,
-    options: &ScanOptions,
-) -> Page {
-    let (mut keys, mut due, mut examined) = (Vec::new(), Vec::new(), 0);
-    let next = data.keyspace().scan_below(database, cursor, end, count, now_ms, |met| {
-        examined += 1;
-        if options.wants(&met) && !data.importing().hides(met.key) {
-            if met.is_due { &mut due } else { &mut keys }.push(met.key.to_vec());
-        }
-    });
-    // As with any command, expired keys are removed when they are encountered.
-    let mut view = data.view(database, now_ms, false);
-    due.iter().for_each(|key| {
-        view.exists(key);
-    });
-    Page { keys, examined, next }
 }

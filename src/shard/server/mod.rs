@@ -21,6 +21,7 @@ mod pubsub;
 pub(super) mod reconfigure;
 mod replication;
 mod saving;
+mod scan;
 mod script_scan;
 mod sentinel;
 mod session;
@@ -156,13 +157,13 @@ impl Shard {
                 self.transaction_command(io, client, id, server, args);
             }
             Server::SwapDb => self.start_call(client, id, args, watch::swap_db),
-            Server::DbSize => self.start_call(client, id, args, keys::dbsize),
+            Server::DbSize => self.dbsize_command(io, client, id, args),
             Server::FlushAll => self.start_call(client, id, args, keys::flush_all),
             Server::FlushDb => self.start_call(client, id, args, keys::flush_db),
             Server::Keys => self.start_call(client, id, args, keys::keys),
             Server::Migrate => self.start_call(client, id, args, move |call| migrate::migrate(call, id)),
             Server::RandomKey => self.start_call(client, id, args, keys::random_key),
-            Server::Scan => self.start_call(client, id, args, keys::scan),
+            Server::Scan => self.scan_command(io, client, id, args),
             Server::Cluster => self.start_call(client, id, args, move |call| cluster::cluster(call, id)),
             Server::ClusterScan => self.start_call(client, id, args, move |call| cluster_scan::cluster_scan(call, id)),
             Server::SlotMigration => self.migration_command(client, id, args),
@@ -268,7 +269,7 @@ pub(super) async fn run_task(call: Rc<TaskCall>, id: CommandId) -> Option<Result
         Server::Memory => info::memory(call, id).await,
         Server::Migrate => migrate::migrate(call, id).await,
         Server::RandomKey => keys::random_key(call).await,
-        Server::Scan => keys::scan(call).await,
+        Server::Scan => scan::scan(call).await,
         Server::SlowLog => logs::slowlog(call, id).await,
         Server::SwapDb => watch::swap_db(call).await,
         Server::Wait => replication::count_acknowledged(call).await,

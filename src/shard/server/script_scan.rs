@@ -1,14 +1,12 @@
 //! SCAN for a script, which has borrowed the other shards' tables and so needs no messages.
 
-use super::keys::ScanOptions;
-use crate::commands::sort::StringList;
-use crate::commands::{Error, Outcome};
-use crate::keyspace::{Next, ScannedKey, cursor_of, first_position, position_of, slot_at};
+use super::scan::{ScanOptions, parse};
+use crate::commands::{Outcome, scan_options};
+use crate::keyspace::{Next, ScannedKey, cursor_of, first_position, slot_at};
 use crate::resp::{Args, Writer};
 use crate::shard::data::Data;
 use crate::shard::transactions::loans::{Loans, TableId};
 use crate::slots::{SLOTS, SlotMap};
-use crate::types::numbers::parse_u64;
 
 /// One database of the whole node: this shard's table, and those of all other shards in `loans`.
 pub(in crate::shard) struct HeldDatabase<'a> {
@@ -23,27 +21,22 @@ pub(in crate::shard) struct HeldDatabase<'a> {
 impl HeldDatabase<'_> {
     /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
     pub(in crate::shard) fn scan(&self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
-        let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
-        let mut options = ScanOptions::default();
-        (2..args.len()).step_by(2).try_for_each(|at| options.take(args, at))?;
-        let mut found = StringList::default();
-        let next = self.scan_page(position_of(cursor), &options, &mut found);
-        out.array(2);
-        out.bulk_int(next.map_or(0, cursor_of) as i64);
-        out.array(found.len());
-        found.elements().for_each(|key| out.bulk(key));
+        let (position, options) = parse(args)?;
+        scan_options::reply(out, |found| {
+            self.scan_page(position, &options, |key| found.push(key)).map_or(0, cursor_of)
+        });
         Ok(())
     }
 
     /// Returns the position after the page, or `None` after the last slot.
-    fn scan_page(&self, mut position: u64, options: &ScanOptions, found: &mut StringList) -> Option<u64> {
+    fn scan_page(&self, mut position: u64, options: &ScanOptions, mut found: impl FnMut(&[u8])) -> Option<u64> {
         let mut left = options.count;
         while left > 0 {
             let ((owner, end), count) = (self.slots.run_from(slot_at(position)), left);
             let emit = |met: ScannedKey<'_>| {
                 left = left.saturating_sub(1);
                 if !met.is_due && options.wants(&met) && !self.data.importing().hides(met.key) {
-                    found.push(Some(met.key));
+                    found(met.key);
                 }
             };
             let next = match self.loans.table(TableId { owner, db: self.db }) {

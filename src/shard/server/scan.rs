@@ -1,0 +1,182 @@
+//! SCAN. The client's shard answers at once if the page lies within its own unlocked keys. Otherwise a task collects
+//! the page from the owners of its slots.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use crate::commands::lookup::CommandId;
+use crate::commands::options::int;
+use crate::commands::sort::StringList;
+use crate::commands::{Error, scan_options};
+use crate::keyspace::{Kind, Next, ScannedKey, cursor_of, first_position, position_of, slot_at};
+use crate::resp::{Args, Out, Writer};
+use crate::session::client::Client;
+use crate::shard::data::Data;
+use crate::shard::mesh::tasks::{TaskCall, build_reply};
+use crate::shard::{Shard, ShardIo};
+use crate::slots::SLOTS;
+use crate::transaction::locks::{Claims, Mode};
+use crate::types::glob;
+use crate::types::numbers::parse_u64;
+
+/// The options of SCAN.
+pub(super) struct ScanOptions {
+    pattern: Option<SmallVec<[u8; 64]>>,
+    kind: Option<Kind>,
+    pub count: usize,
+}
+
+impl Default for ScanOptions {
+    fn default() -> ScanOptions {
+        ScanOptions { pattern: None, kind: None, count: 10 }
+    }
+}
+
+impl ScanOptions {
+    /// Parses the option at argument `at`, with its value.
+    pub(super) fn take(&mut self, args: &Args<'_>, at: usize) -> Result<(), Error> {
+        let value = args.opt(at + 1).ok_or(Error::Syntax)?;
+        if args.is(at, "count") {
+            self.count = usize::try_from(int(value)?).ok().filter(|count| *count > 0).ok_or(Error::Syntax)?;
+        } else if args.is(at, "match") {
+            self.pattern = (value != b"*").then(|| SmallVec::from_slice(value));
+        } else if args.is(at, "type") {
+            let unknown = || Error::concat(&[b"ERR unknown type name '", value, b"'"]);
+            self.kind = Some(Kind::named(value).ok_or_else(unknown)?);
+        } else {
+            return Err(Error::Syntax);
+        }
+        Ok(())
+    }
+
+    pub(super) fn pattern(&self) -> Option<&[u8]> {
+        self.pattern.as_deref()
+    }
+
+    pub(super) fn wants(&self, met: &ScannedKey<'_>) -> bool {
+        self.kind.is_none_or(|kind| kind == met.kind)
+            && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, met.key, glob::Case::Sensitive))
+    }
+}
+
+/// The part of a page that one shard scans: about `count` keys from the position `cursor`, below slot `end`.
+#[derive(Clone, Copy)]
+struct PagePart {
+    database: usize,
+    cursor: u64,
+    end: u16,
+    count: usize,
+}
+
+/// Parses `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`, and converts the cursor to a position.
+pub(super) fn parse(args: &Args<'_>) -> Result<(u64, ScanOptions), Error> {
+    let cursor = parse_u64(args.get(1)).ok_or(Error::text("ERR invalid cursor"))?;
+    let mut options = ScanOptions::default();
+    (2..args.len()).step_by(2).try_for_each(|at| options.take(args, at))?;
+    Ok((position_of(cursor), options))
+}
+
+impl Shard {
+    /// Answers SCAN from this shard's keys, or starts its task.
+    pub(super) fn scan_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        let Some((part, options)) = self.local_page(client, args) else {
+            return self.start_call(client, id, args, scan);
+        };
+        let now_ms = self.env.listing_ms(client.routing);
+        self.read_keyspace(io, client, id, args, |data, out| {
+            scan_options::reply(out, |found| match scan_part(data, now_ms, part, &options, |key| found.push(key)).0 {
+                Next::At(at) => cursor_of(at),
+                Next::End if part.end < SLOTS => cursor_of(first_position(part.end)),
+                Next::End => 0,
+            });
+        });
+    }
+
+    /// Returns the requested page if this shard can scan all of it now.
+    fn local_page(&self, client: &Client, args: &Args<'_>) -> Option<(PagePart, ScanOptions)> {
+        let (cursor, options) = parse(args).ok()?;
+        let (owner, end) = self.env.slots.run_from(slot_at(cursor));
+        let (database, count) = (client.session.database, options.count);
+        let is_local = owner == self.env.id
+            && self.may_read_keyspace(client)
+            && (end == SLOTS || self.data.keyspace().surely_fills_page(database, cursor, end, count));
+        is_local.then_some((PagePart { database, cursor, end, count }, options))
+    }
+}
+
+/// Runs SCAN as a task.
+pub(super) async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
+    let (cursor, options) = parse(&call.args())?;
+    let (next, found) = scan_range(&call, cursor, SLOTS, options).await?;
+    write_page(&call, itoa::Buffer::new().format(next.map_or(0, cursor_of)), &found)
+}
+
+/// Scans one page of the slots below `end`. Also returns the position after the page, or `None` after the very last
+/// slot.
+///
+/// If a shard finishes a contiguous range of its slots before COUNT is reached, the scan continues on the owner of the
+/// next range. A small data set thus fits in one page, as clients that read only the first page expect.
+pub(super) async fn scan_range(
+    call: &TaskCall,
+    mut cursor: u64,
+    end: u16,
+    options: ScanOptions,
+) -> Result<(Option<u64>, Vec<StringList>), Error> {
+    let (slots, database, options) = (call.slots(), call.database, Arc::new(options));
+    let (mut left, client) = (options.count, call.routing);
+    let mut found = Vec::new();
+    while left > 0 {
+        let (owner, run_end) = slots.run_from(slot_at(cursor));
+        let options = options.clone();
+        let part = PagePart { database, cursor, end: run_end.min(end), count: left };
+        let work = move |shard: &mut Shard, _: &mut ShardIo| {
+            let (mut keys, now_ms) = (StringList::default(), shard.env.listing_ms(client));
+            (scan_part(&mut shard.data, now_ms, part, &options, |key| keys.push(Some(key))), keys)
+        };
+        // Lock the owning shard's keys. Otherwise the scan would miss keys that it has lent to another shard.
+        let ((next, examined), keys) = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
+        found.push(keys);
+        (cursor, left) = match next {
+            Next::At(at) => (at, 0),
+            Next::End if run_end < end => (first_position(run_end), left.saturating_sub(examined)),
+            Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
+        };
+    }
+    Ok((Some(cursor), found))
+}
+
+pub(super) fn write_page(call: &TaskCall, cursor: &str, keys: &[StringList]) -> Result<Out, Error> {
+    build_reply(call.proto, |writer: &mut Writer<'_>| {
+        writer.array(2);
+        writer.bulk_str(cursor);
+        writer.array(keys.iter().map(StringList::len).sum());
+        keys.iter().flat_map(StringList::elements).for_each(|key| writer.bulk(key));
+        Ok(())
+    })
+}
+
+/// Passes the matching keys to `emit`. Also returns the number of keys examined, matching or not.
+fn scan_part(
+    data: &mut Data,
+    now_ms: u64,
+    PagePart { database, cursor, end, count }: PagePart,
+    options: &ScanOptions,
+    mut emit: impl FnMut(&[u8]),
+) -> (Next, usize) {
+    let (mut due, mut examined) = (Vec::new(), 0);
+    data.keyspace_mut().sort_for_scan(database, cursor, count);
+    let next = data.keyspace().scan_below(database, cursor, end, count, now_ms, |met| {
+        examined += 1;
+        if options.wants(&met) && !data.importing().hides(met.key) {
+            if met.is_due { due.push(met.key.to_vec()) } else { emit(met.key) }
+        }
+    });
+    // As with any command, expired keys are removed when they are encountered.
+    let mut view = data.view(database, now_ms, false);
+    due.iter().for_each(|key| {
+        view.exists(key);
+    });
+    (next, examined)
+}
