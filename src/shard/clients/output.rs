@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::{Disposition, handover};
+use crate::commands::Flags;
 use crate::config::{Config, OutputLimit};
 use crate::resp::{Out, Overflow};
 use crate::runtime::SocketId;
@@ -17,7 +18,7 @@ use crate::shard::mesh::backpressure;
 use crate::shard::pipeline::fairness::Fairness;
 use crate::shard::push::tracking::send_missed_invalidations;
 use crate::shard::transactions::multi::holds_tentative_reply;
-use crate::shard::{Shard, ShardIo};
+use crate::shard::{Env, Shard, ShardIo};
 
 impl Shard {
     /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
@@ -95,7 +96,7 @@ impl Shard {
         if may_wait && self.fairness.gathers_replies(client) {
             self.clients.mark_for_flush(client);
             io.poll_soon();
-        } else if may_wait && let Some(left_ms) = wait_for_rest_of_pipeline(&self.fairness, self.env.now_ms, client) {
+        } else if may_wait && let Some(left_ms) = wait_for_rest_of_pipeline(&self.env, &self.fairness, client) {
             self.clients.mark_for_flush(client);
             io.wake_within(Duration::from_millis(left_ms));
         } else if has_output && let Some(out) = self.take_output(io, client) {
@@ -160,17 +161,20 @@ impl Shard {
 /// slice. A second send costs more than waiting for the rest of a short pipeline. A light client that sends more
 /// commands before it has its replies is not delayed, since its reply queue may never empty.
 #[inline]
-fn wait_for_rest_of_pipeline(fairness: &Fairness, now_ms: u64, client: &Client) -> Option<u64> {
+fn wait_for_rest_of_pipeline(env: &Env, fairness: &Fairness, client: &Client) -> Option<u64> {
     let output = &client.output;
     let awaits_replies = !client.paused_by.any() || client.paused_by == PauseReason::BARRIER;
     let awaits_keys = client.paused_by == PauseReason::TRANSACTION && client.block.running.is_none();
     let is_more_coming = if awaits_replies {
         output.replies.awaits_key_command()
+    } else if client.paused_by == PauseReason::TASK {
+        // A read such as SCAN takes a round trip. Other tasks may take long, or end the process.
+        client.traffic.last_command.is_some_and(|id| env.commands.get(id).flags.has(Flags::READONLY))
     } else {
         awaits_keys || fairness.is_next(client.socket)
     };
     let began = output.pipeline_began_ms.filter(|_| is_more_coming && output.ready.len() <= COALESCE_BYTES)?;
-    COALESCE_MS.checked_sub(now_ms.abs_diff(began)).filter(|left| *left > 0)
+    COALESCE_MS.checked_sub(env.now_ms.abs_diff(began)).filter(|left| *left > 0)
 }
 
 /// Returns the `client-output-buffer-limit` of a client's class.
