@@ -6,7 +6,7 @@
 use std::fmt::{self, Write};
 use std::ops::Deref;
 
-use crate::types::numbers::as_integer;
+use crate::types::numbers::{as_integer, parts_of_double};
 
 /// The size of the text buffer. The longest text consists of a sign, `0.`, six zeros and 17 digits.
 const MAX_BYTES: usize = 32;
@@ -23,43 +23,103 @@ impl DoubleText {
     /// its magnitude is at most 2^62, or if it has at most seven trailing zeros.
     pub fn of(value: f64) -> Self {
         let mut text = Self { bytes: [0; MAX_BYTES], len: 0 };
-        text.format(value).unwrap_or_else(|_| panic!("{value:e} needs more than {MAX_BYTES} bytes"));
+        if value.is_sign_negative() && !value.is_nan() {
+            text.push(b"-");
+        }
+        match as_integer(value.abs()) {
+            Some(whole) => text.push(itoa::Buffer::new().format(whole).as_bytes()),
+            None if value.is_nan() => text.push(b"nan"),
+            None if value.is_infinite() => text.push(b"inf"),
+            None => text.push_digits(&Digits::shortest(value.abs())),
+        }
         text
     }
 
-    fn format(&mut self, value: f64) -> fmt::Result {
-        if value.is_nan() {
-            return self.write_str("nan");
-        }
-        if value == 0.0 || value.is_infinite() {
-            return write!(self, "{value}");
-        }
-        if let Some(whole) = as_integer(value) {
-            return write!(self, "{whole}");
-        }
-        let mut scientific = Self { bytes: [0; MAX_BYTES], len: 0 };
-        write!(scientific, "{:e}", value.abs())?;
-        let (mantissa, exponent) = scientific.split_once('e').ok_or(fmt::Error)?;
-        let exponent: i32 = exponent.parse().map_err(|_| fmt::Error)?;
-        let (first, rest) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let digits = 1 + rest.len() as i32;
-        // The exponent of the last digit.
-        let last = exponent + 1 - digits;
-        if value < 0.0 {
-            self.write_char('-')?;
-        }
-        let zeros = |count: i32| "0000000".get(..count as usize).ok_or(fmt::Error);
-        if last >= 0 && exponent < digits + 7 {
-            write!(self, "{first}{rest}{}", zeros(last)?)
-        } else if last < 0 && (last > -7 || exponent.abs() < 4) {
-            match usize::try_from(exponent) {
-                Ok(whole) => write!(self, "{first}{}.{}", &rest[..whole], &rest[whole..]),
-                Err(_) => write!(self, "0.{}{first}{rest}", zeros(-exponent - 1)?),
-            }
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..usize::from(self.len)]
+    }
+
+    #[inline]
+    fn push(&mut self, part: &[u8]) {
+        self.bytes[usize::from(self.len)..][..part.len()].copy_from_slice(part);
+        self.len += part.len() as u8;
+    }
+
+    fn push_digits(&mut self, number: &Digits) {
+        const ZEROS: &[u8] = b"0000000";
+        let (digits, last) = (&number.bytes[..number.len], number.last_exponent);
+        let exponent = last + digits.len() as i32 - 1;
+        if (0..=7).contains(&last) {
+            self.push(digits);
+            self.push(&ZEROS[..last as usize]);
+        } else if last > 0 || last <= -7 && exponent.abs() >= 4 {
+            self.push_with_point(digits, 1);
+            self.push(if exponent < 0 { b"e-" } else { b"e+" });
+            self.push(itoa::Buffer::new().format(exponent.abs()).as_bytes());
+        } else if exponent < 0 {
+            self.push(b"0.");
+            self.push(&ZEROS[..(-exponent - 1) as usize]);
+            self.push(digits);
         } else {
-            let point = if rest.is_empty() { "" } else { "." };
-            write!(self, "{first}{point}{rest}e{exponent:+}")
+            self.push_with_point(digits, exponent as usize + 1);
         }
+    }
+
+    fn push_with_point(&mut self, digits: &[u8], whole: usize) {
+        self.push(&digits[..whole]);
+        if whole < digits.len() {
+            self.push(b".");
+            self.push(&digits[whole..]);
+        }
+    }
+}
+
+/// The significant digits of a positive number that is not printed as an integer.
+#[derive(Debug, PartialEq, Eq)]
+struct Digits {
+    bytes: [u8; MAX_BYTES],
+    len: usize,
+    /// The decimal exponent of the last digit.
+    last_exponent: i32,
+}
+
+impl Digits {
+    /// Returns the fewest digits that identify `value`.
+    fn shortest(value: f64) -> Digits {
+        let digits = Digits::parse(ryu::Buffer::new().format_finite(value));
+        // A value has as many decimal places as binary ones. If only the last is dropped, it is a 5, and two texts are
+        // equally near. Ryu then picks the even one, and the standard library the greater one.
+        let (mantissa, exponent) = parts_of_double(value);
+        let is_tie = digits.last_exponent == exponent + mantissa.trailing_zeros() as i32 + 1;
+        if is_tie { Digits::with_ties_up(value) } else { digits }
+    }
+
+    #[cold]
+    fn with_ties_up(value: f64) -> Digits {
+        let mut text = DoubleText { bytes: [0; MAX_BYTES], len: 0 };
+        write!(text, "{value:e}").unwrap_or_else(|_| panic!("{value:e} needs more than {MAX_BYTES} bytes"));
+        Digits::parse(&text)
+    }
+
+    /// Parses a text such as `0.0125` or `1.25e-2`.
+    fn parse(text: &str) -> Digits {
+        let (mut bytes, mut len, mut last_exponent, mut is_fraction) = ([0; MAX_BYTES], 0, 0, false);
+        for (at, byte) in text.bytes().enumerate() {
+            match byte {
+                b'.' => is_fraction = true,
+                b'e' => {
+                    last_exponent += text[at + 1..].parse::<i32>().unwrap_or(0);
+                    break;
+                }
+                digit => {
+                    bytes[len] = digit;
+                    len += usize::from(len > 0 || digit != b'0');
+                    last_exponent -= i32::from(is_fraction);
+                }
+            }
+        }
+        Digits { bytes, len, last_exponent }
     }
 }
 
@@ -76,8 +136,8 @@ impl Deref for DoubleText {
     type Target = str;
 
     fn deref(&self) -> &str {
-        // The bytes come from whole `str`s, so this never fails.
-        std::str::from_utf8(&self.bytes[..self.len as usize]).unwrap_or_default()
+        // The bytes are ASCII or come from whole `str`s, so this never fails.
+        std::str::from_utf8(self.as_bytes()).unwrap_or_default()
     }
 }
 
@@ -116,6 +176,19 @@ mod tests {
         ];
         for (value, text) in forms {
             assert_eq!(&*DoubleText::of(value), text);
+        }
+    }
+
+    #[test]
+    fn the_digits_match_the_standard_library_also_in_ties() {
+        let mut rng = crate::types::rng::Rng::new(1);
+        for _ in 0..20_000 {
+            let short = (rng.next_u64() >> rng.below(64)) as f64 / (1u64 << rng.below(40)) as f64;
+            for value in [short, f64::from_bits(rng.next_u64() >> 1)] {
+                if value.is_finite() && as_integer(value).is_none() {
+                    assert_eq!(Digits::shortest(value), Digits::with_ties_up(value), "{value}");
+                }
+            }
         }
     }
 

@@ -120,6 +120,26 @@ impl Decimal<'_> {
     }
 
     pub(crate) fn round(&self, format: Format) -> Rounded {
+        self.round_short(format).unwrap_or_else(|| self.round_long(format))
+    }
+
+    /// Rounds with one division, if the digits fit in 128 bits and the quotient is wider than any mantissa.
+    fn round_short(&self, format: Format) -> Option<Rounded> {
+        const MAX_DIGITS: usize = 38;
+        const MAX_DECIMALS: u32 = 18;
+        let decimals = u32::try_from(self.fraction.len() as i64 - self.exponent).ok()?;
+        if decimals > MAX_DECIMALS || self.whole.len() + self.fraction.len() > MAX_DIGITS {
+            return None;
+        }
+        let digits =
+            self.whole.iter().chain(self.fraction).fold(0u128, |sum, digit| sum * 10 + u128::from(digit - b'0'));
+        let shift = (digits | 1).leading_zeros();
+        let (numerator, denominator) = (digits << shift, u128::from(10u64.pow(decimals)));
+        let quotient = numerator / denominator;
+        Some(round(quotient, -i64::from(shift), quotient * denominator != numerator, format))
+    }
+
+    fn round_long(&self, format: Format) -> Rounded {
         let mut digits: Vec<u8> =
             self.whole.iter().chain(self.fraction).copied().skip_while(|&digit| digit == b'0').collect();
         let mut exponent = self.exponent - self.fraction.len() as i64;
@@ -225,7 +245,7 @@ pub(crate) fn round(value: u128, exponent: i64, sticky: bool, format: Format) ->
 }
 
 /// Returns `value / 2^count`, rounded to nearest with ties to even. `count` is 1 to 128.
-fn drop_low_bits(value: u128, count: u32, sticky: bool) -> u128 {
+pub(super) fn drop_low_bits(value: u128, count: u32, sticky: bool) -> u128 {
     let kept = value.checked_shr(count).unwrap_or(0);
     let half = 1u128 << (count - 1);
     let dropped = value & (half | (half - 1));
@@ -241,6 +261,15 @@ mod tests {
 
     fn finite(mantissa: u64, exponent: i32) -> Rounded {
         Rounded::Finite { mantissa, exponent }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn short_numbers_round_like_long_ones(text in "[0-9]{1,20}[.][0-9]{0,18}") {
+            let format = Format { mantissa_bits: 64, min_exponent: -16445, max_exponent: 16320 };
+            let decimal = scan_decimal(false, text.as_bytes()).expect("a number");
+            assert_eq!(decimal.round_short(format), Some(decimal.round_long(format)));
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::ops::{Add, Sub};
 
 use num_bigint::BigUint;
 
+use super::fixed_text::FixedText;
 use super::float_text::{self, FloatText, Format, Rounded};
 
 const X87_FORMAT: Format = Format { mantissa_bits: 64, min_exponent: -16445, max_exponent: 16320 };
@@ -17,7 +18,7 @@ const X87_FORMAT: Format = Format { mantissa_bits: 64, min_exponent: -16445, max
 const MAX_CHARS: usize = 5 * 1024;
 
 /// The number of decimal places printed. It is the largest number at which typical input shows no rounding error.
-const FRACTION_DIGITS: usize = 17;
+const FRACTION_DIGITS: u32 = 17;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LongDouble {
@@ -173,23 +174,8 @@ fn format_fixed_point(mantissa: u64, exponent: i32) -> String {
     if exponent >= 0 {
         return (BigUint::from(mantissa) << exponent).to_string();
     }
-    let scaled = BigUint::from(mantissa) * BigUint::from(10u32).pow(FRACTION_DIGITS as u32);
-    let digits =
-        format!("{:0>width$}", shift_right_to_even(scaled, exponent.unsigned_abs()), width = FRACTION_DIGITS + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - FRACTION_DIGITS);
-    match fraction.trim_end_matches('0') {
-        "" => whole.into(),
-        fraction => format!("{whole}.{fraction}"),
-    }
-}
-
-/// Returns `value / 2^count`, rounded to nearest with ties to even. `count` is at least 1.
-fn shift_right_to_even(value: BigUint, count: u32) -> BigUint {
-    let count = u64::from(count);
-    let half = value.bit(count - 1);
-    let below = value.trailing_zeros().is_some_and(|zeros| zeros < count - 1);
-    let kept = value >> count;
-    if half && (below || kept.bit(0)) { kept + 1u32 } else { kept }
+    let text = FixedText::of_fraction(false, mantissa, exponent.unsigned_abs(), FRACTION_DIGITS);
+    String::from_utf8_lossy(text.as_bytes()).into_owned()
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod copy;
 pub(crate) mod dict;
 #[expect(unsafe_code)]
 pub(crate) mod extendible;
+pub(crate) mod fixed_text;
 pub(crate) mod float_text;
 pub(crate) mod geo;
 pub(crate) mod glob;

@@ -1,9 +1,12 @@
 //! Parsing and formatting of numbers, with the same strictness as Redis.
 
+use super::fixed_text::FixedText;
 use super::float_text::{self, FloatText, Format, Rounded};
 
 /// Length of the longest 64-bit integer: `-9223372036854775808`.
 const MAX_I64_CHARS: usize = 20;
+/// The leading bit of a normal double's mantissa, which is not stored.
+const HIDDEN_BIT: u64 = 1 << 52;
 
 /// Parses a canonical decimal `i64`: no `+`, leading zeros, whitespace or `-0`.
 #[inline]
@@ -95,12 +98,20 @@ pub fn parse_f64_as_c(text: &[u8]) -> Option<f64> {
 
 /// Returns `mantissa * 2^exponent`, which must be exactly representable.
 fn double_from_parts(mantissa: u64, exponent: i32) -> f64 {
-    const HIDDEN_BIT: u64 = 1 << 52;
     debug_assert!(mantissa < 2 * HIDDEN_BIT && (-1074..=971).contains(&exponent));
     if mantissa < HIDDEN_BIT {
         return f64::from_bits(mantissa);
     }
     f64::from_bits(((exponent + 1075) as u64) << 52 | (mantissa & (HIDDEN_BIT - 1)))
+}
+
+/// Splits the magnitude of a finite value into `mantissa * 2^exponent`.
+pub(crate) fn parts_of_double(value: f64) -> (u64, i32) {
+    let fraction = value.to_bits() & (HIDDEN_BIT - 1);
+    match (value.abs().to_bits() >> 52) as i32 {
+        0 => (fraction, -1074),
+        biased => (fraction | HIDDEN_BIT, biased - 1075),
+    }
 }
 
 /// Parses a memory size in `redis.conf` syntax, ignoring case: `100`, `1k` (1000), `1kb` (1024), `m`, `mb`, `g`, `gb`,
@@ -132,7 +143,22 @@ pub fn as_integer(value: f64) -> Option<i64> {
 
 /// Formats a number with 17 significant digits like C's `%.17g`, which distinguishes all doubles.
 pub fn general_17(value: f64) -> String {
-    general(value, 17)
+    with_general_17(value, |text| String::from_utf8_lossy(text).into_owned())
+}
+
+/// Passes the text of [`general_17`] to `read`. Numbers of ordinary size need no allocation.
+pub(crate) fn with_general_17<R>(value: f64, read: impl FnOnce(&[u8]) -> R) -> R {
+    let magnitude = value.abs();
+    if !(1e-4..9e15).contains(&magnitude) && value.to_bits() != 0 {
+        return read(general(value, 17).as_bytes());
+    }
+    let decimals = match (magnitude as u64).checked_ilog10() {
+        _ if as_integer(value).is_some() => 0,
+        Some(exponent) => 16 - exponent,
+        // Each of these doubles is the first one above its power of ten.
+        None => 17 + [0.1, 0.01, 0.001].iter().filter(|power| magnitude < **power).count() as u32,
+    };
+    read(FixedText::of(value, decimals).as_bytes())
 }
 
 /// Formats a number with `digits` significant digits, at least one, like C's `%g`.

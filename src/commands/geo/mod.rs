@@ -11,6 +11,7 @@ pub(crate) use search::{georadius_store_key, georadiusbymember_store_key};
 use super::zset::{Conditions, Pairs, add, lookup};
 use super::{Ctx, Error, Outcome};
 use crate::resp::{Args, Proto, Writer};
+use crate::types::fixed_text::FixedText;
 use crate::types::geo::{Point, Unit};
 use crate::types::numbers::parse_f64;
 
@@ -49,14 +50,10 @@ fn write_distance(out: &mut Writer<'_>, distance: f64) {
 fn write_point(out: &mut Writer<'_>, point: Point) {
     out.array(2);
     for coordinate in [point.longitude, point.latitude] {
-        let text = format!("{coordinate:.17}");
-        let text = match text.trim_end_matches('0').trim_end_matches('.') {
-            "-0" => "0",
-            text => text,
-        };
+        let text = FixedText::of(coordinate, 17);
         match out.proto() {
-            Proto::Resp2 => out.bulk_str(text),
-            Proto::Resp3 => out.raw(format!(",{text}\r\n").as_bytes()),
+            Proto::Resp2 => out.bulk(text.as_bytes()),
+            Proto::Resp3 => [b",", text.as_bytes(), b"\r\n"].into_iter().for_each(|part| out.raw(part)),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::commands::scan_options::{self, ScanOptions, ScanPayload};
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Rng;
 use crate::resp::{Args, DoubleText, Writer};
-use crate::types::numbers::general_17;
+use crate::types::numbers::with_general_17;
 use crate::types::packed::Item;
 use crate::types::zset::{Direction, ScoreBound, ZsetRef, compact};
 
@@ -136,7 +136,7 @@ pub(crate) fn zscan(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
             if options.matches(name) {
                 found.push(name);
                 if !options.names_only {
-                    found.push(general_17(score).as_bytes());
+                    with_general_17(score, |text| found.push(text));
                 }
             }
         }),
