@@ -69,6 +69,16 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Compares two items, last byte first, because names often differ only at the end.
+    #[inline(always)]
+    pub(crate) fn is_same(self, other: Item<'_>) -> bool {
+        match (self, other) {
+            (Item::Str(a), Item::Str(b)) => a.len() == b.len() && a.last() == b.last() && a == b,
+            (Item::Int(a), Item::Int(b)) => a == b,
+            (Item::Str(_), Item::Int(_)) | (Item::Int(_), Item::Str(_)) => false,
+        }
+    }
+
     pub fn to_vec(self) -> Vec<u8> {
         self.text(&mut [0; MAX_INTEGER_TEXT]).to_vec()
     }
@@ -121,16 +131,17 @@ pub(crate) fn push_item(out: &mut Vec<u8>, item: Item<'_>) {
 }
 
 /// Returns the first element of a run and its encoded size, or `None` if the run is empty.
-#[inline]
+#[inline(always)]
 pub(crate) fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
     let (&tag, rest) = run.split_first()?;
     Some(match tag {
         0..=191 => (Item::Str(&rest[..usize::from(tag)]), 1 + usize::from(tag)),
         INTEGER_TAG..SMALL_INTEGER_TAG => {
             let bytes = usize::from(tag - INTEGER_TAG) + 1;
-            let mut all = [if rest[bytes - 1] & 0x80 == 0 { 0 } else { 0xff }; 8];
-            all[..bytes].copy_from_slice(&rest[..bytes]);
-            (Item::Int(i64::from_le_bytes(all)), 1 + bytes)
+            // A read of fixed size needs no `memcpy` call. The shifts drop the bytes of later elements.
+            let word = rest.first_chunk().map_or_else(|| short_word(rest), |word| i64::from_le_bytes(*word));
+            let excess = 64 - 8 * bytes;
+            (Item::Int(word << excess >> excess), 1 + bytes)
         }
         SMALL_INTEGER_TAG..LENGTH_16 => (Item::Int(i64::from(tag - SMALL_INTEGER_TAG)), 1),
         LENGTH_16 => {
@@ -142,6 +153,12 @@ pub(crate) fn first(run: &[u8]) -> Option<(Item<'_>, usize)> {
             (Item::Str(&rest[4..4 + length]), 5 + length)
         }
     })
+}
+
+/// Reads fewer than eight bytes as a little-endian number.
+#[inline(never)]
+fn short_word(bytes: &[u8]) -> i64 {
+    bytes.iter().rev().fold(0, |word, byte| word << 8 | i64::from(*byte))
 }
 
 /// An iterator over the elements of a run.
@@ -168,7 +185,7 @@ impl Items<'_> {
 impl<'a> Iterator for Items<'a> {
     type Item = Item<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
         let (item, length) = first(&self.run[self.at..])?;
         self.at += length;

@@ -137,10 +137,9 @@ fn search(set: &[u8], wanted: i64) -> Result<usize, usize> {
 /// Returns the byte range of a member in a listpack.
 #[inline]
 fn find_in_listpack(set: &[u8], wanted: Item<'_>) -> Option<std::ops::Range<usize>> {
-    let wanted_len = wanted.encoded_len();
     let mut at = LISTPACK_HEADER_BYTES;
     while let Some((item, length)) = packed::first(&set[at..]) {
-        if length == wanted_len && item == wanted {
+        if item.is_same(wanted) {
             return Some(at..at + length);
         }
         at += length;

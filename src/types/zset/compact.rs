@@ -92,10 +92,8 @@ fn score_of(item: Item<'_>) -> f64 {
     match item {
         Item::Int(whole) => whole as f64,
         Item::Str(bytes) => {
-            let bytes = if bytes.len() > 8 { &bytes[1..] } else { bytes };
-            let mut all = [0; 8];
-            all[..bytes.len()].copy_from_slice(bytes);
-            f64::from_bits(u64::from_be_bytes(all))
+            let shortened = || bytes.iter().rev().fold(0, |bits, byte| bits >> 8 | u64::from(*byte) << 56);
+            f64::from_bits(bytes.last_chunk().map_or_else(shortened, |all| u64::from_be_bytes(*all)))
         }
     }
 }
@@ -117,7 +115,7 @@ impl Entries<'_> {
 impl<'a> Iterator for Entries<'a> {
     type Item = Entry<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Entry<'a>> {
         let name = self.items.next()?;
         let score = score_of(self.items.next()?);
@@ -143,7 +141,7 @@ pub(crate) fn find(run: &[u8], name: &[u8]) -> Option<(usize, f64)> {
     let mut rank = 0;
     // Decode only the score of the matching entry.
     while let (Some(item), Some(score)) = (items.next(), items.next()) {
-        if item == name {
+        if item.is_same(name) {
             return Some((rank, score_of(score)));
         }
         rank += 1;
@@ -165,10 +163,13 @@ pub(crate) fn insert(run: &[u8], score: f64, name: &[u8], out: &mut Vec<u8>) -> 
     loop {
         let from = walk.offset();
         let Some(entry) = walk.next() else { break };
-        if entry.name == item {
+        if entry.name.is_same(item) {
             old = Some((from..walk.offset(), entry.score));
         } else if place == run.len() && !entry.is_before(&probe) {
             place = from;
+        }
+        if old.is_some() && place < run.len() {
+            break;
         }
     }
     match old {
@@ -217,13 +218,13 @@ pub(crate) fn update(
     let mut items = packed::items(run);
     let (mut old, mut len) = (None, 0);
     while let (Some(name), Some(score)) = (items.next(), items.next()) {
-        if name == item {
+        if name.is_same(item) {
             old = Some(score_of(score));
             break;
         }
         len += 1;
     }
-    match decide(old) {
+    match decide(old).filter(|score| Some(*score) != old) {
         None => Update::Done(Change::None(old)),
         Some(_) if old.is_none() && !limits.admit(len + 1, name) => Update::NeedsFull,
         Some(score) => Update::Done(insert(run, score, name, out)),
