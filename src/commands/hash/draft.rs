@@ -22,6 +22,9 @@ pub(super) struct HashEditor<'a> {
     form: EditorEncoding<'a>,
     limits: Limits,
     changed: bool,
+    cursor: compact::Cursor,
+    /// The number of fields in the compact encoding, once it is known. Counting a long hash reads all of it.
+    compact_len: Option<usize>,
 }
 
 /// The effect of a command on the key.
@@ -33,7 +36,11 @@ pub(super) enum KeyEffect {
     Removed,
 }
 
-impl HashEditor<'_> {
+impl<'a> HashEditor<'a> {
+    fn new(form: EditorEncoding<'a>, limits: Limits) -> Self {
+        HashEditor { form, limits, changed: false, cursor: compact::Cursor::default(), compact_len: None }
+    }
+
     /// Converts to the full encoding up front if the field count `fields`, or the length of a name or value in `texts`,
     /// exceeds the compact encoding's limits.
     pub(super) fn reserve<'n>(&mut self, fields: usize, mut texts: impl Iterator<Item = &'n [u8]>) {
@@ -52,7 +59,7 @@ impl HashEditor<'_> {
     /// Returns the current metadata of a field, or `None` if it does not exist.
     pub(super) fn field_state(&self, field: &[u8]) -> Option<FieldState> {
         match &self.form {
-            EditorEncoding::Compact(bytes) => compact::field_state(bytes, field),
+            EditorEncoding::Compact(bytes) => self.cursor.field_state(bytes, field),
             EditorEncoding::Grown(full) => full.field_state(field),
             EditorEncoding::Full(full) => full.field_state(field),
         }
@@ -61,7 +68,7 @@ impl HashEditor<'_> {
     /// Passes the value of a field to `read`, even if it has expired.
     pub(super) fn value<R>(&self, field: &[u8], read: impl FnOnce(Option<&[u8]>) -> R) -> R {
         match &self.form {
-            EditorEncoding::Compact(bytes) => match compact::get(bytes, field, 0) {
+            EditorEncoding::Compact(bytes) => match self.cursor.get(bytes, field, 0) {
                 Some(item) => read(Some(item.text(&mut [0; _]))),
                 None => read(None),
             },
@@ -75,10 +82,13 @@ impl HashEditor<'_> {
         self.changed = true;
         if let EditorEncoding::Compact(bytes) = &mut self.form {
             if self.limits.allow(field, value) {
-                let prior = compact::set(bytes, field, value, ttl);
+                let prior = self.cursor.set(bytes, field, value, ttl);
+                let len =
+                    self.compact_len.map_or_else(|| compact::len(bytes), |len| len + usize::from(prior.is_none()));
+                self.compact_len = Some(len);
                 // As in Redis, check the field count even if no field was added, because `hash-max-listpack-entries`
                 // may have been lowered.
-                if !self.limits.allow_fields(compact::len(bytes)) {
+                if !self.limits.allow_fields(len) {
                     self.convert_to_full_encoding();
                 }
                 return prior;
@@ -100,10 +110,11 @@ impl HashEditor<'_> {
     /// Deletes a field. Returns whether it existed.
     pub(super) fn delete(&mut self, field: &[u8]) -> bool {
         let prior = match &mut self.form {
-            EditorEncoding::Compact(bytes) => compact::delete(bytes, field),
+            EditorEncoding::Compact(bytes) => self.cursor.delete(bytes, field),
             EditorEncoding::Grown(full) => full.delete(field),
             EditorEncoding::Full(full) => full.delete(field),
         };
+        self.compact_len = None;
         self.changed |= prior.is_some();
         prior.is_some()
     }
@@ -111,7 +122,7 @@ impl HashEditor<'_> {
     /// Sets or clears the expiry of a field. Returns whether the field exists.
     pub(super) fn set_expiry(&mut self, field: &[u8], expire_at_ms: Option<u64>) -> bool {
         let prior = match &mut self.form {
-            EditorEncoding::Compact(bytes) => compact::set_expiry(bytes, field, expire_at_ms),
+            EditorEncoding::Compact(bytes) => self.cursor.set_expiry(bytes, field, expire_at_ms),
             EditorEncoding::Grown(full) => full.set_expiry(field, expire_at_ms),
             EditorEncoding::Full(full) => full.set_expiry(field, expire_at_ms),
         };
@@ -152,7 +163,7 @@ impl Ctx<'_> {
                 Some(CollectionMut::Packed(bytes)) => scratch.extend_from_slice(bytes),
                 Some(CollectionMut::Full(full)) => {
                     let before = full.earliest_expiry();
-                    let mut draft = HashEditor { form: EditorEncoding::Full(full), limits, changed: false };
+                    let mut draft = HashEditor::new(EditorEncoding::Full(full), limits);
                     let result = work(&mut draft, &mut self.out)?;
                     let key_effect = draft.effect();
                     let after = full.earliest_expiry();
@@ -167,7 +178,7 @@ impl Ctx<'_> {
                     return Ok((result, key_effect));
                 }
             }
-            let mut draft = HashEditor { form: EditorEncoding::Compact(scratch), limits, changed: false };
+            let mut draft = HashEditor::new(EditorEncoding::Compact(scratch), limits);
             let result = work(&mut draft, &mut self.out)?;
             let key_effect = draft.effect();
             match (key_effect, draft.form) {

@@ -197,10 +197,11 @@ fn reply_with_expiry(ctx: &mut Ctx<'_>, args: &Args<'_>, convert: fn(u64, u64) -
     ctx.keys.expire_fields(key, args.iter_from(first));
     let hash = ctx.keys.collection::<Hash>(key)?;
     fields?;
+    let cursor = compact::Cursor::default();
     ctx.out.array(args.len() - first);
     for field in args.iter_from(first) {
         let prior = match &hash {
-            Some(CollectionRef::Packed(bytes)) => compact::field_state(bytes, field),
+            Some(CollectionRef::Packed(bytes)) => cursor.field_state(bytes, field),
             Some(CollectionRef::Full(full)) => full.field_state(field),
             None => None,
         };

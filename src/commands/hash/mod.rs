@@ -67,9 +67,9 @@ impl<'a> Value<'a> {
 
 /// Returns the value of a field, unless it has expired.
 #[inline]
-fn value_of<'a>(hash: &HashView<'a>, field: &[u8], now_ms: u64) -> Option<Value<'a>> {
+fn value_of<'a>(hash: &HashView<'a>, cursor: &compact::Cursor, field: &[u8], now_ms: u64) -> Option<Value<'a>> {
     match hash {
-        CollectionRef::Packed(bytes) => compact::get(bytes, field, now_ms).map(Value::Item),
+        CollectionRef::Packed(bytes) => cursor.get(bytes, field, now_ms).map(Value::Item),
         CollectionRef::Full(full) => full.get(field, now_ms).map(Value::Text),
     }
 }
@@ -103,7 +103,8 @@ fn reply_with_value(ctx: &mut Ctx<'_>, args: &Args<'_>, write: fn(&mut Writer<'_
     let (key, field) = (args.get(1), args.get(2));
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(key, std::iter::once(field));
-    let value = ctx.keys.collection::<Hash>(key)?.and_then(|hash| value_of(&hash, field, now_ms));
+    let value =
+        ctx.keys.collection::<Hash>(key)?.and_then(|hash| value_of(&hash, &compact::Cursor::default(), field, now_ms));
     write(&mut ctx.out, value);
     Ok(())
 }
@@ -137,8 +138,9 @@ pub(crate) fn hmget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.keys.expire_fields(args.get(1), args.iter_from(2));
     let hash = ctx.keys.collection::<Hash>(args.get(1))?;
     ctx.out.array(args.len() - 2);
+    let cursor = compact::Cursor::default();
     for field in args.iter_from(2) {
-        write_value(&mut ctx.out, hash.as_ref().and_then(|hash| value_of(hash, field, now_ms)));
+        write_value(&mut ctx.out, hash.as_ref().and_then(|hash| value_of(hash, &cursor, field, now_ms)));
     }
     Ok(())
 }

@@ -15,6 +15,8 @@
 //! a command. [`EMPTY`] is the starting point for a new hash and is never stored. `commands/hash/draft.rs` decides when
 //! to convert to the full encoding.
 
+use std::cell::Cell;
+
 use super::{FieldState, Ttl, clamp_expiry, is_live};
 use crate::types::packed::{self, Item};
 
@@ -83,7 +85,7 @@ fn set_earliest_expiry(bytes: &mut [u8], earliest: Option<u64>) {
 }
 
 /// Returns the element at offset `at` and its end offset.
-#[inline]
+#[inline(always)]
 fn element(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     match packed::first(&bytes[at..]) {
         Some((item, length)) => (item, at + length),
@@ -150,36 +152,117 @@ impl FieldOffsets {
     }
 }
 
-/// Compares two items, last byte first, because field names often differ there.
-#[inline]
-fn is_same(a: Item<'_>, b: Item<'_>) -> bool {
-    match (a, b) {
-        (Item::Str(a), Item::Str(b)) => a.len() == b.len() && a.last() == b.last() && a == b,
-        (Item::Int(a), Item::Int(b)) => a == b,
-        _ => false,
-    }
+/// Finds and changes the fields of one hash. Each search starts at the previous result and wraps around, so a command
+/// that names fields in their stored order reads the hash once. The hash must change only through its cursor.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    /// The offset of a field or of the end. It is 0 before the first search.
+    at: Cell<usize>,
 }
 
-fn find(bytes: &[u8], field: &[u8]) -> Option<FieldOffsets> {
-    let (wanted, expiring) = (Item::of(field), keeps_expiries(bytes));
-    let mut start = first_field_offset(bytes);
-    while start < bytes.len() {
-        let (name, value) = element(bytes, start);
-        let value_end = element(bytes, value).1;
-        let end = if expiring { element(bytes, value_end).1 } else { value_end };
-        if is_same(name, wanted) {
-            return Some(FieldOffsets { start, value, value_end, end });
+impl Cursor {
+    fn find(&self, bytes: &[u8], field: &[u8]) -> Option<FieldOffsets> {
+        let (wanted, expiring, first) = (Item::of(field), keeps_expiries(bytes), first_field_offset(bytes));
+        let from = self.at.get().max(first);
+        for (mut start, until) in [(from, bytes.len()), (first, from)] {
+            while start < until {
+                let (name, value) = element(bytes, start);
+                let value_end = element(bytes, value).1;
+                let end = if expiring { element(bytes, value_end).1 } else { value_end };
+                if name.is_same(wanted) {
+                    self.at.set(start);
+                    return Some(FieldOffsets { start, value, value_end, end });
+                }
+                start = end;
+            }
         }
-        start = end;
+        None
     }
-    None
+
+    /// Returns the field's value if it exists and has not expired.
+    #[inline]
+    pub(crate) fn get<'a>(&self, bytes: &'a [u8], field: &[u8], now_ms: u64) -> Option<Item<'a>> {
+        let spot = self.find(bytes, field)?;
+        is_live(spot.field_state(bytes).expire_at_ms, now_ms).then(|| element(bytes, spot.value).0)
+    }
+
+    /// Returns the field's state even if it has expired, or `None` if it is absent.
+    pub(crate) fn field_state(&self, bytes: &[u8], field: &[u8]) -> Option<FieldState> {
+        self.find(bytes, field).map(|spot| spot.field_state(bytes))
+    }
+
+    /// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
+    /// existing.
+    pub(crate) fn set(&self, bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
+        let Some(spot) = self.find(bytes, field) else {
+            self.at.set(bytes.len());
+            push(bytes, field, value, None);
+            return None;
+        };
+        let prior = spot.field_state(bytes);
+        if prior.expire_at_ms.is_some() && ttl == Ttl::Drop {
+            replace_element(bytes, spot.value_end, spot.end, NO_EXPIRY);
+            self.on_expiry_removed(bytes, prior);
+        }
+        replace_element(bytes, spot.value, spot.value_end, Item::of(value));
+        Some(prior)
+    }
+
+    /// Removes a field and returns its previous state.
+    pub(crate) fn delete(&self, bytes: &mut Vec<u8>, field: &[u8]) -> Option<FieldState> {
+        let spot = self.find(bytes, field)?;
+        let (prior, len) = (spot.field_state(bytes), len(bytes));
+        bytes.drain(spot.start..spot.end);
+        set_len(bytes, len - 1);
+        self.on_expiry_removed(bytes, prior);
+        Some(prior)
+    }
+
+    /// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
+    pub(crate) fn set_expiry(
+        &self,
+        bytes: &mut Vec<u8>,
+        field: &[u8],
+        expire_at_ms: Option<u64>,
+    ) -> Option<FieldState> {
+        let expire_at_ms = clamp_expiry(expire_at_ms);
+        let mut spot = self.find(bytes, field)?;
+        let before = spot.field_state(bytes);
+        if before.expire_at_ms == expire_at_ms {
+            return Some(before);
+        }
+        if !keeps_expiries(bytes) {
+            convert_to_expiry_layout(bytes);
+            self.at.set(0);
+            spot = self.find(bytes, field)?;
+        }
+        replace_element(bytes, spot.value_end, spot.end, expiry_item(expire_at_ms));
+        self.on_expiry_removed(bytes, before);
+        lower_earliest_expiry(bytes, expire_at_ms);
+        Some(before)
+    }
+
+    /// Updates the earliest expiry after the current field's expiry was removed or replaced.
+    fn on_expiry_removed(&self, bytes: &mut [u8], prior: FieldState) {
+        let Some(removed) = prior.expire_at_ms.filter(|at_ms| Some(*at_ms) == earliest_expiry(bytes)) else { return };
+        let at = self.at.get();
+        let around = Fields { bytes, at }.chain(fields(&bytes[..at]));
+        let mut earliest = NEVER;
+        for at_ms in around.filter_map(|field| field.expire_at_ms) {
+            earliest = earliest.min(at_ms);
+            // Fields that were written together expire together, so this is usually the next one.
+            if earliest <= removed {
+                break;
+            }
+        }
+        set_earliest_expiry(bytes, Some(earliest));
+    }
 }
 
 /// Returns the field's value if it exists and has not expired.
 #[inline]
 pub(crate) fn get<'a>(bytes: &'a [u8], field: &[u8], now_ms: u64) -> Option<Item<'a>> {
-    let spot = find(bytes, field)?;
-    is_live(spot.field_state(bytes).expire_at_ms, now_ms).then(|| element(bytes, spot.value).0)
+    Cursor::default().get(bytes, field, now_ms)
 }
 
 #[cfg(test)]
@@ -189,7 +272,7 @@ pub(crate) fn contains(bytes: &[u8], field: &[u8], now_ms: u64) -> bool {
 
 /// Returns the field's state even if it has expired, or `None` if it is absent.
 pub(crate) fn field_state(bytes: &[u8], field: &[u8]) -> Option<FieldState> {
-    find(bytes, field).map(|spot| spot.field_state(bytes))
+    Cursor::default().field_state(bytes, field)
 }
 
 /// Returns a random unexpired field. `random` is 64 random bits.
@@ -200,22 +283,6 @@ pub(crate) fn random(bytes: &[u8], random: u64, now_ms: u64) -> Option<Field<'_>
         return fields(bytes).nth(pick(len(bytes)));
     }
     live().nth(pick(live().count()))
-}
-
-/// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
-/// existing.
-pub(crate) fn set(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
-    let Some(spot) = find(bytes, field) else {
-        push(bytes, field, value, None);
-        return None;
-    };
-    let prior = spot.field_state(bytes);
-    if prior.expire_at_ms.is_some() && ttl == Ttl::Drop {
-        replace_element(bytes, spot.value_end, spot.end, NO_EXPIRY);
-        on_expiry_removed(bytes, prior);
-    }
-    replace_element(bytes, spot.value, spot.value_end, Item::of(value));
-    Some(prior)
 }
 
 /// Appends a field that is absent. Use this for bulk loading.
@@ -233,31 +300,6 @@ pub(crate) fn push(bytes: &mut Vec<u8>, field: &[u8], value: &[u8], expire_at_ms
     if keeps_expiries(bytes) {
         packed::push_item(bytes, expiry_item(expire_at_ms));
     }
-}
-
-/// Removes a field and returns its previous state.
-pub(crate) fn delete(bytes: &mut Vec<u8>, field: &[u8]) -> Option<FieldState> {
-    let spot = find(bytes, field)?;
-    let (prior, len) = (spot.field_state(bytes), len(bytes));
-    bytes.drain(spot.start..spot.end);
-    set_len(bytes, len - 1);
-    on_expiry_removed(bytes, prior);
-    Some(prior)
-}
-
-/// Sets or clears a field's expiry. Returns its previous state, or `None` if it is absent.
-pub(crate) fn set_expiry(bytes: &mut Vec<u8>, field: &[u8], expire_at_ms: Option<u64>) -> Option<FieldState> {
-    let expire_at_ms = clamp_expiry(expire_at_ms);
-    let before = field_state(bytes, field)?;
-    if before.expire_at_ms == expire_at_ms {
-        return Some(before);
-    }
-    convert_to_expiry_layout(bytes);
-    let spot = find(bytes, field)?;
-    replace_element(bytes, spot.value_end, spot.end, expiry_item(expire_at_ms));
-    on_expiry_removed(bytes, before);
-    lower_earliest_expiry(bytes, expire_at_ms);
-    Some(before)
 }
 
 /// Removes all expired fields, and calls `removed` with each name before the field is removed. Returns the number of
@@ -299,7 +341,9 @@ fn replace_element(bytes: &mut Vec<u8>, start: usize, end: usize, item: Item<'_>
         bytes.resize(from + new, 0);
         bytes.copy_within(before..before + new, from);
     }
-    bytes.copy_within(end..before, start + new);
+    if new != old {
+        bytes.copy_within(end..before, start + new);
+    }
     bytes.copy_within(from..from + new, start);
     bytes.truncate(before + new - old);
 }
@@ -327,13 +371,6 @@ fn lower_earliest_expiry(bytes: &mut [u8], expire_at_ms: Option<u64>) {
     let earliest = earliest_expiry(bytes).unwrap_or(NEVER);
     if expire_at_ms.is_some_and(|at_ms| at_ms < earliest) {
         set_earliest_expiry(bytes, expire_at_ms);
-    }
-}
-
-/// Updates the earliest expiry after a field's previous expiry was removed or replaced.
-fn on_expiry_removed(bytes: &mut [u8], prior: FieldState) {
-    if prior.expire_at_ms.is_some() && prior.expire_at_ms == earliest_expiry(bytes) {
-        recompute_earliest_expiry(bytes);
     }
 }
 

@@ -102,14 +102,16 @@ fn check_compact(bytes: &[u8], model: &Model) {
 
 fn run_compact(steps: &[Step]) -> (Vec<u8>, Model) {
     let (mut bytes, mut model) = (compact::EMPTY.to_vec(), Model::new());
+    let mut cursor = compact::Cursor::default();
     for step in steps {
         let expected = change(&mut model, step);
         match step {
-            Step::Set(field, value, keep) => assert_eq!(compact::set(&mut bytes, field, value, ttl(*keep)), expected),
-            Step::Delete(field) => assert_eq!(compact::delete(&mut bytes, field), expected),
-            Step::SetExpiry(field, expiry) => assert_eq!(compact::set_expiry(&mut bytes, field, *expiry), expected),
+            Step::Set(field, value, keep) => assert_eq!(cursor.set(&mut bytes, field, value, ttl(*keep)), expected),
+            Step::Delete(field) => assert_eq!(cursor.delete(&mut bytes, field), expected),
+            Step::SetExpiry(field, expiry) => assert_eq!(cursor.set_expiry(&mut bytes, field, *expiry), expected),
             Step::Expire(now_ms, _) => {
                 let mut gone = Vec::new();
+                cursor = compact::Cursor::default();
                 let count = compact::expire(&mut bytes, *now_ms, |field| gone.push(field.to_vec()));
                 let due: Vec<_> =
                     model.extract_if(.., |_, (_, at)| !is_live(*at, *now_ms)).map(|(field, _)| field).collect();
@@ -117,7 +119,7 @@ fn run_compact(steps: &[Step]) -> (Vec<u8>, Model) {
                 assert_eq!((count, gone), (due.len(), due));
             }
             Step::Read(field, now_ms) => {
-                let got = compact::get(&bytes, field, *now_ms).map(Item::to_vec);
+                let got = cursor.get(&bytes, field, *now_ms).map(Item::to_vec);
                 assert_eq!(got.as_deref(), model_unexpired_value(&model, field, *now_ms));
                 assert_eq!(compact::contains(&bytes, field, *now_ms), got.is_some());
                 let any = model.values().any(|(_, at)| is_live(*at, *now_ms));
@@ -184,18 +186,19 @@ fn run_full(mut hash: Hash, mut model: Model, steps: &[Step]) -> Vec<(Hash, Mode
 
 #[test]
 fn many_fields_in_a_compact_hash() {
+    let cursor = compact::Cursor::default();
     let mut bytes = compact::EMPTY.to_vec();
     for count in 0..300 {
         assert_eq!(compact::len(&bytes), count);
-        compact::set(&mut bytes, count.to_string().as_bytes(), b"x", Ttl::Drop);
+        cursor.set(&mut bytes, count.to_string().as_bytes(), b"x", Ttl::Drop);
     }
-    compact::set_expiry(&mut bytes, b"7", Some(5));
+    cursor.set_expiry(&mut bytes, b"7", Some(5));
     assert_eq!(
         (compact::len(&bytes), compact::get(&bytes, b"7", 6), compact::get(&bytes, b"7", 5)),
         (300, None, Some(Item::Str(b"x")))
     );
     for count in (0..300).rev() {
-        compact::delete(&mut bytes, count.to_string().as_bytes());
+        cursor.delete(&mut bytes, count.to_string().as_bytes());
         assert_eq!(compact::len(&bytes), count);
     }
     assert_eq!((compact::earliest_expiry(&bytes), compact::keeps_expiries(&bytes)), (None, true));
