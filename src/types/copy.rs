@@ -16,7 +16,7 @@ use super::set::Set;
 use super::stream::load::Block;
 use super::stream::{Group, Id, Idempotency, Stream};
 use super::value::Value;
-use super::zset::Zset;
+use super::zset::{Scored, Zset};
 
 /// The bits of a filter are copied through a buffer of this size.
 const FILTER_CHUNK_BYTES: usize = 64 << 10;
@@ -68,11 +68,7 @@ fn copy_set(set: &Set) -> Set {
 }
 
 fn copy_zset(zset: &Zset) -> Zset {
-    let mut copy = Zset::new();
-    for element in zset.ascending(0..zset.len()) {
-        copy.insert(element.score(), element.name());
-    }
-    copy
+    Zset::from_sorted(zset.ascending(0..zset.len()).map(|element| Scored::new(element.score(), element.name())))
 }
 
 fn copy_hash(hash: &Hash) -> Hash {

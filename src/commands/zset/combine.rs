@@ -265,7 +265,9 @@ fn union(ctx: &mut Ctx<'_>, request: &Request<'_>) -> Result<MemberList, Error> 
     {
         return collect(ctx, last, aggregate);
     }
-    let (mut all, mut index) = (MemberList::default(), Index::default());
+    // Room for the two largest sources is at most twice what the result needs.
+    let expected = request.sources.iter().rev().take(2).map(|source| source.len).sum();
+    let (mut all, mut index) = (MemberList::default(), Index::with_capacity(expected));
     sources.try_for_each(|source| {
         if let Some(members) = members(ctx, source.key)? {
             members.for_each(|name, score| {

@@ -9,7 +9,7 @@ use crate::keyspace::Kind;
 use crate::resp::DoubleText;
 use crate::types::dict::hash;
 use crate::types::packed::{Item, MAX_INTEGER_TEXT};
-use crate::types::zset::{Zset, compact};
+use crate::types::zset::{Scored, Zset, compact};
 
 /// A member, as a range of [`MemberList::names`], and its score.
 #[derive(Clone, Copy, Debug)]
@@ -57,23 +57,25 @@ impl MemberList {
         });
     }
 
-    /// Sorts the members by score, then by name.
+    /// Sorts the members by score, then by name. A stable sort merges the sorted runs that the sources leave.
     pub(crate) fn sort(&mut self) {
         let names = &self.names;
         let name = |entry: &Entry| &names[entry.start..entry.start + entry.len];
         // Adding zero turns -0 into 0, so that both sort as equal.
-        self.entries
-            .sort_unstable_by(|a, b| (a.score + 0.0).total_cmp(&(b.score + 0.0)).then_with(|| name(a).cmp(name(b))));
+        self.entries.sort_by(|a, b| (a.score + 0.0).total_cmp(&(b.score + 0.0)).then_with(|| name(a).cmp(name(b))));
     }
 }
 
 /// A hash index from member name to position in a [`MemberList`].
-#[derive(Default)]
 pub(super) struct Index {
     places: HashTable<u32>,
 }
 
 impl Index {
+    pub(super) fn with_capacity(members: usize) -> Index {
+        Index { places: HashTable::with_capacity(members) }
+    }
+
     /// Adds a member or, if it exists, combines the two scores with `aggregate`.
     pub(super) fn merge(
         &mut self,
@@ -84,8 +86,9 @@ impl Index {
     ) {
         let mut room = [0; MAX_INTEGER_TEXT];
         let text = name.text(&mut room);
+        let hashed = hash(text);
         let hash_of = |all: &MemberList, place: u32| hash(all.name(&all.entries[place as usize]));
-        let found = self.places.find(hash(text), |place| all.name(&all.entries[*place as usize]) == text).copied();
+        let found = self.places.find(hashed, |place| all.name(&all.entries[*place as usize]) == text).copied();
         if let Some(place) = found {
             let entry = &mut all.entries[place as usize];
             entry.score = aggregate(entry.score, score);
@@ -93,17 +96,31 @@ impl Index {
         }
         let Ok(place) = u32::try_from(all.entries.len()) else { panic!("a union of more than 2^32 members") };
         all.push(name, score);
-        self.places.insert_unique(hash(text), place, |place| hash_of(all, *place));
+        self.places.insert_unique(hashed, place, |place| hash_of(all, *place));
     }
 }
 
 /// Stores the sorted `result` as a sorted set and replies with its size. Replaces any existing value and its expiry. If
 /// `result` is not empty, `changes` is added to the command's change counter.
 pub(crate) fn store(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, changes: u64) -> Outcome {
-    Room::check_result(ctx, result.entries.iter().map(|entry| size_of::<Entry>() + entry.len).sum())?;
+    Room::check_result(ctx, result.iter().map(|(name, _)| stored_bytes(name)).sum())?;
     put(ctx, key, result, name, changes);
     ctx.out.int(result.len() as i64);
     Ok(())
+}
+
+/// Returns about how much memory a member of a stored result takes.
+pub(super) fn stored_bytes(name: &[u8]) -> usize {
+    size_of::<Entry>() + name.len()
+}
+
+/// Stores a result that is too long for the compact encoding, and replies with its size. The caller has checked that
+/// there is room for it.
+pub(super) fn store_full(ctx: &mut Ctx<'_>, key: &[u8], result: Zset, name: &'static str) {
+    ctx.out.int(result.len() as i64);
+    ctx.keys.announce_overwrite(key, Kind::Zset);
+    ctx.keys.set_full(key, result);
+    finish_store(ctx, key, name, 1);
 }
 
 /// Propagates a stored result instead of the command, where a replica could not compute the same result.
@@ -129,12 +146,13 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList, name: &'static str, c
             ctx.keys.set_packed::<Zset>(key, run);
         });
     } else {
-        let mut full = Zset::new();
-        for (name, score) in result.iter() {
-            full.insert(score, name);
-        }
+        let full = Zset::from_sorted(result.iter().map(|(name, score)| Scored::new(score, name)));
         ctx.keys.set_full(key, full);
     }
+    finish_store(ctx, key, name, changes);
+}
+
+fn finish_store(ctx: &mut Ctx<'_>, key: &[u8], name: &'static str, changes: u64) {
     if let Some(Some(_)) = ctx.keys.expire_at_ms(key) {
         ctx.keys.set_expire_at_ms(key, None);
     }

@@ -2,12 +2,13 @@
 
 use std::ops::Range;
 
-use super::member_list::{MemberList, store};
+use super::member_list::{MemberList, store, store_full, stored_bytes};
 use super::{ReplyShape, bounds, lookup};
 use crate::commands::options::int;
+use crate::commands::room::Room;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::resp::Args;
-use crate::types::zset::{Direction, LexBound, ScoreBound, ZsetRef};
+use crate::types::zset::{Direction, LexBound, ScoreBound, Scored, Zset, ZsetRef};
 
 /// The kind of range: by rank, score or name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,7 +183,21 @@ pub(crate) fn zrangestore(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let query = Query::parse(args, 2, RangeSyntax { by: None, direction: None, stores: true })?;
     let mut result = MemberList::default();
     if let Some(set) = lookup(&mut ctx.keys, args.get(2))? {
-        set.for_each(query.ranks(set), Direction::Ascending, |name, score| result.push(name, score));
+        let ranks = query.ranks(set);
+        if let ZsetRef::Full(source) = set
+            && ranks.len() > ctx.encodings.zset.entries
+        {
+            // A clone shares the source's nodes, and ends the borrow of the keyspace.
+            let source = source.clone();
+            Room::check_result(ctx, source.ascending(ranks.clone()).map(|element| stored_bytes(element.name())).sum())?;
+            let result =
+                Zset::from_sorted(source.ascending(ranks).map(|element| Scored::new(element.score(), element.name())));
+            // If the source is also the destination, the keyspace must be its last owner, to free it lazily.
+            drop(source);
+            store_full(ctx, args.get(1), result, "zrangestore");
+            return Ok(());
+        }
+        set.for_each(ranks, Direction::Ascending, |name, score| result.push(name, score));
     }
     store(ctx, args.get(1), &result, "zrangestore", 1)
 }

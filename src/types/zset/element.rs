@@ -152,7 +152,8 @@ impl Clone for Scored {
 impl Drop for Scored {
     #[inline]
     fn drop(&mut self) {
-        if self.count().fetch_sub(1, Ordering::Release) != 1 {
+        // A sole owner skips the locked instruction, because no other thread can clone the element.
+        if !self.is_unique() && self.count().fetch_sub(1, Ordering::Release) != 1 {
             return;
         }
         fence(Ordering::Acquire);

@@ -193,6 +193,19 @@ impl Leaf {
         leaf
     }
 
+    /// Creates a leaf from the next [`MAX_LEN`] sorted elements, or from all that remain.
+    ///
+    /// # Safety
+    /// The same as for [`Leaf::insert`].
+    pub unsafe fn filled_from<'a>(elements: &mut impl Iterator<Item = ElementRef<'a>>) -> Arc<Self> {
+        let (mut slots, mut len) = ([Slot::VACANT; MAX_LEN], 0);
+        for element in elements.take(MAX_LEN) {
+            slots[len] = Slot::new(element, 0);
+            len += 1;
+        }
+        Self::of([&slots[..len], &[]])
+    }
+
     /// Creates a leaf from two slices of element pointers, using the smallest capacity that leaves room for a few more
     /// elements.
     fn of(parts: [&[Slot]; 2]) -> Arc<Self> {

@@ -77,12 +77,25 @@ impl Zset {
 
     /// Builds a full sorted set from a [`compact`] one.
     pub fn from_compact(run: &[u8]) -> Self {
-        let mut set = Self::new();
         let mut room = [0; crate::types::packed::MAX_INTEGER_TEXT];
-        for entry in compact::entries(run) {
-            set.insert(entry.score, entry.name.text(&mut room));
-        }
-        set
+        Self::from_sorted(compact::entries(run).map(|entry| Scored::new(entry.score, entry.name.text(&mut room))))
+    }
+
+    /// Builds a set from elements in sort order. Skips a name that has already appeared.
+    pub(crate) fn from_sorted(elements: impl Iterator<Item = Scored>) -> Self {
+        let mut names = Dict::new();
+        let owned = elements.filter_map(|element| {
+            let (hash, address) = (hash(element.name()), element.borrow().raw());
+            if names.contains(hash, element.name()) {
+                return None;
+            }
+            names.insert(hash, element);
+            // SAFETY: the dictionary now owns the element, and neither frees nor changes it while the tree is built.
+            Some(unsafe { ElementRef::from_raw(address) })
+        });
+        // SAFETY: the dictionary owns the elements, and so will the dictionaries of future clones.
+        let tree = unsafe { Tree::from_sorted(owned) };
+        Self { names, tree }
     }
 
     /// Appends the set to `out` in the [`compact`] encoding.

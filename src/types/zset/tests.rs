@@ -400,3 +400,19 @@ fn lex_ranges_with_mixed_scores_match_redis() {
     assert_eq!(set.lex_range(LexBound::Lowest, LexBound::Highest), 0..3);
     assert_eq!(Zset::new().lex_range(LexBound::Lowest, LexBound::Highest), 0..0);
 }
+
+#[test]
+fn a_set_built_from_sorted_elements_is_valid_at_every_height() {
+    let two_levels = leaf::MAX_LEN * (node::MAX_CHILDREN - 1);
+    for len in [0, 1, leaf::MAX_LEN, leaf::MAX_LEN + 1, two_levels, two_levels + 1] {
+        let mut model: Model = (0..len).map(|n| ((n / 200) as f64, format!("name:{n:05}").into_bytes())).collect();
+        let with_repeat = model.iter().chain(model.last());
+        let mut set = Zset::from_sorted(with_repeat.map(|(score, name)| Scored::new(*score, name)));
+        check(&set, &model);
+        if let Some((score, name)) = model.pop() {
+            assert_eq!(set.remove(&name), Some(score));
+        }
+        assert_eq!(set.insert(0.5, b"new"), insert_in_model(&mut model, 0.5, b"new"));
+        check(&set, &model);
+    }
+}

@@ -237,6 +237,32 @@ impl Tree {
         Self { len: 0, bytes: leaf.heap_bytes(), root: Node::Leaf(leaf) }
     }
 
+    /// Builds a tree of full nodes from sorted elements, level by level and without a search.
+    ///
+    /// # Safety
+    /// The contract of [`Tree::insert`] holds for each element.
+    pub unsafe fn from_sorted<'a>(elements: impl Iterator<Item = ElementRef<'a>>) -> Self {
+        let (mut elements, mut level, mut bytes) = (elements.peekable(), Vec::new(), 0);
+        while let Some(separator) = elements.peek().map(|first| first.to_owner()) {
+            // SAFETY: the caller keeps the elements alive for this tree and its clones.
+            let leaf = unsafe { Leaf::filled_from(&mut elements) };
+            bytes += leaf.heap_bytes();
+            level.push(Child { separator, node: Node::Leaf(leaf) });
+        }
+        while level.len() > 1 {
+            let mut children = mem::take(&mut level).into_iter().peekable();
+            while let Some(separator) = children.peek().map(|first| first.separator.clone()) {
+                let mut inner = Inner::default();
+                for child in children.by_ref().take(MAX_CHILDREN - 1) {
+                    inner.insert(inner.len(), child.separator, child.node);
+                }
+                bytes += inner.heap_bytes();
+                level.push(Child { separator, node: Node::Inner(Arc::new(inner)) });
+            }
+        }
+        level.pop().map_or_else(Self::new, |root| Self { len: root.node.total(), root: root.node, bytes })
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.len
