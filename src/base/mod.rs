@@ -19,6 +19,8 @@ pub(crate) mod random;
 pub(crate) mod relocation;
 pub(crate) mod resident;
 pub(crate) mod secret;
+#[cfg_attr(target_arch = "x86_64", expect(unsafe_code))]
+pub(crate) mod simd;
 #[expect(unsafe_code)]
 pub(crate) mod slab;
 pub(crate) mod sync;

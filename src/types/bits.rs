@@ -1,8 +1,13 @@
-//! Counts and finds bits in a bit range of a string, eight bytes at a time.
+//! Counts and finds bits in a bit range of a string, many bytes at a time.
 //!
 //! Bit 0 is the most significant bit of the first byte, as in Redis.
 
 use std::ops::Range;
+
+use crate::base::simd::vectorised;
+
+/// The number of bytes that a search skips with one branch.
+const SKIPPED_BLOCK_BYTES: usize = 256;
 
 /// The bit value to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,17 +60,17 @@ pub(crate) fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
 }
 
 fn popcount(bytes: &[u8]) -> u64 {
-    // Four independent counters let the CPU overlap the additions.
-    let (blocks, rest) = bytes.as_chunks::<32>();
-    let mut counts = [0u64; 4];
-    for block in blocks {
-        let (words, _) = block.as_chunks::<8>();
-        for (count, word) in counts.iter_mut().zip(words) {
-            *count += u64::from(u64::from_ne_bytes(*word).count_ones());
-        }
-    }
-    let rest: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
-    counts.iter().sum::<u64>() + rest
+    let (words, rest) = bytes.as_chunks::<8>();
+    let mut count: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    vectorised(
+        #[inline(always)]
+        move || {
+            for word in words {
+                count += u64::from(u64::from_ne_bytes(*word).count_ones());
+            }
+            count
+        },
+    )
 }
 
 /// Returns the offset, from the start of `bytes`, of the first `wanted` bit in `range`. The range must lie within
@@ -87,7 +92,11 @@ pub(crate) fn find(bytes: &[u8], wanted: Bit, range: Range<u64>) -> Option<u64> 
 fn find_in_bytes(bytes: &[u8], wanted: Bit) -> Option<u64> {
     let (words, rest) = bytes.as_chunks::<8>();
     let flip = if wanted == Bit::One { 0 } else { u64::MAX };
-    for (i, word) in words.iter().enumerate() {
+    let is_skipped = |block: &&[[u8; 8]; SKIPPED_BLOCK_BYTES / 8]| {
+        block.iter().fold(0, |bits, word| bits | (u64::from_ne_bytes(*word) ^ flip)) == 0
+    };
+    let skipped = words.as_chunks().0.iter().take_while(is_skipped).count() * SKIPPED_BLOCK_BYTES / 8;
+    for (i, word) in words.iter().enumerate().skip(skipped) {
         let candidates = u64::from_be_bytes(*word) ^ flip;
         if candidates != 0 {
             return Some(i as u64 * 64 + u64::from(candidates.leading_zeros()));
@@ -108,6 +117,18 @@ mod tests {
 
     fn is_one(bytes: &[u8], offset: u64) -> bool {
         bytes[(offset / 8) as usize] >> (7 - offset % 8) & 1 == 1
+    }
+
+    #[test]
+    fn a_single_bit_is_found_in_and_around_skipped_blocks() {
+        let len = 3 * SKIPPED_BLOCK_BYTES;
+        for (wanted, fill) in [(Bit::One, 0), (Bit::Zero, 0xff)] {
+            for at in 0..len {
+                let mut bytes = vec![fill; len];
+                bytes[at] ^= 1;
+                assert_eq!(find(&bytes, wanted, 0..len as u64 * 8), Some(at as u64 * 8 + 7));
+            }
+        }
     }
 
     proptest! {

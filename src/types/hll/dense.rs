@@ -3,6 +3,7 @@
 
 use super::estimate::Histogram;
 use super::{HEADER_BYTES, REGISTER_VALUES, REGISTERS, RegisterUpdate, Registers};
+use crate::base::simd::vectorised;
 
 const BITS: usize = 6;
 const MASK: u32 = (1 << BITS) - 1;
@@ -11,10 +12,9 @@ const REGISTERS_BYTES: usize = REGISTERS * BITS / 8;
 pub(super) const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS_BYTES;
 
 /// Unpacks four registers from three bytes.
-#[inline]
+#[inline(always)]
 fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
-    let word = u32::from_le_bytes([a, b, c, 0]);
-    [0, 1, 2, 3].map(|at| (word >> (at * BITS) & MASK) as u8)
+    [a & 63, a >> 6 | (b & 15) << 2, b >> 4 | (c & 3) << 4, c >> 2]
 }
 
 #[inline]
@@ -43,19 +43,59 @@ pub(super) fn raise(registers: &mut [u8], hit: RegisterUpdate) -> bool {
 /// Packs all registers of `from` into `registers`.
 pub(super) fn pack(from: &Registers, registers: &mut [u8]) {
     let quads = registers.as_chunks_mut::<3>().0;
-    for (quad, values) in quads.iter_mut().zip(from.as_chunks::<4>().0) {
-        let word = values.iter().rev().fold(0, |word, value| word << BITS | u32::from(*value));
-        quad.copy_from_slice(&word.to_le_bytes()[..3]);
-    }
+    vectorised(
+        #[inline(always)]
+        || {
+            for (quad, &[a, b, c, d]) in quads.iter_mut().zip(from.as_chunks::<4>().0) {
+                *quad = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
+            }
+        },
+    );
 }
 
 /// Merges the registers into `into`, keeping the maximum of each.
 pub(super) fn merge(registers: &[u8], into: &mut Registers) {
-    for (values, quad) in into.as_chunks_mut::<4>().0.iter_mut().zip(registers.as_chunks::<3>().0) {
-        for (value, here) in values.iter_mut().zip(unpack(*quad)) {
-            *value = here.max(*value);
-        }
-    }
+    vectorised(
+        #[inline(always)]
+        || {
+            for (values, quad) in into.as_chunks_mut::<4>().0.iter_mut().zip(registers.as_chunks::<3>().0) {
+                let [a, b, c, d] = unpack([quad[0], quad[1], quad[2]]);
+                *values = [values[0].max(a), values[1].max(b), values[2].max(c), values[3].max(d)];
+            }
+        },
+    );
+}
+
+/// Counts the unpacked registers that hold each value. Few values occur, so one vectorised pass for each is quicker than
+/// an increment for each register.
+pub(super) fn unpacked_histogram(registers: &Registers) -> Histogram {
+    const LANES: usize = 64;
+    /// The count of a lane within a block must fit in a byte.
+    const BLOCK: usize = 64 * LANES;
+    let mut histogram = [0; REGISTER_VALUES];
+    vectorised(
+        #[inline(always)]
+        || {
+            for block in registers.as_chunks::<BLOCK>().0 {
+                let mut left = BLOCK as u32;
+                for (value, total) in (0u8..).zip(&mut histogram) {
+                    let mut counts = [0u8; LANES];
+                    for row in block.as_chunks::<LANES>().0 {
+                        for (count, register) in counts.iter_mut().zip(row) {
+                            *count += u8::from(*register == value);
+                        }
+                    }
+                    let count: u32 = counts.iter().map(|count| u32::from(*count)).sum();
+                    *total += count;
+                    left -= count;
+                    if left == 0 {
+                        break;
+                    }
+                }
+            }
+        },
+    );
+    histogram
 }
 
 /// Counts the registers that hold each value.

@@ -219,9 +219,7 @@ impl Union {
 
     /// Estimates the union's cardinality, for PFCOUNT with several keys.
     pub(crate) fn count(&self) -> u64 {
-        let mut histogram = [0; REGISTER_VALUES];
-        self.registers.iter().for_each(|register| histogram[usize::from(*register)] += 1);
-        estimate::cardinality(&histogram)
+        estimate::cardinality(&dense::unpacked_histogram(&self.registers))
     }
 
     /// Writes the union to `destination`, for PFMERGE. The destination must be one of the inputs, or new from
