@@ -113,11 +113,19 @@ impl Histogram {
     pub(crate) fn percentile_nanos(&self, percent: f64) -> u64 {
         let wanted = ((percent.clamp(0.0, 100.0) / 100.0 * self.total as f64 + 0.5) as u64).max(1);
         let mut seen = 0;
-        for (bucket, count) in self.non_empty_buckets() {
-            seen += count;
-            if seen >= wanted {
-                let (low, high) = bounds_of(bucket);
-                return if percent == 0.0 { low } else { high };
+        for (index, chunk) in self.chunks.iter().enumerate() {
+            let Some(chunk) = chunk else { continue };
+            let in_chunk: u64 = chunk.iter().sum();
+            if seen + in_chunk < wanted {
+                seen += in_chunk;
+                continue;
+            }
+            for (at, count) in chunk.iter().enumerate() {
+                seen += count;
+                if seen >= wanted {
+                    let (low, high) = bounds_of(index * CHUNK_BUCKETS + at);
+                    return if percent == 0.0 { low } else { high };
+                }
             }
         }
         0

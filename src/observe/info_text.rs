@@ -392,12 +392,13 @@ fn sanitize_error_code(name: &[u8]) -> String {
 
 fn latencystats(text: &mut String, node: &NodeInfo) {
     text.push_str("# Latencystats\r\n");
+    let labels: Vec<String> = node.latency_percentiles.iter().copied().map(format_percentile).collect();
     for (name, stats) in commands(node, |stats| !stats.latency.is_empty()) {
         let _ = write!(text, "latency_percentiles_usec_{name}:");
         for (index, percent) in node.latency_percentiles.iter().enumerate() {
-            let micros = stats.latency.percentile_nanos(*percent) as f64 / 1000.0;
+            let nanos = stats.latency.percentile_nanos(*percent);
             let comma = if index == 0 { "" } else { "," };
-            let _ = write!(text, "{comma}p{}={micros:.3}", format_percentile(*percent));
+            let _ = write!(text, "{comma}p{}={}.{:03}", labels[index], nanos / 1000, nanos % 1000);
         }
         text.push_str("\r\n");
     }

@@ -388,6 +388,17 @@ impl ShardStats {
         &self.commands
     }
 
+    /// Returns a copy without the per-command statistics, whose histograms can take most of a megabyte.
+    pub(crate) fn without_commands(&self) -> ShardStats {
+        ShardStats {
+            counters: self.counters.clone(),
+            errors: self.errors.clone(),
+            rates: self.rates.clone(),
+            latency_tracking: self.latency_tracking,
+            ..ShardStats::default()
+        }
+    }
+
     /// Adds the statistics of another shard.
     pub(crate) fn merge(&mut self, other: &ShardStats) {
         self.counters.merge(&other.counters);

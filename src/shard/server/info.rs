@@ -77,6 +77,7 @@ pub(super) async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
     let mut node = gather(
         &call,
         Section::ALL.into_iter().any(|section| sections.has(section) && !LIVE_SECTIONS.contains(&section)),
+        sections.has(Section::Commandstats) || sections.has(Section::Latencystats),
     )
     .await?;
     if node.server.mode == Mode::Sentinel {
@@ -94,7 +95,7 @@ pub(super) async fn memory(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Err
         call.on_all(|shard, _| shard.data.purge_memory(&shard.env)).await;
         return call.ok();
     }
-    let stats = gather(&call, true).await?.memory;
+    let stats = gather(&call, true, false).await?.memory;
     build_reply(call.proto, |out| {
         match name {
             "stats" => memory_report::write_stats(out, &stats),
@@ -114,14 +115,14 @@ struct UsedMemory {
 }
 
 /// Queries the live shards, or all, and combines the reports.
-async fn gather(call: &TaskCall, with_dormant: bool) -> Result<NodeInfo, Error> {
+async fn gather(call: &TaskCall, with_dormant: bool, with_commands: bool) -> Result<NodeInfo, Error> {
     // Read memory use first, because the reports allocate: up to most of a megabyte for a shard that has seen many
     // kinds of commands.
     let used = UsedMemory { used: memory::used_bytes() as u64, data: memory::data_bytes() as u64 };
     let status = replication::status(call).await?;
     let hold = hold_moves(&call.core).await;
     let shards = if with_dormant { call.all() } else { call.live().to_vec() };
-    let reports = call.reports(&shards, Shard::report).await;
+    let reports = call.reports(&shards, move |shard, io| shard.report(io, with_commands)).await;
     drop(hold);
     Ok(call.here(|shard, io| {
         shard.pubsub.receive_announcements(&shard.env);
@@ -139,10 +140,10 @@ async fn gather(call: &TaskCall, with_dormant: bool) -> Result<NodeInfo, Error> 
 
 impl Shard {
     /// Collects this shard's statistics from its parts.
-    fn report(&mut self, io: &mut ShardIo) -> Report {
+    fn report(&mut self, io: &mut ShardIo, with_commands: bool) -> Report {
         let now_ms = self.env.now_ms;
         let above_limit = self.evictor().sample_time_above_limit();
-        let mut stats = self.metrics.stats.clone();
+        let mut stats = if with_commands { self.metrics.stats.clone() } else { self.metrics.stats.without_commands() };
         let keys = self.data.keyspace().stats();
         stats.counters.keyspace_hits += keys.hits;
         stats.counters.keyspace_misses += keys.misses;
@@ -226,7 +227,7 @@ fn node_info(
     reports: &[Report],
     status: Status,
 ) -> NodeInfo {
-    let mut stats = ShardStats::new(env.commands.count());
+    let mut stats = ShardStats::default();
     for report in reports {
         stats.merge(&report.stats);
     }
@@ -282,7 +283,7 @@ fn node_info(
         },
         replication: replication_info(env, status),
         cpu: cpu_info(),
-        command_names: command_names(&env.commands),
+        command_names: if stats.commands().is_empty() { Vec::new() } else { command_names(&env.commands) },
         latency_percentiles: config.latency_tracking_info_percentiles.clone(),
         databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
         active_shards: env.shared.active_shards(),
