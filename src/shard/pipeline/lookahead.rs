@@ -106,6 +106,10 @@ impl Lookahead {
                         self.hashes.push(hash);
                     }
                 }
+            } else if args.len() == 2 && !is_sequenced && dispatch.split(id).is_some() {
+                // DEL and its like mostly have one key.
+                let hash = keyspace.hasher().hash(args.get(1));
+                self.hashes.extend(keyspace.slots().contains(hash.slot).then_some(hash));
             } else if let Some(key) = first_script_key(env.commands.get(id), &args) {
                 let hash = keyspace.hasher().hash(key);
                 if keyspace.slots().contains(hash.slot) {
