@@ -178,6 +178,8 @@ pub(crate) struct Bundle {
     pub(super) writes: bool,
     /// The sender's transaction that holds the locks of all keys, if they were not free.
     pub(super) transaction: Option<usize>,
+    /// Whether these are one client's units after a diverted one. The parts are stale, so the bundle is never offered.
+    pub(super) is_remainder: bool,
 
     // Set when the bundle is offered
     pub(super) sender: ExecutorId,
@@ -193,7 +195,7 @@ pub(crate) struct Bundle {
 
 impl Bundle {
     pub(super) fn is_full(&self) -> bool {
-        self.keys >= BUNDLE_KEYS || self.batch.bytes() >= BATCH_BYTES
+        self.is_remainder || self.keys >= BUNDLE_KEYS || self.batch.bytes() >= BATCH_BYTES
     }
 
     pub(super) fn requests(&self, unit: &Unit) -> &[Request] {
@@ -283,7 +285,7 @@ impl Bundle {
         self.cuts.clear();
         self.owners.clear();
         (self.keys, self.read_keys, self.traits, self.writes) = Default::default();
-        (self.transaction, self.placement, self.finished) = Default::default();
+        (self.transaction, self.is_remainder, self.placement, self.finished) = Default::default();
         Some(self)
     }
 }

@@ -50,6 +50,9 @@ impl Shard {
     }
 
     fn place(&mut self, io: &mut ShardIo, mut bundle: Bundle, diverted: &mut Diverted) {
+        if bundle.is_remainder {
+            return self.place_remainder(io, bundle, diverted);
+        }
         let is_allowed =
             !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
         if !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
@@ -65,6 +68,27 @@ impl Shard {
         }
     }
 
+    /// Places a client's units up to the next one that needs locks. The others stay where they are, because a pipeline
+    /// on one key is diverted again for each of its commands.
+    #[cold]
+    fn place_remainder(&mut self, io: &mut ShardIo, mut rest: Bundle, diverted: &mut Diverted) {
+        let mut free = self.sequenced.new_bundle();
+        for unit in &rest.units {
+            self.draft_unit(&rest, unit);
+            if self.sequenced.needs_locks(unit.kind) {
+                break;
+            }
+            free.copy_unit(&rest, unit, &self.sequenced.draft);
+        }
+        rest.units.drain(..free.units.len());
+        self.place(io, free, diverted);
+        match rest.units.first().map(|unit| unit.socket) {
+            Some(client) if diverted.iter().all(|(socket, _)| *socket != client) => diverted.push((client, rest)),
+            Some(_) => drop(self.sift(io, &rest, diverted, true)),
+            None => self.sequenced.recycle(rest),
+        }
+    }
+
     /// Returns the units of a bundle that can run now, and refuses or diverts the others. If `diverts_all` is true, all
     /// keys count as locked.
     #[cold]
@@ -72,10 +96,7 @@ impl Shard {
         let mut kept = self.sequenced.new_bundle();
         for unit in &bundle.units {
             self.draft_unit(bundle, unit);
-            let Sequenced { draft, summaries, .. } = &self.sequenced;
-            let is_refused =
-                unit.kind != UnitKind::Single && draft.is_write_refused(summaries, Refusal::MultiShardWrites);
-            let needs_locks = bundle.transaction.is_none() && (is_refused || !draft.is_free(summaries));
+            let needs_locks = bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind);
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
             if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
@@ -104,28 +125,21 @@ impl Shard {
 
     /// Makes one client's units wait for the end of the pause, or for the locks of the first unit.
     #[cold]
-    fn divert(&mut self, io: &mut ShardIo, socket: SocketId, bundle: Bundle) {
+    fn divert(&mut self, io: &mut ShardIo, socket: SocketId, mut rest: Bundle) {
         self.metrics.stats.counters.bundles_diverted += 1;
         if let Some(connection) = self.clients.get_mut(socket) {
             connection.client.paused_by.add(PauseReason::BARRIER);
         }
         // The units of a withdrawn offer were added after the later ones that had been taken out of it.
-        let mut units: Vec<&Unit> = bundle.units.iter().collect();
-        units.sort_by_key(|unit| unit.sequence.wrapping_sub(bundle.units[0].sequence) as i32);
+        let base = rest.units[0].sequence;
+        rest.units.sort_by_key(|unit| unit.sequence.wrapping_sub(base) as i32);
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
-        let (mut first, mut rest) = (self.sequenced.new_bundle(), self.sequenced.new_bundle());
+        let (unit, mut first) = (rest.units.remove(0), self.sequenced.new_bundle());
+        rest.is_remainder = true;
+        self.draft_unit(&rest, &unit);
+        first.copy_unit(&rest, &unit, &self.sequenced.draft);
         let mut plan = Plan::new(&self.env.slots, socket);
-        for (at, unit) in units.into_iter().enumerate() {
-            self.draft_unit(&bundle, unit);
-            let draft = &self.sequenced.draft;
-            if at == 0 {
-                draft.keys().iter().for_each(|key| plan.lock_in_mode(key.hash, key.mode));
-                first.copy_unit(&bundle, unit, draft);
-            } else {
-                rest.copy_unit(&bundle, unit, draft);
-            }
-        }
-        self.sequenced.recycle(bundle);
+        self.sequenced.draft.keys().iter().for_each(|key| plan.lock_in_mode(key.hash, key.mode));
         if is_paused_for(&self.gates, first.traits) {
             return self.sequenced.postponed.extend([first, rest]);
         }
@@ -189,6 +203,12 @@ impl Sequenced {
             }
         }
         if is_free { Ok(()) } else { Err(bundle) }
+    }
+
+    /// Returns whether the drafted unit cannot run without locks now.
+    fn needs_locks(&self, kind: UnitKind) -> bool {
+        !self.draft.is_free(&self.summaries)
+            || kind != UnitKind::Single && self.draft.is_write_refused(&self.summaries, Refusal::MultiShardWrites)
     }
 
     fn are_keys_free(&self, bundle: &Bundle) -> bool {

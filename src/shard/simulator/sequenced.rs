@@ -53,6 +53,22 @@ fn diverted_commands_of_a_disconnected_client_release_their_locks() {
     assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
 }
 
+#[test]
+fn a_diverted_pipeline_on_one_key_runs_in_order() {
+    let mut world = World::new(2);
+    let (here, there) = (key(0, "k"), key(1, "k"));
+    let (writer, holder) = (world.connect(0), world.connect(1));
+    world.send(writer, &format!("INCR {there}\nINCR {}\n", key(0, "free")).repeat(500));
+    world.send(holder, &format!("MULTI\nSET {there} 0\nSET {here} 0\nCONFIG GET maxmemory\nEXEC"));
+    world.tick(1, || usize::MAX);
+    world.settle();
+    assert!(world.with(0, |shard, _| shard.metrics.stats.counters.bundles_diverted) > 0);
+    assert_eq!(world.replies(writer), (1..=500).map(|n| format!(":{n} :{n} ")).collect::<String>());
+    world.replies(holder);
+    world.assert_idle(&[writer, holder]);
+    assert_eq!(world.data(), world.data_of_replica());
+}
+
 /// The MSET is taken out of the bundle for a pause, and then the offer of the MGET before it is withdrawn.
 #[test]
 fn a_withdrawn_offer_keeps_the_order_of_a_pipeline() {
