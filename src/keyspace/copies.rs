@@ -1,8 +1,9 @@
-//! Copies of large values, on which a read can run later and on another shard. They share their memory with the key.
+//! Copies of large collections, on which a read can run later and on another shard. They share memory with the key.
 
 use super::entry::Entry;
-use super::{ExpiryMode, KeyHash, KeyView, Keyspace, Policy, ValueRef};
+use super::{ExpiryMode, KeyHash, KeyView, Keyspace, Policy, Value, ValueRef};
 use crate::slots::SLOTS;
+use crate::types::lazy_free;
 
 /// A key as it was at one moment.
 pub(crate) struct KeyCopy {
@@ -12,8 +13,9 @@ pub(crate) struct KeyCopy {
 
 impl Drop for KeyCopy {
     fn drop(&mut self) {
-        // Lazy freeing would count the shared memory as about to be freed.
-        drop(self.entry.take().filter(|entry| !entry.is_compressed()).map(Entry::into_value));
+        if let Some(Value::Object(object)) = self.entry.take().map(Entry::into_value) {
+            lazy_free::free_clone_later(object);
+        }
     }
 }
 
@@ -21,19 +23,14 @@ impl Drop for KeyCopy {
 pub(crate) struct CopyReader(Box<Keyspace>);
 
 impl Keyspace {
-    /// Copies a large collection, or with `or_compressed` also a compressed string. Returns `None` for all other keys,
-    /// whose replies are small or share the value.
-    pub(crate) fn copy_if_large(
-        &mut self,
-        db: usize,
-        hash: KeyHash,
-        key: &[u8],
-        or_compressed: bool,
-    ) -> Option<KeyCopy> {
+    pub(crate) fn is_large_collection(&self, db: usize, hash: KeyHash, key: &[u8]) -> bool {
+        let table = &self.tables[db];
+        table.find(hash, key).is_some_and(|place| matches!(table.entry(place).value(), ValueRef::Object(_)))
+    }
+
+    pub(crate) fn copy_key(&mut self, db: usize, hash: KeyHash, key: &[u8]) -> KeyCopy {
         let table = &mut self.tables[db];
-        let entry = table.entry_mut(table.find(hash, key)?);
-        let is_large = matches!(entry.value(), ValueRef::Object(_)) || or_compressed && entry.is_compressed();
-        is_large.then(|| KeyCopy { hash, entry: Some(entry.duplicate()) })
+        KeyCopy { hash, entry: table.find(hash, key).map(|place| table.entry_mut(place).duplicate()) }
     }
 
     pub(crate) fn new_copy_reader(&mut self) -> CopyReader {

@@ -45,7 +45,7 @@ pub const BUNDLES_IN_FLIGHT: usize = 256;
 /// multi-shard command, and each command of a block, counts as [`SEQUENCED_COMMAND_WEIGHT`] more keys.
 pub const SEQUENCED_KEYS_PER_CLIENT: usize = 2048;
 pub(crate) const SEQUENCED_COMMAND_WEIGHT: usize = 8;
-/// The keys that a write on one shard counts as if its arguments do not show its cost, as for LREM.
+/// The keys that a command on one shard counts as if its cost is unknown and it cannot be deferred, as for LREM.
 pub(crate) const COSTLY_COMMAND_WEIGHT: usize = 32;
 /// The keys that a command counts as if it may copy a string of any length for a running snapshot, as APPEND does.
 pub(crate) const STRING_COPY_WEIGHT: usize = 256;

@@ -68,6 +68,13 @@ pub(crate) fn free_later(object: Box<Object>) {
     enqueue(Pending::Object(*object));
 }
 
+/// Frees a clone, which may or may not still share its nodes. Its size does not count as about to be freed.
+pub(crate) fn free_clone_later(object: Box<Object>) {
+    if object.len() > MAX_IMMEDIATE_ELEMENTS && is_enabled() {
+        enqueue_as(1, Pending::Object(*object));
+    }
+}
+
 /// Frees nodes trimmed from a list, incrementally if there are many.
 pub(crate) fn free_trimmed_later(nodes: TrimmedNodes) {
     if nodes.len() > MAX_IMMEDIATE_ELEMENTS as u64 && is_enabled() {
@@ -81,7 +88,10 @@ fn is_enabled() -> bool {
 }
 
 fn enqueue(pending: Pending) {
-    let bytes = pending.heap_bytes().max(1);
+    enqueue_as(pending.heap_bytes().max(1), pending);
+}
+
+fn enqueue_as(bytes: usize, pending: Pending) {
     set_bytes(BYTES.get() + bytes);
     QUEUE.with_borrow_mut(|queue| queue.push((pending, bytes)));
 }

@@ -8,6 +8,7 @@
 //! Invariants
 //! - Memory exceeds the limit by at most [`OVERSHOOT_BYTES`] plus the work in flight when that was detected: large
 //!   arguments and, per shard, [`RECOUNT_BYTES`], one command and remote commands worth another `OVERSHOOT_BYTES`.
+//!   Sequenced writes that have been gathered run too, each with its own evictions.
 //! - Beyond that, commands that may allocate wait until memory drops, or are refused if nothing is evictable.
 //! - An excess that lasts is found by the next housekeeping, even if no command arrives.
 

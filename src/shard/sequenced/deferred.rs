@@ -1,8 +1,8 @@
 //! Deferred reads, which bound the memory and time of a bundle.
 //!
 //! An owner cannot make a placed bundle wait, and a pipeline's replies may be far larger than expected. So once a client
-//! has used its [`Budget`], the owner returns a copy-on-write copy of each large value that the client reads. The
-//! client's shard runs the command on that copy when the client has room for the reply.
+//! has used its [`Budget`], the owner returns a copy-on-write copy of each large collection that the client reads.
+//! The client's shard runs the command on that copy when the client has room for the reply.
 //!
 //! Invariants
 //! - The owner admits a deferred read and records the access. The copy and the bundle's time decide the reply.
@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::Bundle;
 use super::bundle::{FragmentResult, Output};
+use crate::commands::lookup::CommandId;
 use crate::commands::{Flags, Group};
 use crate::keyspace::{CopyReader, KeyCopy};
 use crate::observe::stats::CallResult;
@@ -87,18 +88,25 @@ impl DeferredReads {
 }
 
 impl Shard {
+    /// Returns whether a command only reads the value of one key.
+    pub(super) fn is_deferrable(&self, id: CommandId) -> bool {
+        let command = self.env.commands.get(id);
+        command.flags.has(Flags::READONLY)
+            && (command.group != Group::Generic || command.name == "dump")
+            && matches!(self.dispatch.route(id), Route::One(1))
+    }
+
     /// Copies the key of a read instead of running it. Returns `None` if the command or its value does not qualify.
     #[cold]
     pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<FragmentResult> {
-        let command = self.env.commands.get(call.id);
-        let reads_value = command.flags.has(Flags::READONLY)
-            && (command.group != Group::Generic || command.name == "dump")
-            && matches!(self.dispatch.route(call.id), Route::One(1));
         // An import source sees expired keys.
-        let hash = call.hash.filter(|_| reads_value && !self.gates.import_mode)?;
-        let copy = self.data.keyspace_mut().copy_if_large(call.database, hash, args.get(1), command.name == "get")?;
+        let hash = call.hash.filter(|_| self.is_deferrable(call.id) && !self.gates.import_mode)?;
+        if !self.data.keyspace().is_large_collection(call.database, hash, args.get(1)) {
+            return None;
+        }
         let access = Call {
             handler: |ctx, args| {
+                ctx.keys.expire_fields(args.get(1), std::iter::empty());
                 ctx.keys.touch(args.get(1));
                 Ok(())
             },
@@ -106,7 +114,7 @@ impl Shard {
         };
         let result = self.run_whole(&access, args, output);
         let is_deferred = result.result == CallResult::Ok;
-        output.copies.extend(is_deferred.then_some(copy));
+        output.copies.extend(is_deferred.then(|| self.data.keyspace_mut().copy_key(call.database, hash, args.get(1))));
         Some(FragmentResult { is_deferred, ..result })
     }
 

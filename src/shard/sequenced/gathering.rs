@@ -6,6 +6,7 @@ use super::{Bundle, Sequenced};
 use crate::base::transit;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
+use crate::config::ValueCompression;
 use crate::resp::Args;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
@@ -85,10 +86,13 @@ impl Shard {
         let Sequenced { draft, summaries, .. } = &self.sequenced;
         let copies_old_value = self.data.snapshots().is_running() && draft.traits().may_propagate();
         let changes_string = || matches!(self.env.commands.get(id).name, "append" | "setrange" | "setbit" | "bitfield");
+        let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
         let extra_weight = if copies_old_value && changes_string() {
             STRING_COPY_WEIGHT
-        } else if copies_old_value || draft.has_costly_command() {
-            if draft.traits().may_propagate() { COSTLY_COMMAND_WEIGHT } else { SEQUENCED_COMMAND_WEIGHT }
+        } else if draft.has_costly_command() && self.is_deferrable(id) {
+            SEQUENCED_COMMAND_WEIGHT
+        } else if draft.has_costly_command() || copies_old_value || may_decompress {
+            COSTLY_COMMAND_WEIGHT
         } else {
             0
         };
