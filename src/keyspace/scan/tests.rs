@@ -173,7 +173,9 @@ proptest! {
                 },
                 Step::Scan(count) => {
                     let Some(at) = cursor else { break };
-if count % 2 == 0 { space.sort_for_scan(0, at, count); }
+                    if count % 2 == 0 {
+                        space.sort_for_scan(0, at, count);
+                    }
                     let next = space.scan(0, at, count, 0, |met| {
                         found.insert(String::from_utf8(met.key.to_vec()).expect("text"));
                     });

@@ -103,6 +103,7 @@ impl ClientMoves {
             let client = &mut connection.client;
             if client.placement.weighed_ms < self.slots_since_ms {
                 client.placement.affinity.take();
+                client.placement.after_wait = None;
             }
             let candidate = Candidate {
                 id: client.socket,

@@ -269,7 +269,6 @@ pub(super) async fn run_task(call: Rc<TaskCall>, id: CommandId) -> Option<Result
         Server::Memory => info::memory(call, id).await,
         Server::Migrate => migrate::migrate(call, id).await,
         Server::RandomKey => keys::random_key(call).await,
-        Server::Scan => scan::scan(call).await,
         Server::SlowLog => logs::slowlog(call, id).await,
         Server::SwapDb => watch::swap_db(call).await,
         Server::Wait => replication::count_acknowledged(call).await,

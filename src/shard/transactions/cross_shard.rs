@@ -181,7 +181,11 @@ impl Shard {
     // The owner's side
 
     pub(in crate::shard) fn on_check_out(&mut self, io: &mut ShardIo, from: usize, mut checkout: Box<CheckOut>) {
-        checkout.drop_unavailable_keys(|key| key.is_free(self.transactions.lock_table()) && !self.may_wake_client(key));
+        // A request that waits would keep its optional keys from other clients meanwhile.
+        let waits = checkout.waits && !checkout.required_keys().all(|key| key.is_free(self.transactions.lock_table()));
+        checkout.drop_unavailable_keys(|key| {
+            !waits && key.is_free(self.transactions.lock_table()) && !self.may_wake_client(key)
+        });
         if checkout.locked {
             // This request fetches keys for a running MULTI block or script, which already holds their locks. Lend
             // expired keys instead of removing them: the block or script may have written them, so the removal must be

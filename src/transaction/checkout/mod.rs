@@ -175,6 +175,10 @@ impl CheckOut {
         self.keys.iter().map(|key| self.use_of(key))
     }
 
+    pub(crate) fn required_keys(&self) -> impl Iterator<Item = KeyUse<'_>> {
+        self.keys.iter().filter(|key| key.position == 0).map(|key| self.use_of(key))
+    }
+
     /// Returns whether the request includes a key, with a lock that is strong enough for this use.
     pub(crate) fn covers(&self, wanted: KeyUse<'_>) -> bool {
         let mut same = self.keys.iter().filter(|key| key.hash == wanted.hash).map(|key| self.use_of(key));

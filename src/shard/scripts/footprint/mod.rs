@@ -292,7 +292,9 @@ impl Shard {
             Need::Task(_) => true,
             // Only the owner can send the old values that its snapshot has got during the time slice.
             Need::Turn => footprint.loans.delays_snapshot(),
-            Need::Keys(_) | Need::Tables(_) | Need::WholeNode => false,
+            // One command may need several tables at once, however many keys it has.
+            Need::Tables(_) => return true,
+            Need::Keys(_) | Need::WholeNode => false,
         };
         if footprint.holds_whole_node && (owners_need_tables || footprint.is_too_large()) {
             if footprint.unlogged.is_none() && (footprint.wrote || !footprint.deferred_effects.is_empty()) {
