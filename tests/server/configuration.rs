@@ -255,6 +255,8 @@ const KEEPS_OUT: [&str; 5] = ["port", "maxclients", "maxmemory", "min-replicas-t
 fn no_accepted_number_breaks_the_node() {
     let mut server = Server::basalt(&["--shards", "2"]);
     let mut operator = server.conn();
+    // With 1024 shards on a few busy CPUs, each round trip to all of them takes seconds.
+    operator.set_timeout(std::time::Duration::from_secs(180));
     let numbers = table::all().filter(|directive| directive.has_value() && directive.change == Change::Runtime);
     for directive in numbers {
         let (min, max) = match directive.kind {
