@@ -202,7 +202,9 @@ impl Replies {
         }
         if index == 0 {
             self.pop(out);
-            self.release(out);
+            if !matches!(self.slots.front(), Some(Slot::Waiting { .. })) || !self.stash.buf.is_empty() {
+                self.release(out);
+            }
             self.window.note_released(slots_before - self.slots.len(), out.len() - bytes_before);
         } else {
             self.slots[index] = Slot::Ready { start, end: self.stash_end() };

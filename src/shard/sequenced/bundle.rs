@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::draft::{Draft, DraftKey};
+use super::draft::{Draft, DraftKey, mode_of};
 use super::order::Placement;
 use crate::base::memory;
 use crate::base::transit::{Transit, capacity_of};
@@ -224,13 +224,44 @@ impl Bundle {
             self.owners.extend(named.iter().map(|key| key.owner));
             self.cuts.push(Cut { split, owners: start..self.owners.len() });
         }
-        self.keys += draft.keys().len();
-        self.read_keys += if draft.traits().may_propagate() { 0 } else { draft.keys().len() };
-        self.traits = self.traits.and(unit.traits);
-        self.writes |= draft.traits().may_propagate();
-        self.units.push(Unit { commands: first..self.cuts.len(), ..unit });
+        let unit = Unit { commands: first..self.cuts.len(), ..unit };
+        self.add_unit(unit, draft.keys().len(), draft.traits().may_propagate());
         self.transit.absorb_since(data_before);
         bytes
+    }
+
+    /// Appends a client's command that has one key. Returns the size of its arguments.
+    #[inline(always)]
+    pub(super) fn add_one_key(
+        &mut self,
+        (origin, id, args): (Origin, CommandId, &Args<'_>),
+        traits: CombinedFlags,
+        hash: KeyHash,
+        owner: usize,
+    ) -> usize {
+        let (command, kind, data_before) = (self.cuts.len(), UnitKind::Single, memory::thread_data_bytes());
+        // Only a split command looks its keys up by their index.
+        self.add_keys(&[DraftKey { hash, argument: 0, owner: owner as u16, mode: mode_of(traits) }], false, kind);
+        self.cuts.push(Cut { split: None, owners: self.owners.len()..self.owners.len() + 1 });
+        self.owners.push(owner as u16);
+        let Origin { socket, sequence, .. } = origin;
+        self.add_unit(
+            Unit { socket, sequence, kind, traits, commands: command..command + 1 },
+            1,
+            traits.may_propagate(),
+        );
+        let bytes = self.batch.push(origin, id, args, None);
+        self.transit.absorb_since(data_before);
+        bytes
+    }
+
+    #[inline(always)]
+    fn add_unit(&mut self, unit: Unit, keys: usize, writes: bool) {
+        self.keys += keys;
+        self.read_keys += if writes { 0 } else { keys };
+        self.traits = self.traits.and(unit.traits);
+        self.writes |= writes;
+        self.units.push(unit);
     }
 
     /// Appends a unit of another bundle, which `draft` describes.
@@ -241,7 +272,7 @@ impl Bundle {
     }
 
     /// Adds the keys of the next command to their owners' parts.
-    #[inline]
+    #[inline(always)]
     fn add_keys(&mut self, keys: &[DraftKey], is_split: bool, kind: UnitKind) {
         let (unit, command) = (self.units.len() as u32, self.cuts.len() as u32);
         for key in keys {

@@ -14,7 +14,6 @@ use crate::resp::Args;
 use crate::session::batch::{Batch, Request};
 use crate::shard::Env;
 use crate::shard::pipeline::Dispatch;
-use crate::shard::pipeline::call::{Call, Route};
 use crate::transaction::locks::Mode;
 use crate::transaction::summary::{LockSummary, Refusal};
 
@@ -53,26 +52,17 @@ pub(super) struct Draft {
     transit: Transit,
 }
 
-fn mode_of(traits: CombinedFlags) -> Mode {
+#[inline]
+pub(super) fn mode_of(traits: CombinedFlags) -> Mode {
     if traits.may_propagate() { Mode::Exclusive } else { Mode::Shared }
 }
 
 impl Draft {
     /// Drafts one command. Returns whether it can be sequenced.
     #[inline]
-    pub(super) fn of_command(&mut self, router: Router<'_>, call: &Call, args: &Args<'_>) -> bool {
+    pub(super) fn of_command(&mut self, router: Router<'_>, id: CommandId, args: &Args<'_>) -> bool {
         self.clear();
-        let (argument, hash) = match (router.dispatch.route(call.id), call.hash) {
-            (Route::Blocking, _) => return false,
-            (Route::One(argument), Some(hash)) => (argument.into(), hash),
-            _ => return self.add(router, call.id, args),
-        };
-        self.traits = CombinedFlags::of_flags(router.env.commands.get(call.id).flags);
-        let owner = router.env.slots.shard_of(hash.slot) as u16;
-        self.keys.push(DraftKey { hash, argument, owner, mode: mode_of(self.traits) });
-        self.commands.push(DraftCommand { keys_end: 1, split: None });
-        (self.has_costly_command, self.items) = (!router.dispatch.is_cheap(call.id), args.len() - 1);
-        true
+        self.add(router, id, args)
     }
 
     /// Drafts some requests of a batch as one block. Returns whether they can be sequenced.

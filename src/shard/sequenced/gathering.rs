@@ -1,12 +1,13 @@
 //! Decides which commands and MULTI blocks are sequenced, and adds them to the tick's bundle.
 
 use super::bundle::{Unit, UnitKind};
-use super::draft::Router;
+use super::draft::{Router, mode_of};
 use super::{Bundle, Sequenced};
 use crate::base::transit;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::config::ValueCompression;
+use crate::keyspace::KeyHash;
 use crate::resp::Args;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
@@ -15,7 +16,7 @@ use crate::shard::limits::{
 };
 use crate::shard::mesh::backpressure;
 use crate::shard::pipeline::admission::acl::allows_block;
-use crate::shard::pipeline::call::Call;
+use crate::shard::pipeline::call::{Call, Route};
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::summary::Refusal;
@@ -23,6 +24,7 @@ use crate::transaction::summary::Refusal;
 impl Shard {
     /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
     /// or sequenced.
+    #[inline]
     pub(in crate::shard) fn sequence_command(
         &mut self,
         io: &mut ShardIo,
@@ -30,8 +32,44 @@ impl Shard {
         call: &Call,
         args: &Args<'_>,
     ) -> bool {
+        match (self.dispatch.route(call.id), call.hash) {
+            _ if !self.sequenced.has_room() => false,
+            (Route::Blocking, _) => false,
+            (Route::One(_), Some(hash)) if !call.applied => self.sequence_one_key(io, client, call, args, hash),
+            _ => self.sequence_by_draft(io, client, call, args),
+        }
+    }
+
+    /// Sequences the usual command of a pipeline, which needs no draft.
+    #[inline(never)]
+    fn sequence_one_key(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        call: &Call,
+        args: &Args<'_>,
+        hash: KeyHash,
+    ) -> bool {
+        let traits = CombinedFlags::of_flags(self.env.commands.get(call.id).flags);
+        let (owner, writes) = (self.env.slots.shard_of(hash.slot), traits.may_propagate());
+        let summary = &self.sequenced.summaries[owner];
+        if !summary.is_free(hash.hash, mode_of(traits)) || writes && summary.refuses(Refusal::AllWrites) {
+            return false;
+        }
+        self.metrics.stats.counters.remote_commands_sent += u64::from(owner != self.env.id);
+        let origin = Origin { touches: call.touches, ..client.origin() };
+        let weight = args.len() - 1 + self.extra_weight(call.id, writes);
+        client.output.replies.wait_in_sequence(self.env.id, client.output.muted, weight);
+        let bytes = self.sequenced.open_bundle().add_one_key((origin, call.id, args), traits, hash, owner);
+        client.output.replies.add_request_bytes(bytes);
+        self.after_gathering(io, client, [1, 1], traits);
+        true
+    }
+
+    #[inline(never)]
+    fn sequence_by_draft(&mut self, io: &mut ShardIo, client: &mut Client, call: &Call, args: &Args<'_>) -> bool {
         let router = Router { env: &self.env, dispatch: &self.dispatch, hasher: self.data.keyspace().hasher() };
-        if !self.sequenced.has_room() || !self.sequenced.draft.of_command(router, call, args) {
+        if !self.sequenced.draft.of_command(router, call.id, args) {
             return false;
         }
         let (kind, weight) = match self.sequenced.draft.has_split_command() {
@@ -48,7 +86,7 @@ impl Shard {
         }
         let origin = Origin { touches: call.touches, ..client.origin() };
         self.sequenced.gather(&self.env, client, kind, weight, std::iter::once((origin, call.id, *args)));
-        self.after_gathering(io, client);
+        self.after_gathering_draft(io, client);
         true
     }
 
@@ -76,7 +114,7 @@ impl Shard {
             client.block.queued = Some(multi);
         }
         forget_block(&mut self.batches, client);
-        self.after_gathering(io, client);
+        self.after_gathering_draft(io, client);
         true
     }
 
@@ -84,20 +122,25 @@ impl Shard {
     #[inline]
     fn admit_single(&self, id: CommandId) -> Option<usize> {
         let Sequenced { draft, summaries, .. } = &self.sequenced;
-        let copies_old_value = self.data.snapshots().is_running() && draft.traits().may_propagate();
+        let is_admitted = draft.is_free(summaries) && !draft.is_write_refused(summaries, Refusal::AllWrites);
+        is_admitted.then_some(draft.items() + self.extra_weight(id, draft.traits().may_propagate()))
+    }
+
+    /// Returns the weight that a command on one shard has beyond its arguments.
+    #[inline]
+    fn extra_weight(&self, id: CommandId, writes: bool) -> usize {
+        let (is_costly, copies_old_value) = (!self.dispatch.is_cheap(id), writes && self.data.snapshots().is_running());
         let changes_string = || matches!(self.env.commands.get(id).name, "append" | "setrange" | "setbit" | "bitfield");
         let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
-        let extra_weight = if copies_old_value && changes_string() {
+        if copies_old_value && changes_string() {
             STRING_COPY_WEIGHT
-        } else if draft.has_costly_command() && self.is_deferrable(id) {
+        } else if is_costly && self.is_deferrable(id) {
             SEQUENCED_COMMAND_WEIGHT
-        } else if draft.has_costly_command() || copies_old_value || may_decompress {
+        } else if is_costly || copies_old_value || may_decompress {
             COSTLY_COMMAND_WEIGHT
         } else {
             0
-        };
-        let is_admitted = draft.is_free(summaries) && !draft.is_write_refused(summaries, Refusal::AllWrites);
-        is_admitted.then_some(draft.items() + extra_weight)
+        }
     }
 
     /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
@@ -124,12 +167,30 @@ impl Shard {
     }
 
     #[inline]
-    fn after_gathering(&mut self, io: &mut ShardIo, client: &mut Client) {
+    fn after_gathering_draft(&mut self, io: &mut ShardIo, client: &mut Client) {
+        let draft = &self.sequenced.draft;
+        let (counts, traits) = ([draft.commands().len(), draft.keys().len()], draft.traits());
+        self.after_gathering(io, client, counts, traits);
+    }
+
+    #[inline(always)]
+    fn after_gathering(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        [commands, keys]: [usize; 2],
+        traits: CombinedFlags,
+    ) {
         let counters = &mut self.metrics.stats.counters;
-        counters.sequenced_commands += self.sequenced.draft.commands().len() as u64;
-        counters.sequenced_keys += self.sequenced.draft.keys().len() as u64;
-        if !self.sequenced.draft.traits().may_propagate() {
-            self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(self.sequenced.draft.keys().len()));
+        counters.sequenced_commands += commands as u64;
+        counters.sequenced_keys += keys as u64;
+        if !traits.may_propagate() {
+            self.client_memory.tick.note_output(self.sequenced.forecast.bytes_for(keys));
+        }
+        // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
+        // limit the work that a client can order in advance.
+        if client.output.replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
+            client.paused_by.add(PauseReason::BARRIER);
         }
         client.pause_if_too_much_in_flight();
         if self.env.config.notify_keyspace_events.any() {
@@ -143,6 +204,16 @@ impl Sequenced {
         self.in_flight + self.ready.len() < BUNDLES_IN_FLIGHT
     }
 
+    /// Returns the last ready bundle, after making sure that it has room.
+    #[inline]
+    fn open_bundle(&mut self) -> &mut Bundle {
+        if self.ready.last().is_none_or(Bundle::is_full) {
+            let bundle = self.new_bundle();
+            self.ready.push(bundle);
+        }
+        self.ready.last_mut().expect("a bundle is ready")
+    }
+
     /// Adds the drafted command or block to the tick's bundle, and reserves the place of its reply.
     #[inline]
     fn gather<'a>(
@@ -153,20 +224,12 @@ impl Sequenced {
         weight: usize,
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) {
-        if self.ready.last().is_none_or(Bundle::is_full) {
-            let bundle = self.new_bundle();
-            self.ready.push(bundle);
-        }
+        self.open_bundle();
         let (draft, Some(bundle)) = (&self.draft, self.ready.last_mut()) else { return };
         let replies = &mut client.output.replies;
         let sequence = replies.wait_in_sequence(env.id, client.output.muted, weight);
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { draft.traits() };
         let unit = Unit { socket: client.socket, sequence, kind, traits, commands: 0..0 };
         replies.add_request_bytes(bundle.add(unit, draft, commands));
-        // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
-        // limit the work that a client can order in advance.
-        if replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
-            client.paused_by.add(PauseReason::BARRIER);
-        }
     }
 }
