@@ -59,7 +59,7 @@ fn deferred_reads_end_with_their_client() {
 fn a_stuck_client_does_not_keep_old_data_for_ever() {
     let mut world = World::new(2);
     let client = stalled_reader(&mut world);
-    world.with(0, |shard, _| shard.env.now_ms += DEFERRED_READ_WAIT_MS);
+    world.now_ms += DEFERRED_READ_WAIT_MS;
     world.settle();
     assert!(buffered_bytes(&world, client) > READS * VALUE_BYTES);
     assert!(!world.with(0, |shard, _| shard.has_deferred_reads()));

@@ -143,7 +143,7 @@ impl World {
     pub(super) fn replies(&self, peer: Peer) -> String {
         self.with(peer.core, |shard, _| {
             let Some(connection) = shard.clients.get_mut(peer.socket) else { return "(gone)".to_owned() };
-            String::from_utf8_lossy(&std::mem::take(&mut connection.client.output.ready).buf).replace("\r\n", " ")
+            String::from_utf8_lossy(&std::mem::take(&mut connection.client.output.ready).to_vec()).replace("\r\n", " ")
         })
     }
 
