@@ -21,7 +21,7 @@ const EXPIRIES: &str = "expire k 1@,pexpire k 1@ gt,expireat k 1900000@00,pexpir
 
 const CASES: [Case; 5] = [
     Case {
-        fill: "append k 0123456789",
+        fill: "append k 012345678@",
         read: "get k",
         saved: "append k @,setrange k @0 x@,setbit k @ 1,setbit k 2@00 1,\
             bitfield k overflow wrap incrby i64 @ -7 get u1 0 set u63 #@ 5",
