@@ -155,10 +155,13 @@ awk '
     /^skipped: [^ :]+ / { skips = skips "\n  " $0 }
     /^test .* \.\.\. / { name = $2 }
     /^(test .* )?FAILED$/ { list = list "\n  " suite ": " name }
+    # The start of each panic message, because CI may keep only the end of the log.
+    /^thread .* panicked at / { to_quote = 4 }
+    to_quote-- > 0 && NF && !/^note: / && quoted++ < 40 { messages = messages "\n  " substr($0, 1, 300) }
     END {
         printf "%-32s %d passed, %d failed, %d skipped\n", "all", passed, failed, skipped
         if (skips != "") print "not run:" skips
-        if (list != "") print "failed:" list
+        if (list != "") print "failed:" list messages
     }
 ' "$log"
 if [ "$status" -ne 0 ]; then

@@ -134,13 +134,13 @@ fn existing_values_are_compressed_and_info_shows_the_saving() {
     let mut conn = node.conn();
     assert_eq!(config(&mut conn, "value-compression"), "no");
     fill(&mut conn, KEYS);
-    let (used, usage) = (info_number(&mut conn, "used_memory"), conn.ok("MEMORY USAGE 60").int());
+    let (used, usage) = (data_bytes(&mut conn), conn.ok("MEMORY USAGE 60").int());
     assert_eq!(info_number(&mut conn, "compressed_values"), 0);
     node.set("value-compression", "LZ4");
     wait_until("all are compressed", || info_number(&mut conn, "compressed_values") == KEYS as u64);
     let saved = info_number(&mut conn, "compression_saved_bytes");
     assert_eq!(saved + info_number(&mut conn, "compressed_values_bytes"), KEYS as u64 * 5000);
-    assert!(info_number(&mut conn, "used_memory") < used - saved / 2);
+    assert!(data_bytes(&mut conn) < used - saved / 2);
     assert!((usage / 8..usage / 2).contains(&conn.ok("MEMORY USAGE 60").int()));
     assert_eq!(conn.ok("OBJECT ENCODING 60").text(), "raw");
     for off in ["off", "none", "no"] {

@@ -3,7 +3,7 @@
 //! Eviction is based on sampling, so the tests compare survival rates of large groups of keys, never single keys.
 
 use crate::common::conn::{Conn, Reply, encode_into};
-use crate::common::{Server, info_number, sized, wait_until, wait_until_data_fits};
+use crate::common::{Server, data_bytes, info_number, sized, wait_until, wait_until_data_fits};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -153,7 +153,7 @@ fn noeviction_refuses_commands_that_use_more_memory() {
     assert_within_limit(&mut conn);
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
     // Lower the limit so that the node is certainly over it.
-    let used = info_number(&mut conn, "used_memory");
+    let used = data_bytes(&mut conn);
     conn.ok(&format!("CONFIG SET maxmemory {}", used - MIB));
     for denied in [
         "SET k v",
@@ -338,7 +338,7 @@ fn a_lowered_limit_is_met_at_once() {
     for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-ttl", "volatile-random"] {
         let (_server, mut conn) = limited(policy);
         assert_eq!(fill_with_ttl(&mut conn, "k", 10_000, |i| 1000 + i as u64), 0);
-        let limit = info_number(&mut conn, "used_memory") - 6 * MIB;
+        let limit = data_bytes(&mut conn) - 6 * MIB;
         conn.ok(&format!("CONFIG SET maxmemory {limit}"));
         wait_until_data_fits(&mut conn, limit);
         let left = conn.cmd("DBSIZE").int();
@@ -424,7 +424,7 @@ fn a_pause_while_memory_is_full_holds_up_no_reads() {
     let mut conn = server.conn();
     let small = "v".repeat(100);
     assert_eq!(pipeline(&mut conn, (0..SMALL).map(|i| command(["SET", &format!("small:{i}"), &small]))), 0);
-    let limit = info_number(&mut conn, "used_memory") - 8 * MIB;
+    let limit = data_bytes(&mut conn) - 8 * MIB;
     // The clients are spread over both shards.
     let (mut writers, readers): (Vec<Conn>, Vec<Conn>) = (0..8).map(|_| (server.conn(), server.conn())).unzip();
     let mut made = Vec::new();

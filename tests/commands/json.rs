@@ -4,7 +4,7 @@
 use std::thread;
 
 use crate::common::json::{Generator, Size, create_huge, texts};
-use crate::common::{Conn, Kind, Node, Reply, info_number, ok, seed, shard_of, wait_until};
+use crate::common::{Conn, Kind, Node, Reply, data_bytes, info_number, ok, seed, shard_of, wait_until};
 
 /// Starts a node, and returns it with one key for each of its shards.
 fn start<const SHARDS: usize>(directives: &[(&str, &str)]) -> (Node, [String; SHARDS]) {
@@ -89,10 +89,10 @@ fn documents_count_towards_maxmemory_and_are_evicted() {
     node.set("maxmemory", "1");
     assert!(conn.cmd("JSON.ARRAPPEND doc0 $.a 1").text().starts_with("OOM"));
     assert_eq!(conn.ok("JSON.DEL doc0 $.n").int(), 1);
-    let limit = info_number(&mut conn, "used_memory") - 1_500_000;
+    let limit = data_bytes(&mut conn) - 1_500_000;
     conn.ok(&format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
     wait_until("documents are evicted", || {
-        info_number(&mut conn, "evicted_keys") > 0 && info_number(&mut conn, "used_memory") <= limit
+        info_number(&mut conn, "evicted_keys") > 0 && data_bytes(&mut conn) <= limit
     });
     assert!((1..4).contains(&conn.ok("DBSIZE").int()));
 }
