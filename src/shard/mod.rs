@@ -232,42 +232,20 @@ impl Service for Shard {
             self.run_deferred_reads();
         }
         self.continue_pipelines(io);
-        if self.fairness.has_heavy_work(&self.batches) {
+        let has_heavy_work = self.fairness.has_heavy_work(&self.batches);
+        if has_heavy_work {
             self.run_heavy_work(io);
         }
-        if self.gates.memory_limit {
-            self.evictor().share_eviction(io);
+        self.publish_effects(io);
+        if self.place_bundles(io) {
+            // A tick of its own costs more than a light part. A heavy part would delay the sends and the wake-ups.
+            if has_heavy_work {
+                io.tick_again();
+            } else {
+                self.run_bundles(io);
+                self.publish_effects(io);
+            }
         }
-        if !self.data.keyspace().changes.is_empty() {
-            // Changes made by expiry and eviction outside commands.
-            self.process_key_changes(io, None);
-        }
-        if !lazy_free::is_empty() {
-            self.data.upkeep_mut().free_in_background(&self.env);
-        }
-        if self.data.snapshots().is_running() {
-            self.data.check_snapshot_backlog(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
-        }
-        if self.cluster.removal.is_running() {
-            self.advance_removal(io);
-        }
-        self.run_granted(io);
-        self.send_own_expiries(io);
-        if self.pubsub.has_deferred() {
-            self.pubsub.flush_all_deferred(&self.env, &mut self.clients);
-        }
-        // Nothing below writes data. Number the batch before any invalidation reaches another shard's inbox, because
-        // that shard's reply gate waits only for numbered batches.
-        let batch = self.close_batch();
-        self.invalidator().end_tick(io);
-        backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
-        self.pubsub.flush_subscribers(&mut self.clients, io);
-        // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
-        self.send_batch(io, batch);
-        self.announce_logged_writes(io);
-        self.publish_write_refusal(io);
-        self.finish_parts(io);
-        self.place_bundles(io);
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
@@ -288,6 +266,9 @@ impl Service for Shard {
             let waits =
                 self.client_memory.tick.waits_for_bundles(self.env.now_ms, self.sequenced.expected_reply_bytes());
             if waits || self.client_memory.tick.is_resting() { io.poll_soon() } else { io.tick_again() }
+        }
+        if self.sequenced.has_ready() {
+            io.tick_again();
         }
         if let Some(interval) = polling {
             io.poll_after(interval);
@@ -423,6 +404,42 @@ impl Shard {
         }
         self.continue_pipelines(io);
         self.replication.late_reads.set_check(is_stream_check_due);
+    }
+
+    /// Does the work that follows from this tick's commands, closes the log batch, and reports the finished parts.
+    fn publish_effects(&mut self, io: &mut ShardIo) {
+        if self.gates.memory_limit {
+            self.evictor().share_eviction(io);
+        }
+        if !self.data.keyspace().changes.is_empty() {
+            // Changes made by expiry and eviction outside commands.
+            self.process_key_changes(io, None);
+        }
+        if !lazy_free::is_empty() {
+            self.data.upkeep_mut().free_in_background(&self.env);
+        }
+        if self.data.snapshots().is_running() {
+            self.data.check_snapshot_backlog(&self.env, &mut self.gates, &mut self.metrics.stats.counters, io);
+        }
+        if self.cluster.removal.is_running() {
+            self.advance_removal(io);
+        }
+        self.run_granted(io);
+        self.send_own_expiries(io);
+        if self.pubsub.has_deferred() {
+            self.pubsub.flush_all_deferred(&self.env, &mut self.clients);
+        }
+        // Nothing below writes data. Number the batch before any invalidation reaches another shard's inbox, because
+        // that shard's reply gate waits only for numbered batches.
+        let batch = self.close_batch();
+        self.invalidator().end_tick(io);
+        backpressure::release(&self.env, &mut self.gates, &mut self.data, &self.batches, &mut self.clients, io);
+        self.pubsub.flush_subscribers(&mut self.clients, io);
+        // A send can leave as soon as it is queued, because a full submission queue is submitted at once.
+        self.send_batch(io, batch);
+        self.announce_logged_writes(io);
+        self.publish_write_refusal(io);
+        self.finish_parts(io);
     }
 
     /// Resumes the clients whose next command has waited for their earlier ones.

@@ -12,8 +12,7 @@ use super::draft::{Draft, DraftKey, mode_of};
 use super::order::Placement;
 use crate::base::memory;
 use crate::base::transit::{Transit, capacity_of};
-use crate::commands::lookup::CommandId;
-use crate::commands::split::Split;
+use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::traits::CombinedFlags;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
 use crate::keyspace::{KeyCopy, KeyHash};
@@ -28,18 +27,19 @@ use crate::transaction::summary::{LockSummary, Refusal};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UnitKind {
-    /// A command on one shard, which is sequenced to keep its place in a pipeline. Its owner admits it as usual.
-    Single,
+    /// Consecutive commands of a client, each on one shard and with its own reply. They are sequenced to keep their
+    /// order, and their owners admit them as usual.
+    Pipeline,
     /// A command on several shards.
     Split,
     Block,
 }
 
-/// A command or a MULTI block: the work behind one reply.
+/// A multi-shard command, a MULTI block, or part of a pipeline.
 #[derive(Clone)]
 pub(super) struct Unit {
     pub socket: SocketId,
-    /// The reply's number in the client's reply queue.
+    /// The first reply's number in the client's reply queue.
     pub sequence: u32,
     pub kind: UnitKind,
     /// The flags that decide whether the unit may run. They are empty for a unit from this node's primary.
@@ -48,10 +48,15 @@ pub(super) struct Unit {
 }
 
 /// How one command was cut.
-pub(super) struct Cut {
-    pub split: Option<Split>,
-    /// The command's range in [`Bundle::owners`]: one entry per key if it is split, and otherwise one in all.
-    pub owners: Range<usize>,
+#[derive(Clone, Copy)]
+pub(super) enum Cut {
+    Whole {
+        owner: u16,
+    },
+    /// The owners of its keys are the next `keys` entries of [`Bundle::owners`].
+    Split {
+        keys: u32,
+    },
 }
 
 /// The keys of one command that one owner handles in one step.
@@ -124,7 +129,7 @@ impl Output {
 pub(super) struct Part {
     pub fragments: Vec<Fragment>,
     pub hashes: Vec<KeyHash>,
-    /// For each key, its index among its command's arguments.
+    /// For each key of a split command, its index among its command's arguments.
     pub arguments: Vec<u32>,
     output: Mutex<Output>,
 }
@@ -145,7 +150,7 @@ impl Part {
 
     /// Returns whether the part has a multi-shard write that its owner takes only with locks.
     pub(super) fn is_write_refused(&self, summary: &LockSummary) -> bool {
-        let is_refused = |fragment: &Fragment| fragment.mode == Mode::Exclusive && fragment.kind != UnitKind::Single;
+        let is_refused = |fragment: &Fragment| fragment.mode == Mode::Exclusive && fragment.kind != UnitKind::Pipeline;
         summary.refuses(Refusal::MultiShardWrites) && self.fragments.iter().any(is_refused)
     }
 
@@ -164,6 +169,7 @@ pub(crate) struct Bundle {
     pub(super) units: Vec<Unit>,
     /// For each request in `batch`, how it was cut.
     pub(super) cuts: Vec<Cut>,
+    /// The owner of each key of a split command.
     pub(super) owners: Vec<u16>,
     /// The parts, indexed by shard.
     pub(super) parts: Vec<Part>,
@@ -202,6 +208,21 @@ impl Bundle {
         &self.batch.requests[unit.commands.clone()]
     }
 
+    /// Iterates over the units, with each command of a pipeline as a unit of its own.
+    pub(super) fn units_by_reply<'a>(&'a self, table: &'a Commands) -> impl Iterator<Item = Unit> + 'a {
+        self.units.iter().flat_map(move |unit| {
+            let replies = if unit.kind == UnitKind::Pipeline { unit.commands.len() } else { 1 };
+            unit.commands.clone().take(replies).map(move |command| {
+                if replies == 1 {
+                    return unit.clone();
+                }
+                let request = &self.batch.requests[command];
+                let traits = CombinedFlags::of_flags(table.get(request.command).flags);
+                Unit { sequence: request.origin.sequence, traits, commands: command..command + 1, ..*unit }
+            })
+        })
+    }
+
     pub(super) fn batch(&self) -> &Batch {
         &self.batch
     }
@@ -216,16 +237,12 @@ impl Bundle {
         commands: impl Iterator<Item = (Origin, CommandId, Args<'a>)>,
     ) -> usize {
         let (first, mut bytes, data_before) = (self.cuts.len(), 0, memory::thread_data_bytes());
-        for ((origin, id, args), (keys, split)) in commands.zip(draft.commands()) {
+        for ((origin, id, args), (keys, is_split)) in commands.zip(draft.commands()) {
             bytes += self.batch.push(origin, id, &args, None);
-            let start = self.owners.len();
-            self.add_keys(keys, split.is_some(), unit.kind);
-            let named = if split.is_some() { keys } else { &keys[..1] };
-            self.owners.extend(named.iter().map(|key| key.owner));
-            self.cuts.push(Cut { split, owners: start..self.owners.len() });
+            self.add_keys(keys, is_split, unit.kind);
         }
-        let unit = Unit { commands: first..self.cuts.len(), ..unit };
-        self.add_unit(unit, draft.keys().len(), draft.traits().may_propagate());
+        self.count_keys(draft.keys().len(), unit.traits, draft.traits().may_propagate());
+        self.units.push(Unit { commands: first..self.cuts.len(), ..unit });
         self.transit.absorb_since(data_before);
         bytes
     }
@@ -239,29 +256,51 @@ impl Bundle {
         hash: KeyHash,
         owner: usize,
     ) -> usize {
-        let (command, kind, data_before) = (self.cuts.len(), UnitKind::Single, memory::thread_data_bytes());
-        // Only a split command looks its keys up by their index.
-        self.add_keys(&[DraftKey { hash, argument: 0, owner: owner as u16, mode: mode_of(traits) }], false, kind);
-        self.cuts.push(Cut { split: None, owners: self.owners.len()..self.owners.len() + 1 });
-        self.owners.push(owner as u16);
+        let (command, kind, data_before) = (self.cuts.len(), UnitKind::Pipeline, memory::thread_data_bytes());
         let Origin { socket, sequence, .. } = origin;
-        self.add_unit(
-            Unit { socket, sequence, kind, traits, commands: command..command + 1 },
-            1,
-            traits.may_propagate(),
-        );
+        let is_continued = |last: &Unit| {
+            (last.socket, last.kind) == (socket, kind)
+                && last.sequence.wrapping_add(last.commands.len() as u32) == sequence
+        };
+        match self.units.last_mut() {
+            Some(last) if is_continued(last) => {
+                (last.commands.end, last.traits) = (command + 1, last.traits.and(traits))
+            }
+            _ => self.units.push(Unit { socket, sequence, kind, traits, commands: command..command + 1 }),
+        }
+        let unit = self.units.len() as u32 - 1;
+        let part = self.part_for(owner);
+        part.hashes.push(hash);
+        let keys_end = part.hashes.len() as u32;
+        part.fragments.push(Fragment { unit, command: command as u32, keys_end, mode: mode_of(traits), kind });
+        self.cuts.push(Cut::Whole { owner: owner as u16 });
+        self.count_keys(1, traits, traits.may_propagate());
         let bytes = self.batch.push(origin, id, args, None);
         self.transit.absorb_since(data_before);
         bytes
     }
 
     #[inline(always)]
-    fn add_unit(&mut self, unit: Unit, keys: usize, writes: bool) {
+    fn count_keys(&mut self, keys: usize, traits: CombinedFlags, writes: bool) {
         self.keys += keys;
         self.read_keys += if writes { 0 } else { keys };
-        self.traits = self.traits.and(unit.traits);
+        self.traits = self.traits.and(traits);
         self.writes |= writes;
-        self.units.push(unit);
+    }
+
+    /// Returns an owner's part, to which the caller must add a fragment if it has none.
+    #[inline(always)]
+    fn part_for(&mut self, owner: usize) -> &mut Part {
+        if self.parts.get(owner).is_none_or(|part| part.fragments.is_empty()) {
+            self.add_participant(owner);
+        }
+        &mut self.parts[owner]
+    }
+
+    #[inline(never)]
+    fn add_participant(&mut self, owner: usize) {
+        self.parts.resize_with(self.parts.len().max(owner + 1), Part::default);
+        self.participants.push(owner);
     }
 
     /// Appends a unit of another bundle, which `draft` describes.
@@ -276,22 +315,25 @@ impl Bundle {
     fn add_keys(&mut self, keys: &[DraftKey], is_split: bool, kind: UnitKind) {
         let (unit, command) = (self.units.len() as u32, self.cuts.len() as u32);
         for key in keys {
-            let owner = usize::from(key.owner);
-            if self.parts.len() <= owner {
-                self.parts.resize_with(owner + 1, Part::default);
-            }
-            let part = &mut self.parts[owner];
+            let part = self.part_for(key.owner.into());
             let begins_step = is_split && part.hashes.len().is_multiple_of(FRAGMENT_KEYS);
             part.hashes.push(key.hash);
-            part.arguments.push(key.argument);
+            if is_split {
+                part.arguments.push(key.argument);
+            }
             match part.fragments.last_mut() {
                 Some(last) if last.command == command && !begins_step => last.keys_end += 1,
-                last => {
-                    self.participants.extend(last.is_none().then_some(owner));
+                _ => {
                     let keys_end = part.hashes.len() as u32;
                     part.fragments.push(Fragment { unit, command, keys_end, mode: key.mode, kind });
                 }
             }
+        }
+        if is_split {
+            self.owners.extend(keys.iter().map(|key| key.owner));
+            self.cuts.push(Cut::Split { keys: keys.len() as u32 });
+        } else {
+            self.cuts.push(Cut::Whole { owner: keys[0].owner });
         }
     }
 

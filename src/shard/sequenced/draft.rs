@@ -6,7 +6,6 @@ use super::omission::Rule;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::uses_pattern_keys;
-use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Handler, keys};
 use crate::keyspace::{Hasher, KeyHash};
@@ -36,8 +35,8 @@ pub(super) struct DraftKey {
 
 struct DraftCommand {
     keys_end: usize,
-    /// Set if the command's keys are on several shards.
-    split: Option<Split>,
+    /// Whether the command's keys are on several shards.
+    is_split: bool,
 }
 
 #[derive(Default)]
@@ -93,23 +92,23 @@ impl Draft {
         self.transit.cover([capacity_of(&self.keys), capacity_of(&self.commands)]);
         let (Ok(()), [head, rest @ ..]) = (found, &self.keys[first..]) else { return false };
         let is_spread = rest.iter().any(|key| key.owner != head.owner);
-        let split = router.dispatch.split(id).filter(|split| is_spread && split.fits(args));
-        self.commands.push(DraftCommand { keys_end: self.keys.len(), split });
+        let is_split = is_spread && router.dispatch.split(id).is_some_and(|split| split.fits(args));
+        self.commands.push(DraftCommand { keys_end: self.keys.len(), is_split });
         self.traits = self.traits.and(traits);
         self.has_costly_command |= !router.dispatch.is_cheap(id);
-        self.items += if split.is_some() { self.keys.len() - first } else { args.len() - 1 };
-        split.is_some() || !is_spread
+        self.items += if is_split { self.keys.len() - first } else { args.len() - 1 };
+        is_split || !is_spread
     }
 
     pub(super) fn keys(&self) -> &[DraftKey] {
         &self.keys
     }
 
-    /// Iterates over the commands, each as its keys and the way to split it.
-    pub(super) fn commands(&self) -> impl ExactSizeIterator<Item = (&[DraftKey], Option<Split>)> {
+    /// Iterates over the commands, each as its keys and whether it is split.
+    pub(super) fn commands(&self) -> impl ExactSizeIterator<Item = (&[DraftKey], bool)> {
         let mut start = 0;
         self.commands.iter().map(move |command| {
-            (&self.keys[std::mem::replace(&mut start, command.keys_end)..command.keys_end], command.split)
+            (&self.keys[std::mem::replace(&mut start, command.keys_end)..command.keys_end], command.is_split)
         })
     }
 
@@ -126,7 +125,7 @@ impl Draft {
     }
 
     pub(super) fn has_split_command(&self) -> bool {
-        self.commands.iter().any(|command| command.split.is_some())
+        self.commands.iter().any(|command| command.is_split)
     }
 
     pub(super) fn spans_slots(&self) -> bool {

@@ -74,10 +74,10 @@ impl Shard {
         }
         let (kind, weight) = match self.sequenced.draft.has_split_command() {
             true => (UnitKind::Split, self.admit_multi_shard(client, args.request_bytes())),
-            false => (UnitKind::Single, self.admit_single(call.id)),
+            false => (UnitKind::Pipeline, self.admit_single(call.id)),
         };
         let Some(weight) = weight else { return false };
-        let is_remote = kind == UnitKind::Single && !self.sequenced.draft.is_all_on(self.env.id);
+        let is_remote = kind == UnitKind::Pipeline && !self.sequenced.draft.is_all_on(self.env.id);
         self.metrics.stats.counters.remote_commands_sent += u64::from(is_remote);
         // Routing has already counted a command that begins a sequence.
         if client.output.replies.is_sequenced() && self.sequenced.draft.spans_slots() {

@@ -59,6 +59,8 @@ pub(super) struct Sequenced {
     postponed: Vec<Bundle>,
     /// The number of placed bundles that have not returned.
     in_flight: usize,
+    /// Whether this shard has just offered a bundle to itself.
+    has_own_part: bool,
     forecast: forecast::Forecast,
     /// The bundles whose fragments have run here in this tick.
     finished: Vec<Arc<Bundle>>,
@@ -78,6 +80,12 @@ impl Sequenced {
     /// Returns whether all of this shard's bundles have returned, apart from those that wait for locks.
     pub(super) fn is_idle(&self) -> bool {
         self.ready.is_empty() && self.postponed.is_empty() && self.in_flight == 0
+    }
+
+    /// Returns whether a bundle waits for the end of a tick.
+    #[inline]
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
     }
 
     /// Returns the estimated size of the replies that the bundles in flight will return.

@@ -26,15 +26,19 @@ use crate::transaction::summary::Refusal;
 type Diverted = Vec<(SocketId, Bundle)>;
 
 impl Shard {
-    /// Places the bundles that are ready. The shard's log batch must be closed.
+    /// Places the bundles that are ready. The shard's log batch must be closed. Returns whether this shard has a part
+    /// in them, for which it gets no notification.
     #[inline]
-    pub(in crate::shard) fn place_bundles(&mut self, io: &mut ShardIo) {
+    #[must_use]
+    pub(in crate::shard) fn place_bundles(&mut self, io: &mut ShardIo) -> bool {
         if !self.sequenced.postponed.is_empty() && !self.gates.paused {
             self.sequenced.ready.append(&mut self.sequenced.postponed);
         }
-        if !self.sequenced.ready.is_empty() {
-            self.place_ready(io);
+        if self.sequenced.ready.is_empty() {
+            return false;
         }
+        self.place_ready(io);
+        std::mem::take(&mut self.sequenced.has_own_part)
     }
 
     fn place_ready(&mut self, io: &mut ShardIo) {
@@ -94,7 +98,7 @@ impl Shard {
     #[cold]
     fn sift(&mut self, io: &mut ShardIo, bundle: &Bundle, diverted: &mut Diverted, diverts_all: bool) -> Bundle {
         let mut kept = self.sequenced.new_bundle();
-        for unit in &bundle.units {
+        for unit in &bundle.units_by_reply(&self.env.commands).collect::<Vec<_>>() {
             self.draft_unit(bundle, unit);
             let needs_locks = bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind);
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
@@ -197,7 +201,7 @@ impl Sequenced {
         }
         for &owner in &bundle.participants {
             if owner == env.id {
-                io.tick_again();
+                self.has_own_part = true;
             } else if shared.of(owner).bundles.needs_notification() {
                 io.post(owner, Message::BundlesPending);
             }
@@ -208,7 +212,7 @@ impl Sequenced {
     /// Returns whether the drafted unit cannot run without locks now.
     fn needs_locks(&self, kind: UnitKind) -> bool {
         !self.draft.is_free(&self.summaries)
-            || kind != UnitKind::Single && self.draft.is_write_refused(&self.summaries, Refusal::MultiShardWrites)
+            || kind != UnitKind::Pipeline && self.draft.is_write_refused(&self.summaries, Refusal::MultiShardWrites)
     }
 
     fn are_keys_free(&self, bundle: &Bundle) -> bool {

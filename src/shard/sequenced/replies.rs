@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Bundle;
-use super::bundle::{FragmentResult, Output, Part, Unit, UnitKind};
+use super::bundle::{Cut, FragmentResult, Output, Part, Unit, UnitKind};
 use super::deferred::DeferredRead;
 use crate::commands::Error;
 use crate::commands::split::Combine;
@@ -15,6 +15,7 @@ use crate::resp::{Mark, Out, Overflow, Writer};
 use crate::session::batch::{Request, Response};
 use crate::session::client::Client;
 use crate::shard::limits::{LONG_SLICE_NS, SLICE_NS};
+use crate::shard::pipeline::Dispatch;
 use crate::shard::transactions::multi::execabort_error_for;
 use crate::shard::{Shard, ShardIo};
 
@@ -22,8 +23,9 @@ use crate::shard::{Shard, ShardIo};
 #[derive(Default)]
 struct Reader {
     output: Output,
-    // The next key, fragment and piece of the replies
-    key: u32,
+    /// The number of keys left in the current fragment of a split command.
+    keys_left: u32,
+    // The next fragment and piece of the replies
     fragment: usize,
     piece: usize,
     reply_start: Mark,
@@ -62,11 +64,15 @@ impl Reader {
         next
     }
 
-    /// Returns the result of the next command, whose keys are all in this part, and adds its writes to `log`.
+    /// Passes one key of a split command. Returns whether it is the last key of its fragment.
     #[inline]
-    fn whole_result(&mut self, part: &Part, log: &mut LogBlock) -> FragmentResult {
-        self.key = part.fragments[self.fragment].keys_end;
-        self.next_result(log)
+    fn pass_key(&mut self, part: &Part) -> bool {
+        if self.keys_left == 0 {
+            let start = self.fragment.checked_sub(1).map_or(0, |previous| part.fragments[previous].keys_end);
+            self.keys_left = part.fragments[self.fragment].keys_end - start;
+        }
+        self.keys_left -= 1;
+        self.keys_left == 0
     }
 }
 
@@ -101,6 +107,8 @@ impl FragmentResult {
 pub(super) struct Joiner {
     /// The readers, indexed by shard.
     readers: Vec<Reader>,
+    /// The next entry of [`Bundle::owners`].
+    key: usize,
     /// The results of the current unit's commands.
     responses: Vec<Response>,
     /// The writes of the current unit.
@@ -110,39 +118,50 @@ pub(super) struct Joiner {
 }
 
 impl Joiner {
-    /// Writes the reply of the bundle's next unit.
+    /// Appends the writes of the command or block that was joined last to `log`.
     #[inline]
-    fn join_unit(&mut self, bundle: &Bundle, unit: &Unit, out: &mut Out) {
+    fn move_writes(&mut self, bundle: &Bundle, log: &mut LogBatch) {
+        if bundle.is_logged {
+            log.append_block(&self.log);
+            self.log.clear();
+        }
+    }
+
+    /// Writes the reply of the bundle's next unit, which spans shards.
+    #[inline]
+    fn join_unit(&mut self, dispatch: &Dispatch, bundle: &Bundle, unit: &Unit, out: &mut Out) {
         self.responses.clear();
         if unit.kind == UnitKind::Block {
             Writer::new(out, Default::default()).array(unit.commands.len());
         }
         for command in unit.commands.clone() {
             let before = out.len();
-            let result = self.join_command(bundle, command, out);
+            let result = self.join_command(dispatch, bundle, command, out);
             self.responses.push(result.response_in(out, before));
         }
     }
 
     #[inline]
-    fn join_command(&mut self, bundle: &Bundle, command: usize, out: &mut Out) -> FragmentResult {
-        let (cut, request) = (&bundle.cuts[command], &bundle.batch().requests[command]);
-        let owners = bundle.owners[cut.owners.clone()].iter().map(|owner| usize::from(*owner));
-        let mut sum = FragmentResult::default();
-        let Some(split) = cut.split else {
-            let owner = usize::from(bundle.owners[cut.owners.start]);
-            self.readers[owner].copy_piece(out);
-            return self.readers[owner].whole_result(&bundle.parts[owner], &mut self.log);
+    fn join_command(&mut self, dispatch: &Dispatch, bundle: &Bundle, command: usize, out: &mut Out) -> FragmentResult {
+        let keys = match bundle.cuts[command] {
+            Cut::Whole { owner } => {
+                let reader = &mut self.readers[usize::from(owner)];
+                reader.copy_piece(out);
+                return reader.next_result(&mut self.log);
+            }
+            Cut::Split { keys } => self.key..self.key + keys as usize,
         };
+        self.key = keys.end;
+        let (request, mut sum) = (&bundle.batch().requests[command], FragmentResult::default());
+        let Some(split) = dispatch.split(request.command) else { unreachable!("the command was split") };
         let args = bundle.batch().args(request);
         split.begin_reply(&mut Writer::new(out, request.origin.proto), &args);
-        for owner in owners {
+        for owner in bundle.owners[keys].iter().map(|owner| usize::from(*owner)) {
             let reader = &mut self.readers[owner];
             if split.combine == Combine::Values {
                 reader.copy_piece(out);
             }
-            reader.key += 1;
-            if reader.key == bundle.parts[owner].fragments[reader.fragment].keys_end {
+            if reader.pass_key(&bundle.parts[owner]) {
                 sum.add(reader.next_result(&mut self.log));
             }
         }
@@ -162,7 +181,7 @@ impl Shard {
         let mut joiner = take(&mut self.sequenced.joiner);
         joiner.readers.resize_with(self.env.shards(), Reader::default);
         let (mut log, mut reply_bytes) = (LogBatch::default(), 0);
-        joiner.has_light_clients = false;
+        (joiner.key, joiner.has_light_clients) = (0, false);
         for &owner in &bundle.participants {
             let output = take(&mut *bundle.parts[owner].output());
             assert_eq!(output.results.len(), bundle.parts[owner].fragments.len(), "a bundle returns before it has run");
@@ -208,12 +227,11 @@ impl Shard {
         for unit in units {
             let client = connection.as_mut().map(|connection| &mut connection.client);
             match unit.kind {
-                UnitKind::Single => self.answer_single(client, bundle, unit, joiner),
-                UnitKind::Split | UnitKind::Block => self.answer_multi_shard(client, bundle, unit, joiner),
-            }
-            if bundle.is_logged {
-                log.append_block(&joiner.log);
-                joiner.log.clear();
+                UnitKind::Pipeline => self.answer_pipeline(client, bundle, unit, joiner, log),
+                UnitKind::Split | UnitKind::Block => {
+                    self.answer_multi_shard(client, bundle, unit, joiner);
+                    joiner.move_writes(bundle, log);
+                }
             }
         }
         if let Some(mut connection) = connection {
@@ -225,45 +243,63 @@ impl Shard {
         }
     }
 
-    #[inline]
-    fn answer_single(&mut self, client: Option<&mut Client>, bundle: &Arc<Bundle>, unit: &Unit, joiner: &mut Joiner) {
-        let command = unit.commands.start;
-        let owner = usize::from(bundle.owners[bundle.cuts[command].owners.start]);
-        let (reader, request) = (&mut joiner.readers[owner], &bundle.batch().requests[command]);
-        let piece = reader.next_piece();
-        let result = reader.whole_result(&bundle.parts[owner], &mut joiner.log);
-        if let Some(copy) = result.is_deferred.then(|| reader.output.copies.pop_front()).flatten() {
-            let read = DeferredRead { command, sequence: unit.sequence, copy, hold: result.hold };
-            return self.sequenced.deferred.push(unit.socket, bundle, read);
+    #[inline(never)]
+    fn answer_pipeline(
+        &mut self,
+        mut client: Option<&mut Client>,
+        bundle: &Arc<Bundle>,
+        unit: &Unit,
+        joiner: &mut Joiner,
+        log: &mut LogBatch,
+    ) {
+        let (requests, mut nanoseconds) = (bundle.requests(unit), 0);
+        for (command, request) in unit.commands.clone().zip(requests) {
+            let Cut::Whole { owner } = bundle.cuts[command] else { unreachable!("a split command is a unit") };
+            let result = joiner.readers[usize::from(owner)].next_result(&mut joiner.log);
+            joiner.move_writes(bundle, log);
+            let (reader, sequence) = (&mut joiner.readers[usize::from(owner)], request.origin.sequence);
+            let piece = reader.next_piece();
+            if result.is_deferred
+                && let Some(copy) = reader.output.copies.pop_front()
+            {
+                let read = DeferredRead { command, sequence, copy, hold: result.hold };
+                self.sequenced.deferred.push(unit.socket, bundle, read);
+                continue;
+            }
+            let mut response = result.response();
+            self.metrics.record(request.command, &response);
+            let Some(client) = &mut client else { continue };
+            let output = &mut client.output;
+            let write = |out: &mut Out| {
+                let before = out.len();
+                reader.copy(piece, out);
+                response = result.response_in(out, before);
+            };
+            if output.replies.answer_with(sequence, &mut output.ready, write) {
+                output.overflow |= response.overflow;
+            }
+            nanoseconds += response.nanoseconds;
+            self.charge_client(client, bundle, request, &response);
         }
-        let mut response = result.response();
-        self.metrics.record(request.command, &response);
-        let Some(client) = client else { return };
-        let output = &mut client.output;
-        let write = |out: &mut Out| {
-            let before = out.len();
-            reader.copy(piece, out);
-            response = result.response_in(out, before);
-        };
-        if output.replies.answer_with(unit.sequence, &mut output.ready, write) {
-            output.overflow |= response.overflow;
+        if let Some(client) = client {
+            let yields = joiner.has_light_clients && requests.last().is_some_and(|request| request.origin.heavy);
+            client.output.replies.window.note_time(nanoseconds, if yields { SLICE_NS } else { LONG_SLICE_NS });
         }
-        let yields = joiner.has_light_clients && request.origin.heavy;
-        output.replies.window.note_time(response.nanoseconds, if yields { SLICE_NS } else { LONG_SLICE_NS });
-        self.charge_client(client, bundle, request, &response);
     }
 
     fn answer_multi_shard(&mut self, client: Option<&mut Client>, bundle: &Bundle, unit: &Unit, joiner: &mut Joiner) {
         if let Some(client) = client {
             let output = &mut client.output;
-            if output.replies.answer_with(unit.sequence, &mut output.ready, |out| joiner.join_unit(bundle, unit, out)) {
+            if output.replies.answer_with(unit.sequence, &mut output.ready, |out| {
+                joiner.join_unit(&self.dispatch, bundle, unit, out)
+            }) {
                 joiner.responses.iter().for_each(|response| output.overflow |= response.overflow);
             }
             for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
                 self.charge_client(client, bundle, request, response);
             }
         } else {
-            joiner.join_unit(bundle, unit, &mut Out::default());
+            joiner.join_unit(&self.dispatch, bundle, unit, &mut Out::default());
         }
         for (request, response) in bundle.requests(unit).iter().zip(&joiner.responses) {
             self.metrics.record(request.command, response);
@@ -295,7 +331,7 @@ impl Shard {
     pub(super) fn refuse_unit(&mut self, bundle: &Bundle, unit: &Unit, error: &Error) {
         let (id, error) = match unit.kind {
             UnitKind::Block => (self.dispatch.exec_id, execabort_error_for(error)),
-            UnitKind::Single | UnitKind::Split => (bundle.requests(unit)[0].command, error.clone()),
+            UnitKind::Pipeline | UnitKind::Split => (bundle.requests(unit)[0].command, error.clone()),
         };
         self.metrics.stats.record_rejected(id.index());
         self.metrics.stats.record_error(error.message());

@@ -1,16 +1,15 @@
 //! The owner's side: catches up with the placed bundles, and runs its fragments of them.
 
 use std::mem::{replace, take};
-use std::ops::Range;
 
 use super::Bundle;
-use super::bundle::{Fragment, FragmentResult, Output, Part, UnitKind};
+use super::bundle::{Cut, FragmentResult, Output, Part, UnitKind};
 use super::deferred::Budget;
 use super::omission::Rule;
 use super::order::{Incoming, Place};
 use crate::commands::split::{Combine, Split};
 use crate::journal::log::LogBatch;
-use crate::keyspace::PREFETCH_BATCH;
+use crate::keyspace::{KeyHash, PREFETCH_BATCH};
 use crate::resp::{Args, Overflow, Writer};
 use crate::session::hold::Hold;
 use crate::shard::data::eviction::is_memory_full;
@@ -72,7 +71,7 @@ impl Shard {
         if self.gates.memory_limit && bundle.writes {
             // Evict where the keys were written, as for single-key commands. The sender has decided about OOM.
             // One call evicts a bounded number of keys, so each fragment gets its own.
-            for _ in part.fragments.iter().filter(|fragment| fragment.kind != UnitKind::Single) {
+            for _ in part.fragments.iter().filter(|fragment| fragment.kind != UnitKind::Pipeline) {
                 _ = self.evictor().make_room_for(bundle.traits.flags());
             }
         }
@@ -82,6 +81,7 @@ impl Shard {
         let max_reply_bytes = self.dispatch.max_reply_bytes;
         let (mut prefetched, mut unit, mut unit_start) = (0, u32::MAX, 0);
         let (mut budget, turn_bytes) = (Budget::default(), self.client_memory.turn_bytes());
+        let mut arguments = &part.arguments[..];
         self.metrics.begin_command();
         for (fragment, keys) in part.fragments() {
             let request = &bundle.batch().requests[fragment.command as usize];
@@ -90,14 +90,11 @@ impl Shard {
                 prefetched = part.hashes.len().min(start + PREFETCH_BATCH);
                 self.data.keyspace().prefetch(request.origin.database.into(), &part.hashes[start..prefetched]);
             }
-            if replace(&mut unit, fragment.unit) != fragment.unit {
-                unit_start = output.replies.len();
-            }
             let Some(call) = Call::of_request(&self.env.commands, request, false) else {
                 unreachable!("only data commands are sequenced");
             };
-            let args = bundle.batch().args(request);
-            let result = if fragment.kind == UnitKind::Single {
+            let (args, mut sequence) = (bundle.batch().args(request), request.origin.sequence);
+            let result = if fragment.kind == UnitKind::Pipeline {
                 self.metrics.stats.counters.remote_commands_executed += u64::from(bundle.sender != self.env.id);
                 let call = Call { hash: Some(part.hashes[keys.start]), ..call };
                 let result = if budget.is_spent_by(request.origin.socket, output.replies.buf.len(), turn_bytes)
@@ -114,9 +111,17 @@ impl Shard {
                 }
                 result
             } else {
+                if replace(&mut unit, fragment.unit) != fragment.unit {
+                    unit_start = output.replies.len();
+                }
+                sequence = bundle.units[unit as usize].sequence;
+                let indexes = match bundle.cuts[fragment.command as usize] {
+                    Cut::Split { .. } => arguments.split_off(..keys.len()),
+                    Cut::Whole { .. } => None,
+                };
                 // The output limit applies to each unit's reply, and not to the part's.
                 self.dispatch.max_reply_bytes = max_reply_bytes.saturating_add(unit_start);
-                let result = self.run_in_block(bundle, fragment, &call, &args, keys, output);
+                let result = self.run_in_block(bundle, &call, &args, &part.hashes[keys], indexes, output);
                 self.dispatch.max_reply_bytes = max_reply_bytes;
                 result
             };
@@ -124,7 +129,7 @@ impl Shard {
             output.count();
             let socket = request.origin.socket;
             if !self.data.keyspace().changes.is_empty() {
-                self.process_request_changes(io, (bundle.sender, socket), bundle.units[unit as usize].sequence);
+                self.process_request_changes(io, (bundle.sender, socket), sequence);
             }
             if call.tracks {
                 self.remember_reads(io, &call, &args, Reader::new(bundle.sender, socket, request.origin.sequence));
@@ -133,22 +138,21 @@ impl Shard {
     }
 
     /// Runs a fragment of a multi-shard unit. Inside a block, a command is not admitted a second time, and its writes
-    /// are kept apart.
+    /// are kept apart. `arguments` has the indexes of the keys if the command is split.
     #[inline]
     fn run_in_block(
         &mut self,
         bundle: &Bundle,
-        fragment: &Fragment,
         call: &Call,
         args: &Args<'_>,
-        keys: Range<usize>,
+        hashes: &[KeyHash],
+        arguments: Option<&[u32]>,
         output: &mut Output,
     ) -> FragmentResult {
-        let part = &bundle.parts[self.env.id];
         self.data.log_mut().begin_block(take(&mut output.log));
-        let result = match bundle.cuts[fragment.command as usize].split {
-            Some(split) => self.run_split(call, args, split, (part, keys), output),
-            None => self.run_whole(&Call { hash: Some(part.hashes[keys.start]), ..*call }, args, output),
+        let result = match self.dispatch.split(call.id).zip(arguments) {
+            Some((split, arguments)) => self.run_split(call, args, split, (hashes, arguments), output),
+            None => self.run_whole(&Call { hash: Some(hashes[0]), ..*call }, args, output),
         };
         output.log = self.data.log_mut().leave_block();
         if !bundle.is_logged && output.log.bytes() > 0 {
@@ -178,10 +182,9 @@ impl Shard {
         call: &Call,
         args: &Args<'_>,
         split: Split,
-        (part, keys): (&Part, Range<usize>),
+        (hashes, arguments): (&[KeyHash], &[u32]),
         output: &mut Output,
     ) -> FragmentResult {
-        let (hashes, arguments) = (&part.hashes[keys.clone()], &part.arguments[keys]);
         let Output { replies, ends, .. } = output;
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let mut count = 0;
