@@ -13,6 +13,7 @@ use crate::observe::stats::Counters;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::table::ClientTable;
+use crate::shard::limits::DIRECT_RECEIVE_BYTES;
 use crate::shard::{Env, Shard, ShardIo};
 
 impl Shard {
@@ -143,7 +144,9 @@ fn regulate_input(
         clients.mark_for_flush(client);
     }
     let runs = !client.paused_by.any() && input.later.is_empty();
-    let fills_value = runs && input.parser.large().is_some_and(|large| large.is_filling());
+    let min_missing = if io.is_receiving(client.socket) { DIRECT_RECEIVE_BYTES } else { 0 };
+    let fills_value =
+        runs && input.parser.large().is_some_and(|large| large.is_filling() && large.missing() >= min_missing);
     if full || fills_value {
         io.stop_receiving(client.socket);
     }
