@@ -30,6 +30,9 @@ const COUNT_SHIFT: u32 = 1;
 const MAX_HEADER_COUNT: usize = 127;
 const HEAD_BYTES: usize = 1;
 const EARLIEST_EXPIRY_BYTES: usize = 8;
+/// The number of new fields after which a command is likely to add many more.
+const ADDED_BEFORE_FILTER: usize = 6;
+const FILTER_WORDS: usize = 8;
 const NEVER: u64 = u64::MAX;
 const NO_EXPIRY: Item<'static> = Item::Int(0);
 
@@ -61,7 +64,9 @@ fn first_field_offset(bytes: &[u8]) -> usize {
 /// Returns the number of fields, including expired ones that have not been removed.
 pub(crate) fn len(bytes: &[u8]) -> usize {
     match usize::from(bytes[0] >> COUNT_SHIFT) {
-        MAX_HEADER_COUNT => fields(bytes).count(),
+        MAX_HEADER_COUNT => {
+            packed::items(&bytes[first_field_offset(bytes)..]).count() / (2 + usize::from(keeps_expiries(bytes)))
+        }
         count => count,
     }
 }
@@ -158,9 +163,39 @@ impl FieldOffsets {
 pub(crate) struct Cursor {
     /// The offset of a field or of the end. It is 0 before the first search.
     at: Cell<usize>,
+    /// The number of fields that the cursor has added.
+    added: Cell<usize>,
+    /// One bit for each name in the hash, once [`ADDED_BEFORE_FILTER`] fields have been added. A new name then rarely
+    /// needs a search.
+    filter: [Cell<u64>; FILTER_WORDS],
 }
 
 impl Cursor {
+    fn filter_bit(&self, name: &[u8]) -> (&Cell<u64>, u64) {
+        let hash = rapidhash::v3::rapidhash_v3(name) as usize;
+        (&self.filter[hash / 64 % FILTER_WORDS], 1 << (hash % 64))
+    }
+
+    fn is_certainly_new(&self, name: &[u8]) -> bool {
+        self.added.get() >= ADDED_BEFORE_FILTER && {
+            let (word, bit) = self.filter_bit(name);
+            word.get() & bit == 0
+        }
+    }
+
+    fn note_added(&self, bytes: &[u8], name: &[u8]) {
+        let mark = |name: &[u8]| {
+            let (word, bit) = self.filter_bit(name);
+            word.set(word.get() | bit);
+        };
+        self.added.set(self.added.get() + 1);
+        match self.added.get() {
+            ..ADDED_BEFORE_FILTER => {}
+            ADDED_BEFORE_FILTER => fields(bytes).for_each(|field| mark(field.name.text(&mut [0; _]))),
+            _ => mark(name),
+        }
+    }
+
     fn find(&self, bytes: &[u8], field: &[u8]) -> Option<FieldOffsets> {
         let (wanted, expiring, first) = (Item::of(field), keeps_expiries(bytes), first_field_offset(bytes));
         let from = self.at.get().max(first);
@@ -194,9 +229,11 @@ impl Cursor {
     /// Sets a field, and returns its previous state or `None` if it is new. As in Redis, an expired field counts as
     /// existing.
     pub(crate) fn set(&self, bytes: &mut Vec<u8>, field: &[u8], value: &[u8], ttl: Ttl) -> Option<FieldState> {
-        let Some(spot) = self.find(bytes, field) else {
+        let found = if self.is_certainly_new(field) { None } else { self.find(bytes, field) };
+        let Some(spot) = found else {
             self.at.set(bytes.len());
             push(bytes, field, value, None);
+            self.note_added(bytes, field);
             return None;
         };
         let prior = spot.field_state(bytes);

@@ -290,3 +290,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_cursor_that_adds_many_fields_still_finds_all_of_them() {
+    let names: Vec<String> = (0..150).flat_map(|n| [n.to_string(), format!("field:{n}")]).collect();
+    let (mut bytes, cursor) = (compact::EMPTY.to_vec(), compact::Cursor::default());
+    names[..10].iter().for_each(|name| compact::push(&mut bytes, name.as_bytes(), b"old", None));
+    for (added, name) in names.iter().enumerate().skip(10) {
+        assert!(cursor.set(&mut bytes, name.as_bytes(), b"v", Ttl::Drop).is_none(), "{name}");
+        for known in &names[..=added] {
+            assert!(cursor.set(&mut bytes, known.as_bytes(), b"w", Ttl::Drop).is_some(), "{known} after {name}");
+        }
+    }
+    assert_eq!(compact::len(&bytes), names.len());
+}
