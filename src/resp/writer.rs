@@ -345,12 +345,19 @@ fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
     match n {
         0..=9 => out.extend_from_slice(&[kind, b'0' + n as u8, b'\r', b'\n']),
         10..=99 => out.extend_from_slice(&[kind, b'0' + (n / 10) as u8, b'0' + (n % 10) as u8, b'\r', b'\n']),
-        _ => {
-            out.push(kind);
-            out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
-            out.extend_from_slice(b"\r\n");
-        }
+        _ => write_long_header(out, kind, n),
     }
+}
+
+#[inline(never)]
+fn write_long_header(out: &mut Vec<u8>, kind: u8, n: i64) {
+    let digit = |place: i64| b'0' + (n / place % 10) as u8;
+    if let 100..=999 = n {
+        return out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']);
+    }
+    out.push(kind);
+    out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Appends a command of `count` words as a multibulk request.

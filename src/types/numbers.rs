@@ -53,6 +53,10 @@ fn digit(byte: u8) -> Option<u8> {
 /// Rejects whitespace, NaN, and values that overflow or underflow a double. Subnormal results are accepted.
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     const DOUBLE: Format = Format { mantissa_bits: 53, min_exponent: -1074, max_exponent: 971 };
+    // Most scores are integers, and their conversion rounds to the nearest value too.
+    if let Some(integer) = super::packed::parse_canonical(text) {
+        return Some(integer as f64);
+    }
     match float_text::scan(text)? {
         FloatText::Infinity { negative } => Some(if negative { f64::NEG_INFINITY } else { f64::INFINITY }),
         FloatText::Decimal(decimal) => {
