@@ -74,6 +74,13 @@ fn value_of<'a>(hash: &HashView<'a>, cursor: &compact::Cursor, field: &[u8], now
     }
 }
 
+#[inline]
+fn prefetch_fields(hash: &HashView<'_>) {
+    if let CollectionRef::Full(full) = hash {
+        full.prefetch_if_small();
+    }
+}
+
 /// Returns the number of unexpired fields.
 fn unexpired_field_count(hash: &HashView<'_>, now_ms: u64) -> usize {
     match hash {
@@ -137,6 +144,7 @@ pub(crate) fn hmget(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = ctx.keys.fields_now_ms();
     ctx.keys.expire_fields(args.get(1), args.iter_from(2));
     let hash = ctx.keys.collection::<Hash>(args.get(1))?;
+    hash.iter().for_each(prefetch_fields);
     ctx.out.array(args.len() - 2);
     let cursor = compact::Cursor::default();
     for field in args.iter_from(2) {
@@ -192,6 +200,7 @@ fn reply_with_all(
         head(&mut ctx.out, 0);
         return Ok(());
     };
+    prefetch_fields(&hash);
     head(&mut ctx.out, unexpired_field_count(&hash, now_ms));
     unexpired_fields(&hash, now_ms).for_each(|(field, value)| write(&mut ctx.out, field, value));
     Ok(())

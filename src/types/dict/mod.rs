@@ -147,6 +147,15 @@ impl<E: Element> Dict<E> {
         self.segment(hash).find(hash, name).is_some()
     }
 
+    /// Prefetches the elements of a small table, so that their cache misses overlap.
+    #[inline]
+    pub(crate) fn prefetch_if_small(&self) {
+        const MAX_LEN: usize = 16;
+        if self.len() <= MAX_LEN {
+            self.segment(0).elements().iter().for_each(Element::prefetch);
+        }
+    }
+
     /// Prefetches the memory that a lookup of `hash` reads first.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64) {

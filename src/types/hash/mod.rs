@@ -178,6 +178,12 @@ impl Hash {
         self.unexpired_pair(field, now_ms).is_some()
     }
 
+    /// Prepares for reading several fields.
+    #[inline]
+    pub(crate) fn prefetch_if_small(&self) {
+        self.fields.prefetch_if_small();
+    }
+
     /// Returns the field's state even if it has expired, or `None` if it is absent.
     pub fn field_state(&self, field: &[u8]) -> Option<FieldState> {
         self.fields.get(dict::hash(field), field).map(|pair| FieldState { expire_at_ms: pair.expire_at_ms() })
