@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs schemas.py with its packages, which it keeps in target/. Needs python3 with pip.
+# Runs schemas.py, and the other test that reads YAML. Keeps their packages in target/. Needs python3 with pip.
 set -eu
 cd "$(dirname "$0")/../.."
 packages=target/schemas-$(cksum <tests/deploy/schemas.sh | cut -d ' ' -f 1)-$(python3 -V | cut -d ' ' -f 2)
@@ -10,4 +10,5 @@ if [ ! -e "$packages/complete" ]; then
     $pip download --no-deps --ignore-requires-python --dest "$packages" kubernetes-validate==1.37.0 check-jsonschema==0.40.0
     touch "$packages/complete"
 fi
+PYTHONPATH=$packages python3 -B bench/test_sweep.py
 PYTHONPATH=$packages exec python3 tests/deploy/schemas.py "$packages"
