@@ -13,6 +13,10 @@ use bytes::Bytes;
 use super::{Change, Kind};
 use crate::runtime::ExecutorId;
 
+/// The subscriptions that a message is for: those of the node's first n announcements.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Audience(pub u64);
+
 /// Subscriptions that one shard has gained or lost, with one name per subscriber.
 #[derive(Clone)]
 pub(crate) struct Announcement {
@@ -38,8 +42,9 @@ struct Inbox {
 }
 
 impl Announcements {
-    /// Adds an announcement to the inboxes of `shards`, except the sender's. Returns the bytes in the fullest of them.
-    pub(crate) fn send(&self, shards: &[ExecutorId], announcement: &Announcement) -> usize {
+    /// Adds an announcement to the inboxes of `shards`, except the sender's. Returns its number, which is the new
+    /// [`count`](Self::count), and the bytes in the fullest inbox.
+    pub(crate) fn send(&self, shards: &[ExecutorId], announcement: &Announcement) -> (u64, usize) {
         let name_bytes: usize = announcement.names.iter().map(|name| size_of::<Bytes>() + name.len()).sum();
         let mut inboxes = self.inboxes.lock().unwrap_or_else(PoisonError::into_inner);
         let mut fullest = 0;
@@ -52,8 +57,7 @@ impl Announcements {
             inbox.bytes += size_of::<Announcement>() + name_bytes;
             fullest = fullest.max(inbox.bytes);
         }
-        self.count.fetch_add(1, Ordering::SeqCst);
-        fullest
+        (self.count.fetch_add(1, Ordering::SeqCst) + 1, fullest)
     }
 
     #[inline]

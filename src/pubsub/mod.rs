@@ -13,7 +13,7 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use announcements::{Announcement, Announcements};
+pub(crate) use announcements::{Announcement, Announcements, Audience};
 pub(crate) use registry::{Change, Counts, Kind, Registry};
 
 /// The channel to which Sentinels subscribe on every node that they watch.

@@ -10,6 +10,7 @@ use std::iter;
 use bytes::Bytes;
 use hashbrown::HashMap;
 
+use super::Audience;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::types::glob::{self, Case};
 
@@ -57,10 +58,18 @@ impl Counts {
     }
 }
 
+struct Subscriber {
+    /// The subscription's sequence number.
+    number: u64,
+    /// The first audience that includes the subscription.
+    since: Audience,
+    socket: SocketId,
+}
+
 /// A channel or pattern with at least one subscriber.
 pub(crate) struct Topic {
-    /// The local subscribers, each with its subscription's sequence number, in ascending order of that number.
-    subscribers: Vec<(u64, SocketId)>,
+    /// The local subscribers, in ascending order of their numbers.
+    subscribers: Vec<Subscriber>,
     /// The number of subscribers on each shard.
     counts: Box<[u32]>,
 }
@@ -72,7 +81,12 @@ impl Topic {
 
     /// Returns the local subscribers in subscription order.
     pub(crate) fn subscribers(&self) -> impl ExactSizeIterator<Item = SocketId> + '_ {
-        self.subscribers.iter().map(|(_, socket)| *socket)
+        self.subscribers.iter().map(|subscriber| subscriber.socket)
+    }
+
+    /// Returns the local subscribers that belong to an audience, in subscription order.
+    pub(crate) fn subscribers_in(&self, audience: Audience) -> impl Iterator<Item = SocketId> + '_ {
+        self.subscribers.iter().filter(move |each| each.since <= audience).map(|each| each.socket)
     }
 
     /// Returns the number of subscribers on each shard.
@@ -186,9 +200,16 @@ impl Registry {
         self.next += 1;
         let (here, shards) = (self.here, self.shards);
         let topic = self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(shards));
-        topic.subscribers.push((number, client));
+        topic.subscribers.push(Subscriber { number, since: Audience::default(), socket: client });
         topic.counts[here] += 1;
         true
+    }
+
+    /// Excludes the newest subscriber of a topic from the audiences before `since`.
+    pub(crate) fn date_newest(&mut self, kind: Kind, name: &[u8], since: Audience) {
+        if let Some(newest) = self.topics_mut(kind).get_mut(name).and_then(|topic| topic.subscribers.last_mut()) {
+            newest.since = since;
+        }
     }
 
     /// Removes a subscription. Returns whether it existed.
@@ -220,7 +241,7 @@ impl Registry {
         let here = self.here;
         let topics = self.topics_mut(kind);
         let Some(topic) = topics.get_mut(name) else { return };
-        if let Ok(index) = topic.subscribers.binary_search_by_key(&number, |(number, _)| *number) {
+        if let Ok(index) = topic.subscribers.binary_search_by_key(&number, |subscriber| subscriber.number) {
             topic.subscribers.remove(index);
             topic.counts[here] -= 1;
         }
@@ -241,7 +262,7 @@ impl Registry {
 
     /// Returns the memory that a client's subscriptions hold, as if no other client shared their topics.
     pub(crate) fn bytes_of(&self, client: SocketId) -> usize {
-        let entry = size_of::<(Bytes, u64)>() + size_of::<(Bytes, Topic)>() + size_of::<(u64, SocketId)>();
+        let entry = size_of::<(Bytes, u64)>() + size_of::<(Bytes, Topic)>() + size_of::<Subscriber>();
         self.clients.get(&client).map_or(0, |own| own.name_bytes + own.counts().total() * entry)
     }
 

@@ -7,6 +7,7 @@ use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Handler, Server};
 use crate::journal::log::LogBlock;
+use crate::pubsub::Audience;
 use crate::resp::{Args, Out};
 
 /// The commands a client has queued since MULTI.
@@ -91,6 +92,8 @@ pub(crate) struct Running {
     /// block's keys are first fetched to find out which of them exist on this node.
     pub is_probing: bool,
     pub started: u64,
+    /// The subscriptions that existed when the MULTI block began to run.
+    pub audience: Audience,
     /// Push messages to send after the EXEC reply.
     pub deferred_pushes: Out,
     /// The MULTI block's writes, collected for replication and the append-only file.

@@ -14,7 +14,9 @@ use super::data::key_changes::Author;
 use super::limits::{TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
 use super::pipeline::call::Call;
 use super::{Shard, ShardIo};
+use crate::pubsub::Audience;
 use crate::resp::Args;
+use crate::runtime::SocketId;
 use crate::tracking::Reader;
 use crate::transaction::checkout::CheckOut;
 
@@ -36,6 +38,14 @@ impl Shard {
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
         self.cluster.post_to_bus(io);
         self.pubsub.post(io);
+    }
+
+    /// Fixes the audience of a script's messages, and returns the previous setting. A script in the MULTI block of the
+    /// client `block_of` has that block's audience.
+    #[inline]
+    pub(super) fn fix_audience_of_script(&mut self, block_of: Option<SocketId>) -> Option<Audience> {
+        let suspended = block_of.and_then(|socket| self.clients.get(socket)?.block.running.as_ref());
+        self.pubsub.fix_audience(Some(suspended.map_or(self.pubsub.audience(), |block| block.audience)))
     }
 
     /// Records that a tracking client has read a command's keys.

@@ -169,6 +169,7 @@ impl Shard {
             fetched: 0,
             is_probing: false,
             started,
+            audience: Default::default(),
             deferred_pushes: Out::default(),
             log,
             unlogged: None,
@@ -265,6 +266,8 @@ impl Shard {
     /// Runs the client's MULTI block, or replies with the reason why it cannot run.
     pub(super) fn run_block(&mut self, io: &mut ShardIo, client: &mut Client, verdict: &Verdict) {
         let Some(running) = &mut client.block.running else { return };
+        self.pubsub.receive_announcements(&self.env);
+        running.audience = self.pubsub.audience();
         let count = running.batch.requests.len();
         if !matches!(verdict, Verdict::Runs) {
             running.next = count;
@@ -289,7 +292,6 @@ impl Shard {
     /// shards.
     pub(in crate::shard) fn continue_block(&mut self, io: &mut ShardIo, client: &mut Client) {
         let Some(mut running) = client.block.running.take() else { return };
-        self.pubsub.receive_announcements(&self.env);
         while running.next < running.batch.requests.len() {
             if running.fetches
                 && running.next >= running.fetched
@@ -341,6 +343,7 @@ impl Shard {
         let visiting = running.transaction.is_some();
         self.data.begin_block(std::mem::take(&mut running.log));
         let (id, args) = (request.command, running.batch.args(request));
+        let outer = self.pubsub.fix_audience(Some(running.audience));
         match self.authorizer().authorize_in_block(io, client, id, &args, request.origin.database.into()) {
             Ok(()) => self.execute_in_block(io, client, request, visiting, &args),
             Err(error) => {
@@ -348,6 +351,7 @@ impl Shard {
                 self.clients.reply_error(&mut self.metrics.stats, client, &error);
             }
         }
+        self.pubsub.fix_audience(outer);
         running.log = self.data.log_mut().leave_block();
         mute(client, start);
         // Skip this if the MULTI block fetches keys as it runs. Each fetch is its own transaction, which collects the

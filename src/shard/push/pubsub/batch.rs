@@ -3,9 +3,17 @@
 use bytes::Bytes;
 
 use crate::base::transit::{Transit, capacity_of};
-use crate::pubsub::Kind;
+use crate::pubsub::{Audience, Kind};
 use crate::resp::{Span, Writer};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, KEEP_BUFFER_BYTES};
+
+/// The subscribers that a message is for.
+#[derive(Clone, Copy)]
+pub(super) struct Address<'a> {
+    pub kind: Kind,
+    pub channel: &'a [u8],
+    pub audience: Audience,
+}
 
 /// The body of a message being published.
 #[derive(Clone, Copy)]
@@ -36,6 +44,7 @@ impl<'a> Payload<'a> {
 /// A published message bound for another shard.
 struct Publication {
     kind: Kind,
+    audience: Audience,
     channel: Span,
     payload: Span,
     /// Index in the publishing shard's `PubSub::waiting`, if a reply awaits the receiver count.
@@ -55,8 +64,8 @@ pub(crate) struct Publications {
 }
 
 impl Publications {
-    pub(super) fn push(&mut self, kind: Kind, channel: &[u8], payload: Payload<'_>, ticket: Option<usize>) {
-        let channel = self.copy(channel);
+    pub(super) fn push(&mut self, to: Address<'_>, payload: Payload<'_>, ticket: Option<usize>) {
+        let channel = self.copy(to.channel);
         let payload = match payload.shared {
             Some(bytes) => {
                 self.large_payloads.push(bytes.clone());
@@ -64,7 +73,7 @@ impl Publications {
             }
             None => self.copy(payload.bytes),
         };
-        self.items.push(Publication { kind, channel, payload, ticket });
+        self.items.push(Publication { kind: to.kind, audience: to.audience, channel, payload, ticket });
         self.awaited |= ticket.is_some();
         self.transit.cover([self.data.capacity(), capacity_of(&self.items)]);
     }
@@ -90,10 +99,11 @@ impl Publications {
     }
 
     /// Calls `deliver` for each message in order, and records the number of receivers that it returns.
-    pub(super) fn deliver(&mut self, mut deliver: impl FnMut(Kind, &[u8], Payload<'_>) -> u32) {
+    pub(super) fn deliver(&mut self, mut deliver: impl FnMut(Address<'_>, Payload<'_>) -> u32) {
         let mut received = std::mem::take(&mut self.received);
         for item in &self.items {
-            received.push(deliver(item.kind, self.inline(item.channel), self.payload(item)));
+            let to = Address { kind: item.kind, channel: self.inline(item.channel), audience: item.audience };
+            received.push(deliver(to, self.payload(item)));
         }
         self.received = received;
     }

@@ -6,6 +6,7 @@
 //! - Messages published by one shard reach a subscriber in publication order.
 //! - The reply to a publish is sent once the message is in the output of every subscriber on every shard. A message
 //!   published after that reply, on any shard, cannot overtake it.
+//! - The messages of one block or script have one [`Audience`], so a new subscriber gets all of them or none.
 //! - A message is encoded once per protocol. A large payload is shared by all receivers, and a message of middle size
 //!   by the shard's lagging subscribers.
 //! - A message that the running client publishes to itself follows its command's reply. No message is written inside a
@@ -27,7 +28,7 @@ pub(crate) use subscriptions::confirm_from_task;
 
 use self::deferred::DeferredMessages;
 use self::unconfirmed::Unconfirmed;
-use crate::pubsub::{Kind, Registry};
+use crate::pubsub::{Audience, Kind, Registry};
 use crate::resp::{Mark, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
@@ -50,6 +51,8 @@ pub(crate) struct PubSub {
     registry: Registry,
     /// The node's number of announcements when this shard last received them.
     received_announcements: u64,
+    /// The audience of the running block or script.
+    fixed_audience: Option<Audience>,
     /// Whether this shard's last announcement left an inbox over its limit.
     has_filled_inbox: bool,
     unconfirmed: Unconfirmed,
@@ -82,6 +85,7 @@ impl PubSub {
         PubSub {
             registry: Registry::new(here, 0),
             received_announcements: 0,
+            fixed_audience: None,
             has_filled_inbox: false,
             unconfirmed: Unconfirmed::default(),
             outgoing: Vec::new(),

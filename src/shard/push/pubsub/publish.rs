@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::batch::Payload;
+use super::batch::{Address, Payload};
 use super::{PendingPublish, PubSub, Publications, index};
 use crate::base::transit;
 use crate::observe::slot_stats::{SlotStats, Usage};
@@ -37,14 +37,14 @@ impl Publisher<'_> {
         args: &Args<'_>,
     ) -> Option<i64> {
         self.pubsub.receive_announcements(self.env);
-        let channel = args.get(1);
+        let to = Address { kind, channel: args.get(1), audience: self.pubsub.audience() };
         let large = args.get(2).len() >= ATTACH_MIN_BYTES;
         let shared = large.then(|| match args.separate(2) {
             Some(bytes) => transit::share(bytes.len(), bytes.clone()),
             None => shared_copy(args.get(2)),
         });
         let payload = shared.as_ref().map_or(Payload::small(args.get(2)), Payload::shared);
-        let receivers = i64::from(self.publish_here(kind, channel, payload));
+        let receivers = i64::from(self.publish_here(to, payload));
         if !self.has_remote_subscribers() {
             return Some(receivers);
         }
@@ -52,27 +52,27 @@ impl Publisher<'_> {
         client.output.replies.add_request_bytes(args.get(2).len());
         let waiting = PendingPublish { socket: client.socket, sequence, receivers, pending_shards: 0 };
         let ticket = self.pubsub.waiting.insert(waiting);
-        self.pubsub.waiting[ticket].pending_shards = self.publish_elsewhere(io, kind, channel, payload, Some(ticket));
+        self.pubsub.waiting[ticket].pending_shards = self.publish_elsewhere(io, to, payload, Some(ticket));
         None
     }
 
     /// Publishes without waiting for other shards, for transactions, scripts and keyspace events. Returns the receiver
     /// count, trusting the counts that other shards have announced.
     ///
-    /// Call [`PubSub::receive_announcements`] first. A block or script does so when it starts or resumes, so that a new
-    /// subscriber does not join between two of its messages.
+    /// Call [`PubSub::receive_announcements`] or [`PubSub::fix_audience`] first.
     pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
+        let to = Address { kind, channel, audience: self.pubsub.audience() };
         let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| shared_copy(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
-        let receivers = i64::from(self.publish_here(kind, channel, payload));
-        self.publish_elsewhere(io, kind, channel, payload, None);
+        let receivers = i64::from(self.publish_here(to, payload));
+        self.publish_elsewhere(io, to, payload, None);
         let others = self.pubsub.reach.iter().enumerate().filter(|(shard, _)| *shard != self.env.id);
         receivers + others.map(|(_, count)| i64::from(*count)).sum::<i64>()
     }
 
     /// Delivers another shard's publications to this shard's subscribers.
     pub(crate) fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
-        batch.deliver(|kind, channel, payload| self.publish_here(kind, channel, payload));
+        batch.deliver(|to, payload| self.publish_here(to, payload));
         self.env.shared.of(self.env.id).incoming_publications.fetch_sub(1, Ordering::Relaxed);
         if batch.is_awaited() {
             io.post(from, Message::Published(batch));
@@ -81,7 +81,7 @@ impl Publisher<'_> {
 
     /// Writes a message to this shard's subscribers and returns their number. Leaves every shard's subscriber count in
     /// `reach`.
-    fn publish_here(&mut self, kind: Kind, channel: &[u8], payload: Payload<'_>) -> u32 {
+    fn publish_here(&mut self, Address { kind, channel, audience }: Address<'_>, payload: Payload<'_>) -> u32 {
         let Publisher { pubsub, env, clients, slot_stats } = self;
         let PubSub { registry, reach, encoded, deferred, pushed, pushed_this_tick, .. } = pubsub;
         let limit = env.config.client_output_buffer_limit.pubsub.hard_bytes;
@@ -91,7 +91,7 @@ impl Publisher<'_> {
             reach.iter_mut().zip(topic.counts()).for_each(|(sum, count)| *sum += count);
             encoded.iter_mut().for_each(Out::clear);
             let mut sharing = [Sharing::Nobody, Sharing::Nobody];
-            for socket in topic.subscribers() {
+            for socket in topic.subscribers_in(audience) {
                 receivers += 1;
                 match clients.get_for_writing(socket) {
                     Some(client) => {
@@ -138,8 +138,7 @@ impl Publisher<'_> {
     fn publish_elsewhere(
         &mut self,
         io: &mut ShardIo,
-        kind: Kind,
-        channel: &[u8],
+        to: Address<'_>,
         payload: Payload<'_>,
         ticket: Option<usize>,
     ) -> usize {
@@ -154,7 +153,7 @@ impl Publisher<'_> {
                 self.env.shared.of(shard).incoming_publications.fetch_add(1, Ordering::Relaxed);
                 spare.pop().unwrap_or_default()
             });
-            batch.push(kind, channel, payload, ticket);
+            batch.push(to, payload, ticket);
             if batch.is_full() {
                 self.pubsub.post_to(io, shard);
             }

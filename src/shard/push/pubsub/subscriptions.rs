@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::{PubSub, push_message};
-use crate::pubsub::{Announcement, Change, Counts, Kind};
+use crate::pubsub::{Announcement, Audience, Change, Counts, Kind};
 use crate::resp::{Out, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
@@ -35,7 +35,12 @@ impl PubSub {
             write_confirmation(&mut Writer::new(out, client.session.proto), kind, Change::Joined, Some(name), counts);
         }
         client.subscribed = true;
-        self.announce(env, &env.live, kind, joined, Change::Joined);
+        let since = self.announce(env, &env.live, kind, joined.clone(), Change::Joined);
+        // A block receives its own later messages, although its audience is fixed.
+        if !client.session.modes.in_block {
+            joined.iter().for_each(|name| self.registry.date_newest(kind, name, since));
+            self.receive_announcements(env);
+        }
     }
 
     /// Unsubscribes a client from `names`, or from everything of this kind if there are none, and writes the
@@ -99,17 +104,34 @@ impl PubSub {
         }
     }
 
-    fn announce(&mut self, env: &Env, to: &[usize], kind: Kind, names: Vec<Bytes>, change: Change) {
-        if !names.is_empty() && to != [env.id] {
-            let announcement = Announcement { from: env.id, kind, names: names.into(), change };
-            self.has_filled_inbox = env.shared.subscriptions.send(to, &announcement) > ANNOUNCEMENT_BYTES;
+    /// Announces a change, and returns the first audience that reflects it.
+    fn announce(&mut self, env: &Env, to: &[usize], kind: Kind, names: Vec<Bytes>, change: Change) -> Audience {
+        if names.is_empty() {
+            return Audience::default();
         }
+        let announcement = Announcement { from: env.id, kind, names: names.into(), change };
+        let (number, inbox_bytes) = env.shared.subscriptions.send(to, &announcement);
+        self.has_filled_inbox = inbox_bytes > ANNOUNCEMENT_BYTES;
+        Audience(number)
+    }
+
+    /// Returns the audience of a message that is published now.
+    #[inline]
+    pub(crate) fn audience(&self) -> Audience {
+        self.fixed_audience.unwrap_or(Audience(self.received_announcements))
+    }
+
+    /// Sets or clears the audience of the running block or script, and returns the previous setting. Restore that
+    /// before any other client's command runs.
+    #[inline]
+    pub(crate) fn fix_audience(&mut self, audience: Option<Audience>) -> Option<Audience> {
+        std::mem::replace(&mut self.fixed_audience, audience)
     }
 
     /// Updates the counts of the other shards' subscribers. Call it before using them.
     #[inline]
     pub(crate) fn receive_announcements(&mut self, env: &Env) {
-        if env.shared.subscriptions.count() != self.received_announcements {
+        if env.shared.subscriptions.count() != self.received_announcements && self.fixed_audience.is_none() {
             self.empty_inbox(env);
         }
     }

@@ -329,7 +329,9 @@ impl Shard {
         for image in footprint.images.drain(..) {
             self.data.keyspace_with(image.slot()).discard_image(image);
         }
+        let outer = self.fix_audience_of_script(invocation.in_block.then_some(invocation.origin.socket));
         self.apply_deferred_effects(io, invocation, &mut footprint);
+        self.pubsub.fix_audience(outer);
         let hold = footprint.hold;
         self.release_footprint(io, footprint);
         hold
