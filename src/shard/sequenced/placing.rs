@@ -3,8 +3,12 @@
 //! A key may have been locked, an owner may have begun to refuse writes, or a pause may have begun, since a unit was
 //! gathered. The unit is then *diverted*, with all later units of its client. The first of them waits for its locks or
 //! for the pause, and the others follow it. The locks hide its writes until all owners have sent their invalidations.
+//!
+//! While a client caches keys, each write is diverted, and all later units of its client share its locks. Otherwise
+//! one owner could show a pipeline's later write before another has sent the invalidation for an earlier one.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::bundle::{Unit, UnitKind};
 use super::draft::Router;
@@ -55,7 +59,8 @@ impl Shard {
         }
         let is_allowed =
             !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
-        if !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
+        let needs_locks = bundle.transaction.is_none() && may_invalidate(&self.env, bundle.traits);
+        if needs_locks || !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
             bundle = self.sift(io, &bundle, diverted, false);
         }
         for offers in 1.. {
@@ -96,7 +101,8 @@ impl Shard {
         let mut kept = self.sequenced.new_bundle();
         for unit in &bundle.units {
             self.draft_unit(bundle, unit);
-            let needs_locks = bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind);
+            let needs_locks = bundle.transaction.is_none()
+                && (self.sequenced.needs_locks(unit.kind) || may_invalidate(&self.env, unit.traits));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
             if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
@@ -134,12 +140,16 @@ impl Shard {
         let base = rest.units[0].sequence;
         rest.units.sort_by_key(|unit| unit.sequence.wrapping_sub(base) as i32);
         // Locking a whole pipeline's keys would divert other clients in turn, and the node might never recover.
-        let (unit, mut first) = (rest.units.remove(0), self.sequenced.new_bundle());
+        // So that is done only while invalidations require it.
+        let locked = if may_invalidate(&self.env, rest.traits) { rest.units.len() } else { 1 };
+        let (mut first, mut plan) = (self.sequenced.new_bundle(), Plan::new(&self.env.slots, socket));
+        for unit in &rest.units[..locked] {
+            self.draft_unit(&rest, unit);
+            first.copy_unit(&rest, unit, &self.sequenced.draft);
+            self.sequenced.draft.keys().iter().for_each(|key| plan.lock_in_mode(key.hash, key.mode));
+        }
+        rest.units.drain(..locked);
         rest.is_remainder = true;
-        self.draft_unit(&rest, &unit);
-        first.copy_unit(&rest, &unit, &self.sequenced.draft);
-        let mut plan = Plan::new(&self.env.slots, socket);
-        self.sequenced.draft.keys().iter().for_each(|key| plan.lock_in_mode(key.hash, key.mode));
         if is_paused_for(&self.gates, first.traits) {
             return self.sequenced.postponed.extend([first, rest]);
         }
@@ -158,7 +168,7 @@ impl Shard {
                 first.transaction = Some(transaction);
                 self.sequenced.ready.push(first);
             }
-            Err(error) => self.refuse_unit(&first, &first.units[0], &error),
+            Err(error) => first.units.iter().for_each(|unit| self.refuse_unit(&first, unit, &error)),
         }
         self.sequenced.ready.push(rest);
     }
@@ -218,6 +228,13 @@ impl Sequenced {
         };
         bundle.transaction.is_some() || Rule::LockCheck.is_omitted() || bundle.participants.iter().all(is_free)
     }
+}
+
+/// Returns whether commands may cause invalidations that have to precede their clients' later commands.
+fn may_invalidate(env: &Env, traits: CombinedFlags) -> bool {
+    traits.may_propagate()
+        && env.shared.tracking.clients.load(Ordering::Relaxed) > 0
+        && env.config.shards_pipeline_order
 }
 
 fn is_paused_for(gates: &Gates, traits: CombinedFlags) -> bool {

@@ -1,0 +1,33 @@
+//! Tests the order of invalidations among the effects of a pipeline.
+
+use super::world::World;
+
+/// The owner of the cached key stalls after each number of ticks, while the tracking client reads the later write.
+#[test]
+fn an_invalidation_precedes_the_later_writes_of_its_pipeline() {
+    for stalls_at in 0..6 {
+        let mut world = World::new(3);
+        let [flag, cached] = [0, 2].map(|shard| {
+            let owner = |name: &String| world.with(0, |own, _| own.env.slots.shard_of_key(name.as_bytes()));
+            (0..).map(|n| format!("k{n}")).find(|name| owner(name) == shard).expect("there are enough")
+        });
+        let (tracker, writer) = (world.connect(0), world.connect(1));
+        world.send(tracker, &format!("HELLO 3\nCLIENT TRACKING ON\nGET {cached}"));
+        world.settle();
+        world.replies(tracker);
+        world.send(writer, &format!("SET {cached} new\nSET {flag} new\n").repeat(10));
+        for round in 0..12 {
+            for core in 0..if round < stalls_at { 3 } else { 2 } {
+                world.tick(core, || usize::MAX);
+            }
+        }
+        world.send(tracker, &format!("GET {flag}"));
+        world.settle();
+        let output = world.replies(tracker);
+        assert!(output.split("new").next().is_some_and(|before| before.contains(&cached)), "{output}");
+        assert_eq!(world.replies(writer), "+OK ".repeat(20));
+        assert_eq!(world.with(1, |shard, _| shard.metrics.stats.counters.bundles), 1);
+        world.assert_idle(&[tracker, writer]);
+        assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
+    }
+}
