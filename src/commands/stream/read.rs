@@ -83,6 +83,19 @@ pub(crate) fn streams(args: &Args<'_>) -> Option<KeyRange> {
     None
 }
 
+/// Returns whether XREAD or XREADGROUP has valid options, and BLOCK is not among them.
+pub(crate) fn lacks_block_option(args: &Args<'_>) -> bool {
+    let mut i = 1;
+    while i < args.len() {
+        match Keyword::at(args, i) {
+            Some((Keyword::Streams, _)) => return true,
+            Some((Keyword::Block, _)) | None => return false,
+            Some((_, operands)) => i += 1 + operands,
+        }
+    }
+    false
+}
+
 /// Returns the indices of the keys, which are the first half of the arguments from `first` on. Returns `None` if the
 /// arguments cannot be split into equally many keys and IDs.
 fn stream_key_indices(args: &Args<'_>, first: usize) -> Option<Range<usize>> {

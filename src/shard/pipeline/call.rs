@@ -1,7 +1,8 @@
 //! A data command that is about to run, and how it is routed to a shard.
 
 use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::{Command, Ctx, Flags, Handler, Outcome, keys};
+use crate::commands::stream::lacks_block_option;
+use crate::commands::{Command, Ctx, Flags, Group, Handler, Outcome, keys};
 use crate::keyspace::KeyHash;
 use crate::resp::{Args, Proto};
 use crate::session::Routing;
@@ -99,4 +100,9 @@ impl Route {
             None => Route::Many,
         }
     }
+}
+
+/// Returns whether a command that can block does not with these arguments: XREAD or XREADGROUP without BLOCK.
+pub(in crate::shard) fn is_nonblocking_form(command: &Command, args: &Args<'_>) -> bool {
+    command.flags.has(Flags::BLOCKING) && command.group == Group::Stream && lacks_block_option(args)
 }

@@ -54,7 +54,7 @@ pub(crate) use gates::Gates;
 use redirect::redirect_error;
 use tracing::warn;
 
-use super::call::Call;
+use super::call::{Call, is_nonblocking_form};
 use super::lookahead::LookaheadHints;
 use super::{Dispatch, Request, Step};
 use crate::base::transit::SMALL_BYTES;
@@ -118,7 +118,7 @@ impl Shard {
             }
         }
         if command.flags.has(Flags::BARRIER) {
-            if !client.output.replies.is_empty() && !may_skip_barrier(client, command) {
+            if !client.output.replies.is_empty() && !may_skip_barrier(client, command, args) {
                 return Step::after_earlier_commands(client);
             }
             if command.flags.has(Flags::SYSCMD) && !may_debug(&self.env.config, client) {
@@ -252,7 +252,7 @@ impl Dispatch {
 }
 
 /// Returns whether a command need not wait for the client's pending replies.
-fn may_skip_barrier(client: &Client, command: &Command) -> bool {
+fn may_skip_barrier(client: &Client, command: &Command, args: &Args<'_>) -> bool {
     let replies = &client.output.replies;
     match command.handler {
         // A publish may follow other publishes that are still in flight, because each shard receives them in order.
@@ -260,6 +260,9 @@ fn may_skip_barrier(client: &Client, command: &Command) -> bool {
         // Subscriptions share a round trip.
         Handler::Server(Server::Subscribe | Server::Psubscribe) => client.is_subscribing,
         Handler::Server(Server::Multi) => replies.is_sequenced(),
+        // Each sequenced command carries its database.
+        Handler::Server(Server::Select) => replies.is_sequenced() && !client.session.modes.from_primary,
+        Handler::Data(_) => replies.is_sequenced() && is_nonblocking_form(command, args),
         // Routing makes EXEC wait if its block cannot join the sequence.
         Handler::Server(Server::Exec) => replies.is_sequenced() && client.session.modes.in_multi,
         _ => false,
