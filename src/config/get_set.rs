@@ -18,21 +18,23 @@ pub struct Changed {
 
 /// Returns the names and values of all directives whose name or alias matches a pattern, sorted by name. Secrets are
 /// included in plain text.
+///
+/// A pattern without glob characters is compared literally, with no backslash escapes, and is returned as the client
+/// spelled it.
 pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<u8>)> {
-    let named = table::all().filter(|directive| directive.has_value());
-    let named = named.flat_map(|directive| directive.names().map(move |name| (name, directive)));
-    let asked = |name: &str| patterns.iter().find_map(|pattern| matched_name(pattern.as_ref(), name));
-    let found: BTreeMap<_, _> = named.filter_map(|(name, directive)| Some((name, (asked(name)?, directive)))).collect();
-    found.into_values().map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
-}
-
-/// If `pattern` matches the directive `name`, returns the name to put in the CONFIG GET reply. A pattern without glob
-/// characters is compared literally, with no backslash escapes, and is returned as the client spelled it.
-fn matched_name(pattern: &[u8], name: &str) -> Option<String> {
-    match pattern.iter().any(|byte| b"[*?".contains(byte)) {
-        true => glob::matches(pattern, name.as_bytes(), Case::Insensitive).then(|| name.to_owned()),
-        false => pattern.eq_ignore_ascii_case(name.as_bytes()).then(|| String::from_utf8_lossy(pattern).into_owned()),
+    let mut found = BTreeMap::new();
+    for pattern in patterns.iter().map(AsRef::as_ref) {
+        if pattern.iter().any(|byte| b"[*?".contains(byte)) {
+            let matches = |name: &str| glob::matches(pattern, name.as_bytes(), Case::Insensitive);
+            for (name, directive) in table::all_names().filter(|(name, _)| matches(name)) {
+                found.entry(name).or_insert_with(|| (name.to_owned(), directive));
+            }
+        } else if let Some((name, directive)) = table::find_with_name(pattern) {
+            found.entry(name).or_insert_with(|| (String::from_utf8_lossy(pattern).into_owned(), directive));
+        }
     }
+    let shown = found.into_values().filter(|(_, directive)| directive.has_value());
+    shown.map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
 }
 
 /// Applies all pairs and returns the new configuration with the list of changes. On failure, returns the error reply
@@ -54,7 +56,8 @@ pub fn set<S: AsRef<[u8]>>(
     if config.group.is_some() && new.dir != config.dir {
         return Err(config_set_error("dir", "a member of a group keeps its files beside its group.state"));
     }
-    let changed = table::all().filter(|directive| directive.value(config) != directive.value(&new));
+    let named = table::all().filter(|directive| directives.iter().any(|named| std::ptr::eq(*named, *directive)));
+    let changed = named.filter(|directive| directive.value(config) != directive.value(&new));
     let changed = changed.map(|directive| Changed { directive }).collect();
     Ok((new, changed))
 }

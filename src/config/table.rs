@@ -5,6 +5,10 @@
 //! `absent` has directives of other Redis-compatible servers, which are accepted unless they would enable an
 //! unsupported feature.
 
+use std::sync::LazyLock;
+
+use hashbrown::HashMap;
+
 use super::absent;
 use super::directives::{self, Config};
 use super::values::{Kind, Reason, Setting};
@@ -146,7 +150,19 @@ pub fn all() -> impl Iterator<Item = &'static Directive> {
 
 /// Finds a directive by name or alias, ignoring case.
 pub fn find(name: &str) -> Option<&'static Directive> {
-    all().find(|directive| directive.names().any(|known| known.eq_ignore_ascii_case(name)))
+    find_with_name(name.as_bytes()).map(|(_, directive)| directive)
+}
+
+/// Finds a directive by name or alias, ignoring case. Also returns the table's spelling of that name.
+pub(super) fn find_with_name(name: &[u8]) -> Option<(&'static str, &'static Directive)> {
+    static BY_NAME: LazyLock<HashMap<&str, &Directive>> = LazyLock::new(|| all_names().collect());
+    let (name, directive) = BY_NAME.get_key_value(str::from_utf8(name).ok()?.to_ascii_lowercase().as_str())?;
+    Some((name, directive))
+}
+
+/// Iterates over all names and aliases, each with its directive.
+pub(super) fn all_names() -> impl Iterator<Item = (&'static str, &'static Directive)> {
+    all().flat_map(|directive| directive.names().map(move |name| (name, directive)))
 }
 
 impl Config {

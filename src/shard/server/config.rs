@@ -11,7 +11,6 @@ use crate::commands::lookup::CommandId;
 use crate::config::{self, Config, Origin};
 use crate::resp::Out;
 use crate::session::client::Client;
-use crate::session::table::ClientTable;
 use crate::shard::control::ControlRequest;
 use crate::shard::mesh::tasks::{TaskCall, ask_control, build_reply};
 use crate::shard::server::reconfigure;
@@ -66,24 +65,18 @@ async fn set(call: &TaskCall) -> Result<(), Error> {
         let _ = sync_log(call).await;
     }
     let pairs = words.chunks_exact(2).map(|pair| (pair[0].to_vec(), pair[1].to_vec())).collect();
-    let origin = call.here(|shard, _| origin_of(&shard.clients, call.client_id));
+    let origin = call.here(|shard, _| shard.clients.get(call.socket).map_or(Origin::Remote, origin_of));
     reconfigure::set(&call.core, pairs, origin).await.map_err(Error::with)?;
     if names("dir") { sync_log(call).await } else { Ok(()) }
 }
 
-/// Returns whether a client is local or remote.
-fn origin_of(clients: &ClientTable, client_id: u64) -> Origin {
-    let client = clients.iter().map(|connection| &connection.client).find(|client| client.id == client_id);
-    match client {
-        Some(client) if is_local(client) => Origin::Local,
-        _ => Origin::Remote,
-    }
+fn origin_of(client: &Client) -> Origin {
+    if is_local(client) { Origin::Local } else { Origin::Remote }
 }
 
 /// Returns whether a client may call DEBUG.
 pub(crate) fn may_debug(config: &Config, client: &Client) -> bool {
-    let origin = if is_local(client) { Origin::Local } else { Origin::Remote };
-    Config::permits(config.enable_debug_command, origin)
+    Config::permits(config.enable_debug_command, origin_of(client))
 }
 
 fn is_local(client: &Client) -> bool {

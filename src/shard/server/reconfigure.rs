@@ -55,6 +55,11 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
                 config_set_error_text(directive.name, "Unable to update TLS configuration. Check server logs.")
             })?;
         }
+        // These two apply even if unchanged: the directory may have been replaced, and the file may have failed to start.
+        let is_named = |wanted: &[u8]| pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
+        if !is_named(b"dir") && !is_named(b"appendonly") && new == *current {
+            return Ok(());
+        }
         let listeners = match () {
             () if is_changed("tls-port") => {
                 Some(open(&core, &new, "tls-port", "Unable to listen on this port. Check server logs.").await?)
@@ -79,8 +84,7 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             true => add_shards::start(&core, &new).await.map_err(|reason| config_set_error_text("shards", &reason))?,
             false => None,
         };
-        // Change directory even if the value is unchanged: the directory may have been replaced.
-        configure_process(&current, &new, pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"dir")))?;
+        configure_process(&current, &new, is_named(b"dir"))?;
         // Nothing fails from here on.
         if newcomers.is_some() {
             balancing::start(&core);
