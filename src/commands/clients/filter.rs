@@ -4,6 +4,7 @@
 //! ID filter of CLIENT LIST, whose IDs accumulate.
 
 use std::mem::discriminant;
+use std::net::SocketAddr;
 
 use super::{ClientFlags, ClientInfo, ClientType, parse_word};
 use crate::commands::Error;
@@ -28,7 +29,7 @@ pub(super) enum Subcommand {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Filter {
+pub(crate) struct Filter {
     /// The client IDs to match, sorted. An empty list matches any client.
     ids: Vec<i64>,
     /// The client IDs given with NOT-ID, sorted.
@@ -92,6 +93,21 @@ impl Filter {
         filter.ids.sort_unstable();
         filter.excluded_ids.sort_unstable();
         Ok((filter, as_given))
+    }
+
+    /// Returns a cheap test of a client's ID and TCP peer address. A client that fails it does not pass the filter, and
+    /// need not be described.
+    pub(crate) fn preselection(&self) -> impl Fn(u64, Option<SocketAddr>) -> bool {
+        let wanted = self.required.iter().find_map(|condition| match condition {
+            Condition::Addr(text) => str::from_utf8(text).ok()?.parse::<SocketAddr>().ok(),
+            _ => None,
+        });
+        move |id, peer| {
+            (self.ids.is_empty() || self.ids.binary_search(&(id as i64)).is_ok())
+                && wanted
+                    .zip(peer)
+                    .is_none_or(|(wanted, peer)| (wanted.port(), wanted.ip()) == (peer.port(), peer.ip()))
+        }
     }
 
     /// Returns whether `client` passes the filter. `me` is the ID of the calling client.

@@ -1,7 +1,5 @@
 //! A snapshot of a connection's state, and its line in CLIENT LIST.
 
-use std::fmt::Write;
-
 use super::proto_number;
 use crate::commands::Error;
 use crate::commands::error::c_string;
@@ -192,53 +190,53 @@ impl ClientInfo {
             (false, true) => "w",
             (false, false) => "",
         };
-        // Writing to a `String` cannot fail.
-        let _ = write!(
-            text,
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} capa={} db={} sub={} psub={} ssub={} multi={} watch={} ",
-            self.id,
-            self.addr,
-            self.laddr,
-            self.fd,
-            self.name,
-            self.age,
-            self.idle,
-            self.flags.letters(),
-            self.capabilities(),
-            self.db,
-            self.subscriptions,
-            self.pattern_subscriptions,
-            self.shard_subscriptions,
-            self.multi.map_or(-1, |queued| queued as i64),
-            self.watch,
-        );
-        let _ = write!(
-            text,
-            "qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} tot-mem={} events={events} ",
-            self.query_buffer,
-            self.query_buffer_free,
-            self.argv_memory,
-            self.multi_memory,
-            self.reply_buffer_size,
-            self.reply_buffer_peak,
-            self.output_buffer,
-            self.output_list,
-            self.output_memory,
-            self.total_memory,
-        );
-        let _ = writeln!(
-            text,
-            "cmd={} user={} redir={} resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={} shard={}",
-            self.command.as_deref().unwrap_or("NULL"),
-            self.user.as_deref().unwrap_or("(superuser)"),
-            self.redirect.unwrap_or(-1),
-            proto_number(self.proto),
-            self.lib_name,
-            self.lib_ver,
-            self.received_bytes,
-            self.sent_bytes,
-            self.commands,
-            self.shard,
-        );
+        push_number(text, "id=", self.id);
+        push_text(text, " addr=", &self.addr);
+        push_text(text, " laddr=", &self.laddr);
+        push_number(text, " fd=", self.fd);
+        push_text(text, " name=", &self.name);
+        push_number(text, " age=", self.age);
+        push_number(text, " idle=", self.idle);
+        push_text(text, " flags=", &self.flags.letters());
+        push_text(text, " capa=", self.capabilities());
+        push_number(text, " db=", self.db);
+        push_number(text, " sub=", self.subscriptions);
+        push_number(text, " psub=", self.pattern_subscriptions);
+        push_number(text, " ssub=", self.shard_subscriptions);
+        push_number(text, " multi=", self.multi.map_or(-1, |queued| queued as i64));
+        push_number(text, " watch=", self.watch);
+        push_number(text, " qbuf=", self.query_buffer);
+        push_number(text, " qbuf-free=", self.query_buffer_free);
+        push_number(text, " argv-mem=", self.argv_memory);
+        push_number(text, " multi-mem=", self.multi_memory);
+        push_number(text, " rbs=", self.reply_buffer_size);
+        push_number(text, " rbp=", self.reply_buffer_peak);
+        push_number(text, " obl=", self.output_buffer);
+        push_number(text, " oll=", self.output_list);
+        push_number(text, " omem=", self.output_memory);
+        push_number(text, " tot-mem=", self.total_memory);
+        push_text(text, " events=", events);
+        push_text(text, " cmd=", self.command.as_deref().unwrap_or("NULL"));
+        push_text(text, " user=", self.user.as_deref().unwrap_or("(superuser)"));
+        push_number(text, " redir=", self.redirect.unwrap_or(-1));
+        push_number(text, " resp=", proto_number(self.proto));
+        push_text(text, " lib-name=", &self.lib_name);
+        push_text(text, " lib-ver=", &self.lib_ver);
+        push_number(text, " tot-net-in=", self.received_bytes);
+        push_number(text, " tot-net-out=", self.sent_bytes);
+        push_number(text, " tot-cmds=", self.commands);
+        push_number(text, " shard=", self.shard);
+        text.push('\n');
     }
+}
+
+#[inline]
+fn push_text(line: &mut String, label: &str, value: &str) {
+    line.push_str(label);
+    line.push_str(value);
+}
+
+#[inline]
+fn push_number(line: &mut String, label: &str, value: impl itoa::Integer) {
+    push_text(line, label, itoa::Buffer::new().format(value));
 }

@@ -10,7 +10,7 @@ mod select;
 mod tests;
 mod tracking;
 
-pub(crate) use filter::FilterContext;
+pub(crate) use filter::{Filter, FilterContext};
 pub(crate) use info::{ClientFlags, ClientInfo, ClientType, Events};
 pub(crate) use select::{KillRequest, ListRequest};
 pub(crate) use tracking::{

@@ -8,7 +8,7 @@ use crate::resp::{Args, Writer};
 /// The parsed arguments of CLIENT LIST.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ListRequest {
-    filter: Filter,
+    pub filter: Filter,
     /// The client IDs given with the ID filter. If there are any, clients are listed in this order, and a repeated ID
     /// is listed repeatedly.
     ids: Vec<i64>,
@@ -23,8 +23,13 @@ impl ListRequest {
     /// Builds the CLIENT LIST reply from the clients of all shards, oldest connection first unless IDs were requested.
     /// `me` is the ID of the calling client. Requested IDs may repeat without limit, so this returns `None` if their
     /// lines exceed `max_bytes`.
-    pub(crate) fn render(&self, mut clients: Vec<ClientInfo>, me: u64, max_bytes: usize) -> Option<String> {
-        clients.retain(|client| self.filter.matches(client, me));
+    pub(crate) fn render<'a>(
+        &self,
+        clients: impl IntoIterator<Item = &'a ClientInfo>,
+        me: u64,
+        max_bytes: usize,
+    ) -> Option<String> {
+        let mut clients: Vec<_> = clients.into_iter().filter(|client| self.filter.matches(client, me)).collect();
         clients.sort_by_key(|client| client.id);
         let mut text = String::new();
         if self.ids.is_empty() {
@@ -55,7 +60,7 @@ pub(crate) enum KillForm {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KillRequest {
     pub form: KillForm,
-    filter: Filter,
+    pub filter: Filter,
 }
 
 impl KillRequest {

@@ -78,8 +78,8 @@ fn lists_are_ordered_by_age_or_by_requested_ids() {
     let ids = |filters: &[&str]| {
         let words = args(&[&["client", "list"], filters].concat());
         let request = ListRequest::parse(&words.args(), &FILTER_CONTEXT).unwrap();
-        let clients = vec![client(3), ClientInfo { flags: ClientFlags::PUBSUB, ..client(1) }, client(2)];
-        let text = request.render(clients, 2, usize::MAX).unwrap();
+        let clients = [client(3), ClientInfo { flags: ClientFlags::PUBSUB, ..client(1) }, client(2)];
+        let text = request.render(&clients, 2, usize::MAX).unwrap();
         text.lines().map(|line| line[3..4].to_owned()).collect::<String>()
     };
     assert_eq!(ids(&[]), "123");
@@ -93,7 +93,7 @@ fn lists_are_ordered_by_age_or_by_requested_ids() {
 fn a_list_of_repeated_ids_ends_at_the_reply_limit() {
     let words = args(&[&["client", "list", "id"][..], &["1"; 100]].concat());
     let request = ListRequest::parse(&words.args(), &FILTER_CONTEXT).unwrap();
-    assert_eq!(request.render(vec![client(1)], 1, 1000), None);
+    assert_eq!(request.render(&[client(1)], 1, 1000), None);
 }
 
 fn kill(words: &[&str]) -> Result<KillRequest, Error> {
@@ -139,6 +139,20 @@ fn kill_filters_select_the_right_clients() {
     assert_eq!(hits(&["type", "normal"], 9), [1, 2]);
     assert_eq!(hits(&["maxage", "2"], 9), [2, 3]);
     assert_eq!(hits(&["maxage", "2", "type", "replica"], 9), [3]);
+}
+
+#[test]
+fn preselection_rules_out_only_other_ids_and_addresses() {
+    let passes = |words: &[&str]| {
+        let request = kill(words).unwrap();
+        let clients = [(1, "127.0.0.1:1"), (2, "[::1]:1"), (3, "/socket:0")];
+        clients.map(|(id, address)| request.filter.preselection()(id, address.parse().ok()))
+    };
+    assert_eq!(passes(&["id", "3", "1"]), [true, false, true]);
+    assert_eq!(passes(&["[::1]:1"]), [false, true, true]);
+    assert_eq!(passes(&["addr", "127.0.0.1:2"]), [false, false, true]);
+    assert_eq!(passes(&["addr", "/socket:0"]), [true; 3]);
+    assert_eq!(passes(&["not-addr", "127.0.0.1:2"]), [true; 3]);
 }
 
 #[test]

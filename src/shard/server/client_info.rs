@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::replication;
 use crate::commands::Error;
-use crate::commands::clients::{ClientFlags, ClientInfo, Events, redirect_client_id};
+use crate::commands::clients::{ClientFlags, ClientInfo, Events, Filter, redirect_client_id};
 use crate::observe::replication::{LinkState, LinkStatus, ReplicaStatus};
 use crate::pubsub::Registry;
 use crate::session::client::{Client, Connection, PauseReason};
@@ -84,9 +84,10 @@ pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32,
     }
 }
 
-/// Returns the entries of all of this shard's clients.
-pub(super) fn describe_all(env: &Env, registry: &Registry, clients: &ClientTable, io: &mut ShardIo) -> Vec<ClientInfo> {
-    clients.iter().map(|connection| describe_connection(env, registry, io, connection)).collect()
+/// Iterates over this shard's connections that may pass a filter.
+pub(super) fn candidates<'a>(clients: &'a ClientTable, filter: &Filter) -> impl Iterator<Item = &'a Connection> {
+    let may_pass = filter.preselection();
+    clients.iter().filter(move |Connection { client, .. }| may_pass(client.id, client.identity.ends.peer))
 }
 
 /// Returns the entry of a client that is not running a command, with its input.

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use hashbrown::HashSet;
 
-use super::client_info::{describe, describe_all, links};
+use super::client_info::{candidates, describe, describe_connection, links};
 use super::session::ok;
 use crate::base::transit;
 use crate::commands::clients::{
@@ -68,18 +68,12 @@ impl Shard {
 
     /// Closes this shard's matching clients.
     fn kill(&mut self, io: &mut ShardIo, request: &KillRequest, asking: u64) -> Killed {
-        let matching: HashSet<u64> = describe_all(&self.env, self.pubsub.registry(), &self.clients, io)
-            .into_iter()
-            .filter(|client| request.matches(client, asking))
-            .map(|client| client.id)
-            .collect();
-        let sockets: Vec<_> = self
-            .clients
-            .iter()
-            .filter(|connection| matching.contains(&connection.client.id))
+        let mut describe = |connection| describe_connection(&self.env, self.pubsub.registry(), io, connection);
+        let sockets: Vec<_> = candidates(&self.clients, &request.filter)
+            .filter(|connection| request.matches(&describe(*connection), asking))
             .map(|connection| (connection.client.id, connection.client.socket))
             .collect();
-        let mut killed = Killed { shard: self.env.id, count: matching.len() as u64, unanswered: HashSet::new() };
+        let mut killed = Killed { shard: self.env.id, count: sockets.len() as u64, unanswered: HashSet::new() };
         for (id, socket) in sockets {
             if id == asking {
                 // The calling client still gets its reply.
@@ -195,11 +189,13 @@ fn with_filter_context<R>(call: &TaskCall, parse: impl FnOnce(&FilterContext<'_>
 async fn list(call: Rc<TaskCall>) -> Result<Out, Error> {
     let request = with_filter_context(&call, |existing| ListRequest::parse(&call.args(), existing))?;
     let links = links(&call).await?;
-    let describe = |shard: &mut Shard, io: &mut ShardIo| {
-        transit::counted(|| describe_all(&shard.env, shard.pubsub.registry(), &shard.clients, io))
+    let filter = request.filter.clone();
+    let describe = move |shard: &mut Shard, io: &mut ShardIo| {
+        let describe = |connection| describe_connection(&shard.env, shard.pubsub.registry(), io, connection);
+        transit::counted(|| candidates(&shard.clients, &filter).map(describe).collect::<Vec<_>>())
     };
     let clients = call.on_all_clients(describe).await;
-    let clients = clients.into_iter().flat_map(|(clients, _)| clients).chain(links).collect();
+    let clients = clients.iter().flat_map(|(clients, _)| clients).chain(&links);
     let text = request.render(clients, call.client_id, call.max_reply_bytes()).ok_or_else(|| call.reply_too_large())?;
     build_reply(call.proto, |out| {
         out.verbatim(&text);
