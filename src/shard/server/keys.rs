@@ -66,6 +66,17 @@ impl Shard {
         let database = client.session.database;
         self.read_keyspace(io, client, id, args, |data, out| out.int(data.visible_keys(database) as i64));
     }
+
+    pub(super) fn random_key_command(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        if !(self.env.slots.owns_all_slots(self.env.id) && self.may_read_keyspace(client)) {
+            return self.start_call(client, id, args, random_key);
+        }
+        let (database, now_ms) = (client.session.database, self.env.listing_ms(client.routing));
+        self.read_keyspace(io, client, id, args, |data, out| match data.random_visible_key(database, now_ms) {
+            Some(key) => out.bulk(&key),
+            None => out.null(),
+        });
+    }
 }
 
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {

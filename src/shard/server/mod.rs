@@ -114,11 +114,8 @@ impl Shard {
             }),
             Server::Select => self
                 .answer(client, id, args, |shard, client, out| session::select(&shard.env.config, client, args, out)),
-            Server::Reset => self.reset_client(io, client, id, args),
-            Server::Quit => {
-                self.answer(client, id, args, |_, client, out| session::ok(client, out));
-                self.clients.end(client);
-            }
+            Server::Reset => self.end_session(io, client, id, args, session::reset),
+            Server::Quit => self.end_session(io, client, id, args, session::quit),
             Server::Client => self.client_command(io, client, id, args),
             Server::Monitor => self.start_monitor(io, client, id, args),
             Server::Subscribe => self.subscribe(client, id, Kind::Channel, args),
@@ -162,7 +159,7 @@ impl Shard {
             Server::FlushDb => self.start_call(client, id, args, keys::flush_db),
             Server::Keys => self.start_call(client, id, args, keys::keys),
             Server::Migrate => self.start_call(client, id, args, move |call| migrate::migrate(call, id)),
-            Server::RandomKey => self.start_call(client, id, args, keys::random_key),
+            Server::RandomKey => self.random_key_command(io, client, id, args),
             Server::Scan => self.scan_command(io, client, id, args),
             Server::Cluster => self.start_call(client, id, args, move |call| cluster::cluster(call, id)),
             Server::ClusterScan => self.start_call(client, id, args, move |call| cluster_scan::cluster_scan(call, id)),

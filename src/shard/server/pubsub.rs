@@ -58,7 +58,7 @@ pub(in crate::shard) fn joins_unconfirmed(command: &Command) -> bool {
 }
 
 /// Waits until the live shards' earlier messages have arrived, and those shards have received all announcements.
-async fn round_trip(core: &Rc<Core<Shard>>) {
+pub(super) async fn round_trip(core: &Rc<Core<Shard>>) {
     let live = core.with(|shard, _| shard.env.live.clone());
     let synchronise = |shard: &mut Shard, io: &mut ShardIo| {
         shard.post_publications(io);

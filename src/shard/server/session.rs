@@ -1,5 +1,6 @@
-//! Connection commands: PING, AUTH and HELLO (which check passwords and reply WRONGPASS), SELECT, RESET and TIME.
+//! Connection commands: PING, AUTH and HELLO (which check passwords and reply WRONGPASS), SELECT, RESET, QUIT and TIME.
 
+use super::pubsub::round_trip;
 use super::sentinel::is_sentinel;
 use crate::acl::log::Context;
 use crate::acl::{DEFAULT_USER, Denial, Reason};
@@ -137,20 +138,45 @@ pub(crate) fn log_in_as(authorizer: &mut Authorizer<'_>, client: &mut Client, us
     true
 }
 
+/// Runs RESET, which ends every mode of the connection.
+pub(super) fn reset(shard: &mut Shard, io: &mut ShardIo, client: &mut Client, out: &mut Out) -> Outcome {
+    shard.stop_monitor(io, client);
+    forget_block(&mut shard.batches, client);
+    shard.unwatch(io, client);
+    shard.stop_tracking(io, client);
+    client.reset(&shard.access.users);
+    if std::mem::take(&mut client.subscribed) {
+        shard.pubsub.unsubscribe_all(&shard.env, client.socket);
+    }
+    Writer::new(out, client.session.proto).simple("RESET");
+    Ok(())
+}
+
+pub(super) fn quit(shard: &mut Shard, _: &mut ShardIo, client: &mut Client, out: &mut Out) -> Outcome {
+    shard.clients.end(client);
+    ok(client, out)
+}
+
 impl Shard {
-    /// Runs RESET, which ends every mode of the connection.
-    pub(super) fn reset_client(&mut self, io: &mut ShardIo, client: &mut Client, id: CommandId, args: &Args<'_>) {
-        self.stop_monitor(io, client);
-        forget_block(&mut self.batches, client);
-        self.unwatch(io, client);
-        self.stop_tracking(io, client);
-        client.reset(&self.access.users);
-        if std::mem::take(&mut client.subscribed) {
-            self.pubsub.unsubscribe_all(&self.env, client.socket);
+    /// Runs [`reset`] or [`quit`]. A subscriber first receives the messages that are on their way from other shards.
+    pub(super) fn end_session(
+        &mut self,
+        io: &mut ShardIo,
+        client: &mut Client,
+        id: CommandId,
+        args: &Args<'_>,
+        end: fn(&mut Shard, &mut ShardIo, &mut Client, &mut Out) -> Outcome,
+    ) {
+        if !(client.subscribed && self.pubsub.needs_round_trip(&self.env)) {
+            return self.answer(client, id, args, |shard, client, out| end(shard, io, client, out));
         }
-        self.answer(client, id, args, |_, client, out| {
-            Writer::new(out, client.session.proto).simple("RESET");
-            Ok(())
+        self.start_call(client, id, args, move |call| async move {
+            round_trip(&call.core).await;
+            let mut out = Out::default();
+            let outcome = call.here(|shard, io| {
+                shard.with_connection(call.socket, |shard, connection| end(shard, io, &mut connection.client, &mut out))
+            });
+            outcome.transpose().map(|_| out)
         });
     }
 }

@@ -1,7 +1,7 @@
 //! Tests when a change of subscriptions takes effect for publishers on another shard.
 
 use super::world::{Peer, World};
-use crate::shard::limits::ANNOUNCEMENT_BYTES;
+use crate::shard::limits::{ANNOUNCEMENT_BYTES, BATCH_COMMANDS};
 
 /// Returns a node with a subscriber to `a` on one shard, and a publisher on the other.
 fn world() -> (World, Peer, Peer) {
@@ -49,4 +49,55 @@ fn subscribers_wait_for_a_shard_whose_inbox_is_full() {
     world.settle();
     world.send(subscriber, "SUBSCRIBE c");
     assert!(world.replies(subscriber).ends_with("c :3 "));
+}
+
+#[test]
+fn an_acknowledged_message_precedes_the_reply_to_reset_or_quit() {
+    for (command, reply) in [("RESET", "+RESET"), ("QUIT", "+OK")] {
+        let (mut world, subscriber, publisher) = world();
+        world.send(publisher, "MULTI\nPUBLISH a m\nEXEC");
+        assert!(world.replies(publisher).ends_with(":1 "));
+        world.send(subscriber, command);
+        world.settle();
+        assert_eq!(world.replies(subscriber), format!("*3 $7 message $1 a $1 m {reply} "));
+    }
+}
+
+/// Messages arrive one at a time, and a client of either shard subscribes after each number of steps.
+#[test]
+fn a_new_subscriber_gets_all_messages_of_a_block_or_script_or_none() {
+    let script = |body: &str| format!("EVAL \"{body}\" 0");
+    let (publish, many) = ("redis.call('PUBLISH', 'a', 'm')", 3 * BATCH_COMMANDS);
+    let waiting_script = script(&format!("redis.call('DBSIZE') {publish}"));
+    for (commands, messages) in [
+        ("MULTI\nPUBLISH a m\nDBSIZE\nDBSIZE\nPUBLISH a m\nEXEC".to_owned(), 2),
+        (format!("MULTI\nPUBLISH a m\n{waiting_script}\nEXEC"), 2),
+        (script(&format!("for _ = 1, {many} do {publish} end")), many),
+    ] {
+        for (shard, joins_at) in (0..2).flat_map(|shard| (0..12).map(move |step| (shard, step))) {
+            let (mut world, earlier, publisher) = world();
+            let joining = world.connect(shard);
+            world.send(publisher, &commands);
+            for step in 0..24 {
+                if step == joins_at {
+                    world.send(joining, "SUBSCRIBE a");
+                }
+                world.tick(step % 2, || 1);
+                world.run_tasks(step % 2);
+            }
+            world.settle();
+            let [all, received] = [earlier, joining].map(|peer| world.replies(peer).matches("message").count());
+            assert_eq!(all, messages);
+            assert!(received == 0 || received == all, "{received} on shard {shard} from step {joins_at}: {commands}");
+        }
+    }
+}
+
+#[test]
+fn a_block_receives_its_messages_after_its_own_subscription() {
+    let (mut world, _, client) = world();
+    world.send(client, "HELLO 3\nMULTI\nPUBLISH b early\nSUBSCRIBE b\nPUBLISH b late\nEXEC");
+    world.settle();
+    let output = world.replies(client);
+    assert!(output.ends_with("late ") && !output.contains("early"), "{output}");
 }

@@ -1,0 +1,58 @@
+//! Tests of commands that need no round trip of their own to another executor.
+
+use super::shards::key;
+use super::world::World;
+
+/// Returns the replies to a pipeline on the first of two shards, which must travel as one bundle.
+fn run_in_one_bundle(pipeline: &str) -> String {
+    let mut world = World::new(2);
+    let client = world.connect(0);
+    world.send(client, pipeline);
+    world.settle();
+    let counters = world.with(0, |shard, _| shard.metrics.stats.counters.clone());
+    assert_eq!((counters.bundles, counters.batches_sent, counters.transactions), (1, 0, 0));
+    assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
+    world.replies(client)
+}
+
+#[test]
+fn select_does_not_interrupt_a_sequence() {
+    let k = key(1, "k");
+    let pipeline = format!("SET {k} a\nSELECT 1\nGET {k}\nSET {k} b\nSELECT 0\nGET {k}\nSELECT 1\nGET {k}");
+    assert_eq!(run_in_one_bundle(&pipeline), "+OK +OK $-1 +OK +OK $1 a +OK $1 b ");
+}
+
+#[test]
+fn stream_reads_without_block_are_sequenced() {
+    let k = key(1, "k");
+    let (read, consume) = (format!("XREAD STREAMS {k} 0"), format!("XREADGROUP GROUP block c STREAMS {k} >"));
+    let pipeline = format!("{read}\nXADD {k} 1-1 f v\nXGROUP CREATE {k} block 0\n{read}\n{consume}\n{consume}");
+    let entry = format!("*1 *2 ${} {k} *1 *2 $3 1-1 *2 $1 f $1 v", k.len());
+    assert_eq!(run_in_one_bundle(&pipeline), format!("*-1 $3 1-1 +OK {entry} {entry} *-1 "));
+}
+
+#[test]
+fn a_stream_read_with_block_still_blocks_after_a_sequence() {
+    let (mut world, k) = (World::new(2), key(1, "k"));
+    let client = world.connect(0);
+    world.send(client, &format!("DEL {k}\nXREAD COUNT 1 BLOCK 0 STREAMS {k} 0\nPING"));
+    world.settle();
+    assert_eq!(world.replies(client), ":0 ");
+}
+
+#[test]
+fn config_set_without_a_change_involves_no_other_executor() {
+    let mut world = World::new(2);
+    let client = world.connect(0);
+    world.send(client, "CONFIG SET hz 10");
+    while world.run_tasks(0) {}
+    assert_eq!(world.replies(client), "+OK ");
+}
+
+#[test]
+fn randomkey_needs_no_task_on_the_shard_that_has_all_slots() {
+    let world = World::new(1);
+    let client = world.connect(0);
+    world.send(client, "RANDOMKEY\nSET k v\nRANDOMKEY");
+    assert_eq!(world.replies(client), "$-1 +OK $1 k ");
+}
