@@ -306,7 +306,7 @@ impl Service for ControlExecutor {
             | Message::CheckOut(_)
             | Message::CheckedOut(_)
             | Message::CheckIn(_)
-            | Message::Publications(_)
+            | Message::PublicationsPending
             | Message::Published(_)
             | Message::ReadyKey(_)
             | Message::ReadyKeyBack(_)

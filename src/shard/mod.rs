@@ -157,8 +157,7 @@ impl Service for Shard {
     }
 
     fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
-        self.catch_up(io);
-        self.invalidator().receive(io);
+        self.read_inboxes(io);
         match event {
             _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
             Event::Received { socket, data } => self.on_received(io, socket, data),
@@ -195,8 +194,7 @@ impl Service for Shard {
     }
 
     fn on_message(&mut self, io: &mut ShardIo, from: ExecutorId, message: Message) {
-        self.catch_up(io);
-        self.invalidator().receive(io);
+        self.read_inboxes(io);
         match message {
             Message::Requests(batch) => self.on_requests(io, from, batch),
             Message::Replies(batch) => self.deliver_replies(io, batch),
@@ -205,7 +203,7 @@ impl Service for Shard {
             Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
             Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
             Message::CheckIn(checkout) => self.on_check_in(io, checkout),
-            Message::Publications(batch) => self.publisher().on_publications(io, from, batch),
+            Message::PublicationsPending => self.publisher().on_publications_pending(io, from),
             Message::Published(batch) => self.pubsub.on_published(&self.env, &mut self.clients, batch),
             Message::InvalidationsPending => {}
             Message::ReadyKey(offer) => self.take_turn(io, Serving::of(offer)),
@@ -267,10 +265,12 @@ impl Service for Shard {
         self.announce_logged_writes(io);
         self.publish_write_refusal(io);
         self.finish_parts(io);
+        self.pubsub.exchange.fill_inboxes(&self.env);
         self.place_bundles(io);
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
+        self.pubsub.exchange.fill_inboxes(&self.env);
         let polling = self.poll_interval();
         self.batches.post_all(&mut self.metrics.stats.counters, io, polling);
         if self.moves.has_pending() {

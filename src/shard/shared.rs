@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::clients::memory::ClientTotals;
 use super::data::coldness::Report;
+use super::push::pubsub;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
 use super::rebalance::coordinator::cpu_gauge::Processors;
@@ -200,8 +201,8 @@ pub(super) struct PerShard {
     pub oldest_unlogged_write: AtomicU64,
     /// Tracking invalidations waiting for delivery to the shard's clients.
     pub inbox: Inbox,
-    /// Number of batches of published messages that are on their way to the shard.
-    pub incoming_publications: AtomicUsize,
+    /// The published messages that are on their way to the shard.
+    pub publications: pubsub::Inbox,
     /// The bundles of sequenced commands that have been offered to the shard.
     pub bundles: Arc<sequenced::Inbox>,
     pub lock_summary: Arc<LockSummary>,

@@ -166,10 +166,11 @@ impl Shard {
         Some(batch)
     }
 
-    /// Sends the pending tracking invalidations, and then a closed log batch to the control executor.
+    /// Sends the pending tracking invalidations and publications, and then a closed log batch to the control executor.
     #[inline]
     pub(in crate::shard) fn send_batch(&mut self, io: &mut ShardIo, batch: Option<Box<LogBatch>>) {
         self.invalidator().post(io);
+        self.pubsub.exchange.fill_inboxes(&self.env);
         let Some(mut batch) = batch else { return };
         batch.clients = self.clients.flush_count();
         let counters = &mut self.metrics.stats.counters;

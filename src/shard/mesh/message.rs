@@ -55,8 +55,8 @@ pub(crate) enum Message {
     CheckedOut(Box<CheckOut>),
     /// The borrowed entries, returned to their owner.
     CheckIn(Box<CheckOut>),
-    /// Messages for subscribers.
-    Publications(Box<Publications>),
+    /// The sender has put a batch of messages for subscribers into the receiver's inbox.
+    PublicationsPending,
     /// A batch of publications, returned with its receiver counts.
     Published(Box<Publications>),
     /// A key that a client of the receiving shard is blocked on has received data.

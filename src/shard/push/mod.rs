@@ -34,10 +34,22 @@ impl Shard {
         Invalidator { tracking: &mut self.tracking, env: &self.env, clients: &mut self.clients }
     }
 
+    /// Takes in what other shards have done before an event or a message that has just arrived: their publications,
+    /// sequenced commands and invalidations.
+    #[inline]
+    pub(super) fn read_inboxes(&mut self, io: &mut ShardIo) {
+        if self.pubsub.exchange.receive(&self.env) {
+            // A keyspace event of a sequenced command would deliver the publications, which invalidations must precede.
+            self.invalidator().receive(io);
+        }
+        self.catch_up(io);
+        self.invalidator().receive(io);
+    }
+
     /// Posts the messages published in this tick to the cluster bus and the other shards.
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
         self.cluster.post_to_bus(io);
-        self.pubsub.post(io);
+        self.pubsub.exchange.notify(io);
     }
 
     /// Fixes the audience of a script's messages, and returns the previous setting. A script in the MULTI block of the

@@ -101,3 +101,21 @@ fn a_block_receives_its_messages_after_its_own_subscription() {
     let output = world.replies(client);
     assert!(output.ends_with("late ") && !output.contains("early"), "{output}");
 }
+
+/// The subscriber's shard is busy until the second message has been published, on that shard or a third one.
+#[test]
+fn a_message_does_not_overtake_that_of_an_acknowledged_block() {
+    for shard in 0..2 {
+        let mut world = World::new(3);
+        let [subscriber, first, second] = [0, 2, shard].map(|shard| world.connect(shard));
+        world.send(subscriber, "SUBSCRIBE a");
+        world.replies(subscriber);
+        for (publisher, message) in [(first, 1), (second, 2)] {
+            world.send(publisher, &format!("MULTI\nPUBLISH a {message}\nEXEC"));
+            world.end_tick(publisher.core);
+            assert!(world.replies(publisher).ends_with(":1 "));
+        }
+        world.settle();
+        assert_eq!(world.replies(subscriber), "*3 $7 message $1 a $1 1 *3 $7 message $1 a $1 2 ");
+    }
+}

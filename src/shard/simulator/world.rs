@@ -125,7 +125,7 @@ impl World {
 
     /// Sends commands from a client, one per line.
     pub(super) fn send(&self, peer: Peer, lines: &str) {
-        self.with(peer.core, |shard, io| shard.catch_up(io));
+        self.with(peer.core, |shard, io| shard.read_inboxes(io));
         self.send_without_catching_up(peer, lines);
     }
 

@@ -4,8 +4,8 @@
 //!
 //! Invariants
 //! - Messages published by one shard reach a subscriber in publication order.
-//! - The reply to a publish is sent once the message is in the output of every subscriber on every shard. A message
-//!   published after that reply, on any shard, cannot overtake it.
+//! - The reply to a publish is sent once the message is in the output of every subscriber on every shard.
+//! - A message that is published after a reply, on any shard, cannot overtake that command's messages (`exchange.rs`).
 //! - The messages of one block or script have one [`Audience`], so a new subscriber gets all of them or none.
 //! - A message is encoded once per protocol. A large payload is shared by all receivers, and a message of middle size
 //!   by the shard's lagging subscribers.
@@ -15,6 +15,7 @@
 mod batch;
 mod deferred;
 mod events;
+mod exchange;
 mod publish;
 mod subscriptions;
 mod unconfirmed;
@@ -23,18 +24,20 @@ use slab::Slab;
 
 pub(crate) use batch::Publications;
 pub(crate) use events::KeyEvent;
+pub(crate) use exchange::Inbox;
 pub(crate) use publish::Publisher;
 pub(crate) use subscriptions::confirm_from_task;
 
 use self::deferred::DeferredMessages;
+use self::exchange::Exchange;
 use self::unconfirmed::Unconfirmed;
 use crate::pubsub::{Audience, Kind, Registry};
 use crate::resp::{Mark, Out, Proto, Writer};
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
-use crate::shard::limits::{GATHER_SUBSCRIBERS, GATHER_TICKS, SPARE_BUFFERS};
-use crate::shard::{Env, Message, ShardIo};
+use crate::shard::limits::{GATHER_SUBSCRIBERS, GATHER_TICKS};
+use crate::shard::{Env, ShardIo};
 
 /// A publish whose reply waits for other shards.
 struct PendingPublish {
@@ -56,9 +59,7 @@ pub(crate) struct PubSub {
     /// Whether this shard's last announcement left an inbox over its limit.
     has_filled_inbox: bool,
     unconfirmed: Unconfirmed,
-    outgoing: Vec<Option<Box<Publications>>>,
-    #[allow(clippy::vec_box)] // batches are sent between shards in these boxes
-    spare: Vec<Box<Publications>>,
+    pub exchange: Exchange,
     waiting: Slab<PendingPublish>,
     /// Subscribers with unsent messages.
     pushed: Vec<SocketId>,
@@ -88,8 +89,7 @@ impl PubSub {
             fixed_audience: None,
             has_filled_inbox: false,
             unconfirmed: Unconfirmed::default(),
-            outgoing: Vec::new(),
-            spare: Vec::new(),
+            exchange: Exchange::default(),
             waiting: Slab::new(),
             pushed: Vec::new(),
             pushed_this_tick: false,
@@ -103,12 +103,12 @@ impl PubSub {
     /// Receives announcements, and frees half of the spare batches. Part of housekeeping.
     pub(crate) fn maintain(&mut self, env: &Env) {
         self.receive_announcements(env);
-        self.spare.truncate(self.spare.len() / 2);
+        self.exchange.trim();
     }
 
     pub(crate) fn set_shards(&mut self, shards: usize) {
         self.registry.set_shards(shards);
-        self.outgoing.resize_with(shards, || None);
+        self.exchange.set_shards(shards);
         self.reach.resize(shards, 0);
     }
 
@@ -138,21 +138,8 @@ impl PubSub {
         clients.flush_later(self.pushed.drain(..));
     }
 
-    /// Posts the messages published in this tick to the other shards.
-    pub(crate) fn post(&mut self, io: &mut ShardIo) {
-        for shard in 0..self.outgoing.len() {
-            self.post_to(io, shard);
-        }
-    }
-
-    fn post_to(&mut self, io: &mut ShardIo, shard: usize) {
-        if let Some(batch) = self.outgoing[shard].take() {
-            io.post(shard, Message::Publications(batch));
-        }
-    }
-
     /// Adds another shard's receiver counts, and sends the replies that were waiting only for that shard.
-    pub(crate) fn on_published(&mut self, env: &Env, clients: &mut ClientTable, mut batch: Box<Publications>) {
+    pub(crate) fn on_published(&mut self, env: &Env, clients: &mut ClientTable, batch: Box<Publications>) {
         for (ticket, received) in batch.counts() {
             let Some(waiting) = self.waiting.get_mut(ticket) else { continue };
             waiting.receivers += i64::from(received);
@@ -162,10 +149,7 @@ impl PubSub {
                 self.answer_publish(env, clients, &waiting);
             }
         }
-        batch.clear();
-        if self.spare.len() < SPARE_BUFFERS && batch.is_reusable() {
-            self.spare.push(batch);
-        }
+        self.exchange.recycle(batch);
     }
 
     fn answer_publish(&mut self, env: &Env, clients: &mut ClientTable, waiting: &PendingPublish) {

@@ -1,12 +1,10 @@
 //! Publishing (PUBLISH, SPUBLISH and keyspace notifications): writes a message to this shard's subscribers, and batches
 //! it for each other shard that has subscribers.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 
 use super::batch::{Address, Payload};
-use super::{PendingPublish, PubSub, Publications, index};
+use super::{PendingPublish, PubSub, index};
 use crate::base::transit;
 use crate::observe::slot_stats::{SlotStats, Usage};
 use crate::pubsub::Kind;
@@ -37,6 +35,7 @@ impl Publisher<'_> {
         args: &Args<'_>,
     ) -> Option<i64> {
         self.pubsub.receive_announcements(self.env);
+        self.deliver_arrived(io, usize::MAX);
         let to = Address { kind, channel: args.get(1), audience: self.pubsub.audience() };
         let large = args.get(2).len() >= ATTACH_MIN_BYTES;
         let shared = large.then(|| match args.separate(2) {
@@ -61,6 +60,7 @@ impl Publisher<'_> {
     ///
     /// Call [`PubSub::receive_announcements`] or [`PubSub::fix_audience`] first.
     pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
+        self.deliver_arrived(io, usize::MAX);
         let to = Address { kind, channel, audience: self.pubsub.audience() };
         let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| shared_copy(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
@@ -70,12 +70,19 @@ impl Publisher<'_> {
         receivers + others.map(|(_, count)| i64::from(*count)).sum::<i64>()
     }
 
-    /// Delivers another shard's publications to this shard's subscribers.
-    pub(crate) fn on_publications(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Publications>) {
-        batch.deliver(|to, payload| self.publish_here(to, payload));
-        self.env.shared.of(self.env.id).incoming_publications.fetch_sub(1, Ordering::Relaxed);
-        if batch.is_awaited() {
-            io.post(from, Message::Published(batch));
+    /// Delivers the next batch from a shard to this shard's subscribers, after the batches that precede it.
+    pub(crate) fn on_publications_pending(&mut self, io: &mut ShardIo, from: usize) {
+        self.deliver_arrived(io, self.pubsub.exchange.count_through(from));
+    }
+
+    #[inline]
+    fn deliver_arrived(&mut self, io: &mut ShardIo, max_batches: usize) {
+        for _ in 0..max_batches {
+            let Some((from, mut batch)) = self.pubsub.exchange.take_next(self.env) else { return };
+            batch.deliver(|to, payload| self.publish_here(to, payload));
+            if batch.is_awaited() {
+                io.post(from, Message::Published(batch));
+            }
         }
     }
 
@@ -148,15 +155,7 @@ impl Publisher<'_> {
                 continue;
             }
             shards += 1;
-            let PubSub { outgoing, spare, .. } = &mut *self.pubsub;
-            let batch = outgoing[shard].get_or_insert_with(|| {
-                self.env.shared.of(shard).incoming_publications.fetch_add(1, Ordering::Relaxed);
-                spare.pop().unwrap_or_default()
-            });
-            batch.push(to, payload, ticket);
-            if batch.is_full() {
-                self.pubsub.post_to(io, shard);
-            }
+            self.pubsub.exchange.add(self.env, io, shard, to, payload, ticket);
         }
         shards
     }

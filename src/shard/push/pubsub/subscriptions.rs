@@ -1,7 +1,5 @@
 //! Adds and removes subscriptions, writes their confirmations, and keeps the other shards' counts up to date.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 
 use super::{PubSub, push_message};
@@ -21,7 +19,7 @@ impl PubSub {
         !env.is_alone()
             && (self.has_filled_inbox
                 || env.config.notify_keyspace_events.any()
-                || env.shared.of(env.id).incoming_publications.load(Ordering::Relaxed) > 0)
+                || env.shared.of(env.id).publications.expects_batches())
     }
 
     /// Subscribes a client and writes the confirmations.
