@@ -24,7 +24,7 @@ pub(crate) struct NodeInfo {
     pub gauges: StatGauges,
     pub replication: ReplicationInfo,
     pub cpu: CpuInfo,
-    /// Full command names (`config|get`), indexed by command ID.
+    /// Full command names (`config|get`), indexed by command ID. Those of unused commands may be empty.
     pub command_names: Vec<String>,
     /// `latency-tracking-info-percentiles`.
     pub latency_percentiles: Vec<f64>,
@@ -334,7 +334,7 @@ impl Section {
 }
 
 /// The sections that an INFO command requests, indexed like [`Section::ALL`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Sections([bool; Section::ALL.len()]);
 
 impl Sections {

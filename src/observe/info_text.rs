@@ -364,7 +364,7 @@ fn commands<'a>(
 
 fn commandstats(text: &mut String, node: &NodeInfo) {
     text.push_str("# Commandstats\r\n");
-    for (name, stats) in commands(node, |stats| stats.calls + stats.rejected_calls + stats.failed_calls > 0) {
+    for (name, stats) in commands(node, super::stats::CommandStats::is_used) {
         let per_call = if stats.calls == 0 { 0.0 } else { stats.nanos as f64 / 1000.0 / stats.calls as f64 };
         let _ = write!(
             text,

@@ -180,6 +180,10 @@ pub(crate) struct CommandStats {
 }
 
 impl CommandStats {
+    pub(crate) fn is_used(&self) -> bool {
+        self.calls + self.rejected_calls + self.failed_calls > 0
+    }
+
     pub(crate) fn micros(&self) -> u64 {
         self.nanos / 1000
     }
@@ -410,6 +414,14 @@ impl ShardStats {
         self.command_count = self.command_count.max(other.command_count);
         self.commands.resize_with(self.command_count, CommandStats::default);
         self.commands.iter_mut().zip(&other.commands).for_each(|(mine, theirs)| mine.merge(theirs));
+    }
+
+    /// Adds the statistics of another shard, and may take its histograms instead of copying them.
+    pub(crate) fn absorb(&mut self, other: &mut ShardStats) {
+        if self.commands.is_empty() {
+            self.commands = std::mem::take(&mut other.commands);
+        }
+        self.merge(other);
     }
 
     /// Clears all statistics, for CONFIG RESETSTAT.

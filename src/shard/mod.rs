@@ -123,6 +123,7 @@ pub(crate) struct Shard {
     /// Multi-shard commands and blocks that run without locks.
     sequenced: sequenced::Sequenced,
     questions: mesh::tasks::Questions,
+    shared_calls: server::SharedCalls,
     slot_moves: rebalance::slot_moves::SlotMoves,
     key_usage: rebalance::key_usage::KeyUsage,
     load_meter: rebalance::load_meter::LoadMeter,
@@ -337,6 +338,7 @@ impl Shard {
             batches: Default::default(),
             sequenced: Default::default(),
             questions: Default::default(),
+            shared_calls: Default::default(),
             slot_moves: Default::default(),
             key_usage: Default::default(),
             load_meter: Default::default(),

@@ -22,9 +22,9 @@ use crate::observe::memory::{self as memory_report, DbOverhead, MemoryInfo, Thre
 use crate::observe::replication::{LinkState, Status};
 use crate::observe::stats::ShardStats;
 use crate::pubsub::{Kind, Registry};
-use crate::resp::Out;
+use crate::resp::{Args, Out};
 use crate::runtime::DriverKind;
-use crate::session::client::{Connection, PauseReason};
+use crate::session::client::{Client, Connection, PauseReason};
 use crate::shard::clients::memory::total_bytes;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::rebalance::client_moves::hold_moves;
@@ -72,19 +72,51 @@ struct Report {
     migrate_links: usize,
 }
 
+impl Shard {
+    /// Starts INFO. The calls of one tick that ask for the same sections share one report.
+    pub(super) fn info_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
+        let Some((core, _)) = self.env.executor().filter(|_| !client.session.modes.in_block) else {
+            return self.start_call(client, id, args, info);
+        };
+        let sections = Sections::parse(args.iter_from(1));
+        let leader = self.shared_calls.info.join(&core.tasks, sections.clone());
+        self.start_call(client, id, args, move |call| async move {
+            if let Some(leader) = leader {
+                return match leader.await {
+                    Some(text) => reply(&call, &text),
+                    None => info(call).await,
+                };
+            }
+            let followers = call.here(|shard, _| shard.shared_calls.info.close(&sections));
+            let text = Rc::new(render(&call, &sections).await?);
+            followers.into_iter().for_each(|follower| follower.send(text.clone()));
+            reply(&call, &text)
+        });
+    }
+}
+
+/// Runs INFO with a report of its own.
 pub(super) async fn info(call: Rc<TaskCall>) -> Result<Out, Error> {
     let sections = Sections::parse(call.args().iter_from(1));
+    reply(&call, &render(&call, &sections).await?)
+}
+
+async fn render(call: &TaskCall, sections: &Sections) -> Result<String, Error> {
     let mut node = gather(
-        &call,
+        call,
         Section::ALL.into_iter().any(|section| sections.has(section) && !LIVE_SECTIONS.contains(&section)),
         sections.has(Section::Commandstats) || sections.has(Section::Latencystats),
     )
     .await?;
     if node.server.mode == Mode::Sentinel {
-        node.sentinel = Some(sentinel::info(&call).await?);
+        node.sentinel = Some(sentinel::info(call).await?);
     }
+    Ok(info::render(&node, sections))
+}
+
+fn reply(call: &TaskCall, text: &str) -> Result<Out, Error> {
     build_reply(call.proto, |out| {
-        out.verbatim(&info::render(&node, &sections));
+        out.verbatim(text);
         Ok(())
     })
 }
@@ -122,7 +154,7 @@ async fn gather(call: &TaskCall, with_dormant: bool, with_commands: bool) -> Res
     let status = replication::status(call).await?;
     let hold = hold_moves(&call.core).await;
     let shards = if with_dormant { call.all() } else { call.live().to_vec() };
-    let reports = call.reports(&shards, move |shard, io| shard.report(io, with_commands)).await;
+    let mut reports = call.reports(&shards, move |shard, io| shard.report(io, with_commands)).await;
     drop(hold);
     Ok(call.here(|shard, io| {
         shard.pubsub.receive_announcements(&shard.env);
@@ -132,7 +164,7 @@ async fn gather(call: &TaskCall, with_dormant: bool, with_commands: bool) -> Res
             shard.tracking.prefix_count(),
             io.driver(),
             used,
-            &reports,
+            &mut reports,
             status,
         )
     }))
@@ -224,13 +256,12 @@ fn node_info(
     prefixes: usize,
     driver: DriverKind,
     used: UsedMemory,
-    reports: &[Report],
+    reports: &mut [Report],
     status: Status,
 ) -> NodeInfo {
     let mut stats = ShardStats::default();
-    for report in reports {
-        stats.merge(&report.stats);
-    }
+    reports.iter_mut().for_each(|report| stats.absorb(&mut report.stats));
+    let reports = &*reports;
     let total = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     let config: &Config = &env.config;
     NodeInfo {
@@ -283,7 +314,7 @@ fn node_info(
         },
         replication: replication_info(env, status),
         cpu: cpu_info(),
-        command_names: if stats.commands().is_empty() { Vec::new() } else { command_names(&env.commands) },
+        command_names: used_command_names(&env.commands, &stats),
         latency_percentiles: config.latency_tracking_info_percentiles.clone(),
         databases: info::merge_databases(reports.iter().map(|report| report.databases.clone())),
         active_shards: env.shared.active_shards(),
@@ -407,6 +438,12 @@ fn memory_info(env: &Env, UsedMemory { used, data }: UsedMemory, reports: &[Repo
 /// Returns the full command names, indexed by id.
 pub(super) fn command_names(commands: &Commands) -> Vec<String> {
     (0..commands.count()).map(|id| commands.full_name(CommandId(id as u16)).to_owned()).collect()
+}
+
+/// Returns the full command names, indexed by id, and leaves those of unused commands empty.
+fn used_command_names(commands: &Commands, stats: &ShardStats) -> Vec<String> {
+    let name = |id, is_used| if is_used { commands.full_name(CommandId(id)).to_owned() } else { String::new() };
+    (0..).zip(stats.commands()).map(|(id, command)| name(id, command.is_used())).collect()
 }
 
 fn has_primary(status: &Status) -> bool {

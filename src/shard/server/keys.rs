@@ -80,14 +80,26 @@ impl Shard {
 }
 
 pub(super) async fn dbsize(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let database = call.database;
-    let lock = call.lock_all(Mode::Shared).await?;
-    let sizes = call.on_live(move |shard, _| shard.data.visible_keys(database)).await;
+    let (database, mut leads) = (call.database, false);
+    if !call.locked && !call.applied {
+        match call.here(|shard, _| shard.shared_calls.counts.join(&call.core.tasks, database)) {
+            Some(shared) => {
+                if let Some(count) = shared.await {
+                    return call.int(count as i64);
+                }
+            }
+            None => leads = true,
+        }
+    }
+    let lock = call.lock_all(Mode::Shared).await;
+    let followers = if leads { call.here(|shard, _| shard.shared_calls.counts.close(&database)) } else { Vec::new() };
+    let lock = lock?;
+    let count = call.on_live(move |shard, _| shard.data.visible_keys(database)).await.iter().sum();
     call.unlock(lock);
-    build_reply(call.proto, |writer| {
-        writer.int(sizes.iter().sum::<usize>() as i64);
-        Ok(())
-    })
+    if lock.is_some() {
+        followers.into_iter().for_each(|follower| follower.send(count));
+    }
+    call.int(count as i64)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -220,31 +232,35 @@ fn matching_keys(data: &mut Data, now_ms: u64, database: usize, pattern: &[u8]) 
     }
 }
 
+/// One shard's candidate for RANDOMKEY, with the number of keys that it stands for.
+type Candidate = Option<(Vec<u8>, usize)>;
+
+fn choose(candidates: Vec<Candidate>) -> Option<Vec<u8>> {
+    let total = candidates.iter().flatten().map(|(_, weight)| weight).sum();
+    let (pick, mut passed) = ((random_u64() as usize).checked_rem(total)?, 0);
+    candidates.into_iter().flatten().find_map(|(key, weight)| {
+        passed += weight;
+        (pick < passed).then_some(key)
+    })
+}
+
 pub(super) async fn random_key(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (database, client) = (call.database, call.routing);
-    let lock = call.lock_all(Mode::Shared).await?;
-    let live = call.live();
-    let sizes = call.on_each(&live, move |shard, _| shard.data.visible_keys(database)).await;
-    let total: usize = sizes.iter().sum();
-    let mut key = None;
-    if total > 0 {
-        let mut pick = random_u64() as usize % total;
-        let mut chosen = 0;
-        while pick >= sizes[chosen] {
-            pick -= sizes[chosen];
-            chosen += 1;
-        }
-        // The chosen shard may hold only expired keys. In that case, take a key from any other shard.
-        for shard in (0..sizes.len()).map(|i| live[(chosen + i) % sizes.len()]) {
-            let found =
-                call.on(shard, move |shard, _| shard.data.random_visible_key(database, shard.env.listing_ms(client)));
-            key = found.await.flatten();
-            if key.is_some() {
-                break;
-            }
-        }
+    let draw = move |shard: &mut Shard, _: &mut ShardIo| -> Candidate {
+        let key = shard.data.random_visible_key(database, shard.env.listing_ms(client))?;
+        Some((key, shard.data.visible_keys(database).max(1)))
+    };
+    let try_draw = move |shard: &mut Shard, io: &mut ShardIo| {
+        (!(shard.gates.locks | shard.gates.guarded | shard.gates.moving)).then(|| draw(shard, io))
+    };
+    // A key of an unlocked shard exists at that instant. Only an empty reply needs one instant for all shards.
+    let unlocked = if call.locked { None } else { call.on_live(try_draw).await.into_iter().collect() };
+    let mut key = unlocked.and_then(choose);
+    if key.is_none() {
+        let lock = call.lock_all(Mode::Shared).await?;
+        key = choose(call.on_live(draw).await);
+        call.unlock(lock);
     }
-    call.unlock(lock);
     build_reply(call.proto, |writer| {
         match &key {
             Some(key) => writer.bulk(key),

@@ -25,6 +25,7 @@ mod scan;
 mod script_scan;
 mod sentinel;
 mod session;
+mod shared_calls;
 mod shutdown;
 mod slot_stats;
 mod sort;
@@ -40,6 +41,7 @@ pub(super) use pubsub::joins_unconfirmed;
 pub(super) use script_scan::HeldDatabase;
 pub(crate) use session::{NO_PASSWORD, WRONGPASS};
 pub(super) use session::{log_in_as, write_time};
+pub(super) use shared_calls::SharedCalls;
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -167,7 +169,7 @@ impl Shard {
             Server::TrimSlots => self.start_call(client, id, args, super::migration::trim_slots),
             Server::Config => self.start_call(client, id, args, move |call| config::config(call, id)),
             Server::Debug => self.start_call(client, id, args, debug::debug),
-            Server::Info => self.start_call(client, id, args, info::info),
+            Server::Info => self.info_command(client, id, args),
             Server::Latency => self.start_call(client, id, args, move |call| logs::latency(call, id)),
             Server::SlowLog => self.start_call(client, id, args, move |call| logs::slowlog(call, id)),
             Server::CommandLog => self.start_call(client, id, args, move |call| logs::commandlog(call, id)),

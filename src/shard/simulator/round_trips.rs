@@ -56,3 +56,37 @@ fn randomkey_needs_no_task_on_the_shard_that_has_all_slots() {
     world.send(client, "RANDOMKEY\nSET k v\nRANDOMKEY");
     assert_eq!(world.replies(client), "$-1 +OK $1 k ");
 }
+
+/// Sends each command from a client of its own, while the other shard has a key. Also returns the number of locks.
+fn run_concurrently<const N: usize>(commands: [&str; N]) -> ([String; N], u64) {
+    let mut world = World::new(2);
+    world.send(world.connect(1), &format!("SET {} v", key(1, "k")));
+    let clients = commands.map(|command| {
+        let client = world.connect(0);
+        world.send(client, command);
+        client
+    });
+    world.settle();
+    (clients.map(|client| world.replies(client)), world.with(0, |shard, _| shard.metrics.stats.counters.transactions))
+}
+
+#[test]
+fn concurrent_dbsize_calls_share_one_lock_per_database() {
+    let (replies, locks) = run_concurrently(["DBSIZE", "SELECT 1\nDBSIZE", "DBSIZE", "DBSIZE"]);
+    assert_eq!(replies, [":1 ", "+OK :0 ", ":1 ", ":1 "]);
+    assert_eq!(locks, 2);
+}
+
+#[test]
+fn randomkey_locks_the_node_only_for_an_empty_reply() {
+    let ([found, empty], locks) = run_concurrently(["RANDOMKEY", "SELECT 1\nRANDOMKEY"]);
+    assert!(found.contains(&key(1, "k")), "{found}");
+    assert_eq!((empty.as_str(), locks), ("+OK $-1 ", 1));
+}
+
+#[test]
+fn concurrent_info_calls_share_one_report_per_set_of_sections() {
+    let ([first, keyspace, second], _) = run_concurrently(["INFO shards", "INFO keyspace", "INFO shards"]);
+    assert!(first.contains("messages_sent=") && keyspace.contains("db0:keys=1,"), "{first} {keyspace}");
+    assert_eq!(first, second);
+}
