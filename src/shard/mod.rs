@@ -123,6 +123,7 @@ pub(crate) struct Shard {
     /// Multi-shard commands and blocks that run without locks.
     sequenced: sequenced::Sequenced,
     questions: mesh::tasks::Questions,
+    shared_calls: server::SharedCalls,
     slot_moves: rebalance::slot_moves::SlotMoves,
     key_usage: rebalance::key_usage::KeyUsage,
     load_meter: rebalance::load_meter::LoadMeter,
@@ -157,8 +158,7 @@ impl Service for Shard {
     }
 
     fn on_event(&mut self, io: &mut ShardIo, event: Event<'_>) {
-        self.catch_up(io);
-        self.invalidator().receive(io);
+        self.read_inboxes(io);
         match event {
             _ if self.migrate_pool.owns(&event) => self.migrate_pool.on_event(io, event),
             Event::Received { socket, data } => self.on_received(io, socket, data),
@@ -195,8 +195,7 @@ impl Service for Shard {
     }
 
     fn on_message(&mut self, io: &mut ShardIo, from: ExecutorId, message: Message) {
-        self.catch_up(io);
-        self.invalidator().receive(io);
+        self.read_inboxes(io);
         match message {
             Message::Requests(batch) => self.on_requests(io, from, batch),
             Message::Replies(batch) => self.deliver_replies(io, batch),
@@ -205,7 +204,7 @@ impl Service for Shard {
             Message::CheckOut(checkout) => self.on_check_out(io, from, checkout),
             Message::CheckedOut(checkout) => self.on_checked_out(io, from, checkout),
             Message::CheckIn(checkout) => self.on_check_in(io, checkout),
-            Message::Publications(batch) => self.publisher().on_publications(io, from, batch),
+            Message::PublicationsPending => self.publisher().on_publications_pending(io, from),
             Message::Published(batch) => self.pubsub.on_published(&self.env, &mut self.clients, batch),
             Message::InvalidationsPending => {}
             Message::ReadyKey(offer) => self.take_turn(io, Serving::of(offer)),
@@ -249,6 +248,7 @@ impl Service for Shard {
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
+        self.pubsub.exchange.fill_inboxes(&self.env);
         let polling = self.poll_interval();
         self.batches.post_all(&mut self.metrics.stats.counters, io, polling);
         if self.moves.has_pending() {
@@ -318,6 +318,7 @@ impl Shard {
             batches: Default::default(),
             sequenced: Default::default(),
             questions: Default::default(),
+            shared_calls: Default::default(),
             slot_moves: Default::default(),
             key_usage: Default::default(),
             load_meter: Default::default(),
@@ -440,6 +441,7 @@ impl Shard {
         self.announce_logged_writes(io);
         self.publish_write_refusal(io);
         self.finish_parts(io);
+        self.pubsub.exchange.fill_inboxes(&self.env);
     }
 
     /// Resumes the clients whose next command has waited for their earlier ones.

@@ -14,7 +14,9 @@ use super::data::key_changes::Author;
 use super::limits::{TRACKING_EVICTIONS_PER_READ, TRACKING_EVICTIONS_PER_ROUND};
 use super::pipeline::call::Call;
 use super::{Shard, ShardIo};
+use crate::pubsub::Audience;
 use crate::resp::Args;
+use crate::runtime::SocketId;
 use crate::tracking::Reader;
 use crate::transaction::checkout::CheckOut;
 
@@ -32,10 +34,30 @@ impl Shard {
         Invalidator { tracking: &mut self.tracking, env: &self.env, clients: &mut self.clients }
     }
 
+    /// Takes in what other shards have done before an event or a message that has just arrived: their publications,
+    /// sequenced commands and invalidations.
+    #[inline]
+    pub(super) fn read_inboxes(&mut self, io: &mut ShardIo) {
+        if self.pubsub.exchange.receive(&self.env) {
+            // A keyspace event of a sequenced command would deliver the publications, which invalidations must precede.
+            self.invalidator().receive(io);
+        }
+        self.catch_up(io);
+        self.invalidator().receive(io);
+    }
+
     /// Posts the messages published in this tick to the cluster bus and the other shards.
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
         self.cluster.post_to_bus(io);
-        self.pubsub.post(io);
+        self.pubsub.exchange.notify(io);
+    }
+
+    /// Fixes the audience of a script's messages, and returns the previous setting. A script in the MULTI block of the
+    /// client `block_of` has that block's audience.
+    #[inline]
+    pub(super) fn fix_audience_of_script(&mut self, block_of: Option<SocketId>) -> Option<Audience> {
+        let suspended = block_of.and_then(|socket| self.clients.get(socket)?.block.running.as_ref());
+        self.pubsub.fix_audience(Some(suspended.map_or(self.pubsub.audience(), |block| block.audience)))
     }
 
     /// Records that a tracking client has read a command's keys.

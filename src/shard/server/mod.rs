@@ -25,6 +25,7 @@ mod scan;
 mod script_scan;
 mod sentinel;
 mod session;
+mod shared_calls;
 mod shutdown;
 mod slot_stats;
 mod sort;
@@ -40,6 +41,7 @@ pub(super) use pubsub::joins_unconfirmed;
 pub(super) use script_scan::HeldDatabase;
 pub(crate) use session::{NO_PASSWORD, WRONGPASS};
 pub(super) use session::{log_in_as, write_time};
+pub(super) use shared_calls::SharedCalls;
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -114,11 +116,8 @@ impl Shard {
             }),
             Server::Select => self
                 .answer(client, id, args, |shard, client, out| session::select(&shard.env.config, client, args, out)),
-            Server::Reset => self.reset_client(io, client, id, args),
-            Server::Quit => {
-                self.answer(client, id, args, |_, client, out| session::ok(client, out));
-                self.clients.end(client);
-            }
+            Server::Reset => self.end_session(io, client, id, args, session::reset),
+            Server::Quit => self.end_session(io, client, id, args, session::quit),
             Server::Client => self.client_command(io, client, id, args),
             Server::Monitor => self.start_monitor(io, client, id, args),
             Server::Subscribe => self.subscribe(client, id, Kind::Channel, args),
@@ -162,7 +161,7 @@ impl Shard {
             Server::FlushDb => self.start_call(client, id, args, keys::flush_db),
             Server::Keys => self.start_call(client, id, args, keys::keys),
             Server::Migrate => self.start_call(client, id, args, move |call| migrate::migrate(call, id)),
-            Server::RandomKey => self.start_call(client, id, args, keys::random_key),
+            Server::RandomKey => self.random_key_command(io, client, id, args),
             Server::Scan => self.scan_command(io, client, id, args),
             Server::Cluster => self.start_call(client, id, args, move |call| cluster::cluster(call, id)),
             Server::ClusterScan => self.start_call(client, id, args, move |call| cluster_scan::cluster_scan(call, id)),
@@ -170,7 +169,7 @@ impl Shard {
             Server::TrimSlots => self.start_call(client, id, args, super::migration::trim_slots),
             Server::Config => self.start_call(client, id, args, move |call| config::config(call, id)),
             Server::Debug => self.start_call(client, id, args, debug::debug),
-            Server::Info => self.start_call(client, id, args, info::info),
+            Server::Info => self.info_command(client, id, args),
             Server::Latency => self.start_call(client, id, args, move |call| logs::latency(call, id)),
             Server::SlowLog => self.start_call(client, id, args, move |call| logs::slowlog(call, id)),
             Server::CommandLog => self.start_call(client, id, args, move |call| logs::commandlog(call, id)),
