@@ -13,6 +13,7 @@ use crate::resp::Args;
 use crate::session::client::Client;
 use crate::shard::limits::OUTBOX_BATCHES;
 use crate::shard::mesh::batches::BatchFill;
+use crate::shard::role::Role;
 use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::slots;
@@ -145,11 +146,11 @@ impl Shard {
     }
 }
 
-/// Returns whether a command must take effect after its client's earlier commands on other keys. The control executor
-/// orders the commands of a primary.
+/// Returns whether a command must take effect after its client's earlier commands on other keys. A primary's
+/// commands must, unless they come from the node's files, when no client can read.
 #[inline]
 fn keeps_order(env: &Env, call: &Call) -> bool {
-    env.config.shards_pipeline_order && !call.applied
+    if call.applied { env.role != Role::Restoring } else { env.config.shards_pipeline_order }
 }
 
 /// Finds the shard that owns a command's keys. `slot` is the slot of its single key, if already computed.
