@@ -51,6 +51,10 @@ impl KeyClaims<'_> {
 
     /// Reserves a key for the script if the key is on this shard and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
+        // A replica with one shard applies later writes while an earlier one waits for this script's locks.
+        if footprint.was_suspended && self.env.role.is_replica() && self.env.shards() == 1 && self.locks.waiting() > 0 {
+            return false;
+        }
         let is_free =
             self.env.slots.shard_of(hash.slot) == self.env.id && self.locks.is_free(lock_key(hash), Mode::Exclusive);
         if is_free {
