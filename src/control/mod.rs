@@ -54,6 +54,7 @@ use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
 use replication::primary::io::{PrimarySide, SPOOL_THREADS_TOKEN};
 use replication::replica::apply::Applier;
+use replication::replica::dispatch::Dispatcher;
 use replication::replica::io::ReplicaSide;
 use replication::replica::late_reads::LateReads;
 use replication::status::Stats;
@@ -123,14 +124,16 @@ impl ControlExecutor {
         shared: Arc<Shared>,
         config: Arc<Config>,
         commands: Arc<Commands>,
+        hash_seed: u64,
     ) -> ControlExecutor {
         let Opened { signals, found, cluster, group } = opened;
         group.iter().for_each(|group| group.start(io));
         io.watch(SIGNALS_TOKEN, signals.fd());
         let mut primary = PrimarySide::new(&config, shared.replication.initial_id.clone());
         primary.machine.set_counts_unverified(config.repl_count_unverified);
-        let replica =
-            ReplicaSide::new(Applier::new(commands.clone(), shared.shards.initial_slots.copy()), cluster.is_some());
+        let applier = Applier::new(commands.clone(), shared.shards.initial_slots.copy());
+        let dispatcher = Dispatcher::new(commands.clone(), hash_seed);
+        let replica = ReplicaSide::new(applier, dispatcher, cluster.is_some());
         let mut executor = ControlExecutor {
             env: Env { shared, config, commands },
             collector: Collector::new(Instant::now()),
@@ -297,6 +300,8 @@ impl Service for ControlExecutor {
                     self.files.check_replayed(&self.env.config, &batch);
                 }
                 self.replica.applier.on_answers(batch);
+                self.replica.dispatcher.on_answered();
+                self.dispatch_stream(io);
                 self.on_applied(io);
             }
             Message::Apply { .. }
@@ -337,6 +342,7 @@ impl Service for ControlExecutor {
         }
         self.end_cluster_tick(io);
         self.drive_migrations(io);
+        self.replica.dispatcher.end_tick(io);
         self.pump_aof(io);
         self.end_group_tick(io);
         self.flush_primary(io);

@@ -124,6 +124,10 @@ impl ControlExecutor {
                 self.late_reads.delay(io, DelayedRequester::SlotMove(answer));
             }
             ControlRequest::LateReads { shard } => self.late_reads.delay(io, DelayedRequester::Reads(shard)),
+            ControlRequest::Confirmed => {
+                self.replica.dispatcher.on_confirmed();
+                self.dispatch_stream(io);
+            }
             ControlRequest::Applied => {
                 self.replica.applier.on_virtual_client_done();
                 self.on_applied(io);

@@ -181,7 +181,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
                     let make = |io: &mut ShardIo| Watcher::new(io, machine, store, config, opened.signals);
                     return seat.serve(make, sentinel::driver::start);
                 }
-                let make = |io: &mut ShardIo| ControlExecutor::new(io, opened, shared, config, commands);
+                let make = |io: &mut ShardIo| ControlExecutor::new(io, opened, shared, config, commands, seed);
                 return seat.serve(make, control::start);
             }
             let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));

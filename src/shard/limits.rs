@@ -236,6 +236,8 @@ pub const SCRIPT_FETCHES: usize = 256;
 pub const SCRIPT_DEFERRED_BYTES: usize = 16 << 20;
 /// Interval at which a snapshot or a role change retries the whole-node lock while a script is busy.
 pub const BUSY_RETRY: Duration = Duration::from_millis(100);
+/// Interval at which a replica checks whether the backpressure that holds up its primary's stream has ended.
+pub(crate) const WAVE_RETRY: Duration = Duration::from_millis(1);
 /// Maximum locks per shard that are marked busy because their request waits for a busy script. Commands that queue for
 /// a marked lock are refused with BUSY. Beyond this limit, they wait instead.
 pub const BUSY_LOCKS: usize = 32;

@@ -178,6 +178,8 @@ pub(crate) struct Counters {
     /// The number of keys that background removals of slots have found, and that they have removed.
     pub slot_keys_found: AtomicU64,
     pub slot_keys_removed: AtomicU64,
+    /// The number of shards that are writing their part of a snapshot.
+    pub snapshot_parts: AtomicUsize,
 }
 
 /// The state of one shard that others may read, in its own cache lines.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 
 use loom::thread::{self, JoinHandle};
-use order::{Inbox, Incoming, Place, Placement, Tickets};
+use order::{Inbox, Incoming, Offer, Place, Placement, Tickets};
 
 use crate::base::sync::AtomicBool;
 use crate::journal::log::Sequencer;
@@ -52,6 +52,18 @@ struct Part;
 impl Part {
     fn is_free(&self, summary: &LockSummary) -> bool {
         summary.is_free(KEY, Mode::Exclusive)
+    }
+}
+
+/// A wave uses the same atomics as a bundle that is not logged, so it has no model of its own.
+struct Wave {
+    placement: Placement,
+    has_locks: bool,
+}
+
+impl Wave {
+    fn is_free(&self, _owner: usize, summary: &LockSummary) -> bool {
+        Part.is_free(summary)
     }
 }
 
@@ -98,8 +110,9 @@ impl Owner {
     fn run_bundles(&mut self) {
         if !self.incoming.is_empty() {
             let limit = Place::next(&self.shared.sequencer, &self.shared.tickets);
-            while let Some((bundle, _)) = self.incoming.begin_next(limit) {
-                self.incoming.end(&bundle);
+            while let Some((offer, _)) = self.incoming.begin_next(limit) {
+                self.incoming.end(&offer);
+                let Offer::Bundle(bundle) = offer else { unreachable!("the models offer only bundles") };
                 self.ran.push(bundle);
             }
         }

@@ -17,6 +17,7 @@
 //! - Snapshot ids increase. A snapshot that is aborted before it starts never starts.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -184,6 +185,7 @@ impl Data {
             SnapshotFormat::Frames => (RecordFormat::FRAMES, Some(FrameEncoder::new())),
         };
         self.keyspace.begin_snapshot(records, &self.policy, env.now_ms);
+        env.shared.counters.snapshot_parts.fetch_add(1, Ordering::Relaxed);
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
             encoder,
@@ -253,6 +255,7 @@ impl Data {
     /// Drops the running snapshot, if any.
     fn end_snapshot(&mut self, env: &Env, counters: &mut Counters) {
         let Some(mut sending) = self.snapshots.sending.take() else { return };
+        env.shared.counters.snapshot_parts.fetch_sub(1, Ordering::Relaxed);
         sending.count(self.keyspace.snapshot_stats(), counters);
         self.upkeep.discard(env, self.keyspace.end_snapshot());
     }

@@ -34,6 +34,11 @@ impl super::Replication {
 }
 
 impl Applier {
+    /// Returns the socket id under which the primary's stream runs commands and takes locks.
+    pub(crate) fn socket(&mut self, io: &mut ShardIo) -> SocketId {
+        *self.socket.get_or_insert_with(|| io.reserve())
+    }
+
     /// Records the result of a client's data command, so that a failure in the stream is reported under its name.
     #[inline]
     pub(crate) fn note_result(&mut self, client: &Client, id: CommandId, result: CallResult) {
@@ -64,7 +69,7 @@ impl Applier {
 impl Shard {
     /// Runs commands from the primary's stream.
     pub(in crate::shard) fn apply(&mut self, io: &mut ShardIo, bytes: &[u8]) {
-        let socket = *self.replication.applier.socket.get_or_insert_with(|| io.reserve());
+        let socket = self.replication.applier.socket(io);
         if self.clients.get_mut(socket).is_none() {
             let mut client = Client::new(
                 0,

@@ -201,6 +201,8 @@ pub(crate) enum ControlRequest {
     LateReads { shard: usize },
     /// The virtual client, which applies the primary's cross-shard commands, has run all that it was sent.
     Applied,
+    /// The answer to `Order::Confirm`.
+    Confirmed,
     /// A command from the primary's stream has failed.
     ApplyFailed { command: String, error: Vec<u8> },
     /// A shard could not continue its part of a snapshot.

@@ -15,7 +15,7 @@ use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
 use crate::shard::transactions::blocking::record_wait_number;
-use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
+use crate::shard::{Env, Shard, ShardIo, Wave, WritePauseReason, send_to_control};
 use crate::slots::{SlotSet, Topology};
 use crate::transaction::waiters::Waiter;
 
@@ -30,6 +30,10 @@ pub(crate) enum Order {
     LinkIsUp(bool),
     /// Resume the reads that waited for the primary's stream.
     ReleaseLateReads,
+    /// To the first shard: lock the keys of a diverted wave of the primary's stream, and place it.
+    PlaceWave(Wave),
+    /// Report that all earlier orders have arrived.
+    Confirm,
     /// More writes are logged or durable, or the lease has grown, and output is waiting for that.
     RepliesMayLeave,
     /// The data commands that the group allows have changed. If `closes_clients` is true, the primary has lost its
@@ -125,6 +129,8 @@ impl Shard {
             Order::Wake => {}
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.replication.late_reads.release(&self.env, &mut self.clients, io),
+            Order::PlaceWave(wave) => wave.place_under_locks(&self.env),
+            Order::Confirm => send_to_control(io, ControlRequest::Confirmed),
             Order::RepliesMayLeave => self.on_gate_progress(),
             Order::GroupAccessChanged { closes_clients } => {
                 if closes_clients && self.env.leads_group() {

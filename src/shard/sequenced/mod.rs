@@ -4,6 +4,7 @@
 //! its commands is such a command or uses one shard. It is then atomic if all shards agree on when it happens.
 //!
 //! A pipeline is sequenced too, from its first command for another shard. Its commands then take effect in order.
+//! On a replica, the primary's stream takes its places in the same order (`wave.rs`).
 //!
 //! | step | file | job |
 //! |---|---|---|
@@ -37,11 +38,13 @@ mod order;
 mod placing;
 mod replies;
 mod running;
+mod wave;
 
 use std::sync::Arc;
 
 pub(crate) use bundle::Bundle;
 pub(super) use order::{Inbox, Incoming, Tickets};
+pub(crate) use wave::{KeyFinder, Wave};
 
 use super::Env;
 use super::limits::SPARE_BUNDLES;

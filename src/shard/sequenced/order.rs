@@ -2,7 +2,7 @@
 //!
 //! A place comes from two counters. A logged bundle takes the next log batch number, so that the log shows the bundles
 //! in the order in which they ran. Any other bundle reads that counter and takes a ticket, and leaves no gap in the
-//! log.
+//! log. A replica's waves (`wave.rs`) follow the rules for bundles that are not logged.
 //!
 //! Invariants
 //! - A bundle is in the inboxes of all its owners before it reads a counter. A shard that reads the counters and then
@@ -12,8 +12,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
-use super::Bundle;
 use super::omission::Rule;
+use super::{Bundle, Wave};
 use crate::base::sync::{AtomicBool, AtomicU8, AtomicU64, SegQueue, fence, yield_now};
 use crate::journal::log::{LogBatch, Sequencer};
 use crate::runtime::ExecutorId;
@@ -86,10 +86,63 @@ impl Placement {
     }
 }
 
+/// Work that takes a place in the node's order.
+#[derive(Clone)]
+pub(super) enum Offer {
+    Bundle(Arc<Bundle>),
+    Wave(Arc<Wave>),
+}
+
+impl From<&Arc<Bundle>> for Offer {
+    fn from(bundle: &Arc<Bundle>) -> Offer {
+        Offer::Bundle(bundle.clone())
+    }
+}
+
+impl From<&Arc<Wave>> for Offer {
+    fn from(wave: &Arc<Wave>) -> Offer {
+        Offer::Wave(wave.clone())
+    }
+}
+
+impl Offer {
+    fn placement(&self) -> &Placement {
+        match self {
+            Offer::Bundle(bundle) => &bundle.placement,
+            Offer::Wave(wave) => &wave.placement,
+        }
+    }
+
+    fn writes(&self) -> bool {
+        match self {
+            Offer::Bundle(bundle) => bundle.writes,
+            Offer::Wave(_) => true,
+        }
+    }
+
+    fn is_logged(&self) -> bool {
+        matches!(self, Offer::Bundle(bundle) if bundle.is_logged)
+    }
+
+    fn has_locks(&self) -> bool {
+        match self {
+            Offer::Bundle(bundle) => bundle.transaction.is_some(),
+            Offer::Wave(wave) => wave.has_locks,
+        }
+    }
+
+    fn is_free(&self, owner: ExecutorId, summary: &LockSummary) -> bool {
+        match self {
+            Offer::Bundle(bundle) => bundle.parts[owner].is_free(summary),
+            Offer::Wave(wave) => wave.is_free(owner, summary),
+        }
+    }
+}
+
 /// The bundles that have been offered to one shard. Each sender has a bounded number of them in flight.
 #[derive(Default)]
 pub(in crate::shard) struct Inbox {
-    bundles: SegQueue<Arc<Bundle>>,
+    bundles: SegQueue<Offer>,
     /// Whether a [`Message::BundlesPending`](crate::shard::Message::BundlesPending) is on its way to the shard.
     is_notified: AtomicBool,
 }
@@ -97,8 +150,8 @@ pub(in crate::shard) struct Inbox {
 impl Inbox {
     /// Puts a bundle into the inboxes of its owners. The sender reads their lock summaries next.
     #[inline]
-    pub(super) fn offer<'a>(inboxes: impl Iterator<Item = &'a Inbox>, bundle: &Arc<Bundle>) {
-        inboxes.for_each(|inbox| inbox.bundles.push(bundle.clone()));
+    pub(super) fn offer<'a>(inboxes: impl Iterator<Item = &'a Inbox>, offer: impl Into<Offer> + Copy) {
+        inboxes.for_each(|inbox| inbox.bundles.push(offer.into()));
         // Pairs with the fence in `last_conflict`: the sender sees the mark, or the owner sees the bundle.
         fence(SeqCst);
     }
@@ -111,7 +164,7 @@ impl Inbox {
 
 /// A bundle that has not run on this shard yet.
 struct Pending {
-    bundle: Arc<Bundle>,
+    offer: Offer,
     /// The bundle's position in the order of arrival on this shard.
     arrival: u64,
     prelude: LogBatch,
@@ -145,23 +198,23 @@ impl Incoming {
     }
 
     fn receive(&mut self) {
-        while let Some(bundle) = self.inbox.bundles.pop() {
-            self.pending.push(Pending { bundle, arrival: self.arrivals, prelude: LogBatch::default() });
+        while let Some(offer) = self.inbox.bundles.pop() {
+            self.pending.push(Pending { offer, arrival: self.arrivals, prelude: LogBatch::default() });
             self.arrivals += 1;
         }
-        self.pending.retain(|pending| !pending.bundle.placement.is_withdrawn());
+        self.pending.retain(|pending| !pending.offer.placement().is_withdrawn());
     }
 
     pub(super) fn has_writes(&mut self) -> bool {
         self.receive();
-        self.pending.iter().any(|pending| pending.bundle.writes)
+        self.pending.iter().any(|pending| pending.offer.writes())
     }
 
     /// Returns the bundle with the lowest place among those for which `accepts` returns true.
-    fn first(&mut self, accepts: impl Fn(&Bundle, Place) -> bool) -> Option<&mut Pending> {
+    fn first(&mut self, accepts: impl Fn(&Offer, Place) -> bool) -> Option<&mut Pending> {
         self.receive();
-        let placed = self.pending.iter_mut().filter_map(|pending| Some((pending.bundle.placement.place()?, pending)));
-        let mut accepted = placed.filter(|(place, pending)| accepts(&pending.bundle, *place));
+        let placed = self.pending.iter_mut().filter_map(|pending| Some((pending.offer.placement().place()?, pending)));
+        let mut accepted = placed.filter(|(place, pending)| accepts(&pending.offer, *place));
         let first = match Rule::Order.is_omitted() {
             // Any rule of thumb would do here, provided that the shards disagree.
             true if self.shard % 2 == 1 => accepted.last(),
@@ -172,21 +225,21 @@ impl Incoming {
     }
 
     /// Returns the next bundle whose place is below `limit`, with its prelude. Call [`Incoming::end`] after running it.
-    pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Arc<Bundle>, LogBatch)> {
+    pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Offer, LogBatch)> {
         let next = self.first(|_, place| place < limit)?;
-        let (bundle, prelude) = (next.bundle.clone(), std::mem::take(&mut next.prelude));
-        self.is_running_unlocked = bundle.transaction.is_none();
-        Some((bundle, prelude))
+        let (offer, prelude) = (next.offer.clone(), std::mem::take(&mut next.prelude));
+        self.is_running_unlocked = !offer.has_locks();
+        Some((offer, prelude))
     }
 
-    pub(super) fn end(&mut self, bundle: &Arc<Bundle>) {
-        self.pending.retain(|pending| !Arc::ptr_eq(&pending.bundle, bundle));
+    pub(super) fn end(&mut self, offer: &Offer) {
+        self.pending.retain(|pending| !std::ptr::eq(pending.offer.placement(), offer.placement()));
         self.is_running_unlocked = false;
     }
 
     /// Returns the prelude of the first logged bundle that has not run here, if its batch number is below `number`.
     pub(super) fn prelude_below(&mut self, number: u64) -> Option<&mut LogBatch> {
-        self.first(|bundle, place| bundle.is_logged && place.batch < number).map(|pending| &mut pending.prelude)
+        self.first(|offer, place| offer.is_logged() && place.batch < number).map(|pending| &mut pending.prelude)
     }
 
     // Keeping locks away from the keys of bundles
@@ -204,8 +257,8 @@ impl Incoming {
             return None;
         }
         self.receive();
-        let conflicts = |bundle: &Bundle| bundle.transaction.is_none() && !bundle.parts[self.shard].is_free(summary);
-        self.pending.iter().rfind(|pending| conflicts(&pending.bundle)).map(|pending| pending.arrival)
+        let conflicts = |offer: &Offer| !offer.has_locks() && !offer.is_free(self.shard, summary);
+        self.pending.iter().rfind(|pending| conflicts(&pending.offer)).map(|pending| pending.arrival)
     }
 
     /// Returns whether all bundles up to an arrival number have run or were withdrawn.

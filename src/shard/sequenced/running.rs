@@ -7,7 +7,7 @@ use super::Bundle;
 use super::bundle::{Fragment, FragmentResult, Output, Part, UnitKind};
 use super::deferred::Budget;
 use super::omission::Rule;
-use super::order::{Incoming, Place};
+use super::order::{Incoming, Offer, Place};
 use crate::commands::split::{Combine, Split};
 use crate::journal::log::LogBatch;
 use crate::keyspace::PREFETCH_BATCH;
@@ -41,10 +41,15 @@ impl Shard {
     pub(in crate::shard) fn run_bundles(&mut self, io: &mut ShardIo) {
         if !self.transactions.locks.incoming.is_empty() {
             let limit = Place::next(&self.env.shared.sequencer, &self.env.shared.tickets);
-            while let Some((bundle, prelude)) = self.transactions.locks.incoming.begin_next(limit) {
-                self.run_part(io, &bundle, prelude);
-                self.transactions.locks.incoming.end(&bundle);
-                self.sequenced.finished.push(bundle);
+            while let Some((offer, prelude)) = self.transactions.locks.incoming.begin_next(limit) {
+                match &offer {
+                    Offer::Bundle(bundle) => self.run_part(io, bundle, prelude),
+                    Offer::Wave(wave) => self.run_wave(io, wave),
+                }
+                self.transactions.locks.incoming.end(&offer);
+                if let Offer::Bundle(bundle) = offer {
+                    self.sequenced.finished.push(bundle);
+                }
             }
         }
         // A request may also have waited for a bundle that was withdrawn.

@@ -22,6 +22,8 @@ mod shards;
 mod slot_moves;
 mod subscriptions;
 mod transactions;
+mod upstream;
+mod waves;
 mod workload;
 mod world;
 

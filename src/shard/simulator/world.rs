@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::upstream::Upstream;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::commands::lookup::Commands;
@@ -29,6 +30,7 @@ use crate::shard::rebalance::coordinator::slot_moves::{MoveUrgency, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
 
+pub(super) const HASH_SEED: u64 = 7;
 const START_MS: u64 = 1_700_000_000_000;
 
 /// Number of rounds without activity after which a node counts as idle.
@@ -48,6 +50,8 @@ pub(super) struct World {
     shared: Arc<Shared>,
     pub now_ms: u64,
     log: BTreeMap<u64, Box<LogBatch>>,
+    /// The primary's stream, if the node follows one.
+    pub upstream: Option<Upstream>,
 }
 
 impl World {
@@ -61,14 +65,15 @@ impl World {
         let mut ends = testing::mesh(shards).expect("rings");
         let replication = ends.remove(0);
         let core = |(id, io)| {
-            let mut shard = Shard::new(id, SlotMap::even(shards), shared.clone(), config.clone(), commands.clone(), 7);
+            let mut shard =
+                Shard::new(id, SlotMap::even(shards), shared.clone(), config.clone(), commands.clone(), HASH_SEED);
             shard.set_initial_role(false);
             let core = testing::core(shard, io);
             attach_executor(&core);
             core
         };
         let cores = ends.into_iter().enumerate().map(core).collect();
-        let world = World { cores, replication, shared, now_ms: START_MS, log: BTreeMap::new() };
+        let world = World { cores, replication, shared, now_ms: START_MS, log: BTreeMap::new(), upstream: None };
         (0..shards).for_each(|core| world.with(core, |shard, _| shard.data.log_for_stream(true)));
         world
     }
@@ -222,9 +227,15 @@ impl World {
         any
     }
 
-    fn take_log(&mut self) {
+    /// Runs a tick of the control executor.
+    pub(super) fn take_log(&mut self) {
         for from in 0..self.cores.len() {
             while let Some(message) = testing::take(&mut self.replication, from) {
+                let message = match &mut self.upstream {
+                    Some(upstream) => upstream.on_message(&mut self.replication, message),
+                    None => Some(message),
+                };
+                let Some(message) = message else { continue };
                 match message {
                     Message::Log(batch) => {
                         self.shared.sequencer.merged(batch.bytes.len());
@@ -243,6 +254,9 @@ impl World {
                     _ => {}
                 }
             }
+        }
+        if let Some(upstream) = &mut self.upstream {
+            upstream.end_tick(&mut self.replication, &self.shared);
         }
         testing::flush(&mut self.replication);
     }

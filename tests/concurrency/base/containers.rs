@@ -32,11 +32,16 @@ impl<T> OnceLock<T> {
 }
 
 /// Supports one consumer.
-#[derive(Default)]
 pub(crate) struct SegQueue<T> {
     pushed: AtomicUsize,
     popped: Cell<usize>,
     values: RefCell<VecDeque<T>>,
+}
+
+impl<T> Default for SegQueue<T> {
+    fn default() -> Self {
+        SegQueue { pushed: Default::default(), popped: Default::default(), values: Default::default() }
+    }
 }
 
 impl<T> SegQueue<T> {

@@ -5,6 +5,8 @@
 //! - Every stream byte handed to the shards is appended to this node's backlog in the same tick.
 //! - A link has ended only when everything that it delivered is applied, and any snapshot is installed or dropped.
 
+use std::sync::atomic::Ordering;
+
 use super::apply::StopReason;
 use super::io::StreamDrainedCallback;
 use super::link::{Action, Event};
@@ -191,12 +193,16 @@ impl ControlExecutor {
             return;
         }
         let replica = &mut self.replica;
+        let may_evict = self.env.config.maxmemory > 0 && !self.env.config.replica_ignore_maxmemory;
+        replica
+            .applier
+            .expect_backpressure(may_evict || self.env.shared.counters.snapshot_parts.load(Ordering::Relaxed) > 0);
         let result = replica.applier.take(&mut replica.stream);
         replica.has_pending_units = matches!(result, Ok(StopReason::Busy));
         let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
         stream.drain(|piece| self.drive_primary(io, PrimaryEvent::Stream(piece)));
         self.replica.stream = stream;
-        self.replica.post_ready_batches(io);
+        self.dispatch_stream(io);
         self.acknowledge_if_due(io);
         match result {
             Err(error) if self.files.is_restoring() => {
@@ -205,6 +211,11 @@ impl ControlExecutor {
             Err(error) => self.drive_link(io, Event::Refused(&error.to_string())),
             Ok(_) => {}
         }
+    }
+
+    /// Sends the shards the commands that the applier has prepared, as far as they can take them.
+    pub(in crate::control) fn dispatch_stream(&mut self, io: &mut ShardIo) {
+        self.replica.dispatcher.post(io, &self.env.shared, &mut self.replica.applier, self.files.is_restoring());
     }
 
     /// Resumes everything that waited for more of the stream to be applied.

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use tracing::error;
 
-use super::apply::{Applier, Ready};
+use super::apply::Applier;
+use super::dispatch::Dispatcher;
 use super::guard::Guard;
 use super::link::{Action, Event, Link, Settings};
 use super::position_state::PositionState;
@@ -30,7 +31,7 @@ use crate::resp::write_command;
 use crate::runtime::SocketId;
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
-use crate::shard::{Message, ShardIo, Shared};
+use crate::shard::{ShardIo, Shared};
 
 /// The buffer size for one receive of snapshot data.
 pub(crate) const RECEIVE_BYTES: usize = 256 * 1024;
@@ -63,6 +64,7 @@ pub(crate) struct ReplicaSide {
     pub(super) input: Vec<u8>,
     pub(in crate::control) stream: Stream,
     pub(in crate::control) applier: Applier,
+    pub(in crate::control) dispatcher: Dispatcher,
     pub(super) sync: Option<Sync>,
     /// The ID of the last load of a data set, either by a full sync or from files.
     last_load_id: u64,
@@ -99,7 +101,7 @@ pub(crate) struct ReplicaSide {
 }
 
 impl ReplicaSide {
-    pub(crate) fn new(applier: Applier, is_in_cluster: bool) -> ReplicaSide {
+    pub(crate) fn new(applier: Applier, dispatcher: Dispatcher, is_in_cluster: bool) -> ReplicaSide {
         ReplicaSide {
             started: Instant::now(),
             target: None,
@@ -109,6 +111,7 @@ impl ReplicaSide {
             input: Vec::new(),
             stream: Stream::new(0, 0),
             applier,
+            dispatcher,
             sync: None,
             last_load_id: 0,
             aborting: 0,
@@ -468,16 +471,6 @@ impl ReplicaSide {
 
     pub(crate) fn is_stream_paused(&self) -> bool {
         self.holds > 0
-    }
-
-    /// Sends the shards the commands from the primary that the applier has prepared for them.
-    pub(super) fn post_ready_batches(&mut self, io: &mut ShardIo) {
-        while let Some(ready) = self.applier.ready.pop_front() {
-            match ready {
-                Ready::Batch(shard, batch) => io.post(shard, Message::Requests(batch)),
-                Ready::Apply(bytes) => io.post(0, Message::Apply { bytes }),
-            }
-        }
     }
 
     /// Aborts the process if another command has failed and `propagation-error-behavior` says so.

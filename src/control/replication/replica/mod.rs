@@ -3,7 +3,8 @@
 //! Invariants
 //! - Each shard's data always equals the primary's at the offset that the shard has reached. The reported applied
 //!   offset holds on all shards.
-//! - Keys change in stream order, and a MULTI block or a cross-shard command is visible entirely or not at all.
+//! - Every read sees a prefix of the stream, in whole commands and MULTI blocks, and no later read sees a shorter one
+//!   ([`dispatch`]).
 //! - A link may break at any byte. An incomplete command or MULTI block has no effect, and the next link resumes after
 //!   the last complete one.
 //! - A snapshot replaces the data on all shards atomically, complete and verified, or not at all.
@@ -17,6 +18,7 @@
 //! [`payload`]), [`stream`], [`apply`] and [`load`] are state machines without sockets, clocks or threads.
 
 pub mod apply;
+pub(crate) mod dispatch;
 mod driver;
 pub(crate) mod guard;
 pub(crate) mod guard_driver;

@@ -481,6 +481,7 @@ impl Node {
         while let Some(ready) = self.applier.ready.pop_front() {
             match ready {
                 Ready::Batch(shard, batch) => self.inbox[shard].push_back(Work::Batch(batch)),
+                Ready::Boundary { .. } | Ready::Notes(_) => {}
                 Ready::Apply(bytes) => assert!(self.alone.replace(bytes).is_none(), "one at a time runs alone"),
             }
         }

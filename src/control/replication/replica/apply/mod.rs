@@ -43,6 +43,11 @@ const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
 /// The maximum number of single-shard units that follow a cross-shard unit to the virtual client. Switching between it
 /// and the shards takes two round trips, and cross-shard commands rarely come alone.
 const MAX_RIDERS: i32 = 32;
+/// The weight at which a wave ends while backpressure is expected. A shard cannot interrupt a wave, so this bounds the
+/// old values that it keeps for a snapshot, and the writes that outrun eviction.
+pub(super) const MAX_WAVE_WEIGHT: usize = 512;
+/// The weight of a command that may copy a string of any length for a snapshot. Other commands weigh 1.
+const STRING_COPY_WEIGHT: usize = 32;
 /// The maximum number of failed commands from the primary that are logged individually per second. Further failures are
 /// only counted.
 const MAX_ERRORS_LOGGED_PER_SECOND: u64 = 20;
@@ -102,9 +107,16 @@ impl From<StreamError> for FollowError {
     }
 }
 
-/// A message to post to the shards.
+/// Work for the [`Dispatcher`](super::dispatch::Dispatcher).
 pub(crate) enum Ready {
     Batch(usize, Box<Batch>),
+    /// The batches up to here hold a prefix of the stream, so a wave may end. `weight` is that of the batches since the
+    /// previous boundary.
+    Boundary {
+        weight: usize,
+    },
+    /// The slot migration commands found among the preceding units.
+    Notes(Vec<OwnedArgs>),
     /// Serialised commands that span shards or have no key. The virtual client (a client without a connection, on
     /// shard 0) runs them.
     Apply(Vec<u8>),
@@ -175,6 +187,9 @@ pub(crate) struct Applier {
     /// limits.
     full: bool,
     alone: Alone,
+    weighs_commands: bool,
+    /// The weight of the commands since the last [`Ready::Boundary`].
+    weight: usize,
     // The boxes are kept because batches are sent to the shards in boxes.
     #[allow(clippy::vec_box)]
     spare: Vec<Box<Batch>>,
@@ -210,6 +225,8 @@ impl Applier {
             in_flight_bytes: 0,
             full: false,
             alone: Alone::No,
+            weighs_commands: false,
+            weight: 0,
             spare: Vec::new(),
             ready: VecDeque::new(),
             migration_notes: Vec::new(),
@@ -240,6 +257,11 @@ impl Applier {
         debug_assert!(self.is_idle());
         self.taken = offset;
         self.ack_at = None;
+    }
+
+    /// Sets whether the shards may have to hold back writes, in which case waves stay short.
+    pub(crate) fn expect_backpressure(&mut self, is_expected: bool) {
+        self.weighs_commands = is_expected && self.slots.shard_count() > 1;
     }
 
     /// Drops a pending GETACK, because the link that requested it is gone.
@@ -279,8 +301,10 @@ impl Applier {
             return Ok(StopReason::Busy);
         }
         let stop = self.take_units(stream);
-        self.migration_notes.append(&mut stream.migration_notes);
         self.flush();
+        if !stream.migration_notes.is_empty() {
+            self.ready.push_back(Ready::Notes(std::mem::take(&mut stream.migration_notes)));
+        }
         stop
     }
 
@@ -312,6 +336,9 @@ impl Applier {
                 self.in_flight_bytes += bytes;
             }
             self.full = self.in_flight_units >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
+            if self.weight >= MAX_WAVE_WEIGHT {
+                self.flush();
+            }
         }
         Ok(StopReason::Busy)
     }
@@ -458,6 +485,9 @@ impl Applier {
         let Some((number, batch)) = &mut self.open[shard] else { return };
         batch.push(origin(*number, database), command, args, slot);
         self.in_flight_units += 1;
+        if self.weighs_commands {
+            self.weight += weight_of(self.commands.get(command));
+        }
         let place = number.wrapping_sub(self.first_number) as usize;
         self.outstanding[place].left += 1;
         if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
@@ -473,6 +503,9 @@ impl Applier {
             // The lookup cannot fail: `destination_of_block` has just looked up the same command.
             if let Some(command) = self.commands.lookup(&args) {
                 batch.push(origin(*number, database), command, &args, None);
+                if self.weighs_commands {
+                    self.weight += weight_of(self.commands.get(command));
+                }
             }
         }
         batch.block = Some(Box::new(batch::Block { watched: Vec::new(), verdict: batch::Verdict::Runs }));
@@ -497,6 +530,9 @@ impl Applier {
     fn flush(&mut self) {
         for shard in 0..self.slots.shard_count() {
             self.close_batch(shard);
+        }
+        if matches!(self.ready.back(), Some(Ready::Batch(..))) {
+            self.ready.push_back(Ready::Boundary { weight: std::mem::take(&mut self.weight) });
         }
     }
 
@@ -592,6 +628,10 @@ impl Applier {
             warn!("{more} more commands from the master failed in the last second");
         }
     }
+}
+
+fn weight_of(command: &Command) -> usize {
+    if matches!(command.name, "append" | "setrange" | "setbit" | "bitfield") { STRING_COPY_WEIGHT } else { 1 }
 }
 
 /// Builds the table that says how to find each command's keys. Replicated commands other than data commands are treated

@@ -79,6 +79,7 @@ impl Node {
         while let Some(ready) = self.applier.ready.pop_front() {
             match ready {
                 Ready::Batch(shard, batch) => self.inbox[shard].push_back(batch),
+                Ready::Boundary { .. } | Ready::Notes(_) => {}
                 Ready::Apply(bytes) => {
                     // A batch that a shard returns may carry no answer, if all its commands were answered in other
                     // batches.

@@ -1,0 +1,230 @@
+//! Checks that every read on a replica sees a prefix of the primary's stream, and no later read a shorter one.
+
+use super::world::{Peer, World};
+use super::{Disconnects, Seed, number_from_env, seeds};
+use crate::base::clock;
+use crate::keyspace::Rng;
+use crate::shard::sequenced::omission::{OMITTED, Rule};
+use crate::transaction::summary::Refusal;
+
+const SHARDS: usize = 3;
+/// Two keys for each of three shards. Of two shards, the first has `b` and the second has `a`.
+const KEYS: [&str; 6] = ["b", "c", "a", "{b}2", "{c}2", "{a}2"];
+const STEPS: usize = 400;
+
+struct Reader {
+    peer: Peer,
+    /// The keys of each read in flight, in pipeline order.
+    reads: Vec<Vec<usize>>,
+    /// The longest prefix that any client had seen when they were sent.
+    seen: usize,
+}
+
+struct History {
+    world: World,
+    rng: Rng,
+    /// The values of the keys after each unit of the stream. A value is the number of the unit that wrote it.
+    states: Vec<[usize; KEYS.len()]>,
+    seen: usize,
+}
+
+impl History {
+    fn new(seed: u64) -> History {
+        let mut world = World::replica(SHARDS);
+        world.replicate(&KEYS.map(|key| format!("SET {key} 0")).join("\n"));
+        world.settle();
+        History { world, rng: Rng::new(seed), states: vec![[0; KEYS.len()]], seen: 0 }
+    }
+
+    fn next_unit(&mut self) -> String {
+        let n = self.states.len();
+        let keys = [(); 2].map(|()| self.rng.below(KEYS.len()));
+        let [one, other] = keys.map(|key| KEYS[key]);
+        let (written, lines) = match self.rng.below(30) {
+            0 => (2, format!("MSET {one} {n} {other} {n}\n")),
+            1 => (2, format!("MULTI\nSET {one} {n}\nSET {other} {n}\nEXEC\n")),
+            2..6 => (1, format!("SET {one} {n}\nXADD queue {n}-1 job x\n")),
+            _ => (1, format!("SET {one} {n}\n")),
+        };
+        let mut state = self.states[n - 1];
+        keys[..written].iter().for_each(|key| state[*key] = n);
+        self.states.push(state);
+        lines
+    }
+
+    fn next_read(&mut self) -> (Vec<usize>, String) {
+        let keys = [(); 3].map(|()| self.rng.below(KEYS.len()));
+        let [a, b, c] = keys.map(|key| KEYS[key]);
+        let script = format!("\"return {{redis.call('get','{a}'),redis.call('get','{b}'),redis.call('get','{c}')}}\"");
+        let lines = match self.rng.below(12) {
+            0 => format!("EVAL_RO {script} 3 {a} {b} {c}\n"),
+            1 => format!("EVAL_RO {script} 1 {a}\n"),
+            2 => format!("MULTI\nGET {a}\nMGET {b} {c}\nEXEC\n"),
+            3 => format!("MULTI\nGET {a}\nLCS {a} {b} LEN\nMGET {b} {c}\nEXEC\n"),
+            4 if self.rng.below(4) == 0 => format!("MULTI\nGET {a}\nDBSIZE\nMGET {b} {c}\nEXEC\n"),
+            4..7 => format!("MGET {a} {b} {c}\n"),
+            _ => return (vec![keys[0]], format!("GET {a}\n")),
+        };
+        (keys.into(), lines)
+    }
+
+    /// Checks a reader's replies, if they are complete. Returns whether they were.
+    fn check(&mut self, reader: &mut Reader) -> Result<bool, String> {
+        let Some(reply) = self.world.answer(reader.peer) else { return Ok(false) };
+        let mut values = reply.split(' ').filter_map(|word| word.parse::<usize>().ok());
+        for keys in reader.reads.drain(..) {
+            let view: Vec<_> = keys.iter().map(|key| (*key, values.next().expect(&reply))).collect();
+            let fits = |n: &usize| view.iter().all(|(key, value)| self.states[*n][*key] == *value);
+            let prefix = (reader.seen..self.states.len()).find(fits);
+            reader.seen = prefix.ok_or_else(|| format!("no prefix from {} on has {view:?}", reader.seen))?;
+        }
+        self.seen = self.seen.max(reader.seen);
+        Ok(true)
+    }
+
+    fn read(&mut self, reader: &mut Reader) -> Result<(), String> {
+        if self.check(reader)? {
+            let lines: String;
+            (reader.reads, lines) = (0..=self.rng.below(2)).map(|_| self.next_read()).unzip();
+            reader.seen = self.seen;
+            self.world.send(reader.peer, &lines);
+        }
+        Ok(())
+    }
+
+    /// Blocks on the queue again once a job has arrived. A job's id shows how far the stream has been applied.
+    fn consume(&mut self, worker: Peer) {
+        let Some(reply) = self.world.answer(worker) else { return };
+        let jobs = reply.split(' ').filter_map(|word| word.strip_suffix("-1")?.parse().ok());
+        self.seen = jobs.fold(self.seen, usize::max);
+        self.world.send(worker, &format!("XREAD BLOCK 0 STREAMS queue {}-1", self.seen));
+    }
+
+    fn run(mut self, moves_slots: bool) -> Result<(), String> {
+        let mut readers =
+            [0, 1, 2, 1].map(|core| Reader { peer: self.world.connect(core), reads: Vec::new(), seen: 0 });
+        let worker = self.world.connect(self.rng.below(SHARDS));
+        let move_step = moves_slots.then(|| self.rng.below(STEPS / 2));
+        for step in 0..STEPS {
+            if move_step == Some(step) {
+                self.world.move_slots(&mut self.rng);
+            }
+            let core = self.rng.below(SHARDS);
+            match self.rng.below(16) {
+                0 => {
+                    let lines: String = (0..=self.rng.below(5)).map(|_| self.next_unit()).collect();
+                    self.world.replicate(&lines);
+                }
+                1 => self.consume(worker),
+                2..5 => {
+                    let reader = self.rng.below(readers.len());
+                    self.read(&mut readers[reader])?;
+                }
+                5..8 => _ = self.world.run_tasks(core),
+                _ => _ = self.world.tick(core, || self.rng.below(4)),
+            }
+        }
+        self.world.settle();
+        assert!(self.world.upstream().applier.is_idle(), "the stream is applied");
+        for reader in &mut readers {
+            assert!(self.check(reader)?, "every read is answered");
+            (reader.reads, reader.seen) = (vec![(0..KEYS.len()).collect()], self.states.len() - 1);
+            self.world.send(reader.peer, &format!("MGET {}", KEYS.join(" ")));
+            self.world.settle();
+            assert!(self.check(reader)?, "the last read is answered");
+        }
+        self.world.assert_idle(&[worker]);
+        Ok(())
+    }
+}
+
+#[test]
+fn readers_see_a_growing_prefix_of_the_stream() {
+    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) / 10) {
+        let _seed = Seed(seed, Disconnects::None);
+        assert_eq!(History::new(seed).run(seed % 4 == 0), Ok(()));
+    }
+}
+
+#[test]
+fn without_waves_readers_see_writes_out_of_order() {
+    assert!((0..100).any(|seed| {
+        let mut history = History::new(seed);
+        history.world.upstream().omits_waves = true;
+        history.run(false).is_err()
+    }));
+}
+
+#[test]
+fn a_wave_waits_for_a_reader_that_has_some_of_its_locks() {
+    for (omitted, values) in [(None, "$-1 $-1 "), (Some(Rule::LockCheck), "$-1 $1 1 ")] {
+        let mut world = World::replica(2);
+        let reader = world.connect(0);
+        world.send(reader, "EVAL_RO \"return {redis.call('get', 'b'), redis.call('get', 'a')}\" 1 b");
+        world.tick(0, || 0);
+        OMITTED.set(omitted);
+        world.replicate("SET b 1\nSET a 1");
+        world.settle();
+        OMITTED.set(None);
+        assert_eq!(world.replies(reader), format!("*2 {values}"));
+        assert_eq!(world.data().len(), 2);
+    }
+}
+
+#[test]
+fn commands_after_a_keyless_one_keep_their_order() {
+    let mut world = World::replica(2);
+    world.relax_pipeline_order();
+    let readers = [world.connect(0), world.connect(1)];
+    world.replicate("PUBLISH channel message\nSET a 1\nSET b 1");
+    (0..3).for_each(|_| _ = world.tick(0, || usize::MAX));
+    for (reader, read) in readers.into_iter().zip(["GET b", "GET a"]) {
+        world.send(reader, read);
+        assert_eq!(world.replies(reader), "$1 1 ", "{read}");
+    }
+}
+
+#[test]
+fn a_long_script_on_one_shard_sees_a_prefix() {
+    let mut world = World::replica(1);
+    let reader = world.connect(0);
+    clock::simulated::set_step(1_000_000);
+    let script = "local a = redis.call('get', 'a') for i = 1, 1e6 do end return {a, redis.call('get', 'b')}";
+    world.send(reader, &format!("EVAL_RO \"{script}\" 1 a"));
+    clock::simulated::set_step(0);
+    world.replicate("SET a 1\nSET b 1");
+    world.settle();
+    assert_eq!(world.replies(reader), "*2 $1 1 $1 1 ");
+}
+
+#[test]
+fn backpressure_stops_the_stream_after_a_short_wave() {
+    let mut world = World::replica(2);
+    world.upstream().applier.expect_backpressure(true);
+    world.replicate(&(0..100).map(|n| format!("APPEND {{a}}{n} x\nSET {{b}}{n} x\n")).collect::<String>());
+    world.tick(1, || usize::MAX);
+    world.with(1, |shard, _| shard.transactions.lock_table().summary().set_refusal(Refusal::AllWrites));
+    for _ in 0..5 {
+        world.tick(0, || usize::MAX);
+        world.run_tasks(0);
+    }
+    assert_eq!(world.data().len(), 31);
+    assert!(world.with(0, |shard, _| shard.transactions.lock_table().is_idle()), "reads continue");
+    // The diverted wave's task sleeps, which looks like an idle node.
+    while !world.upstream().applier.is_idle() {
+        world.settle();
+    }
+    assert_eq!(world.data().len(), 200);
+}
+
+#[test]
+fn a_wave_does_not_overtake_the_orders_of_a_migration_note() {
+    let mut world = World::replica(2);
+    world.replicate("CLUSTER SYNCSLOTS FINISH STATE failed NAME job");
+    assert_eq!(world.upstream().applier.migration_notes.len(), 1);
+    world.replicate("SET a 1");
+    world.tick(1, || 0);
+    assert!(world.data().is_empty());
+    world.settle();
+    assert_eq!(world.data().len(), 1);
+}
