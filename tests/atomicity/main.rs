@@ -16,6 +16,7 @@ mod facts;
 mod guarantees;
 mod model;
 mod omissions;
+mod replicas;
 mod workload;
 
 use common::{Flavour, Launch, Rng, Server, seed, shard_of, skip};

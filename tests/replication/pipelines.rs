@@ -181,10 +181,7 @@ fn check_copies(balance: Option<&str>) {
                 consumer.ok("BLMOVE queue {b}list:0 LEFT RIGHT 0.05");
             }
         });
-        // A Basalt replica applies single-key writes of different shards side by side.
-        for (view, node, is_ordered) in
-            [("the primary", &primary, is_ordered), ("Redis", &early[0], is_ordered), ("a replica", &early[1], false)]
-        {
+        for (view, node) in [("the primary", &primary), ("Redis", &early[0]), ("a replica", &early[1])] {
             let mut conn = node.conn();
             scope.spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
