@@ -14,6 +14,8 @@ pub(crate) struct LentTable {
     db: usize,
     /// Has the table as its only database.
     space: Box<Keyspace>,
+    /// Whether a command has left a string that could be compressed.
+    has_plain_strings: bool,
 }
 
 /// The owner's record of a lent table.
@@ -23,6 +25,8 @@ pub(super) struct AbsentTable {
     pub stats: DbStats,
     /// Whether the running snapshot has yet to write a part of the table.
     is_pending: bool,
+    /// Whether background compression has run without the table.
+    pub has_missed_compression: bool,
 }
 
 impl Keyspace {
@@ -32,14 +36,22 @@ impl Keyspace {
         let stats = self.db_stats(db, now_ms);
         let table = std::mem::replace(&mut self.tables[db], Table::new(&self.slots.span()));
         let snapshot = self.snapshot.as_mut().zip(table.cut).map(|(snapshot, cut)| Box::new(snapshot.branch(cut)));
-        self.absent_tables.push(AbsentTable { db, stats, is_pending: snapshot.is_some() });
+        self.absent_tables.push(AbsentTable {
+            db,
+            stats,
+            is_pending: snapshot.is_some(),
+            has_missed_compression: false,
+        });
         let space =
             Keyspace { tables: vec![table], hasher: self.hasher.clone(), snapshot, ..Keyspace::new(0..0, 0, 0) };
-        LentTable { db, space: Box::new(space) }
+        LentTable { db, space: Box::new(space), has_plain_strings: false }
     }
 
-    pub(crate) fn take_back_table(&mut self, LentTable { db, mut space }: LentTable) {
+    pub(crate) fn take_back_table(&mut self, LentTable { db, mut space, has_plain_strings }: LentTable) {
         assert_eq!(self.tables[db].len(), 0, "a key was written while its table was lent");
+        if has_plain_strings || self.absent_table(db).is_some_and(|absent| absent.has_missed_compression) {
+            self.compressor.request_pass();
+        }
         self.absent_tables.retain(|absent| absent.db != db);
         std::mem::swap(&mut self.tables[db], &mut space.tables[0]);
         // The snapshot may have been aborted meanwhile. A new one cannot start without the lock.
@@ -47,7 +59,6 @@ impl Keyspace {
             Some((snapshot, branch)) => snapshot.join(*branch),
             None => self.tables[db].cut = None,
         }
-        self.compressor.request_pass();
     }
 
     pub(super) fn absent_table(&self, db: usize) -> Option<&AbsentTable> {
@@ -79,6 +90,7 @@ impl LentTable {
     /// Reverses [`LentTable::check_out`], with the key's current entry.
     pub(crate) fn check_in(&mut self, borrowed: &mut Keyspace, hash: KeyHash, key: &[u8]) {
         if let Borrowed::Moved(entry) = borrowed.remove_borrowed(self.db, hash, key) {
+            self.has_plain_strings |= entry.compressible().is_some();
             self.space.insert(0, hash, entry);
         }
     }

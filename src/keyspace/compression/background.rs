@@ -149,6 +149,7 @@ impl Keyspace {
         if !self.compressor.has_work(now_ms) {
             return CompressionStep::Idle;
         }
+        self.absent_tables.iter_mut().for_each(|absent| absent.has_missed_compression = true);
         if let Some(job) = self.compressor.job.take() {
             self.continue_job(job);
             CompressionStep::Compressed

@@ -298,3 +298,22 @@ fn a_snapshot_holds_each_original_value_once() {
     assert!(written.into_iter().eq(0..KEYS));
     assert_eq!((cache.space.queued_bytes(), cache.space.snapshot_stats().keys), (0, KEYS as u64));
 }
+
+#[test]
+fn a_returned_table_gets_a_pass_only_if_it_needs_one() {
+    let mut cache = Cache::new();
+    let (mut borrowed, hash) = (cache.space.new_for_borrowed(), cache.space.hasher.hash(b"k"));
+    for (length, needs_pass) in [(1, false), (4000, true)] {
+        let mut table = cache.space.lend_table(0, cache.now_ms);
+        table.check_out(&mut borrowed, hash, b"k");
+        borrowed.view(0, cache.now_ms, &cache.policy).set_string(b"k", NewStr::Copy(&vec![b'x'; length]), Expiry::None);
+        table.check_in(&mut borrowed, hash, b"k");
+        cache.space.take_back_table(table);
+        assert_eq!(cache.space.compressor.needs_pass, needs_pass);
+    }
+    let table = cache.space.lend_table(0, cache.now_ms);
+    cache.next_pass();
+    cache.space.take_back_table(table);
+    cache.next_pass();
+    assert!(cache.is_compressed("k"), "the pass that missed the table is repeated");
+}
