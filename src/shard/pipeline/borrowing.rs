@@ -4,7 +4,7 @@
 //! Invariants
 //! - Planning leaves the input as it is. The commands are parsed again and admitted when their turn comes.
 //! - Keys that are requested in advance are optional: an owner leaves out those that are locked. Local keys are not
-//!   requested at all.
+//!   requested at all. A transaction holds no optional key while it waits for a lock.
 //! - The pipeline leaves the run at its first command with a key that is neither held nor local and free. That command
 //!   takes the ordinary path.
 

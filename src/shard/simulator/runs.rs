@@ -213,3 +213,36 @@ fn earlier_replies_of_a_pipeline_wait_for_its_check_out() {
     tick_each(&mut world, &[0]);
     assert_eq!(world.replies(client), "+PONG ", "the reply is unsent");
 }
+
+#[test]
+fn a_waiting_run_holds_no_keys_of_later_commands() {
+    for hangs_up in [false, true] {
+        let BlockHoldingKeys { mut world, keys: [_, held], .. } = BlockHoldingKeys::by(write_both);
+        let (client, other, later) = (world.connect(1), world.connect(0), key(0, "later"));
+        world.send(client, &format!("COPY {held} {}\nCOPY {later} {}", key(0, "copy"), remote(0)));
+        tick_each(&mut world, &[1]);
+        if hangs_up {
+            world.hang_up(client);
+        }
+        tick_each(&mut world, &[0, 1].repeat(6));
+        world.send(other, &format!("INCR {later}"));
+        assert_eq!(world.replies(other), ":1 ");
+        world.settle();
+        assert!(hangs_up || world.replies(client) == ":1 :1 ");
+        world.assert_idle(&[other]);
+    }
+}
+
+#[test]
+fn a_script_does_not_overtake_a_client_blocked_in_another_database() {
+    for owner in 0..2 {
+        let mut world = World::new(2);
+        let (worker, jobs, other) = (world.connect(1), key(owner, "jobs"), key(1 - owner, "other"));
+        world.send(worker, &format!("SELECT 1\nBLPOP {jobs} 0"));
+        world.settle();
+        let script = |call| format!("EVAL \"redis.call('select', 1) return redis.call({call})\" 2 {jobs} {other}\n");
+        let pipeline = script("'lpush', KEYS[1], 'job'") + &script("'lpop', KEYS[1]");
+        assert_eq!(run(&mut world, &pipeline).0, ":1 $-1 ");
+        assert!(world.replies(worker).ends_with(" job "));
+    }
+}

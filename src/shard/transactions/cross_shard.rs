@@ -55,6 +55,9 @@ impl Shard {
                 Action::CheckIn(shard) => self.send_check_in(io, number, shard),
                 Action::Run => self.transactions.in_progress.mark_ready(number),
                 Action::Done => {
+                    if let Some(actions) = self.transactions.in_progress.retry_without_optional_keys(number) {
+                        return self.execute_actions(io, number, actions);
+                    }
                     if let Some(run) = self.transactions.in_progress.remove(number) {
                         self.transactions.runs.on_done(run.queue);
                     }

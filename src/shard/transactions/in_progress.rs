@@ -86,6 +86,9 @@ struct Transaction {
     refusal: Option<Error>,
     /// Set if further commands may use the keys after `work`.
     run: Option<Run>,
+    /// Whether the transaction asks several shards and has optional keys. It then gives up instead of waiting, and
+    /// begins again without those keys, which it would keep from other clients.
+    is_tentative: bool,
 }
 
 /// This shard's transactions, by number.
@@ -105,14 +108,15 @@ impl InProgress {
 
     /// Adds a transaction. Returns its number and its first actions.
     pub(super) fn begin(&mut self, parts: Parts, work: Work, can_be_refused: bool) -> (usize, Vec<Action>) {
-        let mut participants = ShardSet::default();
+        let participants: ShardSet = parts.iter().map(|(shard, _)| *shard).collect();
+        let is_tentative = parts.len() > 1 && parts.iter().any(|(_, part)| part.has_optional_keys());
         let mut parts: Vec<_> = parts.into_iter().map(|(shard, part)| (shard, Some(part))).collect();
-        parts.iter().for_each(|(shard, _)| participants.insert(*shard));
         let mut actions = Vec::with_capacity(parts.len());
         let (coordinator, refusal) = match &work {
             Work::Script(job) if job.is_fetching() => {
                 (Coordinator::start_without_waiting(participants, &mut actions), Some(KEY_IS_LOCKED))
             }
+            _ if is_tentative => (Coordinator::start_without_waiting(participants, &mut actions), None),
             _ => (Coordinator::start(participants, &mut actions), None),
         };
         let entry = self.slab.vacant_entry();
@@ -120,8 +124,20 @@ impl InProgress {
         for part in parts.iter_mut().filter_map(|(_, part)| part.as_mut()) {
             (part.transaction, part.can_be_refused) = (number, can_be_refused);
         }
-        entry.insert(Transaction { coordinator, parts, work: Some(work), refusal, run: None });
+        entry.insert(Transaction { coordinator, parts, work: Some(work), refusal, run: None, is_tentative });
         (number, actions)
+    }
+
+    /// Begins a transaction again with only its required keys, if it has given up because of optional ones. Returns its
+    /// first actions.
+    pub(super) fn retry_without_optional_keys(&mut self, number: usize) -> Option<Vec<Action>> {
+        let Transaction { coordinator, parts, work, is_tentative, .. } = &mut self.slab[number];
+        (std::mem::take(is_tentative) && work.is_some()).then(|| {
+            parts.retain_mut(|(_, part)| part.as_mut().is_some_and(|part| part.keep_keys_up_to(0)));
+            let mut actions = Vec::new();
+            *coordinator = Coordinator::start(parts.iter().map(|(shard, _)| *shard).collect(), &mut actions);
+            actions
+        })
     }
 
     /// Records a shard's answer to a request to lock and borrow keys, and returns the next actions.
@@ -154,6 +170,7 @@ impl InProgress {
             return None;
         }
         transaction.coordinator.abort();
+        transaction.is_tentative = false;
         transaction.coordinator.waits_for()
     }
 

@@ -9,6 +9,8 @@
 //! - A run never waits for a client. It ends when no command is ready, or after [`RUN_COMMANDS`] or [`RUN_NS`].
 //! - The owners run the key-change hooks when the run ends. So a run ends after one command if a client is blocked on
 //!   one of its writable keys. No client can begin to block on them meanwhile, because that needs their locks.
+//! - A lock covers its key's name in all databases, but the owners look for blocked clients only in the requested one.
+//!   So a run also ends after a script that has used several databases.
 //! - Each queue has one transaction, or is listed in `Runs::unserved`.
 
 use std::collections::VecDeque;
@@ -65,10 +67,34 @@ struct Waiting {
     work: Work,
 }
 
+/// The work that waits for one set of keys. Most queues have one entry, which needs no allocation.
+#[derive(Default)]
+struct Queue {
+    first: Option<Waiting>,
+    rest: VecDeque<Waiting>,
+}
+
+impl Queue {
+    fn is_full(&self) -> bool {
+        self.rest.len() + 1 >= RUN_QUEUE_LENGTH
+    }
+
+    fn push(&mut self, waiting: Waiting) {
+        match self.first {
+            None => self.first = Some(waiting),
+            Some(_) => self.rest.push_back(waiting),
+        }
+    }
+
+    fn pop(&mut self) -> Option<Waiting> {
+        std::mem::replace(&mut self.first, self.rest.pop_front())
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Runs {
     /// The work that waits for a transaction, by [`Plan::fingerprint`].
-    queues: HashMap<u64, VecDeque<Waiting>>,
+    queues: HashMap<u64, Queue>,
     /// The queues without a transaction.
     unserved: VecDeque<u64>,
     /// The transactions whose latest command has ended.
@@ -124,10 +150,10 @@ impl Shard {
             let (Runs { queues, unserved, .. }, fingerprint) = (&mut self.transactions.runs, plan.fingerprint());
             let queue = queues.entry(fingerprint).or_insert_with(|| {
                 unserved.push_back(fingerprint);
-                VecDeque::new()
+                Queue::default()
             });
-            if queue.len() < RUN_QUEUE_LENGTH {
-                queue.push_back(Waiting { client, plan, work });
+            if !queue.is_full() {
+                queue.push(Waiting { client, plan, work });
                 return None;
             }
         }
@@ -139,7 +165,7 @@ impl Shard {
     pub(super) fn check_run_queues(&mut self, io: &mut ShardIo) {
         if !self.transactions.runs.is_empty() && !self.allows_runs() {
             let queues = self.transactions.runs.queues.values_mut();
-            for waiting in queues.flat_map(std::mem::take).collect::<Vec<_>>() {
+            for waiting in queues.flat_map(|queue| std::iter::from_fn(|| queue.pop())).collect::<Vec<_>>() {
                 self.begin_waiting(io, waiting);
             }
         }
@@ -151,7 +177,7 @@ impl Shard {
             self.continue_run(io, number);
         }
         while let Some(queue) = self.transactions.runs.unserved.pop_front() {
-            match self.transactions.runs.queues.get_mut(&queue).and_then(VecDeque::pop_front) {
+            match self.transactions.runs.queues.get_mut(&queue).and_then(Queue::pop) {
                 Some(first) => self.begin_run(io, queue, first),
                 None => drop(self.transactions.runs.queues.remove(&queue)),
             }
@@ -177,6 +203,13 @@ impl Shard {
         if let Some(run) = self.transactions.in_progress.run(number).filter(|_| !has_blocked_clients) {
             self.metrics.begin_command();
             run.deadline = self.metrics.ticks_from_command(RUN_NS);
+        }
+    }
+
+    /// Lets no further command use a transaction, if it is a run.
+    pub(in crate::shard) fn close_run(&mut self, number: usize) {
+        if let Some(run) = self.transactions.in_progress.run(number) {
+            run.deadline = 0;
         }
     }
 
@@ -214,13 +247,13 @@ impl Shard {
 
     fn take_next_in_queue(&mut self, number: usize) -> Option<Waiting> {
         let Run { queue, has_scripts, .. } = *self.run_of(number);
-        let next = self.transactions.runs.queues.get(&queue)?.front()?;
+        let next = self.transactions.runs.queues.get(&queue)?.first.as_ref()?;
         // Different keys may have the same fingerprint.
         let fits = next.work.is_script() == has_scripts
             && next.plan.keys().all(|key| self.transactions.in_progress.run_holds(&self.env, number, key))
             && self.allows_runs()
             && self.run_of(number).has_room(clock::ticks());
-        self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop_front()
+        self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop()
     }
 
     /// Returns the state of a transaction that is known to be a run.
@@ -229,5 +262,23 @@ impl Shard {
             Some(run) => run,
             None => unreachable!("transaction {number} is not a run"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::SlotMap;
+
+    #[test]
+    fn a_queue_keeps_its_order_and_allocates_only_for_a_second_entry() {
+        let mut queue = Queue::default();
+        for index in 0..3 {
+            let socket = SocketId { index, generation: 0 };
+            let (plan, work) = (Plan::new(&SlotMap::even(1), socket), Work::Block { socket });
+            queue.push(Waiting { client: socket, plan, work });
+            assert_eq!(queue.rest.capacity() > 0, index > 0);
+        }
+        assert!(std::iter::from_fn(|| queue.pop()?.work.client()).map(|socket| socket.index).eq(0..3));
     }
 }

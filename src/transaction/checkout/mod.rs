@@ -185,6 +185,12 @@ impl CheckOut {
         same.any(|key| key.db == wanted.db && key.changes >= wanted.changes && key.name == wanted.name)
     }
 
+    /// Removes the optional keys of the commands after `position`. Returns whether anything is left to request.
+    pub(crate) fn keep_keys_up_to(&mut self, position: usize) -> bool {
+        self.drop_keys_from(self.keys.iter().position(|key| key.position > position));
+        !self.claims.is_empty()
+    }
+
     /// Removes the first optional key that is not available, and all after it, whose commands cannot run either.
     pub(crate) fn drop_unavailable_keys(&mut self, is_available: impl Fn(KeyUse<'_>) -> bool) {
         let first = self.keys.iter().position(|key| key.position > 0 && !is_available(self.use_of(key)));
@@ -208,7 +214,7 @@ impl CheckOut {
         }
     }
 
-    fn has_optional_keys(&self) -> bool {
+    pub(crate) fn has_optional_keys(&self) -> bool {
         self.keys.last().is_some_and(|key| key.position > 0)
     }
 
@@ -342,10 +348,7 @@ impl Plan {
     /// Removes the optional keys of the commands after `position`.
     pub(crate) fn drop_keys_after(&mut self, position: usize) {
         for part in &mut self.parts {
-            part.take_if(|part| {
-                part.drop_keys_from(part.keys.iter().position(|key| key.position > position));
-                part.claims.is_empty()
-            });
+            part.take_if(|part| !part.keep_keys_up_to(position));
         }
     }
 

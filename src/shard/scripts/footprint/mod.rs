@@ -373,6 +373,9 @@ impl Shard {
     /// Ends the transactions that a script has started, and releases its locks.
     pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
         self.return_tables(io, &mut footprint.loans);
+        if let Some(number) = footprint.transaction.filter(|_| footprint.databases.len() > 1) {
+            self.close_run(number);
+        }
         // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
         // released.
         while let Some(transaction) = footprint.fetches.pop().or_else(|| footprint.transaction.take()) {
