@@ -39,8 +39,10 @@ impl KeyRange {
     }
 
     /// Returns the argument indices in ascending order.
+    #[inline]
     pub fn indices(self) -> impl Iterator<Item = usize> {
-        (self.first..=self.last).step_by(self.step)
+        std::iter::successors(Some(self.first), move |index| Some(index + self.step))
+            .take_while(move |index| *index <= self.last)
     }
 }
 
@@ -60,8 +62,18 @@ pub(crate) const fn single_key(command: &Command) -> Option<u8> {
 
 /// Returns the key positions that `spec` describes. Returns `None` if the option that introduces the keys is absent, if
 /// the key count is zero, or if `spec` is marked NOT_KEY.
+#[inline]
 pub(crate) fn key_range(spec: &KeySpec, args: &Args<'_>) -> Result<Option<KeyRange>, InvalidKeys> {
-    if spec.access.has(KeyAccess::NOT_KEY) { Ok(None) } else { spec_arg_range(spec, args) }
+    match *spec {
+        _ if spec.access.has(KeyAccess::NOT_KEY) => Ok(None),
+        // Most specifications name one key at a fixed position.
+        KeySpec { parser: None, begin: BeginSearch::Index(index), find: FindKeys::Range { last: 0, .. }, .. }
+            if usize::from(index) < args.len() =>
+        {
+            Ok(Some(KeyRange::one(index.into())))
+        }
+        _ => spec_arg_range(spec, args),
+    }
 }
 
 #[inline]
@@ -106,6 +118,19 @@ pub(crate) fn keys<'a>(command: &'a Command, args: &Args<'a>) -> Result<Keys<'a>
         key_range(spec, args)?;
     }
     Ok(Keys { command, args: *args, next_spec: 0, current: None })
+}
+
+/// Checks all key specifications, and returns whether the access flags of any key satisfy `is_wanted`.
+#[inline]
+pub(crate) fn has_access(
+    command: &Command,
+    args: &Args<'_>,
+    is_wanted: impl Fn(KeyAccess) -> bool,
+) -> Result<bool, InvalidKeys> {
+    command.keys.iter().try_fold(false, |found, spec| {
+        let has_keys = key_range(spec, args)?.is_some();
+        Ok(found || has_keys && is_wanted(access(command, spec, args)))
+    })
 }
 
 /// Calls `f` with the argument index of each key. Stops at the first specification that the arguments do not match.

@@ -28,6 +28,18 @@ pub enum Borrowed {
     Lent(Lent),
 }
 
+impl Borrowed {
+    /// Prefetches the entry, which another CPU has used last.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        match self {
+            Borrowed::None => {}
+            Borrowed::Moved(entry) => entry.prefetch(),
+            Borrowed::Lent(entry) => entry.prefetch(),
+        }
+    }
+}
+
 impl Keyspace {
     /// Creates the keyspace that holds keys borrowed from all other shards.
     pub fn new_for_borrowed(&self) -> Keyspace {

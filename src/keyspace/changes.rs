@@ -8,6 +8,9 @@
 use super::hash::KeyHash;
 use crate::base::transit::{Transit, capacity_of};
 
+/// The largest buffers that are kept for reuse. They hold the changes of a short pipeline.
+const MAX_RECYCLED_BYTES: usize = 16 << 10;
+
 /// The class of a keyspace event, as selected by `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventClass {
@@ -134,6 +137,14 @@ impl Changes {
     pub fn take(&mut self) -> Changes {
         let empty = Changes { recording: self.recording, details: self.details, ..Changes::default() };
         std::mem::replace(self, empty)
+    }
+
+    /// Reuses the buffers of records that were taken and have been processed, unless they are large.
+    pub(crate) fn recycle(&mut self, mut used: Changes) {
+        if self.list.capacity() == 0 && used.bytes() <= MAX_RECYCLED_BYTES {
+            used.clear();
+            *self = Changes { recording: self.recording, details: self.details, ..used };
+        }
     }
 
     pub fn clear(&mut self) {

@@ -14,7 +14,7 @@ use super::parse::request_limits;
 use super::{Request, Step};
 use crate::commands::Handler;
 use crate::commands::sort::uses_pattern_keys;
-use crate::keyspace::KeyHash;
+use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::runtime::SocketId;
@@ -42,7 +42,22 @@ pub(in crate::shard) struct Borrowing {
     /// The recent cost of keys that were borrowed in vain, as happens when pipelines contend for a few keys.
     waste: usize,
     parser: Parser,
+}
+
+/// The pipelined commands for which a run has requested keys in advance.
+#[derive(Default)]
+pub(in crate::shard) struct PlannedCommands {
+    pub count: usize,
+    db: usize,
     local_keys: Vec<KeyHash>,
+}
+
+impl PlannedCommands {
+    /// Prefetches the commands' local keys. This is done when the remote keys have arrived, because other clients
+    /// would displace them from the cache during the round trip.
+    pub(in crate::shard) fn prefetch(&self, keyspace: &Keyspace) {
+        keyspace.prefetch(self.db, &self.local_keys);
+    }
 }
 
 impl Borrowing {
@@ -119,12 +134,16 @@ impl Shard {
         is_series
     }
 
-    /// Adds the remote keys of a client's next commands to `plan`, and prefetches the local ones. Returns the number of
-    /// those commands.
-    pub(in crate::shard) fn plan_ahead(&mut self, socket: SocketId, has_scripts: bool, plan: &mut Plan) -> usize {
+    /// Adds the remote keys of a client's next commands to `plan`.
+    pub(in crate::shard) fn plan_ahead(
+        &mut self,
+        socket: SocketId,
+        has_scripts: bool,
+        plan: &mut Plan,
+    ) -> PlannedCommands {
         let planned = self.with_connection(socket, |shard, Connection { input, client }| {
             if !begins_with_command(input) || !shard.dispatch.borrowing.should_plan() {
-                return 0;
+                return PlannedCommands::default();
             }
             let limits = request_limits(&shard.env.config, client);
             let upcoming = Upcoming::new(&mut input.parser, &input.bytes, limits);
@@ -132,11 +151,19 @@ impl Shard {
             input.parser.reset();
             planned
         });
-        planned.unwrap_or(0)
+        planned.unwrap_or_default()
     }
 
-    fn plan_commands(&mut self, mut upcoming: Upcoming<'_>, db: usize, has_scripts: bool, plan: &mut Plan) -> usize {
-        let mut local_keys = std::mem::take(&mut self.dispatch.borrowing.local_keys);
+    fn plan_commands(
+        &self,
+        mut upcoming: Upcoming<'_>,
+        db: usize,
+        has_scripts: bool,
+        plan: &mut Plan,
+    ) -> PlannedCommands {
+        let mut local_keys = Vec::with_capacity(RUN_COMMANDS);
+        local_keys
+            .extend(plan.keys().map(|key| key.hash).filter(|hash| self.data.keyspace().slots().contains(hash.slot)));
         let (mut planned, mut keys) = (0, plan.key_count());
         for position in 1..RUN_COMMANDS {
             let Some(args) = upcoming.next_command() else { break };
@@ -159,10 +186,7 @@ impl Shard {
             }
         }
         plan.drop_keys_after(planned);
-        self.data.keyspace().prefetch(db, &local_keys);
-        local_keys.clear();
-        self.dispatch.borrowing.local_keys = local_keys;
-        planned
+        PlannedCommands { count: planned, db, local_keys }
     }
 
     /// Executes a client's next commands as far as the run `number` has their keys. The client's previous command has

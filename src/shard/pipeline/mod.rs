@@ -13,7 +13,7 @@
 //! continues in `sequenced/` or `transactions/`. `borrowing.rs` lets the commands after it use the same check-out.
 
 pub(crate) mod admission;
-mod borrowing;
+pub(super) mod borrowing;
 pub(crate) mod call;
 pub(super) mod fairness;
 pub(super) mod lookahead;

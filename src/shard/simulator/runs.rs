@@ -246,3 +246,14 @@ fn a_script_does_not_overtake_a_client_blocked_in_another_database() {
         assert!(world.replies(worker).ends_with(" job "));
     }
 }
+
+#[test]
+fn a_watcher_sees_the_changes_of_a_run() {
+    let mut world = World::new(2);
+    let watcher = world.connect(1);
+    world.send(watcher, &format!("WATCH {}", remote(3)));
+    assert_eq!(run(&mut world, &lines(4, |n| format!("{INCR} 2 {}", pair(n)))).1, 1);
+    world.send(watcher, "MULTI\nEXEC");
+    world.settle();
+    assert_eq!(world.replies(watcher), "+OK +OK *-1 ");
+}

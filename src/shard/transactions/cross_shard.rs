@@ -106,12 +106,13 @@ impl Shard {
     /// Moves the change records of borrowed keys into their transaction, so that they return to the keys' owners. Must
     /// be called before another transaction runs, which can happen while a MULTI block waits for a task.
     pub(super) fn collect_changes(&mut self, number: usize) {
+        let Some(mut changes) = self.data.take_borrowed_changes() else { return };
         let author = self.transactions.in_progress.author(&self.env, number);
-        self.invalidate_borrowed(author);
-        let Some(changes) = self.data.take_borrowed_changes() else { return };
+        self.invalidator().invalidate_borrowed_in(&mut changes, author);
         for (change, key) in changes.iter() {
             self.transactions.in_progress.note_for_owner(&self.env, number, change, key);
         }
+        self.data.borrowed().changes.recycle(changes);
     }
 
     /// Ends the work of a transaction. Its keys return to their owners, unless a [run](super::runs) keeps them.
@@ -226,6 +227,7 @@ impl Shard {
     /// have read them.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         checkout.collect(self.data.keyspace_mut(), self.env.now_ms);
+        checkout.has_hooks = self.has_key_change_hooks();
         checkout.has_recent_writes = self.data.may_have_recent_writes(&self.env, &checkout.claims);
         if !self.tracking.table().is_empty() {
             self.lend_readers(io, checkout);

@@ -305,8 +305,12 @@ impl InProgress {
     /// Records a change to a borrowed key, which its owner processes when the key is returned.
     pub(crate) fn note_for_owner(&mut self, env: &Env, number: usize, change: &Change, key: &[u8]) {
         let owner = env.slots.shard_of(change.hash.slot);
+        // Without a key's lock, no client can begin to watch, await or track it, and the commands of a run do not.
+        let may_gain_hooks = !self.is_run(number) || env.config.notify_keyspace_events.any();
         if let Some(part) = self.part(number, owner) {
-            part.changes.push(change.db, change.hash, key, change.what);
+            if part.has_hooks || may_gain_hooks {
+                part.changes.push(change.db, change.hash, key, change.what);
+            }
             if may_wake_move(env, change.hash, change.what) {
                 hold_until_check_in(env, part);
             }

@@ -22,6 +22,7 @@ use crate::base::clock;
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
+use crate::shard::pipeline::borrowing::PlannedCommands;
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 
@@ -34,8 +35,7 @@ pub(crate) struct Run {
     /// Whether the run consists of scripts, or else of data commands. Only data commands take shared locks, under which
     /// a script could not use a key.
     pub has_scripts: bool,
-    /// The number of pipelined commands for which keys were requested in advance.
-    planned: usize,
+    planned: PlannedCommands,
     commands: usize,
     /// The number of commands that are known to have written nothing.
     pub(super) unchanged: usize,
@@ -201,6 +201,7 @@ impl Shard {
     pub(super) fn on_run_granted(&mut self, number: usize) {
         let has_blocked_clients = self.transactions.in_progress.has_blocked_clients(number);
         if let Some(run) = self.transactions.in_progress.run(number).filter(|_| !has_blocked_clients) {
+            run.planned.prefetch(self.data.keyspace());
             self.metrics.begin_command();
             run.deadline = self.metrics.ticks_from_command(RUN_NS);
         }
@@ -237,7 +238,7 @@ impl Shard {
             (run.client, run.commands, run.is_in_use) = (client, run.commands + 1, true);
             return self.run_work(io, number, work, false);
         }
-        let Run { planned, commands, unchanged, .. } = *self.run_of(number);
+        let Run { planned: PlannedCommands { count: planned, .. }, commands, unchanged, .. } = *self.run_of(number);
         self.dispatch.borrowing.record_run(planned, commands - 1);
         if unchanged == commands {
             self.transactions.in_progress.mark_parts_unchanged(number);

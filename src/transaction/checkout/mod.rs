@@ -44,8 +44,14 @@ impl KeyUse<'_> {
     }
 }
 
-/// The number of keys that a check-out prefetches together, and for which it reserves room at its first optional key.
+/// The number of keys that a check-out prefetches together.
 const KEY_GROUP: usize = 16;
+/// A check-out with more keys does not prefetch them, because they would not stay cached.
+const MAX_PREFETCHED_KEYS: usize = 256;
+/// The keys, and the bytes of their names, for which a check-out makes room at its first optional key. That is enough
+/// for most pipelines of 16 commands.
+const RESERVED_KEYS: usize = 24;
+const RESERVED_NAME_BYTES: usize = RESERVED_KEYS * 32;
 
 /// One key that a transaction locks and borrows from the shard that owns it.
 struct Key {
@@ -92,6 +98,8 @@ pub struct CheckOut {
     pub watch_failed: bool,
     /// Whether a client is blocked on a writable key.
     pub(crate) has_blocked_clients: bool,
+    /// Whether any key-change hook was active on the owner when it lent the keys.
+    pub(crate) has_hooks: bool,
     /// Whether a key may have a write that is not durable yet, which the reply gate must wait for.
     pub has_recent_writes: bool,
     /// Whether the transaction is known to have written nothing, although it may hold exclusive locks.
@@ -126,6 +134,7 @@ impl CheckOut {
             ticket: None,
             watch_failed: false,
             has_blocked_clients: false,
+            has_hooks: false,
             has_recent_writes: false,
             is_unchanged: false,
             changes: Changes::default(),
@@ -205,13 +214,21 @@ impl CheckOut {
         }
     }
 
-    /// Overlaps the cache misses on the keys of a request with optional keys, which are few enough to stay cached.
+    /// Overlaps the cache misses on the keys' places in their owner's table.
     fn prefetch(&self, space: &Keyspace) {
+        if !(2..=MAX_PREFETCHED_KEYS).contains(&self.keys.len()) {
+            return;
+        }
         let mut hashes = [KeyHash::default(); KEY_GROUP];
         for keys in self.keys.chunks(KEY_GROUP) {
             hashes.iter_mut().zip(keys).for_each(|(hash, key)| *hash = key.hash);
             space.prefetch(keys[0].db, &hashes[..keys.len()]);
         }
+    }
+
+    /// Overlaps the cache misses on the entries that have arrived from another shard.
+    fn prefetch_entries(&self) {
+        self.keys.iter().take(MAX_PREFETCHED_KEYS).for_each(|key| key.visit.prefetch());
     }
 
     pub(crate) fn has_optional_keys(&self) -> bool {
@@ -228,9 +245,7 @@ impl CheckOut {
     /// handled before read-only keys, which are only lent. This order ensures that a key requested both ways is not
     /// moved while it is lent.
     pub fn collect(&mut self, space: &mut Keyspace, now_ms: u64) {
-        if self.has_optional_keys() {
-            self.prefetch(space);
-        }
+        self.prefetch(space);
         for changes in [true, false] {
             for key in self.keys.iter_mut().filter(|key| key.changes == changes) {
                 let name = &self.bytes[key.start..key.start + key.length];
@@ -243,6 +258,7 @@ impl CheckOut {
 
     /// Inserts the borrowed entries into the temporary keyspace `borrowed`, on the shard that executes the command.
     pub fn visit(&mut self, borrowed: &mut Keyspace) {
+        self.prefetch_entries();
         for key in &mut self.keys {
             borrowed.insert_borrowed(key.db, key.hash, std::mem::take(&mut key.visit), key.changes);
         }
@@ -268,6 +284,8 @@ impl CheckOut {
 
     /// Reinserts all borrowed entries into the keyspace, on the shard that owns them.
     pub fn put_back(&mut self, space: &mut Keyspace) {
+        self.prefetch_entries();
+        self.prefetch(space);
         for key in &mut self.keys {
             let visit = std::mem::take(&mut key.visit);
             if key.lent {
@@ -337,7 +355,9 @@ impl Plan {
             return;
         }
         if !part.has_optional_keys() {
-            part.keys.reserve(KEY_GROUP);
+            part.keys.reserve(RESERVED_KEYS);
+            part.claims.reserve(RESERVED_KEYS);
+            part.bytes.reserve(RESERVED_NAME_BYTES);
         }
         part.key(key.db, key.hash, key.name, key.changes);
         if let Some(added) = part.keys.last_mut() {
@@ -422,7 +442,6 @@ impl From<Plan> for Parts {
 /// expired source key could not be deleted. The primary would then treat the key as missing, while a replica that
 /// re-executes the command would still see it.
 pub(crate) fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut f: impl FnMut(usize, &[u8], bool)) {
-    let Ok(keys) = keys::keys(command, args) else { return };
     let writes = command.flags.has(Flags::WRITE);
     // PFCOUNT is not a write command, but changes the value by caching its result there.
     let updates_cache = command.flags.has(Flags::MAY_REPLICATE);
@@ -430,8 +449,8 @@ pub(crate) fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut 
         let written = writes && (!access.has(KeyAccess::RO) || access.has(KeyAccess::CHANGED));
         written || updates_cache && access.has(KeyAccess::RW)
     };
-    let changes = (writes || updates_cache) && keys.clone().any(|(_, access)| is_changed(access));
-    for (index, _) in keys {
+    let Ok(changes) = keys::has_access(command, args, is_changed) else { return };
+    _ = keys::for_each_key(command, args, |index| {
         let key = args.get(index);
         match command.name {
             "copy" if index == 2 => f(generic::copy_destination_db(args, db), key, changes),
@@ -441,7 +460,7 @@ pub(crate) fn for_each_claim(command: &Command, args: &Args<'_>, db: usize, mut 
             }
             _ => f(db, key, changes),
         }
-    }
+    });
 }
 
 /// Calls `f` with the lock that a command needs on each of its keys.

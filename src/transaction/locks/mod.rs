@@ -122,6 +122,10 @@ impl Claims {
         self.keys.is_empty() && self.whole.is_none()
     }
 
+    pub(crate) fn reserve(&mut self, keys: usize) {
+        self.keys.reserve(keys);
+    }
+
     /// Keeps only the first `count` keys.
     pub(crate) fn truncate(&mut self, count: usize) {
         self.keys.truncate(count);

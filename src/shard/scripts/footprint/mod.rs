@@ -33,6 +33,8 @@ use claims::KeyClaims;
 
 /// A `Footprint` whose key table has grown beyond this capacity is freed instead of reused for the next script.
 const MAX_REUSED_KEY_CAPACITY: usize = 4096;
+/// The deferred effects for which a reused `Footprint` keeps room.
+const MAX_REUSED_EFFECTS: usize = 32;
 /// The longest key whose hash is cached in `last_key`.
 const MAX_CACHED_KEY_BYTES: usize = 256;
 
@@ -253,6 +255,7 @@ impl Scripts {
             footprint.databases.clear();
             footprint.parts.clear();
             footprint.unlocked.clear();
+            footprint.deferred_effects.shrink_to(MAX_REUSED_EFFECTS);
             footprint.deferred_bytes = 0;
             self.spare = Some(footprint);
         }
@@ -336,10 +339,11 @@ impl Shard {
     }
 
     fn apply_deferred_effects(&mut self, io: &mut ShardIo, invocation: &Invocation, footprint: &mut Footprint) {
-        for effect in std::mem::take(&mut footprint.deferred_effects) {
+        for effect in footprint.deferred_effects.drain(..) {
             match effect {
                 Effect::KeyChanges(changes) => {
                     self.process_changes(io, &changes, Some((invocation.client_shard, invocation.origin.socket)));
+                    self.data.keyspace_mut().changes.recycle(changes);
                 }
                 Effect::BorrowedKeyChanges(mut changes) => {
                     self.invalidator().invalidate_borrowed_in(
@@ -355,6 +359,7 @@ impl Shard {
                             None => footprint.loans.note_for_owner(&self.env, change, key),
                         }
                     }
+                    self.data.borrowed().changes.recycle(changes);
                 }
                 Effect::Publish { kind, channel, payload } => {
                     self.publisher().publish_now(io, kind, &channel, &payload);
