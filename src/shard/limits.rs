@@ -234,6 +234,11 @@ pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
 pub const SCRIPT_KEYS: usize = 16 * 1024;
 pub const SCRIPT_FETCHES: usize = 256;
 pub const SCRIPT_DEFERRED_BYTES: usize = 16 << 20;
+/// Limits on the undeclared keys that a script locks in advance after a conflict, on the bytes of their names, and on
+/// such restarts of one call. Beyond any of them it takes the whole-node lock, under which it meets no conflict.
+pub const SCRIPT_EXPECTED_KEYS: usize = 16;
+pub const SCRIPT_EXPECTED_KEY_BYTES: usize = 4096;
+pub const SCRIPT_CONFLICTS: usize = 3;
 /// Interval at which a snapshot or a role change retries the whole-node lock while a script is busy.
 pub const BUSY_RETRY: Duration = Duration::from_millis(100);
 /// Maximum locks per shard that are marked busy because their request waits for a busy script. Commands that queue for

@@ -213,6 +213,16 @@ fn commands_and_scripts() -> Table {
             "The script locks the whole node. If it has that lock, it sends the messages and events, and fetches anew.",
         )
         .row(
+            "undeclared keys that a script locks after a conflict; their names; conflicts of one call",
+            format!(
+                "{}; {}; {}",
+                shard::SCRIPT_EXPECTED_KEYS,
+                bytes(shard::SCRIPT_EXPECTED_KEY_BYTES),
+                shard::SCRIPT_CONFLICTS
+            ),
+            "The script locks the whole node.",
+        )
+        .row(
             "commands that share one fetch of locked keys; their keys; their input; their time",
             format!(
                 "{}; {}; {}; {} ms",

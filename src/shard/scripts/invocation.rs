@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::Scripts;
+use super::expected::KeySet;
 use crate::acl::User;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
@@ -17,6 +18,7 @@ use crate::shard::Env;
 use crate::shard::cluster::{ClusterPart, ScriptSlots};
 use crate::shard::data::Data;
 use crate::shard::limits::MAX_PENDING_SCRIPTS;
+use crate::transaction::checkout::KeyUse;
 
 /// The index of a script's first key among the arguments.
 const FIRST_KEY: usize = 3;
@@ -29,7 +31,7 @@ pub(super) struct Caller {
     pub in_block: bool,
 }
 
-/// The parts of an EVAL or FCALL that stay the same if the script is rolled back and restarted.
+/// The parts of an EVAL or FCALL that outlast a rollback of the script.
 pub(super) struct Invocation {
     /// The client's shard.
     pub client_shard: ExecutorId,
@@ -39,6 +41,8 @@ pub(super) struct Invocation {
     pub id: CommandId,
     pub program: Program,
     pub keys: usize,
+    /// The undeclared keys that the script locks together with the declared ones.
+    pub expected: Option<Rc<KeySet>>,
     pub traits: CombinedFlags,
     /// Whether the script is part of a MULTI block, which holds the whole-node lock.
     pub in_block: bool,
@@ -52,6 +56,10 @@ impl Invocation {
             user: self.user.clone(),
             in_block: self.in_block,
         }
+    }
+
+    pub(super) fn expected_keys(&self) -> impl Iterator<Item = KeyUse<'_>> {
+        self.expected.iter().flat_map(|keys| keys.iter())
     }
 
     /// Returns the initial state of the script's slot checks in cluster mode. A script from the primary has none.
@@ -103,7 +111,10 @@ impl Scripts {
         }
         let program = self.engine.program(source, args.get(1))?;
         let traits = if origin.from_primary { CombinedFlags::default() } else { traits_of(command, &program) };
-        Ok(Invocation { client_shard, origin, user, id, program, keys: keys?, traits, in_block })
+        // A guess must not make the call wait for a long script, or fail with BUSY.
+        let long = &env.shared.scripting.long;
+        let expected = self.expectations.of(&program).filter(|_| !long.is_any_blocking() && long.busy_kind().is_none());
+        Ok(Invocation { client_shard, origin, user, id, program, keys: keys?, expected, traits, in_block })
     }
 }
 

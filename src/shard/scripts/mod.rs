@@ -4,8 +4,8 @@
 //! A script runs without locks on the shard that owns all its declared keys. If they are on several shards, it runs on
 //! its client's shard with the keys checked out. It locks the keys it has touched only when it is suspended, either to
 //! fetch an undeclared key from another shard or because its time slice is over. It never waits for a lock while
-//! holding one. If a key is already locked, the script's writes are undone and it restarts under the whole-node lock.
-//! If it had to queue for that lock, it first tries once more without it.
+//! holding one. If a key is already locked, the script's writes are undone and it restarts once it holds all the keys
+//! that it has used so far. After several such conflicts it takes the whole-node lock.
 //!
 //! Scripts of one pipeline, and scripts on the same keys, share a check-out (`transactions/runs.rs`).
 //!
@@ -15,6 +15,7 @@
 //! | `rules` | whether a script may start, and which commands it may call |
 //! | `calls` | runs `redis.call` |
 //! | `footprint` | an attempt's keys, locks and effects: claim, commit and rollback |
+//! | `expected` | the undeclared keys that a script locks before it starts |
 //! | `suspended`, `pending` | resumes waiting scripts, and tracks their status |
 //! | `long` | how the node behaves while a long script runs |
 //! | `admin` | SCRIPT and FUNCTION |
@@ -27,6 +28,7 @@
 
 pub(super) mod admin;
 mod calls;
+mod expected;
 mod footprint;
 mod invocation;
 mod long;
@@ -60,6 +62,7 @@ use crate::script::{Engine, Libraries, Registry, Run};
 use crate::session::batch::{Batch, Origin, Request, Response};
 use crate::session::client::{Client, PauseReason};
 use crate::session::hold::Hold;
+use expected::{Expectations, KeySet};
 use footprint::Footprint;
 use invocation::{Caller, Invocation};
 use rules::Rules;
@@ -68,6 +71,7 @@ pub(super) struct Scripts {
     engine: Engine,
     /// The scripts that are waiting or suspended on this shard.
     pending: pending::PendingScripts,
+    expectations: Expectations,
     /// Number of scripts that resume in the next tick.
     waiting_for_turn: u64,
     /// The previous script's `Footprint`, kept to reuse its allocations.
@@ -83,6 +87,7 @@ impl Scripts {
         let mut scripts = Scripts {
             engine: Engine::new(registry),
             pending: Default::default(),
+            expectations: Default::default(),
             waiting_for_turn: 0,
             spare: None,
             client: None,
@@ -99,6 +104,7 @@ impl Scripts {
     /// Frees unused interpreter state. Part of housekeeping.
     pub(super) fn maintain(&mut self) {
         self.engine.maintain();
+        self.expectations.forget_idle();
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -160,6 +166,8 @@ enum Need {
     Keys(Box<footprint::Fetch>),
     /// Tables of other shards, under the whole-node lock.
     Tables(Vec<TableId>),
+    /// A key of this shard that is locked.
+    LockedKey,
     /// The whole-node lock.
     WholeNode,
     /// A task for a command that queries other shards.
@@ -169,6 +177,7 @@ enum Need {
 /// The locks that a script holds when it starts or restarts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
+    /// The declared keys and the expected ones.
     DeclaredKeys,
     WholeNode,
 }
@@ -177,6 +186,8 @@ enum Scope {
 enum Progress {
     /// The script starts, or restarts, once it holds these locks.
     Waits(Scope),
+    /// The script has met a lock and was rolled back. It had used these undeclared keys.
+    Conflicted(KeySet),
     Suspended(Attempt, Need),
     /// The script has ended, but its reply waits until all shards have received the messages that it published.
     /// Otherwise the client's next message, which may be published from another shard, could overtake them.
@@ -296,7 +307,7 @@ impl Shard {
     /// Requests the declared keys of a script that has not started.
     fn queue_for_run(&mut self, io: &mut ShardIo, client: &Client, mut job: Box<Job>) {
         let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), Scope::DeclaredKeys);
-        self.join_run(io, client.socket, plan, Work::Script(job));
+        self.join_run(io, Some(client.socket), plan, Work::Script(job));
     }
 
     /// Sends a script to the shard that owns its declared keys. It shares a batch with other clients' commands, unless
@@ -417,28 +428,40 @@ impl Shard {
                 if let Some(sample) = &attempt.footprint.sample {
                     self.key_usage.finish(&mut self.metrics.stats.counters, sample);
                 }
+                if invocation.expected.is_some() {
+                    self.scripts.review_expected_keys(invocation, &attempt.footprint);
+                }
                 let delivers = attempt.footprint.has_receivers && !self.env.is_alone() && !invocation.in_block;
                 let hold = self.commit(io, invocation, attempt.footprint);
                 let ending = Ending::Ran { run: attempt.run, hold, denials: attempt.denials };
                 if delivers { Progress::Delivering(ending) } else { Progress::Ended(ending) }
             }
-            Err(Need::WholeNode) => self.restart(io, attempt, Scope::WholeNode),
+            Err(Need::WholeNode) => self.restart_with_whole_node(io, attempt),
+            Err(Need::LockedKey) => self.restart_after_conflict(io, invocation, attempt),
             Err(need) if self.suspend(io, invocation, &mut attempt.footprint, &need) => {
                 Progress::Suspended(attempt, need)
             }
-            Err(_) => {
-                let scope = attempt.footprint.wider_scope();
-                self.restart(io, attempt, scope)
-            }
+            Err(_) => self.restart_after_conflict(io, invocation, attempt),
         }
     }
 
-    /// Rolls back a script's writes, so that it can restart with the locks of `scope`.
-    fn restart(&mut self, io: &mut ShardIo, mut attempt: Attempt, scope: Scope) -> Progress {
+    fn restart_with_whole_node(&mut self, io: &mut ShardIo, attempt: Attempt) -> Progress {
+        self.abandon_attempt(io, attempt);
+        Progress::Waits(Scope::WholeNode)
+    }
+
+    fn restart_after_conflict(&mut self, io: &mut ShardIo, invocation: &Invocation, attempt: Attempt) -> Progress {
+        let keys = attempt.footprint.undeclared_keys(invocation);
+        self.abandon_attempt(io, attempt);
+        Progress::Conflicted(keys)
+    }
+
+    /// Rolls back a script's writes and releases its keys.
+    #[cold]
+    fn abandon_attempt(&mut self, io: &mut ShardIo, mut attempt: Attempt) {
         self.metrics.stats.counters.scripts_restarted += 1;
         attempt.footprint.roll_back(&mut self.data);
         self.release_footprint(io, attempt.footprint);
-        Progress::Waits(scope)
     }
 
     /// Writes the reply to a request that `shard` has sent.

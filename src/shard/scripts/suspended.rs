@@ -19,7 +19,7 @@ use crate::observe::stats::CallResult;
 use crate::resp::OwnedArgs;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
-use crate::shard::limits::SCRIPT_LONG_AFTER;
+use crate::shard::limits::{SCRIPT_CONFLICTS, SCRIPT_LONG_AFTER};
 use crate::shard::mesh::tasks::sync_with_live;
 use crate::shard::transactions::Work;
 use crate::shard::transactions::busy::{BusyScript, ScriptKind};
@@ -42,7 +42,8 @@ pub(crate) struct Job {
     busy_token: Option<Arc<()>>,
     /// The purpose of the transaction that the script is waiting for, if any.
     awaits: Option<Awaited>,
-    has_retried: bool,
+    /// The number of attempts that have met a lock.
+    conflicts: usize,
 }
 
 enum Awaited {
@@ -63,12 +64,6 @@ impl Job {
         matches!(self.awaits, Some(Awaited::Keys(..)))
     }
 
-    /// Returns whether the script may be retried without the whole-node lock. Each script may do so once, after it has
-    /// queued for that lock.
-    pub(crate) fn may_retry(&self) -> bool {
-        !self.has_retried
-    }
-
     pub(crate) fn is_from_primary(&self) -> bool {
         self.invocation.origin.from_primary
     }
@@ -85,6 +80,7 @@ impl Job {
                 for key in declared_keys(&self.batch.args(&self.batch.requests[0]), keys) {
                     plan.key(origin.database.into(), hasher.hash(key), key);
                 }
+                self.invocation.expected_keys().for_each(|key| plan.key(key.db, key.hash, key.name));
             }
         }
         plan
@@ -119,7 +115,7 @@ impl Scripts {
             busy_locks: 0,
             busy_token: None,
             awaits: None,
-            has_retried: false,
+            conflicts: 0,
         })
     }
 
@@ -143,9 +139,7 @@ impl Shard {
         transaction: Result<usize, Error>,
     ) {
         let progress = match (job.awaits.take(), transaction) {
-            (Some(Awaited::Locks(scope)), Ok(transaction)) => {
-                self.retry_attempt(io, &mut job, scope, Some(transaction))
-            }
+            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.retry_attempt(io, &mut job, scope, transaction),
             (Some(Awaited::Locks(_)), Err(error)) => Progress::Ended(Ending::NotRun(error, CallResult::Rejected)),
             (Some(Awaited::Keys(mut attempt, keys)), Ok(transaction)) => {
                 attempt.footprint.add_fetched(keys, transaction);
@@ -154,25 +148,13 @@ impl Shard {
             (Some(Awaited::Keys(attempt, _)), Err(_)) if self.scripts.pending[job.status].is_killed => {
                 self.resume_script(io, &job, attempt)
             }
-            (Some(Awaited::Keys(attempt, _)), Err(_)) => self.restart(io, attempt, Scope::WholeNode),
+            (Some(Awaited::Keys(attempt, _)), Err(_)) => self.restart_after_conflict(io, &job.invocation, attempt),
             (None, _) => unreachable!("a waiting script records the purpose of its transaction"),
         };
         self.continue_script(io, job, progress);
     }
 
-    pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
-        (job.has_retried, job.awaits) = (true, None);
-        // During a client pause, skip the retry and request the whole-node lock, because only a transaction can wait
-        // for the pause to end.
-        let progress = if self.gates.paused {
-            Progress::Waits(Scope::WholeNode)
-        } else {
-            self.retry_attempt(io, &mut job, Scope::DeclaredKeys, None)
-        };
-        self.continue_script(io, job, progress);
-    }
-
-    fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
+    fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: usize) -> Progress {
         self.metrics.begin_command();
         job.started = self.metrics.command_began();
         let args = job.batch.args(&job.batch.requests[0]);
@@ -181,17 +163,15 @@ impl Shard {
             match self.scripts.invoke(&self.env, job.invocation.caller(), job.invocation.id, &args) {
                 Ok(invocation) => {
                     self.scripts.pending[job.status].may_write = invocation.traits.may_propagate();
-                    job.invocation = invocation;
+                    job.invocation = Invocation { expected: job.invocation.expected.take(), ..invocation };
                 }
                 Err(error) => {
-                    if let Some(transaction) = transaction {
-                        self.end_transaction(io, transaction);
-                    }
+                    self.end_transaction(io, transaction);
                     return Progress::Ended(Ending::NotRun(error, CallResult::Failed));
                 }
             }
         }
-        self.attempt(io, &job.invocation, &args, scope, transaction)
+        self.attempt(io, &job.invocation, &args, scope, Some(transaction))
     }
 
     fn resume_script(&mut self, io: &mut ShardIo, job: &Job, mut attempt: Attempt) -> Progress {
@@ -202,7 +182,7 @@ impl Shard {
         let footprint = &attempt.footprint;
         let loss = footprint.slots.as_ref().and_then(|slots| self.cluster.check_script_writes(&self.env, slots).err());
         if loss.is_some() && footprint.can_roll_back() {
-            return self.restart(io, attempt, Scope::WholeNode);
+            return self.restart_with_whole_node(io, attempt);
         }
         self.metrics.begin_command();
         match (self.advance(io, &job.invocation, attempt), loss) {
@@ -222,13 +202,13 @@ impl Shard {
             self.scripts.end_attempt(&self.env, &mut job);
         }
         match progress {
-            Progress::Waits(scope) => {
-                let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), scope);
-                match scope {
-                    Scope::WholeNode => _ = self.begin_whole_node(io, plan, Work::Script(job)),
-                    Scope::DeclaredKeys => _ = self.begin_transaction(io, plan, Work::Script(job)),
-                }
+            Progress::Waits(scope) => self.request_script_locks(io, job, scope),
+            Progress::Conflicted(keys) if keys.is_complete() && job.conflicts < SCRIPT_CONFLICTS => {
+                job.conflicts += 1;
+                job.invocation.expected = Some(self.scripts.expectations.learn(&job.invocation.program, &keys));
+                self.request_script_locks(io, job, Scope::DeclaredKeys);
             }
+            Progress::Conflicted(_) => self.request_script_locks(io, job, Scope::WholeNode),
             Progress::Suspended(mut attempt, need) => {
                 self.mark_busy_if_overdue(io, &mut job, &mut attempt.footprint);
                 self.satisfy_need(io, job, attempt, need);
@@ -244,6 +224,17 @@ impl Shard {
             Progress::Ended(ending) => {
                 self.finish_script(io, *job, ending);
             }
+        }
+    }
+
+    fn request_script_locks(&mut self, io: &mut ShardIo, mut job: Box<Job>, scope: Scope) {
+        let plan = job.await_locks(&self.env, self.data.keyspace().hasher(), scope);
+        let Invocation { origin, expected, .. } = &job.invocation;
+        let shares_keys = expected.is_some() && !origin.tracks && !origin.from_primary && self.allows_runs();
+        match scope {
+            Scope::WholeNode => _ = self.begin_whole_node(io, plan, Work::Script(job)),
+            Scope::DeclaredKeys if shares_keys => _ = self.join_run(io, None, plan, Work::Script(job)),
+            Scope::DeclaredKeys => _ = self.begin_transaction(io, plan, Work::Script(job)),
         }
     }
 

@@ -1,7 +1,10 @@
 //! Tests of scripts that are suspended while other commands run.
 
+use super::shards::{BlockHoldingKeys, key, write_both};
 use super::world::World;
-use crate::shard::limits::SCRIPT_KEYS;
+use crate::shard::limits::{SCRIPT_CONFLICTS, SCRIPT_EXPECTED_KEY_BYTES, SCRIPT_EXPECTED_KEYS, SCRIPT_KEYS};
+use crate::transaction::checkout::lock_key;
+use crate::transaction::locks::{Claims, Mode};
 
 /// Each of the script's keys is fetched from the other shard.
 #[test]
@@ -66,7 +69,7 @@ fn one_whole_node_lock_does_not_force_all_later_scripts_to_take_it() {
     clients.iter().for_each(|client| world.send(*client, &SCRIPT.repeat(20)));
     world.settle();
     assert!(clients.iter().any(|client| world.replies(*client).ends_with(":200 ")));
-    assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.scripts_restarted), 10);
+    assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.scripts_restarted), 1);
 }
 
 const DELETE_ALL: &str = "EVAL \"local cursor = '0' repeat local page = redis.call('scan', cursor) cursor = page[1] \
@@ -118,4 +121,95 @@ fn changes_in_borrowed_tables_reach_watchers_blocked_clients_and_the_log() {
     assert_eq!(world.replies(mover), "$1 x ");
     assert_eq!(world.data(), world.data_of_replica());
     world.assert_idle(&[runner, watcher, mover]);
+}
+
+const INCR_ARGUMENTS: &str = "EVAL \"for _, key in ipairs(ARGV) do redis.call('incr', key) end\" 0";
+
+fn restarts(world: &World) -> u64 {
+    world.with(0, |shard, _| shard.metrics.stats.counters.scripts_restarted)
+}
+
+fn tick_both(world: &mut World) {
+    for shard in [0, 1].repeat(16) {
+        world.tick(shard, || usize::MAX);
+    }
+}
+
+fn requests_whole_node(world: &World) -> bool {
+    world.with(0, |shard, _| shard.transactions.whole_node.current().is_some())
+}
+
+#[test]
+fn scripts_that_contend_for_undeclared_keys_learn_to_queue_for_them() {
+    let mut world = World::new(2);
+    let clients: Vec<_> = (0..20).map(|n| world.connect(n % 2)).collect();
+    let costs = [(); 3].map(|()| {
+        clients.iter().for_each(|client| world.send(*client, &format!("{INCR_ARGUMENTS} a b")));
+        world.settle();
+        (restarts(&world), fetches(&world), world.with(0, |shard, _| shard.metrics.stats.counters.transactions))
+    });
+    assert_eq!(costs[2], (costs[1].0, costs[1].1, costs[1].2 + 1));
+    let reader = world.connect(0);
+    world.send(reader, "MGET a b");
+    world.settle();
+    assert_eq!(world.replies(reader), "*2 $2 60 $2 60 ");
+    assert_eq!(world.data(), world.data_of_replica());
+    world.assert_idle(&clients);
+}
+
+#[test]
+fn a_key_is_expected_until_a_call_leaves_it_unused_or_none_comes() {
+    for is_idle in [false, true] {
+        let BlockHoldingKeys { mut world, keys: [_, held], .. } = BlockHoldingKeys::by(write_both);
+        let client = world.connect(0);
+        world.send(client, &format!("{INCR_ARGUMENTS} {held}"));
+        tick_both(&mut world);
+        assert!(restarts(&world) == 1 && !requests_whole_node(&world));
+        world.settle();
+        if is_idle {
+            world.with(0, |shard, _| (0..2).for_each(|_| shard.scripts.maintain()));
+        } else {
+            world.send(client, &format!("{INCR_ARGUMENTS} b"));
+            world.settle();
+        }
+        world.replies(client);
+        world.send(client, &format!("{INCR_ARGUMENTS} b"));
+        assert_eq!(world.replies(client), "$-1 ", "the script needs no other shard");
+    }
+}
+
+#[test]
+fn a_script_with_too_many_keys_to_expect_takes_the_whole_node() {
+    let many = (0..SCRIPT_EXPECTED_KEYS).map(|n| format!("{{b}}{n} ")).collect();
+    for earlier in [many, key(0, &"x".repeat(SCRIPT_EXPECTED_KEY_BYTES))] {
+        let BlockHoldingKeys { mut world, keys: [held, _], .. } = BlockHoldingKeys::by(write_both);
+        let client = world.connect(0);
+        world.send(client, &format!("{INCR_ARGUMENTS} {earlier} {held}"));
+        assert!(requests_whole_node(&world));
+        world.settle();
+        world.assert_idle(&[client]);
+    }
+}
+
+#[test]
+fn a_script_that_keeps_meeting_locks_takes_the_whole_node() {
+    let mut world = World::new(2);
+    let (client, other) = (world.connect(0), world.connect(1));
+    let keys: Vec<_> = (0..=SCRIPT_CONFLICTS).map(|n| format!("{{b}}{n}")).collect();
+    let lock = |key: &String| {
+        world.with(0, |shard, _| {
+            let key = lock_key(shard.data.keyspace().hasher().hash(key.as_bytes()));
+            shard.transactions.locks.try_acquire(&Claims::one(key, Mode::Exclusive)).unwrap()
+        })
+    };
+    let tickets: Vec<_> = keys.iter().map(lock).collect();
+    world.send(client, &format!("{INCR_ARGUMENTS} {}", keys.join(" ")));
+    for (conflicts, ticket) in tickets.into_iter().enumerate() {
+        assert_eq!(requests_whole_node(&world), conflicts == SCRIPT_CONFLICTS);
+        world.with(0, |shard, _| shard.rounds().release_lock(ticket));
+        tick_both(&mut world);
+    }
+    world.send(other, "GET {b}0");
+    world.settle();
+    assert_eq!(world.replies(other), "$1 1 ");
 }

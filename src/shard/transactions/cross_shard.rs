@@ -285,7 +285,7 @@ impl Shard {
                 if !self.transactions.whole_node.can_begin_next(&self.env, &self.replication) {
                     return;
                 }
-                self.retry_next_script(io);
+                self.begin_next_whole_node(io);
             }
             for (work, error) in self.transactions.in_progress.take_refused() {
                 self.refuse_work(io, work, error);
@@ -345,7 +345,7 @@ impl Shard {
         let may_block = matches!(self.dispatch.route(batch.requests[0].command), Route::Blocking);
         let work = Work::Command { socket, batch };
         client.block.transaction = if !may_block && self.may_join_run(client) {
-            self.join_run(io, socket, plan, work)
+            self.join_run(io, Some(socket), plan, work)
         } else {
             Some(self.begin_transaction(io, plan, work))
         };

@@ -30,8 +30,8 @@ use crate::transaction::checkout::Plan;
 pub(crate) struct Run {
     /// The [`Plan::fingerprint`] of its queue.
     pub(super) queue: u64,
-    /// The client of the latest command.
-    client: SocketId,
+    /// The client of the latest command, if its pipeline may continue in the run.
+    client: Option<SocketId>,
     /// Whether the run consists of scripts, or else of data commands. Only data commands take shared locks, under which
     /// a script could not use a key.
     pub has_scripts: bool,
@@ -62,7 +62,7 @@ impl Run {
 }
 
 struct Waiting {
-    client: SocketId,
+    client: Option<SocketId>,
     plan: Plan,
     work: Work,
 }
@@ -137,12 +137,12 @@ impl Shard {
         client.tracking.is_none() && !client.session.modes.any() && self.allows_runs()
     }
 
-    /// Acquires the keys for a command or script of this shard's `client`, as part of a run if possible. Returns the
-    /// transaction's number if the work has begun its own.
+    /// Acquires the keys for a command or script, as part of a run if possible. The next commands of this shard's
+    /// `client` may follow. Returns the transaction's number if the work has begun its own.
     pub(in crate::shard) fn join_run(
         &mut self,
         io: &mut ShardIo,
-        client: SocketId,
+        client: Option<SocketId>,
         plan: Plan,
         work: Work,
     ) -> Option<usize> {
@@ -186,7 +186,7 @@ impl Shard {
 
     fn begin_run(&mut self, io: &mut ShardIo, queue: u64, mut first: Waiting) {
         let (client, has_scripts) = (first.client, first.work.is_script());
-        let planned = self.plan_ahead(client, has_scripts, &mut first.plan);
+        let planned = client.map(|client| self.plan_ahead(client, has_scripts, &mut first.plan)).unwrap_or_default();
         let Some(number) = self.begin_waiting(io, first) else { return self.transactions.runs.on_done(queue) };
         let run = Run { queue, client, has_scripts, planned, commands: 1, unchanged: 0, deadline: 0, is_in_use: true };
         self.transactions.in_progress.set_run(number, run);
@@ -227,8 +227,9 @@ impl Shard {
 
     /// Continues the latest client's pipeline, and then passes the keys to the next work in the queue or returns them.
     fn continue_run(&mut self, io: &mut ShardIo, number: usize) {
-        let client = self.run_of(number).client;
-        self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
+        if let Some(client) = self.run_of(number).client {
+            self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
+        }
         self.collect_changes(number);
         if self.run_of(number).is_in_use {
             return;
@@ -277,7 +278,7 @@ mod tests {
         for index in 0..3 {
             let socket = SocketId { index, generation: 0 };
             let (plan, work) = (Plan::new(&SlotMap::even(1), socket), Work::Block { socket });
-            queue.push(Waiting { client: socket, plan, work });
+            queue.push(Waiting { client: None, plan, work });
             assert_eq!(queue.rest.capacity() > 0, index > 0);
         }
         assert!(std::iter::from_fn(|| queue.pop()?.work.client()).map(|socket| socket.index).eq(0..3));

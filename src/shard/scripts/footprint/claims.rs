@@ -1,5 +1,5 @@
 //! Claims (reserves) keys for a running script. Decides whether a key is available, must be fetched from another shard,
-//! or needs the whole-node lock, and saves its old value for rollback.
+//! or is locked, and saves its old value for rollback.
 
 use super::{Fetch, FetchedKeys, Footprint};
 use crate::commands::undo::PlannedWrite;
@@ -27,25 +27,28 @@ pub(in crate::shard::scripts) struct KeyClaims<'a> {
 }
 
 impl KeyClaims<'_> {
-    /// Reserves the keys that a script declares in KEYS. If `footprint` has a transaction, that transaction has already
-    /// locked them, but a run may lack the local ones. Returns `false` if the script must wait for the keys.
+    /// Reserves the keys that a script declares in KEYS, and its expected keys. Returns `false` if it must wait for them.
     pub(crate) fn claim_declared(&self, invocation: &Invocation, footprint: &mut Footprint, args: &Args<'_>) -> bool {
-        for key in declared_keys(args, invocation.keys) {
-            let hash = footprint.hash(self.data.keyspace().hasher(), key);
-            let holder = footprint.transaction.filter(|number| {
-                !self.transactions.is_run(*number) || self.is_held_by_run(footprint, footprint.database, hash, key)
-            });
-            if holder.is_none() && !self.claim_here(footprint, hash) {
-                return false;
-            }
-            footprint.add((footprint.database, hash.hash), holder);
+        declared_keys(args, invocation.keys).all(|name| {
+            let (db, hash) = (footprint.database, footprint.hash(self.data.keyspace().hasher(), name));
+            self.claim_at_start(footprint, KeyUse { db, hash, name, changes: true })
+        }) && invocation.expected_keys().all(|key| self.claim_at_start(footprint, key))
+    }
+
+    /// Reserves a key if it is available. If `footprint` has a transaction, that has locked the key, unless it is a run.
+    #[inline]
+    fn claim_at_start(&self, footprint: &mut Footprint, key: KeyUse<'_>) -> bool {
+        let holds = |number: &usize| !self.transactions.is_run(*number) || self.is_held_by_run(footprint, key);
+        let holder = footprint.transaction.filter(holds);
+        let is_available = holder.is_some() || self.claim_here(footprint, key.hash);
+        if is_available {
+            footprint.add((key.db, key.hash.hash), holder);
         }
-        true
+        is_available
     }
 
     /// Returns whether the script is part of a run that holds a key, possibly for another of its scripts.
-    fn is_held_by_run(&self, footprint: &Footprint, db: usize, hash: KeyHash, name: &[u8]) -> bool {
-        let key = KeyUse { db, hash, name, changes: true };
+    fn is_held_by_run(&self, footprint: &Footprint, key: KeyUse<'_>) -> bool {
         footprint.transaction.is_some_and(|number| self.transactions.run_holds(self.env, number, key))
     }
 
@@ -171,10 +174,14 @@ impl KeyClaims<'_> {
             }
             return hash;
         }
-        match footprint.keys.get(&name).copied() {
+        let (known, wanted) = (footprint.keys.get(&name).copied(), KeyUse { db, hash, name: key, changes: true });
+        if known.is_none() {
+            footprint.undeclared.insert(wanted);
+        }
+        match known {
             Some(known) if known.has_image || known.was_read && write.is_none() => return hash,
             Some(_) => {}
-            None if self.is_held_by_run(footprint, db, hash, key) => footprint.add(name, footprint.transaction),
+            None if self.is_held_by_run(footprint, wanted) => footprint.add(name, footprint.transaction),
             None if !is_here => {
                 let are_locked = footprint.covers(hash);
                 let new = || {
@@ -194,7 +201,7 @@ impl KeyClaims<'_> {
             }
             None if footprint.covers(hash) || self.claim_here(footprint, hash) => footprint.add(name, None),
             None => {
-                *need = Some(Need::WholeNode);
+                *need = Some(Need::LockedKey);
                 return hash;
             }
         }

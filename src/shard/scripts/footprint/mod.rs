@@ -12,6 +12,7 @@ mod claims;
 
 use hashbrown::HashMap;
 
+use super::expected::KeySet;
 use super::invocation::Invocation;
 use super::{Need, Scope, Scripts};
 use crate::journal::log::LogBlock;
@@ -27,7 +28,7 @@ use crate::shard::rebalance::key_usage::KeySample;
 use crate::shard::transactions::loans::Loans;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
-use crate::transaction::checkout::Plan;
+use crate::transaction::checkout::{KeyUse, Plan};
 use crate::transaction::locks::{Claims, Ticket};
 use claims::KeyClaims;
 
@@ -72,6 +73,8 @@ pub(super) struct Footprint {
     pub is_busy: bool,
     /// The keys that the script has reserved for its use. Empty while the script holds the whole-node lock.
     keys: HashMap<DatabaseAndKeyHash, Key>,
+    /// The keys that the script has asked for without declaring or expecting them.
+    undeclared: KeySet,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
     /// The databases that occur in `keys`. Needed because a lock on a key name covers that name in all databases.
@@ -183,9 +186,11 @@ impl Footprint {
         !self.holds_whole_node
     }
 
-    /// Returns the locks that the script takes for its next attempt, after a conflict with a sequenced command.
-    pub(super) fn wider_scope(&self) -> Scope {
-        if self.transaction.is_none() { Scope::DeclaredKeys } else { Scope::WholeNode }
+    /// Returns the undeclared keys that this attempt has expected or asked for.
+    pub(super) fn undeclared_keys(&self, invocation: &Invocation) -> KeySet {
+        let mut keys = self.undeclared.clone();
+        invocation.expected_keys().for_each(|key| keys.insert(key));
+        keys
     }
 
     pub(super) fn holds_anything(&self) -> bool {
@@ -248,10 +253,20 @@ impl Scripts {
         footprint
     }
 
+    /// Compares the keys that a script has expected with those that it has used by its end.
+    pub(super) fn review_expected_keys(&mut self, invocation: &Invocation, footprint: &Footprint) {
+        let is_unused =
+            |key: &KeyUse<'_>| footprint.keys.get(&(key.db, key.hash.hash)).is_some_and(|key| !key.was_read);
+        let unused = invocation.expected_keys().filter(is_unused).collect();
+        let needed_locks = footprint.transaction.is_some() && !footprint.holds_whole_node;
+        self.expectations.review(&invocation.program, &unused, needed_locks);
+    }
+
     /// Keeps a `Footprint`'s allocations for the next script, unless they have grown large.
     pub(super) fn recycle(&mut self, mut footprint: Box<Footprint>) {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= MAX_REUSED_KEY_CAPACITY {
             footprint.keys.clear();
+            footprint.undeclared.clear();
             footprint.databases.clear();
             footprint.parts.clear();
             footprint.unlocked.clear();
@@ -297,7 +312,7 @@ impl Shard {
             Need::Turn => footprint.loans.delays_snapshot(),
             // One command may need several tables at once, however many keys it has.
             Need::Tables(_) => return true,
-            Need::Keys(_) | Need::WholeNode => false,
+            Need::Keys(_) | Need::LockedKey | Need::WholeNode => false,
         };
         if footprint.holds_whole_node && (owners_need_tables || footprint.is_too_large()) {
             if footprint.unlogged.is_none() && (footprint.wrote || !footprint.deferred_effects.is_empty()) {
