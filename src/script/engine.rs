@@ -131,6 +131,7 @@ impl Engine {
         if self.cycles_due > 0 && pool.vm.collect_step(MAINTENANCE_COLLECT_KB) {
             self.cycles_due -= 1;
         }
+        self.heap.blocks.release_spare();
         self.maintained_bytes = self.heap.used();
     }
 

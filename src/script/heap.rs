@@ -8,14 +8,13 @@
 //! - No single allocation is larger than the limit, and the total is at most [`MAX_OVERSHOOT_FACTOR`] times the limit.
 //! - Shrinking is never refused.
 
-use std::alloc::{self, Layout};
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::ptr::null_mut;
 
 use mlua_sys::{LUA_GCCOLLECT, LUA_MASKCOUNT, lua_State, lua_gc, lua_gethook, lua_sethook};
 
-use crate::base::memory::{self, good_size};
+use super::blocks::Blocks;
 
 const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
 /// The lowest limit, which must fit the interpreter and its libraries.
@@ -25,11 +24,10 @@ const MIN_LIMIT_BYTES: usize = 256 << 10;
 const MAX_OVERSHOOT_FACTOR: usize = 3;
 /// The work that a script may do before it must check its memory and yield to the shard, in bytes allocated or scanned.
 const BUDGET_BYTES: isize = 1 << 20;
-/// The alignment of every Lua allocation. It suffices because Lua's objects consist of pointers and doubles.
-const ALIGN: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Heap {
+    pub blocks: Blocks,
     used: Cell<usize>,
     limit: Cell<usize>,
     /// The heap size above which a full garbage collection is due. When live data is close to the memory limit, this
@@ -52,14 +50,6 @@ impl Heap {
 
     pub(super) fn used(&self) -> usize {
         self.used.get()
-    }
-
-    /// Counts a block's change of size. The heap is the working memory of scripts, so it is in transit.
-    #[inline]
-    fn resize(&self, old: usize, new: usize) {
-        let allocated = |bytes| if bytes == 0 { 0 } else { good_size(bytes) as i64 };
-        memory::adjust_transit(allocated(new) - allocated(old));
-        self.used.set(self.used() - old + new);
     }
 
     pub(super) fn limit(&self) -> usize {
@@ -120,12 +110,11 @@ pub(super) unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, 
     // SAFETY: guaranteed by the caller. Any size that passes the limit check forms a valid layout.
     unsafe {
         let heap = &*heap.cast::<Heap>();
-        let layout = |bytes| Layout::from_size_align_unchecked(bytes, ALIGN);
         let used = (heap.used() - old).saturating_add(new);
         if new == 0 {
             if !block.is_null() {
-                alloc::dealloc(block.cast(), layout(old));
-                heap.resize(old, new);
+                heap.blocks.free(block.cast(), old);
+                heap.used.set(used);
             }
             return null_mut();
         }
@@ -140,13 +129,9 @@ pub(super) unsafe extern "C" fn allocate(heap: *mut c_void, block: *mut c_void, 
             return null_mut();
         }
         let moved =
-            if block.is_null() { alloc::alloc(layout(new)) } else { alloc::realloc(block.cast(), layout(old), new) };
+            if block.is_null() { heap.blocks.allocate(new) } else { heap.blocks.resize(block.cast(), old, new) };
         if !moved.is_null() {
-            heap.resize(old, new);
-        } else if new <= old {
-            // Abort if shrinking fails: the collector shrinks the stacks of suspended threads, where no Lua error can
-            // be raised.
-            alloc::handle_alloc_error(layout(new));
+            heap.used.set(used);
         }
         moved.cast()
     }

@@ -23,6 +23,7 @@
 //! - A slice of a Lua string is used only while that string is on the stack or in an upvalue.
 
 mod api;
+mod blocks;
 mod commands;
 mod context;
 mod convert;
