@@ -9,17 +9,20 @@
 use super::Dispatch;
 use super::call::Route;
 use crate::commands::lookup::CommandId;
+use crate::commands::{Command, keys};
 use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::Args;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::session::client::Client;
 use crate::shard::Env;
-use crate::shard::scripts::first_script_key;
 use crate::slots;
 
 /// The maximum number of commands parsed ahead: enough to overlap the cache misses on their keys, and few enough that
 /// the prefetched lines stay in L1.
 pub(crate) const MAX_LOOKAHEAD_COMMANDS: usize = 16;
+
+/// The keys of one script or multi-key command that are prefetched. Longer lists tend to be fixed names, which are cached.
+const MAX_KEYS_PER_COMMAND: usize = 3;
 
 /// One command that was parsed ahead.
 #[derive(Default)]
@@ -110,13 +113,9 @@ impl Lookahead {
                 // DEL and its like mostly have one key.
                 let hash = keyspace.hasher().hash(args.get(1));
                 self.hashes.extend(keyspace.slots().contains(hash.slot).then_some(hash));
-            } else if let Some(key) = first_script_key(env.commands.get(id), &args) {
-                let hash = keyspace.hasher().hash(key);
-                if keyspace.slots().contains(hash.slot) {
-                    self.hashes.push(hash);
-                } else if !client.output.ready.is_empty() {
-                    // The next command will wait for this script, and be parsed again. That pays only once, at the
-                    // start of a pipeline.
+            } else if !is_sequenced && (self.count > 1 || !command.known.is_last) && dispatch.split(id).is_none() {
+                // The next command will wait for this one, and be parsed again.
+                if !add_first_keys(&mut self.hashes, keyspace, env.commands.get(id), &args) {
                     break;
                 }
             }
@@ -151,4 +150,17 @@ impl Lookahead {
         }
         self.count = 0;
     }
+}
+
+/// Adds the hashes of a command's first keys. Stops, and returns false, at a key of another shard.
+#[inline(never)]
+fn add_first_keys(hashes: &mut Vec<KeyHash>, keyspace: &Keyspace, command: &Command, args: &Args<'_>) -> bool {
+    let ranges = command.keys.iter().filter_map(|spec| keys::key_range(spec, args).ok()?);
+    !command.accepts(args)
+        || ranges.flat_map(keys::KeyRange::indices).take(MAX_KEYS_PER_COMMAND).all(|index| {
+            let hash = keyspace.hasher().hash(args.get(index));
+            let is_here = keyspace.slots().contains(hash.slot);
+            hashes.extend(is_here.then_some(hash));
+            is_here
+        })
 }
