@@ -95,6 +95,11 @@ impl LentTable {
         }
     }
 
+    /// Sorts the segments in which a scan from `cursor` finds `count` entries.
+    pub(crate) fn sort_for_scan(&mut self, cursor: u64, count: usize) {
+        self.space.sort_for_scan(0, cursor, count);
+    }
+
     /// Visits about `count` entries, starting at `cursor` and stopping before slot `end`.
     pub(crate) fn scan_below(
         &self,

@@ -222,14 +222,14 @@ impl Shard {
     fn run_scan_call(
         &mut self,
         invocation: &Invocation,
-        footprint: &Footprint,
+        footprint: &mut Footprint,
         id: CommandId,
         call: &mut ScriptCall<'_>,
     ) -> u64 {
-        let database = server::HeldDatabase {
+        let mut database = server::HeldDatabase {
             slots: &self.env.slots,
-            data: &self.data,
-            loans: &footprint.loans,
+            data: &mut self.data,
+            loans: &mut footprint.loans,
             db: footprint.database,
             now_ms: self.env.listing_ms(invocation.origin.routing),
         };

@@ -16,7 +16,7 @@ use crate::session::client::Client;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{TaskCall, build_reply};
 use crate::shard::{Shard, ShardIo};
-use crate::slots::SLOTS;
+use crate::slots::{SLOTS, SlotMap};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::glob;
 use crate::types::numbers::parse_u64;
@@ -63,11 +63,57 @@ impl ScanOptions {
 
 /// The part of a page that one shard scans: about `count` keys from the position `cursor`, below slot `end`.
 #[derive(Clone, Copy)]
-struct PagePart {
+pub(super) struct PagePart {
+    pub database: usize,
+    pub cursor: u64,
+    pub end: u16,
+    pub count: usize,
+}
+
+/// The progress of one page through the shards.
+///
+/// If a shard finishes a contiguous range of its slots before COUNT is reached, the scan continues on the owner of the
+/// next range. A small data set thus fits in one page, as clients that read only the first page expect.
+pub(super) struct Page {
     database: usize,
-    cursor: u64,
+    /// The position at which the scan resumes, or `None` after the very last slot.
+    position: Option<u64>,
     end: u16,
-    count: usize,
+    /// The number of keys that are still to be examined.
+    left: usize,
+}
+
+impl Page {
+    /// Begins a page of about `count` keys below slot `end`.
+    pub(super) fn new(database: usize, position: u64, end: u16, count: usize) -> Page {
+        Page { database, position: Some(position), end, left: count }
+    }
+
+    /// Returns the next part with its owner, or `None` if the page is complete.
+    pub(super) fn next_part(&self, slots: &SlotMap) -> Option<(usize, PagePart)> {
+        let cursor = self.position.filter(|_| self.left > 0)?;
+        let (owner, end) = slots.run_from(slot_at(cursor));
+        Some((owner, PagePart { database: self.database, cursor, end: end.min(self.end), count: self.left }))
+    }
+
+    /// Records where the scan of a part has stopped, and how many keys it has examined.
+    pub(super) fn advance(&mut self, part: PagePart, (next, examined): (Next, usize)) {
+        self.position = part.position_after(next);
+        self.left = if next == Next::End && part.end < self.end { self.left.saturating_sub(examined) } else { 0 };
+    }
+
+    pub(super) fn position(&self) -> Option<u64> {
+        self.position
+    }
+}
+
+impl PagePart {
+    fn position_after(self, next: Next) -> Option<u64> {
+        match next {
+            Next::At(at) => Some(at),
+            Next::End => (self.end < SLOTS).then(|| first_position(self.end)),
+        }
+    }
 }
 
 /// Parses `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`, and converts the cursor to a position.
@@ -86,10 +132,9 @@ impl Shard {
         };
         let now_ms = self.env.listing_ms(client.routing);
         self.read_keyspace(io, client, id, args, |data, out| {
-            scan_options::reply(out, |found| match scan_part(data, now_ms, part, &options, |key| found.push(key)).0 {
-                Next::At(at) => cursor_of(at),
-                Next::End if part.end < SLOTS => cursor_of(first_position(part.end)),
-                Next::End => 0,
+            scan_options::reply(out, |found| {
+                let (next, _) = scan_part(data, now_ms, part, &options, |key| found.push(key));
+                part.position_after(next).map_or(0, cursor_of)
             });
         });
     }
@@ -115,36 +160,26 @@ pub(super) async fn scan(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 /// Scans one page of the slots below `end`. Also returns the position after the page, or `None` after the very last
 /// slot.
-///
-/// If a shard finishes a contiguous range of its slots before COUNT is reached, the scan continues on the owner of the
-/// next range. A small data set thus fits in one page, as clients that read only the first page expect.
 pub(super) async fn scan_range(
     call: &TaskCall,
-    mut cursor: u64,
+    cursor: u64,
     end: u16,
     options: ScanOptions,
 ) -> Result<(Option<u64>, Vec<StringList>), Error> {
-    let (slots, database, options) = (call.slots(), call.database, Arc::new(options));
-    let (mut left, client) = (options.count, call.routing);
-    let mut found = Vec::new();
-    while left > 0 {
-        let (owner, run_end) = slots.run_from(slot_at(cursor));
+    let (slots, client, options) = (call.slots(), call.routing, Arc::new(options));
+    let (mut page, mut found) = (Page::new(call.database, cursor, end, options.count), Vec::new());
+    while let Some((owner, part)) = page.next_part(&slots) {
         let options = options.clone();
-        let part = PagePart { database, cursor, end: run_end.min(end), count: left };
         let work = move |shard: &mut Shard, _: &mut ShardIo| {
             let (mut keys, now_ms) = (StringList::default(), shard.env.listing_ms(client));
             (scan_part(&mut shard.data, now_ms, part, &options, |key| keys.push(Some(key))), keys)
         };
         // Lock the owning shard's keys. Otherwise the scan would miss keys that it has lent to another shard.
-        let ((next, examined), keys) = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
+        let (scanned, keys) = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
         found.push(keys);
-        (cursor, left) = match next {
-            Next::At(at) => (at, 0),
-            Next::End if run_end < end => (first_position(run_end), left.saturating_sub(examined)),
-            Next::End => return Ok(((end < SLOTS).then(|| first_position(end)), found)),
-        };
+        page.advance(part, scanned);
     }
-    Ok((Some(cursor), found))
+    Ok((page.position(), found))
 }
 
 pub(super) fn write_page(call: &TaskCall, cursor: &str, keys: &[StringList]) -> Result<Out, Error> {

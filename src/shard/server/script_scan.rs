@@ -1,8 +1,8 @@
 //! SCAN for a script, which has borrowed the other shards' tables and so needs no messages.
 
-use super::scan::{ScanOptions, parse};
+use super::scan::{Page, PagePart, ScanOptions, parse};
 use crate::commands::{Outcome, scan_options};
-use crate::keyspace::{Next, ScannedKey, cursor_of, first_position, slot_at};
+use crate::keyspace::{Next, ScannedKey, cursor_of};
 use crate::resp::{Args, Writer};
 use crate::shard::data::Data;
 use crate::shard::transactions::loans::{Loans, TableId};
@@ -11,8 +11,8 @@ use crate::slots::{SLOTS, SlotMap};
 /// One database of the whole node: this shard's table, and those of all other shards in `loans`.
 pub(in crate::shard) struct HeldDatabase<'a> {
     pub slots: &'a SlotMap,
-    pub data: &'a Data,
-    pub loans: &'a Loans,
+    pub data: &'a mut Data,
+    pub loans: &'a mut Loans,
     pub db: usize,
     /// Keys that have expired by this time are hidden, but not removed.
     pub now_ms: u64,
@@ -20,35 +20,42 @@ pub(in crate::shard) struct HeldDatabase<'a> {
 
 impl HeldDatabase<'_> {
     /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
-    pub(in crate::shard) fn scan(&self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
+    pub(in crate::shard) fn scan(&mut self, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
         let (position, options) = parse(args)?;
         scan_options::reply(out, |found| {
-            self.scan_page(position, &options, |key| found.push(key)).map_or(0, cursor_of)
+            let mut page = Page::new(self.db, position, SLOTS, options.count);
+            while let Some((owner, part)) = page.next_part(self.slots) {
+                page.advance(part, self.scan_part(owner, part, &options, |key| found.push(key)));
+            }
+            page.position().map_or(0, cursor_of)
         });
         Ok(())
     }
 
-    /// Returns the position after the page, or `None` after the last slot.
-    fn scan_page(&self, mut position: u64, options: &ScanOptions, mut found: impl FnMut(&[u8])) -> Option<u64> {
-        let mut left = options.count;
-        while left > 0 {
-            let ((owner, end), count) = (self.slots.run_from(slot_at(position)), left);
-            let emit = |met: ScannedKey<'_>| {
-                left = left.saturating_sub(1);
-                if !met.is_due && options.wants(&met) && !self.data.importing().hides(met.key) {
-                    found(met.key);
-                }
-            };
-            let next = match self.loans.table(TableId { owner, db: self.db }) {
-                Some(table) => table.scan_below(position, end, count, self.now_ms, emit),
-                None => self.data.keyspace().scan_below(self.db, position, end, count, self.now_ms, emit),
-            };
-            match next {
-                Next::At(at) => return Some(at),
-                Next::End if end < SLOTS => position = first_position(end),
-                Next::End => return None,
-            }
+    /// Passes the matching keys to `found`. Also returns the number of keys examined, matching or not.
+    fn scan_part(
+        &mut self,
+        owner: usize,
+        PagePart { database: db, cursor, end, count }: PagePart,
+        options: &ScanOptions,
+        mut found: impl FnMut(&[u8]),
+    ) -> (Next, usize) {
+        let mut lent = self.loans.table_mut(TableId { owner, db });
+        match &mut lent {
+            Some(table) => table.sort_for_scan(cursor, count),
+            None => self.data.keyspace_mut().sort_for_scan(db, cursor, count),
         }
-        Some(position)
+        let mut examined = 0;
+        let emit = |met: ScannedKey<'_>| {
+            examined += 1;
+            if !met.is_due && options.wants(&met) && !self.data.importing().hides(met.key) {
+                found(met.key);
+            }
+        };
+        let next = match lent {
+            Some(table) => table.scan_below(cursor, end, count, self.now_ms, emit),
+            None => self.data.keyspace().scan_below(db, cursor, end, count, self.now_ms, emit),
+        };
+        (next, examined)
     }
 }
