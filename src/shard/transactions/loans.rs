@@ -61,12 +61,8 @@ impl Loans {
         self.by_owner.iter().flatten().flat_map(|loan| &loan.tables).any(LentTable::delays_snapshot)
     }
 
-    pub(crate) fn table(&self, id: TableId) -> Option<&LentTable> {
-        self.by_owner.get(id.owner)?.as_ref()?.tables.iter().find(|table| table.db() == id.db)
-    }
-
     pub(crate) fn table_mut(&mut self, id: TableId) -> Option<&mut LentTable> {
-        table_mut(&mut self.by_owner, id)
+        self.by_owner.get_mut(id.owner)?.as_mut()?.tables.iter_mut().find(|table| table.db() == id.db)
     }
 
     /// Borrows tables, all in one round trip. Returns `None` only if the process exits first.
@@ -87,7 +83,7 @@ impl Loans {
 
     /// Makes a key available to the next command. Returns false if its table has not been borrowed.
     pub(in crate::shard) fn check_out(&mut self, data: &mut Data, id: TableId, hash: KeyHash, key: &[u8]) -> bool {
-        let Some(table) = table_mut(&mut self.by_owner, id) else { return false };
+        let Some(table) = self.table_mut(id) else { return false };
         table.check_out(data.borrowed(), hash, key);
         self.checked_out.push((id, hash, self.names.len()..self.names.len() + key.len()));
         self.names.extend_from_slice(key);
@@ -98,11 +94,16 @@ impl Loans {
     /// Puts the keys of a command back into their tables.
     #[inline]
     pub(in crate::shard) fn check_in_all(&mut self, data: &mut Data) {
-        while let Some((id, hash, name)) = self.checked_out.pop() {
-            let Some(table) = table_mut(&mut self.by_owner, id) else { unreachable!("tables return between commands") };
-            table.check_in(data.borrowed(), hash, &self.names[name]);
+        if self.checked_out.is_empty() {
+            return;
         }
-        self.names.clear();
+        let mut names = std::mem::take(&mut self.names);
+        while let Some((id, hash, name)) = self.checked_out.pop() {
+            let Some(table) = self.table_mut(id) else { unreachable!("tables return between commands") };
+            table.check_in(data.borrowed(), hash, &names[name]);
+        }
+        names.clear();
+        self.names = names;
     }
 
     /// Records a change to a key of a borrowed table, which its owner processes when the table is returned.
@@ -115,10 +116,6 @@ impl Loans {
             hold_until_check_in(env, checkout);
         }
     }
-}
-
-fn table_mut(by_owner: &mut [Option<Loan>], id: TableId) -> Option<&mut LentTable> {
-    by_owner.get_mut(id.owner)?.as_mut()?.tables.iter_mut().find(|table| table.db() == id.db)
 }
 
 impl Shard {

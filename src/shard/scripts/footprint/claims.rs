@@ -85,7 +85,7 @@ impl KeyClaims<'_> {
         self.hold_for_any_write(footprint);
         let mut missing = Vec::new();
         for id in self.env.slots.runs().map(|(_, owner)| TableId { owner, db: footprint.database }) {
-            if id.owner != self.env.id && footprint.loans.table(id).is_none() && !missing.contains(&id) {
+            if id.owner != self.env.id && footprint.loans.table_mut(id).is_none() && !missing.contains(&id) {
                 missing.push(id);
             }
         }
