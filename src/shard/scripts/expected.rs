@@ -5,6 +5,7 @@
 //!
 //! Invariants
 //! - Expected keys change only which locks a script waits for. It may leave them unused, and may use any other key.
+//! - A further key becomes expected when two calls in a row have used it. One that differs per call is only fetched.
 //! - A shard stops expecting a key when a call ends without using it, or when no call has needed locks for a while.
 
 use std::ops::Range;
@@ -71,6 +72,8 @@ impl<'a> FromIterator<KeyUse<'a>> for KeySet {
 
 struct Expectation {
     keys: Rc<KeySet>,
+    /// The keys that the latest call has used without expecting them.
+    candidates: KeySet,
     /// Whether a call has needed locks since the last [`Expectations::forget_idle`].
     is_recent: bool,
 }
@@ -90,20 +93,28 @@ impl Expectations {
         let known = self.0.remove(program.name());
         let keys: Rc<KeySet> = Rc::new(keys.iter().chain(known.iter().flat_map(|known| known.keys.iter())).collect());
         if self.0.len() < MAX_REMEMBERED_SCRIPTS && !keys.keys.is_empty() {
-            self.0.insert(program.name().into(), Expectation { keys: keys.clone(), is_recent: true });
+            self.0.insert(
+                program.name().into(),
+                Expectation { keys: keys.clone(), candidates: KeySet::default(), is_recent: true },
+            );
         }
         keys
     }
 
-    /// Records the end of a call that has expected keys, and has left those in `unused` alone.
-    pub(super) fn review(&mut self, program: &Program, unused: &KeySet, needed_locks: bool) {
-        let Some(known) = self.0.get_mut(program.name()) else { return };
-        known.is_recent |= needed_locks;
-        if unused.iter().any(|key| known.keys.contains(key)) {
-            known.keys = Rc::new(known.keys.iter().filter(|key| !unused.contains(*key)).collect());
-            if known.keys.keys.is_empty() {
-                self.0.remove(program.name());
-            }
+    /// Records the end of a call that has left the expected keys in `unused` alone, and has used those in `unexpected`.
+    pub(super) fn review(&mut self, program: &Program, unused: &KeySet, unexpected: &KeySet, needed_locks: bool) {
+        let Some(Expectation { keys, candidates, is_recent }) = self.0.get_mut(program.name()) else { return };
+        *is_recent |= needed_locks;
+        let is_gained = |key: &KeyUse<'_>| keys.is_complete() && candidates.contains(*key) && !keys.contains(*key);
+        if unused.iter().any(|key| keys.contains(key)) || unexpected.iter().any(|key| is_gained(&key)) {
+            let kept = keys.iter().filter(|key| !unused.contains(*key));
+            let revised = kept.chain(unexpected.iter().filter(is_gained)).collect();
+            *keys = Rc::new(revised);
+        }
+        candidates.clear();
+        unexpected.iter().for_each(|key| candidates.insert(key));
+        if keys.keys.is_empty() {
+            self.0.remove(program.name());
         }
     }
 

@@ -179,6 +179,15 @@ fn a_key_is_expected_until_a_call_leaves_it_unused_or_none_comes() {
 }
 
 #[test]
+fn a_key_after_the_contended_one_is_expected_once_two_calls_have_fetched_it() {
+    let BlockHoldingKeys { mut world, keys: [held, _], .. } = BlockHoldingKeys::by(write_both);
+    let client = world.connect(0);
+    world.send(client, &format!("EVAL \"redis.call('get', '{held}') return redis.call('incr', 'a')\" 0\n").repeat(5));
+    world.settle();
+    assert_eq!((&*world.replies(client), fetches(&world)), (":1 :2 :3 :4 :5 ", 2));
+}
+
+#[test]
 fn a_script_with_too_many_keys_to_expect_takes_the_whole_node() {
     let many = (0..SCRIPT_EXPECTED_KEYS).map(|n| format!("{{b}}{n} ")).collect();
     for earlier in [many, key(0, &"x".repeat(SCRIPT_EXPECTED_KEY_BYTES))] {

@@ -259,7 +259,7 @@ impl Scripts {
             |key: &KeyUse<'_>| footprint.keys.get(&(key.db, key.hash.hash)).is_some_and(|key| !key.was_read);
         let unused = invocation.expected_keys().filter(is_unused).collect();
         let needed_locks = footprint.transaction.is_some() && !footprint.holds_whole_node;
-        self.expectations.review(&invocation.program, &unused, needed_locks);
+        self.expectations.review(&invocation.program, &unused, &footprint.undeclared, needed_locks);
     }
 
     /// Keeps a `Footprint`'s allocations for the next script, unless they have grown large.
