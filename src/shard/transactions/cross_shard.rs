@@ -55,6 +55,9 @@ impl Shard {
                 Action::CheckIn(shard) => self.send_check_in(io, number, shard),
                 Action::Run => self.transactions.in_progress.mark_ready(number),
                 Action::Done => {
+                    if let Some(actions) = self.transactions.in_progress.retry_without_optional_keys(number) {
+                        return self.execute_actions(io, number, actions);
+                    }
                     if let Some(run) = self.transactions.in_progress.remove(number) {
                         self.transactions.runs.on_done(run.queue);
                     }
@@ -103,12 +106,13 @@ impl Shard {
     /// Moves the change records of borrowed keys into their transaction, so that they return to the keys' owners. Must
     /// be called before another transaction runs, which can happen while a MULTI block waits for a task.
     pub(super) fn collect_changes(&mut self, number: usize) {
+        let Some(mut changes) = self.data.take_borrowed_changes() else { return };
         let author = self.transactions.in_progress.author(&self.env, number);
-        self.invalidate_borrowed(author);
-        let Some(changes) = self.data.take_borrowed_changes() else { return };
+        self.invalidator().invalidate_borrowed_in(&mut changes, author);
         for (change, key) in changes.iter() {
             self.transactions.in_progress.note_for_owner(&self.env, number, change, key);
         }
+        self.data.borrowed().changes.recycle(changes);
     }
 
     /// Ends the work of a transaction. Its keys return to their owners, unless a [run](super::runs) keeps them.
@@ -223,6 +227,7 @@ impl Shard {
     /// have read them.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
         checkout.collect(self.data.keyspace_mut(), self.env.now_ms);
+        checkout.has_hooks = self.has_key_change_hooks();
         checkout.has_recent_writes = self.data.may_have_recent_writes(&self.env, &checkout.claims);
         if !self.tracking.table().is_empty() {
             self.lend_readers(io, checkout);
@@ -280,7 +285,7 @@ impl Shard {
                 if !self.transactions.whole_node.can_begin_next(&self.env, &self.replication) {
                     return;
                 }
-                self.retry_next_script(io);
+                self.begin_next_whole_node(io);
             }
             for (work, error) in self.transactions.in_progress.take_refused() {
                 self.refuse_work(io, work, error);
@@ -340,7 +345,7 @@ impl Shard {
         let may_block = matches!(self.dispatch.route(batch.requests[0].command), Route::Blocking);
         let work = Work::Command { socket, batch };
         client.block.transaction = if !may_block && self.may_join_run(client) {
-            self.join_run(io, socket, plan, work)
+            self.join_run(io, Some(socket), plan, work)
         } else {
             Some(self.begin_transaction(io, plan, work))
         };

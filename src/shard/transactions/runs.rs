@@ -9,6 +9,8 @@
 //! - A run never waits for a client. It ends when no command is ready, or after [`RUN_COMMANDS`] or [`RUN_NS`].
 //! - The owners run the key-change hooks when the run ends. So a run ends after one command if a client is blocked on
 //!   one of its writable keys. No client can begin to block on them meanwhile, because that needs their locks.
+//! - A lock covers its key's name in all databases, but the owners look for blocked clients only in the requested one.
+//!   So a run also ends after a script that has used several databases.
 //! - Each queue has one transaction, or is listed in `Runs::unserved`.
 
 use std::collections::VecDeque;
@@ -20,6 +22,7 @@ use crate::base::clock;
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
+use crate::shard::pipeline::borrowing::PlannedCommands;
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::checkout::Plan;
 
@@ -27,13 +30,12 @@ use crate::transaction::checkout::Plan;
 pub(crate) struct Run {
     /// The [`Plan::fingerprint`] of its queue.
     pub(super) queue: u64,
-    /// The client of the latest command.
-    client: SocketId,
+    /// The client of the latest command, if its pipeline may continue in the run.
+    client: Option<SocketId>,
     /// Whether the run consists of scripts, or else of data commands. Only data commands take shared locks, under which
     /// a script could not use a key.
     pub has_scripts: bool,
-    /// The number of pipelined commands for which keys were requested in advance.
-    planned: usize,
+    planned: PlannedCommands,
     commands: usize,
     /// The number of commands that are known to have written nothing.
     pub(super) unchanged: usize,
@@ -60,15 +62,39 @@ impl Run {
 }
 
 struct Waiting {
-    client: SocketId,
+    client: Option<SocketId>,
     plan: Plan,
     work: Work,
+}
+
+/// The work that waits for one set of keys. Most queues have one entry, which needs no allocation.
+#[derive(Default)]
+struct Queue {
+    first: Option<Waiting>,
+    rest: VecDeque<Waiting>,
+}
+
+impl Queue {
+    fn is_full(&self) -> bool {
+        self.rest.len() + 1 >= RUN_QUEUE_LENGTH
+    }
+
+    fn push(&mut self, waiting: Waiting) {
+        match self.first {
+            None => self.first = Some(waiting),
+            Some(_) => self.rest.push_back(waiting),
+        }
+    }
+
+    fn pop(&mut self) -> Option<Waiting> {
+        std::mem::replace(&mut self.first, self.rest.pop_front())
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Runs {
     /// The work that waits for a transaction, by [`Plan::fingerprint`].
-    queues: HashMap<u64, VecDeque<Waiting>>,
+    queues: HashMap<u64, Queue>,
     /// The queues without a transaction.
     unserved: VecDeque<u64>,
     /// The transactions whose latest command has ended.
@@ -111,12 +137,12 @@ impl Shard {
         client.tracking.is_none() && !client.session.modes.any() && self.allows_runs()
     }
 
-    /// Acquires the keys for a command or script of this shard's `client`, as part of a run if possible. Returns the
-    /// transaction's number if the work has begun its own.
+    /// Acquires the keys for a command or script, as part of a run if possible. The next commands of this shard's
+    /// `client` may follow. Returns the transaction's number if the work has begun its own.
     pub(in crate::shard) fn join_run(
         &mut self,
         io: &mut ShardIo,
-        client: SocketId,
+        client: Option<SocketId>,
         plan: Plan,
         work: Work,
     ) -> Option<usize> {
@@ -124,10 +150,10 @@ impl Shard {
             let (Runs { queues, unserved, .. }, fingerprint) = (&mut self.transactions.runs, plan.fingerprint());
             let queue = queues.entry(fingerprint).or_insert_with(|| {
                 unserved.push_back(fingerprint);
-                VecDeque::new()
+                Queue::default()
             });
-            if queue.len() < RUN_QUEUE_LENGTH {
-                queue.push_back(Waiting { client, plan, work });
+            if !queue.is_full() {
+                queue.push(Waiting { client, plan, work });
                 return None;
             }
         }
@@ -139,7 +165,7 @@ impl Shard {
     pub(super) fn check_run_queues(&mut self, io: &mut ShardIo) {
         if !self.transactions.runs.is_empty() && !self.allows_runs() {
             let queues = self.transactions.runs.queues.values_mut();
-            for waiting in queues.flat_map(std::mem::take).collect::<Vec<_>>() {
+            for waiting in queues.flat_map(|queue| std::iter::from_fn(|| queue.pop())).collect::<Vec<_>>() {
                 self.begin_waiting(io, waiting);
             }
         }
@@ -151,7 +177,7 @@ impl Shard {
             self.continue_run(io, number);
         }
         while let Some(queue) = self.transactions.runs.unserved.pop_front() {
-            match self.transactions.runs.queues.get_mut(&queue).and_then(VecDeque::pop_front) {
+            match self.transactions.runs.queues.get_mut(&queue).and_then(Queue::pop) {
                 Some(first) => self.begin_run(io, queue, first),
                 None => drop(self.transactions.runs.queues.remove(&queue)),
             }
@@ -160,7 +186,7 @@ impl Shard {
 
     fn begin_run(&mut self, io: &mut ShardIo, queue: u64, mut first: Waiting) {
         let (client, has_scripts) = (first.client, first.work.is_script());
-        let planned = self.plan_ahead(client, has_scripts, &mut first.plan);
+        let planned = client.map(|client| self.plan_ahead(client, has_scripts, &mut first.plan)).unwrap_or_default();
         let Some(number) = self.begin_waiting(io, first) else { return self.transactions.runs.on_done(queue) };
         let run = Run { queue, client, has_scripts, planned, commands: 1, unchanged: 0, deadline: 0, is_in_use: true };
         self.transactions.in_progress.set_run(number, run);
@@ -175,8 +201,16 @@ impl Shard {
     pub(super) fn on_run_granted(&mut self, number: usize) {
         let has_blocked_clients = self.transactions.in_progress.has_blocked_clients(number);
         if let Some(run) = self.transactions.in_progress.run(number).filter(|_| !has_blocked_clients) {
+            run.planned.prefetch(self.data.keyspace());
             self.metrics.begin_command();
             run.deadline = self.metrics.ticks_from_command(RUN_NS);
+        }
+    }
+
+    /// Lets no further command use a transaction, if it is a run.
+    pub(in crate::shard) fn close_run(&mut self, number: usize) {
+        if let Some(run) = self.transactions.in_progress.run(number) {
+            run.deadline = 0;
         }
     }
 
@@ -193,8 +227,9 @@ impl Shard {
 
     /// Continues the latest client's pipeline, and then passes the keys to the next work in the queue or returns them.
     fn continue_run(&mut self, io: &mut ShardIo, number: usize) {
-        let client = self.run_of(number).client;
-        self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
+        if let Some(client) = self.run_of(number).client {
+            self.with_connection(client, |shard, connection| shard.execute_in_run(io, connection, number));
+        }
         self.collect_changes(number);
         if self.run_of(number).is_in_use {
             return;
@@ -204,7 +239,7 @@ impl Shard {
             (run.client, run.commands, run.is_in_use) = (client, run.commands + 1, true);
             return self.run_work(io, number, work, false);
         }
-        let Run { planned, commands, unchanged, .. } = *self.run_of(number);
+        let Run { planned: PlannedCommands { count: planned, .. }, commands, unchanged, .. } = *self.run_of(number);
         self.dispatch.borrowing.record_run(planned, commands - 1);
         if unchanged == commands {
             self.transactions.in_progress.mark_parts_unchanged(number);
@@ -214,13 +249,13 @@ impl Shard {
 
     fn take_next_in_queue(&mut self, number: usize) -> Option<Waiting> {
         let Run { queue, has_scripts, .. } = *self.run_of(number);
-        let next = self.transactions.runs.queues.get(&queue)?.front()?;
+        let next = self.transactions.runs.queues.get(&queue)?.first.as_ref()?;
         // Different keys may have the same fingerprint.
         let fits = next.work.is_script() == has_scripts
             && next.plan.keys().all(|key| self.transactions.in_progress.run_holds(&self.env, number, key))
             && self.allows_runs()
             && self.run_of(number).has_room(clock::ticks());
-        self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop_front()
+        self.transactions.runs.queues.get_mut(&queue).filter(|_| fits)?.pop()
     }
 
     /// Returns the state of a transaction that is known to be a run.
@@ -229,5 +264,23 @@ impl Shard {
             Some(run) => run,
             None => unreachable!("transaction {number} is not a run"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::SlotMap;
+
+    #[test]
+    fn a_queue_keeps_its_order_and_allocates_only_for_a_second_entry() {
+        let mut queue = Queue::default();
+        for index in 0..3 {
+            let socket = SocketId { index, generation: 0 };
+            let (plan, work) = (Plan::new(&SlotMap::even(1), socket), Work::Block { socket });
+            queue.push(Waiting { client: None, plan, work });
+            assert_eq!(queue.rest.capacity() > 0, index > 0);
+        }
+        assert!(std::iter::from_fn(|| queue.pop()?.work.client()).map(|socket| socket.index).eq(0..3));
     }
 }

@@ -12,6 +12,7 @@ mod claims;
 
 use hashbrown::HashMap;
 
+use super::expected::KeySet;
 use super::invocation::Invocation;
 use super::{Need, Scope, Scripts};
 use crate::journal::log::LogBlock;
@@ -27,12 +28,14 @@ use crate::shard::rebalance::key_usage::KeySample;
 use crate::shard::transactions::loans::Loans;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::tracking::Reader;
-use crate::transaction::checkout::Plan;
+use crate::transaction::checkout::{KeyUse, Plan};
 use crate::transaction::locks::{Claims, Ticket};
 use claims::KeyClaims;
 
 /// A `Footprint` whose key table has grown beyond this capacity is freed instead of reused for the next script.
 const MAX_REUSED_KEY_CAPACITY: usize = 4096;
+/// The deferred effects for which a reused `Footprint` keeps room.
+const MAX_REUSED_EFFECTS: usize = 32;
 /// The longest key whose hash is cached in `last_key`.
 const MAX_CACHED_KEY_BYTES: usize = 256;
 
@@ -70,6 +73,8 @@ pub(super) struct Footprint {
     pub is_busy: bool,
     /// The keys that the script has reserved for its use. Empty while the script holds the whole-node lock.
     keys: HashMap<DatabaseAndKeyHash, Key>,
+    /// The keys that the script has asked for without declaring or expecting them.
+    undeclared: KeySet,
     /// The most recent key and its hash. Most calls use the same key as the previous call.
     last_key: Option<(Vec<u8>, KeyHash)>,
     /// The databases that occur in `keys`. Needed because a lock on a key name covers that name in all databases.
@@ -181,9 +186,11 @@ impl Footprint {
         !self.holds_whole_node
     }
 
-    /// Returns the locks that the script takes for its next attempt, after a conflict with a sequenced command.
-    pub(super) fn wider_scope(&self) -> Scope {
-        if self.transaction.is_none() { Scope::DeclaredKeys } else { Scope::WholeNode }
+    /// Returns the undeclared keys that this attempt has expected or asked for.
+    pub(super) fn undeclared_keys(&self, invocation: &Invocation) -> KeySet {
+        let mut keys = self.undeclared.clone();
+        invocation.expected_keys().for_each(|key| keys.insert(key));
+        keys
     }
 
     pub(super) fn holds_anything(&self) -> bool {
@@ -246,13 +253,24 @@ impl Scripts {
         footprint
     }
 
+    /// Compares the keys that a script has expected with those that it has used by its end.
+    pub(super) fn review_expected_keys(&mut self, invocation: &Invocation, footprint: &Footprint) {
+        let is_unused =
+            |key: &KeyUse<'_>| footprint.keys.get(&(key.db, key.hash.hash)).is_some_and(|key| !key.was_read);
+        let unused = invocation.expected_keys().filter(is_unused).collect();
+        let needed_locks = footprint.transaction.is_some() && !footprint.holds_whole_node;
+        self.expectations.review(&invocation.program, &unused, &footprint.undeclared, needed_locks);
+    }
+
     /// Keeps a `Footprint`'s allocations for the next script, unless they have grown large.
     pub(super) fn recycle(&mut self, mut footprint: Box<Footprint>) {
         if footprint.keys.capacity().max(footprint.unlocked.keys().len()) <= MAX_REUSED_KEY_CAPACITY {
             footprint.keys.clear();
+            footprint.undeclared.clear();
             footprint.databases.clear();
             footprint.parts.clear();
             footprint.unlocked.clear();
+            footprint.deferred_effects.shrink_to(MAX_REUSED_EFFECTS);
             footprint.deferred_bytes = 0;
             self.spare = Some(footprint);
         }
@@ -294,7 +312,7 @@ impl Shard {
             Need::Turn => footprint.loans.delays_snapshot(),
             // One command may need several tables at once, however many keys it has.
             Need::Tables(_) => return true,
-            Need::Keys(_) | Need::WholeNode => false,
+            Need::Keys(_) | Need::LockedKey | Need::WholeNode => false,
         };
         if footprint.holds_whole_node && (owners_need_tables || footprint.is_too_large()) {
             if footprint.unlogged.is_none() && (footprint.wrote || !footprint.deferred_effects.is_empty()) {
@@ -338,10 +356,11 @@ impl Shard {
     }
 
     fn apply_deferred_effects(&mut self, io: &mut ShardIo, invocation: &Invocation, footprint: &mut Footprint) {
-        for effect in std::mem::take(&mut footprint.deferred_effects) {
+        for effect in footprint.deferred_effects.drain(..) {
             match effect {
                 Effect::KeyChanges(changes) => {
                     self.process_changes(io, &changes, Some((invocation.client_shard, invocation.origin.socket)));
+                    self.data.keyspace_mut().changes.recycle(changes);
                 }
                 Effect::BorrowedKeyChanges(mut changes) => {
                     self.invalidator().invalidate_borrowed_in(
@@ -357,6 +376,7 @@ impl Shard {
                             None => footprint.loans.note_for_owner(&self.env, change, key),
                         }
                     }
+                    self.data.borrowed().changes.recycle(changes);
                 }
                 Effect::Publish { kind, channel, payload } => {
                     self.publisher().publish_now(io, kind, &channel, &payload);
@@ -375,6 +395,9 @@ impl Shard {
     /// Ends the transactions that a script has started, and releases its locks.
     pub(super) fn release_footprint(&mut self, io: &mut ShardIo, mut footprint: Box<Footprint>) {
         self.return_tables(io, &mut footprint.loans);
+        if let Some(number) = footprint.transaction.filter(|_| footprint.databases.len() > 1) {
+            self.close_run(number);
+        }
         // Release in reverse order, so that a key fetched under an earlier lock is returned before that lock is
         // released.
         while let Some(transaction) = footprint.fetches.pop().or_else(|| footprint.transaction.take()) {
