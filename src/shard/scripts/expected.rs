@@ -88,17 +88,13 @@ impl Expectations {
         self.0.get(program.name()).map(|known| known.keys.clone())
     }
 
-    /// Adds the keys of a call that has met a lock. Returns the keys for its next attempt, which include `keys`.
-    pub(super) fn learn(&mut self, program: &Program, keys: &KeySet) -> Rc<KeySet> {
+    /// Adds the keys of a call that has met a lock.
+    pub(super) fn learn(&mut self, program: &Program, keys: &KeySet) {
         let known = self.0.remove(program.name());
         let keys: Rc<KeySet> = Rc::new(keys.iter().chain(known.iter().flat_map(|known| known.keys.iter())).collect());
         if self.0.len() < MAX_REMEMBERED_SCRIPTS && !keys.keys.is_empty() {
-            self.0.insert(
-                program.name().into(),
-                Expectation { keys: keys.clone(), candidates: KeySet::default(), is_recent: true },
-            );
+            self.0.insert(program.name().into(), Expectation { keys, candidates: KeySet::default(), is_recent: true });
         }
-        keys
     }
 
     /// Records the end of a call that has left the expected keys in `unused` alone, and has used those in `unexpected`.

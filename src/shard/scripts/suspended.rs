@@ -44,6 +44,7 @@ pub(crate) struct Job {
     awaits: Option<Awaited>,
     /// The number of attempts that have met a lock.
     conflicts: usize,
+    has_retried: bool,
 }
 
 enum Awaited {
@@ -62,6 +63,12 @@ impl Job {
     /// not wait for further locks.
     pub(crate) fn is_fetching(&self) -> bool {
         matches!(self.awaits, Some(Awaited::Keys(..)))
+    }
+
+    /// Returns whether the script may be retried without the whole-node lock. Each script may do so once, after it has
+    /// queued for that lock.
+    pub(crate) fn may_retry(&self) -> bool {
+        !self.has_retried
     }
 
     pub(crate) fn is_from_primary(&self) -> bool {
@@ -116,6 +123,7 @@ impl Scripts {
             busy_token: None,
             awaits: None,
             conflicts: 0,
+            has_retried: false,
         })
     }
 
@@ -139,7 +147,16 @@ impl Shard {
         transaction: Result<usize, Error>,
     ) {
         let progress = match (job.awaits.take(), transaction) {
-            (Some(Awaited::Locks(scope)), Ok(transaction)) => self.retry_attempt(io, &mut job, scope, transaction),
+            (Some(Awaited::Locks(scope)), Ok(transaction)) => {
+                self.retry_attempt(io, &mut job, scope, Some(transaction))
+            }
+            // The refusal may concern a key that only earlier calls have used.
+            (Some(Awaited::Locks(Scope::DeclaredKeys)), Err(_))
+                if job.conflicts == 0 && job.invocation.expected.is_some() =>
+            {
+                job.invocation.expected = None;
+                Progress::Waits(Scope::DeclaredKeys)
+            }
             (Some(Awaited::Locks(_)), Err(error)) => Progress::Ended(Ending::NotRun(error, CallResult::Rejected)),
             (Some(Awaited::Keys(mut attempt, keys)), Ok(transaction)) => {
                 attempt.footprint.add_fetched(keys, transaction);
@@ -154,7 +171,19 @@ impl Shard {
         self.continue_script(io, job, progress);
     }
 
-    fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: usize) -> Progress {
+    pub(in crate::shard) fn retry_script(&mut self, io: &mut ShardIo, mut job: Box<Job>) {
+        (job.has_retried, job.awaits) = (true, None);
+        // During a client pause, skip the retry and request the whole-node lock, because only a transaction can wait
+        // for the pause to end.
+        let progress = if self.gates.paused {
+            Progress::Waits(Scope::WholeNode)
+        } else {
+            self.retry_attempt(io, &mut job, Scope::DeclaredKeys, None)
+        };
+        self.continue_script(io, job, progress);
+    }
+
+    fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
         self.metrics.begin_command();
         job.started = self.metrics.command_began();
         let args = job.batch.args(&job.batch.requests[0]);
@@ -166,12 +195,14 @@ impl Shard {
                     job.invocation = Invocation { expected: job.invocation.expected.take(), ..invocation };
                 }
                 Err(error) => {
-                    self.end_transaction(io, transaction);
+                    if let Some(transaction) = transaction {
+                        self.end_transaction(io, transaction);
+                    }
                     return Progress::Ended(Ending::NotRun(error, CallResult::Failed));
                 }
             }
         }
-        self.attempt(io, &job.invocation, &args, scope, Some(transaction))
+        self.attempt(io, &job.invocation, &args, scope, transaction)
     }
 
     fn resume_script(&mut self, io: &mut ShardIo, job: &Job, mut attempt: Attempt) -> Progress {
@@ -205,7 +236,8 @@ impl Shard {
             Progress::Waits(scope) => self.request_script_locks(io, job, scope),
             Progress::Conflicted(keys) if keys.is_complete() && job.conflicts < SCRIPT_CONFLICTS => {
                 job.conflicts += 1;
-                job.invocation.expected = Some(self.scripts.expectations.learn(&job.invocation.program, &keys));
+                self.scripts.expectations.learn(&job.invocation.program, &keys);
+                job.invocation.expected = Some(keys.into());
                 self.request_script_locks(io, job, Scope::DeclaredKeys);
             }
             Progress::Conflicted(_) => self.request_script_locks(io, job, Scope::WholeNode),

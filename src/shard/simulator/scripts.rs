@@ -72,6 +72,22 @@ fn one_whole_node_lock_does_not_force_all_later_scripts_to_take_it() {
     assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.scripts_restarted), 1);
 }
 
+#[test]
+fn scripts_with_many_undeclared_keys_stop_taking_the_whole_node() {
+    let mut world = World::new(2);
+    world.send(world.connect(0), "MULTI\nDBSIZE\nEXEC");
+    let clients: Vec<_> = (0..10).map(|_| world.connect(0)).collect();
+    for (number, client) in clients.iter().enumerate() {
+        for call in 0..20 {
+            let keys: String = (0..6).map(|n| key(n % 2, &format!("{number}:{call}:{n} "))).collect();
+            world.send(*client, &format!("{INCR_ARGUMENTS} {keys}"));
+        }
+    }
+    world.settle();
+    assert_eq!(world.data().len(), 10 * 20 * 6);
+    assert!(restarts(&world) < 100, "{} restarts in 200 calls", restarts(&world));
+}
+
 const DELETE_ALL: &str = "EVAL \"local cursor = '0' repeat local page = redis.call('scan', cursor) cursor = page[1] \
     for _, key in ipairs(page[2]) do redis.call('del', key) end until cursor == '0'\" 0";
 

@@ -285,7 +285,7 @@ impl Shard {
                 if !self.transactions.whole_node.can_begin_next(&self.env, &self.replication) {
                     return;
                 }
-                self.begin_next_whole_node(io);
+                self.retry_next_script(io);
             }
             for (work, error) in self.transactions.in_progress.take_refused() {
                 self.refuse_work(io, work, error);

@@ -119,12 +119,30 @@ impl Shard {
         self.transactions.whole_node.current
     }
 
-    /// Begins the next queued whole-node transaction, if none is in progress.
+    /// Begins the next queued whole-node transaction, if none is in progress. A script that may not need the lock is
+    /// left to [`Shard::retry_next_script`].
     pub(super) fn begin_next_whole_node(&mut self, io: &mut ShardIo) {
         while self.transactions.whole_node.can_begin_next(&self.env, &self.replication)
             && let Some((parts, work)) = self.transactions.whole_node.waiting.pop_front()
         {
+            if matches!(&work, Work::Script(job) if job.may_retry()) {
+                self.transactions.whole_node.waiting.push_front((parts, work));
+                return io.tick_again();
+            }
             self.transactions.whole_node.current = self.begin_queued(io, parts, work);
         }
+    }
+
+    /// Lets the script at the head of the queue try to run without the whole-node lock, because its only conflict may
+    /// have been the previous holder of that lock. Otherwise a single whole-node lock would force every later script
+    /// with undeclared keys to take that lock too, for as long as such scripts keep arriving.
+    #[cold]
+    pub(super) fn retry_next_script(&mut self, io: &mut ShardIo) {
+        match self.transactions.whole_node.waiting.pop_front() {
+            Some((_, Work::Script(job))) if job.may_retry() => self.retry_script(io, job),
+            Some(other) => self.transactions.whole_node.waiting.push_front(other),
+            None => {}
+        }
+        self.begin_next_whole_node(io);
     }
 }

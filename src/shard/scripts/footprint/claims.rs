@@ -52,12 +52,17 @@ impl KeyClaims<'_> {
         footprint.transaction.is_some_and(|number| self.transactions.run_holds(self.env, number, key))
     }
 
+    /// Returns whether a further key may show later writes of the primary than the script's locked keys. A replica with
+    /// one shard applies those while an earlier write waits for a lock.
+    fn may_see_gap(&self, footprint: &Footprint) -> bool {
+        self.env.role.is_replica()
+            && self.env.shards() == 1
+            && (footprint.was_suspended || footprint.transaction.is_some())
+            && self.locks.waiting() > 0
+    }
+
     /// Reserves a key for the script if the key is on this shard and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
-        // A replica with one shard applies later writes while an earlier one waits for this script's locks.
-        if footprint.was_suspended && self.env.role.is_replica() && self.env.shards() == 1 && self.locks.waiting() > 0 {
-            return false;
-        }
         let is_free =
             self.env.slots.shard_of(hash.slot) == self.env.id && self.locks.is_free(lock_key(hash), Mode::Exclusive);
         if is_free {
@@ -201,6 +206,10 @@ impl KeyClaims<'_> {
                     fetch.plan.key(db, hash, key);
                     fetch.keys.0.push(name);
                 }
+                return hash;
+            }
+            None if self.may_see_gap(footprint) && !footprint.covers(hash) => {
+                *need = Some(Need::WholeNode);
                 return hash;
             }
             None if footprint.covers(hash) || self.claim_here(footprint, hash) => footprint.add(name, None),

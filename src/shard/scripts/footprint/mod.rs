@@ -186,10 +186,11 @@ impl Footprint {
         !self.holds_whole_node
     }
 
-    /// Returns the undeclared keys that this attempt has expected or asked for.
+    /// Returns the undeclared keys that this attempt has used or asked for.
     pub(super) fn undeclared_keys(&self, invocation: &Invocation) -> KeySet {
         let mut keys = self.undeclared.clone();
-        invocation.expected_keys().for_each(|key| keys.insert(key));
+        let was_used = |key: &KeyUse<'_>| self.keys.get(&(key.db, key.hash.hash)).is_some_and(|key| key.was_read);
+        invocation.expected_keys().filter(was_used).for_each(|key| keys.insert(key));
         keys
     }
 
