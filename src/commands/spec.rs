@@ -37,6 +37,11 @@ pub struct Deprecated {
 }
 
 impl Command {
+    /// Returns whether the command changes a string in place, and so copies all of it for a running snapshot.
+    pub(crate) fn edits_string(&self) -> bool {
+        matches!(self.name, "append" | "setrange" | "setbit" | "bitfield")
+    }
+
     /// Creates a command without flags, keys or documentation. The table adds them with the builder methods.
     pub const fn new(name: &'static str, arity: i16, group: Group, handler: Handler) -> Command {
         Command {

@@ -10,7 +10,7 @@ use crate::workload::SHARDS;
 use crate::{SetOnDrop, Slots, move_slots, seconds, start_node};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Two keys for each shard, as long as slots stay.
 const TAGS: [&str; 8] = ["b", "a", "c", "d", "a", "d", "b", "c"];
@@ -18,6 +18,8 @@ const MAX_PIPELINE: usize = 64;
 const READERS_PER_WRITER: usize = 2;
 /// The writes that the readers see at least, however slow the machine is.
 const MIN_WRITES: usize = 500;
+/// The writes by which a writer may lead its readers. A replica that falls far behind would need a full sync.
+const MAX_LEAD: usize = 50_000;
 
 /// One writer's keys.
 struct Sequence {
@@ -95,6 +97,7 @@ impl Sequence {
 }
 
 fn check_readers(primary: &Server, replica: &Server, slots: Slots) {
+    replica.conn().ok("CONFIG SET busy-reply-threshold 120000");
     let sequences = ["one", "other"].map(|name| Sequence::begin(name, primary, replica));
     let (seed, over, end) = (seed(), &AtomicBool::new(false), Instant::now() + seconds());
     let is_enough =
@@ -109,6 +112,9 @@ fn check_readers(primary: &Server, replica: &Server, slots: Slots) {
                     while !over.load(SeqCst) && !is_enough() {
                         assert!(end.elapsed().as_secs() < 120, "the replica has stopped following");
                         match role {
+                            0 if next > sequence.seen.load(SeqCst) + MAX_LEAD => {
+                                thread::sleep(Duration::from_millis(1))
+                            }
                             0 => sequence.write(&mut conn, &mut rng, &mut next),
                             _ if rng.chance(50) => sequence.await_job(&mut conn),
                             _ => sequence.read(&mut conn, &mut rng),

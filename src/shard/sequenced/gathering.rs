@@ -130,9 +130,8 @@ impl Shard {
     #[inline]
     fn extra_weight(&self, id: CommandId, writes: bool) -> usize {
         let (is_costly, copies_old_value) = (!self.dispatch.is_cheap(id), writes && self.data.snapshots().is_running());
-        let changes_string = || matches!(self.env.commands.get(id).name, "append" | "setrange" | "setbit" | "bitfield");
         let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
-        if copies_old_value && changes_string() {
+        if copies_old_value && self.env.commands.get(id).edits_string() {
             STRING_COPY_WEIGHT
         } else if is_costly && self.is_deferrable(id) {
             SEQUENCED_COMMAND_WEIGHT

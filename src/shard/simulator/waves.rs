@@ -211,7 +211,9 @@ fn backpressure_stops_the_stream_after_a_short_wave() {
     assert_eq!(world.data().len(), 31);
     assert!(world.with(0, |shard, _| shard.transactions.lock_table().is_idle()), "reads continue");
     // The diverted wave's task sleeps, which looks like an idle node.
+    let began = std::time::Instant::now();
     while !world.upstream().applier.is_idle() {
+        assert!(began.elapsed().as_secs() < 60, "the wave is never placed");
         world.settle();
     }
     assert_eq!(world.data().len(), 200);

@@ -30,6 +30,7 @@ impl Migrations {
     /// A restarted primary, for example, does not log the end of a removal from its previous run. The primary announces
     /// a removal again if it is still running.
     pub(crate) fn forget_inherited_removals(&mut self, replica: &mut ReplicaSide) {
+        replica.applier.pass_waiting_notes();
         self.read_slot_notes(replica);
         self.inherited.take_removals();
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Waves take their places in stream order. After a diverted wave, the next one waits for all answers.
-//! - Batches that cannot leave stay with the applier, within its bounds, and later form one larger wave.
+//! - Batches that cannot leave stay with the applier, within its bounds, and later form larger waves.
 //! - The orders that follow from a slot migration's notes, such as the removal of a slot's keys, reach the shards after
 //!   the earlier waves and before the later ones.
 //!
@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use super::apply::{Applier, MAX_WAVE_WEIGHT, Ready};
+use super::apply::{Applier, MAX_WAVE_COMMANDS, MAX_WAVE_WEIGHT, Ready};
 use crate::commands::lookup::Commands;
 use crate::control::order_all;
 use crate::keyspace::Hasher;
@@ -26,8 +26,9 @@ pub(crate) struct Dispatcher {
     /// The weight of the waves that have left since all batches were last answered.
     weight: usize,
     has_diverted_wave: bool,
-    /// Whether notes of a slot migration were passed on in this tick.
-    has_passed_notes: bool,
+    /// Whether the shards must handle their messages before the next wave: a migration's orders, or the release of a
+    /// diverted wave's locks, which would divert that wave too.
+    needs_confirmation: bool,
     /// The number of missing answers to [`Order::Confirm`].
     unconfirmed: usize,
 }
@@ -39,7 +40,7 @@ impl Dispatcher {
             unanswered_batches: 0,
             weight: 0,
             has_diverted_wave: false,
-            has_passed_notes: false,
+            needs_confirmation: false,
             unconfirmed: 0,
         }
     }
@@ -65,28 +66,35 @@ impl Dispatcher {
                 Some(Ready::Apply(bytes)) => io.post(0, Message::Apply { bytes }),
                 Some(Ready::Notes(notes)) => {
                     applier.migration_notes.extend(notes);
-                    self.has_passed_notes = uses_waves;
+                    self.needs_confirmation |= uses_waves;
+                    io.tick_again();
                 }
             }
         }
     }
 
     fn has_room(&self) -> bool {
-        let awaits_orders = self.has_passed_notes || self.unconfirmed > 0;
+        let awaits_orders = self.needs_confirmation || self.unconfirmed > 0;
         self.unanswered_batches < MAX_UNANSWERED_BATCHES && self.weight < MAX_WAVE_WEIGHT && !awaits_orders
     }
 
     fn next_wave(&mut self, applier: &mut Applier) -> Wave {
-        let mut wave = Wave::new(self.finder.clone());
+        let (mut wave, mut commands) = (Wave::new(self.finder.clone()), 0);
         while self.weight < MAX_WAVE_WEIGHT
             && let Some(ready) = applier.ready.pop_front()
         {
             match ready {
                 Ready::Batch(shard, batch) => {
                     self.unanswered_batches += 1;
+                    commands += batch.requests.len();
                     wave.add(shard, batch);
                 }
-                Ready::Boundary { weight } => self.weight += weight,
+                Ready::Boundary { weight } => {
+                    self.weight += weight;
+                    if commands >= MAX_WAVE_COMMANDS {
+                        break;
+                    }
+                }
                 Ready::Apply(_) | Ready::Notes(_) => {
                     applier.ready.push_front(ready);
                     break;
@@ -100,13 +108,14 @@ impl Dispatcher {
     pub(crate) fn on_answered(&mut self) {
         self.unanswered_batches = self.unanswered_batches.saturating_sub(1);
         if self.unanswered_batches == 0 {
-            (self.weight, self.has_diverted_wave) = (0, false);
+            self.weight = 0;
+            self.needs_confirmation |= std::mem::take(&mut self.has_diverted_wave);
         }
     }
 
-    /// Makes the next wave wait for the orders that this tick's notes have caused, which it could otherwise overtake.
+    /// Makes the next wave wait for the messages that it could otherwise overtake.
     pub(crate) fn end_tick(&mut self, io: &mut ShardIo) {
-        if std::mem::take(&mut self.has_passed_notes) {
+        if std::mem::take(&mut self.needs_confirmation) {
             self.unconfirmed += io.shards();
             order_all(io, || Order::Confirm);
         }

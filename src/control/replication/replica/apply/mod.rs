@@ -43,6 +43,8 @@ const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
 /// The maximum number of single-shard units that follow a cross-shard unit to the virtual client. Switching between it
 /// and the shards takes two round trips, and cross-shard commands rarely come alone.
 const MAX_RIDERS: i32 = 32;
+/// The number of commands from which a wave ends. It bounds the wait of readers, and the locks of a diverted wave.
+pub(super) const MAX_WAVE_COMMANDS: usize = 4096;
 /// The weight at which a wave ends while backpressure is expected. A shard cannot interrupt a wave, so this bounds the
 /// old values that it keeps for a snapshot, and the writes that outrun eviction.
 pub(super) const MAX_WAVE_WEIGHT: usize = 512;
@@ -264,6 +266,15 @@ impl Applier {
         self.weighs_commands = is_expected && self.slots.shard_count() > 1;
     }
 
+    /// Passes on the notes that wait for a wave, so that none arrives after the earlier ones are forgotten.
+    pub(crate) fn pass_waiting_notes(&mut self) {
+        for ready in &mut self.ready {
+            if let Ready::Notes(notes) = ready {
+                self.migration_notes.append(notes);
+            }
+        }
+    }
+
     /// Drops a pending GETACK, because the link that requested it is gone.
     pub(crate) fn forget_acknowledgement(&mut self) {
         self.ack_at = None;
@@ -309,6 +320,7 @@ impl Applier {
     }
 
     fn take_units(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
+        let mut wave_end = self.in_flight_units + MAX_WAVE_COMMANDS;
         while !self.full && self.alone == Alone::No {
             let start = stream.offset();
             match stream.unit()? {
@@ -336,7 +348,8 @@ impl Applier {
                 self.in_flight_bytes += bytes;
             }
             self.full = self.in_flight_units >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
-            if self.weight >= MAX_WAVE_WEIGHT {
+            if self.weight >= MAX_WAVE_WEIGHT || self.in_flight_units >= wave_end {
+                wave_end = self.in_flight_units + MAX_WAVE_COMMANDS;
                 self.flush();
             }
         }
@@ -631,7 +644,7 @@ impl Applier {
 }
 
 fn weight_of(command: &Command) -> usize {
-    if matches!(command.name, "append" | "setrange" | "setbit" | "bitfield") { STRING_COPY_WEIGHT } else { 1 }
+    if command.edits_string() { STRING_COPY_WEIGHT } else { 1 }
 }
 
 /// Builds the table that says how to find each command's keys. Replicated commands other than data commands are treated
