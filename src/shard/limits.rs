@@ -51,6 +51,8 @@ pub const SEQUENCED_KEYS_PER_CLIENT: usize = 2048;
 pub(crate) const SEQUENCED_COMMAND_WEIGHT: usize = 8;
 /// The keys that a command on one shard counts as if its cost is unknown and it cannot be deferred, as for LREM.
 pub(crate) const COSTLY_COMMAND_WEIGHT: usize = 32;
+/// The largest COUNT of a sequenced XREAD or XREADGROUP, whose reply cannot be deferred. A longer read runs alone.
+pub(crate) const SEQUENCED_STREAM_ENTRIES: i64 = 100;
 /// The keys that a command counts as if it may copy a string of any length for a running snapshot, as APPEND does.
 pub(crate) const STRING_COPY_WEIGHT: usize = 256;
 /// The replies that one client gets from each part of a bundle before its reads of large values may be deferred.

@@ -36,7 +36,7 @@ pub(crate) use group::{
 pub(crate) use idempotency::{xcfgset, xidmprecord};
 pub(crate) use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
 pub(crate) use range::{xrange, xrevrange};
-pub(crate) use read::{lacks_block_option, streams, xread, xreadgroup};
+pub(crate) use read::{is_short_read, streams, xread, xreadgroup};
 pub(crate) use release::xnack;
 
 use super::error::c_string;

@@ -83,12 +83,16 @@ pub(crate) fn streams(args: &Args<'_>) -> Option<KeyRange> {
     None
 }
 
-/// Returns whether XREAD or XREADGROUP has valid options, and BLOCK is not among them.
-pub(crate) fn lacks_block_option(args: &Args<'_>) -> bool {
-    let mut i = 1;
+/// Returns whether XREAD or XREADGROUP has a COUNT of at most `max_count`, and no BLOCK.
+pub(crate) fn is_short_read(args: &Args<'_>, max_count: i64) -> bool {
+    let (mut i, mut is_short) = (1, false);
     while i < args.len() {
         match Keyword::at(args, i) {
-            Some((Keyword::Streams, _)) => return true,
+            Some((Keyword::Streams, _)) => return is_short,
+            Some((Keyword::Count, _)) => {
+                is_short = int(args.get(i + 1)).is_ok_and(|count| (1..=max_count).contains(&count));
+                i += 2;
+            }
             Some((Keyword::Block, _)) | None => return false,
             Some((_, operands)) => i += 1 + operands,
         }

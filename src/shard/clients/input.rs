@@ -65,6 +65,9 @@ impl Shard {
         socket: SocketId,
         f: impl FnOnce(&mut Shard, &mut ShardIo, &mut Connection),
     ) {
+        if self.pubsub.exchange.has_arrived() {
+            self.publisher().deliver_before_commands_of(io, socket);
+        }
         let disposition = self.with_connection(socket, |shard, connection| {
             f(shard, io, connection);
             if connection.client.session.modes.from_primary {

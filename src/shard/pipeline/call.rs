@@ -1,13 +1,14 @@
 //! A data command that is about to run, and how it is routed to a shard.
 
 use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::stream::lacks_block_option;
+use crate::commands::stream::is_short_read;
 use crate::commands::{Command, Ctx, Flags, Group, Handler, Outcome, keys};
 use crate::keyspace::KeyHash;
 use crate::resp::{Args, Proto};
 use crate::session::Routing;
 use crate::session::batch::{Origin, Request};
 use crate::session::client::Client;
+use crate::shard::limits::SEQUENCED_STREAM_ENTRIES;
 
 /// A data command about to run.
 #[derive(Clone, Copy)]
@@ -102,7 +103,9 @@ impl Route {
     }
 }
 
-/// Returns whether a command that can block does not with these arguments: XREAD or XREADGROUP without BLOCK.
-pub(in crate::shard) fn is_nonblocking_form(command: &Command, args: &Args<'_>) -> bool {
-    command.flags.has(Flags::BLOCKING) && command.group == Group::Stream && lacks_block_option(args)
+/// Returns whether a command is an XREAD or XREADGROUP that can be sequenced: it has a small COUNT, and no BLOCK.
+pub(in crate::shard) fn is_short_stream_read(command: &Command, args: &Args<'_>) -> bool {
+    command.flags.has(Flags::BLOCKING)
+        && command.group == Group::Stream
+        && is_short_read(args, SEQUENCED_STREAM_ENTRIES)
 }

@@ -16,7 +16,7 @@ use crate::shard::limits::{
 };
 use crate::shard::mesh::backpressure;
 use crate::shard::pipeline::admission::acl::allows_block;
-use crate::shard::pipeline::call::{Call, Route, is_nonblocking_form};
+use crate::shard::pipeline::call::{Call, Route, is_short_stream_read};
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::summary::Refusal;
@@ -34,7 +34,7 @@ impl Shard {
     ) -> bool {
         match (self.dispatch.route(call.id), call.hash) {
             _ if !self.sequenced.has_room() => false,
-            (Route::Blocking, _) if !is_nonblocking_form(self.env.commands.get(call.id), args) => false,
+            (Route::Blocking, _) if !is_short_stream_read(self.env.commands.get(call.id), args) => false,
             (Route::One(_), Some(hash)) if !call.applied => self.sequence_one_key(io, client, call, args, hash),
             _ => self.sequence_by_draft(io, client, call, args),
         }

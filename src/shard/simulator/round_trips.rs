@@ -23,12 +23,24 @@ fn select_does_not_interrupt_a_sequence() {
 }
 
 #[test]
-fn stream_reads_without_block_are_sequenced() {
+fn short_stream_reads_are_sequenced() {
     let k = key(1, "k");
-    let (read, consume) = (format!("XREAD STREAMS {k} 0"), format!("XREADGROUP GROUP block c STREAMS {k} >"));
+    let (read, consume) =
+        (format!("XREAD COUNT 5 STREAMS {k} 0"), format!("XREADGROUP GROUP block c COUNT 100 STREAMS {k} >"));
     let pipeline = format!("{read}\nXADD {k} 1-1 f v\nXGROUP CREATE {k} block 0\n{read}\n{consume}\n{consume}");
     let entry = format!("*1 *2 ${} {k} *1 *2 $3 1-1 *2 $1 f $1 v", k.len());
     assert_eq!(run_in_one_bundle(&pipeline), format!("*-1 $3 1-1 +OK {entry} {entry} *-1 "));
+}
+
+#[test]
+fn long_stream_reads_are_not_sequenced() {
+    let (mut world, k) = (World::new(2), key(1, "k"));
+    let client = world.connect(0);
+    world
+        .send(client, &["", "COUNT 0", "COUNT 101", ""].map(|count| format!("XREAD {count} STREAMS {k} 0\n")).concat());
+    world.settle();
+    assert_eq!(world.replies(client), "*-1 ".repeat(4));
+    assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.bundles), 0);
 }
 
 #[test]

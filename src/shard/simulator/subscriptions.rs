@@ -119,3 +119,21 @@ fn a_message_does_not_overtake_that_of_an_acknowledged_block() {
         assert_eq!(world.replies(subscriber), "*3 $7 message $1 a $1 1 *3 $7 message $1 a $1 2 ");
     }
 }
+
+#[test]
+fn a_subscriber_that_publishes_receives_messages_in_order() {
+    let mut world = World::new(2);
+    let [both, listener, publisher] = [0, 1, 1].map(|shard| world.connect(shard));
+    world.send(both, "HELLO 3\nSUBSCRIBE a");
+    world.send(listener, "SUBSCRIBE b");
+    world.settle();
+    world.replies(both);
+    world.send(publisher, "PUBLISH a first");
+    world.end_tick(1);
+    world.send(both, "PUBLISH b m");
+    world.send(publisher, "PUBLISH a second");
+    world.end_tick(1);
+    world.settle();
+    let output = world.replies(both);
+    assert!(output.split_once("first").is_some_and(|(_, rest)| rest.contains("second")), "{output}");
+}

@@ -54,7 +54,7 @@ pub(crate) use gates::Gates;
 use redirect::redirect_error;
 use tracing::warn;
 
-use super::call::{Call, is_nonblocking_form};
+use super::call::{Call, is_short_stream_read};
 use super::lookahead::LookaheadHints;
 use super::{Dispatch, Request, Step};
 use crate::base::transit::SMALL_BYTES;
@@ -262,7 +262,7 @@ fn may_skip_barrier(client: &Client, command: &Command, args: &Args<'_>) -> bool
         Handler::Server(Server::Multi) => replies.is_sequenced(),
         // Each sequenced command carries its database.
         Handler::Server(Server::Select) => replies.is_sequenced() && !client.session.modes.from_primary,
-        Handler::Data(_) => replies.is_sequenced() && is_nonblocking_form(command, args),
+        Handler::Data(_) => replies.is_sequenced() && is_short_stream_read(command, args),
         // Routing makes EXEC wait if its block cannot join the sequence.
         Handler::Server(Server::Exec) => replies.is_sequenced() && client.session.modes.in_multi,
         _ => false,

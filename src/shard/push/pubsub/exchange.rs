@@ -136,6 +136,11 @@ impl Exchange {
         is_expecting
     }
 
+    #[inline]
+    pub(crate) fn has_arrived(&self) -> bool {
+        !self.arrived.is_empty()
+    }
+
     /// Returns the number of arrived batches up to and including the first from `sender`, or 0 if it has none.
     pub(super) fn count_through(&self, sender: ExecutorId) -> usize {
         self.arrived.iter().position(|(from, _)| *from == sender).map_or(0, |at| at + 1)

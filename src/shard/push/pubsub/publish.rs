@@ -9,6 +9,7 @@ use crate::base::transit;
 use crate::observe::slot_stats::{SlotStats, Usage};
 use crate::pubsub::Kind;
 use crate::resp::{ATTACH_MIN_BYTES, Args, BLOCK_BYTES, Out, Proto, Writer};
+use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::limits::{KEEP_BUFFER_BYTES, SHARED_MESSAGE_MIN_BYTES};
@@ -73,6 +74,15 @@ impl Publisher<'_> {
     /// Delivers the next batch from a shard to this shard's subscribers, after the batches that precede it.
     pub(crate) fn on_publications_pending(&mut self, io: &mut ShardIo, from: usize) {
         self.deliver_arrived(io, self.pubsub.exchange.count_through(from));
+    }
+
+    /// Delivers the arrived batches before a subscriber's commands run. Its own PUBLISH would otherwise deliver them
+    /// after a reply that is still pending, where later messages could overtake them.
+    #[cold]
+    pub(crate) fn deliver_before_commands_of(&mut self, io: &mut ShardIo, socket: SocketId) {
+        if self.clients.get(socket).is_some_and(|client| client.subscribed && client.session.proto == Proto::Resp3) {
+            self.deliver_arrived(io, usize::MAX);
+        }
     }
 
     #[inline]
