@@ -11,6 +11,7 @@ use super::{
 use crate::commands::blocking::{Block, TimeoutReply, WakeCondition, deadline_from_millis};
 use crate::commands::error::c_string;
 use crate::commands::keys::KeyRange;
+use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Kind;
 use crate::resp::{Args, OwnedArgs, Proto, Writer};

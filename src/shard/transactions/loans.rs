@@ -65,10 +65,6 @@ impl Loans {
         self.by_owner.get_mut(id.owner)?.as_mut()?.tables.iter_mut().find(|table| table.db() == id.db)
     }
 
-    pub(crate) fn table_mut(&mut self, id: TableId) -> Option<&mut LentTable> {
-        table_mut(&mut self.by_owner, id)
-    }
-
     /// Borrows tables, all in one round trip. Returns `None` only if the process exits first.
     pub(crate) async fn borrow(&mut self, core: &Rc<Core<Shard>>, wanted: &[TableId]) -> Option<()> {
         let request = |&TableId { owner, db }| (owner, ask(core, owner, move |shard, io| shard.lend_table(io, db)));
