@@ -42,7 +42,6 @@ struct Bundle {
     placement: Placement,
     parts: [Part; 1],
     transaction: Option<usize>,
-    writes: bool,
     is_logged: bool,
 }
 

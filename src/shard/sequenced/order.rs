@@ -113,13 +113,6 @@ impl Offer {
         }
     }
 
-    fn writes(&self) -> bool {
-        match self {
-            Offer::Bundle(bundle) => bundle.writes,
-            Offer::Wave(_) => true,
-        }
-    }
-
     fn is_logged(&self) -> bool {
         matches!(self, Offer::Bundle(bundle) if bundle.is_logged)
     }
@@ -203,11 +196,6 @@ impl Incoming {
             self.arrivals += 1;
         }
         self.pending.retain(|pending| !pending.offer.placement().is_withdrawn());
-    }
-
-    pub(super) fn has_writes(&mut self) -> bool {
-        self.receive();
-        self.pending.iter().any(|pending| pending.offer.writes())
     }
 
     /// Returns the bundle with the lowest place among those for which `accepts` returns true.

@@ -25,13 +25,7 @@ impl Shard {
     /// Runs the bundles that must take effect before an event or a message that has just arrived.
     #[inline]
     pub(in crate::shard) fn catch_up(&mut self, io: &mut ShardIo) {
-        if self.transactions.locks.incoming.is_empty() || Rule::CatchUp.is_omitted() {
-            return;
-        }
-        // Only the primary's stream writes to a read-only replica. Reads then wait for the end of the tick, so that
-        // they see the part of the stream that their clients have waited for (`replication/late_reads.rs`).
-        let is_read_only = self.env.role.is_replica() && self.env.config.is_read_only_as_replica();
-        if !is_read_only || self.transactions.locks.incoming.has_writes() {
+        if !self.transactions.locks.incoming.is_empty() && !Rule::CatchUp.is_omitted() {
             self.run_bundles(io);
         }
     }

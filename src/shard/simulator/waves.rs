@@ -185,6 +185,18 @@ fn commands_after_a_keyless_one_keep_their_order() {
 }
 
 #[test]
+fn the_virtual_client_does_not_overtake_a_placed_read() {
+    let mut world = World::replica(2);
+    let reader = world.connect(0);
+    world.send(reader, "MGET b a");
+    (0..2).for_each(|_| _ = world.tick(0, || 0));
+    world.replicate("PUBLISH channel message\nSET b 1\nSET a 1");
+    (0..3).for_each(|_| _ = world.tick(0, || usize::MAX));
+    world.settle();
+    assert_eq!(world.replies(reader), "*2 $-1 $-1 ");
+}
+
+#[test]
 fn a_long_script_on_one_shard_sees_a_prefix() {
     let mut world = World::replica(1);
     let reader = world.connect(0);
