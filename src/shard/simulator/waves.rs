@@ -124,7 +124,8 @@ impl History {
                 _ => _ = self.world.tick(core, || self.rng.below(4)),
             }
         }
-        self.world.settle();
+        // A shard that diverts bundles on its own keys sends no message for some ticks, which looks like an idle node.
+        (0..10).for_each(|_| self.world.settle());
         assert!(self.world.upstream().applier.is_idle(), "the stream is applied");
         for reader in &mut readers {
             assert!(self.check(reader)?, "every read is answered");
