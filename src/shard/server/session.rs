@@ -145,16 +145,21 @@ pub(super) fn reset(shard: &mut Shard, io: &mut ShardIo, client: &mut Client, ou
     shard.unwatch(io, client);
     shard.stop_tracking(io, client);
     client.reset(&shard.access.users);
-    if std::mem::take(&mut client.subscribed) {
-        shard.pubsub.unsubscribe_all(&shard.env, client.socket);
-    }
+    unsubscribe(shard, client);
     Writer::new(out, client.session.proto).simple("RESET");
     Ok(())
 }
 
 pub(super) fn quit(shard: &mut Shard, _: &mut ShardIo, client: &mut Client, out: &mut Out) -> Outcome {
+    unsubscribe(shard, client);
     shard.clients.end(client);
     ok(client, out)
+}
+
+fn unsubscribe(shard: &mut Shard, client: &mut Client) {
+    if std::mem::take(&mut client.subscribed) {
+        shard.pubsub.unsubscribe_all(&shard.env, client.socket);
+    }
 }
 
 impl Shard {

@@ -79,7 +79,7 @@ fn scripts_with_many_undeclared_keys_stop_taking_the_whole_node() {
     let clients: Vec<_> = (0..10).map(|_| world.connect(0)).collect();
     for (number, client) in clients.iter().enumerate() {
         for call in 0..20 {
-            let keys: String = (0..6).map(|n| key(n % 2, &format!("{number}:{call}:{n} "))).collect();
+            let keys: String = (0..6).map(|n| key(n % 2, &format!("{number}:{call}:{n}")) + " ").collect();
             world.send(*client, &format!("{INCR_ARGUMENTS} {keys}"));
         }
     }

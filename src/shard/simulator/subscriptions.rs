@@ -63,6 +63,15 @@ fn an_acknowledged_message_precedes_the_reply_to_reset_or_quit() {
     }
 }
 
+#[test]
+fn a_subscriber_is_not_counted_after_quit() {
+    let (world, subscriber, _) = world();
+    let publisher = world.connect(subscriber.core);
+    world.send(subscriber, "QUIT");
+    world.send(publisher, "PUBLISH a m");
+    assert_eq!(world.replies(publisher), ":0 ");
+}
+
 /// Messages arrive one at a time, and a client of either shard subscribes after each number of steps.
 #[test]
 fn a_new_subscriber_gets_all_messages_of_a_block_or_script_or_none() {
