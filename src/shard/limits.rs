@@ -20,6 +20,9 @@ pub const SLICE_NS: u64 = 50_000;
 /// mean fewer ticks and so less overhead.
 pub const LONG_SLICE_NS: u64 = 500_000;
 pub const LIGHT_CLIENTS_SEEN_MS: u64 = 100;
+/// The runs that heavy clients may have in flight beside light clients. A run executes when its keys arrive, outside
+/// the time slices. At the limit, heavy clients wait for one to end, but at most [`LONG_SLICE_NS`].
+pub(crate) const HEAVY_RUNS: usize = 4;
 /// Once this many heavy clients are in the run queue, their replies are sent together. Doing that for fewer clients
 /// would leave the executor idle while they all prepare their next requests.
 pub const GATHER_HEAVY_CLIENTS: usize = 4;

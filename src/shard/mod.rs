@@ -262,10 +262,12 @@ impl Service for Shard {
         }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
-        if self.clients.has_runnable() || self.fairness.has_queued() || self.is_deferred_read_due() {
-            // A bundle that returns wakes this shard.
+        let has_turns = self.clients.has_runnable() || self.is_deferred_read_due();
+        if has_turns || self.fairness.has_queued() {
+            // A bundle that returns wakes this shard, and so do the keys of a run.
             let waits =
-                self.client_memory.tick.waits_for_bundles(self.env.now_ms, self.sequenced.expected_reply_bytes());
+                self.client_memory.tick.waits_for_bundles(self.env.now_ms, self.sequenced.expected_reply_bytes())
+                    || !has_turns && self.awaits_heavy_runs();
             if waits || self.client_memory.tick.is_resting() { io.poll_soon() } else { io.tick_again() }
         }
         if self.sequenced.has_ready() {

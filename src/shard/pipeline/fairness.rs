@@ -19,7 +19,9 @@ use super::metrics::Metrics;
 use crate::base::clock;
 use crate::runtime::SocketId;
 use crate::session::client::{Client, PauseReason};
-use crate::shard::limits::{GATHER_HEAVY_CLIENTS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS};
+use crate::shard::limits::{
+    GATHER_HEAVY_CLIENTS, HEAVY_RUNS, HEAVY_TURN_NS, LIGHT_CLIENTS_SEEN_MS, LONG_SLICE_NS, SLICE_NS,
+};
 use crate::shard::mesh::batches::Batches;
 use crate::shard::{Shard, ShardIo};
 
@@ -48,6 +50,9 @@ pub(crate) struct Fairness {
     /// is true if they are delayed in the current event loop iteration.
     replies_due: u64,
     gathers_replies: bool,
+    /// The runs of heavy clients that may still be in flight, and when they stop counting, in clock ticks.
+    runs: usize,
+    runs_due: u64,
 }
 
 impl Fairness {
@@ -177,17 +182,30 @@ impl Shard {
         }
     }
 
+    /// Returns whether the queued clients wait because of [`HEAVY_RUNS`].
+    #[inline]
+    pub(in crate::shard) fn awaits_heavy_runs(&self) -> bool {
+        self.fairness.runs.min(self.transactions.runs.count()) >= HEAVY_RUNS
+            && self.fairness.has_light_clients(self.env.now_ms)
+            && clock::ticks() < self.fairness.runs_due
+    }
+
     fn run_queued_clients(&mut self, io: &mut ShardIo) {
         while self.fairness.has_slice_left()
+            && !self.awaits_heavy_runs()
             && let Some(&socket) = self.fairness.run_queue.front()
         {
-            let began = clock::ticks();
+            let (began, runs_before) = (clock::ticks(), self.transactions.runs.count());
             self.serve(io, socket, |shard, io, connection| {
                 connection.client.paused_by.remove(PauseReason::SLICE);
                 shard.receive(io, connection, &[]);
             });
             let has_more = self.clients.get(socket).is_some_and(|client| client.paused_by.has(PauseReason::SLICE));
             let fairness = &mut self.fairness;
+            if self.transactions.runs.count() > runs_before {
+                fairness.runs = 1 + if began < fairness.runs_due { fairness.runs.min(runs_before) } else { 0 };
+                fairness.runs_due = self.metrics.ticks_from_command(LONG_SLICE_NS);
+            }
             fairness.turn_ns += self.metrics.nanoseconds_since(began);
             if !has_more || fairness.turn_ns >= HEAVY_TURN_NS {
                 fairness.turn_ns = 0;

@@ -8,7 +8,7 @@ use super::world::{Peer, World};
 use crate::base::clock;
 use crate::runtime::Event;
 use crate::runtime::Service;
-use crate::shard::limits::{HEAVY_BATCHES_WAITING, LONG_SLICE_NS, OUTPUT_PER_TURN_BYTES, SLICE_NS};
+use crate::shard::limits::{HEAVY_BATCHES_WAITING, HEAVY_RUNS, LONG_SLICE_NS, OUTPUT_PER_TURN_BYTES, SLICE_NS};
 use crate::types::rng::Rng;
 
 const COMMANDS_PER_SLICE: u64 = 10;
@@ -92,6 +92,30 @@ fn heavy_replies_are_batched_and_light_replies_are_sent_at_once() {
     let waits: Vec<usize> = answered_by_tick.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
     assert!(waits.len() < heavy.len() / 2, "{answered_by_tick:?}");
     assert!(waits.iter().all(|ticks| *ticks as u64 <= LONG_SLICE_NS / SLICE_NS), "{answered_by_tick:?}");
+}
+
+#[test]
+fn heavy_clients_order_few_runs_beside_a_light_one_but_do_not_wait_for_a_stalled_shard() {
+    let mut world = World::new(2);
+    let (heavy, light) = ([(); 3 * HEAVY_RUNS].map(|()| heavy_client(&mut world)), world.connect(0));
+    clock::simulated::set_step(0);
+    let runs_after = |world: &mut World, ticks| {
+        for _ in 0..ticks {
+            world.send(light, "PING");
+            world.tick(0, || usize::MAX);
+        }
+        world.with(0, |shard, _| shard.transactions.runs.count())
+    };
+    runs_after(&mut world, 2);
+    for (number, client) in heavy.iter().enumerate() {
+        let [from, to] = [0, 1].map(|shard| key(shard, &format!("{number}:")));
+        world.send(*client, &format!("COPY {from} {to}"));
+    }
+    assert_eq!(runs_after(&mut world, 10), HEAVY_RUNS);
+    clock::simulated::set_step(SLICE_NS / COMMANDS_PER_SLICE);
+    assert_eq!(runs_after(&mut world, 200), heavy.len());
+    world.settle();
+    assert!(heavy.iter().all(|client| world.replies(*client) == ":0 "));
 }
 
 #[test]

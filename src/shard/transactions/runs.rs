@@ -104,6 +104,11 @@ pub(crate) struct Runs {
 }
 
 impl Runs {
+    /// Returns the number of runs that are in progress or about to begin.
+    pub(crate) fn count(&self) -> usize {
+        self.queues.len()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
