@@ -20,7 +20,7 @@ cd "$(dirname "$0")/.."
 
 all_checks=(simulators properties sizes concurrency group clients epoll asan miri)
 # Test filters for the modules that manage raw memory without system calls.
-leaf_modules=(keyspace::entry:: types::member:: types::zset::element::)
+leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
 summary=()
 failures=0

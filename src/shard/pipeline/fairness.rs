@@ -8,8 +8,9 @@
 //! - Heavy clients delay a light client's command by about one slice on each shard that it visits. A command, MULTI
 //!   block or script is never interrupted, nor is the remaining input of a broken connection.
 //! - Sequenced commands run outside the slices. Each client's window holds about one slice of them.
-//! - Waiting heavy work gets a slice at least every second tick. On a saturated executor, it gets between 20% and 50%
-//!   of the time.
+//! - So do runs, of which heavy clients may have [`HEAVY_RUNS`] in flight beside light clients.
+//! - Waiting heavy work otherwise gets a slice at least every second tick. On a saturated executor, it gets between 20%
+//!   and 50% of the time.
 //! - While many heavy clients wait, their replies are sent once per [`LONG_SLICE_NS`], however short the slices are.
 //! - A client is in the run queue exactly while it has [`PauseReason::SLICE`].
 
