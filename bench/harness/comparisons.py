@@ -1,6 +1,7 @@
 """The scenarios that compare Basalt with its peers."""
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 
 from .loads import CROSSING_LOADS, EVAL, GET, MGET_8, MGET_100, MIXED, MSET_8, MULTI, REPLICATED_SET, SYNCED_SET, Load
@@ -66,8 +67,11 @@ def loads(bench: Bench) -> None:
 
 def crossing(bench: Bench) -> None:
     """CPU time per request of scripts and COPY, whose keys can be on different shards"""
+    setups = builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY)
     for load in CROSSING_LOADS:
-        compare(bench, load, builds(bench.options, 0, 2) + peers(bench.options, *REDIS_AND_VALKEY))
+        # Each load gets new servers. The queue's hot slot would keep a shard to itself, and no other key would cross.
+        with ExitStack() as stack:
+            compare(Bench(bench.options, stack), load, setups)
 
 
 def always(bench: Bench) -> None:
