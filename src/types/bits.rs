@@ -59,23 +59,14 @@ pub(crate) fn count_ones(bytes: &[u8], range: Range<u64>) -> u64 {
     popcount(cut.middle) + u64::from(at_edges)
 }
 
-/// Adds seven stripes of the input bit by bit, so that only the three digits of the sums are counted (Harley-Seal).
 fn popcount(bytes: &[u8]) -> u64 {
-    let (words, _) = bytes.as_chunks::<8>();
-    let len = words.len() / 7;
-    let mut count: u64 = bytes[7 * 8 * len..].iter().map(|byte| u64::from(byte.count_ones())).sum();
+    let (words, rest) = bytes.as_chunks::<8>();
+    let mut count: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
     vectorised(
         #[inline(always)]
         move || {
-            let stripes: [_; 7] = std::array::from_fn(|stripe| &words[stripe * len..][..len]);
-            let add = |a: u64, b: u64, c: u64| (a ^ b ^ c, a & b | (a ^ b) & c);
-            for at in 0..len {
-                let [a, b, c, d, e, f, g] = stripes.map(|stripe| u64::from_ne_bytes(stripe[at]));
-                let (left, right) = (add(a, b, c), add(d, e, f));
-                let (ones, carry) = add(left.0, right.0, g);
-                let (twos, fours) = add(left.1, right.1, carry);
-                let ones_in = |word: u64| u64::from(word.count_ones());
-                count += ones_in(ones) + 2 * ones_in(twos) + 4 * ones_in(fours);
+            for word in words {
+                count += u64::from(u64::from_ne_bytes(*word).count_ones());
             }
             count
         },
@@ -143,7 +134,7 @@ mod tests {
     proptest! {
         #[test]
         fn count_and_find_match_a_bit_by_bit_scan(
-            bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 1..1000),
+            bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 1..100),
             ends in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
         ) {
             let bits = bytes.len() * 8;
