@@ -31,7 +31,6 @@ mod roles;
 mod shutdown;
 
 use std::mem;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,7 +41,7 @@ use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::observe::daemon::Signals;
 use crate::observe::replication::Status;
-use crate::runtime::{Core, Event, ExecutorId, Service};
+use crate::runtime::{Event, ExecutorId, Service};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{HandoverPeer, Message, ShardIo, Shared};
@@ -66,6 +65,8 @@ const SIGNALS_TOKEN: u32 = 0;
 
 /// The interval of the control executor's periodic work.
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
+/// On a member of a group that work may be this much early or late, so that it shares the wake-up for a beacon.
+const MEMBER_TIMER_SLACK: Duration = Duration::from_millis(8);
 
 /// The shared state, configuration and command table, which every part of the control executor may read.
 pub(crate) struct Env {
@@ -102,19 +103,9 @@ pub(crate) struct ControlExecutor {
     signals: Signals,
     /// Whether the signal descriptor has become readable during this tick.
     signalled: bool,
+    /// When the periodic work is due.
+    timer_due: Instant,
     stop: bool,
-}
-
-/// Starts the control executor's periodic task. Call it once the executor is set up.
-pub(crate) fn start(core: &Rc<Core<ControlExecutor>>) {
-    core.tasks.spawn(run_timer(core.clone()));
-}
-
-async fn run_timer(core: Rc<Core<ControlExecutor>>) {
-    loop {
-        core.tasks.sleep(TIMER_INTERVAL).await;
-        core.with(|executor, io| executor.on_timer(io));
-    }
 }
 
 impl ControlExecutor {
@@ -151,6 +142,7 @@ impl ControlExecutor {
             shutdown: ShutdownState::default(),
             signals,
             signalled: false,
+            timer_due: Instant::now() + TIMER_INTERVAL,
             stop: false,
         };
         let restores = found.has_data();
@@ -229,7 +221,10 @@ impl ControlExecutor {
             cluster.on_timer(io);
         }
         self.on_group_timer(io);
-        self.flush_primary(io);
+    }
+
+    fn timer_slack(&self) -> Duration {
+        if self.group.is_some() { MEMBER_TIMER_SLACK } else { Duration::ZERO }
     }
 }
 
@@ -334,8 +329,13 @@ impl Service for ControlExecutor {
             self.stop_collecting(io);
             self.handle_signals(io);
         }
-        if !self.status_requests.is_empty() || self.collector.releases(self.demand(), Instant::now()) {
+        let now = Instant::now();
+        if !self.status_requests.is_empty() || self.collector.releases(self.demand(), now) {
             self.merge_batches(io);
+        }
+        if now + self.timer_slack() >= self.timer_due {
+            self.timer_due = now + TIMER_INTERVAL;
+            self.on_timer(io);
         }
         for answer in mem::take(&mut self.status_requests) {
             answer.send(io, self.status());
@@ -351,10 +351,11 @@ impl Service for ControlExecutor {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        match &self.group {
+        let own = match &self.group {
             Some(group) => group.deadline(),
-            None => self.cluster.as_ref()?.deadline(),
-        }
+            None => self.cluster.as_ref().and_then(|cluster| cluster.deadline()),
+        };
+        own.into_iter().chain([self.timer_due + self.timer_slack()]).min()
     }
 
     fn stopping(&self) -> bool {

@@ -24,7 +24,6 @@ use crate::base::{cgroup, memory};
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
-use crate::control;
 use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
 use crate::control::group::GroupSide;
 use crate::control::persistence::{self as data, StartupFiles};
@@ -182,7 +181,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
                     return seat.serve(make, sentinel::driver::start);
                 }
                 let make = |io: &mut ShardIo| ControlExecutor::new(io, opened, shared, config, commands, seed);
-                return seat.serve(make, control::start);
+                return seat.serve(make, |_| ());
             }
             let listeners = with_locked(&listeners, |listeners| std::mem::take(&mut listeners[id]));
             let make = |io: &mut ShardIo| {

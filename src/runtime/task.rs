@@ -135,10 +135,22 @@ impl Tasks {
 
     /// Waits for at least `duration`.
     pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
+        self.sleep_until(Instant::now() + duration)
+    }
+
+    /// Waits for `period`, give or take a tenth. A loop drifts until it shares its wake-ups with another loop of that
+    /// period.
+    pub(crate) fn sleep_about(&self, period: Duration) -> impl Future<Output = ()> + use<> {
+        let now = Instant::now();
+        let range = now + period * 9 / 10..now + period * 21 / 20;
+        self.sleep_until(self.next_deadline().filter(|other| range.contains(other)).unwrap_or(range.end))
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> WakeFuture {
         let wake = Wake::new(self);
         let order = self.0.next_timer.get();
         self.0.next_timer.set(order + 1);
-        let timer = Timer { deadline: Instant::now() + duration, order, wake: wake.clone() };
+        let timer = Timer { deadline, order, wake: wake.clone() };
         self.0.timers.borrow_mut().push(Reverse(timer));
         WakeFuture(wake)
     }

@@ -94,7 +94,8 @@ async fn run_balancing_loop(core: Rc<Core<Shard>>) {
     };
     let mut polling = PollingDriver::default();
     loop {
-        driver.core.tasks.sleep(if driver.is_unfinished { REQUIRED_MOVE_RETRY_DELAY } else { ROUND_INTERVAL }).await;
+        let pause = if driver.is_unfinished { REQUIRED_MOVE_RETRY_DELAY } else { ROUND_INTERVAL };
+        driver.core.tasks.sleep_about(pause).await;
         polling.round(&driver.core, &driver.shared).await;
         driver.round().await;
         if !driver.is_unfinished {
