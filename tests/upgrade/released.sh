@@ -29,6 +29,9 @@ for commit; do
     case $commit in
     # The first release has no groups.
     "$first"*) run_suite --skip a_group_is_shared ;;
-    *) run_suite ;;
+    *)
+        run_suite
+        tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/debug/basalt" restart --released "$binary" --megabytes 20
+        ;;
     esac
 done
