@@ -7,7 +7,7 @@
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
 #   sizes       The tests that tests/run.sh runs at a smaller size.
 #   concurrency The models of the lock-free code, with a deeper search.
-#   group       Groups of real processes under random faults, until 500 failovers.
+#   group       Groups of real processes under random faults until 500 failovers, with impaired members, and under load.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the differential and atomicity suites.
@@ -79,6 +79,12 @@ check_concurrency() {
 check_group() {
     step "group: random faults" env "BASALT_GROUP_FAILOVERS=${BASALT_GROUP_FAILOVERS:-500}" \
         cargo test --test group -- --nocapture faults::random
+    step "group: impaired members" env BASALT_FULL_SIZE=1 cargo test --test group -- --nocapture operation::impaired
+    local load=(tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/release/basalt") container=()
+    if docker info >/dev/null 2>&1; then container=(--container); fi
+    step "group: build" cargo build --release
+    step "group: rolling restart" "${load[@]}" restart "${container[@]}"
+    step "group: overload" "${load[@]}" overload
 }
 
 check_clients() {

@@ -6,6 +6,17 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} has no quorum or no primary in {{ $labels.group_name }}"}
+      # Every member reports this, because a primary with a stuck shard cannot be scraped.
+      - alert: BasaltGroupImpaired
+        expr: basalt_group_state{state="impaired"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} reports that the primary of {{ $labels.group_name }} cannot serve"}
+      - alert: BasaltGroupNotRedundant
+        expr: (basalt_group_redundant and basalt_group_is_primary == 1) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} reports that {{ $labels.group_name }} could not lose a member"}
       # Only the primary reports other members, so that each raises one alert.
       - alert: BasaltGroupMemberDown
         expr: (basalt_group_member_up and on (job, instance) basalt_group_is_primary == 1) == 0
@@ -43,7 +54,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} still runs after its removal from {{ $labels.group_name }}"}
-      # Problems that no other rule covers, such as a state file that cannot be written.
+      # Problems that no other rule covers, such as a full disk, or settings or clocks that differ.
       - alert: BasaltGroupProblem
         expr: (basalt_group_has_problem and basalt_group_voters_up == basalt_group_members) > 0
         for: 5m

@@ -12,7 +12,8 @@ use crate::resp::reply::Reply;
 const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
   A member of a group also needs a quorum, and must have caught up and got its vote.
-primary: it is ready and is not a replica.";
+primary: it is ready and is not a replica.
+redundant: it is ready, and its group would keep serving after the loss of any one member.";
 
 const SERVICE_HELP: &str = "A StatefulSet's headless Service. While it lists this pod but fewer than --pods, a node \
 that responds counts as ready, so that Kubernetes creates the missing pods.";
@@ -23,7 +24,12 @@ pub(super) fn command() -> Command {
         .about(
             "Checks a node or Sentinel. Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.",
         )
-        .arg(Arg::new("level").value_parser(["alive", "ready", "primary"]).default_value("ready").help(LEVELS_HELP))
+        .arg(
+            Arg::new("level")
+                .value_parser(["alive", "ready", "primary", "redundant"])
+                .default_value("ready")
+                .help(LEVELS_HELP),
+        )
         .arg(Arg::new("service").long("service").value_name("NAME").requires("pods").help(SERVICE_HELP))
         .arg(
             Arg::new("pods")
@@ -44,8 +50,10 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     }
     let mut client = options.connect()?;
     let info = read_info(&mut client)?;
+    let is_redundant = info.get("group_redundant") == Some("1");
     let outcome = check_ready(&mut client, &info)
-        .and_then(|()| require(level != "primary" || is_primary(&info), "it is not a primary"));
+        .and_then(|()| require(level != "primary" || is_primary(&info), "it is not a primary"))
+        .and_then(|()| require(level != "redundant" || is_redundant, "it has no group that can spare a member"));
     if let (Err(reason), "ready") = (&outcome, level)
         && let Some((service, pods)) = matches.get_one::<String>("service").zip(matches.get_one("pods"))
         && are_pods_missing(service, *pods)
@@ -121,6 +129,7 @@ fn check_member(info: &Info) -> io::Result<()> {
         _ => "it has no quorum",
     };
     require(info.get("group_has_quorum") == Some("1"), reason)?;
+    require(state != "impaired" || !is_primary(info), "it cannot serve as its group's primary")?;
     require(info.get("group_caught_up") == Some("1"), "it has not caught up with its group")?;
     // Until a replica that has lost its state votes again, a group of three cannot spare another member.
     let own = format!("address={},", info.get("group_address").unwrap_or_default());

@@ -581,6 +581,9 @@ directives! {
     durability: Durability = ("durability", [], Kind::Choice(Durability::NAMES), "quorum", Start, Group),
     /// Milliseconds for which a silent primary keeps its role. A refused connection ends it sooner.
     group_timeout: u64 = ("group-timeout", [], Kind::Number { min: 200, max: 3_600_000 }, "1000", Runtime, Group),
+    /// Milliseconds for which a primary keeps its role while a shard, a script or its disk makes no progress.
+    group_stall_timeout: u64 =
+        ("group-stall-timeout", [], Kind::Number { min: 500, max: 86_400_000 }, "10000", Runtime, Group),
     /// Port on which a member answers the Sentinel protocol. -1 means `port` + 20000, and 0 disables it.
     group_sentinel_port: i64 =
         ("group-sentinel-port", [], Kind::Number { min: -1, max: u16::MAX as i64 }, "-1", Start, Group),

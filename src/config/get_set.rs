@@ -1,7 +1,7 @@
 //! CONFIG GET and CONFIG SET, implemented as functions on a `Config`. Refuses invalid values, immutable directives and
 //! protected ones (`enable-protected-configs`). `shard/server/reconfigure.rs` applies the result to the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::derived::Origin;
 use super::directives::Config;
@@ -35,6 +35,16 @@ pub fn get<P: AsRef<[u8]>>(config: &Config, patterns: &[P]) -> Vec<(String, Vec<
     }
     let shown = found.into_values().filter(|(_, directive)| directive.has_value());
     shown.map(|(name, directive)| (name, byte_text::decode(&directive.show(config)))).collect()
+}
+
+impl Config {
+    /// Returns a directive's value in a form that is equal on nodes with equal files. A percentage stays one.
+    pub(crate) fn as_written(&self, name: &str) -> String {
+        match name {
+            "rename-command" => format!("{:?}", self.rename_command.iter().collect::<BTreeSet<_>>()),
+            _ => table::find(name).map(|directive| directive.kind.show(&directive.value(self))).unwrap_or_default(),
+        }
+    }
 }
 
 /// Applies all pairs and returns the new configuration with the list of changes. On failure, returns the error reply

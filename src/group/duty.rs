@@ -109,7 +109,7 @@ impl Group {
 
     /// Grants a lease for the latest beacon from `address`, if that is this member's primary.
     pub(super) fn grant(&mut self, address: &str) -> bool {
-        let is_primary = matches!(&self.orders.duty, Duty::Follow { address: primary, .. } if primary == address);
+        let is_primary = self.followed_address().is_some_and(|primary| primary == address);
         let Some(peer) = self.peers.get(address).filter(|_| is_primary && self.holdings.grants) else { return false };
         self.promised_until_ms = self.promised_until_ms.max(peer.received_ms + PROMISE_MS);
         true

@@ -167,7 +167,7 @@ impl Group {
     pub(super) fn is_caught_up(&self) -> bool {
         let is_current = self.record().is_some_and(|record| record.epoch == self.holdings.data_epoch);
         let is_linked = match self.orders.duty {
-            Duty::Follow { .. } => self.holdings.grants && self.data.is_streaming,
+            Duty::Follow { .. } => self.holdings.grants && self.data.is_streaming && self.lag.is_small,
             Duty::Lead(_) => true,
             Duty::Idle | Duty::Import(_) => false,
         };

@@ -2,6 +2,7 @@
 //!
 //! Both directions are levels, not events: the driver describes the [`Data`] plane, and makes it follow the [`Orders`].
 
+use super::Trouble;
 use super::commit::Commits;
 use super::position::History;
 use super::record::MemberId;
@@ -14,6 +15,9 @@ pub(crate) struct Settings {
     /// The addresses of the `group` directive.
     pub listed: Vec<String>,
     pub timeout_ms: u64,
+    pub stall_timeout_ms: u64,
+    /// The result of [`digest_directives`](super::digest_directives).
+    pub digests: String,
     pub is_async: bool,
     pub priority: u64,
     pub sentinel_port: u16,
@@ -25,11 +29,19 @@ pub(crate) struct Settings {
     pub omitted: Option<Rule>,
 }
 
-/// A safety rule that a test can take out, to show that its checks notice.
+/// A rule that a test can take out, to show that its checks notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// A primary stops once a later epoch exists, and members follow only the latest one.
     Fencing,
+    /// A primary that cannot serve gives up its role.
+    Resignation,
+    /// It does so only after the others have passed a self-check.
+    Check,
+    /// It waits longer after each failover for the same trouble.
+    Backoff,
+    /// A replica has caught up only if its lag is small.
+    SmallLag,
     /// A primary answers only under a lease.
     Lease,
     /// A member that may have lost acknowledged writes does not report.
@@ -80,6 +92,14 @@ pub(crate) struct Data {
     pub history: Option<History>,
     /// The offset up to which the append-only file is synced, if there is a complete one.
     pub synced_offset: Option<u64>,
+    /// The disk error that keeps the member from taking writes.
+    pub error: Option<Trouble>,
+    /// When the longest current wait for a shard, a script or the append-only file began, and what it may become.
+    pub longest_wait: Option<(u64, Trouble)>,
+    /// The Unix time at which the machine's clock was 0.
+    pub clock_origin_ms: Option<u64>,
+    /// On the primary: the number of members with a replication link, also those in a full sync.
+    pub member_links: usize,
     /// Whether the link to the primary is up.
     pub is_streaming: bool,
     /// On the primary: the members' acknowledgements.

@@ -92,21 +92,24 @@ impl Group {
         let counts = |beacon: &Beacon| beacon.is_intact || is_async;
         let reports: Vec<Position> = up().filter_map(|(_, beacon)| report(beacon).filter(|_| counts(beacon))).collect();
         let floor = record.floor_with(is_async);
+        let is_healthy = |beacon: &Beacon| beacon.health.trouble.is_none() && !beacon.cannot_save;
         let candidates = up().enumerate().filter_map(|(place, (member, beacon))| {
             let position =
                 report(beacon).filter(|at| *at >= floor && is_electable(*at, &reports, record.majority()))?;
             let (stays, priority) = (member.standing == Standing::Voter, beacon.priority);
             let preference = (beacon.cuts_over, stays, priority > 0, Reverse(priority), Reverse(place));
-            let order = (counts(beacon), position, preference);
+            let is_refused = up().any(|(_, other)| other.health.refused_by.contains(&beacon.address));
+            let order = (counts(beacon), is_healthy(beacon), !is_refused, position, preference);
             (beacon.has_majority && !beacon.is_exiting).then_some((order, beacon))
         });
-        let ((_, position, _), best) = candidates.max_by_key(|(order, _)| *order)?;
-        let waits = up().any(|(_, beacon)| !beacon.reports && counts(beacon));
+        let ((.., position, _), best) = candidates.max_by_key(|(order, _)| *order)?;
+        let is_late = |beacon: &Beacon| !beacon.reports && counts(beacon);
+        let waits = up().any(|(_, beacon)| is_late(beacon) && (is_healthy(beacon) || !best.is_intact));
         let appointment = Appointment { member: best.id, run: best.run, position, is_planned: best.cuts_over };
         // The outside primary that has asked a member to take over will follow only that member.
         let awaits_heir = up().any(|(_, beacon)| beacon.cuts_over && !beacon.reports);
-        // Data that may be incomplete is used only when no member that is up can offer more.
-        ((best.is_intact || !waits) && !awaits_heir).then_some((appointment, waits))
+        // A member in trouble, or with data that may be incomplete, is chosen only when no other can offer more.
+        ((best.is_intact && is_healthy(best) || !waits) && !awaits_heir).then_some((appointment, waits))
     }
 
     /// Returns the record after the next change that leaves the voters as they are.

@@ -101,9 +101,8 @@ impl Group {
     pub(super) fn raft_summary(&self) -> RaftSummary {
         let Some(consensus) = &self.consensus else { return RaftSummary::default() };
         // A leader that cannot commit must not keep the others from electing one that can.
-        let is_leader = consensus.is_leader()
-            && self.save_failure.is_none()
-            && self.is_raft_majority(|member| !self.is_lost(member));
+        let is_leader =
+            consensus.is_leader() && !self.cannot_save() && self.is_raft_majority(|member| !self.is_lost(member));
         let follows = !consensus.is_leader()
             && self.leadership.leader.is_some_and(|(leader, heard_ms)| {
                 self.now_ms < heard_ms.max(self.peers.awake_ms) + self.settings.timeout_ms + self.saves_ms()
@@ -124,7 +123,7 @@ impl Group {
             true
         } else if summary.has_leader {
             (self.leadership.campaign_at_ms, self.leadership.campaigns) = (None, 0);
-            summary.is_leader && self.now_ms >= self.leadership.heartbeat_ms + BEACON_MS
+            summary.is_leader && self.is_heartbeat_due()
         } else if is_wanted {
             let first_ms = self.now_ms + self.rank(summary) * (RANK_DELAY_MS + self.saves_ms());
             self.now_ms >= *self.leadership.campaign_at_ms.get_or_insert(first_ms) && self.is_raft_saved()
@@ -138,6 +137,18 @@ impl Group {
         if !summary.has_leader {
             self.postpone_campaign();
             self.leadership.campaigns += 1;
+        }
+    }
+
+    /// Whether Raft's leader should send a heartbeat. While nothing is to be decided, one goes with every few beacons.
+    fn is_heartbeat_due(&self) -> bool {
+        let is_decided = self.consensus.as_ref().is_some_and(|raft| raft.known().position == raft.last_position());
+        let since_ms = self.now_ms.saturating_sub(self.leadership.heartbeat_ms);
+        if is_decided && self.is_calm() && self.peers.all_up().all(|beacon| beacon.raft.has_leader) {
+            since_ms >= self.settings.timeout_ms / 4 && self.now_ms >= self.beacon_due_ms()
+                || since_ms >= self.settings.timeout_ms / 2
+        } else {
+            since_ms >= BEACON_MS
         }
     }
 
@@ -163,7 +174,7 @@ impl Group {
     fn rank(&self, own: RaftSummary) -> u64 {
         let order = |raft: RaftSummary, id: MemberId| (raft.last_term, raft.last_index, Reverse(id));
         let voters = self.record().into_iter().flat_map(|record| record.voters());
-        let beacons = voters.filter_map(|member| self.peers.up(member));
+        let beacons = voters.filter_map(|member| self.peers.up(member)).filter(|beacon| !beacon.cannot_save);
         beacons.filter(|beacon| order(beacon.raft, beacon.id) > order(own, self.id)).count() as u64
     }
 

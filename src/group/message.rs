@@ -1,9 +1,13 @@
 //! The messages between members. Each is one line of text.
 
+use super::Trouble;
 use super::consensus::RaftMessage;
 use super::position::{History, Position};
 use super::record::{Appointment, Change, Committed, Generation, MemberId, Record};
 use super::wire::{Wire, wire_enum, wire_struct};
+
+/// Room for a beacon of three members.
+const USUAL_LINE_BYTES: usize = 1024;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Message {
@@ -33,7 +37,7 @@ wire_enum!(Message {
 impl Message {
     /// Returns the message as a line, with its line end.
     pub(crate) fn encode(&self) -> String {
-        let mut line = String::new();
+        let mut line = String::with_capacity(USUAL_LINE_BYTES);
         self.write(&mut line);
         line + "\n"
     }
@@ -70,7 +74,7 @@ pub(crate) struct Beacon {
     pub sentinel_port: u16,
     pub is_async: bool,
     pub is_exiting: bool,
-    /// Whether the last write of the sender's state file has failed.
+    /// Whether the last write of the sender's state file has failed, or the current one hangs.
     pub cannot_save: bool,
     /// Whether the sender has not lost contact with a majority.
     pub has_majority: bool,
@@ -94,6 +98,7 @@ pub(crate) struct Beacon {
     pub cuts_over: bool,
     /// The change that an operator has requested from the sender.
     pub change: Option<Change>,
+    pub health: Health,
 }
 wire_struct!(Beacon {
     name,
@@ -119,8 +124,28 @@ wire_struct!(Beacon {
     leading,
     is_importing,
     cuts_over,
-    change,
+    change;
+    health
 });
+
+/// A member's statements about its health. A member of an earlier version makes none, which gives the default.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Health {
+    pub trouble: Option<Trouble>,
+    /// On a primary that hands over: the self-check that it requests from all members.
+    pub requested_check: Option<u64>,
+    /// The requested check that the sender's disk and shards have passed, or 0. `None` if it makes no checks.
+    pub passed_check: Option<u64>,
+    /// During a requested check: the addresses that have not accepted a new link yet.
+    pub probing: Vec<String>,
+    /// The addresses of members that are up, but to which the sender cannot open a new link.
+    pub refused_by: Vec<String>,
+    /// The Unix time at which the clock of the sender's beacons was 0.
+    pub clock_origin_ms: Option<u64>,
+    /// The result of [`digest_directives`](super::digest_directives).
+    pub settings: String,
+}
+wire_struct!(Health { trouble, requested_check, passed_check, probing, refused_by, clock_origin_ms, settings });
 
 impl Beacon {
     /// Whether the sender's statements are about the same primary or election as `record`.
@@ -128,7 +153,7 @@ impl Beacon {
         self.known.as_ref().is_some_and(|known| known.record.has_same_primary(record))
     }
 
-    /// Returns the beacon without the offsets that every write changes. Only other changes are sent at once.
+    /// Returns the beacon without the offsets and the clock, which keep changing. Only other changes are sent at once.
     pub(super) fn without_progress(&self) -> Beacon {
         let position = self.position.map(|position| Position { offset: 0, ..position });
         let history = self.history.as_ref().map(|_| History::default());
@@ -136,7 +161,9 @@ impl Beacon {
             Leading::Active { is_serving, revision, .. } => Leading::Active { is_serving, revision, committed: 0 },
             Leading::Resigned { .. } => leading,
         });
-        Beacon { position, history, leading, ..self.clone() }
+        let mut beacon = Beacon { position, history, leading, ..self.clone() };
+        beacon.health.clock_origin_ms = None;
+        beacon
     }
 }
 

@@ -14,13 +14,17 @@
 //!
 //! Knows nothing about sockets, files, the clock or keys.
 
+mod beacons;
+mod check;
 mod commit;
 mod consensus;
 mod duty;
 mod forming;
+mod hand_over;
 mod holdings;
 mod interface;
 mod invariants;
+mod lag;
 mod leader;
 mod leadership;
 mod message;
@@ -29,35 +33,43 @@ mod position;
 mod primary;
 mod record;
 mod requests;
+mod risks;
 mod saved;
 mod status;
+mod trouble;
 mod wire;
 
 use std::collections::BTreeSet;
 
 use tracing::{info, warn};
 
+pub use check::CHECK_INTERVAL_MS;
 pub(crate) use commit::Commits;
+pub use hand_over::HAND_OVER_MS;
 pub(crate) use interface::{Access, Data, Duty, Epoch, Orders, Rule, Settings};
 pub(crate) use message::Message;
 pub(crate) use position::{EpochId, History};
-pub use primary::HAND_OVER_MS;
 pub use record::MAX_MEMBERS;
 pub(crate) use record::{Change, MemberId};
+pub(crate) use risks::digest_directives;
 pub(crate) use saved::Saved;
+pub(crate) use trouble::Trouble;
 
 use crate::types::rng::Rng;
+use check::Check;
 use consensus::Consensus;
 use holdings::Holdings;
+use lag::Lag;
 use leadership::Leadership;
-use message::{Beacon, Echo};
+use message::{Beacon, Health};
 use peers::Peers;
 use primary::Tenure;
 use record::{Committed, Member, Record};
 use requests::Requests;
+use trouble::Troubles;
 
-/// The interval between beacons, and between Raft's heartbeats.
-pub(crate) const BEACON_MS: u64 = 50;
+/// The interval between beacons, and between Raft's heartbeats, unless the group is calm.
+const BEACON_MS: u64 = 50;
 /// How long a confirmed beacon lets the primary answer reads. Every unplanned failover waits this long. It is a
 /// constant because all members must agree on it. A slower round trip only delays reads.
 pub const LEASE_MS: u64 = 250;
@@ -84,6 +96,9 @@ pub(crate) struct Group {
     leadership: Leadership,
     data: Data,
     holdings: Holdings,
+    lag: Lag,
+    troubles: Troubles,
+    check: Check,
     /// The state of the appointed primary, from its appointment until the epoch is over.
     tenure: Option<Tenure>,
     requests: Requests,
@@ -100,9 +115,10 @@ pub(crate) struct Group {
     save_began_ms: u64,
     /// Why the last write of the state file failed, and when.
     save_failure: Option<(String, u64)>,
-    /// The latest beacon, and when it was sent.
+    /// The latest beacon, when it was sent, and when it was last sent to all peers.
     beacon: Beacon,
     beacon_ms: u64,
+    broadcast_ms: u64,
     outbox: Vec<(String, Message)>,
 }
 
@@ -131,6 +147,9 @@ impl Group {
             leadership: Leadership::default(),
             data: Data::default(),
             holdings: Holdings::restore(&saved),
+            lag: Lag::default(),
+            troubles: Troubles::default(),
+            check: Check::new(now_ms),
             tenure: None,
             requests: Requests::default(),
             orders: Orders::default(),
@@ -143,6 +162,7 @@ impl Group {
             save_failure: None,
             beacon: Beacon::default(),
             beacon_ms: 0,
+            broadcast_ms: 0,
             outbox: Vec::new(),
         }
     }
@@ -202,7 +222,10 @@ impl Group {
     /// Reports the result of the write that [`Group::take_save`] has requested.
     pub(crate) fn on_saved(&mut self, result: Result<(), String>) {
         let Some(saving) = self.saving.take() else { return };
-        self.leadership.on_saved(self.now_ms - self.save_began_ms);
+        // One slow check must not slow the next election down.
+        if saving != self.saved {
+            self.leadership.on_saved(self.now_ms - self.save_began_ms);
+        }
         match result {
             Ok(()) => (self.saved, self.save_failure) = (saving, None),
             Err(error) => self.save_failure = Some((error, self.now_ms)),
@@ -220,7 +243,10 @@ impl Group {
         }
         self.step_forming();
         self.step_holdings();
+        self.step_lag();
+        self.step_troubles();
         self.step_primary();
+        self.step_check();
         let orders = self.next_orders();
         self.assert_orders(&orders);
         self.orders = orders;
@@ -236,8 +262,13 @@ impl Group {
 
     /// Returns the time by which the next step is due.
     pub(crate) fn deadline_ms(&self) -> u64 {
-        let is_calm = self.record().is_none() || self.serving_primary().is_some() && self.beacon.raft.has_leader;
-        if is_calm || !self.beacon.has_majority { self.beacon_ms + BEACON_MS } else { self.now_ms + ELECTION_STEP_MS }
+        let is_waiting = self.is_member() && self.beacon.has_majority && !self.is_calm();
+        if is_waiting { self.now_ms + ELECTION_STEP_MS } else { self.beacon_due_ms() }
+    }
+
+    /// Whether the group serves, and no election or hand-over is under way.
+    fn is_calm(&self) -> bool {
+        self.serving_primary().is_some() && self.beacon.raft.has_leader && self.requested_check().is_none()
     }
 
     /// Whether a further acknowledgement or write can change nothing, so that the next step may wait for its deadline.
@@ -258,7 +289,8 @@ impl Group {
             return None;
         }
         self.save_began_ms = self.now_ms;
-        self.saving = Some(self.state()).filter(|state| *state != self.saved || self.save_failure.is_some());
+        let is_forced = std::mem::take(&mut self.check.wants_save) || self.save_failure.is_some();
+        self.saving = Some(self.state()).filter(|state| is_forced || *state != self.saved);
         self.saving.clone()
     }
 
@@ -327,30 +359,6 @@ impl Group {
         false
     }
 
-    fn on_beacon(&mut self, beacon: Box<Beacon>, sent_ms: u64, echo: Option<Echo>) {
-        if beacon.run == self.run || beacon.address.is_empty() || beacon.name != self.settings.name {
-            return;
-        }
-        let echo = echo.filter(|echo| echo.run == self.run && echo.sent_ms <= self.now_ms);
-        let is_new = self.peers.echo(&beacon.address).is_none_or(|known| known.run != beacon.run);
-        let is_news = is_new || echo.is_some() && !self.is_up(&beacon.address);
-        if !self.peers.record(beacon.clone(), sent_ms, echo.map(|echo| echo.sent_ms)) {
-            return;
-        }
-        if is_news {
-            // Confirm at once, so that the peer soon counts this link as up.
-            self.beacon_ms = 0;
-        }
-        if let Some(known) = &beacon.known {
-            self.on_known(known);
-        }
-        self.leadership.on_beacon(&beacon);
-        if let Some(echo) = echo {
-            self.note_primary_offset(&beacon);
-            self.note_grant(&beacon, echo);
-        }
-    }
-
     /// Adopts a record that another member knows, if it is later than the own.
     fn on_known(&mut self, theirs: &Committed) {
         let Some(own) = self.consensus.as_ref().map(Consensus::known) else { return self.join(theirs) };
@@ -376,59 +384,6 @@ impl Group {
         self.consensus = Some(Consensus::join(self.id, committed));
         self.leadership = Leadership::default();
         self.holdings = Holdings::new();
-    }
-
-    fn next_beacon(&self) -> Beacon {
-        let is_member = self.is_member();
-        Beacon {
-            name: self.settings.name.clone(),
-            address: self.address.clone(),
-            id: self.id,
-            run: self.run,
-            known: self.consensus.as_ref().map(|consensus| consensus.known().clone()),
-            listed: if is_member { Vec::new() } else { self.settings.listed.clone() },
-            priority: self.settings.priority,
-            sentinel_port: self.settings.sentinel_port,
-            is_async: self.settings.is_async,
-            is_exiting: self.requests.is_exiting,
-            cannot_save: self.save_failure.is_some(),
-            has_majority: self.has_majority(),
-            raft: self.raft_summary(),
-            history: self.data.history.clone(),
-            position: self.position(),
-            is_loading: self.data.history.is_none() && self.data.duty.is_none(),
-            is_intact: self.holdings.is_intact(),
-            is_caught_up: self.is_caught_up(),
-            reports: self.reports(),
-            suspects_primary: self.suspects_primary(),
-            leading: self.leading(),
-            is_importing: !is_member && (self.orders.duty != Duty::Idle || self.data.duty != Some(Duty::Idle)),
-            cuts_over: self.requests.cuts_over,
-            change: self.requests.change(),
-        }
-    }
-
-    /// Sends a beacon to every peer, if the state has changed or the interval has passed.
-    fn send_beacons(&mut self) {
-        let beacon = self.next_beacon();
-        let has_changed = beacon.without_progress() != self.beacon.without_progress();
-        self.beacon = beacon;
-        if !has_changed && self.now_ms < self.beacon_ms + BEACON_MS && !self.holdings.has_begun_granting {
-            return;
-        }
-        (self.beacon_ms, self.holdings.has_begun_granting) = (self.now_ms, false);
-        // A new node must not make its ID known before a restart would keep it.
-        if self.address.is_empty() || self.saved.id != self.id {
-            return;
-        }
-        let mut addresses: BTreeSet<String> = self.addresses().into_iter().map(str::to_owned).collect();
-        addresses.extend(self.peers.callers().cloned());
-        addresses.remove(&self.address);
-        for address in addresses {
-            let echo = self.peers.echo(&address).map(|echo| Echo { grants_lease: self.grant(&address), ..echo });
-            let state = Box::new(self.beacon.clone());
-            self.outbox.push((address, Message::Beacon { sent_ms: self.now_ms, echo, state }));
-        }
     }
 }
 

@@ -21,6 +21,16 @@ pub(super) struct Peer {
     pub refusal: Option<String>,
 }
 
+impl Peer {
+    /// Returns by how much the peer's wall clock is at least ahead, or if negative behind. The beacon was made between
+    /// the one that it confirms and its arrival, so no delay can raise the result.
+    pub(super) fn clock_lead_ms(&self, own_origin_ms: u64) -> Option<i128> {
+        let theirs = i128::from(self.beacon.as_ref()?.health.clock_origin_ms? + self.sent_ms);
+        let lead_at = |own_ms: u64| theirs - i128::from(own_origin_ms + own_ms);
+        Some(lead_at(self.received_ms).max(0) + lead_at(self.confirmed_ms?).min(0))
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Peers {
     by_address: BTreeMap<String, Peer>,

@@ -1,44 +1,35 @@
-//! The appointed member's tenure: its lease, its quorum, and the hand-over to a successor.
-//!
-//! A hand-over pauses writes, waits until a voter has them all, and resigns in its favour. It needs no seal and waits
-//! for no lease, because the only member that could commit or answer in the epoch has stopped for good.
+//! The appointed member's tenure: its lease and its quorum. `hand_over.rs` ends it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use tracing::{info, warn};
 
+use super::hand_over::HandOver;
 use super::message::{Beacon, Echo, Leading};
-use super::position::Position;
-use super::record::{Appointment, Member, MemberId, Record, Standing};
-use super::{Duty, Epoch, Group, LEASE_MS, Rule};
+use super::record::{Appointment, Member, MemberId, Record};
+use super::{Duty, Epoch, Group, LEASE_MS, Rule, Trouble};
 
-/// How long writes may be paused for a hand-over, unless FAILOVER says otherwise.
-pub const HAND_OVER_MS: u64 = 5000;
-/// For how long after an unplanned failover the primary hands over to a member with a better `replica-priority`.
-const PRIORITY_WINDOW_MS: u64 = 60_000;
-/// The pause after a hand-over that the primary began by itself, and that timed out.
-const HAND_OVER_RETRY_MS: u64 = 30_000;
-/// The pause if such a hand-over ended early, because the successor or the quorum was missing for a moment.
-const INTERRUPTED_HAND_OVER_RETRY_MS: u64 = 1000;
 /// How long an appointed member waits for its state file, before it leaves the role to a member with a working disk.
 const SAVE_PATIENCE_MS: u64 = 5000;
 
 #[derive(Clone, Debug)]
-enum Stage {
+pub(super) enum Stage {
     Leading,
-    HandingOver { to: Option<MemberId>, deadline_ms: u64 },
+    HandingOver(HandOver),
     Resigned { successor: Option<Appointment>, since_ms: u64 },
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Tenure {
     pub epoch: Epoch,
-    appointment: Appointment,
-    stage: Stage,
+    pub appointment: Appointment,
+    pub stage: Stage,
+    /// Since when writes are paused for a hand-over.
+    pub paused_ms: Option<u64>,
     appointed_ms: u64,
     /// When the data plane took the role.
-    began_ms: Option<u64>,
+    pub began_ms: Option<u64>,
     /// For each member, the time of the latest beacon for which it has granted a lease.
     grants: BTreeMap<MemberId, u64>,
     pub lease_until_ms: u64,
@@ -48,7 +39,9 @@ pub(super) struct Tenure {
     revision_began: Option<(u64, u64)>,
     /// The latest revision whose voters have committed that far.
     revision: Option<u64>,
-    next_own_hand_over_ms: u64,
+    /// The earliest time for a hand-over that nobody has requested, and for one to a preferred member.
+    pub next_hand_over_ms: u64,
+    pub next_preferred_ms: Option<u64>,
 }
 
 impl Tenure {
@@ -57,14 +50,26 @@ impl Tenure {
     }
 
     pub(super) fn pauses_writes(&self) -> bool {
-        matches!(self.stage, Stage::HandingOver { .. } | Stage::Resigned { successor: Some(_), .. })
+        self.paused_ms.is_some()
+    }
+
+    pub(super) fn requested_check(&self) -> Option<u64> {
+        match self.stage {
+            Stage::HandingOver(hand_over) => Some(hand_over.check),
+            Stage::Leading | Stage::Resigned { .. } => None,
+        }
     }
 
     pub(super) fn is_handing_over(&self) -> bool {
+        self.pauses_writes() || self.requested_check().is_some()
+    }
+
+    /// Whether the member is handing over, or has resigned for any reason.
+    pub(super) fn is_ending(&self) -> bool {
         !matches!(self.stage, Stage::Leading)
     }
 
-    fn resign(&mut self, successor: Option<Appointment>, now_ms: u64) {
+    pub(super) fn resign(&mut self, successor: Option<Appointment>, now_ms: u64) {
         self.stage = Stage::Resigned { successor, since_ms: now_ms };
         self.lease_until_ms = self.lease_until_ms.min(now_ms);
     }
@@ -89,6 +94,9 @@ impl Group {
             && self.position().unwrap_or_default() < tenure.appointment.position
         {
             warn!("Group: this member no longer has the data for which it was appointed, and declines.");
+            tenure.resign(None, self.now_ms);
+        } else if let Some(trouble @ (Trouble::ShardHangs | Trouble::ScriptRuns)) = self.reason_to_resign() {
+            warn!("Group: this member {}, and declines.", trouble.describe());
             tenure.resign(None, self.now_ms);
         }
         let is_blocked = if is_in_role { !self.may_acknowledge() } else { !self.is_epoch_saved() };
@@ -125,7 +133,9 @@ impl Group {
             has_quorum: true,
             revision_began: None,
             revision: None,
-            next_own_hand_over_ms: 0,
+            paused_ms: None,
+            next_hand_over_ms: 0,
+            next_preferred_ms: None,
         });
         if let Some(tenure) = self.tenure.as_mut().filter(|tenure| tenure.appointment.run != self.run) {
             tenure.resign(None, self.now_ms);
@@ -186,89 +196,5 @@ impl Group {
             revision: tenure.revision,
             committed: self.data.commits.committed().unwrap_or(0),
         })
-    }
-
-    // Hand-over
-
-    /// Returns the voters that could take over from the primary, best first. `replica-priority 0` excludes a member,
-    /// unless it is the one that was asked for.
-    pub(super) fn successors<'a>(&'a self, record: &'a Record, to: Option<MemberId>) -> Vec<&'a Beacon> {
-        let primary = record.primary.map(|primary| primary.member);
-        let members = record.members.iter().filter(|member| member.standing == Standing::Voter);
-        let mut beacons: Vec<&Beacon> = members
-            .filter_map(|member| self.beacon_of(member))
-            .filter(|beacon| Some(beacon.id) != primary && to.map_or(beacon.priority > 0, |to| to == beacon.id))
-            .filter(|beacon| beacon.is_caught_up && beacon.has_majority && !beacon.is_exiting)
-            .collect();
-        beacons.sort_by_key(|beacon| beacon.priority);
-        beacons
-    }
-
-    /// Starts a hand-over. The error is the reason for refusing.
-    pub(super) fn begin_hand_over(&mut self, to: Option<MemberId>, timeout_ms: u64) -> Result<(), &'static str> {
-        let has_successor = self.record().is_some_and(|record| !self.successors(record, to).is_empty());
-        let deadline_ms = self.now_ms.saturating_add(timeout_ms);
-        match &mut self.tenure {
-            None => Err("FAILOVER is not valid when server is a replica."),
-            Some(tenure) if tenure.is_handing_over() => Err("FAILOVER already in progress."),
-            Some(_) if !has_successor && to.is_some() => Err("FAILOVER target replica is not online."),
-            Some(_) if !has_successor => Err("FAILOVER requires connected replicas."),
-            Some(tenure) => {
-                info!("Group: this primary pauses writes to hand over.");
-                tenure.stage = Stage::HandingOver { to, deadline_ms };
-                Ok(())
-            }
-        }
-    }
-
-    /// Handles FAILOVER ABORT. The error is the reason for refusing.
-    pub(crate) fn abort_hand_over(&mut self) -> Result<(), &'static str> {
-        match self.tenure.as_mut().map(|tenure| &mut tenure.stage) {
-            Some(stage @ Stage::HandingOver { .. }) => {
-                *stage = Stage::Leading;
-                Ok(())
-            }
-            Some(Stage::Resigned { .. }) => Err("The primary has already resigned."),
-            Some(Stage::Leading) | None => Err("No failover in progress."),
-        }
-    }
-
-    fn advance_hand_over(&self, tenure: &mut Tenure, record: &Record) {
-        let Stage::HandingOver { to, deadline_ms } = tenure.stage else {
-            if let Some(to) = self.preferred_successor(tenure, record) {
-                info!("Group: this primary hands over to {}, which is preferred.", to.address);
-                tenure.stage = Stage::HandingOver { to: Some(to.id), deadline_ms: self.now_ms + HAND_OVER_MS };
-                tenure.next_own_hand_over_ms = self.now_ms + HAND_OVER_RETRY_MS;
-            }
-            return;
-        };
-        let successors = self.successors(record, to);
-        let Some(best) = successors.first().filter(|_| self.now_ms < deadline_ms && tenure.has_quorum) else {
-            warn!("Group: the hand-over is called off, because no member has caught up in time.");
-            if self.now_ms < deadline_ms {
-                tenure.next_own_hand_over_ms = self.now_ms + INTERRUPTED_HAND_OVER_RETRY_MS;
-            }
-            return tenure.stage = Stage::Leading;
-        };
-        let commits = &self.data.commits;
-        let Some(end) = self.data.paused_at.filter(|end| commits.committed() >= Some(*end)) else { return };
-        let has_all = |beacon: &&&Beacon| beacon.priority == best.priority && commits.acknowledged_by(beacon.id) >= end;
-        // Without a Raft leader the successor could not be appointed, and the group would have no primary.
-        if let Some(successor) = successors.iter().find(has_all).filter(|_| self.beacon.raft.has_leader) {
-            info!("Group: {} has all writes. This primary resigns.", successor.address);
-            let position = Position { epoch: tenure.epoch.number, offset: end };
-            let appointment = Appointment { member: successor.id, run: successor.run, position, is_planned: true };
-            tenure.resign(Some(appointment), self.now_ms);
-        }
-    }
-
-    /// Returns the member to hand over to without being asked: because this one is retiring or should never be the
-    /// primary, or because an election has passed over a member with a better priority.
-    fn preferred_successor<'a>(&'a self, tenure: &Tenure, record: &'a Record) -> Option<&'a Beacon> {
-        let best = self.successors(record, None).into_iter().next()?;
-        let retires = record.member(self.id).is_some_and(|own| own.standing == Standing::Retiring);
-        let is_fresh = !tenure.appointment.is_planned && self.now_ms < tenure.began_ms? + PRIORITY_WINDOW_MS;
-        let is_preferred = retires || self.settings.priority == 0 || is_fresh && best.priority < self.settings.priority;
-        (is_preferred && tenure.has_quorum && self.now_ms >= tenure.next_own_hand_over_ms).then_some(best)
     }
 }

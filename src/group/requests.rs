@@ -4,8 +4,8 @@
 use noraft::LogPosition;
 use tracing::warn;
 
+use super::hand_over::HAND_OVER_MS;
 use super::message::Beacon;
-use super::primary::HAND_OVER_MS;
 use super::record::{Committed, Generation, Member, Record, Standing};
 use super::{Change, Duty, Group, History, Message, random_id};
 
@@ -202,7 +202,7 @@ impl Group {
     /// over.
     pub(crate) fn begin_exit(&mut self, hands_over: bool) {
         self.requests.is_exiting = true;
-        let is_under_way = self.tenure.as_ref().is_some_and(|tenure| tenure.pauses_writes());
+        let is_under_way = self.tenure.as_ref().is_some_and(|tenure| tenure.is_handing_over());
         if hands_over && (is_under_way || self.begin_hand_over(None, HAND_OVER_MS).is_ok()) {
             self.requests.exit_deadline_ms = self.now_ms + HAND_OVER_MS + self.settings.timeout_ms;
         }
@@ -215,7 +215,7 @@ impl Group {
     /// Whether the hand-over of an exiting member has succeeded or failed.
     pub(crate) fn may_exit(&self) -> bool {
         let is_settled = match &self.tenure {
-            Some(tenure) => !tenure.is_handing_over(),
+            Some(tenure) => !tenure.is_ending(),
             None => self.serving_primary().is_some() && !matches!(self.data.duty, None | Some(Duty::Lead(_))),
         };
         let stays = |member: &Member| self.peers.up(member).is_some_and(|beacon| !beacon.is_exiting);

@@ -35,8 +35,9 @@ impl Group {
             epoch: self.record().map_or(0, |record| record.epoch),
             primary: primary.map(|primary| primary.address.clone()),
             is_caught_up: self.is_caught_up(),
+            is_redundant: self.record().is_some_and(|record| self.is_redundant(record)),
             is_async: self.settings.is_async,
-            is_handing_over: self.tenure.as_ref().is_some_and(|tenure| tenure.pauses_writes()),
+            is_handing_over: self.tenure.as_ref().is_some_and(|tenure| tenure.is_handing_over()),
             timeout_ms: self.settings.timeout_ms,
             commit_offset: committed,
             commit_lag_bytes: match self.tenure {
@@ -118,9 +119,14 @@ impl Group {
                 "This node has been removed from the group. Stop it, or add it again.".into(),
             );
         }
-        let absences: Vec<String> = record.members.iter().filter_map(|member| self.absence(member, record)).collect();
+        let mut absences: Vec<String> =
+            record.members.iter().filter_map(|member| self.absence(member, record)).collect();
+        record.members.iter().for_each(|member| self.add_risks(member, &mut absences));
         let absences = if absences.is_empty() { String::new() } else { absences.join("; ") + "." };
-        let (state, problem) = if self.serving_primary().is_some() && self.has_lost_raft_majority() {
+        let primary = self.serving_primary().and_then(|primary| self.beacon_of(primary));
+        let (state, problem) = if primary.is_some_and(|primary| primary.health.trouble.is_some()) {
+            (GroupState::Impaired, format!("The primary cannot serve fully, and has not been replaced: {absences}"))
+        } else if self.serving_primary().is_some() && self.has_lost_raft_majority() {
             (GroupState::Ok, format!("No failover is possible: {absences} Run GROUP RECOVER on the primary."))
         } else if self.serving_primary().is_some() {
             (GroupState::Ok, absences)
@@ -139,7 +145,7 @@ impl Group {
             Some(contradiction) => format!("{contradiction} {problem}").trim_end().to_owned(),
             None => problem,
         };
-        (state, disk.unwrap_or(problem))
+        (state, disk.map(|disk| format!("{disk} {problem}").trim_end().to_owned()).unwrap_or(problem))
     }
 
     /// Returns the reason why this member ignores Raft's leader, if it does.
@@ -166,6 +172,7 @@ impl Group {
             None if has_foreign_data(beacon, record) == Some(true) => "has data that does not come from this group",
             _ if member.id == VACANT => return None,
             _ if beacon.id != member.id => "has lost its group state",
+            _ if beacon.health.trouble.is_some() => beacon.health.trouble?.describe(),
             _ if beacon.cannot_save => "cannot write its state file",
             _ if beacon.history.is_none() && !beacon.is_loading && self.primary_state().is_none() => {
                 "has dropped its data for a full sync that did not finish"
@@ -177,6 +184,7 @@ impl Group {
                 "lacks the data that the group began with"
             }
             _ if lacks_followers && !beacon.is_caught_up => "does not follow the new primary yet; its log says why",
+            _ if !beacon.is_caught_up && member.votes() && self.serving_primary().is_some() => "has not caught up",
             _ => return None,
         };
         Some(format!("{address} {what}"))

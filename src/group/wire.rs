@@ -6,7 +6,6 @@
 //! - Words after the last known field are ignored, so a later version may append fields.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::str::SplitAsciiWhitespace;
 
 use noraft::{ClusterConfig, LogIndex, LogPosition, NodeId, Term};
@@ -22,17 +21,21 @@ pub(super) trait Wire: Sized {
     fn read(words: &mut Words<'_>) -> Option<Self>;
 }
 
-/// Implements [`Wire`] for a struct.
+/// Implements [`Wire`] for a struct. A field after a semicolon gets its default if an earlier version has left it out.
 macro_rules! wire_struct {
-    ($name:ident { $($field:ident),* $(,)? }) => {
+    ($name:ident { $($field:ident),* $(,)? $(; $later:ident)? }) => {
         impl $crate::group::wire::Wire for $name {
             fn write(&self, out: &mut String) {
-                let $name { $($field),* } = self;
+                let $name { $($field,)* $($later)? } = self;
                 $($crate::group::wire::Wire::write($field, out);)*
+                $($crate::group::wire::Wire::write($later, out);)?
             }
 
             fn read(words: &mut $crate::group::wire::Words<'_>) -> Option<Self> {
-                Some($name { $($field: $crate::group::wire::Wire::read(words)?),* })
+                Some($name {
+                    $($field: $crate::group::wire::Wire::read(words)?,)*
+                    $($later: $crate::group::wire::Wire::read(words).unwrap_or_default())?
+                })
             }
         }
     };
@@ -65,8 +68,8 @@ pub(super) use {wire_enum, wire_struct};
 
 impl Wire for u64 {
     fn write(&self, out: &mut String) {
-        // Writing to a `String` cannot fail.
-        let _ = write!(out, "{self} ");
+        out.push_str(itoa::Buffer::new().format(*self));
+        out.push(' ');
     }
 
     fn read(words: &mut Words<'_>) -> Option<u64> {

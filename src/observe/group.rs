@@ -12,19 +12,32 @@ pub(crate) enum GroupState {
     /// There is no serving primary, but enough members are up to get one.
     Electing,
     Ok,
+    /// The primary has its majority, but its disk, a shard or a script keeps it from serving fully.
+    Impaired,
     NoQuorum,
     Removed,
 }
 
 impl GroupState {
-    pub(crate) const ALL: [GroupState; 5] =
-        [GroupState::Forming, GroupState::Electing, GroupState::Ok, GroupState::NoQuorum, GroupState::Removed];
+    pub(crate) const ALL: [GroupState; 6] = [
+        GroupState::Forming,
+        GroupState::Electing,
+        GroupState::Ok,
+        GroupState::Impaired,
+        GroupState::NoQuorum,
+        GroupState::Removed,
+    ];
+
+    pub(crate) fn has_quorum(self) -> bool {
+        matches!(self, GroupState::Ok | GroupState::Impaired)
+    }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             GroupState::Forming => "forming",
             GroupState::Electing => "electing",
             GroupState::Ok => "ok",
+            GroupState::Impaired => "impaired",
             GroupState::NoQuorum => "no-quorum",
             GroupState::Removed => "removed",
         }
@@ -44,8 +57,10 @@ pub(crate) struct GroupStatus {
     /// The address of the primary, if it answers clients.
     pub primary: Option<String>,
     pub is_caught_up: bool,
+    /// Whether the group would keep serving after the loss of any one member.
+    pub is_redundant: bool,
     pub is_async: bool,
-    /// Whether this is the primary, and has paused writes for its successor.
+    /// Whether this is the primary, and is passing its role on.
     pub is_handing_over: bool,
     pub timeout_ms: u64,
     pub commit_offset: u64,
@@ -129,7 +144,7 @@ impl MemberStatus {
 }
 
 impl GroupStatus {
-    fn fields(&self) -> [(&'static str, Value); 15] {
+    fn fields(&self) -> [(&'static str, Value); 16] {
         let voters = || self.members.iter().filter(|member| member.votes);
         [
             ("name", Value::text(&self.name)),
@@ -139,7 +154,7 @@ impl GroupStatus {
             ("role", role(self.is_primary)),
             ("epoch", Value::Number(self.epoch)),
             ("primary", Value::text(self.primary.as_deref().unwrap_or_default())),
-            ("has_quorum", Value::Number((self.state == GroupState::Ok).into())),
+            ("has_quorum", Value::Number(self.state.has_quorum().into())),
             ("caught_up", Value::Number(self.is_caught_up.into())),
             ("durability", Value::text(if self.is_async { "async" } else { "quorum" })),
             ("voters", Value::Number(voters().count() as u64)),
@@ -147,6 +162,7 @@ impl GroupStatus {
             ("commit_offset", Value::Number(self.commit_offset)),
             ("commit_lag_bytes", Value::Number(self.commit_lag_bytes)),
             ("commit_lag_ms", Value::Number(self.commit_lag_ms)),
+            ("redundant", Value::Number(self.is_redundant.into())),
         ]
     }
 

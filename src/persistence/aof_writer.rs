@@ -238,11 +238,15 @@ impl AofWriter {
     /// written.
     pub fn is_lagging(&self, stream: &Stream) -> bool {
         let unwritten = stream.offset().saturating_sub(self.threads.written());
-        let is_slow =
-            self.in_flight.front().is_some_and(|flight| flight.began.elapsed() > MAX_IO_TIME_BEFORE_WRITE_PAUSE);
+        let is_slow = self.longest_wait() > Some(MAX_IO_TIME_BEFORE_WRITE_PAUSE);
         let is_too_much =
             unwritten > SMALL_BYTES as u64 && unwritten > MAX_PENDING_BYTES.min(Headroom::now().half() as u64);
         is_slow || (self.follows && self.has_base && is_too_much)
+    }
+
+    /// Returns the age of the oldest job in flight.
+    pub(crate) fn longest_wait(&self) -> Option<Duration> {
+        self.in_flight.front().map(|flight| flight.began.elapsed())
     }
 
     /// Returns the number of stream bytes that are not synced yet.

@@ -195,6 +195,8 @@ pub(super) struct PerShard {
     pub eviction: Report,
     /// Number of changes to the shard's data. May be slightly stale.
     pub changes: AtomicU64,
+    /// When the shard last showed that it runs, by [`clock::lease_ms`]. 0 until it has started.
+    pulse_ms: AtomicU64,
     /// Whether the shard has replies that wait in its reply gate.
     pub has_withheld_replies: AtomicBool,
     /// Whether the shard has clients that wait for due moves, such as BLMOVE.
@@ -268,6 +270,17 @@ impl Shared {
     /// Returns the number of changes to the data since start-up. May be slightly stale.
     pub(crate) fn changes(&self) -> u64 {
         self.shards.per_shard.iter().filter_map(OnceLock::get).map(|shard| shard.changes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Records that a shard runs.
+    pub(super) fn pulse(&self, shard: usize) {
+        self.of(shard).pulse_ms.store(clock::lease_ms(), Ordering::Relaxed);
+    }
+
+    /// Returns the last pulse of the shard that has been silent longest.
+    pub(crate) fn oldest_pulse_ms(&self) -> Option<u64> {
+        let shards = self.shards.per_shard.iter().map_while(OnceLock::get);
+        shards.map(|shard| shard.pulse_ms.load(Ordering::Relaxed)).filter(|pulse_ms| *pulse_ms > 0).min()
     }
 
     pub(crate) fn active_shards(&self) -> usize {

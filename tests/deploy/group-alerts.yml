@@ -80,3 +80,18 @@ tests:
           - {labels: '{alertname="BasaltGroupCommitsSlowly", instance="slow"}', value: 1}
           - {labels: '{alertname="BasaltGroupReplicaLags", instance="behind"}', value: 1}
           - {labels: '{alertname="BasaltGroupProblem", instance="full-disk"}', value: 1}
+
+  - name: a primary that cannot serve, and a group that could not lose a member
+    interval: 1m
+    input_series:
+      - {series: 'basalt_group_state{instance="a", state="impaired"}', values: 1x20}
+      - {series: 'basalt_group_redundant{instance="b"}', values: 0x20}
+      - {series: 'basalt_group_is_primary{instance="b"}', values: 1x20}
+      - {series: 'basalt_group_redundant{instance="c"}', values: 0x20}
+      - {series: 'basalt_group_is_primary{instance="c"}', values: 0x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="BasaltGroupImpaired", instance="a"}', value: 1}
+          - {labels: '{alertname="BasaltGroupNotRedundant", instance="b"}', value: 1}

@@ -302,6 +302,16 @@ fn groups() -> Table {
             format!("`TIMEOUT` of `FAILOVER`, or {} s", group::HAND_OVER_MS / 1000),
             "The hand-over is called off, and writes resume.",
         )
+        .row(
+            "time that a shard, a script or the disk makes no progress",
+            directive("group-stall-timeout"),
+            "A primary [gives up its role](groups.md#a-primary-that-cannot-serve). A replica gets no hand-over.",
+        )
+        .row(
+            "time until a member finds that its disk or its login has stopped working",
+            format!("{} s", group::CHECK_INTERVAL_MS / 1000),
+            "`problem` names the fault.",
+        )
         .row("links from other nodes", group::MAX_INCOMING, "The link that has been silent longest is closed.")
         .row("a message between members", bytes(group::MAX_BUFFER_BYTES), "The link is closed.")
         .row(

@@ -7,7 +7,7 @@ use crate::common::wait_until;
 use crate::support::{Group, Member};
 
 /// Runs a tool against a member. Returns its output if it succeeds, and its error output otherwise.
-fn tool(member: &Member, words: &str) -> Result<String, String> {
+pub(crate) fn tool(member: &Member, words: &str) -> Result<String, String> {
     let mut command = Command::new(basalt_binary());
     command.args(words.split(' ')).args(["-p", &member.port.to_string()]).env_remove("REDISCLI_AUTH");
     let output = command.output().expect("the binary runs");

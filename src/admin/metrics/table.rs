@@ -359,6 +359,7 @@ pub(super) const INFO_LINE_METRICS: &[InfoLineMetrics] = &[
 pub(super) const GROUP_METRICS: &[Metric] = &[
     gauge("group_has_quorum", "basalt_group_has_quorum"),
     gauge("group_caught_up", "basalt_group_caught_up"),
+    gauge("group_redundant", "basalt_group_redundant"),
     gauge("group_epoch", "basalt_group_epoch"),
     gauge("group_members", "basalt_group_members"),
     gauge("group_voters", "basalt_group_voters"),

@@ -4,7 +4,7 @@ use super::Fields;
 use super::frame::{Headline, Panel, Row, bytes, microseconds, printable, printable_up_to};
 use super::node::{InfoSnapshot, format_or_dash};
 
-/// The length at which `group_problem` is truncated. It has a clause for each absent member.
+/// The length at which `group_problem` is truncated. It has a clause for each fault of each member.
 const MAX_PROBLEM_BYTES: usize = 1000;
 
 fn is_member(now: &InfoSnapshot) -> bool {
@@ -34,7 +34,7 @@ pub(super) fn headline(now: &InfoSnapshot) -> Option<Headline> {
     Some(Headline {
         text: format!("Group {}: {}", text("group_name"), facts.join(", ")),
         problem: printable_up_to(now.text("group_problem"), MAX_PROBLEM_BYTES),
-        is_alarming: !has_quorum,
+        is_alarming: now.text("group_state") != "ok",
     })
 }
 

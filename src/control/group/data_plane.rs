@@ -8,6 +8,8 @@
 use tracing::warn;
 
 use super::commit::CommitPoint;
+use super::health;
+use crate::base::clock;
 use crate::config::{Durability, PrimaryAddress};
 use crate::control::barriers::Barriers;
 use crate::control::replication::primary::Primary;
@@ -196,6 +198,10 @@ impl ControlExecutor {
                 has_data: history.offset() > 0 || self.replica.has_loaded_data,
             }),
             synced_offset: self.primary.machine.durable_offset(),
+            error: health::disk_error(&self.env, &self.files),
+            longest_wait: group.health.longest_wait(&self.env, &self.files),
+            clock_origin_ms: clock::unix_ms().checked_sub(clock::lease_ms()),
+            member_links: self.primary.machine.member_links(),
             is_streaming: self.replica.is_streaming(),
             commits: plane.commit_point.as_ref().map(|point| point.commits.clone()).unwrap_or_default(),
             paused_at: plane.paused_below.filter(|below| stream.next_number() >= *below).map(|_| stream.offset()),

@@ -6,8 +6,9 @@
 //!   is answered on that node's own link.
 //! - Messages are dropped while a link is down or full. Beacons repeat everything.
 //! - A link that has not worked for `group-timeout` is dialled again, which also looks the name up again.
+//! - A *probe* is a further link that is closed after its greeting. There is at most one per member.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
@@ -69,6 +70,8 @@ pub(super) struct MemberLinks {
     links: Links,
     outgoing: BTreeMap<String, Outgoing>,
     incoming: HashMap<SocketId, Incoming>,
+    /// The address of each probe, and the number of replies that are still to come.
+    probes: HashMap<SocketId, (String, usize)>,
     /// The incomplete line of each open socket.
     input: HashMap<SocketId, Vec<u8>>,
 }
@@ -84,10 +87,33 @@ fn target(config: &Config, address: PrimaryAddress) -> Target {
     }
 }
 
+/// Connects to a member and greets it. Returns the socket, and the number of replies to expect.
+fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> Option<(SocketId, usize)> {
+    let socket = links.open(io, target(config, PrimaryAddress::of_member(address)?));
+    let (greeting, replies) = greeting(config, "group-link", "to", address);
+    links.send(io, socket, &greeting);
+    Some((socket, replies))
+}
+
+/// Counts a reply to a greeting, and returns whether it was the last. The error is the reason for the refusal.
+fn count_reply(replies: &mut usize, line: &str) -> Result<bool, String> {
+    if line != "+OK" {
+        return Err(describe_refusal(line));
+    }
+    *replies = replies.saturating_sub(1);
+    Ok(*replies == 0)
+}
+
 impl MemberLinks {
     pub(super) fn new() -> MemberLinks {
         let links = Links::new(DNS_RESOLVED_TOKEN);
-        MemberLinks { links, outgoing: BTreeMap::new(), incoming: HashMap::new(), input: HashMap::new() }
+        MemberLinks {
+            links,
+            outgoing: BTreeMap::new(),
+            incoming: HashMap::new(),
+            probes: HashMap::new(),
+            input: HashMap::new(),
+        }
     }
 
     #[inline]
@@ -124,17 +150,25 @@ impl MemberLinks {
                     now_ms >= link.time_ms + patience_ms
                 }
             };
-            if is_due && let Some(to) = PrimaryAddress::of_member(address) {
+            if is_due && let Some((socket, replies)) = dial(&mut self.links, io, config, address) {
                 ended.extend(link.socket());
-                let socket = self.links.open(io, target(config, to));
-                let (greeting, replies) = greeting(config, "group-link", "to", address);
-                self.links.send(io, socket, &greeting);
                 self.input.insert(socket, Vec::new());
                 (link.stage, link.time_ms) = (Stage::Greeting { socket, replies }, now_ms);
             }
         }
         ended.into_iter().for_each(|socket| self.close(io, socket));
         machine.set_dialled_as(self.incoming.values().filter_map(|link| link.dialled_as.as_deref()));
+    }
+
+    /// Tries a new link to each address, in place of the probes that are still open.
+    pub(super) fn probe(&mut self, io: &mut ShardIo, config: &Config, addresses: BTreeSet<String>) {
+        std::mem::take(&mut self.probes).into_keys().for_each(|socket| self.close(io, socket));
+        for address in addresses {
+            if let Some((socket, replies)) = dial(&mut self.links, io, config, &address) {
+                self.input.insert(socket, Vec::new());
+                self.probes.insert(socket, (address, replies));
+            }
+        }
     }
 
     /// Takes over a connection that has sent `REPLCONF group-link NAME to ADDRESS`, and answers that.
@@ -192,6 +226,11 @@ impl MemberLinks {
             ) => (socket, Err(error.to_string())),
             _ => return false,
         };
+        if let Some((address, _)) = self.probes.get(&socket).filter(|(_, replies)| *replies == 0 || result.is_err()) {
+            machine.on_probed(address, result);
+            self.close(io, socket);
+            return true;
+        }
         let Err(reason) = result else { return true };
         self.close(io, socket);
         if let Some((address, link)) = self.outgoing.iter_mut().find(|(_, link)| link.socket() == Some(socket)) {
@@ -226,15 +265,14 @@ impl MemberLinks {
         if let Some((address, link)) = self.outgoing.iter_mut().find(|(_, link)| link.socket() == Some(socket))
             && let Stage::Greeting { replies, .. } = &mut link.stage
         {
-            if line != "+OK" {
-                return Err(describe_refusal(line));
-            }
-            *replies -= 1;
-            if *replies == 0 {
+            if count_reply(replies, line)? {
                 (link.stage, link.time_ms) = (Stage::Open(socket), now_ms);
                 machine.on_dialled(address, Ok(()));
             }
             return Ok(());
+        }
+        if let Some((_, replies)) = self.probes.get_mut(&socket) {
+            return count_reply(replies, line).map(drop);
         }
         let Some(message) = Message::decode(line) else {
             warn!("Group: a link is closed, because it has delivered a line that is no message.");
@@ -258,6 +296,7 @@ impl MemberLinks {
     fn close(&mut self, io: &mut ShardIo, socket: SocketId) {
         self.input.remove(&socket);
         self.incoming.remove(&socket);
+        self.probes.remove(&socket);
         self.links.close(io, socket);
     }
 }

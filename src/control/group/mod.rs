@@ -3,6 +3,7 @@
 //! - `links` carries the messages between members.
 //! - `state_file` stores what must survive a restart.
 //! - `data_plane` turns the machine's orders into role changes, acknowledgements and limits for the shards.
+//! - `health` watches the shards and the disk.
 //! - `ports` publishes the status for the Sentinel port and the primary port.
 //! - `commit` tells the shards which writes a majority has.
 //!
@@ -10,6 +11,7 @@
 
 mod commit;
 mod data_plane;
+mod health;
 mod links;
 mod ports;
 mod state_file;
@@ -20,24 +22,26 @@ use tracing::{info, warn};
 
 use super::persistence::startup;
 use super::replication::replica::link::Event as LinkEvent;
-use super::{ControlExecutor, Env};
+use super::{ControlExecutor, Env, order_all};
 use crate::base::clock;
 use crate::base::random::random_u64;
 use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, Durability, GroupLine, PrimaryAddress};
-use crate::group::{Access, Group, Settings};
+use crate::group::{Access, Group, Settings, digest_directives};
 use crate::observe::group::GroupStatus;
 use crate::runtime::Event;
 use crate::shard::control::GroupRequest;
 use crate::shard::mesh::tasks::Answer;
+use crate::shard::orders::Order;
 use crate::shard::{Handover, ShardIo, Shared};
 use data_plane::DataPlane;
+use health::HealthWatch;
 use links::MemberLinks;
 pub(crate) use links::{describe_refusal, greeting};
 use ports::PortFeed;
 use state_file::StateFile;
 
-pub use crate::group::{HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
+pub use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
 pub use links::{MAX_BUFFER_BYTES, MAX_INCOMING};
 
 /// The token of the descriptor that signals a finished write of the state file.
@@ -50,6 +54,7 @@ pub(crate) struct GroupSide {
     links: MemberLinks,
     file: StateFile,
     plane: DataPlane,
+    health: HealthWatch,
     ports: Option<PortFeed>,
     /// The Sentinel port that is open. It does not follow a change of `port`.
     sentinel_port: u16,
@@ -101,6 +106,7 @@ impl GroupSide {
             links: MemberLinks::new(),
             file,
             plane: DataPlane::default(),
+            health: HealthWatch::default(),
             ports: None,
             sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
             needs_step: true,
@@ -227,6 +233,8 @@ fn settings(config: &Config, line: &GroupLine) -> Settings {
         name: line.name.clone(),
         listed: line.addresses.clone(),
         timeout_ms: config.group_timeout,
+        stall_timeout_ms: config.group_stall_timeout,
+        digests: digest_directives(|name| config.as_written(name)),
         is_async: config.durability == Durability::Async,
         priority: config.replica_priority.into(),
         sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
@@ -269,6 +277,10 @@ impl ControlExecutor {
         self.primary.machine.is_paused = orders.pauses_writes || orders.lease_until_ms <= now_ms;
         machine.take_messages().iter().for_each(|(address, message)| links.send(io, address, message));
         machine.take_save().inspect(|saved| file.write(saved));
+        if let Some(addresses) = machine.take_check() {
+            order_all(io, || Order::Pulse);
+            links.probe(io, &self.env.config, addresses);
+        }
         group.ports.iter_mut().for_each(|ports| ports.publish(machine.status(), now_ms));
         let wait_ms = if group.needs_step { 0 } else { machine.deadline_ms().saturating_sub(now_ms).max(1) };
         group.next_step = Instant::now() + Duration::from_millis(wait_ms);

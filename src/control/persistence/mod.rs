@@ -207,6 +207,16 @@ impl Files {
         self.is_disk_lagging
     }
 
+    /// Returns for how long the append-only file has been waiting for the disk.
+    pub(crate) fn log_wait(&self) -> Option<Duration> {
+        self.log.as_ref()?.longest_wait()
+    }
+
+    /// Whether the append-only file lacks its base, and the last attempt to write one has failed.
+    pub(crate) fn cannot_begin_log(&self) -> bool {
+        self.has_aof() && !self.has_complete_aof() && self.stats.last_rewrite.is_some_and(|(is_well, _)| !is_well)
+    }
+
     pub(crate) fn has_aof(&self) -> bool {
         self.log.is_some() && !self.rewrites_only
     }

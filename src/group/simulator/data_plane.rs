@@ -2,12 +2,13 @@
 //! reply gate. An offset counts entries instead of bytes.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use super::disk::{Disk, Persistence};
 use super::oracle::Mark;
 use super::world::Env;
 use super::{Dice, host_at};
-use crate::group::{Access, Commits, Data, Duty, Epoch, EpochId, History, MemberId, Orders};
+use crate::group::{Access, Commits, Data, Duty, Epoch, EpochId, History, MemberId, Orders, Trouble};
 
 /// How many entries a primary keeps for partial resyncs.
 const BACKLOG: u64 = 40;
@@ -114,6 +115,10 @@ pub(super) struct DataPlane {
     paused_ms: Option<u64>,
     synced_offset: Option<u64>,
     syncing: Option<(u64, Dataset)>,
+    has_log_failed: bool,
+    /// The times during which the shards and the disk do nothing.
+    pub hung_shards: Range<u64>,
+    pub hung_disk: Range<u64>,
 }
 
 impl DataPlane {
@@ -131,6 +136,9 @@ impl DataPlane {
             paused_ms: None,
             synced_offset: is_from_log.then_some(data.offset()),
             syncing: None,
+            has_log_failed: false,
+            hung_shards: 0..0,
+            hung_disk: 0..0,
             data: Some(data),
         }
     }
@@ -142,9 +150,26 @@ impl DataPlane {
             duty: (has_loaded && self.changed_ms.is_none()).then(|| self.duty.clone()),
             history: self.data.as_ref().filter(|_| has_loaded).map(Dataset::history),
             synced_offset: self.synced_offset,
+            error: self.has_log_failed.then_some(Trouble::LogFails),
+            longest_wait: None,
+            clock_origin_ms: None,
+            member_links: self.leading.as_ref().map_or(0, |leading| leading.followers.len()),
             is_streaming: matches!(self.upstream, Some(Upstream { stage: Stage::Streaming { .. }, .. })),
             commits: commits.cloned().unwrap_or_default(),
             paused_at: self.paused_ms.filter(|paused_ms| *paused_ms <= now_ms).map(|_| self.offset()),
+        }
+    }
+
+    pub(super) fn longest_wait(&self, now_ms: u64) -> Option<(u64, Trouble)> {
+        let disk = self.syncing.as_ref().map(|_| (&self.hung_disk, Trouble::DiskHangs));
+        let waits = disk.into_iter().chain([(&self.hung_shards, Trouble::ShardHangs)]);
+        waits.filter(|(times, _)| times.contains(&now_ms)).map(|(times, trouble)| (times.start, trouble)).min()
+    }
+
+    /// Ends the primary's links to its followers.
+    pub(super) fn close_links(&mut self, env: &mut Env) {
+        for (to, follower) in self.leading.iter_mut().flat_map(|leading| std::mem::take(&mut leading.followers)) {
+            env.send_packet(self.host, to, follower.session, Packet::Closed);
         }
     }
 
@@ -167,7 +192,7 @@ impl DataPlane {
 
     /// Starts the pause and the role change that the orders call for.
     pub(super) fn obey(&mut self, env: &mut Env, orders: &Orders) {
-        let done_ms = env.now_ms + env.dice.between(1, env.max_work_ms / 8 + 1);
+        let done_ms = env.now_ms.max(self.hung_shards.end) + env.dice.between(1, env.max_work_ms / 8 + 1);
         self.paused_ms = orders.pauses_writes.then(|| self.paused_ms.unwrap_or(done_ms));
         if self.duty != orders.duty && self.changed_ms.is_none() {
             (self.duty, self.changed_ms) = (orders.duty.clone(), Some(done_ms));
@@ -180,7 +205,13 @@ impl DataPlane {
         if orders.access != Access::Open {
             return leading.replies.clear();
         }
-        if env.dice.percent(env.write_percent) && self.paused_ms.is_none_or(|paused_ms| env.now_ms < paused_ms) {
+        if self.hung_shards.contains(&env.now_ms) {
+            return;
+        }
+        if env.dice.percent(env.write_percent)
+            && !self.has_log_failed
+            && self.paused_ms.is_none_or(|paused_ms| env.now_ms < paused_ms)
+        {
             data.push(env.dice.next());
             leading.replies.push_back((data.offset(), clock_ms, env.now_ms));
         }
@@ -205,7 +236,9 @@ impl DataPlane {
         if has_changed_role {
             self.take_role(env);
         }
-        for from in 0..env.hosts {
+        // The shards apply the stream, but acknowledgements do not pass them.
+        let receives = self.leading.is_some() || !self.hung_shards.contains(&env.now_ms);
+        for from in (0..env.hosts).filter(|_| receives) {
             while let Some((session, packet)) = env.network.receive_packet(from, self.host, env.now_ms) {
                 self.on_packet(env, from, session, packet);
             }
@@ -216,10 +249,8 @@ impl DataPlane {
     }
 
     fn take_role(&mut self, env: &mut Env) {
-        for (to, follower) in self.leading.take().into_iter().flat_map(|leading| leading.followers) {
-            env.send_packet(self.host, to, follower.session, Packet::Closed);
-        }
-        (self.upstream, self.retry_ms) = (None, 0);
+        self.close_links(env);
+        (self.leading, self.upstream, self.retry_ms) = (None, None, 0);
         let Duty::Lead(epoch) = self.duty else { return };
         let data = self.data.get_or_insert_with(|| Dataset::new(&mut env.dice));
         let start = data.offset();
@@ -282,6 +313,7 @@ impl DataPlane {
                 && env.now_ms >= self.retry_ms
                 && let host = host_at(address)
                 && let Some(run) = env.runs[host].filter(|_| env.network.connects(self.host, host))
+                && !env.refuses_links[host]
             {
                 let (session, from) =
                     (env.dice.next(), self.data.as_ref().map(|data| (data.id.clone(), data.offset())));
@@ -304,7 +336,9 @@ impl DataPlane {
     }
 
     fn sync_log(&mut self, env: &mut Env, disk: &mut Disk) {
-        if let Some((_, data)) = self.syncing.take_if(|(done_ms, _)| *done_ms <= env.now_ms) {
+        self.has_log_failed = disk.is_full && self.syncing.is_some();
+        let works = !disk.is_full && !self.hung_disk.contains(&env.now_ms);
+        if let Some((_, data)) = self.syncing.take_if(|(done_ms, _)| works && *done_ms <= env.now_ms) {
             (self.synced_offset, disk.log) = (Some(data.offset()), Some(data));
         }
         if let Some(data) = &self.data

@@ -29,7 +29,7 @@ pub(super) struct Disk {
     /// The shortest and the longest time that a write of the state file takes.
     pub min_delay_ms: u64,
     pub max_delay_ms: u64,
-    /// Whether writes of the state file and of snapshots fail.
+    /// Whether all writes fail.
     pub is_full: bool,
 }
 

@@ -21,6 +21,7 @@ pub(super) fn random_world(seed: u64, omitted: Option<Rule>) -> World {
     let (is_mixed, has_priorities) = (dice.percent(20), dice.percent(20));
     for host in &mut world.hosts {
         (host.settings.is_async, host.settings.timeout_ms) = (is_async, timeout_ms);
+        host.settings.stall_timeout_ms = 1000;
         host.settings.priority = if has_priorities { dice.pick(&[0, 50, 100, 100]) } else { 100 };
         host.disk.persistence = if is_mixed { dice.pick(&MODES) } else { persistence };
         host.disk.max_delay_ms = dice.pick(&[1, 10, 40]);
@@ -134,7 +135,14 @@ impl World {
     fn disturb_host(&mut self, host: usize) {
         let (dice, now_ms) = (&mut self.env.dice, self.env.now_ms);
         let Host { disk, process, .. } = &mut self.hosts[host];
-        let event = match (dice.between(0, 5), process) {
+        let event = match (dice.between(0, 7), process) {
+            (kind @ 6.., Some(process)) => {
+                let plane = &mut process.plane;
+                let (part, times) =
+                    if kind == 6 { ("shards", &mut plane.hung_shards) } else { ("disk", &mut plane.hung_disk) };
+                *times = now_ms..now_ms + dice.between(500, 3000);
+                format!("waits for its {part} until {}", times.end)
+            }
             (0..2, Some(process)) => {
                 process.stalled_until_ms = now_ms + dice.between(50, 1500);
                 format!("stalls until {}", process.stalled_until_ms)

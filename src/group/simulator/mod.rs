@@ -11,6 +11,7 @@ mod data_plane;
 mod disk;
 mod faults;
 mod fuzz;
+mod impairments;
 mod network;
 mod oracle;
 mod process;

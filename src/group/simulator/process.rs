@@ -5,7 +5,7 @@ use super::disk::{Disk, Persistence};
 use super::network::Link;
 use super::world::Env;
 use super::{address, host_at};
-use crate::group::{Group, Message, Saved, Settings};
+use crate::group::{Data, Group, Message, Saved, Settings};
 
 const RETRY_MS: u64 = 100;
 /// How long a link may be silent before it is dialled again.
@@ -54,7 +54,9 @@ impl Process {
     pub(super) fn tick(&mut self, env: &mut Env, disk: &mut Disk) {
         let clock_ms = self.clock.read(env);
         self.plane.serve(env, self.machine.orders(), clock_ms);
-        if let Some((_, saved)) = self.saving.take_if(|(done_ms, _)| *done_ms <= env.now_ms) {
+        if let Some((_, saved)) =
+            self.saving.take_if(|(done_ms, _)| self.plane.hung_disk.end.max(*done_ms) <= env.now_ms)
+        {
             if !disk.is_full {
                 disk.state = Some(saved.encode());
             }
@@ -77,7 +79,9 @@ impl Process {
 
     fn step(&mut self, env: &mut Env, disk: &Disk, clock_ms: u64) {
         self.machine.set_dialled_as([address(self.host)].into_iter());
-        self.machine.step(self.plane.describe(env.now_ms), clock_ms);
+        let wait = self.plane.longest_wait(env.now_ms);
+        let longest_wait = wait.map(|(since_ms, trouble)| (self.clock.at(since_ms), trouble));
+        self.machine.step(Data { longest_wait, ..self.plane.describe(env.now_ms) }, clock_ms);
         self.plane.obey(env, self.machine.orders());
         self.needs_step = self.plane.advance(env, self.machine.orders());
         self.dials = self.machine.addresses().into_iter().fold(0, |bits, address| bits | 1 << host_at(address));
@@ -86,6 +90,12 @@ impl Process {
         }
         if let Some(saved) = self.machine.take_save() {
             self.saving = Some((env.now_ms + env.dice.between(disk.min_delay_ms.max(1), disk.max_delay_ms), saved));
+        }
+        for address in self.machine.take_check().into_iter().flatten() {
+            let to = host_at(&address);
+            if env.network.connects(self.host, to) {
+                self.machine.on_probed(&address, if env.refuses_links[to] { Err("WRONGPASS".into()) } else { Ok(()) });
+            }
         }
         self.machine.take_change_outcome();
     }
@@ -115,7 +125,7 @@ impl Process {
             return Link::Waiting { until_ms: env.now_ms + env.dice.between(RETRY_MS, PATIENCE_MS) };
         }
         self.needs_step = true;
-        let run = env.runs[to].filter(|_| !is_rejected);
+        let run = env.runs[to].filter(|_| !is_rejected && !env.refuses_links[to]);
         self.machine.on_dialled(address(to), run.map(|_| ()).ok_or("Connection refused".into()));
         let refused = Link::Waiting { until_ms: env.now_ms + RETRY_MS };
         run.map_or(refused, |run| Link::Open { run, worked_ms: env.now_ms })
@@ -176,6 +186,10 @@ impl Process {
 
 impl Clock {
     fn read(self, env: &Env) -> u64 {
-        self.start_ms + env.now_ms * self.per_mille / 1000
+        self.at(env.now_ms)
+    }
+
+    fn at(self, world_ms: u64) -> u64 {
+        self.start_ms + world_ms * self.per_mille / 1000
     }
 }

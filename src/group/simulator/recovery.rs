@@ -23,7 +23,10 @@ impl World {
         }
         self.run_until(RECOVERY_MS, |world| {
             let mut processes = world.hosts.iter().flat_map(|host| &host.process);
-            processes.all(|process| !process.is_exiting && process.stalled_until_ms <= world.env.now_ms)
+            processes.all(|process| {
+                let ends = [process.stalled_until_ms, process.plane.hung_shards.end, process.plane.hung_disk.end];
+                !process.is_exiting && ends.iter().all(|end_ms| *end_ms <= world.env.now_ms)
+            })
         });
     }
 
@@ -110,6 +113,7 @@ impl World {
                 && machine.is_caught_up()
                 && machine.beacon.raft.has_leader
                 && !machine.orders.pauses_writes
+                && machine.requested_check().is_none()
         };
         // A primary that is being removed stays until a member with a `replica-priority` can take over.
         let has_heir = self.machines().any(|machine| {

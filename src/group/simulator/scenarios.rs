@@ -20,7 +20,7 @@ fn started(mut world: World) -> World {
     world
 }
 
-fn settled(world: World) -> World {
+pub(super) fn settled(world: World) -> World {
     let mut world = started(world);
     world.assert_settles();
     world
@@ -32,7 +32,7 @@ fn three(persistence: Persistence) -> World {
 
 impl World {
     /// Returns the primary of three members, and the two others.
-    fn roles(&self) -> [usize; 3] {
+    pub(super) fn roles(&self) -> [usize; 3] {
         let primary = self.primary().expect("a primary");
         [primary, (primary + 1) % 3, (primary + 2) % 3]
     }
@@ -43,24 +43,24 @@ impl World {
     }
 
     #[track_caller]
-    fn check(&self, holds: bool) {
+    pub(super) fn check(&self, holds: bool) {
         assert!(holds && self.env.oracle.violation.is_none(), "{:?}\n{}", self.env.oracle.violation, self.report());
     }
 
     #[track_caller]
-    fn await_that(&mut self, is_done: impl FnMut(&World) -> bool) {
+    pub(super) fn await_that(&mut self, is_done: impl FnMut(&World) -> bool) {
         let is_done = self.run_until(RECOVERY_MS, is_done);
         self.check(is_done);
     }
 
     #[track_caller]
-    fn assert_writes(&mut self) {
+    pub(super) fn assert_writes(&mut self) {
         let writes = self.writes_within(RECOVERY_MS);
         self.check(writes);
     }
 
     #[track_caller]
-    fn assert_settles(&mut self) {
+    pub(super) fn assert_settles(&mut self) {
         self.assert_writes();
         self.await_that(World::is_settled);
     }
@@ -324,12 +324,13 @@ fn a_raft_leader_that_sees_too_few_reports_is_replaced() {
 }
 
 #[test]
-fn a_successor_whose_disk_is_full_or_hangs_declines() {
+fn a_successor_whose_disk_fills_or_hangs_after_its_check_declines() {
     for (is_full, max_delay_ms) in [(true, 1), (false, 1 << 40)] {
         let mut world = three(Persistence::Nothing);
         let [primary, heir, _] = world.roles();
-        (world.hosts[heir].disk.is_full, world.hosts[heir].disk.max_delay_ms) = (is_full, max_delay_ms);
         world.command(primary, "FAILOVER", |machine| machine.fail_over(Some(address(heir)), None)).expect("an heir");
+        world.await_that(|world| world.machine(primary).orders.pauses_writes);
+        (world.hosts[heir].disk.is_full, world.hosts[heir].disk.max_delay_ms) = (is_full, max_delay_ms);
         world.await_that(|world| world.primary() != Some(primary));
         world.assert_writes();
     }

@@ -24,6 +24,8 @@ pub(super) struct Env {
     pub runs: [Option<u64>; HOSTS],
     /// Whether a host has no power, and so does not even refuse connections.
     pub is_off: [bool; HOSTS],
+    /// Whether a host refuses new links, and keeps the open ones.
+    pub refuses_links: [bool; HOSTS],
     /// The chance that a primary gets a write in a tick.
     pub write_percent: u64,
     /// The longest time that loading data takes. Role changes and pauses take a part of it.
@@ -66,7 +68,14 @@ impl World {
     pub(super) fn new(seed: u64, members: usize, persistence: Persistence) -> World {
         let mut dice = Dice::new(seed);
         let listed: Vec<String> = (0..members).map(|host| address(host).to_owned()).collect();
-        let settings = Settings { name: "g".into(), listed, timeout_ms: 400, priority: 100, ..Settings::default() };
+        let settings = Settings {
+            name: "g".into(),
+            listed,
+            timeout_ms: 400,
+            stall_timeout_ms: 10_000,
+            priority: 100,
+            ..Settings::default()
+        };
         let host = |_| Host {
             disk: Disk { persistence, max_delay_ms: 1, ..Disk::default() },
             process: None,
@@ -82,6 +91,7 @@ impl World {
             hosts: hosts.len(),
             runs: [None; HOSTS],
             is_off: [false; HOSTS],
+            refuses_links: [false; HOSTS],
             write_percent: 20,
             max_work_ms: 20,
             drops_data: true,

@@ -155,6 +155,7 @@ impl Shard {
         self.metrics.stats.sample_rates(clock::unix_us());
         self.metrics.stop_overdue_hot_keys(self.env.now_ms);
         self.env.shared.of(self.env.id).changes.store(self.data.changes, Ordering::Relaxed);
+        self.env.shared.pulse(self.env.id);
         memory::peak_bytes();
         // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
         self.clients.trim_spare_buffers();

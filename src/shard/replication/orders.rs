@@ -26,6 +26,8 @@ pub(crate) enum Order {
     HoldWritesForShutdown,
     /// Wakes the shard to recheck whatever it is waiting for.
     Wake,
+    /// Show that this shard runs, without waiting for its periodic work.
+    Pulse,
     /// Sets whether the link to the primary is up and the data is in sync.
     LinkIsUp(bool),
     /// Resume the reads that waited for the primary's stream.
@@ -127,6 +129,7 @@ impl Shard {
             Order::ShutDown => self.shut_down(io),
             // Nothing to do: the shard rechecks whatever it is waiting for after every message anyway.
             Order::Wake => {}
+            Order::Pulse => self.env.shared.pulse(self.env.id),
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.replication.late_reads.release(&self.env, &mut self.clients, io),
             Order::PlaceWave(wave) => wave.place_under_locks(&self.env),

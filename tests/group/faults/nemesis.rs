@@ -5,7 +5,7 @@
 //! - After each fault, all current members run and all routes are open. The group may still be recovering.
 
 use super::clients::Workload;
-use crate::common::{Reply, Rng, WAIT_TIMEOUT};
+use crate::common::{Reply, Rng, WAIT_TIMEOUT, skip_part};
 use crate::support::{Group, Route, TIMEOUT_MS, poll};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -33,6 +33,8 @@ pub(super) enum Fault {
     /// kill -9 of a minority, which restarts with an empty folder.
     Wipe,
     Pause,
+    /// A full disk, a hung disk or a hung shard on one member.
+    Impair,
     ClockJump,
     Partition,
     OneWayPartition,
@@ -48,13 +50,14 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    const ALL: [Fault; 16] = [
+    const ALL: [Fault; 17] = [
         Fault::Kill,
         Fault::KillAll,
         Fault::Terminate,
         Fault::LoseData,
         Fault::Wipe,
         Fault::Pause,
+        Fault::Impair,
         Fault::ClockJump,
         Fault::Partition,
         Fault::OneWayPartition,
@@ -72,7 +75,7 @@ impl Fault {
         use Fault::*;
         match self {
             Pause | ClockJump | Partition | OneWayPartition | BridgedPartition | RandomRoutes | ResetLinks => true,
-            Kill | KillAll | Terminate | LoseData | Wipe | PlannedFailover | Add | Remove | Replace => false,
+            Kill | KillAll | Terminate | LoseData | Wipe | Impair | PlannedFailover | Add | Remove | Replace => false,
         }
     }
 }
@@ -138,6 +141,7 @@ impl<'a> Nemesis<'a> {
         match fault {
             Fault::Kill | Fault::KillAll | Fault::Terminate | Fault::LoseData | Fault::Wipe => self.restart(fault),
             Fault::Pause => self.pause(),
+            Fault::Impair => self.impair(),
             Fault::ClockJump => self.jump_clocks(),
             Fault::Partition | Fault::OneWayPartition | Fault::BridgedPartition => self.partition(fault),
             Fault::RandomRoutes => self.randomise_routes(),
@@ -226,6 +230,23 @@ impl<'a> Nemesis<'a> {
         victims.iter().for_each(|&victim| self.group[victim].pause());
         self.wait_ms(200, 1200);
         victims.iter().for_each(|&victim| self.group[victim].resume());
+    }
+
+    fn impair(&mut self) {
+        let (victim, kind) = (self.victim(), self.rng.pick(&["full disk", "hung disk", "hung shard"]));
+        self.log(&format!("a {kind} on {victim}"));
+        let member = &self.group[victim];
+        member.set("group-stall-timeout", "500");
+        member.set_disk_full(kind == "full disk");
+        let hung =
+            (kind != "full disk").then(|| if kind == "hung disk" { member.hang_disk() } else { member.hang_shard() });
+        if matches!(hung, Some(Err(_))) {
+            skip_part("hung threads need ptrace");
+        }
+        self.wait_ms(400, 1500);
+        drop(hung);
+        self.group[victim].set_disk_full(false);
+        self.group[victim].set("group-stall-timeout", "10000");
     }
 
     /// The clocks jump within two seconds, often during a partition, and keep their offsets.

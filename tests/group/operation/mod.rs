@@ -3,10 +3,12 @@
 mod access;
 mod forming;
 mod hand_over;
+mod impaired;
 mod json;
 mod members;
 mod moving;
 mod restarts;
+mod risks;
 mod settings;
 mod state_file;
 mod writers;

@@ -5,15 +5,6 @@ use crate::common::{Reply, wait_until};
 use crate::support::{Member, STATE_FILE};
 use std::fs;
 
-/// Makes every write of the member to a file fail, or lets them succeed again.
-fn set_disk_full(member: &Member, is_full: bool) {
-    let limit = libc::rlimit { rlim_cur: if is_full { 0 } else { libc::RLIM_INFINITY }, rlim_max: libc::RLIM_INFINITY };
-    let pid = member.server().pid() as libc::pid_t;
-    // SAFETY: `limit` is read during the call; nothing is written.
-    let done = unsafe { libc::prlimit(pid, libc::RLIMIT_FSIZE, &limit, std::ptr::null_mut()) };
-    assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
-}
-
 #[test]
 fn an_unusable_state_file_stops_the_start_and_nothing_is_changed() {
     let mut group = start(&[SAVES]);
@@ -66,16 +57,19 @@ fn a_copy_of_another_members_state_file_does_not_disturb_the_group() {
 }
 
 #[test]
-fn a_successor_with_a_full_disk_declines() {
+fn a_member_with_a_full_disk_is_not_made_the_primary() {
     let group = start(&[]);
     let full = group.others(group.primary())[0];
     on_primary(&group, "SET key 1");
-    set_disk_full(&group[full], true);
-    on_primary(&group, &format!("FAILOVER TO 127.0.0.1 {}", group[full].port));
+    group[full].set_disk_full(true);
+    let (primary, request) = (group.primary(), format!("FAILOVER TO 127.0.0.1 {}", group[full].port));
+    let mut client = group[primary].conn();
+    client.cmd(&request);
     wait_for_problem(&group[full], "The state file cannot be written");
-    wait_until("another member is elected", || group.find_primary(&group.others(full)).is_some_and(|(_, e)| e > 2));
+    wait_until("a hand-over is refused", || client.cmd(&request).text().contains("could not finish"));
     assert_eq!(on_primary(&group, "GET key").text(), "1");
-    set_disk_full(&group[full], false);
+    group[full].set_disk_full(false);
+    group.wait_for_field(primary, "group_redundant", "1");
     make_primary(&group, full);
 }
 
@@ -85,10 +79,10 @@ fn an_election_that_needs_a_member_with_a_full_disk_waits_for_room() {
     let old = group.primary();
     let [full, other] = group.others(old)[..] else { panic!("two replicas") };
     on_primary(&group, "SET key 1");
-    set_disk_full(&group[full], true);
+    group[full].set_disk_full(true);
     group[old].kill();
     wait_for_problem(&group[other], &format!("{} cannot write its state file", group[full].address));
     assert_eq!(group.find_primary(&[full, other]), None);
-    set_disk_full(&group[full], false);
+    group[full].set_disk_full(false);
     assert_eq!(on_primary(&group, "GET key").text(), "1");
 }

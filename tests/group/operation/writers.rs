@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const WRITERS: usize = 2;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -16,7 +16,7 @@ const KEY: &str = "written";
 
 #[derive(Default)]
 struct Shared {
-    acknowledged: Mutex<Vec<String>>,
+    acknowledged: Mutex<Vec<(String, Instant)>>,
     is_over: AtomicBool,
 }
 
@@ -53,6 +53,11 @@ impl Writers {
         wait_until("further writes are acknowledged", || count() > before + 2 * WRITERS);
     }
 
+    /// Returns the longest time between two acknowledgements so far.
+    pub(super) fn longest_gap(&self) -> Duration {
+        self.shared.acknowledged.lock().unwrap().windows(2).map(|pair| pair[1].1 - pair[0].1).max().unwrap_or_default()
+    }
+
     /// Checks that writes still succeed, and that the group's primary has all that were acknowledged.
     #[track_caller]
     pub(super) fn assert_nothing_lost(self, group: &Group) {
@@ -67,7 +72,8 @@ impl Writers {
         let stored = connect().ok(&format!("SMEMBERS {KEY}")).items();
         let stored: HashSet<String> = stored.iter().map(|value| value.text()).collect();
         let acknowledged = self.shared.acknowledged.lock().unwrap();
-        let lost: Vec<&String> = acknowledged.iter().filter(|value| !stored.contains(*value)).collect();
+        let lost: Vec<&String> =
+            acknowledged.iter().map(|(value, _)| value).filter(|value| !stored.contains(*value)).collect();
         assert!(lost.is_empty(), "lost {lost:?} of {} acknowledged writes", acknowledged.len());
     }
 }
@@ -88,7 +94,7 @@ fn write(writer: usize, ports: &[u16], shared: &Shared) {
             if !conn.send(&["SADD", KEY, &value]).and_then(|()| conn.read()).is_ok_and(|reply| !reply.is_error()) {
                 break;
             }
-            shared.acknowledged.lock().unwrap().push(value);
+            shared.acknowledged.lock().unwrap().push((value, Instant::now()));
             thread::sleep(PAUSE);
         }
     }

@@ -16,9 +16,11 @@
 //! unless the test says otherwise. A failing test prints each member's INFO and log.
 #![allow(dead_code)] // a general harness, of which the tests use a part
 
+mod impairments;
 mod member;
 mod network;
 
+pub(crate) use impairments::HungThreads;
 #[allow(unused_imports)]
 pub(crate) use member::{Member, STATE_FILE, faketime_library};
 pub(crate) use network::{Network, Route};

@@ -35,6 +35,11 @@ impl Primary {
         online.filter_map(|link| Some((link.member()?, link.group_ack)))
     }
 
+    /// Returns the number of links to members, in any phase.
+    pub(crate) fn member_links(&self) -> usize {
+        self.links.values().filter(|link| link.member().is_some()).count()
+    }
+
     /// Answers the primary that has asked this node to take over with `error`, if there is one.
     pub(crate) fn refuse_takeover(&mut self, error: &str) {
         let Some((id, handshake)) = self.successor.take() else { return };

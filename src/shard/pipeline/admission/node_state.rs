@@ -45,7 +45,7 @@ pub(crate) enum DiskTrouble {
 }
 
 impl DiskTrouble {
-    fn of(shared: &Shared) -> Option<DiskTrouble> {
+    pub(crate) fn of(shared: &Shared) -> Option<DiskTrouble> {
         match shared.persistence.disk_trouble.load(Ordering::Relaxed) {
             0 => None,
             1 => Some(DiskTrouble::Snapshot),

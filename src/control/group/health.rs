@@ -1,0 +1,40 @@
+//! Finds what keeps this member from serving: an error of its disk, or the part that it has awaited longest.
+//! `group/trouble.rs` draws the conclusions.
+
+use crate::base::clock;
+use crate::control::Env;
+use crate::control::persistence::Files;
+use crate::group::Trouble;
+use crate::shard::pipeline::admission::node_state::DiskTrouble;
+
+#[derive(Default)]
+pub(super) struct HealthWatch {
+    /// When the script began that makes the node busy.
+    script_began_ms: Option<u64>,
+}
+
+impl HealthWatch {
+    /// Returns the start of the longest current wait, and the trouble that it would become.
+    pub(super) fn longest_wait(&mut self, env: &Env, files: &Files) -> Option<(u64, Trouble)> {
+        let now_ms = clock::lease_ms();
+        let began_ms = self.script_began_ms.unwrap_or(now_ms.saturating_sub(env.config.busy_reply_threshold));
+        self.script_began_ms = env.shared.scripting.long.busy_kind().map(|_| began_ms);
+        let log_ms = files.log_wait().map(|wait| now_ms.saturating_sub(wait.as_millis() as u64));
+        let waits = [
+            (env.shared.oldest_pulse_ms(), Trouble::ShardHangs),
+            (log_ms, Trouble::DiskHangs),
+            (self.script_began_ms, Trouble::ScriptRuns),
+        ];
+        waits.into_iter().filter_map(|(since_ms, trouble)| Some((since_ms?, trouble))).min()
+    }
+}
+
+/// Returns the error for which this member would refuse writes as the primary, or could not commit them.
+pub(super) fn disk_error(env: &Env, files: &Files) -> Option<Trouble> {
+    match DiskTrouble::of(&env.shared) {
+        _ if files.cannot_begin_log() => Some(Trouble::LogFails),
+        Some(DiskTrouble::AppendOnly) => Some(Trouble::LogFails),
+        Some(DiskTrouble::Snapshot) => Some(Trouble::SnapshotFails),
+        None => None,
+    }
+}

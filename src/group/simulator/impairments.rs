@@ -1,0 +1,157 @@
+//! Directed histories with members that are up, but cannot do their job. Each rule for them is shown to be needed.
+
+use super::address;
+use super::data_plane::DataPlane;
+use super::disk::Persistence;
+use super::scenarios::settled;
+use super::world::World;
+use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, Message, Rule};
+
+const STALL_MS: u64 = 2000;
+const FOREVER_MS: u64 = 1 << 40;
+/// The time from a trouble to the next acknowledged write.
+const FAILOVER_MS: u64 = 2000;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    FullDisk,
+    HungDisk,
+    HungShards,
+    RefusedLinks,
+}
+
+const FAULTS: [Fault; 4] = [Fault::FullDisk, Fault::HungDisk, Fault::HungShards, Fault::RefusedLinks];
+
+fn group(seed: u64, persistence: Persistence, omitted: Option<Rule>) -> World {
+    let mut world = World::new(seed, 3, persistence);
+    world.omit(omitted);
+    world.hosts.iter_mut().for_each(|host| host.settings.stall_timeout_ms = STALL_MS);
+    let mut world = settled(world);
+    world.run_for(100);
+    world
+}
+
+impl World {
+    fn plane(&mut self, host: usize) -> &mut DataPlane {
+        &mut self.hosts[host].process.as_mut().expect("a process").plane
+    }
+
+    fn impair(&mut self, host: usize, fault: Fault) {
+        self.note(format!("{host}: {fault:?}"));
+        let times = self.env.now_ms..FOREVER_MS;
+        match fault {
+            Fault::FullDisk => self.hosts[host].disk.is_full = true,
+            Fault::HungDisk => self.plane(host).hung_disk = times,
+            Fault::HungShards => self.plane(host).hung_shards = times,
+            Fault::RefusedLinks => {
+                self.env.refuses_links[host] = true;
+                self.hosts[host].process.as_mut().expect("a process").plane.close_links(&mut self.env);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_primary_that_cannot_serve_is_replaced_only_if_it_resigns() {
+    for fault in FAULTS {
+        for (seed, omitted) in [(1, None), (2, None), (3, None), (1, Some(Rule::Resignation))] {
+            let mut world = group(seed, Persistence::Always, omitted);
+            world.impair(world.roles()[0], fault);
+            world.run_for(if fault == Fault::FullDisk { 0 } else { STALL_MS * 9 / 10 });
+            world.check(world.env.oracle.epochs() == 1);
+            let writes = world.writes_within(FAILOVER_MS);
+            world.check(writes == omitted.is_none() && world.env.oracle.epochs() <= 2);
+        }
+    }
+}
+
+#[test]
+fn an_impaired_replica_is_named_and_delays_no_write() {
+    for fault in FAULTS {
+        let mut world = group(1, Persistence::Always, None);
+        let [primary, replica, _] = world.roles();
+        world.check(world.machine(primary).status().is_redundant);
+        world.impair(replica, fault);
+        let is_named = world.run_until(CHECK_INTERVAL_MS + STALL_MS, |world| {
+            assert!(world.env.now_ms < world.env.oracle.acknowledged_ms + 500, "{}", world.report());
+            let status = world.machine(primary).status();
+            status.problem.contains(address(replica)) && !status.is_redundant
+        });
+        world.check(is_named && world.env.oracle.epochs() == 1);
+    }
+}
+
+#[test]
+fn a_fault_of_all_members_causes_no_failover() {
+    for fault in FAULTS {
+        let mut world = group(1, Persistence::Always, None);
+        let [primary, ..] = world.roles();
+        (0..3).for_each(|host| world.impair(host, fault));
+        world.check_calm(STALL_MS + HAND_OVER_MS + FAILOVER_MS);
+        world.check(world.env.oracle.epochs() == 1 && world.machine(primary).status().state.name() != "ok");
+    }
+}
+
+#[test]
+fn without_the_check_a_hand_over_to_an_impaired_member_stops_writes() {
+    for fault in FAULTS {
+        for omitted in [None, Some(Rule::Check)] {
+            let mut world = group(1, Persistence::Nothing, omitted);
+            let [primary, heir, _] = world.roles();
+            world.impair(heir, fault);
+            world
+                .command(primary, "FAILOVER", |machine| machine.fail_over(Some(address(heir)), None))
+                .expect("an heir");
+            let pauses = world.run_until(HAND_OVER_MS, |world| world.machine(primary).orders.pauses_writes);
+            world.check(pauses == omitted.is_some());
+        }
+    }
+}
+
+#[test]
+fn a_requested_hand_over_that_cannot_drain_ends_in_an_election() {
+    for fault in [Fault::HungDisk, Fault::HungShards] {
+        let mut world = group(1, Persistence::Always, Some(Rule::Resignation));
+        let [primary, other, _] = world.roles();
+        world.impair(primary, fault);
+        world.run_for(200);
+        world.command(other, "SENTINEL FAILOVER", |machine| machine.ask_for_hand_over()).expect("a successor");
+        let writes = world.writes_within(HAND_OVER_MS + FAILOVER_MS);
+        world.check(writes);
+    }
+}
+
+#[test]
+fn without_the_backoff_a_slow_command_causes_a_series_of_failovers() {
+    for (omitted, failovers) in [(None, 1), (Some(Rule::Backoff), 4)] {
+        let mut world = group(1, Persistence::Nothing, omitted);
+        for _ in 0..4 {
+            let ([primary, ..], now_ms) = (world.roles(), world.env.now_ms);
+            world.plane(primary).hung_shards = now_ms..now_ms + STALL_MS * 3 / 2;
+            world.run_for(2 * STALL_MS);
+            world.assert_settles();
+        }
+        world.check(world.env.oracle.epochs() == 1 + failovers);
+    }
+}
+
+#[test]
+fn without_the_lag_rule_a_member_that_is_far_behind_counts_as_caught_up() {
+    for omitted in [None, Some(Rule::SmallLag)] {
+        let mut world = group(1, Persistence::Nothing, omitted);
+        let [_, replica, _] = world.roles();
+        world.impair(replica, Fault::HungShards);
+        world.run_for(3 * STALL_MS);
+        world.check(world.machine(replica).status().is_caught_up == omitted.is_some());
+    }
+}
+
+#[test]
+fn a_beacon_without_health_is_that_of_a_healthy_member() {
+    let world = group(1, Persistence::Nothing, None);
+    let mut state = Box::new(world.machine(0).beacon.clone());
+    state.health = Default::default();
+    let message = Message::Beacon { sent_ms: 1, echo: None, state };
+    let line = message.encode();
+    assert_eq!(Message::decode(line.strip_suffix("0 0 0 0 0 0 ' \n").expect("an empty health")), Some(message));
+}

@@ -1,0 +1,137 @@
+//! Why a member that is up cannot serve as the primary, and when a primary gives up its role for that.
+//!
+//! An error is a trouble at once. A wait becomes one after `group-stall-timeout`, because a slow command or a slow disk
+//! is no failure. A trouble that follows the role comes from the load, and another failover would not end it. Each
+//! failover therefore doubles the time for which the next primary bears the same trouble.
+
+use super::wire::wire_enum;
+use super::{Commits, Group, Rule};
+
+/// The failovers for a trouble are forgotten once no primary has had it for this long.
+const MEMORY_MS: u64 = 600_000;
+/// The most doublings, so that a primary that is really stuck is still replaced.
+const MAX_DOUBLINGS: u32 = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Trouble {
+    LogFails,
+    SnapshotFails,
+    DiskHangs,
+    ShardHangs,
+    ScriptRuns,
+    NoFollowers,
+}
+wire_enum!(Trouble {
+    "log" => LogFails {},
+    "snapshot" => SnapshotFails {},
+    "disk" => DiskHangs {},
+    "shard" => ShardHangs {},
+    "script" => ScriptRuns {},
+    "followers" => NoFollowers {},
+});
+
+impl Trouble {
+    const COUNT: usize = Trouble::NoFollowers as usize + 1;
+
+    /// Returns the words that follow the member's address in a sentence.
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Trouble::LogFails => "cannot write its append-only file",
+            Trouble::SnapshotFails => "has failed to save its last snapshot",
+            Trouble::DiskHangs => "has a disk that hangs",
+            Trouble::ShardHangs => "has a shard that does not respond",
+            Trouble::ScriptRuns => "is busy running a script",
+            Trouble::NoFollowers => "gets no replication links from the other members",
+        }
+    }
+
+    /// Whether the trouble is an error, as opposed to a wait.
+    fn is_error(self) -> bool {
+        matches!(self, Trouble::LogFails | Trouble::SnapshotFails)
+    }
+}
+
+/// The recent failovers for one kind of trouble.
+#[derive(Clone, Copy, Debug, Default)]
+struct Failovers {
+    count: u32,
+    /// When a primary last had the trouble.
+    seen_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Troubles {
+    /// This member's trouble, and since when it counts as one.
+    own: Option<(Trouble, u64)>,
+    /// The trouble of the current or sealed epoch's primary, and that epoch.
+    of_primary: Option<(Trouble, u64)>,
+    failovers: [Failovers; Trouble::COUNT],
+    /// Since when this primary has had too few replication links.
+    unfollowed_ms: Option<u64>,
+}
+
+impl Troubles {
+    pub(super) fn own(&self) -> Option<Trouble> {
+        self.own.map(|(trouble, _)| trouble)
+    }
+}
+
+impl Group {
+    pub(super) fn step_troubles(&mut self) {
+        self.note_followers();
+        let saving = self.saving.as_ref().map(|_| (self.save_began_ms, Trouble::DiskHangs));
+        let unfollowed = self.troubles.unfollowed_ms.map(|since_ms| (since_ms, Trouble::NoFollowers));
+        let longest = [self.data.longest_wait, saving, unfollowed].into_iter().flatten().min();
+        // A pause of the whole process says nothing about its parts.
+        let is_stall =
+            |since_ms: u64| self.now_ms >= since_ms.max(self.peers.awake_ms) + self.settings.stall_timeout_ms;
+        let trouble = longest.filter(|(since_ms, _)| is_stall(*since_ms)).map(|(_, kind)| kind).or(self.data.error);
+        if trouble != self.troubles.own() {
+            self.troubles.own = trouble.map(|trouble| (trouble, self.now_ms));
+        }
+        self.count_failovers();
+    }
+
+    /// Notes whether a majority is up, but does not connect to this primary. That lasts through the election, so that
+    /// another member is chosen.
+    fn note_followers(&mut self) {
+        let is_sealed = self.record().is_some_and(|record| record.primary.is_none());
+        let is_unfollowed = self.tenure.is_some()
+            && self.data.member_links < Commits::needed_of(&self.orders.voters)
+            && self.beacon.has_majority;
+        if !is_sealed {
+            self.troubles.unfollowed_ms = is_unfollowed.then(|| self.troubles.unfollowed_ms.unwrap_or(self.now_ms));
+        }
+    }
+
+    fn count_failovers(&mut self) {
+        let Some(epoch) = self.record().map(|record| record.epoch) else { return };
+        if let Some((trouble, _)) = self.troubles.of_primary.take_if(|(_, of)| *of != epoch) {
+            self.troubles.failovers[trouble as usize].count += 1;
+        }
+        let Some(beacon) = self.appointed().and_then(|primary| self.beacon_of(primary)) else { return };
+        self.troubles.of_primary = beacon.health.trouble.map(|trouble| (trouble, epoch));
+        if let Some((trouble, _)) = self.troubles.of_primary {
+            self.troubles.failovers[trouble as usize] =
+                Failovers { count: self.recent_failovers(trouble), seen_ms: self.now_ms };
+        }
+    }
+
+    fn recent_failovers(&self, trouble: Trouble) -> u32 {
+        let Failovers { count, seen_ms } = self.troubles.failovers[trouble as usize];
+        if self.now_ms < seen_ms + MEMORY_MS && !self.omits(Rule::Backoff) { count } else { 0 }
+    }
+
+    /// Returns the trouble for which this primary should give up its role now.
+    pub(super) fn reason_to_resign(&self) -> Option<Trouble> {
+        let (trouble, since_ms) = self.troubles.own.filter(|_| !self.omits(Rule::Resignation))?;
+        // An error rarely comes from the load, so the second one is still believed.
+        let doublings = self.recent_failovers(trouble).saturating_sub(trouble.is_error().into()).min(MAX_DOUBLINGS);
+        (self.now_ms >= since_ms + self.settings.stall_timeout_ms * ((1 << doublings) - 1)).then_some(trouble)
+    }
+
+    /// Whether the state file cannot be written now.
+    pub(super) fn cannot_save(&self) -> bool {
+        self.save_failure.is_some() || self.saving.is_some() && self.troubles.own() == Some(Trouble::DiskHangs)
+    }
+}
