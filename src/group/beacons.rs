@@ -7,8 +7,8 @@ use super::{BEACON_MS, Duty, Group, Message};
 
 /// The longest interval between the beacons of a calm group. It leaves 150 ms of a lease for the round trip.
 const CALM_BEACON_MS: u64 = 100;
-/// The longest interval between the beacons from one replica of a calm group to another. They carry no lease.
-const REPLICA_BEACON_MS: u64 = 250;
+/// The longest [routine interval](Group::routine_interval_ms). Another member may have a shorter `group-timeout`.
+const MAX_ROUTINE_MS: u64 = 250;
 
 impl Group {
     pub(super) fn on_beacon(&mut self, beacon: Box<Beacon>, sent_ms: u64, echo: Option<Echo>) {
@@ -47,6 +47,12 @@ impl Group {
                 Some(_) => calm_ms,
                 None => calm_ms + calm_ms / 4,
             }
+    }
+
+    /// Returns the interval of a calm group's messages that carry no lease: Raft's heartbeats, and beacons between
+    /// replicas.
+    pub(super) fn routine_interval_ms(&self) -> u64 {
+        MAX_ROUTINE_MS.min(self.settings.timeout_ms / 4)
     }
 
     pub(super) fn followed_address(&self) -> Option<&String> {
@@ -100,8 +106,7 @@ impl Group {
         if self.address.is_empty() || self.saved.id != self.id {
             return;
         }
-        let interval_ms = REPLICA_BEACON_MS.min(self.settings.timeout_ms / 4);
-        let is_routine = !has_changed && self.is_calm() && self.now_ms < self.broadcast_ms + interval_ms;
+        let is_routine = !has_changed && self.is_calm() && self.now_ms < self.broadcast_ms + self.routine_interval_ms();
         let addresses: BTreeSet<String> = match self.followed_address().filter(|_| is_routine) {
             Some(primary) => [primary.clone()].into(),
             None => {

@@ -23,6 +23,8 @@ use super::{Group, Rule, Trouble};
 pub const HAND_OVER_MS: u64 = 5000;
 /// How long a primary in trouble tries to pass on all its writes. If it succeeds, it needs no full sync afterwards.
 const TROUBLED_DRAIN_MS: u64 = 100;
+/// The time within which healthy members pass their check.
+const USUAL_CHECK_MS: u64 = 250;
 /// For how long after an unplanned failover the primary hands over to a member with a better `replica-priority`.
 const PRIORITY_WINDOW_MS: u64 = 60_000;
 /// The pause after a hand-over to a preferred member that has timed out.
@@ -37,6 +39,13 @@ pub(super) struct HandOver {
     deadline_ms: u64,
     /// Identifies the requested check.
     pub check: u64,
+}
+
+impl Tenure {
+    /// Whether a successor is about to take over, so that a new client should wait for that.
+    pub(super) fn awaits_successor(&self, now_ms: u64) -> bool {
+        self.pauses_writes() || matches!(self.stage, Stage::HandingOver(own) if now_ms < own.began_ms + USUAL_CHECK_MS)
+    }
 }
 
 impl Beacon {
@@ -72,12 +81,15 @@ impl Group {
     pub(super) fn successors<'a>(&'a self, record: &'a Record, to: Option<MemberId>) -> Vec<&'a Beacon> {
         let primary = record.primary.map(|primary| primary.member);
         let members = record.members.iter().filter(|member| member.standing == Standing::Voter);
+        // A primary that exits has nothing to lose by waiting for a member that lags.
+        let follows =
+            |b: &Beacon| b.is_caught_up || self.requests.is_exiting && self.data.commits.acknowledged_by(b.id) > 0;
         let mut beacons: Vec<&Beacon> = members
             .filter_map(|member| self.beacon_of(member))
             .filter(|beacon| Some(beacon.id) != primary && to.map_or(beacon.priority > 0, |to| to == beacon.id))
-            .filter(|beacon| beacon.is_caught_up && self.has_support(record, beacon, |_| true))
+            .filter(|beacon| follows(beacon) && self.has_support(record, beacon, |_| true))
             .collect();
-        beacons.sort_by_key(|beacon| beacon.priority);
+        beacons.sort_by_key(|beacon| (!beacon.is_caught_up, beacon.priority));
         beacons
     }
 
@@ -118,8 +130,12 @@ impl Group {
 
     /// Handles FAILOVER ABORT. The error is the reason for refusing.
     pub(crate) fn abort_hand_over(&mut self) -> Result<(), &'static str> {
+        let is_troubled = self.reason_to_resign().is_some();
         match &mut self.tenure {
             Some(tenure) if tenure.has_resigned() => Err("The primary has already resigned."),
+            Some(tenure) if tenure.is_ending() && is_troubled => {
+                Err("The primary cannot serve. GROUP STATUS says why.")
+            }
             Some(tenure) if tenure.is_ending() => {
                 (tenure.stage, tenure.paused_ms) = (Stage::Leading, None);
                 Ok(())
@@ -130,7 +146,7 @@ impl Group {
 
     pub(super) fn advance_hand_over(&self, tenure: &mut Tenure, record: &Record) {
         let Stage::HandingOver(hand_over) = tenure.stage else { return self.consider_hand_over(tenure, record) };
-        let HandOver { to, deadline_ms, check, .. } = hand_over;
+        let HandOver { to, began_ms, deadline_ms, check } = hand_over;
         let successors = if tenure.has_quorum { self.successors(record, to) } else { Vec::new() };
         let is_troubled = self.reason_to_resign().is_some();
         let may_seal = self.is_replaceable(record, Some(check));
@@ -144,8 +160,9 @@ impl Group {
             tenure.next_preferred_ms.take_if(|_| self.now_ms < deadline_ms);
             return;
         }
-        // A primary that exits will not be in its successor's majority, so it waits for the members that will.
-        let leaves = self.requests.is_exiting && self.is_replaceable(record, None);
+        // A primary that exits will not be in its successor's majority, so it waits a while for those that will.
+        let leaves =
+            self.requests.is_exiting && self.now_ms < began_ms + HAND_OVER_MS / 2 && self.is_replaceable(record, None);
         let ready_with = |offset: u64| {
             successors.iter().filter(|heir| heir.priority == successors[0].priority).find(|heir| {
                 let has_writes =
@@ -169,16 +186,25 @@ impl Group {
         }
     }
 
-    /// Whether this primary has had its time to pass on its writes, and is itself the reason why that has failed.
+    /// Whether this primary has had its time to pass on its writes, and should leave the rest to an election.
     fn cannot_drain(&self, tenure: &Tenure, hand_over: HandOver) -> bool {
         let Some(paused_ms) = tenure.paused_ms else { return false };
-        if self.reason_to_resign().is_some() {
-            return self.now_ms >= paused_ms + TROUBLED_DRAIN_MS;
-        }
         let own = self.acknowledgeable_position().map(|position| position.offset);
-        // A short TIMEOUT proves nothing about the primary.
-        self.now_ms >= hand_over.deadline_ms.max(hand_over.began_ms + HAND_OVER_MS)
-            && self.data.paused_at.is_none_or(|end| own < Some(end))
+        let is_blocked = self.data.paused_at.is_none_or(|end| own < Some(end));
+        if self.reason_to_resign().is_none() {
+            // A short TIMEOUT proves nothing about the primary.
+            is_blocked && self.now_ms >= hand_over.deadline_ms.max(hand_over.began_ms + HAND_OVER_MS)
+        } else if self.settings.is_async && !self.is_fully_received() {
+            // The writes that are still on their way have been acknowledged.
+            self.now_ms >= hand_over.deadline_ms
+        } else {
+            self.now_ms >= paused_ms + TROUBLED_DRAIN_MS
+        }
+    }
+
+    /// Whether another member has all writes that this primary may have acknowledged.
+    fn is_fully_received(&self) -> bool {
+        self.peers.all_up().any(|beacon| beacon.can_lead() && beacon.position >= self.acknowledgeable_position())
     }
 
     /// Begins a hand-over without being asked, if there is a reason.

@@ -165,9 +165,14 @@ impl Group {
 
     /// Whether this member is the primary, or follows it and has caught up.
     pub(super) fn is_caught_up(&self) -> bool {
+        self.is_in_step() && (self.lag.is_small || matches!(self.orders.duty, Duty::Lead(_)))
+    }
+
+    /// Whether this member is the primary, or acknowledges its writes with any lag.
+    pub(super) fn is_in_step(&self) -> bool {
         let is_current = self.record().is_some_and(|record| record.epoch == self.holdings.data_epoch);
         let is_linked = match self.orders.duty {
-            Duty::Follow { .. } => self.holdings.grants && self.data.is_streaming && self.lag.is_small,
+            Duty::Follow { .. } => self.holdings.grants && self.data.is_streaming,
             Duty::Lead(_) => true,
             Duty::Idle | Duty::Import(_) => false,
         };

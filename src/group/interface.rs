@@ -18,6 +18,8 @@ pub(crate) struct Settings {
     pub stall_timeout_ms: u64,
     /// The result of [`digest_directives`](super::digest_directives).
     pub digests: String,
+    /// The number of replicas without which a primary refuses writes.
+    pub min_replicas: usize,
     pub is_async: bool,
     pub priority: u64,
     pub sentinel_port: u16,
@@ -98,7 +100,7 @@ pub(crate) struct Data {
     pub longest_wait: Option<(u64, Trouble)>,
     /// The Unix time at which the machine's clock was 0.
     pub clock_origin_ms: Option<u64>,
-    /// On the primary: the number of members with a replication link, also those in a full sync.
+    /// On the primary: the number of [`Orders::voters`] with a replication link, also those in a full sync.
     pub member_links: usize,
     /// Whether the link to the primary is up.
     pub is_streaming: bool,

@@ -145,8 +145,8 @@ impl Group {
         let is_decided = self.consensus.as_ref().is_some_and(|raft| raft.known().position == raft.last_position());
         let since_ms = self.now_ms.saturating_sub(self.leadership.heartbeat_ms);
         if is_decided && self.is_calm() && self.peers.all_up().all(|beacon| beacon.raft.has_leader) {
-            since_ms >= self.settings.timeout_ms / 4 && self.now_ms >= self.beacon_due_ms()
-                || since_ms >= self.settings.timeout_ms / 2
+            since_ms >= self.routine_interval_ms() && self.now_ms >= self.beacon_due_ms()
+                || since_ms >= 2 * self.routine_interval_ms()
         } else {
             since_ms >= BEACON_MS
         }

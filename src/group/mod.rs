@@ -273,7 +273,7 @@ impl Group {
 
     /// Whether a further acknowledgement or write can change nothing, so that the next step may wait for its deadline.
     pub(crate) fn is_steady(&self) -> bool {
-        self.beacon.is_caught_up
+        self.is_in_step()
             && !self.orders.pauses_writes
             && self.tenure.as_ref().is_none_or(|_| self.orders.lease_until_ms > 0)
     }

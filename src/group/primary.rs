@@ -106,6 +106,10 @@ impl Group {
             warn!("Group: this member cannot save its appointment, and declines.");
             tenure.resign(None, self.now_ms);
         }
+        if tenure.has_resigned() && self.troubles.own().is_some() {
+            // Report late, because a Raft leader of an earlier version ignores health and would elect this member again.
+            self.promised_until_ms = self.promised_until_ms.max(self.now_ms + 3 * LEASE_MS);
+        }
         self.tenure = Some(tenure);
     }
 

@@ -63,13 +63,21 @@ impl Group {
         }
     }
 
+    /// Returns a clause if writes need so many replicas that the loss of one member would stop them.
+    pub(super) fn min_replicas_risk(&self, record: &Record) -> Option<String> {
+        let needs_all = self.settings.min_replicas > 0 && self.settings.min_replicas + 1 >= record.members.len();
+        needs_all.then(|| "with this 'min-replicas-to-write' writes need every member".to_owned())
+    }
+
     /// Whether the group would keep serving if it lost any one member now.
     pub(super) fn is_redundant(&self, record: &Record) -> bool {
         let is_ready =
             |beacon: &&Beacon| beacon.is_caught_up && beacon.can_lead() && beacon.health.refused_by.is_empty();
         let ready = record.voters().filter_map(|member| self.beacon_of(member)).filter(is_ready);
         let can_spare = |lost: &Member| self.is_raft_majority(|m| m.id != lost.id && self.beacon_of(m).is_some());
-        self.serving_primary().is_some() && ready.count() > record.majority() && record.voters().all(can_spare)
+        self.serving_primary().is_some()
+            && ready.count() > record.majority().max(self.settings.min_replicas + 1)
+            && record.voters().all(can_spare)
     }
 }
 

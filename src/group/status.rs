@@ -38,6 +38,7 @@ impl Group {
             is_redundant: self.record().is_some_and(|record| self.is_redundant(record)),
             is_async: self.settings.is_async,
             is_handing_over: self.tenure.as_ref().is_some_and(|tenure| tenure.is_handing_over()),
+            awaits_successor: self.tenure.as_ref().is_some_and(|tenure| tenure.awaits_successor(self.now_ms)),
             timeout_ms: self.settings.timeout_ms,
             commit_offset: committed,
             commit_lag_bytes: match self.tenure {
@@ -122,6 +123,7 @@ impl Group {
         let mut absences: Vec<String> =
             record.members.iter().filter_map(|member| self.absence(member, record)).collect();
         record.members.iter().for_each(|member| self.add_risks(member, &mut absences));
+        absences.extend(self.min_replicas_risk(record));
         let absences = if absences.is_empty() { String::new() } else { absences.join("; ") + "." };
         let primary = self.serving_primary().and_then(|primary| self.beacon_of(primary));
         let (state, problem) = if primary.is_some_and(|primary| primary.health.trouble.is_some()) {

@@ -9,6 +9,10 @@ use super::{Commits, Group, Rule};
 
 /// The failovers for a trouble are forgotten once no primary has had it for this long.
 const MEMORY_MS: u64 = 600_000;
+/// The time that the shards and the disk get to respond after a pause of the whole process.
+const RESUME_MS: u64 = 1000;
+/// The age at which a replication link counts as working.
+const LASTING_LINK_MS: u64 = 400;
 /// The most doublings, so that a primary that is really stuck is still replaced.
 const MAX_DOUBLINGS: u32 = 5;
 
@@ -66,8 +70,8 @@ pub(super) struct Troubles {
     /// The trouble of the current or sealed epoch's primary, and that epoch.
     of_primary: Option<(Trouble, u64)>,
     failovers: [Failovers; Trouble::COUNT],
-    /// Since when this primary has had too few replication links.
-    unfollowed_ms: Option<u64>,
+    /// When this primary first and last had neither a lease nor enough replication links.
+    unfollowed_ms: Option<(u64, u64)>,
 }
 
 impl Troubles {
@@ -80,12 +84,13 @@ impl Group {
     pub(super) fn step_troubles(&mut self) {
         self.note_followers();
         let saving = self.saving.as_ref().map(|_| (self.save_began_ms, Trouble::DiskHangs));
-        let unfollowed = self.troubles.unfollowed_ms.map(|since_ms| (since_ms, Trouble::NoFollowers));
+        let unfollowed = self.troubles.unfollowed_ms.map(|(since_ms, _)| (since_ms, Trouble::NoFollowers));
         let longest = [self.data.longest_wait, saving, unfollowed].into_iter().flatten().min();
-        // A pause of the whole process says nothing about its parts.
-        let is_stall =
-            |since_ms: u64| self.now_ms >= since_ms.max(self.peers.awake_ms) + self.settings.stall_timeout_ms;
-        let trouble = longest.filter(|(since_ms, _)| is_stall(*since_ms)).map(|(_, kind)| kind).or(self.data.error);
+        let is_stall = |&(since_ms, kind): &(u64, Trouble)| {
+            let has_had_time = self.now_ms >= self.peers.awake_ms + RESUME_MS || self.troubles.own() == Some(kind);
+            has_had_time && self.now_ms >= since_ms + self.settings.stall_timeout_ms
+        };
+        let trouble = longest.filter(is_stall).map(|(_, kind)| kind).or(self.data.error);
         if trouble != self.troubles.own() {
             self.troubles.own = trouble.map(|trouble| (trouble, self.now_ms));
         }
@@ -95,12 +100,18 @@ impl Group {
     /// Notes whether a majority is up, but does not connect to this primary. That lasts through the election, so that
     /// another member is chosen.
     fn note_followers(&mut self) {
-        let is_sealed = self.record().is_some_and(|record| record.primary.is_none());
-        let is_unfollowed = self.tenure.is_some()
-            && self.data.member_links < Commits::needed_of(&self.orders.voters)
-            && self.beacon.has_majority;
-        if !is_sealed {
-            self.troubles.unfollowed_ms = is_unfollowed.then(|| self.troubles.unfollowed_ms.unwrap_or(self.now_ms));
+        if self.record().is_some_and(|record| record.primary.is_none()) {
+            return;
+        }
+        let needs_links = self.tenure.as_ref().is_some_and(|tenure| tenure.lease_until_ms <= self.now_ms);
+        let unfollowed = &mut self.troubles.unfollowed_ms;
+        if !needs_links || !self.beacon.has_majority {
+            *unfollowed = None;
+        } else if self.data.member_links < Commits::needed_of(&self.orders.voters) {
+            *unfollowed = Some((unfollowed.map_or(self.now_ms, |(since_ms, _)| since_ms), self.now_ms));
+        } else {
+            // A link that lasts carries a full sync. One that breaks again at once is of no use.
+            unfollowed.take_if(|(_, last_ms)| self.now_ms >= *last_ms + LASTING_LINK_MS);
         }
     }
 

@@ -62,6 +62,8 @@ pub(crate) struct GroupStatus {
     pub is_async: bool,
     /// Whether this is the primary, and is passing its role on.
     pub is_handing_over: bool,
+    /// Whether that hand-over is about to end, or has paused writes.
+    pub awaits_successor: bool,
     pub timeout_ms: u64,
     pub commit_offset: u64,
     /// On the primary, the bytes that are written but not committed. On a replica, those committed but not received.

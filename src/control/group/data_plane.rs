@@ -201,7 +201,7 @@ impl ControlExecutor {
             error: health::disk_error(&self.env, &self.files),
             longest_wait: group.health.longest_wait(&self.env, &self.files),
             clock_origin_ms: clock::unix_ms().checked_sub(clock::lease_ms()),
-            member_links: self.primary.machine.member_links(),
+            member_links: self.primary.machine.links_to(&group.machine.orders().voters),
             is_streaming: self.replica.is_streaming(),
             commits: plane.commit_point.as_ref().map(|point| point.commits.clone()).unwrap_or_default(),
             paused_at: plane.paused_below.filter(|below| stream.next_number() >= *below).map(|_| stream.offset()),

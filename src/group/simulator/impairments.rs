@@ -1,7 +1,7 @@
 //! Directed histories with members that are up, but cannot do their job. Each rule for them is shown to be needed.
 
 use super::address;
-use super::data_plane::DataPlane;
+use super::data_plane::{DataPlane, Packet};
 use super::disk::Persistence;
 use super::scenarios::settled;
 use super::world::World;
@@ -154,4 +154,33 @@ fn a_beacon_without_health_is_that_of_a_healthy_member() {
     let message = Message::Beacon { sent_ms: 1, echo: None, state };
     let line = message.encode();
     assert_eq!(Message::decode(line.strip_suffix("0 0 0 0 0 0 ' \n").expect("an empty health")), Some(message));
+}
+
+#[test]
+fn a_primary_that_exits_hands_over_although_the_third_member_hangs() {
+    let mut world = group(1, Persistence::Nothing, None);
+    let [primary, heir, third] = world.roles();
+    world.hosts[third].process.as_mut().expect("a process").machine.settings.stall_timeout_ms = FOREVER_MS;
+    world.impair(third, Fault::HungShards);
+    world.terminate(primary);
+    world.await_that(|world| world.primary() == Some(heir));
+}
+
+#[test]
+fn with_durability_async_a_primary_in_trouble_passes_on_its_writes_first() {
+    let mut world = World::new(1, 3, Persistence::EverySecond);
+    world.env.oracle.is_async = true;
+    world.hosts.iter_mut().for_each(|host| host.settings.is_async = true);
+    let mut world = settled(world);
+    let [primary, a, b] = world.roles();
+    // A packet that no link expects holds back the stream after it.
+    for replica in [a, b] {
+        let late = (world.env.now_ms + 2000, 0, Packet::Closed);
+        world.env.network.path(primary, replica).packets.push_back(late);
+    }
+    world.run_for(300);
+    world.impair(primary, Fault::FullDisk);
+    let written = world.machine(primary).position();
+    world.await_that(|world| world.primary().is_some_and(|new| new != primary));
+    world.check(world.record().and_then(|record| record.primary).map(|heir| heir.position) >= written);
 }

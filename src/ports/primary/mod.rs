@@ -107,7 +107,7 @@ impl PrimaryPort {
         }
         // A primary that hands over would close the connection at once. It may also be waiting for a successor for
         // longer than the client can wait, so the wait ends early.
-        let awaits_successor = env.status.is_handing_over && env.now + PRIMARY_WAIT_MARGIN < caller.gives_up;
+        let awaits_successor = env.status.awaits_successor && env.now + PRIMARY_WAIT_MARGIN < caller.gives_up;
         let address = self.primary.as_ref().map(|(address, _)| address).filter(|_| !awaits_successor);
         if address == Some(&env.status.address) {
             if let Err(fd) = env.exchange.pass_connection(caller.fd) {

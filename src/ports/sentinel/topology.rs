@@ -112,7 +112,7 @@ impl Topology {
 
     /// Whether another primary is about to serve.
     pub(super) fn is_changing(&self) -> bool {
-        self.status.state == GroupState::Electing || self.status.is_handing_over && self.status.state.has_quorum()
+        self.status.state == GroupState::Electing || self.status.awaits_successor && self.status.state.has_quorum()
     }
 
     fn member(&self, address: &str) -> Option<&MemberStatus> {

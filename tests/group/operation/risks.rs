@@ -24,6 +24,9 @@ fn settings_that_differ_are_named() {
     assert!(tool(&group[0], "--healthcheck redundant").is_ok());
     settings.iter().for_each(|(name, value)| group.set_on_all(name, value));
     group.wait_for_field(0, "group_problem", "");
+    group.set_on_all("min-replicas-to-write", "2");
+    assert_ready_with_warning(&group[0], "writes need every member");
+    assert!(tool(&group[0], "--healthcheck redundant").is_err());
 }
 
 #[test]

@@ -35,9 +35,9 @@ impl Primary {
         online.filter_map(|link| Some((link.member()?, link.group_ack)))
     }
 
-    /// Returns the number of links to members, in any phase.
-    pub(crate) fn member_links(&self) -> usize {
-        self.links.values().filter(|link| link.member().is_some()).count()
+    /// Returns the number of links to `members`, in any phase.
+    pub(crate) fn links_to(&self, members: &[MemberId]) -> usize {
+        self.links.values().filter(|link| link.member().is_some_and(|id| members.contains(&id))).count()
     }
 
     /// Answers the primary that has asked this node to take over with `error`, if there is one.
