@@ -9,6 +9,7 @@
 //! Knows nothing of the protocol spoken on a connection.
 
 mod connection;
+mod known_names;
 mod links;
 mod listen;
 pub(crate) mod resolver;
@@ -17,6 +18,8 @@ pub(crate) mod tls;
 pub(crate) use connection::{
     Endpoints, detect_hang_ups, disable_tcp_nodelay, endpoints, is_broken, prepare_tcp, refuse,
 };
+pub use known_names::MAX_KNOWN_NAMES;
 pub(crate) use links::{Links, Target};
 pub(crate) use listen::{ListenError, OwnListener, addresses_overlap, check_address_is_free, listen_tcp, listen_unix};
+pub use resolver::LOOKUP_PATIENCE;
 pub(crate) use resolver::Resolver;

@@ -1,34 +1,68 @@
 //! Name resolution on background threads, because the system resolver can block indefinitely.
 //!
 //! Invariants
-//! - At most [`MAX_ACTIVE_LOOKUPS`] lookups run at once, each on its own thread. A lookup that exceeds
-//!   [`HUNG_LOOKUP_THRESHOLD`] is not counted, up to a total of [`MAX_THREADS`].
+//! - At most [`MAX_ACTIVE_LOOKUPS`] lookups run at once, each on its own threads. A lookup that exceeds
+//!   [`HUNG_LOOKUP_THRESHOLD`] is not counted, up to a total of [`MAX_LOOKUPS`].
 //! - A name has one lookup at a time, unless that lookup hangs.
+//! - Every result reaches [`KnownNames`] before it is reported.
 
 use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::RawFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::known_names::KnownNames;
 use crate::runtime::Signal;
 
 /// The number of concurrent lookups. A few hanging names do not block the others.
 pub(crate) const MAX_ACTIVE_LOOKUPS: usize = 8;
 /// A name lookup that runs for longer than this counts as hung. The system resolver normally gives up after 30 seconds.
 const HUNG_LOOKUP_THRESHOLD: Duration = Duration::from_secs(60);
-/// The limit on all lookup threads, including hung ones.
-const MAX_THREADS: usize = 64;
+/// The limit on all lookups, including hung ones.
+const MAX_LOOKUPS: usize = 64;
+/// How long a lookup may take before the name service counts as stalled. A failover waits longer for its leases.
+pub const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
 
-/// A function that resolves a name. The ports of the returned addresses are meaningless.
+/// The number of running lookups in the process that have exceeded [`LOOKUP_PATIENCE`].
+static OVERDUE_LOOKUPS: AtomicUsize = AtomicUsize::new(0);
+
+/// Whether any lookup is overdue, so that a new one is not worth waiting for.
+pub(super) fn is_stalled() -> bool {
+    OVERDUE_LOOKUPS.load(Ordering::Relaxed) > 0
+}
+
+/// A function that resolves a name. The ports of the returned addresses are meaningless. The error is `NotFound` if the
+/// service says that the name has no address.
 pub(crate) type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// Resolves a name with the system resolver: hosts file, name servers or whatever else is configured.
 pub(crate) fn resolve_with_system(name: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok((name, 0).to_socket_addrs()?.collect())
+    // The standard library passes on only the text of EAI_NONAME and EAI_NODATA. These are glibc's and musl's.
+    const DENIALS: [&str; 4] = ["service not known", "No address associated", "does not resolve", "no usable address"];
+    (name, 0).to_socket_addrs().map(Iterator::collect).map_err(|error| {
+        let text = error.to_string();
+        let is_denial = DENIALS.iter().any(|denial| text.contains(denial));
+        io::Error::new(if is_denial { io::ErrorKind::NotFound } else { io::ErrorKind::Other }, text)
+    })
+}
+
+/// Looks a name up on a further thread, and raises `signal` if that is overdue.
+fn watch_lookup(lookup: Lookup, name: String, signal: &Signal) -> io::Result<Vec<SocketAddr>> {
+    let (sender, receiver) = mpsc::channel();
+    thread::Builder::new().name("resolver".into()).spawn(move || sender.send(lookup(&name)))?;
+    let found = receiver.recv_timeout(LOOKUP_PATIENCE).or_else(|_| {
+        OVERDUE_LOOKUPS.fetch_add(1, Ordering::Relaxed);
+        signal.raise();
+        let found = receiver.recv();
+        OVERDUE_LOOKUPS.fetch_sub(1, Ordering::Relaxed);
+        found
+    });
+    found.map_err(io::Error::other)?
 }
 
 /// A name and the result of its lookup.
@@ -52,7 +86,7 @@ impl Resolver {
         Ok(Resolver { lookup, in_flight: Vec::new(), waiting: VecDeque::new(), sender, receiver, signal })
     }
 
-    /// Returns a descriptor that is readable when there are [answers](Resolver::answers).
+    /// Returns a descriptor that is readable when there are [answers](Resolver::answers), or a lookup is overdue.
     pub(crate) fn fd(&self) -> RawFd {
         self.signal.fd()
     }
@@ -91,12 +125,13 @@ impl Resolver {
 
     fn start_waiting_lookups(&mut self) {
         while self.active_lookups().count() < MAX_ACTIVE_LOOKUPS
-            && self.in_flight.len() < MAX_THREADS
+            && self.in_flight.len() < MAX_LOOKUPS
             && let Some(name) = self.waiting.pop_front()
         {
             let (lookup, asked, sender, signal) = (self.lookup, name.clone(), self.sender.clone(), self.signal.clone());
             let ask = move || {
-                let found = lookup(&asked);
+                let found = watch_lookup(lookup, asked.clone(), &signal);
+                KnownNames::lock().learn(&asked, &found);
                 // Sending fails if the executor has already stopped, and then the answer is not needed.
                 let _ = sender.send((asked, found));
                 signal.raise();

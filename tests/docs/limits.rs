@@ -313,6 +313,12 @@ fn groups() -> Table {
             "`problem` names the fault.",
         )
         .row("links from other nodes", group::MAX_INCOMING, "The link that has been silent longest is closed.")
+        .row(
+            "time that a link waits for the name service, also outside a group",
+            format!("{} ms", group::LOOKUP_PATIENCE.as_millis()),
+            "It uses the name's last answer, if there is one.",
+        )
+        .row("host names with a last answer", group::MAX_KNOWN_NAMES, "The oldest without a connection is forgotten.")
         .row("a message between members", bytes(group::MAX_BUFFER_BYTES), "The link is closed.")
         .row(
             "connections to the Sentinel port; to the primary port",

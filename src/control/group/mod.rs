@@ -42,6 +42,7 @@ use ports::PortFeed;
 use state_file::StateFile;
 
 pub use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
+pub use crate::net::{LOOKUP_PATIENCE, MAX_KNOWN_NAMES};
 pub use links::{MAX_BUFFER_BYTES, MAX_INCOMING};
 
 /// The token of the descriptor that signals a finished write of the state file.

@@ -7,19 +7,22 @@
 //! - Each attempt yields one [`Event::Connected`], or [`Event::Ended`] if the transport's handshake fails. After an
 //!   error, a link can only be closed.
 //! - The addresses of a name are tried in the resolver's order.
+//! - Every attempt looks its name up. If the name service fails or stalls, the link uses the name's last answer. It
+//!   ends if a late answer shows that the name has moved.
 //! - At most [`Target::max_unsent_bytes`] are queued while a send is in flight.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 use std::vec;
 
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tracing::warn;
 
 use super::connection::{Endpoints, endpoints, prepare_tcp};
+use super::known_names::{KnownNames, Proof};
 use super::resolver::{self, Lookup, Resolver};
 use super::tls;
 use crate::resp::Out;
@@ -60,6 +63,10 @@ struct Link {
     unsent: Vec<u8>,
     /// The remaining bytes of the send in flight.
     sending_bytes: usize,
+    /// Whether the link uses its name's last answer, and the lookup may still contradict that.
+    is_provisional: bool,
+    /// Keeps the name's last answer while the link is connected.
+    proof: Option<Proof>,
 }
 
 pub(crate) struct Links {
@@ -68,6 +75,7 @@ pub(crate) struct Links {
     token: u32,
     links: HashMap<SocketId, Link>,
     lookup: Lookup,
+    uses_last_answers: bool,
     /// The resolver, created when the first name is looked up.
     resolver: Option<Resolver>,
 }
@@ -76,7 +84,18 @@ impl Links {
     /// Creates an empty set of links. The service must not use `token` for any other descriptor that it
     /// [watches](Io::watch).
     pub(crate) fn new(token: u32) -> Links {
-        Links { token, links: HashMap::new(), lookup: resolver::resolve_with_system, resolver: None }
+        Links {
+            token,
+            links: HashMap::new(),
+            lookup: resolver::resolve_with_system,
+            uses_last_answers: true,
+            resolver: None,
+        }
+    }
+
+    /// Creates links that always wait for the name service, for requests that must not reach a name's former address.
+    pub(crate) fn without_last_answers(token: u32) -> Links {
+        Links { uses_last_answers: false, ..Links::new(token) }
     }
 
     #[cfg(test)]
@@ -93,19 +112,15 @@ impl Links {
             Ok(address) => Stage::Connecting(vec![address].into_iter()),
             Err(_) => Stage::Resolving(Instant::now()),
         };
-        let mut link = Link {
-            target,
-            stage,
-            endpoints: Endpoints { peer: None, local: None },
-            unsent: Vec::new(),
-            sending_bytes: 0,
-        };
+        let mut link = Link::new(target, stage, Endpoints { peer: None, local: None });
         if let Err(error) = link.set_transport(io, id) {
             link.fail(io, id, error);
         } else if matches!(link.stage, Stage::Connecting(_)) {
             link.connect(io, id);
         } else if let Err(error) = self.resolve(io, &link.target.host) {
             link.fail(io, id, error);
+        } else if self.uses_last_answers && resolver::is_stalled() {
+            link.connect_to_last_answer(io, id);
         }
         self.links.insert(id, link);
         id
@@ -117,7 +132,7 @@ impl Links {
     pub(crate) fn accept<M>(&mut self, io: &mut Io<M>, fd: OwnedFd, target: Target) -> io::Result<SocketId> {
         let transport = target.tls.as_ref().map(tls::Context::accept_node).transpose()?;
         let stage = Stage::Connecting(Vec::new().into_iter());
-        let mut link = Link { target, stage, endpoints: endpoints(&fd), unsent: Vec::new(), sending_bytes: 0 };
+        let mut link = Link::new(target, stage, endpoints(&fd));
         let id = io.attach(fd.into());
         match transport {
             Some(transport) => io.accept_handshake(id, transport),
@@ -130,7 +145,7 @@ impl Links {
     /// Adopts an established connection from another executor, using the options of `target` but not its address.
     pub(crate) fn adopt<M>(&mut self, io: &mut Io<M>, connection: Detached, target: Target) -> SocketId {
         let (stage, endpoints) = (Stage::Connected, Endpoints { peer: None, local: None });
-        let mut link = Link { target, stage, endpoints, unsent: Vec::new(), sending_bytes: 0 };
+        let mut link = Link::new(target, stage, endpoints);
         let id = io.attach(connection);
         link.mark_connected(io, id);
         self.links.insert(id, link);
@@ -143,7 +158,7 @@ impl Links {
         let Some(link) = self.links.remove(&id) else { return };
         let name = &link.target.host;
         if let Some(resolver) = &mut self.resolver
-            && !self.links.values().any(|other| other.is_resolving(name))
+            && !self.links.values().any(|other| other.awaits_answer(name))
         {
             resolver.cancel(name);
         }
@@ -226,24 +241,58 @@ impl Links {
     fn on_resolver_answers<M>(&mut self, io: &mut Io<M>) {
         let Some(resolver) = &mut self.resolver else { return };
         for (name, found) in resolver.answers() {
-            for (id, link) in self.links.iter_mut().filter(|(_, link)| link.is_resolving(&name)) {
+            for (id, link) in self.links.iter_mut().filter(|(_, link)| link.awaits_answer(&name)) {
                 match &found {
+                    Ok(addresses) if link.is_provisional => link.end_if_moved(io, *id, addresses),
                     Ok(addresses) => {
                         link.stage = Stage::Connecting(addresses.clone().into_iter());
                         if !link.connect(io, *id) {
                             link.fail(io, *id, io::Error::other("the name has no address"));
                         }
                     }
+                    Err(_) if link.is_provisional || self.uses_last_answers && link.connect_to_last_answer(io, *id) => {
+                    }
                     Err(error) => link.fail(io, *id, io::Error::new(error.kind(), error.to_string())),
                 }
+                link.is_provisional = false;
+            }
+        }
+        if self.uses_last_answers && resolver::is_stalled() {
+            for (id, link) in self.links.iter_mut().filter(|(_, link)| matches!(link.stage, Stage::Resolving(_))) {
+                link.connect_to_last_answer(io, *id);
             }
         }
     }
 }
 
 impl Link {
-    fn is_resolving(&self, name: &str) -> bool {
-        matches!(self.stage, Stage::Resolving(_)) && self.target.host == name
+    fn new(target: Target, stage: Stage, endpoints: Endpoints) -> Link {
+        Link { target, stage, endpoints, unsent: Vec::new(), sending_bytes: 0, is_provisional: false, proof: None }
+    }
+
+    fn awaits_answer(&self, name: &str) -> bool {
+        (self.is_provisional || matches!(self.stage, Stage::Resolving(_))) && self.target.host == name
+    }
+
+    /// Starts connecting without a new answer. Returns false if the name has no last answer.
+    fn connect_to_last_answer<M>(&mut self, io: &mut Io<M>, id: SocketId) -> bool {
+        let Some(last) = KnownNames::lock().last_answer(&self.target.host) else { return false };
+        (self.stage, self.is_provisional) = (Stage::Connecting(last.addresses.into_iter()), !last.is_final);
+        self.connect(io, id)
+    }
+
+    /// Breaks the connection, or the attempt, unless its peer is among the name's current `addresses`.
+    fn end_if_moved<M>(&mut self, io: &mut Io<M>, id: SocketId, addresses: &[SocketAddr]) {
+        if let Stage::Connecting(untried) = &mut self.stage {
+            *untried = Vec::from(addresses).into_iter();
+        }
+        let peer = self.endpoints.peer.map(|peer| peer.ip().to_canonical());
+        if !addresses.iter().any(|address| Some(address.ip().to_canonical()) == peer)
+            && let Some(fd) = io.borrow_fd(id)
+        {
+            // The service sees the end as a socket event. An error means that there is no connection to break.
+            let _ = SockRef::from(&fd).shutdown(Shutdown::Both);
+        }
     }
 
     fn set_transport<M>(&self, io: &mut Io<M>, id: SocketId) -> io::Result<()> {
@@ -273,6 +322,7 @@ impl Link {
 
     fn mark_connected<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         self.stage = Stage::Connected;
+        self.proof = KnownNames::lock().proof(&self.target.host);
         if let Some(fd) = io.borrow_fd(id) {
             prepare_tcp(&fd, self.target.keepalive);
             let ends = endpoints(&fd);

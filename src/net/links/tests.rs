@@ -160,3 +160,38 @@ fn the_send_queue_is_bounded_and_ordered() {
         assert_eq!(heard, said);
     }
 }
+
+#[test]
+fn a_stalled_lookup_is_replaced_by_the_last_answer_until_the_name_moves() {
+    /// The last byte of the name's address, or 0 while lookups hang.
+    static HOST: AtomicUsize = AtomicUsize::new(0);
+    fn lookup(_: &str) -> io::Result<Vec<SocketAddr>> {
+        loop {
+            match HOST.load(Ordering::SeqCst) {
+                0 => thread::sleep(Duration::from_millis(5)),
+                last => return Ok(vec![SocketAddr::from(([127, 0, 0, last as u8], 0))]),
+            }
+        }
+    }
+    for (driver, mut lone) in TestExecutor::with_each_driver().enumerate() {
+        let (_old, port) = listen();
+        let new = TcpListener::bind(("127.0.0.2", port)).expect("the same port on another address");
+        let connect = |lone: &mut TestExecutor, host: usize| {
+            HOST.store(host, Ordering::SeqCst);
+            let mut links = Links::with_lookup(RESOLVER_TOKEN + host as u32, lookup);
+            let link = links.open(&mut lone.io, target_for(&format!("moves-{driver}"), port));
+            assert_eq!(wait_for_connect_results(lone, &mut links, 1), [(link, None)]);
+            (links, link)
+        };
+        let _first = connect(&mut lone, 1);
+        let (mut links, link) = connect(&mut lone, 0);
+        lone.io.start_receiving(link);
+        HOST.store(2, Ordering::SeqCst);
+        let mut has_ended = false;
+        while !has_ended {
+            lone.tick(|io, event| has_ended |= matches!(links.on_event(io, event), Some(Event::Ended { .. })));
+        }
+        let (links, link) = connect(&mut lone, 2);
+        assert_eq!(links.endpoints(link).expect("it is open").peer, new.local_addr().ok());
+    }
+}

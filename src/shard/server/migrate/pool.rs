@@ -128,7 +128,12 @@ pub(crate) struct MigratePool {
 
 impl Default for MigratePool {
     fn default() -> MigratePool {
-        MigratePool { transfers: 0, net: Links::new(RESOLVER_TOKEN), links: HashMap::new(), cached: VecDeque::new() }
+        MigratePool {
+            transfers: 0,
+            net: Links::without_last_answers(RESOLVER_TOKEN),
+            links: HashMap::new(),
+            cached: VecDeque::new(),
+        }
     }
 }
 
