@@ -22,9 +22,9 @@ impl Config {
         Ok(Config {
             databases: if node.cluster_enabled { node.cluster_databases } else { node.databases },
             replica_read_only: node.is_read_only_as_replica(),
-            rename_command: node.rename_command,
             rdbchecksum: node.rdbchecksum,
-            aof_load_skip_failed: node.aof_load_skip_failed,
+            aof_load_skip_failed: node.skips_failed_commands(),
+            rename_command: node.rename_command,
             proto_max_bulk_len: node.proto_max_bulk_len,
             script_max_memory: node.script_max_memory,
             bf_error_rate: node.bf_error_rate,

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use super::directives::Config;
-use super::fields::{AppendFsync, Balance, Permission, TlsAuthClients};
+use super::fields::{AppendFsync, Balance, Permission, RdbDialect, TlsAuthClients};
 use crate::resp::parser::MAX_BULK_BYTES;
 
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
@@ -31,6 +31,22 @@ impl Config {
     #[inline]
     pub(crate) fn is_read_only_as_replica(&self) -> bool {
         self.replica_read_only || self.group.is_some()
+    }
+
+    /// Returns the effective `replica-ignore-maxmemory`. A member of a group keeps every write of its primary.
+    #[inline]
+    pub(crate) fn ignores_maxmemory_as_replica(&self) -> bool {
+        self.replica_ignore_maxmemory || self.group.is_some()
+    }
+
+    /// Returns the effective `aof-load-skip-failed`. A member's offset would claim the writes that it has skipped.
+    pub(crate) fn skips_failed_commands(&self) -> bool {
+        self.aof_load_skip_failed && self.group.is_none()
+    }
+
+    /// Returns the `rdb-dialect` of the node's own files. Valkey's lacks state that a member must keep in a restart.
+    pub(crate) fn dialect_of_files(&self) -> RdbDialect {
+        if self.group.is_some() { RdbDialect::Redis } else { self.rdb_dialect }
     }
 
     /// Returns the effective `shards-balance`. Core endpoints disable balancing, because their clients are not notified

@@ -454,7 +454,8 @@ directives! {
     rdbcompression: bool = ("rdbcompression", [], Kind::YesNo, "yes", Runtime, Persistence),
     /// The server whose format is used in snapshot files, the base of the append-only file and DUMP payloads. Set
     /// valkey before you return to Valkey 9 with Basalt's files. Streams then lose their idempotent producers, XCFGSET
-    /// settings and XNACK releases, also when Basalt restarts from these files.
+    /// settings and XNACK releases, also when Basalt restarts from these files. A member of a group always writes its
+    /// own files in Redis's format.
     rdb_dialect: RdbDialect = ("rdb-dialect", [], Kind::Choice(RdbDialect::NAMES), "redis", Runtime, Persistence),
     /// Whether files, snapshots and payloads are written for Redis before 8.8, Valkey before 9.1 and earlier Basalt
     /// versions. Set no if only later servers read them. These cannot otherwise read a stream value of exactly 16378
@@ -493,7 +494,8 @@ directives! {
     auto_aof_rewrite_min_size: u64 = ("auto-aof-rewrite-min-size", [], SIZE, "64mb", Runtime, Persistence),
     /// Whether to load an append-only file that ends in an incomplete write, discarding that write.
     aof_load_truncated: bool = ("aof-load-truncated", [], Kind::YesNo, "yes", Runtime, Persistence),
-    /// Whether to load an append-only file that contains failing commands, skipping their writes.
+    /// Whether to load an append-only file that contains failing commands, skipping their writes. A member of a group
+    /// never does.
     aof_load_skip_failed: bool = ("aof-load-skip-failed", [], Kind::YesNo, "no", Runtime, Persistence),
     /// Whether to write timestamps to the append-only file, so that it can be truncated to a point in time.
     aof_timestamp_enabled: bool = ("aof-timestamp-enabled", [], Kind::YesNo, "no", Runtime, Persistence),
@@ -525,7 +527,7 @@ directives! {
     /// Whether a primary suspends expiry and eviction, while a tool copies another server's data into it. Expired keys
     /// stay hidden, except from a connection that has sent `CLIENT IMPORT-SOURCE ON`.
     import_mode: bool = ("import-mode", [], Kind::YesNo, "no", Runtime, Replication),
-    /// Whether a replica ignores `maxmemory` and leaves eviction to its primary.
+    /// Whether a replica ignores `maxmemory` and leaves eviction to its primary. A member of a group always does.
     replica_ignore_maxmemory: bool =
         ("replica-ignore-maxmemory", ["slave-ignore-maxmemory"], Kind::YesNo, "yes", Runtime, Replication),
     /// No effect: what a replica does when it cannot write to disk is not configurable.

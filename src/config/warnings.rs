@@ -17,7 +17,7 @@ impl Directive {
     /// Returns the line to log when the directive is set to its value in `config`.
     pub(crate) fn warning(&self, config: &Config) -> Option<String> {
         match self.name {
-            "rdb-dialect" if config.rdb_dialect == RdbDialect::Valkey => Some(VALKEY_DIALECT_WARNING.to_owned()),
+            "rdb-dialect" if config.dialect_of_files() == RdbDialect::Valkey => Some(VALKEY_DIALECT_WARNING.to_owned()),
             _ => self.no_effect_warning(config),
         }
     }

@@ -21,6 +21,7 @@ use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
 use crate::base::{cgroup, memory};
+use crate::commands::Flags;
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
@@ -369,9 +370,16 @@ fn renamed_commands(config: &Config) -> (Commands, Vec<(usize, String)>) {
     let mut commands = if config.sentinel.is_some() { Commands::for_sentinel() } else { Commands::for_node() };
     let mut errors = Vec::new();
     for (index, (old, new)) in config.rename_command.iter().enumerate() {
-        if let Err(error) = commands.rename(old, new) {
-            errors.push((index, format!("rename-command {} {}: {error}", Quoted(old), Quoted(new))));
-        }
+        let original = commands.find_original(&new.to_ascii_lowercase()).filter(|id| commands.find(old) != Some(*id));
+        let error = match commands.rename(old, new) {
+            Err(error) => error.to_string(),
+            // The primary's stream would run another command here, without an error.
+            Ok(()) if config.group.is_some() && original.is_some_and(|id| commands.get(id).flags.has(Flags::WRITE)) => {
+                "In a group, no other command may take the name of a write command".to_owned()
+            }
+            Ok(()) => continue,
+        };
+        errors.push((index, format!("rename-command {} {}: {error}", Quoted(old), Quoted(new))));
     }
     (commands, errors)
 }

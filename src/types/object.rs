@@ -92,6 +92,8 @@ pub struct Encodings {
     /// Not an encoding either, but decides the layout of a new Bloom filter.
     pub bloom: bloom::Settings,
     pub memory: MemoryLimit,
+    /// Whether the node is a member of a group, which also replicates the state that Redis leaves to each node.
+    pub is_member: bool,
 }
 
 /// The node's `maxmemory` settings, for commands that can ask for much memory at once.
@@ -124,6 +126,7 @@ impl Default for Encodings {
             stream_idempotency: stream::IdempotencyLimits::DEFAULT,
             bloom: bloom::Settings::DEFAULT,
             memory: MemoryLimit::default(),
+            is_member: false,
         }
     }
 }

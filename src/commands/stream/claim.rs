@@ -1,7 +1,7 @@
 //! Commands on pending entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use super::{
-    GroupPropagator, count_to_limit, event, mark_consumer_active, no_key_or_group_error, now_ms, parse_count,
+    GroupPropagator, Touched, count_to_limit, event, mark_consumer_active, no_key_or_group_error, now_ms, parse_count,
     parse_end, parse_id, parse_int_or, parse_start, stream, stream_for_write, touch_consumer, write_entry, write_id,
 };
 use crate::commands::options::int;
@@ -138,7 +138,7 @@ struct Claim {
 
 impl Claim {
     /// Parses the options of XCLAIM, starting at argument `i`.
-    fn parse(args: &Args<'_>, mut i: usize, min_idle: i64, now_ms: i64) -> Result<Claim, Error> {
+    fn parse(args: &Args<'_>, mut i: usize, min_idle: i64, now_ms: i64, is_from_primary: bool) -> Result<Claim, Error> {
         let claim =
             Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id: false, last_id: Id::MIN };
         let mut claim = claim;
@@ -173,8 +173,8 @@ impl Claim {
             }
         }
         // Replace a negative or future delivery time with the current time, because clients compute the time from their
-        // own clocks.
-        if claim.delivered_ms < 0 || claim.delivered_ms > now_ms {
+        // own clocks. A primary's time stands, even if this node's clock is slower.
+        if claim.delivered_ms < 0 || claim.delivered_ms > now_ms && !is_from_primary {
             claim.delivered_ms = now_ms;
         }
         Ok(claim)
@@ -238,25 +238,21 @@ fn write_claimed(out: &mut Writer<'_>, log: &Log, id: Id, claim: Claim) {
 pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let now_ms = now_ms(&ctx.keys);
     let (key, name) = (args.get(1), args.get(2));
+    let (is_member, is_from_primary) = (ctx.encodings.is_member, ctx.keys.is_from_primary());
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
     let (log, group) = parts.ok_or_else(|| no_key_or_group_error(key, name))?;
     let min_idle = parse_int_or(args.get(4), "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids = args.iter_from(5).take_while(|id| Id::parse(id, 0).is_some()).count();
-    let claim = Claim::parse(args, 5 + ids, min_idle, now_ms)?;
+    let claim = Claim::parse(args, 5 + ids, min_idle, now_ms, is_from_primary)?;
 
-    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name };
+    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member };
     propagator.suppress_original();
-    let mut changes = 0;
     let mut must_propagate_position = claim.last_id > group.last_id;
     if must_propagate_position {
         group.last_id = claim.last_id;
     }
-    let (owner, is_new) = touch_consumer(group, args.get(3), now_ms);
-    if is_new {
-        propagator.consumer(args.get(3));
-        changes += 1;
-    }
+    let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), now_ms, &mut propagator);
     let (mark, mut taken) = (out.mark(), 0);
     for id in args.iter_from(5).take(ids) {
         let id = parse_id(id)?;
@@ -277,7 +273,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         mark_consumer_active(group, owner, now_ms);
     }
     if must_propagate_position {
-        propagator.position(group);
+        propagator.position(log, group);
         changes += 1;
     }
     if is_new {
@@ -309,17 +305,14 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         i += 2;
     }
     let (key, name) = (args.get(1), args.get(2));
+    let is_member = ctx.encodings.is_member;
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
     let (log, group) = parts.ok_or_else(|| no_key_or_group_error(key, name))?;
 
-    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name };
+    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member };
     propagator.suppress_original();
-    let (owner, is_new) = touch_consumer(group, args.get(3), now_ms);
-    let mut changes = u64::from(is_new);
-    if is_new {
-        propagator.consumer(args.get(3));
-    }
+    let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), now_ms, &mut propagator);
     let claim = Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id, last_id: Id::MIN };
     let (mark, mut taken) = (out.mark(), 0);
     let mut gone = Vec::new();

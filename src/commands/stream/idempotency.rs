@@ -111,8 +111,22 @@ impl Message<'_> {
     /// Propagates the record, after its entry was propagated as a plain XADD. With XADD ... IDMP, a Redis replica that
     /// still remembers an expired message would drop the new entry.
     pub(super) fn propagate(&self, ctx: &mut Ctx<'_>, key: &[u8], id: Id) {
+        if ctx.encodings.is_member
+            && let Ok(Some(stream)) = stream_for_write(&mut ctx.keys, key)
+            && stream.idempotency().records_len() == 1
+        {
+            let limits = stream.idempotency().limits();
+            propagate_limits(ctx, key, limits);
+        }
         ctx.propagate_as(&[b"XIDMPRECORD", key, self.producer, &self.iid, id.text(&mut [0; MAX_ID_TEXT])]);
     }
+}
+
+/// Propagates both limits of a stream, which another member of the group may have taken from other directives.
+fn propagate_limits(ctx: &mut Ctx<'_>, key: &[u8], limits: IdempotencyLimits) {
+    let mut digits = itoa::Buffer::new();
+    let duration = digits.format(limits.duration_s).as_bytes();
+    ctx.propagate_with_number(&[b"XCFGSET", key, b"IDMP-DURATION", duration, b"IDMP-MAXSIZE"], limits.max_size.into());
 }
 
 /// XIDMPRECORD key pid iid stream-id
@@ -137,6 +151,7 @@ pub(crate) fn xidmprecord(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         }
         Some(_) | None => {
             message.record(ctx, key, id)?;
+            message.propagate(ctx, key, id);
             ctx.keys.touch_modified(key);
             ctx.changed(1);
         }
@@ -151,10 +166,16 @@ pub(crate) fn xcfgset(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let stream = stream_for_write(&mut ctx.keys, key)?.ok_or(Error::NoSuchKey)?;
     let old = stream.idempotency();
     let (limits, check_ms) = (parse_limits(args, old.limits())?, old.next_check_ms());
-    if limits != old.limits() {
+    let is_new = limits != old.limits();
+    if is_new {
         let forgotten = stream.replace_idempotency(old.with_limits(limits));
         lazy_free::free_later(Box::new(forgotten.into_object()));
         ctx.keys.producer_expiry_changed(key, check_ms, None);
+    }
+    if ctx.encodings.is_member {
+        propagate_limits(ctx, key, limits);
+    }
+    if is_new || ctx.encodings.is_member {
         ctx.keys.touch_modified(key);
         ctx.changed(1);
     }

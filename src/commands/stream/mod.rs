@@ -48,7 +48,7 @@ use crate::resp::{Args, Writer};
 use crate::types::numbers::parse_i64;
 use crate::types::packed::Item;
 use crate::types::stream::{
-    BoundError, ConsumerId, Entries, Entry, Group, Id, MAX_ID_TEXT, Pending, SetIdError, Stream,
+    BoundError, ConsumerId, Entries, Entry, Group, Id, Log, MAX_ID_TEXT, Pending, SetIdError, Stream,
 };
 
 const INVALID_ID: Error = Error::text("ERR Invalid stream ID specified as stream command argument");
@@ -157,16 +157,30 @@ fn count_to_limit(count: u64) -> usize {
     if count == 0 { usize::MAX } else { usize::try_from(count).unwrap_or(usize::MAX) }
 }
 
-/// Finds or creates the named consumer and updates its seen time. Also returns whether it is new.
-fn touch_consumer(group: &mut Group, name: &[u8], now_ms: i64) -> (ConsumerId, bool) {
+/// A group of nodes replicates a consumer's seen time once per this interval, so that not every poll is a write.
+const SEEN_TIME_STEP_MS: i64 = 1000;
+
+/// The consumer that a command names.
+struct Touched {
+    owner: ConsumerId,
+    is_new: bool,
+    /// The number of propagated changes.
+    changes: u64,
+}
+
+/// Finds or creates the named consumer and updates its seen time.
+fn touch_consumer(group: &mut Group, name: &[u8], now_ms: i64, propagator: &mut GroupPropagator<'_, '_>) -> Touched {
     if let Some(owner) = group.find_consumer(name) {
-        if let Some(consumer) = group.consumer_mut(owner) {
-            consumer.seen_ms = now_ms;
+        let seen_ms = group.consumer_mut(owner).map_or(now_ms, |known| std::mem::replace(&mut known.seen_ms, now_ms));
+        let is_due = propagator.is_member && seen_ms / SEEN_TIME_STEP_MS != now_ms / SEEN_TIME_STEP_MS;
+        if is_due {
+            propagator.seen(name);
         }
-        return (owner, false);
+        return Touched { owner, is_new: false, changes: is_due.into() };
     }
+    propagator.consumer(name);
     match group.create_consumer(name, now_ms) {
-        Some(owner) => (owner, true),
+        Some(owner) => Touched { owner, is_new: true, changes: 1 },
         None => unreachable!("creating a missing consumer cannot fail"),
     }
 }
@@ -183,6 +197,8 @@ struct GroupPropagator<'p, 'a> {
     propagation: Option<&'p mut Propagation>,
     key: &'a [u8],
     group: &'a [u8],
+    /// Whether the node is a member of a group of nodes.
+    is_member: bool,
 }
 
 impl GroupPropagator<'_, '_> {
@@ -198,6 +214,13 @@ impl GroupPropagator<'_, '_> {
     fn consumer(&mut self, name: &[u8]) {
         if let Some(propagation) = &mut self.propagation {
             propagation.push(&[b"XGROUP", b"CREATECONSUMER", self.key, self.group, name]);
+        }
+    }
+
+    /// Propagates that a consumer was seen, as a claim of the ID that no entry has.
+    fn seen(&mut self, name: &[u8]) {
+        if let Some(propagation) = &mut self.propagation {
+            propagation.push(&[b"XCLAIM", self.key, self.group, name, b"0", b"0-0"]);
         }
     }
 
@@ -232,7 +255,12 @@ impl GroupPropagator<'_, '_> {
     }
 
     /// Propagates the group's read position.
-    fn position(&mut self, group: &Group) {
+    fn position(&mut self, log: &Log, group: &mut Group) {
+        if self.is_member {
+            // XGROUP SETID caps the counter on the other members.
+            let added = i64::try_from(log.entries_added()).unwrap_or(i64::MAX);
+            group.entries_read = group.entries_read.map(|read| read.min(added));
+        }
         let Some(propagation) = &mut self.propagation else { return };
         let mut read = itoa::Buffer::new();
         propagation.push(&[

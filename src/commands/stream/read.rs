@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::quota::{Limits, Quota};
 use super::{
-    GroupPropagator, event, mark_consumer_active, now_ms, parse_count, parse_id, parse_int_or, stream,
+    GroupPropagator, Touched, event, mark_consumer_active, now_ms, parse_count, parse_id, parse_int_or, stream,
     stream_for_write, touch_consumer, write_entry, write_id, write_id_and_fields,
 };
 use crate::commands::blocking::{Block, TimeoutReply, WakeCondition, deadline_from_millis};
@@ -383,20 +383,20 @@ fn read_for_group(
     options: &Options<'_>,
     quota: &mut Quota,
 ) -> Result<bool, Error> {
-    let now_ms = now_ms(&ctx.keys);
+    let (now_ms, is_member) = (now_ms(&ctx.keys), ctx.encodings.is_member);
     let Ctx { keys, out, propagation, .. } = ctx;
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(reader.group));
     let (log, group) = parts.ok_or_else(|| xreadgroup_no_group_error(key, reader.group))?;
-    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: reader.group };
-    let (owner, is_new) = touch_consumer(group, reader.consumer, now_ms);
-    if is_new {
-        propagator.consumer(reader.consumer);
-    }
+    let mut propagator =
+        GroupPropagator { propagation: propagation.as_deref_mut(), key, group: reader.group, is_member };
+    let Touched { owner, is_new, changes } = touch_consumer(group, reader.consumer, now_ms, &mut propagator);
+    let acknowledged = if options.no_ack { AckMode::Immediately } else { AckMode::Later };
+    let delivery = Delivery { log, owner, now_ms, acknowledged, claims: options.min_idle_ms.is_some() };
     let room = quota.left_in_stream();
     let served = match from {
         ReadFrom::History(id) => {
             begin_stream(out, key);
-            write_history(out, log, group, owner, id, quota, now_ms);
+            delivery.write_history(out, group, id, quota, &mut propagator);
             true
         }
         ReadFrom::New => {
@@ -408,8 +408,6 @@ fn read_for_group(
             let has_entries = !claimed.is_empty() || log.last_live_id() > Some(group.last_id);
             if has_entries {
                 begin_stream(out, key);
-                let acknowledged = if options.no_ack { AckMode::Immediately } else { AckMode::Later };
-                let delivery = Delivery { log, owner, now_ms, acknowledged, claims: options.min_idle_ms.is_some() };
                 let mark = out.mark();
                 delivery.write_claimed(out, group, &claimed, quota, &mut propagator);
                 delivery.write_new(out, group, quota, &mut propagator);
@@ -421,46 +419,11 @@ fn read_for_group(
     if is_new {
         event(keys, key, "xgroup-createconsumer");
     }
-    if is_new || served {
+    if changes > 0 || served {
         keys.touch_modified(key);
     }
-    ctx.changed(u64::from(is_new) + u64::from(served));
+    ctx.changed(changes + u64::from(served));
     Ok(served)
-}
-
-/// Redelivers a consumer's pending entries after `id` and writes them to the reply.
-fn write_history(
-    out: &mut Writer<'_>,
-    log: &Log,
-    group: &mut Group,
-    owner: ConsumerId,
-    id: Id,
-    quota: &mut Quota,
-    now_ms: i64,
-) {
-    let (mark, mut written) = (out.mark(), 0);
-    let mut next = id.next();
-    let following = |group: &Group, from: Option<Id>| group.consumer(owner)?.pending_ids(from?, Id::MAX).next();
-    while quota.has_room()
-        && let Some(id) = following(group, next)
-    {
-        match log.range(id, id).next() {
-            Some(entry) => {
-                write_entry(out, &entry);
-                group.redeliver(id, now_ms);
-            }
-            // The entry was deleted. The consumer can still acknowledge it.
-            None => {
-                out.array(2);
-                write_id(out, id);
-                out.null_array();
-            }
-        }
-        written += 1;
-        quota.count_entry(out);
-        next = id.next();
-    }
-    out.array_from(mark, written);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -488,6 +451,44 @@ impl Delivery<'_> {
             out.int(idle_ms);
             out.int(deliveries);
         }
+    }
+
+    /// Redelivers a consumer's pending entries after `id` and writes them to the reply.
+    fn write_history(
+        &self,
+        out: &mut Writer<'_>,
+        group: &mut Group,
+        id: Id,
+        quota: &mut Quota,
+        propagator: &mut GroupPropagator<'_, '_>,
+    ) {
+        let (mark, mut written) = (out.mark(), 0);
+        let mut next = id.next();
+        let following =
+            |group: &Group, from: Option<Id>| group.consumer(self.owner)?.pending_ids(from?, Id::MAX).next();
+        while quota.has_room()
+            && let Some(id) = following(group, next)
+        {
+            match self.log.range(id, id).next() {
+                Some(entry) => {
+                    write_entry(out, &entry);
+                    group.redeliver(id, self.now_ms);
+                    if let Some(pending) = group.get_pending(id) {
+                        propagator.claim(group, id, pending);
+                    }
+                }
+                // The entry was deleted. The consumer can still acknowledge it.
+                None => {
+                    out.array(2);
+                    write_id(out, id);
+                    out.null_array();
+                }
+            }
+            written += 1;
+            quota.count_entry(out);
+            next = id.next();
+        }
+        out.array_from(mark, written);
     }
 
     /// Transfers pending entries to the consumer. They stay pending even with NOACK.
@@ -543,7 +544,7 @@ impl Delivery<'_> {
             quota.count_entry(out);
         }
         if written > 0 {
-            propagator.position(group);
+            propagator.position(self.log, group);
             if self.acknowledged == AckMode::Later {
                 mark_consumer_active(group, self.owner, self.now_ms);
             }

@@ -71,7 +71,8 @@ impl DataPlane {
         if !replica.is_streaming() {
             return self.acknowledged.take().is_some();
         }
-        let offset = orders.acknowledgeable(primary.stream().offset(), primary.durable_offset());
+        let certain = replica.applier.uncertain_from().unwrap_or(u64::MAX).min(primary.stream().offset());
+        let offset = orders.acknowledgeable(certain, primary.durable_offset());
         let is_new =
             offset.is_some_and(|offset| self.acknowledged != Some(offset) && replica.acknowledge_to_group(io, offset));
         if is_new {

@@ -313,7 +313,7 @@ impl ControlExecutor {
         let offset = machine.stream().offset();
         let id = machine.begin_saving(in_stream);
         let is_base = purpose == Purpose::Base;
-        let format = SnapshotFormat::Rdb(self.env.config.rdb_dialect.into());
+        let format = SnapshotFormat::Rdb(self.env.config.dialect_of_files().into());
         let mut snapshot = Snapshot::new(id, format, Delivery::File { is_base });
         snapshot.has_checksum = self.env.config.rdbchecksum;
         if is_base {

@@ -565,7 +565,7 @@ pub(crate) fn enforces_maxmemory(env: &Env) -> bool {
     env.config.maxmemory > 0
         && match env.role {
             Role::Primary => true,
-            Role::Replica { .. } => !env.config.replica_ignore_maxmemory,
+            Role::Replica { .. } => !env.config.ignores_maxmemory_as_replica(),
             Role::Restoring => false,
         }
 }

@@ -468,6 +468,7 @@ fn encodings(config: &Config) -> Encodings {
             capacity: config.bf_initial_size,
             expansion: config.bf_expansion_factor,
         },
+        is_member: config.group.is_some(),
         memory: MemoryLimit {
             maxmemory: size(config.maxmemory),
             evicts: config.maxmemory_policy != MaxmemoryPolicy::Noeviction,

@@ -192,7 +192,7 @@ impl Shard {
     ) -> u64 {
         let max_bytes = self.dispatch.max_reply_bytes;
         self.dispatch.max_reply_bytes = max_bytes.min(self.env.config.script_max_memory as usize);
-        footprint.enter_log(&mut self.data, call.replicates);
+        footprint.enter_log(&mut self.data, call.replicates || self.env.leads_group());
         let response = self.run_handler(data, &call.args, call.reply);
         footprint.leave_log(&mut self.data);
         self.dispatch.max_reply_bytes = max_bytes;
@@ -356,7 +356,7 @@ pub(super) async fn run_task(core: &Rc<Core<Shard>>, invocation: &Invocation, at
     ));
     let started = clock::ticks();
     let outcome = server::run_task(task.clone(), id).await.unwrap_or(Err(COMMAND_NOT_ALLOWED_ERROR));
-    if call.replicates
+    if (call.replicates || task.here(|shard, _| shard.env.leads_group()))
         && let Some(log) = task.script_log.take()
     {
         footprint.log.extend(&log);

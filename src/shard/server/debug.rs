@@ -10,9 +10,10 @@ use super::cluster::ask_cluster_state_machine;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
+use crate::commands::traits::CombinedFlags;
 use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
-use crate::resp::{Args, Out, Proto};
+use crate::resp::{Args, Out, OwnedArgs, Proto};
 use crate::shard::Env;
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
@@ -42,7 +43,7 @@ pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
         (b"digest", 2) => whole_digest(call.revealing_data()?).await,
         (b"digest-value", 2..) => value_digests(call.revealing_data()?).await,
         (b"jmap", 2) => jmap(&call).await,
-        (b"populate", 3..=5) => populate(&call).await,
+        (b"populate", 3..=5) => populate(call.revealing_data()?).await,
         (b"protocol", 3) => protocol(&call),
         (b"reload", 2) => reload(&call).await,
         // These tune Redis structures that this server does not have, so they do nothing.
@@ -94,7 +95,7 @@ const HELP: &[&str] = &[
     "OBJECT <key>",
     "    How a value is stored.",
     "POPULATE <count> [<prefix>] [<size>]",
-    "    Create so many string keys, without telling replicas.",
+    "    Create so many string keys, which reach replicas only in a group.",
     "PROTOCOL <type>",
     "    Answer with a value of a type of the protocol.",
     "RELOAD",
@@ -262,7 +263,7 @@ const POPULATE_BYTES_PER_TURN: usize = 1024 * 1024;
 const MIN_KEY_BYTES: usize = 16;
 
 /// Runs DEBUG POPULATE in small steps, with all keys locked throughout. As in Redis, the keys are not replicated: the
-/// command is meant for a primary without replicas.
+/// command is meant for a primary without replicas. In a group, whose members must not differ, it is a write.
 async fn populate(call: &TaskCall) -> Result<Out, Error> {
     let args = call.args();
     let count = parse_amount(args.get(2))?;
@@ -277,6 +278,10 @@ async fn populate(call: &TaskCall) -> Result<Out, Error> {
     }
     let database = call.database;
     let lock = call.lock_all(Mode::Exclusive).await?;
+    if let Err(error) = call.here(|shard, _| check_member_may_populate(&shard.env, call.locked)) {
+        call.unlock(lock);
+        return Err(error);
+    }
     let step = (POPULATE_BYTES_PER_TURN / key_bytes).clamp(1, POPULATE_KEYS_PER_TURN);
     for from in (0..count).step_by(step) {
         let (numbers, prefix) = (from..count.min(from + step), prefix.clone());
@@ -286,6 +291,15 @@ async fn populate(call: &TaskCall) -> Result<Out, Error> {
     }
     call.unlock(lock);
     call.ok()
+}
+
+fn check_member_may_populate(env: &Env, is_in_block: bool) -> Result<(), Error> {
+    match env.commands.find_original(b"set").filter(|_| env.config.group.is_some()) {
+        None => Ok(()),
+        // The keys would enter the stream before the block's earlier writes.
+        Some(_) if is_in_block => Err(NOT_ALLOWED_IN_MULTI_ERROR),
+        Some(set) => env.check_node_state(CombinedFlags::of(env.commands.get(set)), false),
+    }
 }
 
 fn parse_amount(arg: &[u8]) -> Result<usize, Error> {
@@ -353,8 +367,8 @@ async fn set_active_expire(call: &TaskCall) -> Result<Out, Error> {
 /// Creates the keys that belong to this shard and do not exist yet.
 fn create_keys(env: &Env, data: &mut Data, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
     let slots = data.keyspace().slots().clone();
-    let mut view = data.view(database, env.now_ms, false);
     for number in numbers {
+        let mut view = data.view(database, env.now_ms, false);
         let digits = number.to_string();
         let key = [prefix, b":", digits.as_bytes()].concat();
         if slots.contains(slots::slot_of(&key)) && view.kind(&key).is_none() {
@@ -363,6 +377,10 @@ fn create_keys(env: &Env, data: &mut Data, database: usize, numbers: Range<usize
                 value.resize(size, 0);
             }
             view.set_string(&key, NewStr::Copy(&value), Expiry::None);
+            if env.leads_group() {
+                let command: OwnedArgs = [&b"SET"[..], &key, &value].into_iter().collect();
+                data.log_command(database, &command.args());
+            }
         }
     }
 }

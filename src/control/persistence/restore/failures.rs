@@ -172,7 +172,7 @@ impl Files {
         let Some(restore) = &mut self.restore else { return };
         // Some failures are expected on a writable replica: its file records the primary's whole stream, including
         // commands that failed because of local writes.
-        if config.aof_load_skip_failed || !config.is_read_only_as_replica() && may_depend_on_data(error) {
+        if config.skips_failed_commands() || !config.is_read_only_as_replica() && may_depend_on_data(error) {
             restore.skipped_commands += 1;
             return;
         }

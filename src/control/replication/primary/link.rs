@@ -72,7 +72,7 @@ pub(super) enum ReplicaCommand {
         offset: u64,
         fsynced: Option<u64>,
     },
-    /// A member of the group has the stream up to `offset`, applied or not.
+    /// A member of the group has the stream up to `offset`, and no command in it can fail there any more.
     GroupAck {
         offset: u64,
     },

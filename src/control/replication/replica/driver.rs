@@ -193,7 +193,7 @@ impl ControlExecutor {
             return;
         }
         let replica = &mut self.replica;
-        let may_evict = self.env.config.maxmemory > 0 && !self.env.config.replica_ignore_maxmemory;
+        let may_evict = self.env.config.maxmemory > 0 && !self.env.config.ignores_maxmemory_as_replica();
         replica
             .applier
             .expect_backpressure(may_evict || self.env.shared.counters.snapshot_parts.load(Ordering::Relaxed) > 0);

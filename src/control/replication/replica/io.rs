@@ -324,6 +324,7 @@ impl ReplicaSide {
     }
 
     fn configure_stream(&mut self, config: &Config) {
+        self.applier.may_drop_writes = config.group.is_none();
         self.stream.set_databases(u16::try_from(config.databases).unwrap_or(u16::MAX));
     }
 

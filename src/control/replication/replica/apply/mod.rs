@@ -131,6 +131,8 @@ struct OutstandingBatch {
     /// The number of unanswered commands.
     left: u32,
     bytes: usize,
+    /// Whether any of the commands could fail on this node.
+    may_fail: bool,
 }
 
 /// Why [`Applier::take`] has stopped.
@@ -175,6 +177,10 @@ pub(crate) struct Applier {
     /// propagates.
     routes: Vec<Option<Route>>,
     slots: SlotMap,
+    /// The ID of SET.
+    set: Option<CommandId>,
+    /// Whether the node may drop writes that do not fit in its memory.
+    pub may_drop_writes: bool,
     /// Whether dispatching is paused because slots are about to move between shards.
     pub is_paused: bool,
     /// For each shard, the batch of commands that is being filled, with its batch number.
@@ -216,6 +222,8 @@ impl Applier {
     pub(crate) fn new(commands: Arc<Commands>, slots: SlotMap) -> Applier {
         let routes = routes(&commands);
         Applier {
+            set: commands.find_original(b"set"),
+            may_drop_writes: true,
             commands,
             routes,
             open: (0..slots.shard_count()).map(|_| None).collect(),
@@ -286,6 +294,16 @@ impl Applier {
             (Alone::Runs { start }, _) => start,
             (Alone::No, Some(first)) => first.start,
             (Alone::No, None) => self.taken,
+        }
+    }
+
+    /// Returns an offset before the first dispatched command that may still fail, if there is such a command.
+    pub(crate) fn uncertain_from(&self) -> Option<u64> {
+        match self.alone {
+            Alone::Runs { start } => Some(start),
+            Alone::No => {
+                self.outstanding.iter().find(|batch| batch.may_fail && batch.left > 0).map(|batch| batch.start)
+            }
         }
     }
 
@@ -503,6 +521,9 @@ impl Applier {
         }
         let place = number.wrapping_sub(self.first_number) as usize;
         self.outstanding[place].left += 1;
+        // A plain SET depends neither on the old value nor on a member's settings.
+        let is_plain_set = Some(command) == self.set && (args.len() == 3 || args.len() == 5 && args.is(3, "pxat"));
+        self.outstanding[place].may_fail |= !is_plain_set;
         if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
             self.close_batch(shard);
         }
@@ -524,13 +545,14 @@ impl Applier {
         batch.block = Some(Box::new(batch::Block { watched: Vec::new(), verdict: batch::Verdict::Runs }));
         let place = number.wrapping_sub(self.first_number) as usize;
         self.outstanding[place].left = batch.requests.len() as u32;
+        self.outstanding[place].may_fail = true;
         self.in_flight_units += batch.requests.len();
         self.close_batch(shard);
     }
 
     fn open_batch(&mut self, start: u64, shard: usize) {
         let number = self.first_number.wrapping_add(self.outstanding.len() as u32);
-        self.outstanding.push_back(OutstandingBatch { start, left: 0, bytes: 0 });
+        self.outstanding.push_back(OutstandingBatch { start, left: 0, bytes: 0, may_fail: false });
         self.open[shard] = Some((number, self.spare.pop().unwrap_or_default()));
     }
 
@@ -607,7 +629,7 @@ impl Applier {
         self.errors += 1;
         // An OOM error does not end replication: a replica with its own memory limit (`replica-ignore-maxmemory no`) is
         // expected to keep only what fits.
-        if !message.starts_with(b"OOM ") {
+        if !(self.may_drop_writes && message.starts_with(b"OOM ")) {
             let error = message.escape_ascii().to_string();
             let failure = FollowError::Failed { command: command.to_owned(), error };
             // Keep the first failure. The exception is a failure that a writable replica tolerates, which must not hide

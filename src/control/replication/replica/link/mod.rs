@@ -39,6 +39,8 @@ const MAX_SNAPSHOT_BACKOFF: u64 = 64;
 pub(crate) const REFUSED_PAUSE_MS: u64 = 60_000;
 /// The longest delay before requesting a full sync after the primary's stream could not be applied.
 pub(crate) const MAX_REFUSED_PAUSE_MS: u64 = 3_600_000;
+/// The first such pause of a group's member, which the majority may need. It grows to [`REFUSED_PAUSE_MS`].
+const MEMBER_REFUSED_PAUSE_MS: u64 = 1000;
 /// The interval between acknowledgements, and between keepalive newlines while loading.
 pub(crate) const ACK_INTERVAL_MS: u64 = 1000;
 /// The longest line that a primary may answer with. Redis's error lines are far shorter.
@@ -444,7 +446,10 @@ impl Link {
         }
         let lasted_ms = now_ms.saturating_sub(self.stream_since_ms);
         let longer_ms = if lasted_ms > self.refused_pause_ms { 0 } else { self.refused_pause_ms * 2 };
-        self.refused_pause_ms = longer_ms.clamp(REFUSED_PAUSE_MS, MAX_REFUSED_PAUSE_MS);
+        self.refused_pause_ms = match self.group_member {
+            Some(_) => longer_ms.clamp(MEMBER_REFUSED_PAUSE_MS, REFUSED_PAUSE_MS),
+            None => longer_ms.clamp(REFUSED_PAUSE_MS, MAX_REFUSED_PAUSE_MS),
+        };
         error!(
             "The master cannot be followed any further: {reason}. The link is closed, so that the data cannot diverge unnoticed. In {} seconds a full \
              synchronization will be tried, which includes the command's effect. If this recurs, keep clients from using the command, or upgrade this \
