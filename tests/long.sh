@@ -70,6 +70,7 @@ check_properties() {
 
 check_sizes() {
     step sizes env BASALT_FULL_SIZE=1 RUST_TEST_THREADS=1 cargo test --no-fail-fast --test commands --test replication --test server
+    step verify env BASALT_FULL_SIZE=1 cargo test --test group no_false_alarm
 }
 
 check_concurrency() {

@@ -9,6 +9,9 @@ use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 use crate::types::quote::split_quoted;
 
+/// The capability of a member that answers GROUP VERIFY. The number is the version of the digest.
+pub(crate) const VERIFY_CAPABILITY: &[u8] = b"basalt-verify-1";
+
 /// The properties that a connection announces with REPLCONF before it becomes a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaCapabilities {
@@ -24,6 +27,8 @@ pub(crate) struct ReplicaCapabilities {
     pub frames: bool,
     /// The replica offers a second connection for its snapshot, which shows that it is Redis 8 or later.
     pub rdb_channel: bool,
+    /// The replica has announced [`VERIFY_CAPABILITY`].
+    pub verifies: bool,
     /// The version that the replica announced.
     pub version: String,
     /// The replica wants only the snapshot, without the replication stream that follows it.
@@ -137,6 +142,7 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
             capabilities.ip_address = parse_announced_address(value)?;
         } else if args.is(i, "capa") {
             capabilities.eof |= value.eq_ignore_ascii_case(b"eof");
+            capabilities.verifies |= value == VERIFY_CAPABILITY;
             capabilities.psync2 |= value.eq_ignore_ascii_case(b"psync2");
             capabilities.rdb_channel |= value.eq_ignore_ascii_case(b"rdb-channel-repl");
             capabilities.frames |= value.eq_ignore_ascii_case(b"basalt-frames");
@@ -257,6 +263,7 @@ mod tests {
         assert_eq!(said(&format!("replconf ip-address {long}")), Err(too_long));
         assert!(said("replconf ip-address 1,port=2").is_err());
         let expected = ReplicaCapabilities {
+            verifies: false,
             group_member: None,
             listening_port: 6380,
             ip_address: "10.0.0.9".to_owned(),

@@ -49,6 +49,7 @@ use barriers::Barriers;
 use cluster::{ClusterSide, Migrations};
 use collector::{Collector, Demand};
 use group::GroupSide;
+use group::verify::Verifier;
 use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
 use replication::primary::io::{PrimarySide, SPOOL_THREADS_TOKEN};
@@ -99,6 +100,7 @@ pub(crate) struct ControlExecutor {
     cluster: Option<Box<ClusterSide>>,
     migrations: Migrations,
     group: Option<Box<GroupSide>>,
+    verifier: Verifier,
     shutdown: ShutdownState,
     signals: Signals,
     /// Whether the signal descriptor has become readable during this tick.
@@ -139,6 +141,7 @@ impl ControlExecutor {
             migrations: Migrations::new(cluster.is_some()),
             cluster,
             group,
+            verifier: Verifier::default(),
             shutdown: ShutdownState::default(),
             signals,
             signalled: false,
@@ -340,6 +343,7 @@ impl Service for ControlExecutor {
         for answer in mem::take(&mut self.status_requests) {
             answer.send(io, self.status());
         }
+        self.end_verification_tick(io);
         self.end_cluster_tick(io);
         self.drive_migrations(io);
         self.replica.dispatcher.end_tick(io);

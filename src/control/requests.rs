@@ -144,6 +144,11 @@ impl ControlExecutor {
                     self.drive_primary(io, over);
                 }
             }
+            ControlRequest::Verify { client_id, timeout_ms, answer } => {
+                self.begin_verification(io, client_id, timeout_ms, answer)
+            }
+            ControlRequest::CancelVerify { client_id } => self.cancel_verification(io, client_id),
+            ControlRequest::Digested { id, digest } => self.on_shard_digested(id, digest),
             ControlRequest::SentinelsFound(are_there) => self.replica.on_watchers_found(are_there),
             ControlRequest::KeysCounted { id, keys, expired } => {
                 if self.replica.on_keys_counted(id, keys, expired) {

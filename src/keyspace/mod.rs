@@ -69,6 +69,7 @@ pub(crate) use prefetch::PREFETCH_BATCH;
 pub use removals::Removals;
 pub use scan::{Next, ScannedKey, cursor_of, position_of};
 pub use slots::MovedKeys;
+pub(crate) use snapshot::DataDigest;
 pub use snapshot::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 pub use space::{DbStats, Garbage, Keyspace, Stats};
 pub use undo::{BeforeImage, UndoCost};

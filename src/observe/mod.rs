@@ -33,3 +33,4 @@ mod replication_text;
 pub(crate) mod slot_stats;
 pub(crate) mod stats;
 mod syslog;
+pub(crate) mod verification;

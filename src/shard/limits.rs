@@ -340,3 +340,6 @@ pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const LINGER_AFTER_REPLY_MS: u64 = 1000;
 /// The longest interval between two checks of lingering sockets. The interval starts at 1 ms and doubles.
 pub(crate) const MAX_LINGER_POLL: Duration = Duration::from_millis(50);
+
+/// The default timeout of GROUP VERIFY. It covers a running save and the digest of many gigabytes under load.
+pub const VERIFY_TIMEOUT_MS: u64 = 600_000;

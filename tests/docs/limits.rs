@@ -312,6 +312,11 @@ fn groups() -> Table {
             format!("{} s", group::CHECK_INTERVAL_MS / 1000),
             "`problem` names the fault.",
         )
+        .row(
+            "time of `GROUP VERIFY`; calls at once",
+            format!("its `TIMEOUT`, or {} s; 1", shard::VERIFY_TIMEOUT_MS / 1000),
+            "Unfinished members are `unchecked`. A further call fails.",
+        )
         .row("links from other nodes", group::MAX_INCOMING, "The link that has been silent longest is closed.")
         .row(
             "time that a link waits for the name service, also outside a group",

@@ -2,6 +2,12 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../differential/families/mod.rs"]
+#[allow(dead_code)] // only partly used
+mod families;
+#[path = "../differential/generator.rs"]
+#[allow(dead_code)]
+mod generator;
 
 mod faults;
 mod monitoring;

@@ -100,6 +100,10 @@ fn a_group_is_shared_with_released_members() {
                 }
                 primary == target
             });
+            if target < upgraded {
+                let verdicts = format!("{:?}", members[target].conn().ok("GROUP VERIFY"));
+                assert!(verdicts.contains("equal") && !verdicts.contains("different"), "{verdicts}");
+            }
             write(&members[target]);
             wait_synced_to(ports[target], &[ports[(target + 1) % 3], ports[(target + 2) % 3]]);
         }

@@ -323,6 +323,9 @@ const GROUP: &[Command] = &[
         .about("8.8.0", COMPLEXITY_O1, "Adds a member, and removes another once the new one has caught up.")
         .syntax("old-host:port new-host:port"),
     group("status", 2).about("8.8.0", COMPLEXITY_O1, "Returns the state of the group and of each member."),
+    group("verify", -2)
+        .about("8.8.0", "O(N) where N is the size of the data.", "Compares the data of all members at one offset.")
+        .syntax("[TIMEOUT milliseconds]"),
     help(Group::Server, Handler::Server(Server::Group), "8.8.0"),
 ];
 

@@ -75,6 +75,7 @@ const NEWER: &[&str] = &[
     "group|remove",
     "group|replace",
     "group|status",
+    "group|verify",
     "hexpire",
     "hexpireat",
     "hexpiretime",

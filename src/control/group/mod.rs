@@ -6,6 +6,7 @@
 //! - `health` watches the shards and the disk.
 //! - `ports` publishes the status for the Sentinel port and the primary port.
 //! - `commit` tells the shards which writes a majority has.
+//! - `verify` compares the members' data.
 //!
 //! The machine runs on the executor that also acknowledges and commits, so both stop in the same step that fences them.
 
@@ -15,6 +16,7 @@ mod health;
 mod links;
 mod ports;
 mod state_file;
+pub(super) mod verify;
 
 use std::time::{Duration, Instant};
 

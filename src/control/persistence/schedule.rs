@@ -80,6 +80,12 @@ impl Files {
         self.is_save_scheduled = true;
     }
 
+    /// Whether a snapshot has been promised, or the files are unusable without one.
+    pub(crate) fn awaits_snapshot(&self, config: &Config) -> bool {
+        let lacks_base = self.log.as_ref().is_some_and(|log| !log.has_base);
+        self.is_save_scheduled || self.is_rewrite_scheduled || lacks_base || self.needs_unscheduled_save(config)
+    }
+
     pub(crate) fn unschedule_saves(&mut self) {
         (self.is_save_scheduled, self.is_rewrite_scheduled) = (false, false);
     }
@@ -205,8 +211,9 @@ impl ControlExecutor {
         self.barriers.resume_writes(io, WritePauseReason::Reload);
     }
 
-    /// Abandons a snapshot that the node started on its own, so that it does not block a client's request.
+    /// Abandons a digest, or a snapshot that the node started on its own, so that it does not block a client's request.
     fn preempt_automatic_save(&mut self, io: &mut ShardIo) {
+        self.interrupt_digest(io);
         if self.files.saving.as_ref().is_some_and(|saving| saving.is_preemptible) && !self.shutdown.is_pending() {
             self.cancel_save(io, "a client requested a save");
         }

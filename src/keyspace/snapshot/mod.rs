@@ -19,6 +19,8 @@
 //!
 //! Keys that have expired at the cut are written too, because their deletion is ordered after it.
 
+mod digest;
+
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
@@ -35,6 +37,8 @@ use crate::base::transit::Transit;
 use crate::rdb::{Compression, LargeWriter, Piece, RecordFormat, is_large, write_record_in};
 use crate::slots;
 use crate::types::Object;
+pub(crate) use digest::DataDigest;
+use digest::Digester;
 
 /// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
@@ -118,6 +122,8 @@ pub enum Walk {
 #[derive(Debug)]
 pub(super) struct Snapshot {
     writer: RecordWriter,
+    /// If set, it gets the keys, and no record is written.
+    digester: Option<Digester>,
     /// Tables that were flushed after the snapshot started and that it still has to write.
     detached: Vec<Table>,
     /// The partly written segment of such a table, with the slots of its keys.
@@ -198,6 +204,7 @@ impl Snapshot {
     fn new(writer: RecordWriter) -> Self {
         Self {
             writer,
+            digester: None,
             detached: Vec::new(),
             detached_segment: None,
             open: Vec::new(),
@@ -216,11 +223,15 @@ impl Snapshot {
     /// Returns a snapshot that collects the records of a table while another shard has borrowed it.
     pub(super) fn branch(&mut self, cut: SnapshotProgress) -> Snapshot {
         let open = self.open.extract_if(.., |chunk| chunk.db == cut.db).collect();
-        Snapshot { open, ..Snapshot::new(self.writer.clone()) }
+        let digester = self.digester.as_ref().map(|_| Digester::default());
+        Snapshot { open, digester, ..Snapshot::new(self.writer.clone()) }
     }
 
     /// Takes over the records of a [branch](Snapshot::branch).
     pub(super) fn join(&mut self, branch: Snapshot) {
+        if let (Some(own), Some(other)) = (&mut self.digester, branch.digester) {
+            own.join(other);
+        }
         self.closed.extend(branch.closed);
         branch.open.into_iter().for_each(|chunk| self.store_open_chunk(chunk));
         self.large.extend(branch.large);
@@ -259,6 +270,10 @@ impl Snapshot {
     #[inline]
     fn write_entry(&mut self, chunk: SnapshotChunk, slots: &RangeInclusive<u16>, entry: &Entry) -> SnapshotChunk {
         self.stats.keys += 1;
+        if let Some(digester) = &mut self.digester {
+            digester.add_key(chunk.db, entry.key(), entry.value(), entry.expire_at_ms());
+            return chunk;
+        }
         match entry.value() {
             ValueRef::Object(object) if is_large(object) => self.defer_large_value(chunk.db, object, entry),
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => {
@@ -360,6 +375,7 @@ impl Snapshot {
     fn take_open_chunk(&mut self, db: u32) -> SnapshotChunk {
         match self.open.iter().position(|chunk| chunk.db == db) {
             Some(index) => self.open.swap_remove(index),
+            None if self.digester.is_some() => SnapshotChunk::with_capacity(db, 0),
             None => SnapshotChunk::new(db),
         }
     }
@@ -440,9 +456,13 @@ fn is_long_string(entry: &Entry) -> bool {
 
 impl SnapshotChunk {
     fn new(db: u32) -> Self {
+        Self::with_capacity(db, CHUNK_BYTES + CHUNK_SLACK_BYTES)
+    }
+
+    fn with_capacity(db: u32, capacity: usize) -> Self {
         // An empty range.
         let slots = RangeInclusive::new(u16::MAX, 0);
-        let bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_SLACK_BYTES);
+        let bytes = Vec::with_capacity(capacity);
         Self { db, records: 0, slots, open: false, bytes, transit: Transit::default() }
     }
 
@@ -466,6 +486,19 @@ impl Keyspace {
         self.snapshot = Some(Box::new(Snapshot::new(writer)));
     }
 
+    /// Makes the snapshot that has just begun yield a digest of its keys and of `libraries`, in place of chunks.
+    pub(crate) fn digest_instead(&mut self, libraries: &[Bytes]) {
+        if let Some(snapshot) = &mut self.snapshot {
+            let digester = snapshot.digester.get_or_insert_default();
+            libraries.iter().for_each(|code| digester.add_library(code));
+        }
+    }
+
+    /// Returns the digest so far, if the running snapshot yields one.
+    pub(crate) fn digest(&self) -> Option<DataDigest> {
+        self.snapshot.as_ref()?.digester.as_ref().map(Digester::digest)
+    }
+
     /// Writes about `budget` more bytes of the snapshot. Tables that were flushed during the snapshot are written
     /// before live tables, to free their memory early.
     pub fn snapshot_some(&mut self, budget: usize) -> Walk {
@@ -479,6 +512,8 @@ impl Keyspace {
                 spent += snapshot.write_large();
             } else if let Some(string) = snapshot.long_strings.pop() {
                 spent += snapshot.write_long_string(&string);
+            } else if snapshot.digester.as_mut().is_some_and(Digester::step) {
+                // The step's cost is counted below.
             } else if !snapshot.detached.is_empty() {
                 spent += snapshot.walk_detached(&self.hasher);
             } else if awaits_table {
@@ -493,6 +528,7 @@ impl Keyspace {
                 snapshot.walk = Walk::Done;
                 break;
             }
+            spent += snapshot.digester.as_mut().map_or(0, Digester::take_cost);
         }
         snapshot.walk
     }

@@ -170,8 +170,15 @@ async fn send(core: Rc<Core<Shard>>, id: u64) {
 }
 
 impl Data {
-    /// Starts sending a point-in-time snapshot of the current data. The caller holds all locks.
-    pub(crate) fn begin_snapshot(&mut self, env: &Env, counters: &mut Counters, id: u64, format: SnapshotFormat) {
+    /// Starts sending a point-in-time snapshot of the current data. The caller holds all locks. Without a `format`,
+    /// the snapshot yields only a digest.
+    pub(crate) fn begin_snapshot(
+        &mut self,
+        env: &Env,
+        counters: &mut Counters,
+        id: u64,
+        format: Option<SnapshotFormat>,
+    ) {
         let Some((core, tasks)) = env.executor() else {
             return; // the executor is stopping
         };
@@ -181,10 +188,14 @@ impl Data {
         self.end_snapshot(env, counters);
         let compression = Compression::from_directive(env.config.rdbcompression);
         let (records, encoder) = match format {
-            SnapshotFormat::Rdb(dialect) => (RecordFormat { compression, dialect, ..RecordFormat::PLAIN }, None),
-            SnapshotFormat::Frames => (RecordFormat::FRAMES, Some(FrameEncoder::new())),
+            Some(SnapshotFormat::Rdb(dialect)) => (RecordFormat { compression, dialect, ..RecordFormat::PLAIN }, None),
+            Some(SnapshotFormat::Frames) => (RecordFormat::FRAMES, Some(FrameEncoder::new())),
+            None => (RecordFormat::PLAIN, None),
         };
         self.keyspace.begin_snapshot(records, &self.policy, env.now_ms);
+        if format.is_none() {
+            self.keyspace.digest_instead(&if env.id == 0 { env.shared.library_codes() } else { Vec::new() });
+        }
         env.shared.counters.snapshot_parts.fetch_add(1, Ordering::Relaxed);
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
@@ -212,6 +223,9 @@ impl Data {
         let Some(sending) = self.snapshots.sending.as_mut().filter(|sending| sending.id == id) else {
             return Turn::Over;
         };
+        if self.keyspace.digest().is_some() {
+            return self.digest_turn(env, gates, metrics, io, id);
+        }
         if sending.unacknowledged >= MAX_UNACKNOWLEDGED_BYTES {
             let Some(core) = env.core.upgrade() else { return Turn::Over };
             let (sender, receiver) = core.tasks.oneshot();
@@ -243,6 +257,22 @@ impl Data {
             io.tick_again();
         }
         if delay.is_zero() { self.next_turn(gates, metrics) } else { Turn::After(delay) }
+    }
+
+    /// Runs one bounded step of a digest. It queues no records, so it never holds writers back.
+    fn digest_turn(&mut self, env: &Env, gates: Gates, metrics: &mut Metrics, io: &mut ShardIo, id: u64) -> Turn {
+        let keys_before = self.keyspace.snapshot_stats().keys;
+        if self.keyspace.snapshot_some(TURN_BYTES) == Walk::Done {
+            send_to_control(io, ControlRequest::Digested { id, digest: self.keyspace.digest().unwrap_or_default() });
+            self.end_snapshot(env, &mut metrics.stats.counters);
+            return Turn::Over;
+        }
+        let keys = self.keyspace.snapshot_stats().keys - keys_before;
+        match key_delay(env.config.rdb_key_save_delay, keys, env.shards()) {
+            Duration::ZERO if self.keyspace.snapshot_awaits_table() => Turn::After(MAX_SLEEP),
+            Duration::ZERO => self.next_turn(gates, metrics),
+            delay => Turn::After(delay),
+        }
     }
 
     /// Decides whether the snapshot sleeps before its next turn.
@@ -301,9 +331,9 @@ impl Data {
             && self.snapshots.awaits_consumer(env.now_ms, is_queue_full(env, queued))
     }
 
-    /// Returns the progress of the running snapshot.
+    /// Returns the progress of the running snapshot. A digest is not reported, because it is no save.
     pub(crate) fn snapshot_info(&self, now_ms: u64) -> Option<SnapshotInfo> {
-        let sending = self.snapshots.sending.as_ref()?;
+        let sending = self.snapshots.sending.as_ref().filter(|_| self.keyspace.digest().is_none())?;
         let running_s = now_ms.saturating_sub(sending.started_ms) / 1000;
         Some(SnapshotInfo { running_s, keys_written: self.keyspace.snapshot_stats().keys, keys: sending.keys })
     }

@@ -7,7 +7,7 @@
 use super::Data;
 use crate::cluster::migration::Note;
 use crate::commands::propagation::Propagated;
-use crate::journal::log::{LogBatch, LogBlock};
+use crate::journal::log::{Log, LogBatch, LogBlock};
 use crate::resp::Args;
 use crate::runtime::CONTROL;
 use crate::session::table::ClientTable;
@@ -156,6 +156,17 @@ impl Shard {
         // Number the batch first: the shard that delivers an invalidation holds it until the numbered batches commit.
         let batch = self.close_batch();
         self.send_batch(io, batch);
+    }
+
+    /// Logs a PING with `marker` in a batch of its own, before the writes that a barrier holds back.
+    pub(in crate::shard) fn log_marker(&mut self, io: &mut ShardIo, marker: &str) {
+        if self.env.leads_group() {
+            let mut log = Log::default();
+            log.set_enabled(true);
+            log.enter(1, |batch| batch.words(0, &[b"PING", marker.as_bytes()]));
+            let batch = log.close(&self.env.shared.sequencer);
+            self.send_batch(io, batch);
+        }
     }
 
     /// Closes the open batch, if it has entries, and gives it its number. Pass the result to [`Shard::send_batch`].

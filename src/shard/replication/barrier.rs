@@ -32,6 +32,11 @@ pub(crate) enum BarrierWork {
         logs: bool,
         stats: Arc<CutStats>,
     },
+    /// Start a digest for GROUP VERIFY. A primary logs `marker` at exactly this place in its stream.
+    BeginDigest {
+        id: u64,
+        marker: Option<String>,
+    },
     TurnLogOff,
     /// Set whether a slot migration needs the write log.
     LogForExport(bool),
@@ -74,7 +79,12 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
             _ => lock_all(&core).await.map(Ok),
         };
         let Some(lock) = locked else { return };
-        let number = run_at_barrier(&core, move |shard, io| shard.at_barrier(io, &work)).await;
+        let marker = if let BarrierWork::BeginDigest { marker, .. } = &work { marker.clone() } else { None };
+        hold_logs(&core, move |shard, io| shard.at_barrier(io, &work)).await;
+        if let Some(marker) = marker {
+            core.with(|shard, io| shard.log_marker(io, &marker));
+        }
+        let number = release_logs(&core).await;
         core.with(|shard, io| {
             send_to_control(io, ControlRequest::BarrierPassed { number });
             if let Ok(lock) = lock {
@@ -107,6 +117,12 @@ pub(crate) async fn run_at_barrier(
     core: &Rc<Core<Shard>>,
     work: impl Fn(&mut Shard, &mut ShardIo) + Send + Sync + 'static,
 ) -> u64 {
+    hold_logs(core, work).await;
+    release_logs(core).await
+}
+
+/// Makes every shard send its writes so far, hold back later ones, and run `work`.
+async fn hold_logs(core: &Rc<Core<Shard>>, work: impl Fn(&mut Shard, &mut ShardIo) + Send + Sync + 'static) {
     let work = Arc::new(work);
     on_all(core, move |shard, io| {
         shard.close_log(io);
@@ -114,6 +130,10 @@ pub(crate) async fn run_at_barrier(
         work(shard, io);
     })
     .await;
+}
+
+/// Lets the shards send their writes again. Returns the number of the next batch.
+async fn release_logs(core: &Rc<Core<Shard>>) -> u64 {
     let number = core.with(|shard, _| shard.env.shared.sequencer.next());
     on_all(core, |shard, _| shard.data.log_mut().release()).await;
     number

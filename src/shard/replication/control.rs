@@ -11,7 +11,9 @@ use crate::commands::Error;
 use crate::commands::replication::FailoverRequest;
 use crate::config::{Config, PrimaryAddress};
 use crate::group::Change;
+use crate::keyspace::DataDigest;
 use crate::observe::replication::Status;
+use crate::observe::verification::Verification;
 use crate::resp::{Out, OwnedArgs, Proto};
 use crate::runtime::Links;
 use crate::shard::Message;
@@ -207,6 +209,12 @@ pub(crate) enum ControlRequest {
     ApplyFailed { command: String, error: Vec<u8> },
     /// A shard could not continue its part of a snapshot.
     SnapshotFailed { id: u64, error: String },
+    /// GROUP VERIFY. The error is the reply.
+    Verify { client_id: u64, timeout_ms: u64, answer: Answer<Result<Verification, String>> },
+    /// The client of a GROUP VERIFY has left.
+    CancelVerify { client_id: u64 },
+    /// A shard has finished its part of a digest.
+    Digested { id: u64, digest: DataDigest },
     /// The answer to `Order::LookForSentinels`.
     SentinelsFound(bool),
     /// The number of keys on one shard that the primary's snapshot will replace, and an estimate of how many of them

@@ -188,7 +188,10 @@ impl Shard {
                     self.data.log_for_stream(true);
                 }
                 stats.add(&self.env, &self.data);
-                self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, format);
+                self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, Some(format));
+            }
+            BarrierWork::BeginDigest { id, .. } => {
+                self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, None)
             }
             BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.env.role.is_replica()),
             BarrierWork::TurnLogOff => self.data.log_for_stream(false),

@@ -1,18 +1,22 @@
 //! GROUP, and the start of a link between members or of a forwarded client. `control/group/` does the work.
 
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 
 use crate::commands::lookup::CommandId;
+use crate::commands::options::int;
 use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::Change;
 use crate::resp::{Args, Out};
+use crate::runtime::Core;
 use crate::session::Routing;
 use crate::session::client::Client;
-use crate::shard::Env;
 use crate::shard::control::{ControlRequest, GroupRequest};
+use crate::shard::limits::VERIFY_TIMEOUT_MS;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
+use crate::shard::{Env, Shard, send_to_control};
 
 const NO_GROUP: Error = Error::text("ERR This node has no 'group' directive.");
 pub(crate) const NOT_THE_PRIMARY: &str = "TRYAGAIN This member is not the primary.";
@@ -57,6 +61,9 @@ pub(super) fn check_forward_request(env: &Env, client: &Client, args: &Args<'_>)
 
 pub(super) async fn group(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Error> {
     let name = call.here(|shard, _| shard.env.commands.get(id).name);
+    if name == "verify" {
+        return verify(call).await;
+    }
     let Some(request) = parse(name, &call.args())? else {
         let status = ask_control(&call.core, ControlRequest::Status).await.ok_or(SHUTTING_DOWN)?;
         let status = status.group.ok_or(NO_GROUP)?;
@@ -66,6 +73,43 @@ pub(super) async fn group(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Erro
         });
     };
     ask(&call, request).await
+}
+
+/// GROUP VERIFY [TIMEOUT milliseconds]
+async fn verify(call: Rc<TaskCall>) -> Result<Out, Error> {
+    let (args, client_id) = (call.args(), call.client_id);
+    let timeout_ms = match args.len() {
+        2 => VERIFY_TIMEOUT_MS,
+        4 if args.is(2, "timeout") => u64::try_from(int(args.get(3))?).unwrap_or(0),
+        _ => return Err(Error::Syntax),
+    };
+    if timeout_ms == 0 {
+        return Err(Error::text("ERR GROUP VERIFY timeout must be greater than 0"));
+    }
+    if call.here(|shard, _| shard.env.config.group.is_none()) {
+        return Err(NO_GROUP);
+    }
+    call.core.tasks.spawn(cancel_when_client_leaves(call.core.clone(), Rc::downgrade(&call)));
+    let done = ask_control(&call.core, |answer| ControlRequest::Verify { client_id, timeout_ms, answer });
+    let result = done.await.ok_or(SHUTTING_DOWN)?.map_err(Error::with)?;
+    build_reply(call.proto, |out| {
+        result.write_reply(out);
+        Ok(())
+    })
+}
+
+/// Watches the client of a GROUP VERIFY, for as long as the command runs.
+async fn cancel_when_client_leaves(core: Rc<Core<Shard>>, call: Weak<TaskCall>) {
+    const INTERVAL: Duration = Duration::from_millis(100);
+    loop {
+        core.tasks.sleep(INTERVAL).await;
+        let Some(call) = call.upgrade() else { return };
+        call.here(|shard, io| {
+            if shard.clients.get_mut(call.socket).is_none_or(|connection| connection.input.ended) {
+                send_to_control(io, ControlRequest::CancelVerify { client_id: call.client_id });
+            }
+        });
+    }
 }
 
 /// Passes a request to the group, and returns its reply.

@@ -1,16 +1,19 @@
 //! A group as its operator sees it: forming, settings, restarts, changes of the members, and moving in and out.
 
 mod access;
+mod divergence;
 mod forming;
 mod hand_over;
 mod impaired;
 mod json;
 mod members;
 mod moving;
+mod names;
 mod restarts;
 mod risks;
 mod settings;
 mod state_file;
+mod verify;
 mod writers;
 
 use crate::common::{Reply, wait_until};

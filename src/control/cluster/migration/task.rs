@@ -261,7 +261,7 @@ impl Import {
         let Import { stream, intake, word, channels } = self;
         match stream.unit().map_err(|error| format!("The source cannot be followed: {error}"))? {
             None => return Ok(false),
-            Some(Unit::Nothing | Unit::GetAck) => {}
+            Some(Unit::Nothing | Unit::GetAck | Unit::Marker(_)) => {}
             Some(Unit::Command { args, database }) => intake.push(&args, origin(0, database), slot_map)?,
             Some(Unit::Block(block)) => {
                 block.commands().try_for_each(|(args, database)| intake.push(&args, origin(0, database), slot_map))?

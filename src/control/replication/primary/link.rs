@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use super::screen::Screen;
 use super::{LinkId, ReplicaHandshake};
+use crate::control::group::verify::Report;
 use crate::group::MemberId;
 use crate::journal::stream::Stream;
 use crate::observe::replication::{ReplicaState, ReplicaStatus};
@@ -76,6 +77,7 @@ pub(super) enum ReplicaCommand {
     GroupAck {
         offset: u64,
     },
+    GroupVerify(Report),
     /// A command that is ignored.
     Nothing,
     /// The name of a command that a replica must not send.
@@ -95,6 +97,8 @@ pub(super) struct Link {
     pub position: Option<u64>,
     pub ack: u64,
     pub fsynced: u64,
+    /// For a member of the group: its last report for GROUP VERIFY.
+    pub verify_report: Option<Report>,
     /// For a replica that would skip a command that it lacks.
     pub screen: Option<Box<Screen>>,
     /// For a member of the group: its acknowledgement, whether the next flush leaves it out, and when one last did not.
@@ -129,6 +133,7 @@ impl Link {
             position: None,
             ack: 0,
             fsynced: 0,
+            verify_report: None,
             screen: None,
             group_ack: 0,
             is_held: false,
@@ -391,6 +396,9 @@ fn classify(args: &Args<'_>) -> ReplicaCommand {
     let offset = |i: usize| args.opt(i).and_then(parse_i64).and_then(|offset| u64::try_from(offset).ok());
     if args.is(1, "group-ack") {
         return offset(2).map_or(ReplicaCommand::Nothing, |offset| ReplicaCommand::GroupAck { offset });
+    }
+    if args.is(1, "group-verify") {
+        return Report::parse(args.get(2)).map_or(ReplicaCommand::Nothing, ReplicaCommand::GroupVerify);
     }
     if !args.is(1, "ack") {
         return rogue();

@@ -30,6 +30,7 @@ mod screen;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod wait;
 
 use std::collections::BTreeMap;
@@ -428,6 +429,10 @@ impl Primary {
                 if link.phase == Phase::Loading {
                     link.phase = Phase::Online;
                 }
+                true
+            }
+            ReplicaCommand::GroupVerify(report) => {
+                link.verify_report = Some(report);
                 true
             }
             ReplicaCommand::Unexpected(command) => {

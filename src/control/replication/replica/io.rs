@@ -206,16 +206,16 @@ impl ReplicaSide {
 
     /// Tells the group's primary that this member has the stream up to `offset`. Returns false if it cannot now.
     pub(crate) fn acknowledge_to_group(&mut self, io: &mut ShardIo, offset: u64) -> bool {
+        self.report_to_group(io, b"GROUP-ACK", itoa::Buffer::new().format(offset).as_bytes())
+    }
+
+    /// Sends the group's primary a REPLCONF about this member's data. Returns false if it cannot now.
+    pub(crate) fn report_to_group(&mut self, io: &mut ShardIo, option: &[u8], value: &[u8]) -> bool {
         let Some(connection) = self.connection.as_ref().filter(|_| self.position_state.is_known()) else {
             return false;
         };
-        let mut digits = itoa::Buffer::new();
         self.scratch.clear();
-        write_command(
-            &mut self.scratch,
-            3,
-            [b"REPLCONF", &b"GROUP-ACK"[..], digits.format(offset).as_bytes()].into_iter(),
-        );
+        write_command(&mut self.scratch, 3, [b"REPLCONF", option, value].into_iter());
         self.links.send(io, connection.socket, &self.scratch)
     }
 

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::control::group::verify::MARKER_PREFIX;
 use crate::persistence::{Annotation, annotations};
 use crate::resp::parser::{Limits, Parsed, Parser, ProtocolError};
 use crate::resp::{Args, OwnedArgs, Span};
@@ -70,6 +71,8 @@ pub(crate) enum Unit<'a> {
     Nothing,
     /// REPLCONF GETACK: the primary requests an acknowledgement of everything before this command.
     GetAck,
+    /// A marker of GROUP VERIFY.
+    Marker(&'a [u8]),
     Command {
         args: Args<'a>,
         database: u16,
@@ -139,6 +142,7 @@ fn word(name: &[u8]) -> ControlCommand {
 enum UnitKind {
     Nothing,
     GetAck,
+    Marker,
     Command,
     Block,
 }
@@ -395,6 +399,7 @@ impl Stream {
         Ok(Some(match found {
             UnitKind::Nothing => Unit::Nothing,
             UnitKind::GetAck => Unit::GetAck,
+            UnitKind::Marker => Unit::Marker(self.parser.args(&self.buf[self.start..]).get(1)),
             UnitKind::Command => {
                 Unit::Command { args: self.parser.args(&self.buf[self.start..]), database: self.database }
             }
@@ -598,6 +603,7 @@ impl Stream {
                 self.queue.push(&args, command - self.start, in_place, self.parsed_database);
                 None
             }
+            ControlCommand::Ping if !self.has_annotations && is_marker(&args) => Some(UnitKind::Marker),
             ControlCommand::Select | ControlCommand::Ping => Some(UnitKind::Nothing),
             ControlCommand::Replconf => {
                 let asks = args.len() > 1 && args.is(1, "getack");
@@ -610,6 +616,10 @@ impl Stream {
             | ControlCommand::Other => Some(UnitKind::Command),
         })
     }
+}
+
+fn is_marker(ping: &Args<'_>) -> bool {
+    ping.opt(1).is_some_and(|text| text.starts_with(MARKER_PREFIX.as_bytes()))
 }
 
 /// Calls `f` with the bytes of `range`, with large values spliced back in.
@@ -652,6 +662,7 @@ mod tests {
                 None => break,
                 Some(Unit::Nothing) => "nothing".to_owned(),
                 Some(Unit::GetAck) => "getack".to_owned(),
+                Some(Unit::Marker(_)) => "marker".to_owned(),
                 Some(Unit::Command { args, database }) => show(&args, database),
                 Some(Unit::Block(block)) => {
                     let commands: Vec<String> = block.commands().map(|(args, db)| show(&args, db)).collect();

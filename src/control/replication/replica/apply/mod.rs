@@ -210,6 +210,8 @@ pub(crate) struct Applier {
     /// The stream offset of a REPLCONF GETACK that has not been answered. It is answered once the stream is applied up
     /// to there.
     ack_at: Option<u64>,
+    /// The marker of GROUP VERIFY at which dispatching has stopped, until the driver takes it.
+    pub marker: Option<Vec<u8>>,
     /// The first failure since the last [`Applier::take_failure`].
     failure: Option<FollowError>,
     /// The total number of commands from the primary that have failed.
@@ -242,6 +244,7 @@ impl Applier {
             migration_notes: Vec::new(),
             taken: 0,
             ack_at: None,
+            marker: None,
             failure: None,
             errors: 0,
             unlogged_errors: 0,
@@ -326,7 +329,7 @@ impl Applier {
     /// Dispatches as many commands from the stream as the limits allow, and queues the resulting batches for the
     /// shards.
     pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
-        if self.is_paused {
+        if self.is_paused || self.marker.is_some() {
             return Ok(StopReason::Busy);
         }
         let stop = self.take_units(stream);
@@ -345,6 +348,12 @@ impl Applier {
                 None => return Ok(StopReason::Empty),
                 Some(Unit::Nothing) => {}
                 Some(Unit::GetAck) => self.ack_at = Some(start),
+                Some(Unit::Marker(text)) => {
+                    self.marker = Some(text.to_vec());
+                    stream.consume();
+                    self.taken = stream.offset();
+                    break;
+                }
                 Some(Unit::Command { args, database }) => match self.destination_of_command(&args)? {
                     Destination::Shard((home, command)) => self.push(start, home, command, &args, database),
                     Destination::Alone => return self.dispatch_to_virtual_client(stream),
@@ -399,6 +408,7 @@ impl Applier {
             match unit {
                 Unit::Nothing => {}
                 Unit::GetAck => self.ack_at = Some(stream.offset()),
+                Unit::Marker(_) => break,
                 Unit::Command { args, database } => match self.destination_of_command(&args) {
                     Ok(Destination::Nowhere) => {}
                     Ok(to) if joins(matches!(to, Destination::Alone)) => {

@@ -41,7 +41,7 @@ fn run_stream(data: &mut Data, bytes: &[u8]) {
     stream.feed(bytes);
     while let Some(unit) = stream.unit().expect("a valid stream") {
         match unit {
-            Unit::Nothing | Unit::GetAck => {}
+            Unit::Nothing | Unit::GetAck | Unit::Marker(_) => {}
             Unit::Command { args, database } => run(data, &args, database),
             Unit::Block(block) => block.commands().for_each(|(args, database)| run(data, &args, database)),
         }

@@ -4,6 +4,7 @@
 use tracing::{info, warn};
 
 use super::{Action, Link, Position, State, send};
+use crate::commands::replication::VERIFY_CAPABILITY;
 use crate::resp::{auth_command, write_command};
 
 /// Length of a replication ID.
@@ -80,6 +81,7 @@ impl Link {
         enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
         if let Some(member) = &self.group_member {
             enqueue(Step::Replconf("group-member"), &[b"REPLCONF", b"group-member", member.as_bytes()]);
+            enqueue(Step::Replconf("capa"), &[b"REPLCONF", b"capa", VERIFY_CAPABILITY]);
         }
         actions.push(Action::Send(out));
         steps.reverse();
