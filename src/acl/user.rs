@@ -207,7 +207,7 @@ impl PasswordHash {
         Ok(PasswordHash(bytes))
     }
 
-    fn hex(&self) -> String {
+    pub(super) fn hex(&self) -> String {
         self.0.map(|byte| format!("{byte:02x}")).concat()
     }
 }

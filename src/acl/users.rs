@@ -16,6 +16,7 @@ pub struct Change {
     pub removed: Vec<String>,
 }
 
+#[derive(Clone)]
 pub struct Users(BTreeMap<String, Rc<User>>);
 
 impl Users {

@@ -100,6 +100,11 @@ impl Config {
         if self.group.is_some() { 1 + for_ports } else { 1 }
     }
 
+    /// Returns whether this node shares its users with a group.
+    pub(crate) fn replicates_users(&self) -> bool {
+        self.group_replicate_acl && self.group.is_some()
+    }
+
     /// Returns the path of the PID file, if there is one. `in_background` is set if the process has daemonized.
     pub fn pidfile_path(&self, in_background: bool) -> Option<PathBuf> {
         match (self.pidfile.is_empty(), in_background) {

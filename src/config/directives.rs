@@ -81,6 +81,8 @@ macro_rules! directives {
             /// In a group, the outside primary that `replicaof` named at the start. The `replicaof` field then holds
             /// whichever primary the member follows.
             pub imports_from: Option<PrimaryAddress>,
+            /// With `group-replicate-acl yes`, the digests of the logins that the members use.
+            pub member_logins: Vec<String>,
             /// The node's memory limit in bytes, or 0 for none: `maxmemory_setting` with a percentage resolved.
             pub maxmemory: u64,
             /// [`Config::has_tls_core_endpoints`] before the last CONFIG SET.
@@ -124,6 +126,7 @@ macro_rules! directives {
                     sentinel: None,
                     tls: None,
                     imports_from: None,
+                    member_logins: Vec::new(),
                     maxmemory: 0,
                     had_tls_core_endpoints: false,
                     is_open_by_default: false,
@@ -591,6 +594,9 @@ directives! {
         ("group-sentinel-port", [], Kind::Number { min: -1, max: u16::MAX as i64 }, "-1", Start, Group),
     /// Port on which any member leads to the current primary. Its connections close at a failover. 0 disables it.
     group_primary_port: u16 = ("group-primary-port", [], PORT, "0", Start, Group),
+    /// Whether a change of users on a group's primary reaches all members. After the first change, the group's users
+    /// replace those of the configuration. All members need the same value.
+    group_replicate_acl: bool = ("group-replicate-acl", [], Kind::YesNo, "no", Start, Group),
 
     /// Port for TLS connections. 0 disables it. Set `port 0` to allow only TLS.
     tls_port: u16 = ("tls-port", [], PORT, "0", Runtime, Tls),

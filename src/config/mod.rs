@@ -60,6 +60,7 @@ pub use memory::BytesOrPercent;
 pub use names::Name;
 pub use parse::{Reader, Review, SentinelLine, UserLine};
 pub use replace::replace;
+pub(crate) use replace::replace_private;
 pub use rewrite::{rewrite, rewrite_sentinel, rewrite_to};
 pub use values::{Kind, Reason, Setting};
 

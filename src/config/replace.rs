@@ -27,10 +27,19 @@ const ABANDONED_FILE_MIN_AGE: Duration = Duration::from_secs(60);
 
 /// Replaces the content of `path`, or of the file that it links to, with `text`. Creates a missing file.
 pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
+    replace_or_create(path, text, 0o644)
+}
+
+/// Replaces the content of `path` with `text`. Creates a missing file so that only its owner can read it.
+pub(crate) fn replace_private(path: &Path, text: &[u8]) -> io::Result<()> {
+    replace_or_create(path, text, 0o600)
+}
+
+fn replace_or_create(path: &Path, text: &[u8], new_mode: u32) -> io::Result<()> {
     let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let folder = path.parent().unwrap_or(&path);
     remove_abandoned_temporary_files(folder, path.file_name().unwrap_or_default());
-    match replace_by_rename(&path, text) {
+    match replace_by_rename(&path, text, new_mode) {
         Ok(()) => files::sync_folder(folder),
         Err(error) if is_rename_forbidden_error(&error) && path.is_file() => {
             overwrite(&path, text)?;
@@ -53,9 +62,9 @@ fn is_rename_forbidden_error(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy)
 }
 
-fn replace_by_rename(path: &Path, text: &[u8]) -> io::Result<()> {
+fn replace_by_rename(path: &Path, text: &[u8], new_mode: u32) -> io::Result<()> {
     let (temporary, file) = create_temporary_file_beside(path)?;
-    write_new(file, path, text).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
+    write_new(file, path, text, new_mode).and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
         // Ignore a failure to remove the temporary file, so that the original error is reported. A later replacement
         // cleans the file up.
         let _ = fs::remove_file(&temporary);
@@ -114,14 +123,14 @@ fn remove_abandoned_temporary_files(folder: &Path, name: &OsStr) {
     }
 }
 
-fn write_new(mut file: File, path: &Path, text: &[u8]) -> io::Result<()> {
+fn write_new(mut file: File, path: &Path, text: &[u8], new_mode: u32) -> io::Result<()> {
     file.write_all(text)?;
     let mode = match fs::metadata(path) {
         Ok(old) => {
             keep_owner(&file, &old)?;
             old.permissions().mode()
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => 0o644,
+        Err(error) if error.kind() == ErrorKind::NotFound => new_mode,
         Err(error) => return Err(error),
     };
     ignore_refusal(file.set_permissions(fs::Permissions::from_mode(mode & 0o7777)))?;

@@ -20,6 +20,11 @@ impl ControlExecutor {
                     group.on_request(io, request, answer);
                 }
             }
+            ControlRequest::Catalog(request) => {
+                if let Some(group) = &mut self.group {
+                    group.on_catalog_request(io, &self.env, request);
+                }
+            }
             ControlRequest::Sleep(duration) => std::thread::sleep(duration),
             ControlRequest::Cluster(control) => self.on_cluster_control(io, control),
             ControlRequest::Migration(report) => self.on_migration_report(io, report),

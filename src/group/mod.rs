@@ -15,6 +15,7 @@
 //! Knows nothing about sockets, files, the clock or keys.
 
 mod beacons;
+pub(crate) mod catalog;
 mod check;
 mod commit;
 mod consensus;

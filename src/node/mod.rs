@@ -115,7 +115,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     oom_score::init(&config);
     readers::set_older(config.rdb_older_readers);
     ImplicitTags::new(config.implicit_tags().to_vec()).install();
-    let users = Arc::new(declared_users(&config, &commands)?);
+    let declared = declared_users(&config, &commands)?;
     let cpus = runtime::available_cpus();
     let cpu_order = if config.pin { CpuOrder::of_host(&cpus) } else { CpuOrder::default() };
     let placement = cpu_order.place(shard_count(&config));
@@ -148,6 +148,8 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
         .and_then(|path| PidFile::create(&path).inspect_err(|error| warn!("Failed to write PID file: {error}")).ok());
     let watcher = sentinel::driver::load(&config)?;
     let mut group = GroupSide::open(&mut config)?;
+    let of_group = group.as_ref().and_then(|group| group.users());
+    let users = Arc::new(of_group.map_or(declared, |list| users_of_group(list, &config, &commands)));
     let ports = OpenPorts::open(&config)?;
     let cluster = ClusterSide::open(&mut config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
@@ -349,6 +351,11 @@ fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String
     Ok(Change { set: users.into_values().collect(), ..Change::default() })
 }
 
+fn users_of_group(list: &[u8], config: &Config, commands: &Commands) -> Change {
+    info!("Group: the users in group.users count instead of 'requirepass', 'user' and 'aclfile'.");
+    acl::list::change_to(list, &acl::Users::new(&config.requirepass), Compiler { commands, config })
+}
+
 /// Returns the warnings about a default user who needs no password.
 fn password_warnings(config: &Config, users: &DeclaredUsers) -> Vec<&'static str> {
     let user = &users[DEFAULT_USER];
@@ -430,7 +437,8 @@ fn raise_file_limit_or_lower_maxclients(config: &mut Config, shards: usize) -> R
     // `maxclients` is not lowered if this part of the request is refused.
     let for_bus = if config.cluster_enabled { MAX_BUS_LINKS as u64 } else { 0 };
     let for_http = if config.metrics_port == 0 { 0 } else { http::MAX_FILE_DESCRIPTORS };
-    let limit = file_limit::raise_limit(wanted + for_bus + for_http);
+    let for_reserve = if config.group.is_some() { 2 * shard::limits::RESERVED_CONNECTIONS as u64 } else { 0 };
+    let limit = file_limit::raise_limit(wanted + for_bus + for_http + for_reserve);
     if limit >= wanted {
         return Ok(());
     }

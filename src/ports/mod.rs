@@ -165,7 +165,11 @@ impl Service for Ports {
         if let Some(users) = news.users {
             self.env.users = Users::new(&self.env.config.requirepass);
             self.env.users.apply(&users);
-            self.sentinel.on_users(io, &self.env);
+            let users = &self.env.users;
+            self.sentinel.close_users(io, |name| !users.get(name.as_bytes()).is_some_and(|user| user.is_enabled()));
+        }
+        if !news.killed_users.is_empty() {
+            self.sentinel.close_users(io, |name| news.killed_users.contains(name));
         }
         let has_changed = news.status.map(|status| self.published = status).is_some();
         let is_stale = clock::lease_ms() >= confirmed_ms + self.published.timeout_ms;

@@ -48,5 +48,5 @@ mod vm;
 pub(crate) use commands::dump as dump_libraries;
 pub(crate) use engine::{Engine, Source};
 pub(crate) use libraries::Libraries;
-pub(crate) use registry::{Registry, RegistryStats};
+pub(crate) use registry::{Registry, RegistryStats, Sha};
 pub(crate) use run::{Event, Program, Run, ScriptCall};

@@ -18,7 +18,7 @@ use crate::commands::{Error, Outcome};
 pub(super) const MAX_EVICTABLE_SCRIPTS: usize = 500;
 
 /// A SHA-1 in lower-case hex.
-pub(super) type Sha = [u8; 40];
+pub(crate) type Sha = [u8; 40];
 
 pub(super) fn hex(digest: [u8; 20]) -> Sha {
     std::array::from_fn(|i| b"0123456789abcdef"[usize::from(digest[i / 2] >> (4 - i % 2 * 4) & 15)])
@@ -172,6 +172,11 @@ impl Registry {
         script
     }
 
+    /// Caches a body that SCRIPT LOAD has accepted on a member of the group.
+    pub(crate) fn keep(&self, body: &[u8]) -> Sha {
+        self.add(body, Retention::UntilFlush).sha
+    }
+
     fn make_room(&self, Scripts { by_sha, evictable, bytes }: &mut Scripts) {
         if evictable.len() >= MAX_EVICTABLE_SCRIPTS
             && let Some(oldest) = (0..evictable.len()).min_by_key(|i| evictable[*i].last_used.load(Relaxed))
@@ -185,7 +190,7 @@ impl Registry {
         }
     }
 
-    pub(super) fn flush_scripts(&self) {
+    pub(crate) fn flush_scripts(&self) {
         let mut scripts = lock(&self.scripts);
         let flushed = std::mem::take(&mut *scripts).by_sha;
         flushed.values().for_each(|script| script.removed.store(true, Release));

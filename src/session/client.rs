@@ -140,6 +140,8 @@ pub(crate) struct Identity {
     pub unix_path: Option<String>,
     /// Whether the client came through another member's primary port. Its peer address is then that member's claim.
     pub is_forwarded: bool,
+    /// Whether the client has given the login of a member of the group (`acl/member.rs`).
+    pub is_member: bool,
     pub name: String,
     pub lib_name: String,
     pub lib_version: String,
@@ -329,6 +331,7 @@ impl Client {
             ends,
             unix_path,
             is_forwarded: false,
+            is_member: false,
             name: String::new(),
             lib_name: String::new(),
             lib_version: String::new(),
@@ -534,6 +537,7 @@ impl Client {
     /// Restores the state of a new connection, for RESET.
     pub(crate) fn reset(&mut self, users: &Users) {
         self.identity.name.clear();
+        self.identity.is_member = false;
         // As in Redis, RESET cancels CLIENT REPLY OFF, so RESET itself gets a reply. A preceding CLIENT REPLY SKIP
         // still suppresses that reply.
         self.output.muted &= self.session.reply_mode != ReplyMode::Off;

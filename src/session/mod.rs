@@ -83,6 +83,8 @@ pub(crate) struct Session<U = Rc<User>> {
     /// Whether the session has supplied a valid password, or connected while no password was required.
     logged_in: bool,
     needs_acl_check: bool,
+    /// Whether the connection was accepted beyond `maxclients`, and may only open a link between members.
+    is_reserved: bool,
     pub no_evict: bool,
     pub no_touch: bool,
     /// CLIENT IMPORT-SOURCE: in `import-mode`, the session sees expired keys. Set it with `Client::set_import_source`.
@@ -107,6 +109,7 @@ impl<U> Session<U> {
             authenticated,
             logged_in,
             needs_acl_check: is_checked,
+            is_reserved: self.is_reserved,
             no_evict,
             no_touch,
             import_source,
@@ -143,6 +146,7 @@ impl Session {
             authenticated: true,
             logged_in: true,
             needs_acl_check: false,
+            is_reserved: false,
             no_evict: false,
             no_touch: false,
             import_source: false,
@@ -158,6 +162,15 @@ impl Session {
         let mut session = Session { logged_in: users.allows_anonymous(), ..Session::internal() };
         session.set_user(users.default_user().clone(), users.allows_anonymous());
         session
+    }
+
+    /// Marks the session of a connection that was accepted beyond `maxclients`. All its commands are then checked.
+    pub(crate) fn reserved_if(self, is_reserved: bool) -> Session {
+        Session { is_reserved, needs_acl_check: self.needs_acl_check || is_reserved, ..self }
+    }
+
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.is_reserved
     }
 
     /// Clears the ASKING flag after a command, unless a MULTI block is being queued.
@@ -180,7 +193,7 @@ impl Session {
 
     fn set_user(&mut self, user: Rc<User>, authenticated: bool) {
         self.authenticated = authenticated;
-        self.needs_acl_check = !authenticated || !user.is_unrestricted();
+        self.needs_acl_check = !authenticated || !user.is_unrestricted() || self.is_reserved;
         self.user = Some(user);
     }
 

@@ -108,6 +108,7 @@ pub(crate) struct Shard {
     /// Clients that are moving to another shard.
     moves: rebalance::client_moves::ClientMoves,
     pauses: clients::pauses::Pauses,
+    reserve: clients::reserve::Reserve,
     pubsub: push::pubsub::PubSub,
     /// Client-side caching (CLIENT TRACKING).
     tracking: push::tracking::Tracking,
@@ -311,6 +312,7 @@ impl Shard {
             fairness: Default::default(),
             moves: Default::default(),
             pauses: Default::default(),
+            reserve: Default::default(),
             pubsub: push::pubsub::PubSub::new(id),
             tracking: push::tracking::Tracking::new(seed),
             migrate_pool: Default::default(),

@@ -89,6 +89,8 @@ pub(crate) struct Shards {
 pub(crate) struct Clients {
     /// Total number of clients. It cannot be summed from the shards while clients move.
     count: AtomicUsize,
+    /// The connections beyond `maxclients` that are on their way to the first shard.
+    pub(super) entering_reserve: AtomicUsize,
     pub next_id: AtomicU64,
     pub(super) transit: MoveExclusion,
     /// The memory of all shards' clients.
@@ -234,6 +236,7 @@ impl Shared {
             },
             clients: Clients {
                 count: AtomicUsize::new(0),
+                entering_reserve: AtomicUsize::new(0),
                 next_id: AtomicU64::new(1),
                 transit: MoveExclusion::default(),
                 totals: ClientTotals::default(),

@@ -324,6 +324,32 @@ fn groups() -> Table {
             "It uses the name's last answer, if there is one.",
         )
         .row("host names with a last answer", group::MAX_KNOWN_NAMES, "The oldest without a connection is forgotten.")
+        .row(
+            "connections beyond `maxclients`, for the members' links",
+            format!("{}, for {} s each", shard::RESERVED_CONNECTIONS, shard::RESERVE_TIMEOUT_MS / 1000),
+            "The oldest is refused. A client is refused at its first command.",
+        )
+        .row("replicated users", bytes(group::MAX_DOCUMENT_BYTES), "The change fails and has no effect.")
+        .row(
+            "replicated scripts",
+            bytes(group::MAX_DOCUMENT_BYTES),
+            "`SCRIPT LOAD` caches further scripts only on the primary, which logs a warning.",
+        )
+        .row(
+            "time that a change of users waits for a stuck member",
+            format!("{} s", group::STRAGGLER_WAIT_MS / 1000),
+            "A majority is enough. Later changes do not wait for that member until it has caught up.",
+        )
+        .row(
+            "time that a change of users waits for a majority",
+            format!("{} s", group::MAJORITY_WAIT_MS / 1000),
+            "The command fails. The change may still take effect.",
+        )
+        .row(
+            "time that `SCRIPT LOAD` or `SCRIPT FLUSH` waits for a majority",
+            format!("{} s", group::STRAGGLER_WAIT_MS / 1000),
+            "The command succeeds. A failover can undo it until a majority has it.",
+        )
         .row("a message between members", bytes(group::MAX_BUFFER_BYTES), "The link is closed.")
         .row(
             "connections to the Sentinel port; to the primary port",

@@ -89,6 +89,7 @@ fn a_group_is_shared_with_released_members() {
     let mut write = |member: &Server| {
         writes += 1;
         assert_eq!(member.conn().ok("INCR writes").int(), writes);
+        assert!(!member.conn().argv(&["SCRIPT", "LOAD", &format!("return {writes}")]).is_error());
     };
     for upgraded in 0..3 {
         // The member to be upgraded is the last to take over.

@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use crate::acl::member::login_command;
 use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::replica::link::{MEMBER_QUICK_RETRIES, MEMBER_RETRY_MS};
+use crate::group::catalog::Note;
 use crate::group::{Group, Message};
 use crate::net::{Links, Target};
-use crate::resp::{auth_command, write_command};
+use crate::resp::write_command;
 use crate::runtime::{Event, SocketId};
 use crate::shard::{Handover, ShardIo};
 
@@ -74,6 +76,8 @@ pub(super) struct MemberLinks {
     probes: HashMap<SocketId, (String, usize)>,
     /// The incomplete line of each open socket.
     input: HashMap<SocketId, Vec<u8>>,
+    /// The catalog's notes that have arrived in this tick.
+    notes: Vec<Note>,
 }
 
 fn target(config: &Config, address: PrimaryAddress) -> Target {
@@ -113,6 +117,7 @@ impl MemberLinks {
             incoming: HashMap::new(),
             probes: HashMap::new(),
             input: HashMap::new(),
+            notes: Vec::new(),
         }
     }
 
@@ -210,6 +215,25 @@ impl MemberLinks {
         }
     }
 
+    /// Returns an open link with `address`, whichever side has dialled it. The catalog must also reach a member that
+    /// does not know this member's login yet.
+    pub(super) fn either_link(&self, address: &str) -> Option<SocketId> {
+        if let Some(Outgoing { stage: Stage::Open(socket), .. }) = self.outgoing.get(address) {
+            return Some(*socket);
+        }
+        let calls = self.incoming.iter().filter(|(_, link)| link.caller.as_deref() == Some(address));
+        calls.max_by_key(|(_, link)| link.heard_ms).map(|(socket, _)| *socket)
+    }
+
+    /// Returns whether the link had room for the note.
+    pub(super) fn send_note(&mut self, io: &mut ShardIo, socket: SocketId, note: &Note) -> bool {
+        self.links.send(io, socket, note.encode().as_bytes())
+    }
+
+    pub(super) fn take_notes(&mut self) -> Vec<Note> {
+        std::mem::take(&mut self.notes)
+    }
+
     /// Handles an event for which [`MemberLinks::owns`] is true. Returns whether `machine` has got new input.
     pub(super) fn on_event(&mut self, io: &mut ShardIo, machine: &mut Group, event: Event<'_>, now_ms: u64) -> bool {
         let (socket, result) = match self.links.on_event(io, event) {
@@ -289,6 +313,7 @@ impl MemberLinks {
                 back.time_ms = now_ms;
             }
         }
+        self.notes.extend(Note::decode(line));
         machine.on_message(message, now_ms);
         Ok(())
     }
@@ -307,7 +332,7 @@ pub(crate) fn greeting(config: &Config, option: &str, preposition: &str, address
     let (user, password) = (config.masteruser.as_encoded_bytes(), config.masterauth.expose());
     let mut commands: Vec<Vec<&[u8]>> = Vec::new();
     if config.masterauth.is_set() {
-        commands.push(auth_command((!user.is_empty()).then_some(user), password));
+        commands.push(login_command((!user.is_empty()).then_some(user), password));
     }
     commands.push(["REPLCONF", option, name, preposition, address].map(str::as_bytes).to_vec());
     let mut bytes = Vec::new();

@@ -5,11 +5,13 @@
 //! - `data_plane` turns the machine's orders into role changes, acknowledgements and limits for the shards.
 //! - `health` watches the shards and the disk.
 //! - `ports` publishes the status for the Sentinel port and the primary port.
+//! - `catalog` replicates users and loaded scripts.
 //! - `commit` tells the shards which writes a majority has.
 //! - `verify` compares the members' data.
 //!
 //! The machine runs on the executor that also acknowledges and commits, so both stop in the same step that fences them.
 
+mod catalog;
 mod commit;
 mod data_plane;
 mod health;
@@ -32,10 +34,11 @@ use crate::config::{Config, Durability, GroupLine, PrimaryAddress};
 use crate::group::{Access, Group, Settings, digest_directives};
 use crate::observe::group::GroupStatus;
 use crate::runtime::Event;
-use crate::shard::control::GroupRequest;
+use crate::shard::control::{CatalogRequest, GroupRequest};
 use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{Handover, ShardIo, Shared};
+use catalog::CatalogSide;
 use data_plane::DataPlane;
 use health::HealthWatch;
 use links::MemberLinks;
@@ -43,6 +46,7 @@ pub(crate) use links::{describe_refusal, greeting};
 use ports::PortFeed;
 use state_file::StateFile;
 
+pub use crate::group::catalog::{MAJORITY_WAIT_MS, MAX_DOCUMENT_BYTES, STRAGGLER_WAIT_MS};
 pub use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
 pub use crate::net::{LOOKUP_PATIENCE, MAX_KNOWN_NAMES};
 pub use links::{MAX_BUFFER_BYTES, MAX_INCOMING};
@@ -59,6 +63,7 @@ pub(crate) struct GroupSide {
     plane: DataPlane,
     health: HealthWatch,
     ports: Option<PortFeed>,
+    catalog: CatalogSide,
     /// The Sentinel port that is open. It does not follow a change of `port`.
     sentinel_port: u16,
     /// Whether the machine has input that it has not acted on.
@@ -105,6 +110,7 @@ impl GroupSide {
             );
         }
         Ok(Some(Box::new(GroupSide {
+            catalog: CatalogSide::open(config, machine.is_member())?,
             machine,
             links: MemberLinks::new(),
             file,
@@ -121,6 +127,11 @@ impl GroupSide {
         })))
     }
 
+    /// Returns the group's users, with which the shards must start, as lines of ACL LIST.
+    pub(crate) fn users(&self) -> Option<&[u8]> {
+        self.catalog.users()
+    }
+
     /// Sets the state that the shards start with.
     pub(crate) fn prepare(&mut self, config: &Config, shared: &Shared) {
         self.ports = shared.process.group_ports.clone().map(PortFeed::new);
@@ -133,9 +144,11 @@ impl GroupSide {
     pub(super) fn start(&self, io: &mut ShardIo) {
         self.file.watch(io, STATE_SAVED_TOKEN);
         self.ports.iter().for_each(|ports| ports.watch(io));
+        self.catalog.start(io);
     }
 
     pub(super) fn configure(&mut self, config: &Config) {
+        self.catalog.configure(config);
         if let Some(line) = &config.group {
             self.machine.configure(Settings { sentinel_port: self.sentinel_port, ..settings(config, line) });
             self.needs_step = true;
@@ -158,6 +171,9 @@ impl GroupSide {
             self.needs_step |= self.links.on_event(io, &mut self.machine, event, clock::lease_ms());
         } else if matches!(event, Event::Readable { token: STATE_SAVED_TOKEN }) {
             self.file.take_result().into_iter().for_each(|result| self.machine.on_saved(result));
+            self.needs_step = true;
+        } else if matches!(event, Event::Readable { token: catalog::SAVED_TOKEN }) {
+            self.catalog.on_saved();
             self.needs_step = true;
         } else if matches!(event, Event::Readable { token: ports::REQUEST_TOKEN }) {
             self.ports.iter_mut().for_each(|ports| ports.on_request(&mut self.machine));
@@ -186,6 +202,11 @@ impl GroupSide {
             GroupRequest::Recover { is_forced } => self.machine.recover(is_forced),
         };
         answer.send(io, result);
+    }
+
+    pub(super) fn on_catalog_request(&mut self, io: &mut ShardIo, env: &Env, request: CatalogRequest) {
+        self.catalog.on_request(io, &env.shared.scripting.registry, &self.machine, request);
+        self.needs_step = true;
     }
 
     fn fail_over(&mut self, request: FailoverRequest) -> Result<(), String> {
@@ -273,7 +294,9 @@ impl ControlExecutor {
         let orders = machine.orders();
         plane.update_shards(io, &self.env, orders);
         plane.update_pause(io, &mut self.barriers, orders);
-        plane.update_role(io, orders, machine.id(), &mut self.primary.machine, &mut self.replica);
+        if group.catalog.step(io, &self.env.shared.scripting.registry, machine, links, now_ms) {
+            plane.update_role(io, orders, machine.id(), &mut self.primary.machine, &mut self.replica);
+        }
         // New orders may allow an acknowledgement that was waiting, and there may be no further event.
         group.needs_step =
             plane.advance(io, &self.env, orders, &self.primary.machine, &mut self.replica) && !orders.pauses_writes;

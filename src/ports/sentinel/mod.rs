@@ -329,10 +329,9 @@ impl SentinelPort {
         self.serve(io, env, socket);
     }
 
-    /// Closes the clients of deleted users.
-    pub(super) fn on_users(&mut self, io: &mut PortIo, env: &Env) {
-        let exists = |name: &String| env.users.get(name.as_bytes()).is_some();
-        self.retain(io, |_, _, connection| connection.session.user.as_ref().is_none_or(exists));
+    /// Closes the clients that have logged in as a user for whom `is_revoked` returns true.
+    pub(super) fn close_users(&mut self, io: &mut PortIo, is_revoked: impl Fn(&str) -> bool) {
+        self.retain(io, |_, _, connection| !connection.session.user.as_deref().is_some_and(&is_revoked));
     }
 
     pub(super) fn sweep(&mut self, io: &mut PortIo, env: &mut Env) {

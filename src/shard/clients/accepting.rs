@@ -5,8 +5,10 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use super::listeners::{
-    self, LISTENER_FORWARDED, LISTENER_IN_PROCESS, LISTENER_PRIMARY, LISTENER_SHARD, LISTENER_UNIX,
+    self, LISTENER_FORWARDED, LISTENER_IN_PROCESS, LISTENER_PRIMARY, LISTENER_RESERVE, LISTENER_RESERVE_TLS,
+    LISTENER_SHARD, LISTENER_UNIX,
 };
+use super::reserve;
 use super::tls::begin_handshake;
 use crate::acl::Users;
 use crate::config::Config;
@@ -26,6 +28,11 @@ fn accept(env: &Env, users: &Users, counters: &mut Counters, io: &mut ShardIo, a
     // A client of a per-shard port has chosen its shard. Any other goes to the shard with the fewest clients.
     let target = if listener == LISTENER_SHARD { env.id } else { shard_with_fewest_clients(env) };
     if !env.shared.try_add_client(target, env.config.maxclients as usize) {
+        if !is_refused_by_protected_mode(&env.config, users, &ends)
+            && let Some(listener) = reserve::admit(env, listener)
+        {
+            return send_to_shard(env, io, 0, Arrival { fd, ends, listener });
+        }
         counters.connections_rejected += 1;
         // As in Redis, no TLS handshake is performed just to report the error.
         if is_plain {
@@ -83,26 +90,31 @@ impl Shard {
         }
     }
 
-    /// Starts serving a connection that is already included in this shard's client count.
+    /// Starts serving a connection that is already included in this shard's client count, or enters the reserve.
     pub(crate) fn on_arrival(&mut self, io: &mut ShardIo, arrival: Arrival) {
         let Arrival { fd, ends, listener } = arrival;
         // A client of the primary port must not stay on a member that has lost the role while it was on its way.
         if matches!(listener, LISTENER_PRIMARY | LISTENER_FORWARDED) && !self.env.leads_group() {
             return self.env.shared.remove_client(self.env.id);
         }
-        self.metrics.stats.counters.connections_received += 1;
+        let is_reserved = matches!(listener, LISTENER_RESERVE | LISTENER_RESERVE_TLS);
+        self.metrics.stats.counters.connections_received += u64::from(!is_reserved);
         let socket = listeners::attach(io, fd, listener, &self.env.config);
         let id = self.env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
-        let mut client = Client::new(id, socket, ends, unix_path, Session::new(&self.access.users), self.env.now_ms);
+        let session = Session::new(&self.access.users).reserved_if(is_reserved);
+        let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now_ms);
         client.identity.is_forwarded = listener == LISTENER_FORWARDED;
-        client.placement.pinned.set(matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
+        client.placement.pinned.set(is_reserved || matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.client_memory.admit(&mut client);
         self.clients.insert(Box::new(Connection { input: Input::default(), client }));
         if !listeners::uses_tls(listener, &self.env.config) {
             io.start_receiving(socket);
         } else if let Err(error) = begin_handshake(&self.env.config, io, socket) {
             self.fail_tls(io, socket, error);
+        }
+        if is_reserved {
+            self.enter_reserve(io, socket);
         }
     }
 }

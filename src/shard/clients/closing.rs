@@ -45,7 +45,7 @@ impl Shard {
         }
         self.unwatch(io, &mut connection.client);
         self.stop_tracking(io, &mut connection.client);
-        if !connection.client.session.modes.from_primary {
+        if !connection.client.session.modes.from_primary && !connection.client.session.is_reserved() {
             self.env.shared.remove_client(self.env.id);
         }
         self.stop_monitor(io, &mut connection.client);
@@ -59,6 +59,7 @@ impl Shard {
     /// and frees the buffers of idle clients. Each call visits only some clients, so thousands of them cost an idle
     /// shard almost nothing.
     pub(crate) fn sweep_clients(&mut self, io: &mut ShardIo) {
+        self.trim_reserve(io);
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
         let now_ms = self.env.now_ms;
         let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());

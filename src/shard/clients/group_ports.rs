@@ -4,6 +4,7 @@
 //! - The lock is held only to move values in or out, so no executor waits for a client of those ports.
 //! - Every queue has a limit.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::mem::take;
 use std::os::fd::{OwnedFd, RawFd};
@@ -30,6 +31,8 @@ pub(crate) struct PortNews {
     pub config: Option<Arc<Config>>,
     /// All users.
     pub users: Option<Change>,
+    /// The users whose clients must be closed.
+    pub killed_users: BTreeSet<String>,
     /// The reply to [`GroupPorts::ask_for_hand_over`].
     pub verdict: Option<Result<(), String>>,
 }

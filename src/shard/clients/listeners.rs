@@ -32,6 +32,9 @@ pub(crate) const LISTENER_IN_PROCESS: u32 = 4;
 /// Pseudo-listeners for the clients of `group-primary-port`: on this member, and on another member.
 pub(crate) const LISTENER_PRIMARY: u32 = 5;
 pub(crate) const LISTENER_FORWARDED: u32 = 6;
+/// Pseudo-listeners for connections beyond `maxclients` (`reserve.rs`).
+pub(crate) const LISTENER_RESERVE: u32 = 7;
+pub(crate) const LISTENER_RESERVE_TLS: u32 = 8;
 
 /// How long start-up waits for a previous process to release an address.
 const ADDRESS_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -130,7 +133,7 @@ pub(crate) fn uses_tls(listener: u32, config: &Config) -> bool {
     match listener {
         LISTENER_SHARD => config.has_tls_core_endpoints(),
         LISTENER_PRIMARY | LISTENER_FORWARDED => config.replication_tls().is_some(),
-        _ => listener == LISTENER_TLS,
+        _ => matches!(listener, LISTENER_TLS | LISTENER_RESERVE_TLS),
     }
 }
 

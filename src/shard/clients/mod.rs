@@ -3,6 +3,7 @@
 //! - `listeners.rs` opens the listening sockets, and `in_process.rs` is the HTTP server's way in.
 //!   `group_ports.rs` is that of a group's primary port.
 //! - `accepting.rs` refuses a connection or assigns it to a shard. `tls.rs` handles its handshake.
+//!   `reserve.rs` admits a group's members beyond `maxclients`.
 //! - `input.rs` passes its bytes to the pipeline, and `output.rs` sends its replies.
 //! - `memory.rs` sets the limits on what it holds. `postponing.rs` makes it wait if it does not read, `tick_limit.rs`
 //!   spreads a burst of replies over ticks, and `evicting.rs` closes the largest clients.
@@ -23,6 +24,7 @@ pub(super) mod memory;
 pub(super) mod output;
 pub(super) mod pauses;
 mod postponing;
+pub(super) mod reserve;
 mod tick_limit;
 pub(super) mod tls;
 

@@ -45,7 +45,7 @@ impl Shard {
             client.routing = client.routing.with(Routing::TLS, true);
             // If a password was set during the handshake, protected mode is off, so the client must be asked for that
             // password. Start a fresh session.
-            client.session = Session::new(users);
+            client.session = Session::new(users).reserved_if(client.session.is_reserved());
             if is_refused_by_protected_mode(config, users, &client.identity.ends) {
                 shard.metrics.stats.counters.connections_rejected += 1;
                 let text = String::from_utf8_lossy(PROTECTED_MODE_ERROR_REPLY[1..].trim_ascii_end());

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{Publication, Viewer};
-use crate::commands::Error;
 use crate::commands::replication::FailoverRequest;
+use crate::commands::{Error, Outcome};
 use crate::config::{Config, PrimaryAddress};
 use crate::group::Change;
+use crate::group::catalog::{Document, Receipt, Version};
 use crate::keyspace::DataDigest;
 use crate::observe::replication::Status;
 use crate::observe::verification::Verification;
@@ -127,7 +128,23 @@ pub(crate) enum GroupRequest {
     },
 }
 
+/// A request about the users and scripts that a group replicates.
+pub(crate) enum CatalogRequest {
+    /// Replaces the users. `needs_logins` means that a member may no longer be able to log in as one of them.
+    SetUsers { list: Vec<u8>, needs_logins: bool, answer: Answer<Result<Receipt, Error>> },
+    /// Answered when the other members have the change.
+    Confirm { receipt: Receipt, answer: Answer<Outcome> },
+    /// SCRIPT LOAD, or SCRIPT FLUSH if `loaded` is `None`. Answered when a majority has the change.
+    ChangeScripts { loaded: Option<Vec<u8>>, answer: Answer<Outcome> },
+    /// Answered with the logins and the users.
+    Read(Answer<[Document; 2]>),
+    /// The answer to `Order::AdoptUsers`.
+    Adopted { logins: Version, users: Version },
+}
+
 pub(crate) enum ControlRequest {
+    /// Only in a group.
+    Catalog(CatalogRequest),
     /// Only in a group. The error is the reply.
     Group { request: GroupRequest, answer: Answer<Result<(), String>> },
     /// DEBUG SLEEP in a cluster or a group: the links to the other nodes stall like the rest of the node.

@@ -14,6 +14,7 @@ use crate::shard::control::{Acknowledged, ClusterControl, ControlRequest};
 use crate::shard::data::Data;
 use crate::shard::loading::Parcel;
 use crate::shard::migration::MigrationOrder;
+use crate::shard::server::group_users;
 use crate::shard::transactions::blocking::record_wait_number;
 use crate::shard::{Env, Shard, ShardIo, Wave, WritePauseReason, send_to_control};
 use crate::slots::{SlotSet, Topology};
@@ -68,6 +69,8 @@ pub(crate) enum Order {
 
     /// To the first shard: change the role and, if `reports` is true, report completion.
     ChangeRole { target: Option<PrimaryAddress>, reports: bool },
+    /// To the first shard: apply the users and logins of the group's catalog.
+    AdoptUsers,
     /// To the first shard: run this work on all shards at a barrier.
     PassBarrier(BarrierWork),
 
@@ -163,6 +166,7 @@ impl Shard {
             Order::WaitBegun { who, number } => record_wait_number(&mut self.clients, io, who, number),
             Order::WaitEnded { who, acknowledged } => self.end_wait(io, who, acknowledged),
             Order::ChangeRole { target, reports } => role_change::start(&self.env, target, reports),
+            Order::AdoptUsers => group_users::start_adoption(&self.env),
             Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),

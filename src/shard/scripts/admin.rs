@@ -11,7 +11,8 @@ use crate::commands::{Error, Flags, Outcome};
 use crate::rdb;
 use crate::resp::{Args, Out, OwnedArgs, Proto, Writer};
 use crate::session::client::Client;
-use crate::shard::mesh::tasks::{TaskCall, build_reply};
+use crate::shard::control::{CatalogRequest, ControlRequest};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, build_reply};
 use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Shard, ShardIo};
 use crate::transaction::locks::Mode;
@@ -22,6 +23,9 @@ impl Shard {
     pub(in crate::shard) fn script_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
         if self.env.commands.get(id).name == "kill" {
             return self.start_call(client, id, args, |call| kill(call, ScriptKind::Eval));
+        }
+        if self.env.leads_group() && matches!(self.env.commands.get(id).name, "load" | "flush") {
+            return self.start_call(client, id, args, change_scripts_of_group);
         }
         self.answer(client, id, args, |shard, client, out| {
             shard.scripts.engine.script_command(args, &mut Writer::new(out, client.session.proto))
@@ -54,6 +58,17 @@ impl Shard {
             }),
         }
     }
+}
+
+/// Runs SCRIPT LOAD or SCRIPT FLUSH on a group's primary, and waits until a majority has the change.
+async fn change_scripts_of_group(call: Rc<TaskCall>) -> Result<Out, Error> {
+    let args = call.args();
+    let reply = call.here(|shard, _| build_reply(call.proto, |out| shard.scripts.engine.script_command(&args, out)))?;
+    let loaded = args.is(1, "load").then(|| args.get(2).to_vec());
+    let request = |answer| ControlRequest::Catalog(CatalogRequest::ChangeScripts { loaded, answer });
+    // Both commands also work without a majority. The other members then get the change later, unless they fail over.
+    let _unconfirmed = ask_control(&call.core, request).await.ok_or(SHUTTING_DOWN)?;
+    Ok(reply)
 }
 
 /// Changes the function libraries under the whole-node lock, so that the change cannot overlap with the start of a

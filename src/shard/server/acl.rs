@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::client_info::links;
-use super::clients::kill_links;
+use super::group_users;
 use super::sentinel::is_sentinel;
 use crate::acl::limits::{MAX_GENERATED_BITS, MAX_USERS};
 use crate::acl::{Change, Compiler, DEFAULT_USER, User, Users, file};
@@ -20,8 +19,10 @@ use crate::commands::options::int;
 use crate::commands::{Acl, Error, Outcome, clipped};
 use crate::config::Config;
 use crate::resp::{Args, Out, OwnedArgs, Writer};
+use crate::runtime::Core;
 use crate::session::client::Client;
-use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, on_all};
+use crate::shard::control::ControlRequest;
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask_control, on_all};
 use crate::shard::rebalance::client_moves::hold_moves;
 use crate::shard::rebalance::coordinator::with_config_lock;
 use crate::shard::server::reconfigure;
@@ -110,8 +111,8 @@ async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
             plan(&shard.access.users, compiler, &args.args()).map(Arc::new)
         })?;
         let removed = change.removed.clone();
-        let _hold = hold_moves(&core).await;
-        on_all(&core, move |shard, io| shard.change_users(io, &change, Some(asking))).await;
+        let receipt = group_users::publish(&core, &change).await?;
+        apply(&core, change, Some(asking)).await;
         // A Sentinel rewrites its own file from the control executor's copy of the configuration.
         let for_sentinel = core.with(|shard, _| {
             is_sentinel(&shard.env.config).then(|| reconfigure::with_users(&shard.env.config, &shard.access.users))
@@ -119,14 +120,31 @@ async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
         if let Some(config) = for_sentinel {
             reconfigure::broadcast_config(&core, config).await;
         }
-        Ok::<_, Error>(removed)
+        Ok::<_, Error>((removed, receipt))
     });
-    let removed = made.await.ok_or(SHUTTING_DOWN)??;
-    if !removed.is_empty() {
-        let links = links(call).await?.into_iter();
-        kill_links(call, links.filter(|link| link.user.as_ref().is_some_and(|user| removed.contains(user)))).await;
-    }
+    let (removed, receipt) = made.await.ok_or(SHUTTING_DOWN)??;
+    close_replicas_of(&call.core, &removed).await;
+    group_users::confirm(&call.core, receipt).await?;
     Ok(removed.len())
+}
+
+/// Applies a change to all shards. The caller holds the configuration lock. `asking` is the ID of the change's client.
+pub(super) async fn apply(core: &Rc<Core<Shard>>, change: Arc<Change>, asking: Option<u64>) {
+    let _hold = hold_moves(core).await;
+    on_all(core, move |shard, io| shard.change_users(io, &change, asking)).await;
+}
+
+/// Closes the replicas that have logged in as one of `users`.
+pub(super) async fn close_replicas_of(core: &Rc<Core<Shard>>, users: &[String]) {
+    if users.is_empty() {
+        return;
+    }
+    let Some(status) = ask_control(core, ControlRequest::Status).await else { return };
+    let theirs = status.replicas.iter().filter(|link| link.user.as_ref().is_some_and(|user| users.contains(user)));
+    let clients: Vec<u64> = theirs.map(|link| link.client_id).collect();
+    if !clients.is_empty() {
+        ask_control(core, |answer| ControlRequest::Kill { clients, answer }).await;
+    }
 }
 
 async fn set_user(call: Rc<TaskCall>) -> Result<Out, Error> {

@@ -208,6 +208,7 @@ async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
     let (wanted, asking) = (request.clone(), call.client_id);
     let links = links(&call).await?;
     let killed = call.on_all_clients(move |shard, io| shard.kill(io, &wanted, asking)).await;
+    call.here(|shard, _| kill_on_sentinel_port(&shard.env, &request, &call));
     let count: u64 = killed.iter().map(|killed| killed.count).sum();
     // A block may hold the locks that those commands need.
     for killed in killed.into_iter().filter(|killed| !killed.unanswered.is_empty() && !call.locked) {
@@ -218,6 +219,19 @@ async fn kill(call: Rc<TaskCall>) -> Result<Out, Error> {
         request.write_reply(out, count + killed_links);
         Ok(())
     })
+}
+
+/// Closes the clients that have logged in to a group's Sentinel port as the user that CLIENT KILL names. They are not
+/// in CLIENT LIST, so they are not counted, and a filter for an ID or an address excludes them.
+fn kill_on_sentinel_port(env: &Env, request: &KillRequest, call: &TaskCall) {
+    let (Some(ports), args) = (&env.shared.process.group_ports, call.args()) else { return };
+    for at in (3..args.len()).filter(|at| args.is(at - 1, "user")) {
+        let user = Some(String::from_utf8_lossy(args.get(at)).into_owned());
+        let client = ClientInfo { user, ..ClientInfo::default() };
+        if request.matches(&client, call.client_id) {
+            ports.publish(|news| news.killed_users.extend(client.user));
+        }
+    }
 }
 
 /// Has the other shards run the commands that backpressure holds for killed clients, before CLIENT KILL replies. Dropping
@@ -239,7 +253,7 @@ async fn run_last_commands(core: Rc<Core<Shard>>, killed: Killed) {
 }
 
 /// Closes replication links of the control executor and returns their number.
-pub(super) async fn kill_links(call: &TaskCall, links: impl Iterator<Item = ClientInfo>) -> u64 {
+async fn kill_links(call: &TaskCall, links: impl Iterator<Item = ClientInfo>) -> u64 {
     let ids: Vec<u64> = links.map(|link| link.id).collect();
     if ids.is_empty() {
         return 0;

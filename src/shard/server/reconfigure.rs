@@ -16,10 +16,12 @@ use std::thread;
 
 use tracing::{info, warn};
 
-use crate::acl::{self, Users};
+use super::group_users;
+use crate::acl::{self, Change, Users};
 use crate::base::{cgroup, memory};
 use crate::config::table::{self, Feature};
 use crate::config::{self, Config, Origin, PrimaryAddress};
+use crate::group::catalog::Receipt;
 use crate::net::tls;
 use crate::observe::{logging, oom_score};
 use crate::rdb::readers;
@@ -35,8 +37,13 @@ use crate::shard::{Env, Shard, ShardIo};
 
 const SHUTTING_DOWN_REPLY: &str = "ERR server is shutting down";
 
-/// Runs CONFIG SET, applying all pairs or none. On failure, returns the error reply.
-pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, origin: Origin) -> Result<(), String> {
+/// Runs CONFIG SET, applying all pairs or none. Returns the receipt for a `requirepass` that the group replicates, or
+/// the error reply.
+pub(crate) async fn set(
+    core: &Rc<Core<Shard>>,
+    pairs: Vec<(Vec<u8>, Vec<u8>)>,
+    origin: Origin,
+) -> Result<Option<Receipt>, String> {
     let set = with_config_lock(core, move |core| async move {
         let current = core.with(|shard, _| shard.env.config.clone());
         let (mut new, changed) = config::set(&current, &pairs, origin)?;
@@ -57,8 +64,10 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
         }
         // These two apply even if unchanged: the directory may have been replaced, and the file may have failed to start.
         let is_named = |wanted: &[u8]| pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(wanted));
-        if !is_named(b"dir") && !is_named(b"appendonly") && new == *current {
-            return Ok(());
+        // So does `requirepass` in a group whose default user may have got another password from an earlier primary.
+        let shares_password = new.replicates_users() && is_named(b"requirepass");
+        if !is_named(b"dir") && !is_named(b"appendonly") && !shares_password && new == *current {
+            return Ok(None);
         }
         let listeners = match () {
             () if is_changed("tls-port") => {
@@ -85,6 +94,11 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
             false => None,
         };
         configure_process(&current, &new, is_named(b"dir"))?;
+        let shared = if shares_password { share_password(&core, &new).await } else { Ok(None) };
+        if shared.is_err() {
+            configure_process(&new, &current, is_named(b"dir"))?;
+        }
+        let receipt = shared?;
         // Nothing fails from here on.
         if newcomers.is_some() {
             balancing::start(&core);
@@ -107,9 +121,19 @@ pub(crate) async fn set(core: &Rc<Core<Shard>>, pairs: Vec<(Vec<u8>, Vec<u8>)>, 
         if let Some(listeners) = listeners {
             replace_listeners(&core, listeners).await;
         }
-        Ok(())
+        Ok(receipt)
     });
     set.await.unwrap_or_else(|| Err(SHUTTING_DOWN_REPLY.to_owned()))
+}
+
+/// Makes `requirepass` the password of the group's default user. On failure, returns the error reply.
+async fn share_password(core: &Rc<Core<Shard>>, new: &Config) -> Result<Option<Receipt>, String> {
+    let default = core.with(|shard, _| shard.access.users.default_user().with_password(&new.requirepass));
+    let change = Change { set: vec![default], ..Change::default() };
+    let published = group_users::publish(core, &change).await;
+    let receipt = published.map_err(|error| String::from_utf8_lossy(error.message()).into_owned())?;
+    super::acl::apply(core, Arc::new(change), None).await;
+    Ok(receipt)
 }
 
 /// Applies the OOM score and the working directory, both or neither. On failure, returns the error reply.

@@ -3,7 +3,7 @@
 use super::pubsub::round_trip;
 use super::sentinel::is_sentinel;
 use crate::acl::log::Context;
-use crate::acl::{DEFAULT_USER, Denial, Reason};
+use crate::acl::{DEFAULT_USER, Denial, Reason, member};
 use crate::base::clock;
 use crate::commands::clients::{HELLO_NOAUTH, Hello, write_hello};
 use crate::commands::identity::Mode;
@@ -77,6 +77,17 @@ pub(super) fn auth(
     args: &Args<'_>,
     out: &mut Out,
 ) -> Outcome {
+    if args.get(0) == member::AUTH && args.len() <= 3 {
+        let user = if args.len() == 3 { args.get(1) } else { DEFAULT_USER.as_bytes() };
+        let password = args.get(args.len() - 1);
+        client.identity.is_member = member::is_login(authorizer.config(), user, password);
+        if client.identity.is_member {
+            if let Some(known) = authorizer.users().authenticate(user, password) {
+                client.session.log_in(known.clone());
+            }
+            return ok(client, out);
+        }
+    }
     match args.len() {
         2 if authorizer.users().default_user().takes_any_password() => return Err(NO_PASSWORD),
         2 => log_in(authorizer, io, client, args.get(0), DEFAULT_USER.as_bytes(), args.get(1))?,

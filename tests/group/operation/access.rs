@@ -6,6 +6,8 @@ use crate::common::server::TempDir;
 use crate::common::{Conn, wait_until};
 use crate::support::{Group, Member};
 use basalt::control::group::{MAX_BUFFER_BYTES, MAX_INCOMING};
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -60,17 +62,23 @@ fn members_that_cannot_replicate_say_so() {
     });
 }
 
-#[test]
-fn members_use_tls() {
-    let folder = TempDir::new();
-    let leaf =
-        "-subj /CN=node -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -keyout node.key -out node.crt";
-    for options in ["-subj /CN=ca -keyout ca.key -out ca.crt", leaf] {
+/// Creates the authority `NAME-ca.crt`, and `NAME.crt` with `NAME.key`.
+fn issue(folder: &Path, name: &str) {
+    let authority = format!("-subj /CN={name}-ca -keyout ca.key -out {name}-ca.crt");
+    let leaf = format!(
+        "-subj /CN=node -CA {name}-ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -keyout {name}.key -out {name}.crt"
+    );
+    for options in [authority, leaf] {
         let line = format!("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes {options}");
-        let output = Command::new("openssl").args(line.split(' ')).current_dir(folder.path()).output().unwrap();
+        let output = Command::new("openssl").args(line.split(' ')).current_dir(folder).output().unwrap();
         assert!(output.status.success(), "{output:?}");
     }
-    let [cert, key, ca] = ["node.crt", "node.key", "ca.crt"].map(|name| folder.path().join(name).display().to_string());
+}
+
+/// Starts a group whose links use TLS, with certificates that it creates in `folder`.
+pub(super) fn start_with_tls(folder: &Path) -> Group {
+    issue(folder, "node");
+    let [cert, key, ca] = ["node.crt", "node.key", "node-ca.crt"].map(|name| folder.join(name).display().to_string());
     let files = [("tls-cert-file", &*cert), ("tls-key-file", &key), ("tls-ca-cert-file", &ca)];
     let mut group = prepare(&[&files[..], &[("tls-replication", "yes")]].concat());
     for member in group.current() {
@@ -79,22 +87,28 @@ fn members_use_tls() {
         group[member].address = format!("127.0.0.1:{tls_port}");
     }
     group.configure_group_lines();
-    assert_survives_a_crash(&mut group.started());
+    group.started()
 }
 
 #[test]
-fn a_full_member_keeps_its_links_and_explains_why_it_takes_no_new_ones() {
-    let mut group = start(&[]);
-    let primary = group.primary();
-    let [restarted, _] = group.others(primary)[..] else { panic!("two replicas") };
-    let mut client = group[primary].conn();
-    client.ok("CONFIG SET maxclients 1");
-    group[restarted].kill();
-    group[restarted].start();
-    wait_for_problem(&group[restarted], "max number of clients reached");
-    client.ok("SET key 1");
-    client.ok("CONFIG SET maxclients 100");
-    group.settle();
+fn members_use_tls_and_change_their_authority_by_the_manual() {
+    let folder = TempDir::new();
+    let mut group = start_with_tls(folder.path());
+    assert_survives_a_crash(&mut group);
+    issue(folder.path(), "new");
+    let read = |name: &str| fs::read(folder.path().join(name)).unwrap();
+    let steps = [
+        vec![("node-ca.crt", [read("node-ca.crt"), read("new-ca.crt")].concat())],
+        vec![("node.crt", read("new.crt")), ("node.key", read("new.key"))],
+        vec![("node-ca.crt", read("new-ca.crt"))],
+    ];
+    for files in steps {
+        files.iter().for_each(|(name, content)| fs::write(folder.path().join(name), content).unwrap());
+        // The restarted member has taken the step, and the others have not.
+        assert_survives_a_crash(&mut group);
+        group.set_on_all("tls-replication", "yes");
+    }
+    assert_survives_a_crash(&mut group);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A group as its operator sees it: forming, settings, restarts, changes of the members, and moving in and out.
 
 mod access;
+mod crowding;
 mod divergence;
 mod forming;
 mod hand_over;
@@ -11,8 +12,10 @@ mod moving;
 mod names;
 mod restarts;
 mod risks;
+mod scripts;
 mod settings;
 mod state_file;
+mod users;
 mod verify;
 mod writers;
 

@@ -21,6 +21,7 @@ use crate::resp::{Args, Proto};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
+use crate::shard::clients::reserve::is_link_command;
 use crate::shard::pipeline::Request;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::server::{describe, is_allowed_in_subscriber_mode};
@@ -132,6 +133,9 @@ impl Authorizer<'_> {
     #[inline(never)]
     pub(crate) fn may_run(&mut self, io: &mut ShardIo, client: &mut Client, request: &Request<'_>) -> Outcome {
         let Request { id, command, args, .. } = *request;
+        if client.identity.is_member && !client.subscribed && is_link_command(client, args) {
+            return Ok(());
+        }
         if !client.session.is_authenticated() && !command.flags.has(Flags::NO_AUTH) {
             return Err(NOAUTH);
         }

@@ -8,6 +8,7 @@
 //! | unknown command, wrong arity | ERR | this file |
 //! | a woken BLMOVE may be about to change its keys | waits | `transactions/due_moves.rs` |
 //! | subscriptions await their confirmation | waits, unless it subscribes too | this file |
+//! | beyond `maxclients`, unless a member opens a link | connection ends | `clients/reserve.rs` |
 //! | not logged in | NOAUTH | `acl.rs` |
 //! | the user lacks a permission | NOPERM | `acl.rs` |
 //! | a RESP2 subscriber sends an ordinary command | ERR | `acl.rs` |
@@ -23,7 +24,7 @@
 //! | a write with too few replicas, or on a replica | NOREPLICAS, READONLY | `node_state.rs` |
 //! | stale or incomplete data | MASTERDOWN, LOADING | `node_state.rs` |
 //! | a read while the primary's stream has unapplied writes | waits | `replication/late_reads.rs` |
-//! | CLIENT PAUSE, or a write pause of the node | waits | `clients/pauses.rs` |
+//! | CLIENT PAUSE, or a write pause of the node | waits, unless a member opens a link | `clients/pauses.rs` |
 //! | a write while the control executor lags | waits | this file |
 //! | a command that may allocate, far above `maxmemory` | waits | `data/eviction.rs` |
 //!
@@ -63,9 +64,10 @@ use crate::commands::{Command, Error, Flags, Group, Handler, Outcome, Server};
 use crate::observe::monitor;
 use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
+use crate::shard::clients::reserve::is_link_command;
 use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
 use crate::shard::role::Role;
-use crate::shard::server::{joins_unconfirmed, may_debug};
+use crate::shard::server::{forwarded_peer, joins_unconfirmed, may_debug};
 use crate::shard::{Shard, ShardIo, WritePauseReason};
 
 const DEBUG_NOT_ALLOWED: Error = Error::text(
@@ -87,6 +89,10 @@ impl Shard {
         };
         let (id, command) = match resolved {
             Ok(resolved) => resolved,
+            Err(_) if client.session.is_reserved() => {
+                self.refuse_reserved(client);
+                return Step::Done;
+            }
             Err(error) => {
                 let known = self.env.commands.lookup(args);
                 if known.is_none() && is_http(args) {
@@ -112,6 +118,10 @@ impl Shard {
         if client.session.needs_acl_check() | client.subscribed | client.is_subscribing {
             if client.is_subscribing && !joins_unconfirmed(command) {
                 return Step::after_earlier_commands(client);
+            }
+            if client.session.is_reserved() && (!is_link_command(client, args) || forwarded_peer(args).is_some()) {
+                self.refuse_reserved(client);
+                return Step::Done;
             }
             if let Err(error) = self.authorizer().may_run(io, client, request) {
                 return self.reject(io, client, id, &error);
@@ -178,7 +188,10 @@ impl Shard {
         if self.gates.guarded && reads && self.replication.late_reads.park_if_stream_has_input(&self.env, io, client) {
             return Step::Wait;
         }
-        if self.gates.paused && self.pauses.applies_to(&self.env, &self.transactions, client, id, traits) {
+        if self.gates.paused
+            && self.pauses.applies_to(&self.env, &self.transactions, client, id, traits)
+            && !(self.env.config.group.is_some() && client.output.replies.is_empty() && is_link_command(client, args))
+        {
             self.pauses.hold(client);
             return Step::Wait;
         }

@@ -20,10 +20,10 @@ use crate::shard::role::{Loading, Role};
 use crate::shard::{Env, Shared};
 
 const NO_REPLICAS: Error = Error::text("NOREPLICAS Not enough good replicas to write.");
-const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
+pub(crate) const READ_ONLY: Error = Error::text("READONLY You can't write against a read only replica.");
 const PRIMARY_DOWN: Error =
     Error::text("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
-const NO_QUORUM: Error =
+pub(crate) const NO_QUORUM: Error =
     Error::text("NOQUORUM The group has no primary with a majority of its members. GROUP STATUS says why.");
 const NOT_CAUGHT_UP: Error = Error::text("MASTERDOWN This member has not caught up with the group's primary.");
 const LOADING: Error = Error::text("LOADING Redis is loading the dataset in memory");

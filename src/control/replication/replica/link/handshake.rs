@@ -4,6 +4,7 @@
 use tracing::{info, warn};
 
 use super::{Action, Link, Position, State, send};
+use crate::acl::member::login_command;
 use crate::commands::replication::VERIFY_CAPABILITY;
 use crate::resp::{auth_command, write_command};
 
@@ -69,7 +70,8 @@ impl Link {
         };
         if let Some(password) = &settings.password {
             let user = settings.user.as_slice();
-            enqueue(Step::Auth, &auth_command((!user.is_empty()).then_some(user), password));
+            let command = if self.group_member.is_some() { login_command } else { auth_command };
+            enqueue(Step::Auth, &command((!user.is_empty()).then_some(user), password));
         }
         let port = settings.listening_port.to_string();
         enqueue(Step::Replconf("listening-port"), &[b"REPLCONF", b"listening-port", port.as_bytes()]);

@@ -22,6 +22,7 @@ use std::ops::Range;
 use tracing::{error, info, warn};
 
 use super::payload::{MARK_BYTES, Payload};
+use crate::acl::member;
 use crate::observe::replication::LinkState;
 use crate::resp::write_command;
 use handshake::Step;
@@ -263,7 +264,7 @@ impl Link {
         match event {
             Event::Connected if matches!(self.state, State::Connecting) => {
                 info!("Non blocking connect for SYNC fired the event.");
-                actions.push(send(&[b"PING"]));
+                actions.push(send(&[if self.group_member.is_some() { member::PING } else { b"PING" }]));
                 self.enter(State::Handshake(vec![Step::Ping]), now_ms);
             }
             Event::ConnectFailed(error) if matches!(self.state, State::Connecting) => {

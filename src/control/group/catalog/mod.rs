@@ -1,0 +1,185 @@
+//! Drives the catalog ([`crate::group::catalog`]): sends its notes, saves and applies its documents, and answers the
+//! commands that change them. `shard/server/group_users.rs` applies users and logins on the shards.
+
+mod files;
+mod scripts;
+
+use tracing::warn;
+
+use super::links::MemberLinks;
+use crate::acl::member::own_login;
+use crate::base::clock;
+use crate::commands::{Error, Outcome};
+use crate::config::Config;
+use crate::group::Group;
+use crate::group::catalog::{Catalog, Edit, MAX_DOCUMENT_BYTES, Receipt, Refusal, Topic};
+use crate::script::Registry;
+use crate::shard::control::CatalogRequest;
+use crate::shard::mesh::tasks::Answer;
+use crate::shard::orders::Order;
+use crate::shard::pipeline::admission::node_state::{NO_QUORUM, READ_ONLY};
+use crate::shard::{Message, ShardIo};
+use files::Files;
+use scripts::Scripts;
+
+/// The token of the descriptor that signals a finished write of a file.
+pub(super) const SAVED_TOKEN: u32 = 41;
+
+const UNCONFIRMED: Error =
+    Error::text("ERR No majority of the group has confirmed the change. It may or may not take effect.");
+const NO_MAJORITY: Error = Error::text("NOQUORUM No majority of members with 'group-replicate-acl yes' is up.");
+const LOCKS_OUT: Error = Error::text(
+    "ERR The change would lock the members out of each other. First give every member 'masterauth' and \
+     'group-replicate-acl yes'.",
+);
+
+pub(super) struct CatalogSide {
+    catalog: Catalog,
+    files: Files,
+    scripts: Scripts,
+    /// Whether the first shard is applying users and logins.
+    is_adopting: bool,
+    has_logged_full: bool,
+    /// The commands that await a confirmation, at most one per client.
+    waiting: Vec<(Receipt, Answer<Outcome>)>,
+}
+
+impl CatalogSide {
+    /// Reads the files, and puts the members' logins into `config`. The error is a message for the operator.
+    pub(super) fn open(config: &mut Config, is_member: bool) -> Result<CatalogSide, String> {
+        let obstacle = |topic| match topic {
+            _ if !is_member => Some("this node starts as a new member"),
+            Topic::Logins | Topic::Users => (!config.group_replicate_acl).then_some("'group-replicate-acl' is no"),
+            Topic::Scripts => None,
+        };
+        let documents = Topic::ALL.map(|topic| files::read(topic, obstacle(topic)));
+        let mut catalog = Catalog::new(config.group_replicate_acl, documents);
+        catalog.set_login(own_login(config));
+        config.member_logins = catalog.document(Topic::Logins).logins().map(|(_, login)| login.to_owned()).collect();
+        for topic in [Topic::Logins, Topic::Users] {
+            catalog.on_applied(topic, catalog.document(topic).version);
+        }
+        Ok(CatalogSide {
+            catalog,
+            files: Files::open().map_err(|error| format!("The group's files in 'dir' cannot be used: {error}"))?,
+            scripts: Scripts::default(),
+            is_adopting: false,
+            has_logged_full: false,
+            waiting: Vec::new(),
+        })
+    }
+
+    pub(super) fn users(&self) -> Option<&[u8]> {
+        let document = self.catalog.document(Topic::Users);
+        document.exists().then_some(&document.content[..])
+    }
+
+    pub(super) fn start(&self, io: &mut ShardIo) {
+        self.files.watch(io, SAVED_TOKEN);
+    }
+
+    pub(super) fn configure(&mut self, config: &Config) {
+        self.catalog.set_login(own_login(config));
+    }
+
+    pub(super) fn on_saved(&mut self) {
+        self.files.on_signal(&mut self.catalog, clock::lease_ms());
+    }
+
+    pub(super) fn on_request(&mut self, io: &mut ShardIo, registry: &Registry, group: &Group, request: CatalogRequest) {
+        let (roster, now_ms) = (group.roster(|_| None), clock::lease_ms());
+        match request {
+            CatalogRequest::SetUsers { needs_logins: true, answer, .. }
+                if self.catalog.may_write(&roster) && !self.catalog.has_all_logins(&roster) =>
+            {
+                answer.send(io, Err(LOCKS_OUT));
+            }
+            CatalogRequest::SetUsers { list, answer, .. } => {
+                let written = self.catalog.write(&roster, Topic::Users, Edit::Replace(list), now_ms);
+                answer.send(io, written.map_err(refusal_of_users));
+            }
+            CatalogRequest::Confirm { receipt, answer } => self.waiting.push((receipt, answer)),
+            CatalogRequest::ChangeScripts { loaded, answer } => {
+                self.apply_scripts(registry);
+                self.has_logged_full &= loaded.is_some();
+                // Repeat the shard's change of the cache, so that concurrent commands take effect in one order.
+                let document = self.catalog.document(Topic::Scripts);
+                let load = |body: Vec<u8>| self.scripts.load(document, &registry.keep(&body), &body);
+                let edit = loaded.map_or_else(Scripts::flush, load);
+                match self.catalog.write(&roster, Topic::Scripts, edit, now_ms) {
+                    Ok(receipt) => self.waiting.push((receipt, answer)),
+                    Err(Refusal::NotPrimary | Refusal::NoMajority) => answer.send(io, Err(NO_QUORUM)),
+                    Err(Refusal::TooLarge) => {
+                        if !std::mem::replace(&mut self.has_logged_full, true) {
+                            warn!(
+                                "Group: the loaded scripts exceed {MAX_DOCUMENT_BYTES} bytes. Further ones do not \
+                                 survive a failover. SCRIPT FLUSH makes room."
+                            );
+                        }
+                        answer.send(io, Ok(()));
+                    }
+                }
+            }
+            CatalogRequest::Read(answer) => {
+                answer.send(io, [Topic::Logins, Topic::Users].map(|topic| self.catalog.document(topic).clone()));
+            }
+            CatalogRequest::Adopted { logins, users } => {
+                self.catalog.on_applied(Topic::Logins, logins);
+                self.catalog.on_applied(Topic::Users, users);
+                self.is_adopting = false;
+            }
+        }
+    }
+
+    /// Follows a step of `group`, before its messages are sent. Returns whether the role may follow its orders.
+    pub(super) fn step(
+        &mut self,
+        io: &mut ShardIo,
+        registry: &Registry,
+        group: &Group,
+        links: &mut MemberLinks,
+        now_ms: u64,
+    ) -> bool {
+        let link = |address: &str| links.either_link(address);
+        let roster = group.roster(|to| link(to).map(|id| (u64::from(id.index) << 32) | u64::from(id.generation)));
+        links.take_notes().into_iter().for_each(|note| self.catalog.on_note(note));
+        self.apply_scripts(registry);
+        for (address, note) in self.catalog.step(&roster, now_ms) {
+            if links.either_link(&address).is_some_and(|socket| !links.send_note(io, socket, &note)) {
+                self.catalog.on_unsent();
+            }
+        }
+        // A promotion gives the document a new edition, which restores the scripts that a replica has flushed locally.
+        self.apply_scripts(registry);
+        let is_outdated = [Topic::Logins, Topic::Users].into_iter().any(|topic| self.catalog.outdated(topic).is_some());
+        if is_outdated && !std::mem::replace(&mut self.is_adopting, true) {
+            io.post(0, Message::order(Order::AdoptUsers));
+        }
+        self.files.save(&self.catalog, now_ms);
+        for (receipt, answer) in std::mem::take(&mut self.waiting) {
+            match self.catalog.verdict(&roster, receipt, now_ms) {
+                Some(is_confirmed) => answer.send(io, is_confirmed.then_some(()).ok_or(UNCONFIRMED)),
+                None => self.waiting.push((receipt, answer)),
+            }
+        }
+        !self.catalog.delays_promotion(&roster)
+    }
+
+    fn apply_scripts(&mut self, registry: &Registry) {
+        if let Some(applied) = self.catalog.outdated(Topic::Scripts) {
+            let document = self.catalog.document(Topic::Scripts);
+            self.scripts.apply(registry, document, applied);
+            self.catalog.on_applied(Topic::Scripts, document.version);
+        }
+    }
+}
+
+fn refusal_of_users(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::NotPrimary => READ_ONLY,
+        Refusal::NoMajority => NO_MAJORITY,
+        Refusal::TooLarge => {
+            Error::with(format!("ERR The users of a group can take at most {MAX_DOCUMENT_BYTES} bytes"))
+        }
+    }
+}

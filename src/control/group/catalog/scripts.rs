@@ -1,0 +1,52 @@
+//! The catalog's document of scripts, and its effect on the script cache.
+//!
+//! The document is a random number that names the last SCRIPT FLUSH, or 0, and then each body after its length. Both
+//! numbers have 8 bytes, little-endian.
+
+use std::collections::HashSet;
+
+use crate::base::random::random_u64;
+use crate::group::catalog::{Document, Edit, Version};
+use crate::script::{Registry, Sha};
+
+#[derive(Default)]
+pub(super) struct Scripts {
+    /// The last SCRIPT FLUSH that has been applied.
+    flush: [u8; 8],
+    /// The scripts in the applied document.
+    listed: HashSet<Sha>,
+}
+
+impl Scripts {
+    pub(super) fn flush() -> Edit {
+        Edit::Replace(random_u64().to_le_bytes().to_vec())
+    }
+
+    /// Returns the edit that adds a script to `document`, which must have been applied.
+    pub(super) fn load(&self, document: &Document, sha: &Sha, body: &[u8]) -> Edit {
+        if self.listed.contains(sha) {
+            return Edit::Append(Vec::new());
+        }
+        let head: &[u8] = if document.content.is_empty() { &[0; 8] } else { &[] };
+        Edit::Append([head, &(body.len() as u64).to_le_bytes(), body].concat())
+    }
+
+    /// Applies what `document` has beyond version `applied`. A shard compiles a script at its first use.
+    pub(super) fn apply(&mut self, registry: &Registry, document: &Document, applied: Version) {
+        let Some(flush) = document.content.first_chunk::<8>() else { return };
+        if std::mem::replace(&mut self.flush, *flush) != *flush {
+            registry.flush_scripts();
+        }
+        let kept = applied.bytes_kept_by(document.version);
+        if kept == 0 {
+            self.listed = HashSet::new();
+        }
+        let mut rest = &document.content[kept.max(flush.len())..];
+        while let Some((length, after)) = rest.split_first_chunk()
+            && let Some((body, after)) = after.split_at_checked(u64::from_le_bytes(*length) as usize)
+        {
+            self.listed.insert(registry.keep(body));
+            rest = after;
+        }
+    }
+}

@@ -1,0 +1,394 @@
+//! The catalog: the documents that members share beside their data. They hold the users, the members' logins and the
+//! loaded scripts.
+//!
+//! Only the primary writes a document. Each member announces its versions when they or its links change, and copies a
+//! later version from any member that has one. Nothing enters the replication stream or the data files, so a member
+//! has its users before it loads or copies any data, and other replicas never see them.
+//!
+//! Invariants
+//! - A write is confirmed only by a majority that has it and knows no later epoch.
+//! - A new primary takes its role only after a majority has announced its versions in the new epoch, and it has the
+//!   latest of them. It therefore has every confirmed write.
+//! - It then gives each document a version of its own epoch, which supersedes the unconfirmed writes that it lacks.
+//! - An announcement precedes the first beacon on a link. A member that is up and has sent none has no catalog.
+//!
+//! Knows nothing about sockets, files, or the form of users and scripts.
+
+mod document;
+mod note;
+mod roster;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::mem::{replace, take};
+
+pub use document::MAX_DOCUMENT_BYTES;
+pub(crate) use document::{Document, Topic, Version};
+pub(crate) use note::Note;
+pub(crate) use roster::Roster;
+
+use super::peers::MAX_PEERS;
+use document::Term;
+use note::{Announcement, Body, Hex, Progress};
+use roster::Seat;
+
+/// How long a change of users waits for a member that is up but that the majority does not need, and a change of
+/// scripts for a majority.
+pub const STRAGGLER_WAIT_MS: u64 = 1000;
+/// How long a change of users waits for a majority.
+pub const MAJORITY_WAIT_MS: u64 = 10_000;
+/// The most content in one note. One part per topic is in flight, so beacons never queue for long.
+const PART_BYTES: usize = 16 << 10;
+/// The delay before an unanswered request for a part is repeated.
+const RETRY_MS: u64 = 250;
+
+#[derive(Default)]
+pub(crate) struct Catalog {
+    shares_users: bool,
+    login: Option<String>,
+    /// Indexed by topic.
+    shelves: [Shelf; 3],
+    /// The latest announcement from each address, with its serial number.
+    peers: BTreeMap<String, (u64, Announcement)>,
+    own: Announcement,
+    serial: u64,
+    /// A hash of the roster to which `own` has been sent.
+    announced_to: Option<u64>,
+    /// The epoch in which this member may write.
+    writes_in: Option<Term>,
+    /// The latest users that were confirmed without a straggler. Later changes do not wait for a member that lacks them.
+    overdue: Version,
+    has_input: bool,
+    outbox: Vec<(String, Body)>,
+}
+
+#[derive(Default)]
+struct Shelf {
+    document: Document,
+    applied: Version,
+    saved: Version,
+    transfer: Option<Transfer>,
+}
+
+/// A copy in progress. It replaces the document's content from offset `start` on.
+struct Transfer {
+    target: Version,
+    start: usize,
+    bytes: Vec<u8>,
+    ask_ms: u64,
+}
+
+impl Transfer {
+    fn offset(&self) -> u64 {
+        (self.start + self.bytes.len()) as u64
+    }
+}
+
+pub(crate) enum Edit {
+    Replace(Vec<u8>),
+    Append(Vec<u8>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    NotPrimary,
+    /// No majority that replicates users is up.
+    NoMajority,
+    TooLarge,
+}
+
+/// A write that awaits its confirmation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Receipt {
+    topic: Topic,
+    version: Version,
+    written_ms: u64,
+}
+
+impl Catalog {
+    /// Starts with the documents from this member's files, indexed by topic.
+    pub(crate) fn new(shares_users: bool, documents: [Document; 3]) -> Catalog {
+        let shelves = documents.map(|document| Shelf { saved: document.version, document, ..Shelf::default() });
+        Catalog { shares_users, shelves, ..Catalog::default() }
+    }
+
+    pub(crate) fn document(&self, topic: Topic) -> &Document {
+        &self.shelves[topic as usize].document
+    }
+
+    /// Returns the version that is in effect, if the document has a later one.
+    pub(crate) fn outdated(&self, topic: Topic) -> Option<Version> {
+        Some(self.shelves[topic as usize].applied).filter(|applied| *applied != self.document(topic).version)
+    }
+
+    pub(crate) fn is_saved(&self, topic: Topic) -> bool {
+        self.shelves[topic as usize].saved == self.document(topic).version
+    }
+
+    /// Whether an appointed member must wait for the catalog before it takes the primary's role.
+    pub(crate) fn delays_promotion(&self, roster: &Roster<'_>) -> bool {
+        roster.leads && self.writes_in != Some(roster.term)
+    }
+
+    /// Whether all members accept each other's logins whatever the users are.
+    pub(crate) fn has_all_logins(&self, roster: &Roster<'_>) -> bool {
+        roster.seats.iter().all(|seat| self.recorded_login(seat).is_some())
+    }
+
+    // Input. A call of `step` must follow.
+
+    pub(crate) fn set_login(&mut self, login: Option<String>) {
+        (self.login, self.has_input) = (login, true);
+    }
+
+    pub(crate) fn on_applied(&mut self, topic: Topic, version: Version) {
+        (self.shelves[topic as usize].applied, self.has_input) = (version, true);
+    }
+
+    pub(crate) fn on_saved(&mut self, topic: Topic, version: Version) {
+        (self.shelves[topic as usize].saved, self.has_input) = (version, true);
+    }
+
+    /// Records that a link had no room for a note.
+    pub(crate) fn on_unsent(&mut self) {
+        self.announced_to = None;
+    }
+
+    pub(crate) fn on_note(&mut self, Note { from, body }: Note) {
+        self.has_input = true;
+        match body {
+            Body::Have { serial, state } => {
+                if self.peers.get(&from).is_some_and(|(_, known)| known.run != state.run) {
+                    // This may come from an earlier run, or from a node with a copy of the member's state file.
+                    self.outbox.push((from.clone(), Body::Repeat));
+                }
+                let is_news = |(last, known): &(u64, Announcement)| known.run != state.run || *last < serial;
+                if self.peers.get(&from).map_or(self.peers.len() < MAX_PEERS, is_news) {
+                    self.peers.insert(from, (serial, state));
+                }
+            }
+            Body::Repeat => self.announced_to = None,
+            Body::Get { topic, version, offset } => {
+                let document = self.document(topic);
+                if version.is_prefix_of(document.version)
+                    && let Some(rest) = document.content.get(offset as usize..version.bytes as usize)
+                {
+                    let bytes = Hex(rest[..rest.len().min(PART_BYTES)].to_vec());
+                    self.outbox.push((from, Body::Part { topic, version, offset, bytes }));
+                }
+            }
+            Body::Part { topic, version, offset, bytes } => {
+                self.shelves[topic as usize].on_part(version, offset, &bytes.0);
+            }
+        }
+    }
+
+    /// Changes a document on the primary.
+    pub(crate) fn write(
+        &mut self,
+        roster: &Roster<'_>,
+        topic: Topic,
+        edit: Edit,
+        now_ms: u64,
+    ) -> Result<Receipt, Refusal> {
+        if !self.may_write(roster) {
+            return Err(Refusal::NotPrimary);
+        }
+        if topic == Topic::Users && !roster.is_majority(|seat| self.progress_of(seat, topic).is_some()) {
+            return Err(Refusal::NoMajority);
+        }
+        let Shelf { document, transfer, .. } = &mut self.shelves[topic as usize];
+        match edit {
+            Edit::Replace(content) if content.len() <= MAX_DOCUMENT_BYTES => {
+                document.content = content;
+                document.begin_edition(roster.term);
+            }
+            Edit::Append(more) if document.content.len() + more.len() <= MAX_DOCUMENT_BYTES => {
+                if !document.exists() {
+                    document.begin_edition(roster.term);
+                }
+                document.content.extend(more);
+                document.version.bytes = document.content.len() as u64;
+            }
+            Edit::Replace(_) | Edit::Append(_) => return Err(Refusal::TooLarge),
+        }
+        (*transfer, self.has_input) = (None, true);
+        Ok(Receipt { topic, version: document.version, written_ms: now_ms })
+    }
+
+    /// Returns the notes to send, each with its recipient. They must leave before the group's messages of this step.
+    pub(crate) fn step(&mut self, roster: &Roster<'_>, now_ms: u64) -> Vec<(String, Note)> {
+        let hash = Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(roster));
+        let has_new_roster = replace(&mut self.announced_to, hash) != hash;
+        let is_copying = self.shelves.iter().any(|shelf| shelf.transfer.is_some());
+        if !take(&mut self.has_input) && !has_new_roster && !is_copying {
+            return Vec::new();
+        }
+        if self.peers.len() == MAX_PEERS {
+            self.peers.retain(|address, _| roster.seats.iter().any(|seat| seat.address == address));
+        }
+        let mut has_changed = self.update_announcement(roster);
+        if self.delays_promotion(roster) && self.has_confirmed_writes(roster) {
+            self.writes_in = Some(roster.term);
+        }
+        if self.may_write(roster) {
+            let documents = self.shelves.iter_mut().map(|shelf| &mut shelf.document);
+            let inherited = documents.filter(|document| document.exists() && document.version.term < roster.term);
+            inherited.for_each(|document| document.begin_edition(roster.term));
+        }
+        if self.may_write(roster) && self.shares_users {
+            self.record_logins(roster);
+        }
+        Topic::ALL.into_iter().for_each(|topic| self.copy(roster, topic, now_ms));
+        has_changed |= self.update_announcement(roster);
+        if has_changed || has_new_roster {
+            self.serial += 1;
+            let have = Body::Have { serial: self.serial, state: self.own.clone() };
+            let others = roster.seats.iter().filter(|seat| seat.address != roster.address);
+            self.outbox.extend(others.map(|seat| (seat.address.to_owned(), have.clone())));
+        }
+        self.outbox.drain(..).map(|(to, body)| (to, Note { from: roster.address.to_owned(), body })).collect()
+    }
+
+    /// Returns whether a write is confirmed, or `None` while that is open. Users must be on a majority of the disks.
+    /// Scripts need only be in memory, and only on members that have a catalog.
+    pub(crate) fn verdict(&mut self, roster: &Roster<'_>, receipt: Receipt, now_ms: u64) -> Option<bool> {
+        let Receipt { topic, version, written_ms } = receipt;
+        if !self.may_write(roster) || version.term < roster.term {
+            return Some(false);
+        }
+        let is_users = topic == Topic::Users;
+        // A member can copy a later primary's document, which lacks this write, before it learns of that epoch.
+        let has_it = |progress: Progress| {
+            progress.held.term == version.term
+                && progress.applied >= version
+                && (!is_users || progress.saved >= version)
+        };
+        let confirms = |state: &Announcement| state.term == roster.term && state.progress(topic).is_some_and(has_it);
+        if !roster.is_majority(|seat| self.announcement_of(seat).map_or(!is_users, confirms)) {
+            let wait_ms = if is_users { MAJORITY_WAIT_MS } else { STRAGGLER_WAIT_MS };
+            return (now_ms >= written_ms + wait_ms).then_some(false);
+        }
+        let is_awaited = |progress: Progress| (self.overdue..version).contains(&progress.applied);
+        if is_users && roster.seats.iter().any(|seat| self.progress_of(seat, topic).is_some_and(is_awaited)) {
+            if now_ms < written_ms + STRAGGLER_WAIT_MS {
+                return None;
+            }
+            self.overdue = version;
+        }
+        Some(true)
+    }
+
+    /// Whether this member is the primary. A document of a later epoch shows that it has been replaced.
+    pub(crate) fn may_write(&self, roster: &Roster<'_>) -> bool {
+        roster.leads
+            && self.writes_in == Some(roster.term)
+            && self.shelves.iter().all(|shelf| shelf.document.version.term <= roster.term)
+    }
+
+    /// Returns the announcement of a member that is up.
+    fn announcement_of(&self, seat: &Seat<'_>) -> Option<&Announcement> {
+        let theirs = self.peers.get(seat.address).map(|(_, state)| state);
+        [&self.own].into_iter().chain(theirs).find(|state| Some(state.run) == seat.run)
+    }
+
+    fn progress_of(&self, seat: &Seat<'_>, topic: Topic) -> Option<Progress> {
+        self.announcement_of(seat)?.progress(topic)
+    }
+
+    /// Returns whether the announcement has changed.
+    fn update_announcement(&mut self, roster: &Roster<'_>) -> bool {
+        let progress = |topic: Topic| {
+            let Shelf { ref document, applied, saved, .. } = self.shelves[topic as usize];
+            let is_shared = self.shares_users || topic == Topic::Scripts;
+            is_shared.then_some(Progress { held: document.version, applied, saved })
+        };
+        let new = Announcement {
+            group: roster.group.unwrap_or(0),
+            run: roster.run,
+            term: roster.term,
+            login: self.login.clone(),
+            topics: Topic::ALL.map(progress).to_vec(),
+        };
+        replace(&mut self.own, new) != self.own
+    }
+
+    /// Whether every write that an earlier primary has confirmed, or can still confirm, is in effect here.
+    fn has_confirmed_writes(&self, roster: &Roster<'_>) -> bool {
+        let has_nothing_newer = |state: &Announcement| {
+            let mut pairs = self.own.topics.iter().zip(&state.topics).filter_map(|(own, theirs)| own.zip(*theirs));
+            pairs.all(|(own, theirs)| own.applied >= theirs.held)
+        };
+        roster.is_majority(|seat| self.announcement_of(seat).is_none_or(|state| state.term >= roster.term))
+            && roster.seats.iter().filter_map(|seat| self.announcement_of(seat)).all(has_nothing_newer)
+    }
+
+    fn recorded_login(&self, seat: &Seat<'_>) -> Option<&str> {
+        self.document(Topic::Logins).logins().find(|(address, _)| *address == seat.address).map(|(_, login)| login)
+    }
+
+    /// Records the login that each member uses. That of an absent member stays, so that it can return.
+    fn record_logins(&mut self, roster: &Roster<'_>) {
+        let line = |seat: &Seat<'_>| {
+            let login = match self.announcement_of(seat) {
+                Some(state) => state.login.as_deref(),
+                None => self.recorded_login(seat),
+            };
+            Some(format!("{} {}\n", seat.address, login?))
+        };
+        let content = roster.seats.iter().filter_map(line).collect::<String>().into_bytes();
+        let document = &mut self.shelves[Topic::Logins as usize].document;
+        if document.content != content {
+            document.content = content;
+            document.begin_edition(roster.term);
+        }
+    }
+
+    /// Returns a member with a later version, and that version. A member that is not up qualifies too, because it may
+    /// be unable to log in here until this node has its documents.
+    fn source(&self, roster: &Roster<'_>, topic: Topic) -> Option<(String, Version)> {
+        // The primary copies only a document that it lacks altogether, as after a recovery on an empty member.
+        let is_author = self.may_write(roster) && self.document(topic).exists();
+        let own = self.own.progress(topic).filter(|_| !is_author)?.held;
+        let offers = self.peers.iter().filter_map(|(address, (_, state))| {
+            let held = state.progress(topic)?.held;
+            let is_up = roster.seats.iter().any(|seat| seat.run == Some(state.run));
+            let is_valid = roster.group.is_none_or(|own| own == state.group) && held.bytes <= MAX_DOCUMENT_BYTES as u64;
+            (is_valid && held > own).then_some((is_up, held, address))
+        });
+        offers.max().map(|(_, held, address)| (address.clone(), held))
+    }
+
+    /// Starts, continues or abandons the copy of a document.
+    fn copy(&mut self, roster: &Roster<'_>, topic: Topic, now_ms: u64) {
+        let source = self.source(roster, topic);
+        let Shelf { document, transfer, .. } = &mut self.shelves[topic as usize];
+        transfer.take_if(|transfer| source.as_ref().is_none_or(|(_, held)| !transfer.target.is_prefix_of(*held)));
+        let Some((address, target)) = source else { return };
+        let start = document.version.bytes_kept_by(target);
+        let transfer = transfer.get_or_insert(Transfer { target, start, bytes: Vec::new(), ask_ms: 0 });
+        if now_ms >= transfer.ask_ms {
+            transfer.ask_ms = now_ms + RETRY_MS;
+            self.outbox.push((address, Body::Get { topic, version: transfer.target, offset: transfer.offset() }));
+        }
+    }
+}
+
+impl Shelf {
+    fn on_part(&mut self, version: Version, offset: u64, bytes: &[u8]) {
+        let Some(transfer) = &mut self.transfer else { return };
+        if (transfer.target, transfer.offset()) != (version, offset) || offset + bytes.len() as u64 > version.bytes {
+            return;
+        }
+        transfer.bytes.extend_from_slice(bytes);
+        transfer.ask_ms = 0;
+        if let Some(whole) = self.transfer.take_if(|transfer| transfer.offset() == version.bytes) {
+            self.document.content.truncate(whole.start);
+            self.document.content.extend(whole.bytes);
+            self.document.content.shrink_to(2 * self.document.content.len());
+            self.document.version = version;
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The reserve: connections that a member of a group accepts beyond `maxclients`, because they may come from another
+//! member.
+//!
+//! Invariants
+//! - Such a connection can only open a link between members. Any other command gets the error of `maxclients`.
+//! - It is served by the first shard, and does not count as a client.
+//! - A new one displaces the oldest, so silent clients cannot keep a member out.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use super::listeners::{LISTENER_RESERVE, LISTENER_RESERVE_TLS, LISTENER_TCP, LISTENER_TLS};
+use crate::acl::member;
+use crate::commands::Error;
+use crate::resp::Args;
+use crate::runtime::SocketId;
+use crate::session::client::{Client, PauseReason};
+use crate::shard::limits::{RESERVE_TIMEOUT_MS, RESERVED_CONNECTIONS};
+use crate::shard::{Env, Shard, ShardIo};
+
+const MAX_CLIENTS_ERROR: Error = Error::text("ERR max number of clients reached");
+
+/// The reserved connections, oldest first. Some may have ended.
+#[derive(Default)]
+pub(crate) struct Reserve(VecDeque<SocketId>);
+
+/// Returns whether a command is one with which a member opens a link to another.
+pub(in crate::shard) fn is_link_command(client: &Client, args: &Args<'_>) -> bool {
+    let follows_as_member = || client.identity.capabilities.as_ref().is_some_and(|known| known.group_member.is_some());
+    [member::AUTH, member::PING].contains(&args.get(0))
+        || args.is(0, "replconf")
+        || args.is(0, "psync") && follows_as_member()
+}
+
+/// Returns the pseudo-listener under which a connection travels to the first shard, if it may enter the reserve.
+pub(super) fn admit(env: &Env, listener: u32) -> Option<u32> {
+    let (of_members, reserved) = match env.config.group.as_ref().map(|_| env.config.replication_tls())? {
+        Some(_) => (LISTENER_TLS, LISTENER_RESERVE_TLS),
+        None => (LISTENER_TCP, LISTENER_RESERVE),
+    };
+    let add = |count| (listener == of_members && count < RESERVED_CONNECTIONS).then_some(count + 1);
+    env.shared.clients.entering_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| reserved)
+}
+
+impl Shard {
+    pub(super) fn enter_reserve(&mut self, io: &mut ShardIo, socket: SocketId) {
+        self.env.shared.clients.entering_reserve.fetch_sub(1, Ordering::Relaxed);
+        self.reserve.0.push_back(socket);
+        self.trim_reserve(io);
+    }
+
+    /// Refuses the reserved connections that are too many or too old.
+    pub(super) fn trim_reserve(&mut self, io: &mut ShardIo) {
+        self.reserve.0.retain(|socket| self.clients.get(*socket).is_some());
+        while let Some(client) = self.reserve.0.front().and_then(|socket| self.clients.get(*socket))
+            && (self.reserve.0.len() > RESERVED_CONNECTIONS
+                || self.env.now_ms.abs_diff(client.identity.connected_ms) > RESERVE_TIMEOUT_MS)
+        {
+            let socket = client.socket;
+            // The error could wait forever after replies that the client does not read.
+            let takes_error = client.traffic.received_bytes == 0 && !io.is_handshaking(socket);
+            let is_counted = client.paused_by.has(PauseReason::ENDING);
+            self.reserve.0.pop_front();
+            if takes_error {
+                self.with_connection(socket, |shard, connection| shard.refuse_reserved(&mut connection.client));
+            } else {
+                self.metrics.stats.counters.connections_rejected += u64::from(!is_counted);
+                self.close(io, socket);
+            }
+        }
+    }
+
+    /// Ends a reserved connection with the error of `maxclients`.
+    #[cold]
+    pub(in crate::shard) fn refuse_reserved(&mut self, client: &mut Client) {
+        self.metrics.stats.counters.connections_rejected += 1;
+        self.clients.end_with_error(&mut self.metrics.stats, client, &MAX_CLIENTS_ERROR);
+    }
+}

@@ -1,0 +1,96 @@
+//! Users with `group-replicate-acl yes`: the primary publishes each change in the group's catalog, and every member
+//! adopts the catalog's users. `control/group/catalog/` has the other end.
+//!
+//! Invariants
+//! - Publishing and adopting hold the configuration lock, so an adoption never undoes a later change.
+//! - The wait for the other members does not hold it, because a failover needs it.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::{acl, reconfigure};
+use crate::acl::{Change, Compiler, list, member};
+use crate::commands::{Error, Outcome};
+use crate::config::{Config, PrimaryAddress};
+use crate::group::catalog::Receipt;
+use crate::runtime::Core;
+use crate::shard::control::{CatalogRequest, ControlRequest};
+use crate::shard::mesh::tasks::{SHUTTING_DOWN, ask_control};
+use crate::shard::pipeline::admission::node_state::READ_ONLY;
+use crate::shard::rebalance::coordinator::with_config_lock;
+use crate::shard::{Env, Shard, send_to_control};
+
+const PROTECTED_MODE_LOCKS_OUT: Error = Error::text(
+    "ERR The change would lock the members out of each other, because protected mode needs a password for the default \
+     user.",
+);
+
+/// Passes a change to the group, if that replicates users. The caller holds the configuration lock, and applies the
+/// change unless this fails. A replica accepts only a change without effect.
+pub(super) async fn publish(core: &Rc<Core<Shard>>, change: &Change) -> Result<Option<Receipt>, Error> {
+    let planned = core.with(|shard, _| {
+        let (config, old) = (&shard.env.config, &shard.access.users);
+        if !config.replicates_users() {
+            return Ok(None);
+        }
+        let mut new = old.clone();
+        new.apply(change);
+        let list = list::describe(&new);
+        if !shard.env.leads_group() {
+            return if list == list::describe(old) { Ok(None) } else { Err(READ_ONLY) };
+        }
+        let drops_password = new.default_user().takes_any_password() && !old.default_user().takes_any_password();
+        if drops_password && config.protected_mode && has_remote_members(config) {
+            return Err(PROTECTED_MODE_LOCKS_OUT);
+        }
+        Ok(Some((list, member::loses_access(config, &shard.env.commands, old, &new))))
+    });
+    let Some((list, needs_logins)) = planned? else { return Ok(None) };
+    let request = |answer| ControlRequest::Catalog(CatalogRequest::SetUsers { list, needs_logins, answer });
+    ask_control(core, request).await.ok_or(SHUTTING_DOWN)?.map(Some)
+}
+
+fn has_remote_members(config: &Config) -> bool {
+    let is_local = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let addresses = config.group.iter().flat_map(|line| &line.addresses);
+    addresses.filter_map(|address| PrimaryAddress::of_member(address)).any(|address| !is_local(&address.host))
+}
+
+/// Waits until the other members have a published change.
+pub(super) async fn confirm(core: &Rc<Core<Shard>>, receipt: Option<Receipt>) -> Outcome {
+    let Some(receipt) = receipt else { return Ok(()) };
+    let request = |answer| ControlRequest::Catalog(CatalogRequest::Confirm { receipt, answer });
+    ask_control(core, request).await.ok_or(SHUTTING_DOWN)?
+}
+
+/// Starts applying the catalog's users and logins to all shards.
+pub(in crate::shard) fn start_adoption(env: &Env) {
+    let Some((core, tasks)) = env.executor() else { return };
+    tasks.spawn(async move {
+        // `None` means that the process is exiting.
+        let _ = with_config_lock(&core, adopt).await;
+    });
+}
+
+async fn adopt(core: Rc<Core<Shard>>) {
+    let read = ask_control(&core, |answer| ControlRequest::Catalog(CatalogRequest::Read(answer)));
+    let Some([logins, users]) = read.await else { return };
+    let mut config = core.with(|shard, _| Config::clone(&shard.env.config));
+    let digests = logins.logins().map(|(_, login)| login.to_owned()).collect();
+    if std::mem::replace(&mut config.member_logins, digests) != config.member_logins {
+        reconfigure::broadcast_config(&core, config).await;
+    }
+    if users.exists() {
+        let change = Arc::new(core.with(|shard, _| {
+            let compiler = Compiler { commands: &shard.env.commands, config: &shard.env.config };
+            list::change_to(&users.content, &shard.access.users, compiler)
+        }));
+        if !change.set.is_empty() || !change.removed.is_empty() {
+            acl::apply(&core, change.clone(), None).await;
+            acl::close_replicas_of(&core, &change.removed).await;
+        }
+    }
+    let adopted = CatalogRequest::Adopted { logins: logins.version, users: users.version };
+    core.with(|_, io| send_to_control(io, ControlRequest::Catalog(adopted)));
+}

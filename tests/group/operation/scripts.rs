@@ -1,0 +1,51 @@
+//! Loaded scripts survive failovers, restarts and lost volumes.
+
+use super::{SAVES, end_all, make_primary, on_primary, start, start_all};
+use crate::common::wait_until;
+use crate::support::{Group, Member};
+use std::fs;
+
+fn load(group: &Group, body: &str) -> String {
+    group[group.primary()].conn().argv(&["SCRIPT", "LOAD", body]).text()
+}
+
+fn has(member: &Member, sha: &str) -> bool {
+    member.conn().ok(&format!("SCRIPT EXISTS {sha}")).items()[0].int() == 1
+}
+
+#[test]
+fn loaded_scripts_are_on_every_later_primary_until_they_are_flushed() {
+    let mut group = start(&[SAVES]);
+    let first = group.settle();
+    let small = load(&group, "return 1");
+    let large = load(&group, &format!("return 2 --{}", "x".repeat(300_000)));
+    assert_eq!(load(&group, "return 1"), small);
+    assert!(load(&group, "return (").starts_with("ERR"));
+    let assert_both_run = |group: &Group| {
+        assert_eq!([&small, &large].map(|sha| on_primary(group, &format!("EVALSHA {sha} 0")).int()), [1, 2]);
+    };
+    group[first].kill();
+    assert_both_run(&group);
+
+    group[first].wipe();
+    group[first].start();
+    group.settle();
+    wait_until("the new member has the scripts", || has(&group[first], &large));
+    group[first].conn().ok("SCRIPT FLUSH");
+    make_primary(&group, first);
+    assert_both_run(&group);
+
+    let is_saved = |at: usize| fs::read(group[at].dir().join("group.scripts")).is_ok_and(|file| file.len() > 300_000);
+    wait_until("the scripts are saved", || (0..3).all(is_saved));
+    end_all(&mut group, libc::SIGTERM);
+    start_all(&mut group);
+    let absent = group.others(group.settle())[0];
+    assert_both_run(&group);
+
+    group[absent].stop();
+    on_primary(&group, "SCRIPT FLUSH");
+    let later = load(&group, "return 3");
+    group[absent].start();
+    make_primary(&group, absent);
+    assert_eq!([&small, &large, &later].map(|sha| has(&group[absent], sha)), [false, false, true]);
+}
