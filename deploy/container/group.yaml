@@ -7,7 +7,7 @@ x-member: &member
   # The members share a machine, so they can all crash at once. They resume after that only with appendfsync always.
   command: >-
     --group group node-1:6379 node-2:6379 node-3:6379
-    --group-sentinel-port 26379 --group-primary-port 7379
+    --group-sentinel-port 26379 --group-primary-port 7379 --group-replicate-acl yes
     --appendfsync always
   networks:
     # One name for all running members.

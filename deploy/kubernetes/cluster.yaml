@@ -71,7 +71,7 @@ spec:
   # With Parallel, an update would end a pod while another is down.
   podManagementPolicy: OrderedReady
   # Time for the others to notice a restarted pod before an update takes the next one.
-  minReadySeconds: 15
+  minReadySeconds: 40
   selector:
     matchLabels: {app: basalt-cluster}
   template:

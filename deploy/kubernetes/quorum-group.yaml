@@ -28,6 +28,7 @@ data:
     # wait for the volumes with: appendfsync always
     group-primary-port 7379
     group-sentinel-port 26379
+    group-replicate-acl yes
 ---
 # Gives each pod its host name.
 apiVersion: v1
@@ -76,7 +77,7 @@ spec:
   # With Parallel, an update would end a pod while another is down.
   podManagementPolicy: OrderedReady
   # Time for the others to notice a restarted pod before an update takes the next one.
-  minReadySeconds: 15
+  minReadySeconds: 40
   selector:
     matchLabels: {app: basalt-group}
   template:
@@ -84,7 +85,7 @@ spec:
       labels: {app: basalt-group}
       annotations:
         # A change of this value restarts the pods.
-        checksum/config: "b2f950c33f23"
+        checksum/config: "15b573807d92"
     spec:
       # On SIGTERM a primary hands over to a replica, so no preStop hook is needed.
       terminationGracePeriodSeconds: 120

@@ -33,7 +33,7 @@ IMAGE = "basalt:0.1.0"
 # The only change to the shipped values, so that all pods fit on one machine.
 REQUESTS = {"cpu": "10m", "memory": "64Mi"}
 # Longer than minReadySeconds, and shorter than the liveness probe's patience.
-HOLD_SECONDS = 25
+HOLD_SECONDS = 45
 # One in each third of the slots.
 KEYS = ["a", "b", "c"]
 ODD_PASSWORD = "--a \"b\" \\n $(POD) #'é"
@@ -141,7 +141,7 @@ class Pods:
         pod = self.replicas()[0] if is_node else self.names[0]
         assert pod != self.names[-1]
         if is_node:
-            self.connect(pod).call("CONFIG", "SET", "masterauth", "wrong")
+            self.connect(pod).call("CONFIG", "SET", "masterauth", "")
             self.connect(pod).call("CLIENT", "KILL", "TYPE", "master")
         else:
             self.signal(pod, "SIGSTOP")
@@ -319,9 +319,8 @@ def group(space):
         run("helm", "-n", space.name, "rollback", "basalt")
         pods.delete("basalt-2")
     with client.writing(space, "the password changed"):
-        for words in [("ACL", "SETUSER", "default", f">{ODD_PASSWORD}"), ("CONFIG", "SET", "masterauth", ODD_PASSWORD)]:
-            for pod in pods.names:
-                pods.connect(pod).call(*words)
+        [primary] = set(pods.names) - set(pods.replicas())
+        pods.connect(primary).call("ACL", "SETUSER", "default", f">{ODD_PASSWORD}")
         pods.password = ODD_PASSWORD
         space.helm("upgrade", **values, auth={"password": ODD_PASSWORD})
         pods.wait_until_settled()

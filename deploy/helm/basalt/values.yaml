@@ -28,6 +28,8 @@ auth:
 
 persistence:
   # A volume and an append-only file for each pod. A cluster needs them. These values cannot be changed later.
+  # Without them, a group stops until GROUP RECOVER FORCE if most of its pods are replaced at once, and starts empty if
+  # all are.
   enabled: true
   size: 8Gi
   # Empty means the default class.
@@ -56,7 +58,8 @@ metrics:
 podDisruptionBudget:
   enabled: true
 # For a group or a cluster: how long all pods must have been ready before the next one is created or updated.
-minReadySeconds: 15
+# Keep it 10 above the seconds for which the cluster's DNS caches answers, usually 30.
+minReadySeconds: 40
 # DoNotSchedule forces the pods to be spread evenly over the machines.
 whenUnsatisfiable: ScheduleAnyway
 

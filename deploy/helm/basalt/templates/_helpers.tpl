@@ -82,6 +82,7 @@ maxmemory {{ ternary .Values.maxmemory (int64 .Values.maxmemory) (kindIs "string
 # wait for the volumes with: appendfsync always
 group-primary-port 7379
 group-sentinel-port 26379
+group-replicate-acl yes
 {{- else if eq .Values.mode "cluster" }}
 cluster-enabled yes
 cluster-node-timeout 5000
