@@ -26,6 +26,7 @@ const COMPARED_DIRECTIVES: &[&str] = &[
     "protected-mode",
     "tls-auth-clients",
     "rename-command",
+    "group-replicate-acl",
 ];
 const DIGEST_DIGITS: usize = 4;
 
