@@ -169,6 +169,11 @@ struct LongString {
 }
 
 impl LongString {
+    /// Whether the string fills the snapshot's queue by itself.
+    fn is_huge(&self) -> bool {
+        self.bytes() >= BACKLOG_BYTES
+    }
+
     fn bytes(&self) -> usize {
         self.entry.heap_bytes() + self.shared.as_ref().map_or(0, Bytes::len)
     }
@@ -338,7 +343,8 @@ impl Snapshot {
         self.queued_bytes -= string.bytes();
         let (before, slot) = (self.queued_bytes, slots::cluster_slot_of(entry.key()));
         let value = shared.as_ref().map_or_else(|| entry.value(), |text| ValueRef::Str(StrRef::Shared(text)));
-        let chunk = self.take_open_chunk(*db);
+        // A replica passes a chunk of one slot to its shard without copying it.
+        let chunk = if string.is_huge() { SnapshotChunk::new(*db) } else { self.take_open_chunk(*db) };
         let chunk = self.append_record(chunk, &(slot..=slot), entry, value);
         self.store_open_chunk(chunk);
         self.queued_bytes - before
@@ -507,6 +513,7 @@ impl Keyspace {
         let mut spent = 0;
         while spent < budget {
             spent += SEGMENT_VISIT_COST_BYTES;
+            let had_strings = !snapshot.long_strings.is_empty();
             // Writers may wait for the long strings, but no record can leave in the middle of another.
             if !snapshot.large.is_empty() && (snapshot.mid_record || snapshot.long_strings.is_empty()) {
                 spent += snapshot.write_large();
@@ -529,6 +536,10 @@ impl Keyspace {
                 break;
             }
             spent += snapshot.digester.as_mut().map_or(0, Digester::take_cost);
+            // A string that the walk has found must leave in this turn, or it would count towards the queue's limits.
+            if let Some(string) = snapshot.long_strings.pop_if(|string| !had_strings && string.is_huge()) {
+                spent += snapshot.write_long_string(&string);
+            }
         }
         snapshot.walk
     }

@@ -9,6 +9,8 @@ use crate::rdb::{Error, Reason, Record, Records};
 
 /// The most memory reserved up front for a frame. Larger frames grow as their bytes arrive.
 const MAX_RESERVED_BYTES: usize = 512 << 10;
+/// Once this much of a frame has arrived, the rest is reserved, because further doubling would stall the reader.
+const TRUSTED_BYTES: usize = 2 << 20;
 
 /// The largest expansion ratio of the LZ4 block format.
 const MAX_LZ4_EXPANSION: u64 = 255;
@@ -125,6 +127,10 @@ impl FrameReader {
         let take = input.len().min(usize::try_from(missing).unwrap_or(usize::MAX));
         let (taken, rest) = input.split_at(take);
         *input = rest;
+        if self.arriving.len() >= TRUSTED_BYTES {
+            // If this fails, the buffer keeps doubling.
+            _ = self.arriving.try_reserve_exact(usize::try_from(missing).unwrap_or(usize::MAX));
+        }
         self.arriving.extend_from_slice(taken);
         take as u64 == missing
     }
