@@ -118,6 +118,11 @@ pub(crate) fn share<T: AsRef<[u8]> + Send + 'static>(capacity: usize, content: T
     Bytes::from_owner(Shared { content, _transit: Transit::of(good_size(capacity) + wrapper_bytes) })
 }
 
+/// Wraps a buffer together with its count, which ends when the last clone of the result is dropped.
+pub(crate) fn share_counted(content: Vec<u8>, transit: Transit) -> Bytes {
+    Bytes::from_owner(Shared { content, _transit: transit })
+}
+
 /// One reading of the memory that the container or machine has beyond the data, less a margin.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Headroom {

@@ -6,6 +6,7 @@
 //! [`ControlExecutor`] holds the parts and fixes the order of one tick: events, messages, then `end_tick`.
 //! - `requests` dispatches what shards ask for.
 //! - `collector` lets the shards' log batches accumulate under load.
+//! - `flow` slows writers for the readers of the stream.
 //! - `barriers` queues work that all shards do at one moment, such as a snapshot's `cut`.
 //! - `roles` queues role changes.
 //! - [`replication`] has the links to replicas and to a primary.
@@ -23,6 +24,7 @@ mod barriers;
 pub mod cluster;
 mod collector;
 mod cut;
+mod flow;
 pub mod group;
 pub(crate) mod persistence;
 pub mod replication;

@@ -24,6 +24,11 @@ impl Commits {
         self.committed
     }
 
+    /// Returns the length of this epoch's stream up to `end` that is not committed.
+    pub(crate) fn uncommitted(&self, end: u64) -> u64 {
+        end.saturating_sub(self.committed.unwrap_or(self.start))
+    }
+
     pub(crate) fn acknowledged_by(&self, member: MemberId) -> u64 {
         self.acknowledged.iter().find(|(id, _)| *id == member).map_or(0, |(_, offset)| *offset)
     }

@@ -23,6 +23,7 @@ impl Group {
         };
         Orders {
             access: self.access(&duty),
+            has_window: matches!(duty, Duty::Lead(_)) && !self.settings.is_async && !self.omits(Rule::Window),
             duty,
             acknowledges: is_active && self.may_acknowledge(),
             needs_disk: self.needs_disk(),

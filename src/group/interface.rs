@@ -46,6 +46,8 @@ pub(crate) enum Rule {
     SmallLag,
     /// A primary answers only under a lease.
     Lease,
+    /// A primary admits writes only while its uncommitted stream is below a window.
+    Window,
     /// A member that may have lost acknowledged writes does not report.
     EmptyRestart,
 }
@@ -142,10 +144,18 @@ pub(crate) struct Orders {
     /// The primary may reveal data that it has read before this time.
     pub lease_until_ms: u64,
     pub pauses_writes: bool,
+    /// Whether writers wait for the majority when the uncommitted stream fills the window.
+    pub has_window: bool,
     pub access: Access,
 }
 
 impl Orders {
+    /// Returns by how much the primary's stream may grow beyond `end` before writers wait. There is no such limit once
+    /// the primary has lost its quorum or its role, because waiting writes must then resume to be refused.
+    pub(crate) fn room(&self, commits: &Commits, end: u64, window: u64) -> Option<u64> {
+        (self.has_window && self.access == Access::Open).then(|| window.saturating_sub(commits.uncommitted(end)))
+    }
+
     /// Returns the offset that the member may acknowledge, given the end of its stream and of its synced file.
     #[inline]
     pub(crate) fn acknowledgeable(&self, offset: u64, synced_offset: Option<u64>) -> Option<u64> {

@@ -4,6 +4,9 @@
 //! All replicas and the backlog share the same bytes. Full blocks are reference-counted, so unread data takes memory
 //! only once, however many replicas are slow.
 //!
+//! A large value is *borrowed*, because copying it would stall the control executor. The part of it that belongs to the
+//! last `size` bytes is then copied in steps, so that the value is freed as soon as the readers have passed it.
+//!
 //! Invariants
 //! - Blocks are contiguous: each starts where the previous one ends.
 //! - At least the last `size` bytes are kept, once that many have been written.
@@ -25,10 +28,15 @@ const MAX_BLOCK_BYTES: usize = 64 << 10;
 /// `repl-backlog-size` is at least this (Redis's `CONFIG_REPL_BACKLOG_MIN_SIZE`).
 pub(crate) const MIN_SIZE: u64 = 16 << 10;
 
+/// More bytes than this are borrowed.
+pub(crate) const MAX_COPY_BYTES: usize = 4 << 20;
+/// The most bytes of a large value that are copied in one step.
+pub(crate) const COPY_STEP_BYTES: usize = 1 << 20;
+
 struct Block {
     start: u64,
     bytes: Bytes,
-    /// The block's allocation size in bytes.
+    /// The block's allocation size in bytes, or 0 if it is borrowed.
     capacity: usize,
 }
 
@@ -44,6 +52,7 @@ pub struct Backlog {
     /// The memory blocks that are no longer appended to, oldest first.
     blocks: VecDeque<Block>,
     blocks_capacity: usize,
+    borrowed_bytes: usize,
     /// The memory block that is being filled. It never grows beyond its initial capacity.
     tail: Vec<u8>,
     tail_start: u64,
@@ -56,6 +65,7 @@ impl Backlog {
             size: size.max(MIN_SIZE),
             blocks: VecDeque::new(),
             blocks_capacity: 0,
+            borrowed_bytes: 0,
             tail: Vec::new(),
             tail_start: position,
         }
@@ -88,7 +98,12 @@ impl Backlog {
 
     /// Returns the backlog's memory usage in bytes.
     pub fn memory(&self) -> usize {
-        self.blocks_capacity + self.tail.capacity() + self.blocks.capacity() * size_of::<Block>()
+        self.blocks_capacity + self.borrowed_bytes + self.tail.capacity() + self.blocks.capacity() * size_of::<Block>()
+    }
+
+    /// Returns the part of [`Backlog::memory`] that is borrowed, and that its owners account for.
+    pub(crate) fn borrowed_bytes(&self) -> usize {
+        self.borrowed_bytes
     }
 
     fn block_bytes(&self) -> usize {
@@ -124,6 +139,43 @@ impl Backlog {
         self.push(bytes);
     }
 
+    /// Appends `bytes` without copying them, unless they are short.
+    pub(crate) fn append_borrowed(&mut self, bytes: Bytes) {
+        if bytes.len() < MAX_BLOCK_BYTES {
+            return self.append(&bytes);
+        }
+        self.tail.shrink_to_fit();
+        self.seal();
+        self.borrowed_bytes += bytes.len();
+        let block = Block { start: self.tail_start, bytes, capacity: 0 };
+        self.tail_start = block.end();
+        self.blocks.push_back(block);
+    }
+
+    /// Replaces up to [`COPY_STEP_BYTES`] borrowed bytes within the last `size` bytes with copies, newest first.
+    #[cold]
+    fn copy_borrowed(&mut self) {
+        let (from, block_bytes) = (self.end().saturating_sub(self.size), self.block_bytes());
+        let (mut after, mut copied) = (self.blocks.len(), 0);
+        while after > 0 && copied < COPY_STEP_BYTES && self.blocks[after - 1].end() > from {
+            let block = &mut self.blocks[after - 1];
+            if block.capacity > 0 {
+                after -= 1;
+                continue;
+            }
+            let bytes = Bytes::copy_from_slice(&block.bytes.split_off(block.bytes.len().saturating_sub(block_bytes)));
+            let copy = Block { start: block.end(), capacity: bytes.len(), bytes };
+            copied += copy.capacity;
+            if block.bytes.is_empty() {
+                *block = copy;
+            } else {
+                self.blocks.insert(after, copy);
+            }
+        }
+        self.borrowed_bytes -= copied;
+        self.blocks_capacity += copied;
+    }
+
     /// Closes the memory block that is being filled, so that it can be shared with readers.
     fn seal(&mut self) {
         if !self.tail.is_empty() {
@@ -145,11 +197,15 @@ impl Backlog {
     /// Drops the oldest memory blocks, but keeps the last `size` bytes and all bytes from position `needed` on.
     pub fn trim(&mut self, needed: u64) {
         let (start, end) = (self.start(), self.end());
+        if self.borrowed_bytes > 0 {
+            self.copy_borrowed();
+        }
         while let Some(first) = self.blocks.front()
             && first.end() <= needed
             && end - first.end() >= self.size
         {
             self.blocks_capacity -= first.capacity;
+            self.borrowed_bytes -= if first.capacity == 0 { first.bytes.len() } else { 0 };
             self.blocks.pop_front();
         }
         debug_assert!(self.start() <= needed.max(start), "the backlog has dropped bytes that a reader needs");
@@ -210,6 +266,25 @@ mod tests {
 
     fn bytes(from: u64, len: usize) -> Vec<u8> {
         (from..from + len as u64).map(byte).collect()
+    }
+
+    #[test]
+    fn a_large_value_is_copied_in_steps_and_then_released() {
+        let value = Bytes::from(bytes(0, 251).repeat(3 * COPY_STEP_BYTES / 251));
+        for (size, steps) in [(COPY_STEP_BYTES / 2, 1), (2 * COPY_STEP_BYTES, 2), (4 * COPY_STEP_BYTES, 3)] {
+            let mut backlog = Backlog::new(size as u64, 0);
+            backlog.append_borrowed(value.clone());
+            for _ in 0..steps {
+                assert!(!value.is_unique());
+                backlog.trim(backlog.end());
+            }
+            assert!(value.is_unique() && backlog.borrowed_bytes() == 0);
+            let mut kept = Vec::new();
+            while kept.len() < size.min(value.len()) {
+                kept.extend_from_slice(backlog.block_from(backlog.start() + kept.len() as u64));
+            }
+            assert!(value.ends_with(&kept));
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use super::backlog::MAX_COPY_BYTES;
 pub use super::sequencer::Sequencer;
 use crate::base::transit::Transit;
 use crate::resp::{Args, write_command};
@@ -294,6 +295,11 @@ impl Log {
         );
         let keep = self.open.bytes.capacity().min(MAX_PREALLOCATED_BYTES);
         let mut batch = Box::new(std::mem::take(&mut self.open));
+        if batch.bytes.len() > MAX_COPY_BYTES {
+            // The backlog keeps this allocation.
+            batch.bytes.shrink_to_fit();
+            batch.count();
+        }
         // Preallocate the next batch, because a busy shard usually writes about as much as in the previous tick.
         self.open.bytes.reserve(keep.min(batch.bytes.len()));
         self.open.count();

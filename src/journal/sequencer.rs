@@ -5,6 +5,9 @@ use std::sync::atomic::Ordering;
 use super::log::{BACKPRESSURE_BYTES, LogBatch};
 use crate::base::sync::{AtomicBool, AtomicU64, AtomicUsize};
 
+/// The room is rounded up to a multiple of this, so that it does not change with every batch.
+const ROOM_STEP_BYTES: usize = 64 << 10;
+
 /// State shared by all shards' logs: the batch counter, and backpressure from the control executor.
 #[derive(Debug, Default)]
 pub struct Sequencer {
@@ -15,8 +18,8 @@ pub struct Sequencer {
     merge_threshold: AtomicUsize,
     /// Whether a shard has paused its writing clients until `unmerged_bytes` decreases.
     waited_for: AtomicBool,
-    /// Whether writing clients are paused regardless of `unmerged_bytes`, because the disk or a replica is lagging.
-    held: AtomicBool,
+    /// The part of [`BACKPRESSURE_BYTES`] for which the readers of the stream have no room.
+    withheld_bytes: AtomicUsize,
 }
 
 impl Sequencer {
@@ -62,20 +65,31 @@ impl Sequencer {
         self.unmerged_bytes() >= self.merge_threshold.load(Ordering::Relaxed)
     }
 
-    /// Whether writing clients must pause, because too many logged bytes have not been merged yet or the disk is
-    /// lagging.
+    /// Whether writing clients must pause, because the bytes that have not been merged yet exceed the room.
     pub fn must_pause_writers(&self) -> bool {
-        self.unmerged_bytes.load(Ordering::Relaxed) > BACKPRESSURE_BYTES || self.held.load(Ordering::Relaxed)
+        let room = BACKPRESSURE_BYTES - self.withheld_bytes.load(Ordering::Relaxed);
+        room == 0 || self.unmerged_bytes.load(Ordering::Relaxed) > room
     }
 
-    /// Pauses or resumes writing clients because of a lagging disk or replica. Returns the previous setting.
+    /// Sets how many bytes beyond the merged ones the shards may log. Returns whether waiting shards must be notified.
+    pub fn set_room(&self, bytes: usize) -> bool {
+        let room = bytes.min(BACKPRESSURE_BYTES).next_multiple_of(ROOM_STEP_BYTES);
+        let withheld = BACKPRESSURE_BYTES.saturating_sub(room);
+        withheld != self.withheld_bytes.load(Ordering::Relaxed)
+            && withheld < self.withheld_bytes.swap(withheld, Ordering::SeqCst)
+            && self.waited_for.swap(false, Ordering::SeqCst)
+    }
+
+    /// Leaves writing clients no room, or all room. Returns whether they had none.
     pub fn hold(&self, holds: bool) -> bool {
-        self.held.swap(holds, Ordering::SeqCst)
+        self.withheld_bytes.swap(if holds { BACKPRESSURE_BYTES } else { 0 }, Ordering::SeqCst) == BACKPRESSURE_BYTES
     }
 
-    /// Whether paused writers must keep waiting. If so, [`Sequencer::merged`] reports when to check again.
+    /// Whether paused writers must keep waiting. If so, [`Sequencer::merged`] or [`Sequencer::set_room`] reports when
+    /// to check again.
     pub fn must_keep_waiting(&self) -> bool {
         self.waited_for.store(true, Ordering::SeqCst);
-        self.unmerged_bytes.load(Ordering::SeqCst) > BACKPRESSURE_BYTES / 2 || self.held.load(Ordering::SeqCst)
+        let room = BACKPRESSURE_BYTES - self.withheld_bytes.load(Ordering::SeqCst);
+        room == 0 || self.unmerged_bytes.load(Ordering::SeqCst) > room / 2
     }
 }

@@ -13,13 +13,15 @@
 //! turns it on. It stays on after the last follower leaves, for replicas that reconnect, until [`Stream::free`]
 //! (`repl-backlog-ttl`).
 
+use bytes::Bytes;
 use slab::Slab;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, MAX_COPY_BYTES};
 use super::history::{History, Refusal};
 use super::log::LogBatch;
 use super::merge::Merge;
 use crate::base::random::random_hex;
+use crate::base::transit;
 use crate::resp::write_command;
 
 /// A batch of at least this size that uses only one database is moved into the backlog without copying.
@@ -137,6 +139,14 @@ impl Stream {
         if self.backlog.is_none() || batch.is_empty() {
             return;
         }
+        if batch.bytes.len() > MAX_COPY_BYTES {
+            let (bytes, mut from) = (transit::share_counted(batch.bytes, batch.transit), 0);
+            for run in batch.runs {
+                self.select(run.db);
+                self.append_borrowed(bytes.slice(std::mem::replace(&mut from, run.end)..run.end));
+            }
+            return;
+        }
         if let [run] = batch.runs[..]
             && batch.bytes.len() >= LARGE_BATCH_BYTES
         {
@@ -164,6 +174,14 @@ impl Stream {
         if let Some(backlog) = &mut self.backlog {
             backlog.append(bytes);
             self.history.advance(bytes.len() as u64);
+        }
+    }
+
+    /// Appends a large part of the stream without copying it.
+    pub(crate) fn append_borrowed(&mut self, bytes: Bytes) {
+        if let Some(backlog) = &mut self.backlog {
+            self.history.advance(bytes.len() as u64);
+            backlog.append_borrowed(bytes);
         }
     }
 

@@ -142,6 +142,8 @@ pub(crate) struct Replication {
     /// The socket to the primary while it is streaming, otherwise -1. It may be closed at any moment, so use it only to
     /// ask the kernel whether it has unread bytes.
     pub upstream_fd: AtomicI32,
+    /// The running snapshot's [`Audience`](crate::snapshot::Audience).
+    pub snapshot_audience: AtomicU8,
     /// The group's [`Access`](crate::group::Access).
     pub(super) group_access: AtomicU8,
 }
@@ -250,6 +252,7 @@ impl Shared {
                 replicas: AtomicUsize::new(0),
                 good_replicas: AtomicUsize::new(0),
                 upstream_fd: AtomicI32::new(-1),
+                snapshot_audience: AtomicU8::new(0),
                 group_access: AtomicU8::new(0),
             },
             persistence: Persistence {

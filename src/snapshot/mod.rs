@@ -48,3 +48,18 @@ pub(crate) struct Chunk {
     /// Whether this is the shard's last chunk.
     pub last: bool,
 }
+
+/// The readers of a snapshot, as far as they decide how long writers wait for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// A file, or the replicas of a node that leads no group.
+    Ordinary,
+    /// A member without which the group cannot commit.
+    Needed,
+    /// Replicas without which the group commits.
+    Spare,
+}
+
+impl Audience {
+    pub(crate) const ALL: [Audience; 3] = [Audience::Ordinary, Audience::Needed, Audience::Spare];
+}

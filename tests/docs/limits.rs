@@ -317,6 +317,16 @@ fn groups() -> Table {
             format!("its `TIMEOUT`, or {} s; 1", shard::VERIFY_TIMEOUT_MS / 1000),
             "Unfinished members are `unchecked`. A further call fails.",
         )
+        .row(
+            "uncommitted writes (the window)",
+            format!("a quarter of the backlog, at least {}", bytes(group::MIN_WINDOW_BYTES as usize)),
+            "Writing clients wait.",
+        )
+        .row(
+            "time that a stalled replica delays a member's full synchronisation",
+            format!("{} s", group::MAX_SYNC_BLOCK_MS / 1000),
+            "It is disconnected.",
+        )
         .row("links from other nodes", group::MAX_INCOMING, "The link that has been silent longest is closed.")
         .row(
             "time that a link waits for the name service, also outside a group",

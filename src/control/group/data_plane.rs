@@ -22,6 +22,10 @@ use crate::shard::{Message, ShardIo, WritePauseReason};
 
 /// The longest wait before a link to the primary that makes no progress is made again.
 const MAX_STALL_MS: u64 = 60_000;
+/// Within a large value the wait is longer by a millisecond for this many received bytes, up to a limit. The primary
+/// may be waiting for its disk, and a new link would start the value again.
+const PENDING_BYTES_PER_MS: u64 = 1 << 10;
+const MAX_EXTRA_PATIENCE_MS: u64 = 10_000;
 
 #[derive(Default)]
 pub(super) struct DataPlane {
@@ -168,7 +172,8 @@ impl DataPlane {
         }
         let stall = self.stall.filter(|(at, ..)| *at == offset).unwrap_or((offset, now_ms, timeout_ms));
         let (_, since_ms, patience_ms) = *self.stall.insert(stall);
-        let has_stalled = now_ms >= since_ms + patience_ms && replica.has_been_silent_for(patience_ms);
+        let extra_ms = (replica.stream.pending_bytes() as u64 / PENDING_BYTES_PER_MS).min(MAX_EXTRA_PATIENCE_MS);
+        let has_stalled = now_ms >= since_ms + patience_ms && replica.has_been_silent_for(patience_ms + extra_ms);
         if has_stalled {
             warn!(
                 "Group: nothing has arrived from the primary for {patience_ms} ms, although it is up. Connecting again."

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::persistence::startup;
+use super::replication::primary::Primary;
 use super::replication::replica::link::Event as LinkEvent;
 use super::{ControlExecutor, Env, order_all};
 use crate::base::clock;
@@ -46,6 +47,7 @@ pub(crate) use links::{describe_refusal, greeting};
 use ports::PortFeed;
 use state_file::StateFile;
 
+pub use super::replication::primary::majority::{MAX_SYNC_BLOCK_MS, MIN_WINDOW_BYTES};
 pub use crate::group::catalog::{MAJORITY_WAIT_MS, MAX_DOCUMENT_BYTES, STRAGGLER_WAIT_MS};
 pub use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
 pub use crate::net::{LOOKUP_PATIENCE, MAX_KNOWN_NAMES};
@@ -157,6 +159,12 @@ impl GroupSide {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.is_closed).then(|| self.next_step.min(self.next_send.unwrap_or(self.next_step)))
+    }
+
+    /// Returns the number of further stream bytes that the window admits, if there is a window now.
+    pub(super) fn room(&self, primary: &Primary) -> Option<u64> {
+        let commits = &self.plane.commit_point.as_ref()?.commits;
+        self.machine.orders().room(commits, primary.stream().offset(), primary.window_bytes())
     }
 
     pub(super) fn status(&self) -> GroupStatus {
@@ -283,6 +291,10 @@ impl ControlExecutor {
         if group.needs_step || has_advanced && !group.machine.is_steady() || now >= group.next_step {
             self.step_group(io);
         }
+        let Some(group) = self.group.as_deref() else { return };
+        let state = group.plane.commit_point.as_ref().map(|point| (&group.machine.orders().voters[..], &point.commits));
+        let now_ms = self.primary.now_ms();
+        self.primary.machine.set_majority(state, now_ms);
     }
 
     fn step_group(&mut self, io: &mut ShardIo) {
@@ -326,6 +338,8 @@ impl ControlExecutor {
         let Some(group) = self.group.as_deref_mut() else { return };
         let (status, now_ms) = (group.status(), clock::lease_ms());
         group.log_problem(&status.problem, now_ms);
+        let followers = status.members.iter().filter(|member| member.is_up && !member.is_primary);
+        self.primary.machine.keep_for_members(followers.map(|member| member.offset));
         let offset = self.primary.machine.stream().offset();
         let primary = status.members.iter().find(|member| member.is_primary && member.is_up);
         let is_behind = primary.is_some_and(|primary| primary.offset > offset || !self.replica.is_streaming());

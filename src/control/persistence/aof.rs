@@ -11,13 +11,12 @@ use crate::base::clock;
 use crate::config::{AppendFsync, Config};
 use crate::control::collector::Demand;
 use crate::control::replication::primary::io::PrimarySide;
-use crate::control::{ControlExecutor, Env, order_all, release_replies};
+use crate::control::{ControlExecutor, Env, release_replies};
 use crate::journal::stream::Stream;
 use crate::persistence::AofWriter;
 use crate::persistence::aof_threads::Outcome;
 use crate::persistence::schedule::Retry;
 use crate::shard::ShardIo;
-use crate::shard::orders::Order;
 
 /// The conditions elsewhere in the node that decide when the append-only file is synced or closed.
 struct AofConditions {
@@ -127,10 +126,7 @@ impl ControlExecutor {
     pub(in crate::control) fn regulate_writers(&mut self, io: &mut ShardIo) {
         let is_late = self.files.log.as_ref().is_some_and(|log| log.is_lagging(self.primary.machine.stream()));
         let was_late = std::mem::replace(&mut self.files.is_disk_lagging, is_late);
-        let holds = is_late || self.primary.machine.holds_writers();
-        if self.env.shared.sequencer.hold(holds) && !holds {
-            order_all(io, || Order::Wake);
-        }
+        self.publish_room(io);
         if is_late && !was_late {
             self.files.stats.delayed_syncs += 1;
             warn!(

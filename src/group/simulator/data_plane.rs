@@ -12,6 +12,8 @@ use crate::group::{Access, Commits, Data, Duty, Epoch, EpochId, History, MemberI
 
 /// How many entries a primary keeps for partial resyncs.
 const BACKLOG: u64 = 40;
+/// How many entries may be uncommitted.
+const WINDOW: u64 = 30;
 const RETRY_MS: u64 = 100;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -210,10 +212,15 @@ impl DataPlane {
         }
         if env.dice.percent(env.write_percent)
             && !self.has_log_failed
+            && orders.room(&leading.commits, data.offset(), WINDOW) != Some(0)
             && self.paused_ms.is_none_or(|paused_ms| env.now_ms < paused_ms)
         {
             data.push(env.dice.next());
             leading.replies.push_back((data.offset(), clock_ms, env.now_ms));
+            let leads = matches!(orders.duty, Duty::Lead(_)) && !env.oracle.is_async;
+            if leads && leading.commits.uncommitted(data.offset()) > BACKLOG {
+                env.oracle.fail("overrun: the majority could not resume from the primary's backlog".into());
+            }
         }
         let committed = if env.oracle.is_async { data.offset() } else { leading.commits.committed().unwrap_or(0) };
         while let Some(&(offset, at_ms, requested_ms)) = leading.replies.front()

@@ -95,6 +95,16 @@ fn without_the_lease_a_stalled_primary_answers_stale_reads() {
 }
 
 #[test]
+fn without_the_window_a_primary_outruns_its_majority() {
+    assert_is_needed(Rule::Window, "overrun", |world| {
+        let [primary, ..] = world.roles();
+        world.env.write_percent = 100;
+        world.env.network.isolate(primary);
+        world.run_for(A_WHILE_MS);
+    });
+}
+
+#[test]
 fn without_fencing_a_deposed_primary_answers_again() {
     assert_is_needed(Rule::Fencing, "stale read", |world| {
         let [primary, ..] = world.roles();

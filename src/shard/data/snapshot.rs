@@ -13,6 +13,8 @@
 //!   consumer makes progress ([`CONSUMER_STALL_MS`]). Otherwise they resume, and the snapshot is abandoned when it
 //!   reaches its share of the replica output limit. They wait again when the queue fills its share of half the
 //!   headroom, and the snapshot is abandoned after [`FULL_STALL_MS`] without progress.
+//! - A group's primary never abandons a snapshot that its majority needs. For any other replica, writers wait only at
+//!   those two limits, and the snapshot is abandoned after a wait of [`MAX_SPARE_WAIT_MS`].
 //! - The last chunk of a complete snapshot is marked as last. An abandoned or aborted snapshot has no such chunk.
 //! - Snapshot ids increase. A snapshot that is aborted before it starts never starts.
 
@@ -36,7 +38,7 @@ use crate::shard::control::ControlRequest;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
-use crate::snapshot::{Chunk, SnapshotFormat};
+use crate::snapshot::{Audience, Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
 pub(crate) const MAX_UNACKNOWLEDGED_BYTES: usize = 1 << 20;
@@ -63,6 +65,9 @@ const FULL_SPEED_BYTES: usize = BACKLOG_BYTES / 4;
 const CONSUMER_STALL_MS: u64 = 300;
 /// How long they wait for it once the queue has all the memory that the node can spare.
 const FULL_STALL_MS: u64 = 3000;
+/// How long they wait at a full queue for replicas that a group does not need, and how often that time is checked.
+const MAX_SPARE_WAIT_MS: u64 = 250;
+const SPARE_POLL: Duration = Duration::from_millis(10);
 
 /// State of the snapshot being sent.
 struct ActiveSnapshot {
@@ -75,6 +80,8 @@ struct ActiveSnapshot {
     keys: u64,
     /// When the snapshot's consumer last acknowledged bytes.
     granted_ms: u64,
+    /// Since when the queue for an [`Audience::Spare`] has been at a limit.
+    full_since_ms: Option<u64>,
     /// Wakes the snapshot task, if it is waiting for the consumer to acknowledge bytes.
     waiting: Option<Sender<()>>,
     /// The statistics already added to the shard's counters.
@@ -204,6 +211,7 @@ impl Data {
             started_ms: env.now_ms,
             keys: self.key_count() as u64,
             granted_ms: env.now_ms,
+            full_since_ms: None,
             waiting: None,
             counted: SnapshotStats::default(),
         });
@@ -299,16 +307,27 @@ impl Data {
         counters: &mut Counters,
         io: &mut ShardIo,
     ) {
+        let Some(sending) = &mut self.snapshots.sending else { return };
+        let full_since_ms = sending.full_since_ms.take().unwrap_or(env.now_ms);
         if !self.keyspace.snapshot_backlogged() {
             return;
         }
         let queued = self.keyspace.queued_bytes();
-        let limit = env.config.client_output_buffer_limit.replica.hard_bytes / env.shared.active_shards() as u64;
-        let is_full = is_queue_full(env, queued);
-        if limit > 0 && queued as u64 > limit {
-            self.abandon_snapshot(env, counters, io, "'client-output-buffer-limit replica'");
-        } else if self.snapshots.awaits_consumer(env.now_ms, is_full) {
+        let (is_over, is_full) = (exceeds_output_limit(env, queued), is_queue_full(env, queued));
+        let waits = match audience(env) {
+            Audience::Ordinary => !is_over && self.snapshots.awaits_consumer(env.now_ms, is_full),
+            Audience::Needed => true,
+            Audience::Spare if is_over || is_full => {
+                sending.full_since_ms = Some(full_since_ms);
+                io.wake_within(SPARE_POLL);
+                env.now_ms.abs_diff(full_since_ms) < MAX_SPARE_WAIT_MS
+            }
+            Audience::Spare => false,
+        };
+        if waits {
             gates.log_backpressure = true;
+        } else if is_over {
+            self.abandon_snapshot(env, counters, io, "'client-output-buffer-limit replica'");
         } else if is_full {
             self.abandon_snapshot(env, counters, io, "the headroom");
         }
@@ -320,7 +339,7 @@ impl Data {
     pub(crate) fn throttle_for_snapshot(&self, env: &Env, gates: &mut Gates) {
         if self.keyspace.snapshot_backlogged() {
             gates.log_backpressure |=
-                self.snapshots.awaits_consumer(env.now_ms, false) || is_queue_full(env, self.keyspace.queued_bytes());
+                self.snapshot_holds_writers(env) || is_queue_full(env, self.keyspace.queued_bytes());
         }
     }
 
@@ -328,7 +347,14 @@ impl Data {
     pub(super) fn snapshot_holds_writers(&self, env: &Env) -> bool {
         let queued = self.keyspace.queued_bytes();
         queued >= BACKLOG_BYTES - BACKLOG_BYTES / 8
-            && self.snapshots.awaits_consumer(env.now_ms, is_queue_full(env, queued))
+            && match audience(env) {
+                Audience::Ordinary => self.snapshots.awaits_consumer(env.now_ms, is_queue_full(env, queued)),
+                Audience::Needed => true,
+                Audience::Spare => {
+                    self.keyspace.snapshot_backlogged()
+                        && (exceeds_output_limit(env, queued) || is_queue_full(env, queued))
+                }
+            }
     }
 
     /// Returns the progress of the running snapshot. A digest is not reported, because it is no save.
@@ -349,6 +375,16 @@ impl Data {
         self.abort_snapshot(env, counters, id);
         send_to_control(io, ControlRequest::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
     }
+}
+
+fn audience(env: &Env) -> Audience {
+    Audience::ALL[usize::from(env.shared.replication.snapshot_audience.load(Ordering::Relaxed))]
+}
+
+/// Returns whether a shard has queued more than its share of `client-output-buffer-limit replica`.
+fn exceeds_output_limit(env: &Env, queued_bytes: usize) -> bool {
+    let limit = env.config.client_output_buffer_limit.replica.hard_bytes / env.shared.active_shards() as u64;
+    limit > 0 && queued_bytes as u64 > limit
 }
 
 /// Returns whether a shard has queued more than the node can spare.

@@ -88,7 +88,7 @@ pub(crate) enum Message {
     /// From the control executor to the first shard: RESP commands from the primary's stream that involve several
     /// shards. An internal client without a socket runs them in order, and a [`Message::Control`] reports their
     /// completion.
-    Apply { bytes: Vec<u8> },
+    Apply { bytes: Vec<bytes::Bytes> },
     /// The process is exiting: stop this executor.
     Stop,
 }

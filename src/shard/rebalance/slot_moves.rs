@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
+use crate::session::client::PauseReason;
 use crate::shard::data::{Data, MovedData};
 use crate::shard::{Env, Notice, Shard, ShardIo};
 use crate::slots::{SLOTS, SlotHandover, SlotMap};
@@ -123,6 +124,12 @@ impl Shard {
     /// Resumes commands after a move.
     pub(super) fn end_slot_move(&mut self, io: &mut ShardIo) {
         self.send_postponed_notices(io, Phase::Idle);
+        if self.gates.log_backpressure {
+            // The move has held all commands, and only writes need to wait longer.
+            for socket in self.clients.take_throttled() {
+                self.clients.resume_socket(&self.env.commands, socket, PauseReason::OUTBOX);
+            }
+        }
         io.tick_again();
     }
 

@@ -6,6 +6,8 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use crate::commands::lookup::CommandId;
 use crate::net::Endpoints;
 use crate::observe::stats::CallResult;
@@ -67,8 +69,13 @@ impl Applier {
 }
 
 impl Shard {
-    /// Runs commands from the primary's stream.
+    #[cfg(test)]
     pub(in crate::shard) fn apply(&mut self, io: &mut ShardIo, bytes: &[u8]) {
+        self.apply_pieces(io, &[Bytes::copy_from_slice(bytes)]);
+    }
+
+    /// Runs commands from the primary's stream, which are the concatenation of `pieces`.
+    pub(in crate::shard) fn apply_pieces(&mut self, io: &mut ShardIo, pieces: &[Bytes]) {
         let socket = self.replication.applier.socket(io);
         if self.clients.get_mut(socket).is_none() {
             let mut client = Client::new(
@@ -84,7 +91,9 @@ impl Shard {
         }
         self.replication.applier.is_busy = true;
         self.replication.applier.failed.clear();
-        self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, bytes));
+        self.serve(io, socket, |shard, io, connection| {
+            pieces.iter().for_each(|piece| shard.receive(io, connection, piece))
+        });
     }
 
     /// Drops the virtual client when the stream ends. The next stream starts with a new client in database 0.

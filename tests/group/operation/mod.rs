@@ -3,6 +3,7 @@
 mod access;
 mod crowding;
 mod divergence;
+mod flow;
 mod forming;
 mod hand_over;
 mod impaired;

@@ -22,6 +22,7 @@ use crate::control::barriers::Barriers;
 use crate::control::cut::{Cut, CutRequest};
 use crate::control::shutdown::log_replica_lag;
 use crate::control::{ControlExecutor, Env, order_all};
+use crate::journal::backlog::Backlog;
 use crate::net;
 use crate::observe::replication::{Failover, Status};
 use crate::runtime::{Event as SocketEvent, SocketId};
@@ -41,6 +42,9 @@ pub(crate) const SPOOL_THREADS_TOKEN: u32 = 16;
 const GROUP_BACKLOG_BYTES: u64 = 16 << 20;
 const GROUP_BACKLOG_MEMORY_DIVISOR: u64 = 16;
 
+/// How long a reading of the headroom serves while the stream takes little of it.
+const HEADROOM_MAX_AGE_MS: u64 = 100;
+
 /// The party that waits for replica acknowledgements and receives the result.
 pub(crate) enum WaitRequester {
     /// A slot import, identified by its task.
@@ -58,6 +62,8 @@ pub(crate) struct PrimarySide {
     pub machine: Primary,
     /// The stream beyond the backlog, and the buffers of slot migrations.
     transit: Transit,
+    headroom: Headroom,
+    headroom_read_ms: u64,
     started: Instant,
     sockets: HashMap<SocketId, LinkId>,
     links: HashMap<LinkId, SocketId>,
@@ -84,6 +90,8 @@ impl PrimarySide {
         PrimarySide {
             machine: Primary::new(id, settings(config), 0),
             transit: Transit::default(),
+            headroom: Headroom::now(),
+            headroom_read_ms: 0,
             started: Instant::now(),
             sockets: HashMap::new(),
             links: HashMap::new(),
@@ -397,13 +405,32 @@ impl ControlExecutor {
     pub(crate) fn flush_primary(&mut self, io: &mut ShardIo) {
         let now_ms = self.primary.now_ms();
         self.primary.machine.flush(now_ms);
-        let stream_bytes =
-            self.primary.machine.replicas_bytes() + self.migrations.buffered_bytes() + self.migrations.received_bytes();
+        let (machine, shared) = (&mut self.primary.machine, &self.env.shared);
+        let borrowed_bytes = machine.stream().bytes().map_or(0, Backlog::borrowed_bytes);
+        let migration_bytes = self.migrations.buffered_bytes() + self.migrations.received_bytes();
+        let stream_bytes = machine.replicas_bytes().saturating_sub(borrowed_bytes) + migration_bytes;
         self.primary.transit.set(stream_bytes);
-        if stream_bytes > SMALL_BYTES || self.primary.machine.holds_writers() {
-            let wanted_bytes = self.env.shared.clients.totals.wanted_bytes.load(Ordering::Relaxed);
-            self.primary.machine.check_headroom(Headroom::now(), wanted_bytes, now_ms);
-            self.regulate_writers(io);
+        let is_large = stream_bytes + borrowed_bytes > SMALL_BYTES || machine.holds_writers();
+        if is_large || now_ms - self.primary.headroom_read_ms >= HEADROOM_MAX_AGE_MS {
+            (self.primary.headroom, self.primary.headroom_read_ms) = (Headroom::now(), now_ms);
+        }
+        if is_large {
+            let wanted_bytes = shared.clients.totals.wanted_bytes.load(Ordering::Relaxed);
+            machine.check_headroom(self.primary.headroom, wanted_bytes, now_ms);
+        } else {
+            let max_bytes = machine.settings.backlog_bytes.saturating_add(SMALL_BYTES as u64);
+            machine.update_room(machine.affordable_bytes(self.primary.headroom).max(max_bytes), now_ms);
+        }
+        let audience = machine.snapshot_audience(now_ms) as u8;
+        if shared.replication.snapshot_audience.load(Ordering::Relaxed) != audience {
+            shared.replication.snapshot_audience.store(audience, Ordering::Relaxed);
+            order_all(io, || Order::Wake);
+        }
+        // The room must shrink before the actions report the merged bytes, or the shards could use it twice.
+        if is_large {
+            self.regulate_writers(io)
+        } else {
+            self.publish_room(io)
         }
         self.env.shared.replication.replicas.store(self.primary.links.len(), Ordering::Relaxed);
         self.run_primary_actions(io);

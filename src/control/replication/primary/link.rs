@@ -105,6 +105,8 @@ pub(super) struct Link {
     pub group_ack: u64,
     pub is_held: bool,
     pub paced_at: Option<Instant>,
+    /// The last time when a member acknowledged more of the stream, or had all of it.
+    pub group_ack_ms: u64,
     /// The time of the last acknowledgement or newline.
     pub ack_ms: u64,
     /// The time when bytes of a snapshot or the stream were last sent.
@@ -136,6 +138,7 @@ impl Link {
             verify_report: None,
             screen: None,
             group_ack: 0,
+            group_ack_ms: now_ms,
             is_held: false,
             paced_at: None,
             ack_ms: now_ms,

@@ -10,8 +10,8 @@
 //! - An accepted replica gets either the stream from its own offset, or a whole snapshot and the stream from its cut.
 //!   There is never a gap.
 //! - All replicas get the same stream bytes and offsets, except for commands that a replica lacks ([`screen`]).
-//! - A slow replica uses memory up to its output buffer limit and is then disconnected. Shards wait for a replica only
-//!   before producing the next part of a snapshot.
+//! - A slow replica uses memory up to its output buffer limit and is then disconnected ([`output_limit`]), unless a
+//!   group needs it ([`majority`]).
 //! - If this node is itself a replica, its replicas get the upstream primary's stream verbatim.
 //!
 //! Behaviour, names and texts follow Redis 7.2's replication.
@@ -22,6 +22,7 @@ mod full_sync;
 pub(crate) mod io;
 mod join;
 mod link;
+pub(crate) mod majority;
 mod members;
 mod output_limit;
 mod pacing;
@@ -82,6 +83,9 @@ pub(crate) struct Primary {
     /// The registration of the slowest replica's read position with the stream, which keeps all later bytes in memory.
     replicas_follower: Option<Follower>,
     file_follower: Option<Follower>,
+    /// In a group: the position of the member that is furthest behind, which need not be connected to this node.
+    members_follower: Option<Follower>,
+    majority: Option<majority::Majority>,
     links: BTreeMap<LinkId, Link>,
     snapshot: Option<Snapshot>,
     /// The consumer that writes the snapshot to a temporary file, if the snapshot is sent from one.
@@ -97,6 +101,8 @@ pub(crate) struct Primary {
     wants_acks: bool,
     counters: Counters,
     writer_hold: output_limit::WriterHold,
+    /// The further stream bytes for which the replicas have room.
+    room_bytes: u64,
     /// The time since which there have been no replicas.
     no_replicas_since_ms: u64,
     pinged_ms: u64,
@@ -133,6 +139,8 @@ impl Primary {
             role: Role::Primary,
             replicas_follower: None,
             file_follower: None,
+            members_follower: None,
+            majority: None,
             links: BTreeMap::new(),
             snapshot: None,
             spool_sink: None,
@@ -144,6 +152,7 @@ impl Primary {
             wants_acks: false,
             counters: Counters::default(),
             writer_hold: Default::default(),
+            room_bytes: u64::MAX,
             no_replicas_since_ms: now_ms,
             pinged_ms: now_ms,
             kept_alive_ms: now_ms,
@@ -232,6 +241,7 @@ impl Primary {
             Event::Commands { link, answer } => self.on_commands(link, answer.as_deref()),
             Event::Log(batch) => self.log(batch, now_ms),
             Event::Stream(bytes) => self.stream.append(bytes),
+            Event::StreamValue(bytes) => self.stream.append_borrowed(bytes),
             Event::Cut { snapshot, at, header } => self.on_snapshot_cut(snapshot, at, header, now_ms),
             Event::Chunk(chunk) => self.on_snapshot_chunk(*chunk, now_ms),
             Event::SnapshotOver { snapshot, error } => self.on_snapshot_aborted(snapshot, error, now_ms),
@@ -340,7 +350,10 @@ impl Primary {
     // The stream
 
     fn log(&mut self, batch: Box<LogBatch>, now_ms: u64) {
-        if let Some(offset) = self.stream.push(batch) {
+        let before = self.stream.offset();
+        let cut = self.stream.push(batch);
+        self.note_batch(self.stream.offset() - before);
+        if let Some(offset) = cut {
             if self.saving.awaits_cut() {
                 self.actions.push(Action::SavedAt { offset });
             } else {
@@ -419,7 +432,7 @@ impl Primary {
             }
             ReplicaCommand::Nothing => true,
             ReplicaCommand::GroupAck { offset } => {
-                link.group_ack = offset;
+                (link.group_ack, link.group_ack_ms) = (offset, now_ms);
                 true
             }
             ReplicaCommand::Ack { offset, fsynced } => {
@@ -515,6 +528,7 @@ impl Primary {
 
     fn tick(&mut self, now_ms: u64) {
         self.close_timed_out(now_ms);
+        self.unblock_full_syncs(now_ms);
         if self.may_add_to_stream() && now_ms - self.pinged_ms >= self.settings.ping_period_s * 1000 {
             self.pinged_ms = now_ms;
             self.stream.append(PING);

@@ -8,10 +8,18 @@ use super::{LinkId, Primary, Reason};
 use crate::base::transit::Headroom;
 
 /// Writers do not wait for a replica that has taken nothing for this long.
-const STALL_MS: u64 = 300;
+pub(super) const STALL_MS: u64 = 300;
+
 /// The longest that writers wait for replicas within one period, so that a slow link cannot stop the primary.
-const MAX_HOLD_MS: u64 = 3000;
-const HOLD_PERIOD_MS: u64 = 30_000;
+#[derive(Clone, Copy)]
+struct HoldBudget {
+    max_ms: u64,
+    period_ms: u64,
+}
+
+const BUDGET: HoldBudget = HoldBudget { max_ms: 3000, period_ms: 30_000 };
+/// A group waits only enough to keep a replica that is a little slower than its majority.
+const GROUP_BUDGET: HoldBudget = HoldBudget { max_ms: 100, period_ms: 400 };
 
 /// The time for which writers have waited for replicas.
 #[derive(Default)]
@@ -23,35 +31,48 @@ pub(super) struct WriterHold {
 }
 
 impl WriterHold {
-    fn update(&mut self, is_wanted: bool, now_ms: u64) {
+    fn update(&mut self, is_wanted: bool, budget: HoldBudget, now_ms: u64) {
         if self.is_on {
             self.spent_ms += now_ms - self.updated_ms;
-        } else if self.spent_ms == 0 || now_ms - self.period_began_ms >= HOLD_PERIOD_MS {
+        } else if self.spent_ms == 0 || now_ms - self.period_began_ms >= budget.period_ms {
             (self.period_began_ms, self.spent_ms) = (now_ms, 0);
         }
-        (self.is_on, self.updated_ms) = (is_wanted && self.spent_ms < MAX_HOLD_MS, now_ms);
+        (self.is_on, self.updated_ms) = (is_wanted && self.spent_ms < budget.max_ms, now_ms);
     }
 }
 
 impl Primary {
+    /// Returns the hard limit, raised to the backlog size. A lower limit could disconnect a replica right after its
+    /// partial resync.
+    pub(super) fn hard_limit_bytes(&self) -> u64 {
+        match self.settings.output_limit.hard_bytes {
+            0 => u64::MAX,
+            bytes => bytes.max(self.settings.backlog_bytes),
+        }
+    }
+
+    /// Returns how much of the stream may stay in memory although clients need the headroom.
+    pub(super) fn affordable_bytes(&self, headroom: Headroom) -> u64 {
+        self.settings.backlog_bytes.saturating_add(headroom.half() as u64)
+    }
+
     pub(super) fn check_output_limits(&mut self, now_ms: u64) {
         let limit = self.settings.output_limit;
-        let end = self.stream.offset();
-        // Raise the hard limit to at least the backlog size. A lower limit could disconnect a replica right after its
-        // partial resync.
-        let hard = limit.hard_bytes.max(self.settings.backlog_bytes);
-        let mut over = Vec::new();
-        for link in self.links.values_mut() {
-            let pending = link.unsent_stream_bytes(end);
-            let soft = limit.soft_bytes > 0 && pending >= limit.soft_bytes;
-            let since = *link.soft_since_ms.get_or_insert(now_ms);
-            if !soft {
-                link.soft_since_ms = None;
+        let (mut over, mut crossings) = (Vec::new(), Vec::new());
+        for link in self.links.values() {
+            let lag = self.lag_bytes(link);
+            let is_soft = limit.soft_bytes > 0 && lag >= limit.soft_bytes;
+            let since_ms = is_soft.then(|| link.soft_since_ms.unwrap_or(now_ms));
+            if since_ms != link.soft_since_ms {
+                crossings.push((link.id, since_ms));
             }
-            let soft_over = soft && now_ms - since > u64::from(limit.soft_seconds) * 1000;
-            if soft_over || (limit.hard_bytes > 0 && pending >= hard) {
-                over.push((link.id, pending));
+            let is_overdue = since_ms.is_some_and(|since_ms| now_ms - since_ms > u64::from(limit.soft_seconds) * 1000);
+            if (is_overdue || lag >= self.hard_limit_bytes()) && !self.is_needed(link, now_ms) {
+                over.push((link.id, link.unsent_stream_bytes(self.stream.offset())));
             }
+        }
+        for (id, since_ms) in crossings {
+            self.links.entry(id).and_modify(|link| link.soft_since_ms = since_ms);
         }
         self.close_lagging(over, "overcoming of output buffer limits", now_ms);
     }
@@ -59,21 +80,54 @@ impl Primary {
     /// Handles the replicas that hold more than half of the headroom. Writers wait for those that make progress, and the
     /// others are disconnected when the headroom is exhausted, or has no room for a client's value of `wanted_bytes`.
     pub(super) fn check_headroom(&mut self, headroom: Headroom, wanted_bytes: usize, now_ms: u64) {
-        let (max_bytes, end) =
-            (self.settings.backlog_bytes.saturating_add(headroom.half() as u64), self.stream.offset());
-        let lagging = || self.links.values().filter(|link| link.unsent_stream_bytes(end) > max_bytes);
-        // A replica takes nothing while it loads its snapshot. Closing it then would only start the next one.
-        let makes_progress = |link: &Link| link.phase == Phase::Loading || now_ms - link.progress_ms < STALL_MS;
-        self.writer_hold.update(lagging().any(makes_progress), now_ms);
-        if headroom.is_critical() || headroom.shortage(wanted_bytes) > 0 && !self.writer_hold.is_on {
-            let lags = lagging().map(|link| (link.id, link.unsent_stream_bytes(end))).collect();
+        self.limit_stream_for_members(headroom, wanted_bytes);
+        let max_bytes = self.affordable_bytes(headroom);
+        self.update_room(max_bytes, now_ms);
+        if headroom.is_critical() || headroom.shortage(wanted_bytes) > 0 && !self.holds_writers() {
+            // A group's clients do not wait for memory that a stalled replica holds beyond the backlog.
+            let is_stalled = |link: &Link| self.majority.is_some() && now_ms - link.progress_ms >= STALL_MS;
+            let is_over = |link: &&Link| {
+                self.lag_bytes(link) > max_bytes
+                    || link.is_sending() && is_stalled(link) && self.kept_bytes(link) > self.settings.backlog_bytes
+            };
+            let over = self.links.values().filter(is_over).filter(|link| !self.is_needed(link, now_ms));
+            let lags = over.map(|link| (link.id, link.unsent_stream_bytes(self.stream.offset()))).collect();
             self.close_lagging(lags, "lack of headroom", now_ms);
         }
     }
 
+    /// Finds how much more may be written before a replica that is worth waiting for lags by `max_bytes`.
+    pub(super) fn update_room(&mut self, max_bytes: u64, now_ms: u64) {
+        let (max_bytes, budget) = match self.majority {
+            Some(_) => (max_bytes.min(self.hard_limit_bytes() / 2), GROUP_BUDGET),
+            None => (max_bytes, BUDGET),
+        };
+        let makes_progress = |link: &Link| match self.majority {
+            Some(_) => link.phase == Phase::Online && now_ms - link.progress_ms < STALL_MS,
+            // A replica takes nothing while it loads its snapshot. Closing it then would only start the next one.
+            None => link.phase == Phase::Loading || now_ms - link.progress_ms < STALL_MS,
+        };
+        // Until it is merged, a batch can take twice its length in memory.
+        let room_of = |link: &Link| {
+            Some(max_bytes.saturating_sub(self.lag_bytes(link)) / 2).filter(|room| *room > 0 || makes_progress(link))
+        };
+        let least = self.links.values().filter_map(room_of).min().unwrap_or(u64::MAX);
+        // Without a window, writers follow the fastest member, so that the group keeps a successor.
+        let is_async = self.majority.as_ref().is_some_and(|majority| majority.voters.is_empty());
+        let members = self.links.values().filter(|link| is_async && link.member().is_some());
+        let fastest = members.filter(|link| link.phase == Phase::Online).filter_map(room_of).max();
+        self.writer_hold.update(least == 0, budget, now_ms);
+        self.room_bytes = if least > 0 || self.writer_hold.is_on { least } else { fastest.unwrap_or(max_bytes / 2) };
+    }
+
+    /// Returns the number of further stream bytes for which the replicas have room.
+    pub(crate) fn room_of_replicas(&self) -> u64 {
+        self.room_bytes
+    }
+
     /// Returns whether writing clients must wait for a replica.
-    pub(crate) fn holds_writers(&self) -> bool {
-        self.writer_hold.is_on
+    pub(super) fn holds_writers(&self) -> bool {
+        self.room_bytes == 0
     }
 
     fn close_lagging(&mut self, lags: Vec<(LinkId, u64)>, cause: &str, now_ms: u64) {
@@ -96,7 +150,7 @@ mod tests {
     fn writers_wait_for_a_limited_part_of_each_period() {
         let mut hold = WriterHold::default();
         let seconds_held = (100..160).filter(|second| {
-            hold.update(true, second * 1000);
+            hold.update(true, BUDGET, second * 1000);
             hold.is_on
         });
         assert_eq!(seconds_held.collect::<Vec<_>>(), [100, 101, 102, 130, 131, 132]);

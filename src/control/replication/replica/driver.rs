@@ -11,7 +11,7 @@ use super::apply::StopReason;
 use super::io::StreamDrainedCallback;
 use super::link::{Action, Event};
 use super::position_state::PositionState;
-use super::stream::Stream;
+use super::stream::{Piece, Stream};
 use crate::control::ControlExecutor;
 use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::runtime::Event as SocketEvent;
@@ -200,7 +200,10 @@ impl ControlExecutor {
         let result = replica.applier.take(&mut replica.stream);
         replica.has_pending_units = matches!(result, Ok(StopReason::Busy));
         let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
-        stream.drain(|piece| self.drive_primary(io, PrimaryEvent::Stream(piece)));
+        stream.drain_pieces(|piece| match piece {
+            Piece::Plain(bytes) => self.drive_primary(io, PrimaryEvent::Stream(bytes)),
+            Piece::Value(bytes) => self.drive_primary(io, PrimaryEvent::StreamValue(bytes.clone())),
+        });
         self.replica.stream = stream;
         self.dispatch_stream(io);
         self.acknowledge_if_due(io);

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::control::group::verify::MARKER_PREFIX;
+use crate::journal::backlog::{COPY_STEP_BYTES, MAX_COPY_BYTES};
 use crate::persistence::{Annotation, annotations};
 use crate::resp::parser::{Limits, Parsed, Parser, ProtocolError};
 use crate::resp::{Args, OwnedArgs, Span};
@@ -78,6 +79,12 @@ pub(crate) enum Unit<'a> {
         database: u16,
     },
     Block(Block<'a>),
+}
+
+/// Consecutive bytes of the stream.
+pub(crate) enum Piece<'a> {
+    Plain(&'a [u8]),
+    Value(&'a Bytes),
 }
 
 /// A transaction, from MULTI to EXEC.
@@ -334,7 +341,9 @@ impl Stream {
             && !large.is_full()
         {
             self.lent = Some((LentBufferKind::LargeValue, large.received()));
-            let missing = large.missing();
+            // Doubling the buffer any further would copy too much in one step.
+            large.set_trusted(large.received() >= COPY_STEP_BYTES);
+            let missing = large.missing().min(COPY_STEP_BYTES);
             return (large.lend(), missing);
         }
         self.compact();
@@ -435,7 +444,15 @@ impl Stream {
     }
 
     /// Passes all stream bytes consumed since the last call to `f`, in order.
-    pub(crate) fn drain(&mut self, f: impl FnMut(&[u8])) {
+    pub(crate) fn drain(&mut self, mut f: impl FnMut(&[u8])) {
+        self.drain_pieces(|piece| match piece {
+            Piece::Plain(bytes) => f(bytes),
+            Piece::Value(bytes) => f(bytes),
+        });
+    }
+
+    /// Passes all stream bytes consumed since the last call to `f`, with the values that are too large to copy apart.
+    pub(crate) fn drain_pieces(&mut self, f: impl FnMut(Piece<'_>)) {
         if self.drained < self.start {
             for_each_stream_piece(&self.buf, self.drained..self.start, &self.splices[..self.consumed_splices], f);
             self.drained = self.start;
@@ -623,14 +640,15 @@ fn is_marker(ping: &Args<'_>) -> bool {
 }
 
 /// Calls `f` with the bytes of `range`, with large values spliced back in.
-fn for_each_stream_piece(buf: &[u8], range: std::ops::Range<usize>, splices: &[Splice], mut f: impl FnMut(&[u8])) {
+fn for_each_stream_piece(buf: &[u8], range: std::ops::Range<usize>, splices: &[Splice], mut f: impl FnMut(Piece<'_>)) {
+    let is_large = splices.iter().map(|splice| splice.bytes.len()).sum::<usize>() > MAX_COPY_BYTES;
     let mut from = range.start;
     for splice in splices {
-        f(&buf[from..splice.at]);
-        f(&splice.bytes);
+        f(Piece::Plain(&buf[from..splice.at]));
+        f(if is_large { Piece::Value(&splice.bytes) } else { Piece::Plain(&splice.bytes) });
         from = splice.at;
     }
-    f(&buf[from..range.end]);
+    f(Piece::Plain(&buf[from..range.end]));
 }
 
 #[cfg(test)]

@@ -482,7 +482,9 @@ impl Node {
             match ready {
                 Ready::Batch(shard, batch) => self.inbox[shard].push_back(Work::Batch(batch)),
                 Ready::Boundary { .. } | Ready::Notes(_) => {}
-                Ready::Apply(bytes) => assert!(self.alone.replace(bytes).is_none(), "one at a time runs alone"),
+                Ready::Apply(bytes) => {
+                    assert!(self.alone.replace(bytes.concat()).is_none(), "one at a time runs alone")
+                }
             }
         }
         if !consumed.is_empty() {

@@ -25,7 +25,7 @@
 //! | stale or incomplete data | MASTERDOWN, LOADING | `node_state.rs` |
 //! | a read while the primary's stream has unapplied writes | waits | `replication/late_reads.rs` |
 //! | CLIENT PAUSE, or a write pause of the node | waits, unless a member opens a link | `clients/pauses.rs` |
-//! | a write while the control executor lags | waits | this file |
+//! | a write while the stream has no room | waits | this file |
 //! | a command that may allocate, far above `maxmemory` | waits | `data/eviction.rs` |
 //!
 //! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
@@ -195,7 +195,10 @@ impl Shard {
             self.pauses.hold(client);
             return Step::Wait;
         }
-        if self.gates.log_backpressure && (may_write || command.flags.has(Flags::WRITE)) {
+        // Published messages fill a group's window too. Elsewhere they pass, because Sentinels depend on them.
+        if self.gates.log_backpressure
+            && (may_write || command.flags.has(Flags::WRITE) || traits.may_propagate() && self.env.leads_group())
+        {
             self.clients.throttle(client);
             return Step::Wait;
         }

@@ -15,9 +15,12 @@
 //!
 //! Batches and bytes to apply go out through [`Applier::ready`], and answers come back. No sockets, no clock.
 
+mod message;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tracing::{error, warn};
 
 use super::stream::{Block, Stream, StreamError, Unit};
@@ -27,12 +30,13 @@ use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Flags, Handler, Server, clipped, keys};
 use crate::observe::stats::CallResult;
-use crate::resp::{Args, OwnedArgs, Proto, write_command};
+use crate::resp::{Args, OwnedArgs, Proto};
 use crate::runtime::SocketId;
 use crate::session::batch::{self, Batch, Origin};
 use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, SPARE_BUFFERS};
 use crate::shard::{Route, replay};
 use crate::slots::{self, SlotMap};
+use message::ApplyMessage;
 
 /// The limit on commands that shards have not answered yet. At the limit, the stream pauses until half are answered.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
@@ -121,7 +125,7 @@ pub(crate) enum Ready {
     Notes(Vec<OwnedArgs>),
     /// Serialised commands that span shards or have no key. The virtual client (a client without a connection, on
     /// shard 0) runs them.
-    Apply(Vec<u8>),
+    Apply(Vec<Bytes>),
 }
 
 /// A batch of commands for a shard that is still being filled, or that has been sent and awaits answers.
@@ -390,9 +394,8 @@ impl Applier {
             return Ok(StopReason::Busy);
         }
         let start = stream.offset();
-        let mut bytes = Vec::new();
-        select(&mut bytes, stream.database());
-        let mut selected = stream.database();
+        let mut message = ApplyMessage::default();
+        message.select(stream.database());
         // The number of further single-shard units that may follow without ending the message.
         let max_riders = if self.slots.shards_in_use() > 1 { MAX_RIDERS } else { 0 };
         let mut riders = max_riders;
@@ -402,7 +405,7 @@ impl Applier {
         };
         // A parse error only ends this loop. A later call hits the same error and reports it, after the preceding
         // commands have been applied.
-        while bytes.len() < MAX_APPLY_MESSAGE_BYTES
+        while message.bytes() < MAX_APPLY_MESSAGE_BYTES
             && let Ok(Some(unit)) = stream.unit()
         {
             match unit {
@@ -411,24 +414,22 @@ impl Applier {
                 Unit::Marker(_) => break,
                 Unit::Command { args, database } => match self.destination_of_command(&args) {
                     Ok(Destination::Nowhere) => {}
-                    Ok(to) if joins(matches!(to, Destination::Alone)) => {
-                        write_virtual_client_command(&mut bytes, &mut selected, &args, database)
-                    }
+                    Ok(to) if joins(matches!(to, Destination::Alone)) => message.command(&args, database),
                     Ok(_) | Err(_) => break,
                 },
                 Unit::Block(block) => match self.destination_of_block(block) {
                     Ok(Destination::Nowhere) => {}
                     Ok(to) if joins(matches!(to, Destination::Alone)) => {
-                        let before = selected;
-                        write_command(&mut bytes, 1, [&b"MULTI"[..]].into_iter());
+                        let before = message.database();
+                        message.words(&[b"MULTI"]);
                         for (args, database) in block.commands() {
-                            write_virtual_client_command(&mut bytes, &mut selected, &args, database);
+                            message.command(&args, database);
                         }
-                        write_command(&mut bytes, 1, [&b"EXEC"[..]].into_iter());
-                        if selected != before {
+                        message.words(&[b"EXEC"]);
+                        if message.database() != before {
                             // Repeat the SELECT after the MULTI block. If the block is refused, for example for lack of
                             // memory, the SELECT inside it has no effect.
-                            select(&mut bytes, selected);
+                            message.select(message.database());
                         }
                     }
                     Ok(_) | Err(_) => break,
@@ -438,7 +439,7 @@ impl Applier {
         }
         self.taken = stream.offset();
         self.alone = Alone::Runs { start };
-        self.ready.push_back(Ready::Apply(bytes));
+        self.ready.push_back(Ready::Apply(message.into_pieces()));
         Ok(StopReason::Busy)
     }
 
@@ -733,20 +734,6 @@ pub(crate) fn origin(number: u32, database: u16) -> Origin {
         from_primary: true,
         heavy: false,
     }
-}
-
-/// Appends a command for the virtual client, preceded by a SELECT if `selected` is another database.
-fn write_virtual_client_command(out: &mut Vec<u8>, selected: &mut u16, args: &Args<'_>, database: u16) {
-    if database != std::mem::replace(selected, database) {
-        select(out, database);
-    }
-    write_command(out, args.len(), args.iter_from(0));
-}
-
-fn select(out: &mut Vec<u8>, database: u16) {
-    let database = database.to_string();
-    let words: [&[u8]; 2] = [b"SELECT", database.as_bytes()];
-    write_command(out, words.len(), words.into_iter());
 }
 
 #[cfg(test)]

@@ -87,7 +87,7 @@ impl Node {
                         self.replies.iter().flat_map(|batch| &batch.responses).any(|response| !response.deferred);
                     let waits = self.inbox.iter().any(|batches| !batches.is_empty()) || !self.waiting.is_empty();
                     assert!(!answers && !waits && self.alone.is_none(), "it is not alone");
-                    self.alone = Some(bytes);
+                    self.alone = Some(bytes.concat());
                 }
             }
         }
