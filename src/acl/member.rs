@@ -44,17 +44,20 @@ pub(crate) fn is_login(config: &Config, user: &[u8], password: &[u8]) -> bool {
     config.member_logins.iter().chain(&own).any(|known| known.as_bytes().ct_eq(given.as_bytes()).into())
 }
 
+/// Returns whether `user` may open all links of a member.
+pub(crate) fn may_link(commands: &Commands, user: &User) -> bool {
+    let allows = |words: &[&str]| {
+        let args: OwnedArgs = words.iter().map(|word| word.as_bytes()).collect();
+        let is_allowed = |id| user.check(&Request { commands, id, args: args.args(), database: 0 }).is_ok();
+        commands.lookup(&args.args()).is_some_and(is_allowed)
+    };
+    user.is_enabled() && allows(&["replconf"]) && allows(&["psync", "?", "-1"])
+}
+
 /// Returns whether `new` lacks a way that `old` gives a member to log in as a user: without a password, with this
 /// node's `masterauth`, or with a certificate.
 pub(crate) fn loses_access(config: &Config, commands: &Commands, old: &Users, new: &Users) -> bool {
-    let may_link = |user: &User| {
-        let allows = |words: &[&str]| {
-            let args: OwnedArgs = words.iter().map(|word| word.as_bytes()).collect();
-            let is_allowed = |id| user.check(&Request { commands, id, args: args.args(), database: 0 }).is_ok();
-            commands.lookup(&args.args()).is_some_and(is_allowed)
-        };
-        user.is_enabled() && allows(&["replconf"]) && allows(&["psync", "?", "-1"])
-    };
+    let may_link = |user: &User| may_link(commands, user);
     let anonymous = |users: &Users| users.allows_anonymous() && may_link(users.default_user());
     let by_password = |users: &Users| {
         users.authenticate(own_user(config), config.masterauth.expose()).is_some_and(|user| may_link(user))

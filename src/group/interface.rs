@@ -102,6 +102,8 @@ pub(crate) struct Data {
     pub longest_wait: Option<(u64, Trouble)>,
     /// The Unix time at which the machine's clock was 0.
     pub clock_origin_ms: Option<u64>,
+    /// A digest of the users, or 0 if the group replicates them.
+    pub users_digest: u16,
     /// On the primary: the number of [`Orders::voters`] with a replication link, also those in a full sync.
     pub member_links: usize,
     /// Whether the link to the primary is up.

@@ -142,10 +142,12 @@ pub(crate) struct Health {
     pub refused_by: Vec<String>,
     /// The Unix time at which the clock of the sender's beacons was 0.
     pub clock_origin_ms: Option<u64>,
+    /// See [`Data::users_digest`](super::Data::users_digest).
+    pub users: u16,
     /// The result of [`digest_directives`](super::digest_directives).
     pub settings: String,
 }
-wire_struct!(Health { trouble, requested_check, passed_check, probing, refused_by, clock_origin_ms, settings });
+wire_struct!(Health { trouble, requested_check, passed_check, probing, refused_by, clock_origin_ms, users, settings });
 
 impl Beacon {
     /// Whether the sender's statements are about the same primary or election as `record`.

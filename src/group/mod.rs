@@ -52,7 +52,7 @@ pub(crate) use message::Message;
 pub(crate) use position::{EpochId, History};
 pub use record::MAX_MEMBERS;
 pub(crate) use record::{Change, MemberId};
-pub(crate) use risks::digest_directives;
+pub(crate) use risks::{digest_directives, short_digest};
 pub(crate) use saved::Saved;
 pub(crate) use trouble::Trouble;
 

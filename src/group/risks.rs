@@ -33,9 +33,14 @@ const DIGEST_DIGITS: usize = 4;
 /// The largest difference between two clocks that is not reported. Keys expire that much earlier after a failover.
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 1000;
 
+/// Returns a digest that shows a difference, and is too short to identify a password.
+pub(crate) fn short_digest(bytes: &[u8]) -> u16 {
+    xxhash_rust::xxh3::xxh3_64(bytes) as u16
+}
+
 /// Returns the digests of the [`COMPARED_DIRECTIVES`], given the value of each.
 pub(crate) fn digest_directives(value: impl Fn(&str) -> String) -> String {
-    let digest = |name: &&str| xxhash_rust::xxh3::xxh3_64(value(name).as_bytes()) as u16;
+    let digest = |name: &&str| short_digest(value(name).as_bytes());
     COMPARED_DIRECTIVES.iter().map(|name| format!("{:0DIGEST_DIGITS$x}", digest(name))).collect()
 }
 
@@ -56,6 +61,9 @@ impl Group {
         let names: Vec<String> = differing.map(|(name, _)| format!("'{name}'")).collect();
         if !names.is_empty() {
             clauses.push(format!("{address} has another {}", names.join(" and ")));
+        }
+        if health.users != self.data.users_digest && health.users.min(self.data.users_digest) > 0 {
+            clauses.push(format!("{address} has other users or passwords"));
         }
         let lead_ms = self.data.clock_origin_ms.and_then(|origin_ms| self.peers.get(address)?.clock_lead_ms(origin_ms));
         if let Some(lead_ms) = lead_ms.filter(|lead_ms| lead_ms.unsigned_abs() > MAX_CLOCK_DIFFERENCE_MS.into()) {

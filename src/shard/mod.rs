@@ -370,9 +370,9 @@ impl Shard {
         }
         if let Some(ports) = self.env.group_ports() {
             ports.publish(|news| news.config = Some(config.clone()));
-            if config.requirepass != self.env.config.requirepass {
-                ports.publish_users(&self.access.users);
-            }
+        }
+        if config.requirepass != self.env.config.requirepass {
+            self.env.show_users_to_group(&self.access.users);
         }
         let previous = std::mem::replace(&mut self.env.config, config);
         self.client_memory.configure(&self.env.config, &mut self.clients);

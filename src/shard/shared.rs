@@ -1,6 +1,6 @@
 //! The state that executors share, grouped by owner. `src/README.md` lists who writes each group, and when.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Instant;
 
@@ -146,6 +146,8 @@ pub(crate) struct Replication {
     pub snapshot_audience: AtomicU8,
     /// The group's [`Access`](crate::group::Access).
     pub(super) group_access: AtomicU8,
+    /// A digest of the users, if this member of a group keeps its own. The first shard writes it.
+    pub users_digest: AtomicU16,
 }
 
 /// The state of the files, which the control executor publishes.
@@ -254,6 +256,7 @@ impl Shared {
                 upstream_fd: AtomicI32::new(-1),
                 snapshot_audience: AtomicU8::new(0),
                 group_access: AtomicU8::new(0),
+                users_digest: AtomicU16::new(0),
             },
             persistence: Persistence {
                 last_save_s: AtomicU64::new(clock::unix_ms() / 1000),

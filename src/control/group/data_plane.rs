@@ -5,6 +5,8 @@
 //! - Acknowledgements and commits stop in the step in which the orders say so. The role follows when the shards can.
 //! - One role change runs at a time.
 
+use std::sync::atomic::Ordering;
+
 use tracing::warn;
 
 use super::commit::CommitPoint;
@@ -207,6 +209,7 @@ impl ControlExecutor {
             error: health::disk_error(&self.env, &self.files),
             longest_wait: group.health.longest_wait(&self.env, &self.files),
             clock_origin_ms: clock::unix_ms().checked_sub(clock::lease_ms()),
+            users_digest: self.env.shared.replication.users_digest.load(Ordering::Relaxed),
             member_links: self.primary.machine.links_to(&group.machine.orders().voters),
             is_streaming: self.replica.is_streaming(),
             commits: plane.commit_point.as_ref().map(|point| point.commits.clone()).unwrap_or_default(),

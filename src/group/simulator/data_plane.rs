@@ -155,6 +155,7 @@ impl DataPlane {
             error: self.has_log_failed.then_some(Trouble::LogFails),
             longest_wait: None,
             clock_origin_ms: None,
+            users_digest: 0,
             member_links: self.leading.as_ref().map_or(0, |leading| leading.followers.len()),
             is_streaming: matches!(self.upstream, Some(Upstream { stage: Stage::Streaming { .. }, .. })),
             commits: commits.cloned().unwrap_or_default(),

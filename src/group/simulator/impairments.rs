@@ -153,7 +153,7 @@ fn a_beacon_without_health_is_that_of_a_healthy_member() {
     state.health = Default::default();
     let message = Message::Beacon { sent_ms: 1, echo: None, state };
     let line = message.encode();
-    assert_eq!(Message::decode(line.strip_suffix("0 0 0 0 0 0 ' \n").expect("an empty health")), Some(message));
+    assert_eq!(Message::decode(line.strip_suffix("0 0 0 0 0 0 0 ' \n").expect("an empty health")), Some(message));
 }
 
 #[test]

@@ -12,8 +12,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::listeners::LISTENER_PRIMARY;
-use crate::acl::{Change, Denial, Users};
+use crate::acl::{Change, Denial, Users, list};
 use crate::config::Config;
+use crate::group::short_digest;
 use crate::net;
 use crate::observe::group::GroupStatus;
 use crate::runtime::Signal;
@@ -82,7 +83,7 @@ impl GroupPorts {
         self.to_ports.raise();
     }
 
-    pub(in crate::shard) fn publish_users(&self, users: &Users) {
+    fn publish_users(&self, users: &Users) {
         let users = Change { set: users.iter().cloned().collect(), removed: Vec::new() };
         self.publish(|news| news.users = Some(users));
     }
@@ -156,6 +157,15 @@ impl GroupPorts {
 }
 
 impl Env {
+    /// Passes changed users to the group's ports. Users that are not replicated are compared with the other members'.
+    pub(in crate::shard) fn show_users_to_group(&self, users: &Users) {
+        self.group_ports().inspect(|ports| ports.publish_users(users));
+        if self.id == 0 && self.config.group.is_some() && !self.config.replicates_users() {
+            let digest = short_digest(&list::describe(users));
+            self.shared.replication.users_digest.store(digest, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the group's ports if this is the shard that keeps them informed.
     pub(in crate::shard) fn group_ports(&self) -> Option<&GroupPorts> {
         self.shared.process.group_ports.as_deref().filter(|_| self.id == 0)

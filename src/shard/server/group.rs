@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use crate::acl::member;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
 use crate::commands::{Error, Outcome};
@@ -29,6 +30,13 @@ pub(super) const REPLICAOF_IN_GROUP: Error = Error::text(
 /// members. It belongs to REPLCONF so that a user with the rights of a replica needs no others.
 pub(super) fn is_link_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
     may_change_purpose(config, client) && args.len() == 5 && args.is(1, "group-link") && args.is(3, "to")
+}
+
+/// Checks that the caller could also replicate from this node, so that it learns of a missing right before a failover.
+pub(super) fn check_link_request(env: &Env, client: &Client) -> Outcome {
+    let may_link =
+        client.identity.is_member || client.session.user().is_none_or(|user| member::may_link(&env.commands, user));
+    may_link.then_some(()).ok_or(Error::text("NOPERM A member needs the 'psync' command"))
 }
 
 fn may_change_purpose(config: &Config, client: &Client) -> bool {

@@ -180,7 +180,10 @@ impl Shard {
             Server::Failover => self.start_call(client, id, args, replication::failover),
             Server::Group => self.start_call(client, id, args, move |call| group::group(call, id)),
             Server::ReplConf if group::is_link_request(&self.env.config, client, args) => {
-                self.clients.hand_over(client, args, Default::default());
+                match group::check_link_request(&self.env, client) {
+                    Ok(()) => self.clients.hand_over(client, args, Default::default()),
+                    refused => self.answer(client, id, args, |_, _, _| refused),
+                }
             }
             Server::ReplConf if group::is_forward_request(&self.env.config, client, args) => {
                 match group::check_forward_request(&self.env, client, args) {

@@ -56,7 +56,10 @@ fn a_member_that_refuses_new_links_is_named_and_gets_no_hand_over() {
         &format!("cannot open a new link to {}: it answers 'NOAUTH", heir.address),
     );
     assert!(tool(&group[primary], "--healthcheck redundant").is_err());
-    admin.ok("ACL SETUSER default nopass");
+    wait_for_problem(&group[primary], &format!("{} has other users", heir.address));
+    admin.ok("ACL SETUSER default nopass -psync");
+    wait_for_problem(&group[primary], "needs the 'psync' command");
+    admin.ok("ACL SETUSER default +@all");
     group.wait_for_field(primary, "group_redundant", "1");
     client.ok("SET key 1");
 }

@@ -225,7 +225,7 @@ impl Shard {
     /// The client with ID `asking`, which made the change, gets its reply before it is closed.
     pub(crate) fn change_users(&mut self, io: &mut ShardIo, change: &Change, asking: Option<u64>) {
         self.access.users.apply(change);
-        self.env.group_ports().inspect(|ports| ports.publish_users(&self.access.users));
+        self.env.show_users_to_group(&self.access.users);
         let clients = self.clients.iter().map(|connection| &connection.client);
         let revoked: Vec<_> = clients
             .filter(|client| self.access.is_revoked(self.pubsub.registry(), client))
