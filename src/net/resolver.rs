@@ -11,7 +11,6 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::RawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,16 +24,8 @@ pub(crate) const MAX_ACTIVE_LOOKUPS: usize = 8;
 const HUNG_LOOKUP_THRESHOLD: Duration = Duration::from_secs(60);
 /// The limit on all lookups, including hung ones.
 const MAX_LOOKUPS: usize = 64;
-/// How long a lookup may take before the name service counts as stalled. A failover waits longer for its leases.
+/// How long a lookup may take before the name's last answer is used.
 pub const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
-
-/// The number of running lookups in the process that have exceeded [`LOOKUP_PATIENCE`].
-static OVERDUE_LOOKUPS: AtomicUsize = AtomicUsize::new(0);
-
-/// Whether any lookup is overdue, so that a new one is not worth waiting for.
-pub(super) fn is_stalled() -> bool {
-    OVERDUE_LOOKUPS.load(Ordering::Relaxed) > 0
-}
 
 /// A function that resolves a name. The ports of the returned addresses are meaningless. The error is `NotFound` if the
 /// service says that the name has no address.
@@ -56,11 +47,8 @@ fn watch_lookup(lookup: Lookup, name: String, signal: &Signal) -> io::Result<Vec
     let (sender, receiver) = mpsc::channel();
     thread::Builder::new().name("resolver".into()).spawn(move || sender.send(lookup(&name)))?;
     let found = receiver.recv_timeout(LOOKUP_PATIENCE).or_else(|_| {
-        OVERDUE_LOOKUPS.fetch_add(1, Ordering::Relaxed);
         signal.raise();
-        let found = receiver.recv();
-        OVERDUE_LOOKUPS.fetch_sub(1, Ordering::Relaxed);
-        found
+        receiver.recv()
     });
     found.map_err(io::Error::other)?
 }
@@ -96,6 +84,12 @@ impl Resolver {
             self.waiting.push_back(name.to_owned());
             self.start_waiting_lookups();
         }
+    }
+
+    /// Whether the lookup of `name` has exceeded [`LOOKUP_PATIENCE`], or is queued after one that has.
+    pub(crate) fn is_overdue(&self, name: &str) -> bool {
+        let is_queued = self.waiting.iter().any(|waiting| waiting == name);
+        self.in_flight.iter().any(|(asked, since)| (is_queued || asked == name) && since.elapsed() >= LOOKUP_PATIENCE)
     }
 
     /// Cancels the lookup of `name` if it has not started yet.

@@ -158,7 +158,7 @@ fn count_to_limit(count: u64) -> usize {
 }
 
 /// A group of nodes replicates a consumer's seen time once per this interval, so that not every poll is a write.
-const SEEN_TIME_STEP_MS: i64 = 1000;
+const SEEN_TIME_STEP_MS: i64 = 10_000;
 
 /// The consumer that a command names.
 struct Touched {

@@ -473,7 +473,10 @@ impl Delivery<'_> {
                 Some(entry) => {
                     write_entry(out, &entry);
                     group.redeliver(id, self.now_ms);
-                    if let Some(pending) = group.get_pending(id) {
+                    // Redis does not replicate this delivery, but a group must not forget it in a failover.
+                    if propagator.is_member
+                        && let Some(pending) = group.get_pending(id)
+                    {
                         propagator.claim(group, id, pending);
                     }
                 }

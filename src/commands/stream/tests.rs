@@ -80,8 +80,7 @@ fn group_reads_are_propagated_as_claims() {
         node.propagated("XREADGROUP GROUP g bob COUNT 1 NOACK STREAMS s >"),
         ["XGROUP CREATECONSUMER s g bob", "XGROUP SETID s g 3-0 ENTRIESREAD 3"]
     );
-    let again = [1, 2].map(|id| format!("XCLAIM s g alice 0 {id}-0 TIME {NOW} RETRYCOUNT 2 FORCE JUSTID LASTID 3-0"));
-    assert_eq!(node.propagated("XREADGROUP GROUP g alice STREAMS s 0"), again);
+    assert_eq!(node.propagated("XREADGROUP GROUP g alice STREAMS s 0"), [""; 0], "what was delivered before");
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s 0"), 1);
     node.run("XREADGROUP GROUP g alice STREAMS s >");
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s >"), 0);

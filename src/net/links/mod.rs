@@ -119,7 +119,9 @@ impl Links {
             link.connect(io, id);
         } else if let Err(error) = self.resolve(io, &link.target.host) {
             link.fail(io, id, error);
-        } else if self.uses_last_answers && resolver::is_stalled() {
+        } else if self.uses_last_answers
+            && self.resolver.as_ref().is_some_and(|resolver| resolver.is_overdue(&link.target.host))
+        {
             link.connect_to_last_answer(io, id);
         }
         self.links.insert(id, link);
@@ -250,15 +252,19 @@ impl Links {
                             link.fail(io, *id, io::Error::other("the name has no address"));
                         }
                     }
+                    Err(_) if link.is_provisional && KnownNames::lock().last_answer(&name).is_none() => {
+                        link.end_if_moved(io, *id, &[]);
+                    }
                     Err(_) if link.is_provisional || self.uses_last_answers && link.connect_to_last_answer(io, *id) => {
                     }
                     Err(error) => link.fail(io, *id, io::Error::new(error.kind(), error.to_string())),
                 }
                 link.is_provisional = false;
+                link.prove_name();
             }
         }
-        if self.uses_last_answers && resolver::is_stalled() {
-            for (id, link) in self.links.iter_mut().filter(|(_, link)| matches!(link.stage, Stage::Resolving(_))) {
+        for (id, link) in self.links.iter_mut().filter(|(_, link)| matches!(link.stage, Stage::Resolving(_))) {
+            if self.uses_last_answers && resolver.is_overdue(&link.target.host) {
                 link.connect_to_last_answer(io, *id);
             }
         }
@@ -320,9 +326,16 @@ impl Link {
         io.fail_connect(id, error);
     }
 
+    /// Keeps the name's last answer for as long as this link is connected. A provisional link proves nothing.
+    fn prove_name(&mut self) {
+        if matches!(self.stage, Stage::Connected) && !self.is_provisional {
+            self.proof = KnownNames::lock().proof(&self.target.host);
+        }
+    }
+
     fn mark_connected<M>(&mut self, io: &mut Io<M>, id: SocketId) {
         self.stage = Stage::Connected;
-        self.proof = KnownNames::lock().proof(&self.target.host);
+        self.prove_name();
         if let Some(fd) = io.borrow_fd(id) {
             prepare_tcp(&fd, self.target.keepalive);
             let ends = endpoints(&fd);

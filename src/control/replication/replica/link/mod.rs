@@ -446,7 +446,8 @@ impl Link {
             return; // a snapshot is already arriving or scheduled
         }
         let lasted_ms = now_ms.saturating_sub(self.stream_since_ms);
-        let longer_ms = if lasted_ms > self.refused_pause_ms { 0 } else { self.refused_pause_ms * 2 };
+        let longer_ms =
+            if lasted_ms > self.refused_pause_ms.max(REFUSED_PAUSE_MS) { 0 } else { self.refused_pause_ms * 2 };
         self.refused_pause_ms = match self.group_member {
             Some(_) => longer_ms.clamp(MEMBER_REFUSED_PAUSE_MS, REFUSED_PAUSE_MS),
             None => longer_ms.clamp(REFUSED_PAUSE_MS, MAX_REFUSED_PAUSE_MS),
