@@ -7,7 +7,7 @@
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
 #   sizes       The tests that tests/run.sh runs at a smaller size.
 #   concurrency The models of the lock-free code, with a deeper search.
-#   group       Groups of real processes under random faults until 500 failovers, with impaired members, and under load.
+#   group       Groups of real processes under random faults until 500 failovers, impaired, damaged, and under load.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the differential and atomicity suites.
@@ -57,6 +57,7 @@ check_simulators() {
     unit_step "simulators: cluster" BASALT_CLUSTER_HISTORIES 2000 cluster::simulator --skip operations
     unit_step "simulators: cluster moves" BASALT_CLUSTER_ROUNDS 50 cluster::simulator::operations
     unit_step "simulators: group" BASALT_GROUP_HISTORIES 5000 group::simulator::random_histories_lose
+    unit_step "simulators: group files" BASALT_GROUP_HISTORIES 2000 group::simulator::damage::random
     unit_step "simulators: group model" BASALT_GROUP_MODEL 4,1,1 group::model::every_state
     unit_step "simulators: group input" BASALT_FUZZ_ITERATIONS 100000 group::simulator::fuzz
     unit_step "simulators: append-only" BASALT_FILE_HISTORIES 300000 append_only
@@ -87,6 +88,8 @@ check_group() {
     step "group: build" cargo build --release
     step "group: rolling restart" "${load[@]}" restart "${container[@]}"
     step "group: overload" "${load[@]}" overload
+    step "group: damaged files" env "BASALT_GROUP_DAMAGE=${BASALT_GROUP_DAMAGE:-all}" \
+        cargo test --test group -- damage::any_file
 }
 
 check_clients() {

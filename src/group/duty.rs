@@ -61,7 +61,7 @@ impl Group {
         let follow = Duty::Follow { epoch, address: primary.address.clone() };
         // Wait until the primary has taken its role. It would refuse the link before.
         let is_ready = matches!(self.primary_state(), Some(Leading::Active { .. }));
-        if is_ready || self.orders.duty == follow { follow } else { Duty::Idle }
+        if is_ready && !self.losses.must_keep || self.orders.duty == follow { follow } else { Duty::Idle }
     }
 
     /// Returns the member that the record appoints.

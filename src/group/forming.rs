@@ -124,6 +124,13 @@ impl Group {
             return Err("Two nodes have copies of one group.state, and are about to choose new IDs.".into());
         }
         check_data(&founders)?;
+        if let Some(damaged) = founders.iter().find(|beacon| !beacon.is_intact) {
+            return Err(format!(
+                "{} has set damaged files of an earlier group aside. To found a new group with the data that the nodes \
+                 have now, stop it and remove its group.state.",
+                damaged.address
+            ));
+        }
         Ok(founders)
     }
 

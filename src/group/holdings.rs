@@ -7,7 +7,7 @@ use tracing::{info, warn};
 
 use super::message::{Beacon, Leading};
 use super::position::Position;
-use super::{Duty, Group, Rule, Saved};
+use super::{Duty, Epoch, EpochId, Group, Rule, Saved, random_id};
 
 #[derive(Clone, Debug)]
 pub(super) struct Holdings {
@@ -16,6 +16,8 @@ pub(super) struct Holdings {
     pub files_cover: Option<Position>,
     pub relies_on_log: bool,
     pub data_epoch: u64,
+    /// The latest epoch that the state file knew at the start.
+    known_at_start: Option<Epoch>,
     /// Whether the data has been complete and free of an uncommitted tail at some time since it was last in doubt.
     pub has_caught_up: bool,
     /// A position that the primary has had during this run of the member. It covers all earlier acknowledgements.
@@ -33,6 +35,7 @@ impl Holdings {
             files_cover: Some(Position::default()),
             relies_on_log: false,
             data_epoch: 0,
+            known_at_start: None,
             has_caught_up: false,
             target: None,
             grants: false,
@@ -42,7 +45,9 @@ impl Holdings {
 
     pub(super) fn restore(saved: &Saved) -> Holdings {
         let Saved { files_cover, relies_on_log, data_epoch, .. } = *saved;
-        Holdings { intact: None, files_cover, relies_on_log, data_epoch, ..Holdings::new() }
+        let record = saved.raft.as_ref().map(|raft| &raft.known.record);
+        let known_at_start = record.map(|record| Epoch { tag: record.generation.tag, number: record.epoch });
+        Holdings { intact: None, files_cover, relies_on_log, data_epoch, known_at_start, ..Holdings::new() }
     }
 
     pub(super) fn is_intact(&self) -> bool {
@@ -127,13 +132,29 @@ impl Group {
 
     /// Decides whether the files that were loaded at the start hold every acknowledged write.
     fn judge_files(&mut self) {
+        if self.is_state_older_than_data() && !self.omits(Rule::StateBound) {
+            warn!("Group: the state file is older than the data. This node rejoins as a new member.");
+            (self.id, self.consensus, self.holdings.files_cover) = (random_id(&mut self.rng), None, None);
+        }
         let are_enough = self.holdings.files_cover.is_some_and(|needed| self.position() >= Some(needed));
         self.holdings.intact = Some(are_enough || self.omits(Rule::EmptyRestart));
         if !self.holdings.is_intact() {
+            if let Some((needed, found)) = self.holdings.files_cover.zip(self.position()) {
+                warn!(
+                    "Group: the data files end at offset {} of epoch {}, but had reached offset {} of epoch {}.",
+                    found.offset, found.epoch, needed.offset, needed.epoch
+                );
+            }
             // The files may be older than the last marker, so only they can say which epoch they belong to.
             self.holdings.data_epoch = 0;
             warn!("Group: this member may have lost writes in its restart. It does not count until it has caught up.");
         }
+    }
+
+    /// A member saves an epoch before it takes any of its data.
+    fn is_state_older_than_data(&self) -> bool {
+        let (Some(known), Some(history)) = (self.holdings.known_at_start, &self.data.history) else { return false };
+        EpochId::parse(&history.id, known.tag).is_some_and(|id| id.epoch > known.number)
     }
 
     fn next_files_cover(&self) -> Option<Position> {

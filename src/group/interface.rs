@@ -31,6 +31,18 @@ pub(crate) struct Settings {
     pub omitted: Option<Rule>,
 }
 
+impl Settings {
+    #[cfg(any(test, feature = "omit-rules"))]
+    pub(super) fn omits(&self, rule: Rule) -> bool {
+        self.omitted == Some(rule)
+    }
+
+    #[cfg(not(any(test, feature = "omit-rules")))]
+    pub(super) fn omits(&self, _: Rule) -> bool {
+        false
+    }
+}
+
 /// A rule that a test can take out, to show that its checks notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
@@ -48,6 +60,14 @@ pub(crate) enum Rule {
     Lease,
     /// A primary admits writes only while its uncommitted stream is below a window.
     Window,
+    /// A member does not load damaged data files.
+    Checksums,
+    /// A member whose append-only file ends before its synced position is not intact.
+    SyncedBound,
+    /// A member with an older copy of its state file rejoins as a new member.
+    StateBound,
+    /// A member keeps its files if the primary lacks committed writes.
+    LostWrites,
     /// A member that may have lost acknowledged writes does not report.
     EmptyRestart,
 }
@@ -59,6 +79,8 @@ impl Rule {
         match std::env::var("BASALT_GROUP_OMIT").as_deref() {
             Ok("fencing") => Some(Rule::Fencing),
             Ok("lease") => Some(Rule::Lease),
+            Ok("synced-bound") => Some(Rule::SyncedBound),
+            Ok("state-bound") => Some(Rule::StateBound),
             Ok("empty-restart") => Some(Rule::EmptyRestart),
             _ => None,
         }

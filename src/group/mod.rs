@@ -28,6 +28,7 @@ mod invariants;
 mod lag;
 mod leader;
 mod leadership;
+mod losses;
 mod message;
 mod peers;
 mod position;
@@ -36,6 +37,7 @@ mod record;
 mod requests;
 mod risks;
 mod saved;
+mod start;
 mod status;
 mod trouble;
 mod wire;
@@ -48,12 +50,14 @@ pub use check::CHECK_INTERVAL_MS;
 pub(crate) use commit::Commits;
 pub use hand_over::HAND_OVER_MS;
 pub(crate) use interface::{Access, Data, Duty, Epoch, Orders, Rule, Settings};
+pub(crate) use losses::{CommitMark, Losses};
 pub(crate) use message::Message;
 pub(crate) use position::{EpochId, History};
 pub use record::MAX_MEMBERS;
 pub(crate) use record::{Change, MemberId};
 pub(crate) use risks::{digest_directives, short_digest};
 pub(crate) use saved::Saved;
+pub(crate) use start::{Bounds, Start, StateMark};
 pub(crate) use trouble::Trouble;
 
 use crate::types::rng::Rng;
@@ -100,6 +104,7 @@ pub(crate) struct Group {
     lag: Lag,
     troubles: Troubles,
     check: Check,
+    losses: Losses,
     /// The state of the appointed primary, from its appointment until the epoch is over.
     tenure: Option<Tenure>,
     requests: Requests,
@@ -151,6 +156,7 @@ impl Group {
             lag: Lag::default(),
             troubles: Troubles::default(),
             check: Check::new(now_ms),
+            losses: Losses::default(),
             tenure: None,
             requests: Requests::default(),
             orders: Orders::default(),
@@ -246,6 +252,7 @@ impl Group {
         self.step_holdings();
         self.step_lag();
         self.step_troubles();
+        self.step_losses();
         self.step_primary();
         self.step_check();
         let orders = self.next_orders();
@@ -350,14 +357,8 @@ impl Group {
         self.record().is_some_and(|record| record.is_majority(|member| !self.is_lost(member)))
     }
 
-    #[cfg(any(test, feature = "omit-rules"))]
     fn omits(&self, rule: Rule) -> bool {
-        self.settings.omitted == Some(rule)
-    }
-
-    #[cfg(not(any(test, feature = "omit-rules")))]
-    fn omits(&self, _: Rule) -> bool {
-        false
+        self.settings.omits(rule)
     }
 
     /// Adopts a record that another member knows, if it is later than the own.

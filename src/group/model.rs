@@ -36,6 +36,9 @@ enum Flaw {
     EmptyRestartCounts,
     /// The primary answers once a majority has the earlier epochs' writes, even without its own marker.
     NoMarker,
+    NoChecksums,
+    NoSyncedBound,
+    NoStateBound,
 }
 
 /// The epoch of each entry, in four bits. An epoch has one writer, so the epoch and the offset identify an entry.
@@ -102,9 +105,22 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 enum Files {
     Complete,
+    /// The member has acknowledged from memory, and its state file says so.
     LastEntryLost,
     Empty,
+    /// The synced log has lost its last entry, which only the synced position shows.
+    Cut,
+    /// The last entry has changed, which only a checksum shows.
+    Flipped,
+    /// The state file and the data are those of an orderly exit before the last entry, which only the serial number
+    /// shows. The member's new ID is modelled as a vote that counts once it has caught up.
+    OlderState,
 }
+
+const FILES: [Files; 6] =
+    [Files::Complete, Files::LastEntryLost, Files::Empty, Files::Cut, Files::Flipped, Files::OlderState];
+/// An entry that no primary writes.
+const WRONG_ENTRY: u64 = 15;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -275,10 +291,21 @@ impl Model {
         (member.appointed, member.target) = (0, (0, 0));
         let kept = match files {
             Files::Complete if !member.is_dropped => member.log.len(),
-            Files::LastEntryLost => member.log.len().saturating_sub(1),
-            Files::Complete | Files::Empty => 0,
+            Files::Flipped if self.has(Flaw::NoChecksums) => member.log.len(),
+            Files::LastEntryLost | Files::Cut | Files::OlderState => member.log.len().saturating_sub(1),
+            Files::Complete | Files::Empty | Files::Flipped => 0,
         };
-        let is_complete = matches!(files, Files::Complete) && !member.is_dropped;
+        let seems_complete = match files {
+            Files::Complete => true,
+            Files::LastEntryLost | Files::Empty => false,
+            Files::Cut => kept == member.log.len() || self.has(Flaw::NoSyncedBound),
+            Files::Flipped => self.has(Flaw::NoChecksums),
+            Files::OlderState => self.has(Flaw::NoStateBound),
+        };
+        if matches!(files, Files::Flipped) && kept > 0 {
+            member.log.0 |= WRONG_ENTRY;
+        }
+        let is_complete = seems_complete && !member.is_dropped;
         member.is_intact = member.is_intact && is_complete || self.has(Flaw::EmptyRestartCounts);
         (member.log, member.is_dropped) = (member.log.up_to(kept), false);
         member.id = if kept == 0 { (0, 0) } else { member.id };
@@ -299,7 +326,7 @@ impl Model {
                 steps.extend(may_appoint.then_some(Step::HandOver { from: at, to }));
             }
             if state.crashes < self.bounds.crashes {
-                steps.extend([Files::Complete, Files::LastEntryLost, Files::Empty].map(|files| Step::Crash(at, files)));
+                steps.extend(FILES.map(|files| Step::Crash(at, files)));
             }
         }
         steps
@@ -419,6 +446,9 @@ fn each_flaw_has_a_counterexample() {
         (Flaw::NoFencing, DEFAULT_BOUNDS[1]),
         (Flaw::NoLease, DEFAULT_BOUNDS[1]),
         (Flaw::EmptyRestartCounts, DEFAULT_BOUNDS[1]),
+        (Flaw::NoChecksums, DEFAULT_BOUNDS[1]),
+        (Flaw::NoSyncedBound, DEFAULT_BOUNDS[1]),
+        (Flaw::NoStateBound, DEFAULT_BOUNDS[1]),
         // It takes four epochs for an old tail to win.
         (Flaw::NoMarker, Bounds { epochs: 4, writes: 1, crashes: 0 }),
     ] {

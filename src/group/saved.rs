@@ -1,4 +1,6 @@
 //! The content of the state file, `group.state`: a format line, one line of words, and a CRC-64 of that line.
+//!
+//! The words may end with `serial` and the number of the write, which older versions ignore and drop.
 
 use super::consensus::RaftState;
 use super::position::Position;
@@ -7,6 +9,13 @@ use super::wire::{Wire, wire_struct};
 
 const FORMAT: &str = "basalt-group-state";
 const VERSION: &str = "1";
+const SERIAL: &str = "serial";
+
+/// Why a file cannot be read. Each text completes the sentence "The file ...".
+pub(super) enum Unreadable {
+    Newer(String),
+    Damaged(String),
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Saved {
@@ -34,26 +43,50 @@ impl Saved {
     }
 
     pub(crate) fn encode(&self) -> String {
+        self.encode_with("")
+    }
+
+    pub(crate) fn encode_numbered(&self, serial: u64) -> String {
+        self.encode_with(&format!("{SERIAL} {serial}"))
+    }
+
+    fn encode_with(&self, last_words: &str) -> String {
         let mut line = String::new();
         self.write(&mut line);
+        line.push_str(last_words);
         let line = line.trim_end();
         format!("{FORMAT} {VERSION}\n{line}\n{}\n", checksum(line))
     }
 
     /// Reads the file's text. The error completes the sentence "The file ...".
     pub(crate) fn decode(text: &str) -> Result<Saved, String> {
-        let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-        match lines.next().and_then(|line| line.split_once(' ')) {
-            Some((FORMAT, VERSION)) => {}
-            Some((FORMAT, version)) => {
-                return Err(format!("has format version {version}, which this Basalt cannot read"));
-            }
-            _ if text.is_empty() => return Err("is empty".into()),
-            _ => return Err("is not a group's state file".into()),
+        match Saved::decode_numbered(text) {
+            Ok((saved, _)) => Ok(saved),
+            Err(Unreadable::Newer(fault) | Unreadable::Damaged(fault)) => Err(fault),
         }
+    }
+
+    /// Reads the file's text and its serial number.
+    pub(super) fn decode_numbered(text: &str) -> Result<(Saved, Option<u64>), Unreadable> {
+        let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let format = lines.next().and_then(|line| line.split_once(' '));
         let line = lines.next().filter(|line| lines.next() == Some(&checksum(line)));
-        let line = line.ok_or("is damaged: its checksum does not match")?;
-        Ok(Saved::read(&mut line.split_ascii_whitespace()).ok_or("is damaged: its fields cannot be read")?)
+        let content = line.ok_or("is damaged: its checksum does not match").and_then(|line| {
+            let mut words = line.split_ascii_whitespace();
+            let saved = Saved::read(&mut words).ok_or("is damaged: its fields cannot be read")?;
+            Ok((saved, words.find(|word| *word == SERIAL).and_then(|_| u64::read(&mut words))))
+        });
+        let content = match format {
+            Some((FORMAT, VERSION)) => content,
+            // The checksum does not cover the version, but a later version would not have this one's content.
+            Some((FORMAT, _)) if matches!(content, Ok((_, Some(_)))) => Err("is damaged in its first line"),
+            Some((FORMAT, version)) if version.parse::<u64>().is_ok() => {
+                return Err(Unreadable::Newer(format!("has format version {version}, which this Basalt cannot read")));
+            }
+            _ if text.is_empty() => Err("is empty"),
+            _ => Err("is not a group's state file"),
+        };
+        content.map_err(|fault| Unreadable::Damaged(fault.into()))
     }
 }
 
@@ -86,13 +119,14 @@ mod tests {
 
     #[test]
     fn damage_at_any_byte_is_noticed() {
-        let (saved, text) = (saved(), saved().encode());
+        let (saved, text) = (saved(), saved().encode_numbered(7));
         // Nothing depends on the last line end.
         for at in 0..text.len() - 1 {
             let (head, byte, tail) = (&text.as_bytes()[..at], text.as_bytes()[at], &text.as_bytes()[at + 1..]);
             let flips = (0..8).map(|bit| [head, &[byte ^ 1 << bit], tail].concat());
             for damaged in flips.chain([head.to_vec(), [head, tail].concat()]) {
-                assert!(Saved::decode(&String::from_utf8_lossy(&damaged)).is_err(), "byte {at} of {saved:?}");
+                let read = Saved::decode_numbered(&String::from_utf8_lossy(&damaged));
+                assert!(matches!(read, Err(Unreadable::Damaged(_))), "byte {at} of {saved:?}");
             }
         }
     }

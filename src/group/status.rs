@@ -29,7 +29,7 @@ impl Group {
         GroupStatus {
             name: self.settings.name.clone(),
             state,
-            problem,
+            problem: self.losses.add_alarm(problem),
             address: self.address.clone(),
             is_primary: self.tenure.is_some() && self.leading().is_some(),
             epoch: self.record().map_or(0, |record| record.epoch),

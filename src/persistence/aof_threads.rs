@@ -4,6 +4,8 @@
 //! Invariants
 //! - The file holds the jobs' bytes in job order. After a failed job nothing is appended until [`Job::Recover`].
 //! - A sync succeeds only if everything appended before it began is on disk.
+//! - An append that ends between commands ends with a checksum.
+//! - On a member of a group, a synced position is in `group.bounds` before its job is reported as done.
 //! - Jobs other than appends run only while no sync is in flight.
 
 use std::collections::VecDeque;
@@ -16,7 +18,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::persistence::{AppendOnly, Disk};
+use super::bounds_file::{BoundsFile, Line};
+use super::checksums::{Checksum, part_head};
+use crate::persistence::{Annotation, AppendOnly, Disk};
 use crate::resp::Out;
 use crate::runtime::Signal;
 
@@ -29,6 +33,43 @@ pub(crate) const MAX_CONCURRENT_SYNCS: usize = 3;
 pub struct Names {
     pub folder: String,
     pub file: String,
+    /// The file in which a member of a group notes the synced position.
+    pub bounds: Option<PathBuf>,
+}
+
+/// The end of the current incremental file at some moment.
+#[derive(Clone, Default)]
+pub(crate) struct FileEnd {
+    /// The offset in the replication stream.
+    offset: u64,
+    sum: Checksum,
+    /// The last replication ID in the file.
+    id: Arc<str>,
+    /// The last stream offset that is known to lie between commands, and so survives the removal of a torn end.
+    whole_offset: u64,
+}
+
+impl FileEnd {
+    /// `sum` may cover only the start of the file.
+    pub(crate) fn new(id: &str, offset: u64, sum: Checksum) -> FileEnd {
+        FileEnd { offset, sum, id: id.into(), whole_offset: offset }
+    }
+
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Returns the end of a new file that consists of `head`.
+    fn after_head(head: &[u8], offset: u64) -> FileEnd {
+        FileEnd::new(annotated_id(head).unwrap_or_default(), offset, Checksum::of(head))
+    }
+}
+
+fn annotated_id(notes: &[u8]) -> Option<&str> {
+    notes.split_inclusive(|byte| *byte == b'\n').find_map(|line| match Annotation::parse(line)? {
+        Annotation::Position(position) => Some(position.replication_id),
+        Annotation::Time { .. } | Annotation::Closed => None,
+    })
 }
 
 /// A unit of work for the I/O threads. In each variant, `at` is an offset in the replication stream, and `base` is the
@@ -39,6 +80,8 @@ pub(crate) enum Job {
         note: Vec<u8>,
         out: Out,
         at: u64,
+        /// Whether `at` lies between commands, and outside any MULTI block.
+        is_whole: bool,
         sync: Sync,
     },
     /// Starts a new append-only file whose base file is not written yet. `head` is written at the start of the first
@@ -117,24 +160,27 @@ pub(crate) struct AofThreads {
 }
 
 impl AofThreads {
-    /// Starts the I/O threads. `files` contain the replication stream up to offset `at`. The new threads first wait for
+    /// Starts the I/O threads. `files` contain the replication stream up to `end`. The new threads first wait for
     /// `before`, the previous I/O threads, to exit. `signal` is raised whenever there is progress.
     pub(crate) fn start(
         before: Option<JoinHandle<()>>,
         signal: Arc<Signal>,
         files: Option<AppendOnly<Disk>>,
         names: Names,
-        at: u64,
+        mut end: FileEnd,
     ) -> io::Result<AofThreads> {
         const THREAD_NAME: &str = "append-only";
         let jobs = JobSender(Arc::default());
         let (sender, done) = mpsc::channel();
-        let written = Arc::new(AtomicU64::new(at));
+        let written = Arc::new(AtomicU64::new(end.offset));
+        if let Some(last) = files.as_ref().and_then(|files| files.parts().pop()) {
+            end.sum.add_rest_of(&last.path)?;
+        }
         let common = SharedState {
             names,
             jobs: jobs.0.clone(),
             turn: Mutex::new(()),
-            work: Mutex::new(FileState { files, appended: at, synced: at, syncs: 0, broken: None }),
+            work: Mutex::new(FileState::new(files, end)),
             sync_ended: Condvar::new(),
             written: written.clone(),
             signal,
@@ -142,6 +188,7 @@ impl AofThreads {
         let thread = thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(move || {
             // A panic of the previous threads has been logged already.
             let _ = before.map(JoinHandle::join);
+            lock(&common.work).note_synced(&common.names);
             thread::scope(|scope| {
                 for _ in 1..MAX_CONCURRENT_SYNCS {
                     // If no more threads can be spawned, fewer syncs overlap.
@@ -235,9 +282,11 @@ struct SharedState {
 
 struct FileState {
     files: Option<AppendOnly<Disk>>,
-    /// The stream offsets up to which the file is written and synced.
-    appended: u64,
-    synced: u64,
+    appended: FileEnd,
+    synced: FileEnd,
+    /// `group.bounds` once it is open, and the offset that was last written to it.
+    bounds: Option<BoundsFile>,
+    noted_offset: Option<u64>,
     /// The number of syncs in flight.
     syncs: usize,
     /// The error that blocks further appends.
@@ -273,26 +322,27 @@ impl SharedState {
         let (event, began) = (job.event(), Instant::now());
         let mut work = lock(&self.work);
         let (base, result) = match job {
-            Job::Append { note, out, at, sync } => {
+            Job::Append { note, out, at, is_whole, sync } => {
                 if sync != Sync::No && !tail.is_current(&work) {
                     // This thread is about to open a new descriptor, which will not report earlier write errors. So
                     // wait for the syncs of the other threads, which may have received such an error and not recorded
                     // it yet.
                     work = self.await_syncs(work);
                 }
-                let mut result = work.append(tail, &note, &out, at, sync);
+                let mut result = work.append(tail, &note, &out, at, is_whole, sync);
                 if let Ok(Some((file, len))) = result {
                     self.written.store(at, Ordering::Release);
                     if sync == Sync::AfterReport {
                         self.signal.raise();
                     }
                     work.syncs += 1;
+                    let end = work.appended.clone();
                     drop((work, turn));
                     let synced = file.sync_data();
                     work = lock(&self.work);
                     work.syncs -= 1;
                     self.sync_ended.notify_all();
-                    result = work.end_sync(len, at, synced).map(|()| None);
+                    result = work.end_sync(len, end, synced).map(|()| None);
                 }
                 (None, result.map(|_| Outcome::Appended).map_err(|error| work.fail(&error)))
             }
@@ -301,7 +351,8 @@ impl SharedState {
                 work.run(job, &self.names)
             }
         };
-        self.written.store(work.appended, Ordering::Release);
+        work.note_synced(&self.names);
+        self.written.store(work.appended.offset, Ordering::Release);
         let (size, base_size) = work.files.as_ref().map_or((0, 0), |files| (files.size(), files.base_size()));
         Some(Completion {
             event,
@@ -329,6 +380,33 @@ impl ThreadFile {
 }
 
 impl FileState {
+    fn new(files: Option<AppendOnly<Disk>>, end: FileEnd) -> FileState {
+        FileState {
+            files,
+            appended: end.clone(),
+            synced: end,
+            bounds: None,
+            noted_offset: None,
+            syncs: 0,
+            broken: None,
+        }
+    }
+
+    /// Writes the position that a restart would load to `group.bounds`, if it has changed.
+    fn note_synced(&mut self, names: &Names) {
+        let Some(path) = &names.bounds else { return };
+        let FileEnd { id, whole_offset, .. } = &self.synced;
+        if self.noted_offset == Some(*whole_offset) || !self.files.as_ref().is_some_and(AppendOnly::is_installed) {
+            return;
+        }
+        // If descriptors have run out, the next job tries again.
+        self.bounds = self.bounds.take().or_else(|| BoundsFile::open(path).ok());
+        if let Some(bounds) = &mut self.bounds {
+            bounds.write(Line::Synced, &format!("{id} {whole_offset}"));
+            self.noted_offset = Some(*whole_offset);
+        }
+    }
+
     /// Appends, and begins a sync if requested. Returns the file to sync and the length to pass to `end_sync`.
     fn append<'t>(
         &mut self,
@@ -336,6 +414,7 @@ impl FileState {
         note: &[u8],
         out: &Out,
         at: u64,
+        is_whole: bool,
         sync: Sync,
     ) -> io::Result<Option<(&'t File, u64)>> {
         if let Some(error) = &self.broken {
@@ -348,18 +427,31 @@ impl FileState {
         }
         let mut pieces = vec![note];
         pieces.extend(out.pieces());
+        let mut end = FileEnd { offset: at, ..self.appended.clone() };
+        pieces.iter().for_each(|piece| end.sum.add(piece));
+        let has_grown = end.sum.covered_bytes() > self.appended.sum.covered_bytes();
+        let proof = if is_whole && has_grown { end.sum.next_line() } else { Vec::new() };
+        pieces.push(&proof);
         files.append(&pieces)?;
-        self.appended = at;
+        if let Some(id) = annotated_id(note) {
+            end.id = id.into();
+        }
+        if is_whole {
+            end.whole_offset = at;
+        }
+        self.appended = end;
         match (sync, &tail.0) {
             (Sync::Yes | Sync::AfterReport, Some((_, file))) => Ok(Some((file, files.begin_sync()?))),
             _ => Ok(None),
         }
     }
 
-    fn end_sync(&mut self, len: u64, at: u64, result: io::Result<()>) -> io::Result<()> {
+    fn end_sync(&mut self, len: u64, end: FileEnd, result: io::Result<()>) -> io::Result<()> {
         let Some(files) = &mut self.files else { return result };
         files.end_sync(len, result)?;
-        self.synced = self.synced.max(at);
+        if end.sum.covered_bytes() >= self.synced.sum.covered_bytes() {
+            self.synced = end;
+        }
         Ok(())
     }
 
@@ -372,15 +464,15 @@ impl FileState {
     fn recover(&mut self) -> io::Result<u64> {
         if let Some(files) = &mut self.files {
             if files.roll_back()? > 0 {
-                self.appended = self.synced;
+                self.appended = self.synced.clone();
             }
             // If the error did not come from the file itself, `roll_back` has not synced anything, so sync here.
             if files.unsynced_bytes() > 0 {
                 files.sync()?;
             }
         }
-        (self.synced, self.broken) = (self.appended, None);
-        Ok(self.appended)
+        (self.synced, self.broken) = (self.appended.clone(), None);
+        Ok(self.appended.offset)
     }
 
     /// Runs any job other than an append.
@@ -388,9 +480,10 @@ impl FileState {
         let text = |error: io::Error| error.to_string();
         match (job, &mut self.files) {
             (Job::Begin { head, at, base }, _) => {
+                let head = part_head(&head, None);
                 let begun = AppendOnly::begin(Disk::here(), &names.folder, &names.file, &head).map(|mut files| {
                     let place = files.new_base();
-                    *self = FileState { files: Some(files), appended: at, synced: at, syncs: 0, broken: None };
+                    *self = FileState::new(Some(files), FileEnd::after_head(&head, at));
                     Outcome::BaseAt(place)
                 });
                 (Some(base), begun.map_err(|error| error.to_string()))
@@ -398,20 +491,24 @@ impl FileState {
             (Job::Increment { base, .. } | Job::FinishBase { base }, None) => {
                 (Some(base), Err(FILE_NOT_OPEN_ERROR.to_owned()))
             }
-            (Job::Increment { head, at, base }, Some(files)) => match files.begin_increment(&head) {
-                Ok(()) => {
-                    let place = files.new_base();
-                    (self.appended, self.synced) = (at, at);
-                    (Some(base), Ok(Outcome::BaseAt(place)))
+            (Job::Increment { head, at, base }, Some(files)) => {
+                let head = part_head(&head, Some(&self.appended.sum));
+                match files.begin_increment(&head) {
+                    Ok(()) => {
+                        let place = files.new_base();
+                        self.appended = FileEnd::after_head(&head, at);
+                        self.synced = self.appended.clone();
+                        (Some(base), Ok(Outcome::BaseAt(place)))
+                    }
+                    Err(error) if files.is_sound() => {
+                        // The previous incremental file has been synced, so a later rollback must not go back before this
+                        // offset.
+                        self.synced = self.appended.clone();
+                        (Some(base), Err(error.to_string()))
+                    }
+                    Err(error) => (Some(base), Err(self.fail(&error))),
                 }
-                Err(error) if files.is_sound() => {
-                    // The previous incremental file has been synced, so a later rollback must not go back before this
-                    // offset.
-                    self.synced = self.appended;
-                    (Some(base), Err(error.to_string()))
-                }
-                Err(error) => (Some(base), Err(self.fail(&error))),
-            },
+            }
             (Job::FinishBase { base }, Some(files)) => {
                 (Some(base), files.finish_base().map(|()| Outcome::BaseFinished).map_err(text))
             }
@@ -434,14 +531,16 @@ mod tests {
     fn assert_resumes_at_file_end(name: &str, first_error: impl Fn(&mut FileState, &std::path::Path)) {
         let dir = std::env::temp_dir().join(format!("basalt-{name}-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
-        let mut work = FileState { files: Some(files), appended: 0, synced: 0, syncs: 0, broken: None };
+        let mut work = FileState::new(Some(files), FileEnd::default());
         let mut tail = ThreadFile::default();
-        work.append(&mut tail, b"abc", &Out::default(), 3, Sync::No).unwrap();
+        work.append(&mut tail, b"abc", &Out::default(), 3, false, Sync::No).unwrap();
         first_error(&mut work, &dir);
-        let (_, len) = work.append(&mut tail, b"de", &Out::default(), 5, Sync::Yes).unwrap().unwrap();
-        work.end_sync(len, 5, Err(io::Error::other("EIO"))).unwrap_err();
+        let (_, len) = work.append(&mut tail, b"de", &Out::default(), 5, true, Sync::Yes).unwrap().unwrap();
+        work.end_sync(len, work.appended.clone(), Err(io::Error::other("EIO"))).unwrap_err();
         assert_eq!(work.recover().unwrap(), 3);
         assert_eq!(std::fs::read(dir.join("d/f.1.incr.aof")).unwrap(), b"abc");
+        work.append(&mut tail, b"de", &Out::default(), 5, true, Sync::No).unwrap();
+        assert_eq!(std::fs::read(dir.join("d/f.1.incr.aof")).unwrap(), Checksum::default().prove(b"abcde"));
         std::fs::remove_dir_all(dir).unwrap();
     }
 
@@ -449,7 +548,7 @@ mod tests {
     fn a_sync_fails_after_a_rewrite_could_not_begin() {
         assert_resumes_at_file_end("no-increment", |work, dir| {
             std::fs::create_dir(dir.join("d/f.2.incr.aof")).unwrap();
-            let names = Names { folder: "d".into(), file: "f".into() };
+            let names = Names { folder: "d".into(), file: "f".into(), bounds: None };
             assert!(work.run(Job::Increment { head: Vec::new(), at: 3, base: 0 }, &names).1.is_err());
         });
     }

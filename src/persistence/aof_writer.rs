@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::aof_threads::{AofThreads, Completion, Job, MAX_CONCURRENT_SYNCS, Names, Outcome, Sync};
+use super::aof_threads::{AofThreads, Completion, FileEnd, Job, MAX_CONCURRENT_SYNCS, Names, Outcome, Sync};
+use super::checksums::Checksum;
 use crate::base::transit::{Headroom, SMALL_BYTES};
 use crate::config::AppendFsync;
 use crate::journal::stream::Stream;
@@ -141,11 +142,23 @@ impl AofWriter {
         names: Names,
         offset: u64,
     ) -> std::io::Result<AofWriter> {
+        AofWriter::start_at(before, signal, files, names, FileEnd::new("", offset, Checksum::default()))
+    }
+
+    /// Starts a writer like [`Self::start`], without reading the part of the last file that `end` has a checksum of.
+    pub(crate) fn start_at(
+        before: Option<JoinHandle<()>>,
+        signal: Arc<Signal>,
+        files: Option<AppendOnly<Disk>>,
+        names: Names,
+        end: FileEnd,
+    ) -> std::io::Result<AofWriter> {
+        let offset = end.offset();
         let (size, base_size) = files.as_ref().map_or((0, 0), |files| (files.size(), files.base_size()));
         let has_files = files.is_some();
         let now = Instant::now();
         Ok(AofWriter {
-            threads: AofThreads::start(before, signal, files, names, offset)?,
+            threads: AofThreads::start(before, signal, files, names, end)?,
             in_flight: VecDeque::new(),
             tickets: 0,
             has_base: has_files,
@@ -184,7 +197,7 @@ impl AofWriter {
         if let Some(backlog) = stream.bytes().filter(|_| self.has_base && self.repair == RepairState::None) {
             let mut out = Out::default();
             backlog.read(self.submitted, usize::MAX, &mut out);
-            self.submit(Job::Append { note: Vec::new(), out, at: stream.offset(), sync: Sync::Yes });
+            self.submit(Job::Append { note: Vec::new(), out, at: stream.offset(), is_whole: true, sync: Sync::Yes });
             (self.submitted, self.command_boundary) = (stream.offset(), stream.offset());
         }
     }
@@ -198,7 +211,11 @@ impl AofWriter {
         }
         let mut note = Vec::new();
         Annotation::Closed.write(&mut note);
-        self.submit_tracked(Job::Append { note, out: Out::default(), at: self.submitted, sync: Sync::Yes }, 0, true);
+        self.submit_tracked(
+            Job::Append { note, out: Out::default(), at: self.submitted, is_whole: true, sync: Sync::Yes },
+            0,
+            true,
+        );
         self.is_closed = true;
         // Forget the ID, so that the next append starts with a `#REPL:` annotation.
         self.id.clear();
@@ -451,7 +468,8 @@ impl AofWriter {
             AppendFsync::Always => Sync::Yes,
             AppendFsync::Everysec | AppendFsync::No => Sync::AfterReport,
         };
-        self.submit_tracked(Job::Append { note, out, at: self.submitted, sync }, number, syncs);
+        let is_whole = mark.is_some() || self.submitted == end;
+        self.submit_tracked(Job::Append { note, out, at: self.submitted, is_whole, sync }, number, syncs);
     }
 
     /// Submits the recovery job once it is due and no other job is in flight.
@@ -528,7 +546,8 @@ mod tests {
     fn empty_batches_count_as_synced_once_the_bytes_before_them_are() {
         let dir = std::env::temp_dir().join(format!("basalt-empty-batches-{}", std::process::id()));
         let files = AppendOnly::create(Disk::new(&dir), "d", "f", b"REDIS", b"").unwrap();
-        let (signal, names) = (Arc::new(Signal::new().unwrap()), Names { folder: "d".into(), file: "f".into() });
+        let (signal, names) =
+            (Arc::new(Signal::new().unwrap()), Names { folder: "d".into(), file: "f".into(), bounds: None });
         let mut writer = AofWriter::start(None, signal, Some(files), names, 0).unwrap();
         let mut stream = Stream::new("a".repeat(40), 1 << 20);
         let _follower = stream.register(0);

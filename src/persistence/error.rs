@@ -48,7 +48,7 @@ impl fmt::Display for Error {
             }
             Error::Missing { manifest, file } => write!(
                 f,
-                "{} is not there, but {} names it. Restore it from a backup, or remove its line to start without its data.",
+                "{} is not there, but {} names it. Restore it from a backup, or remove its line and run 'basalt check-aof --accept-edits' to start without its data.",
                 file.display(),
                 manifest.display()
             ),

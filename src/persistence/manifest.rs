@@ -5,6 +5,7 @@
 //! `#` are comments, and unknown keys are ignored.
 
 use std::fmt::{self, Write};
+use std::path::{Path, PathBuf};
 
 use crate::types::byte_text;
 use crate::types::quote::{quote, split_quoted};
@@ -85,6 +86,12 @@ impl Manifest {
             _ => return Err("'type' must be b, i or h"),
         }
         Ok(())
+    }
+
+    /// Returns the paths of the parts in load order, given the manifest's own path.
+    pub(crate) fn paths(&self, own: &Path) -> Vec<PathBuf> {
+        let entries = self.base.iter().chain(&self.increments);
+        entries.map(|entry| own.with_file_name(byte_text::decode_os(&entry.name))).collect()
     }
 
     /// Serialises the manifest in the form that [`Self::parse`] and Redis read.

@@ -15,6 +15,8 @@
 //! - [`side_files`] keeps data that is truncated or overwritten; [`leftovers`] removes temporary files of killed
 //!   processes.
 //! - [`Annotation`] is a line between commands that gives the time or the replication position of the following bytes.
+//! - [`checksums`] are the annotations that prove a file's content, and [`verify`] checks them before a load.
+//! - [`bounds_file`] records how far the files of a group's member must reach.
 //! - [`check`] implements `basalt check-rdb` and `basalt check-aof`.
 //!
 //! Knows nothing about shards, sockets or commands. `control/persistence/` drives it on the control executor: SAVE and
@@ -25,7 +27,9 @@ pub(crate) mod annotations;
 pub(crate) mod aof_threads;
 pub mod aof_writer;
 pub(crate) mod append_only;
+pub(crate) mod bounds_file;
 pub mod check;
+pub(crate) mod checksums;
 mod error;
 pub(crate) mod leftovers;
 pub(crate) mod lock;
@@ -36,6 +40,7 @@ pub(crate) mod side_files;
 pub(crate) mod simulated_disk;
 pub(crate) mod snapshot_file;
 pub(crate) mod storage;
+pub(crate) mod verify;
 
 pub use annotations::Annotation;
 pub use aof_writer::AofWriter;

@@ -47,6 +47,12 @@ impl<J: Send + 'static, D: Send + 'static> Worker<J, D> {
         self.thread
     }
 
+    /// Waits for the queued jobs, and returns the last result.
+    pub(crate) fn finish(self) -> Option<D> {
+        drop(self.jobs);
+        self.done.iter().last()
+    }
+
     /// Queues a job. Returns false if the thread has ended, which happens only after a panic.
     pub fn submit(&self, job: J) -> bool {
         self.jobs.send(job).is_ok()

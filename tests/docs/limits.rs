@@ -288,6 +288,12 @@ fn groups() -> Table {
     Table::new()
         .row("members", group::MAX_MEMBERS, "`GROUP ADD` fails and changes nothing.")
         .row(
+            "folders with a member's damaged files, and with lost writes",
+            format!("{} each", group::MAX_KEPT_COPIES),
+            "The oldest `damaged.N` is removed if the member has copied a primary since the newest; otherwise it \
+             does not start. With `lost-writes.N`, it does not follow the primary until you move one away.",
+        )
+        .row(
             "time that the primary is without a majority",
             directive("group-timeout"),
             "It closes its clients, and answers `NOQUORUM` until a majority follows it again.",

@@ -166,7 +166,7 @@ fn a_torn_tail_is_cut_and_other_damage_stops_the_start() {
     };
     let (status, said) = starts("aof-load-truncated no");
     assert!(!status.success() && said.contains("Unexpected end of file") && said.contains("check-aof --fix"), "{said}");
-    let middle = whole.iter().rposition(|byte| *byte == b'S').expect("a SET");
+    let middle = whole.windows(3).rposition(|name| name == b"SET").expect("a SET");
     let damaged = [&whole[..middle - 4], b"!", &whole[middle - 3..]].concat();
     fs::write(&file, &damaged).unwrap();
     let (status, said) = starts("");

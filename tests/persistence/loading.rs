@@ -6,6 +6,8 @@ use crate::common::conn::encode;
 use crate::common::node::Info;
 use crate::common::{Kind, Launch, Node, Rng, Server, seed, wait_until};
 use crate::support::{Load, Mix};
+use basalt::config::cli::Checker;
+use basalt::persistence::check;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
@@ -152,6 +154,9 @@ fn files_with_random_damage_are_loaded_or_refused() {
     load.wait_for(500);
     load.stop();
     node.stop();
+    // Without its checksums, the damage reaches the loader.
+    let args = ["--accept-edits".into(), node.file.with_file_name(INCREMENT).into()];
+    assert!(check::run(Checker::Aof, &args, &mut Vec::new(), &mut &b""[..]).unwrap());
     let mut rng = Rng::new(seed);
     for name in [DUMP, INCREMENT] {
         let whole = fs::read(node.file.with_file_name(name)).unwrap();

@@ -14,6 +14,7 @@ mod support;
 
 mod bloom;
 mod checkers;
+mod checksums;
 mod consumers;
 mod crash;
 mod durability;

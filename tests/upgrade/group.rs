@@ -20,7 +20,7 @@ fn checksum(line: &str) -> String {
 }
 
 /// Puts unused addresses into a state file, so that a member reaches no other server.
-fn with_addresses(state: &str, addresses: &[String; 3]) -> String {
+pub(crate) fn with_addresses(state: &str, addresses: &[String; 3]) -> String {
     let [format, line, sum] = state.lines().collect::<Vec<_>>()[..] else { panic!("three lines: {state}") };
     assert_eq!(checksum(line), sum);
     let line =

@@ -6,6 +6,7 @@
 //! | `v1-group` | 1 of `group.state` | the one that added the folder |
 //! | `v1-modules` | 1, with JSON documents and Bloom filters | the one that added the folder |
 //! | `v2` | 2 | 7163354 |
+//! | `v3` | 3, only the files that differ from 2 | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commits and runs the tests that need their binaries.
@@ -41,6 +42,7 @@ mod files;
 mod group;
 mod library_paths;
 mod modules;
+mod proofs;
 mod replication;
 
 use std::fs;

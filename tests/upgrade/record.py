@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, config, cluster, sentinels, group and modules. The default is all of them.
+The parts are data, config, cluster, sentinels, group, proofs and modules. The default is all of them.
 Run it with the first build of a new format version. The folders of earlier versions never change.
 """
 
@@ -274,6 +274,27 @@ def record_group(stack: ExitStack, out: Path) -> None:
             shutil.copy(member.folder / name, out / f"member-{number}.{name}")
 
 
+def record_proofs(stack: ExitStack, out: Path) -> None:
+    """Records the files of three members that were killed, with their checksums and bounds."""
+    addresses = " ".join(f"127.0.0.1:{FIRST_PORT + number}" for number in range(3))
+    config = f"group cache {addresses}\ngroup-sentinel-port 0\nappendonly yes\nappendfsync always"
+    members = [Node(stack, number, config) for number in range(3)]
+    for member in members:
+        member.wait_for("INFO group", "group_caught_up:1")
+        member.wait_for("INFO group", "group_state:ok")
+    primary = next(member for member in members if "group_role:primary" in str(member.call("INFO", "group")))
+    primary.run("BGREWRITEAOF")
+    primary.wait_for("INFO persistence", "aof_rewrites:1")
+    primary.run("MULTI\nSET key first\nSET other 1\nEXEC\nSET key acknowledged\nWAITAOF 1 2 0")
+    for member in members:
+        member.process.kill()
+    for number, member in enumerate(members):
+        member.process.wait(30)
+        shutil.copytree(member.folder / "appendonlydir", out / f"member-{number}" / "appendonlydir")
+        for name in ("group.state", "group.bounds"):
+            shutil.copy(member.folder / name, out / f"member-{number}")
+
+
 def record_modules(stack: ExitStack, out: Path) -> None:
     """Records a snapshot with JSON documents and Bloom filters."""
     node = Node(stack, 0, "shards 2\nshards-active 2\nenable-debug-command yes")
@@ -303,6 +324,7 @@ def main() -> None:
         "cluster": record_cluster,
         "sentinels": record_sentinels,
         "group": record_group,
+        "proofs": record_proofs,
         "modules": record_modules,
     }
     if len(sys.argv) < 3 or not set(sys.argv[3:]) <= set(parts):

@@ -2,6 +2,7 @@
 //!
 //! - `links` carries the messages between members.
 //! - `state_file` stores what must survive a restart.
+//! - `data_files` sets damaged files aside, and `loss_keeper` keeps those with writes that the primary lacks.
 //! - `data_plane` turns the machine's orders into role changes, acknowledgements and limits for the shards.
 //! - `health` watches the shards and the disk.
 //! - `ports` publishes the status for the Sentinel port and the primary port.
@@ -13,9 +14,11 @@
 
 mod catalog;
 mod commit;
+mod data_files;
 mod data_plane;
 mod health;
 mod links;
+mod loss_keeper;
 mod ports;
 mod state_file;
 pub(super) mod verify;
@@ -24,7 +27,6 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::persistence::startup;
 use super::replication::primary::Primary;
 use super::replication::replica::link::Event as LinkEvent;
 use super::{ControlExecutor, Env, order_all};
@@ -44,6 +46,7 @@ use data_plane::DataPlane;
 use health::HealthWatch;
 use links::MemberLinks;
 pub(crate) use links::{describe_refusal, greeting};
+use loss_keeper::LossKeeper;
 use ports::PortFeed;
 use state_file::StateFile;
 
@@ -51,6 +54,7 @@ pub use super::replication::primary::majority::{MAX_SYNC_BLOCK_MS, MIN_WINDOW_BY
 pub use crate::group::catalog::{MAJORITY_WAIT_MS, MAX_DOCUMENT_BYTES, STRAGGLER_WAIT_MS};
 pub use crate::group::{CHECK_INTERVAL_MS, HAND_OVER_MS, LEASE_MS, MAX_MEMBERS};
 pub use crate::net::{LOOKUP_PATIENCE, MAX_KNOWN_NAMES};
+pub use data_files::MAX_KEPT_COPIES;
 pub use links::{MAX_BUFFER_BYTES, MAX_INCOMING};
 
 /// The token of the descriptor that signals a finished write of the state file.
@@ -62,6 +66,7 @@ pub(crate) struct GroupSide {
     machine: Group,
     links: MemberLinks,
     file: StateFile,
+    loss_keeper: LossKeeper,
     plane: DataPlane,
     health: HealthWatch,
     ports: Option<PortFeed>,
@@ -95,7 +100,7 @@ impl GroupSide {
             return Ok(None);
         };
         check_config(config)?;
-        let (file, saved) = StateFile::open(&line, startup::finds_log(config))?;
+        let (file, saved, committed) = StateFile::open(config, &settings(config, &line))?;
         let is_outside =
             |primary: &PrimaryAddress| saved.raft.is_none() && !line.addresses.contains(&primary.to_member());
         let configured = config.replicaof.replace(PrimaryAddress::unknown());
@@ -103,7 +108,8 @@ impl GroupSide {
         if configured != config.imports_from {
             info!("Group: 'replicaof' is ignored, because the group chooses the primary.");
         }
-        let machine = Group::new(settings(config, &line), saved, random_u64(), clock::lease_ms());
+        let mut machine = Group::new(settings(config, &line), saved, random_u64(), clock::lease_ms());
+        let loss_keeper = LossKeeper::start(committed, machine.losses()).map_err(state_file::unusable_bounds)?;
         if machine.is_member() && !machine.addresses().iter().all(|address| line.addresses.iter().any(|a| a == address))
         {
             warn!(
@@ -116,6 +122,7 @@ impl GroupSide {
             machine,
             links: MemberLinks::new(),
             file,
+            loss_keeper,
             plane: DataPlane::default(),
             health: HealthWatch::default(),
             ports: None,
@@ -303,6 +310,7 @@ impl ControlExecutor {
         let GroupSide { machine, links, file, plane, .. } = group;
         links.maintain(io, &self.env.config, machine, now_ms);
         machine.step(data, now_ms);
+        group.loss_keeper.step(&self.env.config, &mut self.files, machine.losses(), now_ms);
         let orders = machine.orders();
         plane.update_shards(io, &self.env, orders);
         plane.update_pause(io, &mut self.barriers, orders);

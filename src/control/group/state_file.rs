@@ -1,9 +1,10 @@
 //! Reads `group.state` at the start, and writes it on a thread, so that a slow disk does not delay beacons.
-//! `group/saved.rs` has the format.
+//! `group/saved.rs` has the format, and `group/start.rs` judges the files.
 //!
 //! Invariants
 //! - The file is replaced atomically, and synced before a write is reported as done.
-//! - A file that is damaged or belongs to another node is left as it is, and the node does not start.
+//! - The file records that data is lost before the evidence is removed.
+//! - A file of a later version or of another node is left as it is, and the node does not start.
 
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
@@ -11,57 +12,71 @@ use std::{fs, io};
 
 use tracing::warn;
 
+use super::data_files::{DataFiles, find_damage};
 use crate::base::random::random_u64;
-use crate::config::{self, GroupLine};
-use crate::group::{Group, Saved};
+use crate::config::{self, Config};
+use crate::control::persistence::startup;
+use crate::group::{Bounds, CommitMark, Saved, Settings, Start, StateMark};
 use crate::persistence::Lock;
+use crate::persistence::bounds_file::{self, BoundsFile, Line};
 use crate::runtime::{Signal, Worker};
 use crate::shard::ShardIo;
 
 pub(super) const FILE_NAME: &str = "group.state";
 const SET_ASIDE_NAME: &str = "group.state.old";
+const DAMAGED_NAME: &str = "group.state.damaged";
 
 pub(super) struct StateFile {
-    path: PathBuf,
     signal: Arc<Signal>,
     /// The writer thread. `None` once the file is closed.
-    writer: Option<Worker<String, io::Result<()>>>,
+    writer: Option<Worker<Saved, io::Result<()>>>,
     _lock: Lock,
 }
 
 impl StateFile {
-    /// Locks and reads the file, or creates that of a new node. `has_log` says whether the start will load an existing
-    /// append-only file. The error is a message for the operator.
-    pub(super) fn open(line: &GroupLine, has_log: bool) -> Result<(StateFile, Saved), String> {
-        let unusable = |error: io::Error| format!("{FILE_NAME} in 'dir' cannot be used: {error}");
+    /// Locks and reads the file, or creates that of a new node, and sets damaged files aside. Also returns the committed
+    /// position that the previous run has noted. The error is a message for the operator.
+    pub(super) fn open(config: &Config, settings: &Settings) -> Result<(StateFile, Saved, Option<CommitMark>), String> {
         let path = path::absolute(FILE_NAME).map_err(unusable)?;
         let lock =
             Lock::take(&path).map_err(|error| format!("{error} (Each member needs a writable 'dir' of its own.)"))?;
-        let mut saved = match fs::read(&path) {
-            Ok(bytes) => Saved::decode(&String::from_utf8_lossy(&bytes)).and_then(|saved| check(saved, line)).map_err(
-                |fault| {
-                    format!(
-                        "{} {fault}. Nothing was changed. If you remove the file, this node starts as a new member.",
-                        path.display()
-                    )
-                },
-            )?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let saved = Group::first_state(&line.name, random_u64());
-                config::replace(&path, saved.encode().as_bytes()).map_err(unusable)?;
-                saved
+        let bounds_path = Path::new(bounds_file::FILE_NAME);
+        let bounds = BoundsFile::read(bounds_path).map(Bounds::decode);
+        let (mut start, found) = read(&path, config, settings, bounds.as_ref())?;
+        let mut committed = bounds.as_ref().and_then(|bounds| bounds.committed);
+        let has_copied_primary = start.saved.data_epoch > 0 || committed.is_some();
+        let cuts_holes = bounds.is_some() && config.aof_load_truncated;
+        let damage = start.replaces_damaged_data(settings).then(|| find_damage(config, cuts_holes)).flatten();
+        if damage.is_some() {
+            start.forget_data();
+        }
+        let is_written = found.as_ref() == Some(&start.saved);
+        if bounds.is_none() {
+            if bounds_path.exists() {
+                warn!("Group: {} is damaged, and is replaced.", bounds_file::FILE_NAME);
             }
-            Err(error) => return Err(unusable(error)),
-        };
-        if saved.relies_on_log && !has_log {
-            saved = saved.without_log();
-            config::replace(&path, saved.encode().as_bytes()).map_err(unusable)?;
+            // A serial number says that there are bounds, so this write has none.
+            if !is_written && found.is_some() {
+                config::replace(&path, start.saved.encode().as_bytes()).map_err(unusable)?;
+            }
+            BoundsFile::reset(bounds_path).map_err(unusable_bounds)?;
+        }
+        let mut writer =
+            Writer { path, serial: start.serial, bounds: BoundsFile::open(bounds_path).map_err(unusable_bounds)? };
+        if !is_written {
+            writer.write(&start.saved).map_err(unusable)?;
+        }
+        if let Some(damage) = damage {
+            let moved = DataFiles::of(config).set_aside(has_copied_primary);
+            let folder = moved.map_err(|error| format!("{damage}. The data files cannot be set aside: {error}."))?;
+            warn!("Group: {damage}. The data files are moved to {folder}, and this member copies the primary.");
+            writer.bounds.write(Line::Committed, "");
+            committed = None;
         }
         let signal = Arc::new(Signal::new().map_err(unusable)?);
-        let target = path.clone();
-        let write = move |text: String| config::replace(&target, text.as_bytes());
+        let write = move |saved: Saved| writer.write(&saved);
         let writer = Some(Worker::start("group-state", None, signal.clone(), write).map_err(unusable)?);
-        Ok((StateFile { path, signal, writer, _lock: lock }, saved))
+        Ok((StateFile { signal, writer, _lock: lock }, start.saved, committed))
     }
 
     /// Registers `token` for the event that signals a finished write.
@@ -70,7 +85,7 @@ impl StateFile {
     }
 
     pub(super) fn write(&self, saved: &Saved) {
-        self.writer.iter().for_each(|writer| _ = writer.submit(saved.encode()));
+        self.writer.iter().for_each(|writer| _ = writer.submit(saved.clone()));
     }
 
     pub(super) fn take_result(&self) -> Option<Result<(), String>> {
@@ -80,10 +95,62 @@ impl StateFile {
 
     /// Waits for the write in progress, and writes the last content.
     pub(super) fn close(&mut self, saved: &Saved) -> io::Result<()> {
-        // Ignore the result of the join: a panic of the writer thread has already been logged.
-        let _ = self.writer.take().map(|writer| writer.end().join());
-        config::replace(&self.path, saved.encode().as_bytes())
+        let last = self.writer.take().filter(|writer| writer.submit(saved.clone())).and_then(Worker::finish);
+        last.unwrap_or_else(|| Err(io::Error::other("its thread has ended")))
     }
+}
+
+/// Numbers the writes of the file, and notes each in `group.bounds`.
+struct Writer {
+    path: PathBuf,
+    serial: u64,
+    bounds: BoundsFile,
+}
+
+impl Writer {
+    fn write(&mut self, saved: &Saved) -> io::Result<()> {
+        self.serial += 1;
+        config::replace(&self.path, saved.encode_numbered(self.serial).as_bytes())?;
+        self.bounds.write(Line::State, &StateMark::of(saved, self.serial).encode());
+        Ok(())
+    }
+}
+
+fn unusable(error: io::Error) -> String {
+    format!("{FILE_NAME} in 'dir' cannot be used: {error}")
+}
+
+pub(super) fn unusable_bounds(error: io::Error) -> String {
+    format!("{} in 'dir' cannot be used: {error}", bounds_file::FILE_NAME)
+}
+
+/// Returns the state to start with, and the state in the file. Keeps a copy of a file that is rejected.
+fn read(
+    path: &Path,
+    config: &Config,
+    settings: &Settings,
+    bounds: Option<&Bounds>,
+) -> Result<(Start, Option<Saved>), String> {
+    let bytes = match fs::read(path) {
+        Ok(bytes) => Some(bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(unusable(error)),
+    };
+    let refusal = |fault: String| {
+        let path = path.display();
+        format!("{path} {fault}. Nothing was changed. If you remove the file, this node starts as a new member.")
+    };
+    let text = bytes.as_deref().map(String::from_utf8_lossy);
+    let found = text.as_ref().and_then(|text| Saved::decode(text).ok());
+    found.iter().try_for_each(|saved| check(saved, settings)).map_err(refusal)?;
+    let mut start =
+        Start::judge(settings, text.as_deref(), bounds, startup::finds_log(config), random_u64).map_err(refusal)?;
+    start.saved.name.clone_from(&settings.name);
+    if let Some((fault, bytes)) = start.rejection.as_ref().zip(bytes.as_ref()) {
+        fs::write(DAMAGED_NAME, bytes).map_err(unusable)?;
+        warn!("Group: {FILE_NAME} {fault}. It is kept as {DAMAGED_NAME}, and this node rejoins as a new member.");
+    }
+    Ok((start, found))
 }
 
 /// Renames the file of a node that starts without the `group` directive. That node may take writes of its own. If it
@@ -94,7 +161,11 @@ pub(super) fn set_aside() {
         return;
     }
     let outcome = match Lock::take(path).map(|_lock| fs::rename(path, SET_ASIDE_NAME)) {
-        Ok(Ok(())) => format!("This node has left its group, and the file is now {SET_ASIDE_NAME}."),
+        Ok(Ok(())) => {
+            // An older version has not written this file.
+            let _ = fs::remove_file(bounds_file::FILE_NAME);
+            format!("This node has left its group, and the file is now {SET_ASIDE_NAME}.")
+        }
         Ok(Err(error)) => format!("Remove it before this node returns to a group. It cannot be renamed: {error}"),
         Err(error) => format!("It is left as it is: {error}"),
     };
@@ -102,14 +173,14 @@ pub(super) fn set_aside() {
 }
 
 /// Checks that the file belongs to this node. The error completes the sentence "The file ...".
-fn check(saved: Saved, line: &GroupLine) -> Result<Saved, String> {
+fn check(saved: &Saved, settings: &Settings) -> Result<(), String> {
     if saved.raft.is_none() {
-        Ok(Saved { name: line.name.clone(), ..saved })
-    } else if saved.name != line.name {
-        Err(format!("belongs to group '{}', but the 'group' directive names '{}'", saved.name, line.name))
-    } else if !line.addresses.contains(&saved.address) {
+        Ok(())
+    } else if saved.name != settings.name {
+        Err(format!("belongs to group '{}', but the 'group' directive names '{}'", saved.name, settings.name))
+    } else if !settings.listed.contains(&saved.address) {
         Err(format!("belongs to member {}, which the 'group' directive does not list", saved.address))
     } else {
-        Ok(saved)
+        Ok(())
     }
 }

@@ -70,7 +70,7 @@ impl Files {
                 EmptySnapshots { writer, flushes: VecDeque::new() }
             }
         };
-        emptying.writer.submit((destination, flushed_rdb(&header, env.config.rdbchecksum)));
+        emptying.writer.submit((destination, flushed_rdb(&header, super::writes_rdb_checksum(&env.config))));
         Ok(self.emptying.insert(emptying))
     }
 

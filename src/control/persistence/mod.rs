@@ -226,6 +226,18 @@ impl Files {
         self.log.as_ref().is_some_and(|log| log.has_base)
     }
 
+    /// Returns whether the files have the data, which must not change meanwhile, and schedules a snapshot if not.
+    /// `saves_before` is the caller's state between calls, and starts as `None`.
+    pub(crate) fn secure_data(&mut self, saves_before: &mut Option<u64>) -> bool {
+        if self.has_complete_aof() && self.has_aof() || saves_before.is_some_and(|saves| self.stats.saves > saves) {
+            return true;
+        }
+        if self.saving.is_none() && self.save_retry.is_allowed(crate::base::clock::unix_ms() / 1000) {
+            (self.is_save_scheduled, *saves_before) = (true, Some(self.stats.saves));
+        }
+        false
+    }
+
     /// Makes the process exit once the append-only file has all writes. Returns true if the file has no base snapshot
     /// yet. In that case the retry delay is cleared, so that a rewrite can start immediately.
     pub(crate) fn begin_exit_wait(&mut self) -> bool {
@@ -268,9 +280,15 @@ impl Files {
     }
 }
 
-fn aof_names(config: &Config) -> Names {
+pub(super) fn aof_names(config: &Config) -> Names {
     let text = |name: &OsString| byte_text::encode(name.as_encoded_bytes());
-    Names { folder: text(&config.appenddirname), file: text(&config.appendfilename) }
+    let bounds = config.group.is_some().then(|| persistence::bounds_file::FILE_NAME.into());
+    Names { folder: text(&config.appenddirname), file: text(&config.appendfilename), bounds }
+}
+
+/// Whether snapshots get a checksum. A member's always do, because it would pass damage on to the group.
+fn writes_rdb_checksum(config: &Config) -> bool {
+    config.rdbchecksum || config.group.is_some()
 }
 
 /// Reports a sample to the latency monitor if it reaches the threshold.

@@ -315,7 +315,7 @@ impl ControlExecutor {
         let is_base = purpose == Purpose::Base;
         let format = SnapshotFormat::Rdb(self.env.config.dialect_of_files().into());
         let mut snapshot = Snapshot::new(id, format, Delivery::File { is_base });
-        snapshot.has_checksum = self.env.config.rdbchecksum;
+        snapshot.has_checksum = super::writes_rdb_checksum(&self.env.config);
         if is_base {
             info!("Background append only file rewriting started");
             self.files.await_cut(offset);

@@ -15,9 +15,11 @@ use tracing::{info, warn};
 
 use super::{Names, aof_names};
 use crate::config::Config;
-use crate::persistence::append_only::manifest_name;
+use crate::persistence::append_only::manifest_path;
 use crate::persistence::check::trial;
+use crate::persistence::checksums::{Checksum, part_head};
 use crate::persistence::manifest::Manifest;
+use crate::persistence::verify::{self, Scope};
 use crate::persistence::{Annotation, AppendOnly, Disk, Kind, Lock, Part, leftovers, side_files};
 use crate::rdb::StreamPosition;
 use crate::snapshot::SnapshotHeader;
@@ -31,6 +33,8 @@ pub(crate) struct StartupFiles {
     pub(super) parts: VecDeque<Part>,
     /// The append-only file that `parts` belong to, or a newly created append-only file.
     pub(super) files: Option<AppendOnly<Disk>>,
+    /// The checksum of the verified start of the last part.
+    pub(super) proven: Checksum,
     /// Locks that keep other nodes from writing the files.
     pub(super) locks: Vec<Lock>,
 }
@@ -82,6 +86,8 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     // Read the modification times first, because opening the append-only file may write its manifest.
     let (snapshot_time, log_time) = (modification_time(snapshot), aof_modification_time(&names));
     if config.appendonly {
+        found.proven = verify::append_only(&manifest_path(&names.folder, &names.file), Scope::Proofs)
+            .map_err(|damage| format!("Bad file format reading the append only file {damage}. {}", verify::ADVICE))?;
         found.files = AppendOnly::open(Disk::here(), &names.folder, &names.file).map_err(|error| error.to_string())?;
         if let Some(files) = &found.files {
             if snapshot_time > log_time {
@@ -122,8 +128,8 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
     }
     if config.appendonly {
         let base = empty_rdb(&SnapshotHeader::default(), id, 0);
-        let created =
-            AppendOnly::create(Disk::here(), &names.folder, &names.file, &base, &position_annotation(id, 0, 0));
+        let head = part_head(&position_annotation(id, 0, 0), None);
+        let created = AppendOnly::create(Disk::here(), &names.folder, &names.file, &base, &head);
         found.files = Some(created.map_err(|error| error.to_string())?);
     }
     Ok(found)
@@ -136,16 +142,11 @@ fn modification_time(path: &Path) -> Option<SystemTime> {
 /// Returns the last time at which the append-only file was known to be up to date. Saving an RDB snapshot also counts,
 /// because it updates the modification time of the AOF manifest.
 fn aof_modification_time(names: &Names) -> Option<SystemTime> {
-    let path = PathBuf::from(byte_text::decode_os(&manifest_name(&names.folder, &names.file)));
+    let path = manifest_path(&names.folder, &names.file);
     let Some(manifest) = fs::read(&path).ok().and_then(|text| Manifest::parse(&text).ok()) else {
         return modification_time(Path::new(&byte_text::decode_os(&names.file)));
     };
-    let parts = manifest.base.iter().chain(&manifest.increments);
-    parts
-        .map(|part| modification_time(&path.with_file_name(byte_text::decode_os(&part.name))))
-        .chain([modification_time(&path)])
-        .max()
-        .flatten()
+    manifest.paths(&path).iter().chain([&path]).filter_map(|path| modification_time(path)).max()
 }
 
 /// Keeps an RDB file that is newer than the append-only file under another name, so that the next save does not

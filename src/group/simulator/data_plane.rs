@@ -47,13 +47,22 @@ impl Dataset {
         self.log.push((write, self.mark().1.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) ^ write));
     }
 
+    pub(super) fn cut(&mut self, offset: u64) {
+        self.log.truncate(offset as usize);
+    }
+
+    pub(super) fn flip_a_write(&mut self) {
+        let rest = self.log.split_off(self.log.len() / 2);
+        rest.iter().enumerate().for_each(|(index, (write, _))| self.push(write ^ u64::from(index == 0)));
+    }
+
     fn take_id(&mut self, id: String) {
         if id != self.id {
             self.second = Some((std::mem::replace(&mut self.id, id), self.offset()));
         }
     }
 
-    fn history(&self) -> History {
+    pub(super) fn history(&self) -> History {
         let (previous_id, previous_end) = self.second.clone().unwrap_or_default();
         History { id: self.id.clone(), offset: self.offset(), previous_id, previous_end, has_data: self.offset() > 0 }
     }
@@ -348,6 +357,7 @@ impl DataPlane {
         let works = !disk.is_full && !self.hung_disk.contains(&env.now_ms);
         if let Some((_, data)) = self.syncing.take_if(|(done_ms, _)| works && *done_ms <= env.now_ms) {
             (self.synced_offset, disk.log) = (Some(data.offset()), Some(data));
+            disk.note_synced();
         }
         if let Some(data) = &self.data
             && disk.persistence.has_log()

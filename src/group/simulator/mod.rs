@@ -3,10 +3,12 @@
 //!
 //! A history has random [`faults`] while clients write and read, and the [`oracle`] judges every reply. Then the group
 //! must show its [`recovery`]. [`scenarios`] has directed histories, and [`fuzz`] has damaged messages.
+//! [`damage`] has histories with damaged files.
 //!
 //! `BASALT_GROUP_HISTORIES` (default 24) sets the number of histories. `BASALT_TEST_SEED` repeats one, or with
 //! `BASALT_GROUP_HISTORIES` is the first.
 
+mod damage;
 mod data_plane;
 mod disk;
 mod faults;

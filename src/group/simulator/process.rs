@@ -35,15 +35,11 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn start(env: &mut Env, host: usize, clock: Clock, settings: Settings, disk: &mut Disk) -> Process {
-        let text = disk.state.get_or_insert_with(|| Group::first_state(&settings.name, env.dice.next()).encode());
-        let mut saved = Saved::decode(text).expect("a readable state file");
-        if disk.log.is_none() || !disk.persistence.has_log() {
-            saved = saved.without_log();
-            *text = saved.encode();
-        }
+        let saved = disk.open(&settings, &mut env.dice);
         let settings = Settings { syncs_always: disk.persistence == Persistence::Always, ..settings };
         let mut machine = Group::new(settings, saved, env.dice.next(), clock.read(env));
         machine.set_dialled_as([address(host)].into_iter());
+        machine.losses().committed = disk.bounds.as_ref().and_then(|bounds| bounds.committed);
         env.runs[host] = Some(machine.run);
         (0..env.hosts).for_each(|to| env.network.path(host, to).link = Link::Waiting { until_ms: 0 });
         let plane = DataPlane::start(env, host, disk);
@@ -58,7 +54,7 @@ impl Process {
             self.saving.take_if(|(done_ms, _)| self.plane.hung_disk.end.max(*done_ms) <= env.now_ms)
         {
             if !disk.is_full {
-                disk.state = Some(saved.encode());
+                disk.write_state(&saved);
             }
             self.machine.on_saved(if disk.is_full { Err("No space left on device".into()) } else { Ok(()) });
             self.needs_step = true;
@@ -74,6 +70,7 @@ impl Process {
         let has_advanced = self.plane.advance(env, self.machine.orders());
         if self.needs_step || has_advanced && !self.machine.is_steady() || clock_ms >= self.machine.deadline_ms() {
             self.step(env, disk, clock_ms);
+            self.keep_losses(env, disk);
         }
     }
 
@@ -98,6 +95,19 @@ impl Process {
             }
         }
         self.machine.take_change_outcome();
+    }
+
+    /// Models `control/group/loss_keeper.rs`.
+    fn keep_losses(&mut self, env: &mut Env, disk: &mut Disk) {
+        let losses = self.machine.losses();
+        if losses.must_keep {
+            disk.kept.clone_from(&self.plane.data);
+            losses.on_kept(Ok("kept".into()));
+            if !env.oracle.is_async {
+                env.oracle.fail(format!("lost write: host {} raises the alarm", self.host));
+            }
+        }
+        disk.bounds.get_or_insert_default().committed = losses.committed;
     }
 
     fn maintain_link(&mut self, env: &mut Env, to: usize) {
@@ -164,7 +174,7 @@ impl Process {
         let saved = self.machine.close(self.plane.describe(env.now_ms));
         self.plane.flush(disk);
         if !disk.is_full {
-            disk.state = Some(saved.encode());
+            disk.write_state(&saved);
         }
         self.save_snapshot(disk);
     }
@@ -179,7 +189,7 @@ impl Process {
     pub(super) fn finish_writes(&self, disk: &mut Disk) {
         self.plane.flush(disk);
         if let Some((_, saved)) = self.saving.as_ref().filter(|_| !disk.is_full) {
-            disk.state = Some(saved.encode());
+            disk.write_state(saved);
         }
     }
 }

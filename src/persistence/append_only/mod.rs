@@ -20,8 +20,9 @@ use std::path::PathBuf;
 use tracing::warn;
 
 use super::manifest::{Entry, Manifest};
-use super::{Error, Storage, side_files};
+use super::{Disk, Error, Storage, side_files};
 use crate::rdb::{SIGNATURE_BYTES, has_signature};
+use crate::types::byte_text;
 use names::Names;
 
 /// The size limit of a manifest. It is far larger than any real manifest.
@@ -33,6 +34,17 @@ const MAX_BUFFERS_PER_WRITE: usize = 1024;
 /// The path of the manifest, relative to `dir`.
 pub(crate) fn manifest_name(dir_name: &str, file_name: &str) -> String {
     Names::new(dir_name, file_name).manifest()
+}
+
+/// Returns [`manifest_name`] as a path.
+pub(crate) fn manifest_path(dir_name: &str, file_name: &str) -> PathBuf {
+    byte_text::decode_os(&manifest_name(dir_name, file_name)).into()
+}
+
+/// Whether a folder without a manifest has parts that need one.
+pub(crate) fn lacks_manifest(dir_name: &str, file_name: &str) -> bool {
+    let files = AppendOnly::new(Disk::here(), dir_name, file_name);
+    matches!(files.refuse_parts_without_manifest(), Err(Error::NoManifest { .. }))
 }
 
 /// Returns the temporary path, relative to `dir`, of a base file that is being written.
@@ -301,6 +313,11 @@ impl<S: Storage> AppendOnly<S> {
     /// Returns the number of bytes that a failed sync would roll back.
     pub fn unsynced_bytes(&self) -> u64 {
         self.tail.as_ref().zip(self.increments.last()).map_or(0, |(tail, piece)| piece.len - tail.synced)
+    }
+
+    /// Whether a start after a power loss would load these files.
+    pub(crate) fn is_installed(&self) -> bool {
+        self.has_manifest && self.is_manifest_synced
     }
 
     /// Whether appends can continue without [`Self::roll_back`].

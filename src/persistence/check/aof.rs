@@ -7,21 +7,23 @@ use std::path::{Path, PathBuf};
 
 use super::commands::{End, Scan, scan};
 use super::conversion::CONVERSION_ADVICE;
-use super::rdb;
 use super::source::Source;
 use super::trial::{self, Verdict};
+use super::{edits, rdb};
 use crate::base::clock;
 use crate::base::sys::MappedFile;
 use crate::config::Config;
 use crate::persistence::append_only::MAX_MANIFEST_BYTES;
 use crate::persistence::manifest::{Manifest, without_byte_order_mark};
-use crate::persistence::{Kind, side_files};
+use crate::persistence::{Kind, side_files, verify};
 use crate::types::byte_text;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     /// Whether the file may be truncated at the first damage (`--fix`).
     pub fixes: bool,
+    /// Whether the checksums are removed first (`--accept-edits`).
+    pub accepts_edits: bool,
     /// If set, the commands that ran after this Unix time are removed from the file (`--truncate-to-timestamp`).
     pub until_s: Option<u64>,
     /// Whether the trial load is left out (`--format-only`).
@@ -37,6 +39,7 @@ impl Options {
         while let Some(arg) = args.next() {
             match arg.to_str()? {
                 "--format-only" => options.is_format_only = true,
+                "--accept-edits" => options.accepts_edits = true,
                 "--fix" => options.fixes = true,
                 "--truncate-to-timestamp" => options.until_s = Some(args.next()?.to_str()?.parse().ok()?),
                 _ => return None,
@@ -78,9 +81,7 @@ impl Session<'_> {
         }
         match Manifest::parse(&text) {
             Ok(manifest) => {
-                let entries = manifest.base.iter().chain(&manifest.increments);
-                let paths: Vec<_> =
-                    entries.map(|entry| path.with_file_name(byte_text::decode_os(&entry.name))).collect();
+                let paths = manifest.paths(path);
                 let is_well = self.with_trial(&paths, |session| session.check_parts(path, &manifest))?;
                 if is_well {
                     writeln!(self.out, "All AOF files and manifest are valid")?;
@@ -109,6 +110,9 @@ impl Session<'_> {
         paths: &[PathBuf],
         check_format: impl FnOnce(&mut Self) -> io::Result<bool>,
     ) -> io::Result<bool> {
+        if self.options.accepts_edits && !self.accept_edits(paths)? {
+            return Ok(false);
+        }
         let Some(config) = self.trial_config else { return check_format(self) };
         self.verdict = self.options.until_s.is_none().then(|| trial::run(config, paths));
         if !check_format(self)? {
@@ -124,6 +128,18 @@ impl Session<'_> {
                 self.report_failure(format_args!("{why}\nThe AOF is not valid: a node does not load it.{hint}"))
             }
         }
+    }
+
+    fn accept_edits(&mut self, paths: &[PathBuf]) -> io::Result<bool> {
+        for path in paths {
+            let name = path.display();
+            match edits::accept(path) {
+                Ok(Some(side)) => writeln!(self.out, "Removed the checksums of {name}; {} has them", side.display())?,
+                Ok(None) => {}
+                Err(error) => return self.report_failure(format_args!("Cannot accept {name}: {error}")),
+            }
+        }
+        Ok(true)
     }
 
     fn report_failure(&mut self, why: std::fmt::Arguments<'_>) -> io::Result<bool> {
@@ -153,7 +169,10 @@ impl Session<'_> {
                 return Ok(false);
             }
         }
-        Ok(true)
+        match verify::order_of_parts(manifest_path, manifest) {
+            Ok(()) => Ok(true),
+            Err(damage) => self.report_failure(format_args!("{damage}\nThe AOF is not valid. {}", verify::ADVICE)),
+        }
     }
 
     fn check_part(&mut self, part: &Part<'_>) -> io::Result<bool> {
@@ -194,6 +213,15 @@ impl Session<'_> {
                 "[offset {at}] AOF {name} is not valid: {conversion}. {CONVERSION_ADVICE}"
             ));
         }
+        if from == 0
+            && source.reach(source.len()).is_ok()
+            && let Err(flaw) = verify::proven_start(source.rest(0))
+            && (scan.end != End::Later || flaw.at < scan.valid_bytes as u64)
+        {
+            let sound = &source.rest(0)[..flaw.at as usize];
+            let before = super::commands::scan(&mut Source::of_bytes(sound, sound.len()), 0, None);
+            scan = Scan { valid_bytes: sound.len(), end: End::Damaged(flaw), is_torn: false, ..before };
+        }
         self.report_and_truncate(part, &file, source.len(), &scan)
     }
 
@@ -216,6 +244,9 @@ impl Session<'_> {
             let is_refused = part.is_last && matches!(self.verdict, Some(Verdict::Refused(_)));
             writeln!(self.out, "{kind} {name} is {}", if is_refused { "well formed" } else { "valid" })?;
             return Ok(true);
+        }
+        if !scan.is_torn {
+            writeln!(self.out, "This is damage, not the torn end that a crash leaves. {}", verify::ADVICE)?;
         }
         if !self.options.fixes {
             return self

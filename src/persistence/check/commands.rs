@@ -1,9 +1,12 @@
 //! Scans the commands and annotations of an append-only file for damage.
 
+use std::ops::Range;
+
 use super::conversion::detect_conversion;
 use super::rdb::quote_excerpt;
 use super::source::{Flaw, Source};
 use crate::persistence::annotations::{Annotation, MAX_LINE_BYTES};
+use crate::persistence::checksums;
 use crate::types::numbers::parse_i64;
 
 /// The maximum length of a `*` or `$` header line.
@@ -14,7 +17,7 @@ const MAX_NUMBER_LINE_BYTES: usize = 32;
 const MAX_COMMAND_STARTS: usize = 16;
 
 /// If a crash or a full disk interrupts a write, the file's length is a multiple of this number of bytes.
-const SECTOR_BYTES: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 
 /// The result of scanning an append-only file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,11 +51,23 @@ struct Scanner<'s, 'a> {
     transaction: Option<usize>,
     is_torn: bool,
     is_in_argument: bool,
+    on_annotation: &'s mut dyn FnMut(Range<usize>),
 }
 
 /// Scans the commands starting at offset `from`, up to the Unix time `until_s`.
 pub(crate) fn scan(source: &mut Source<'_>, from: usize, until_s: Option<u64>) -> Scan {
-    let mut scanner = Scanner { source, at: from, line: 1, transaction: None, is_torn: false, is_in_argument: false };
+    scan_annotations(source, from, until_s, &mut |_| ())
+}
+
+/// Runs [`scan`], and calls `on_annotation` with the place of each annotation line.
+pub(crate) fn scan_annotations(
+    source: &mut Source<'_>,
+    from: usize,
+    until_s: Option<u64>,
+    on_annotation: &mut dyn FnMut(Range<usize>),
+) -> Scan {
+    let mut scanner =
+        Scanner { source, at: from, line: 1, transaction: None, is_torn: false, is_in_argument: false, on_annotation };
     loop {
         let (whole_bytes, line) = (scanner.at, scanner.line);
         let mut next = scanner.step(until_s);
@@ -88,6 +103,7 @@ impl<'a> Scanner<'_, 'a> {
             b'*' => self.command()?,
             b'#' => {
                 let line = self.take_line(MAX_LINE_BYTES)?;
+                (self.on_annotation)(self.at - line.len()..self.at);
                 let time = Annotation::parse(line);
                 if let (Some(until_s), Some(Annotation::Time { unix_s })) = (until_s, time)
                     && unix_s > until_s
@@ -197,7 +213,8 @@ impl<'a> Scanner<'_, 'a> {
 fn ends_with_command(mut bytes: &[u8]) -> bool {
     let last_line = |bytes: &[u8]| bytes.windows(2).rposition(|pair| pair == b"\r\n").map_or(0, |end| end + 2);
     while let Some(lines) = bytes.strip_suffix(b"\r\n")
-        && Annotation::parse(&lines[last_line(lines)..]).is_some()
+        && let line = &lines[last_line(lines)..]
+        && (Annotation::parse(line).is_some() || checksums::is_proof(line))
     {
         bytes = &lines[..last_line(lines)];
     }

@@ -5,13 +5,14 @@
 //! - A file passes if and only if a node loads it whole. `check-rdb` uses the loader's reader, decoders and compiler
 //!   without keeping the data. `check-aof` runs the loader itself ([`trial`]).
 //! - A file may have any content and any length: it is mapped, not read into memory.
-//! - Only the end of an append-only file is ever changed, and only with `--fix` or `--truncate-to-timestamp`.
-//! - Truncated bytes are kept in a side file.
+//! - Only `--fix` and `--truncate-to-timestamp` remove commands, and only from the end of an append-only file.
+//! - Removed bytes are kept in a side file.
 
 pub(crate) mod aof;
 pub(crate) mod commands;
 mod contents;
 pub(crate) mod conversion;
+mod edits;
 pub mod rdb;
 pub mod source;
 pub(crate) mod trial;
@@ -28,8 +29,8 @@ use crate::config::cli::{Checker, version_line};
 use source::Source;
 
 const RDB_USAGE: &str = "Usage: basalt check-rdb [--config FILE] FILE...";
-const AOF_USAGE: &str =
-    "Usage: basalt check-aof [--config FILE] [--format-only] [--fix] [--truncate-to-timestamp SECONDS] FILE|MANIFEST";
+const AOF_USAGE: &str = "Usage: basalt check-aof [--config FILE] [--format-only] [--fix] [--accept-edits] \
+    [--truncate-to-timestamp SECONDS] FILE|MANIFEST";
 
 /// Runs a checker on the process's standard streams. Returns whether the check passed.
 pub fn main(checker: Checker, args: &[OsString]) -> bool {

@@ -2,6 +2,7 @@
 
 mod access;
 mod crowding;
+mod damage;
 mod divergence;
 mod flow;
 mod forming;

@@ -6,7 +6,7 @@ use crate::support::{Member, STATE_FILE};
 use std::fs;
 
 #[test]
-fn an_unusable_state_file_stops_the_start_and_nothing_is_changed() {
+fn a_foreign_state_file_stops_the_start_and_nothing_is_changed() {
     let mut group = start(&[SAVES]);
     on_primary(&group, "SET key 1");
     group[2].stop();
@@ -19,11 +19,7 @@ fn an_unusable_state_file_stops_the_start_and_nothing_is_changed() {
         assert_eq!(fs::read_to_string(&file).unwrap(), text);
         assert_eq!(fs::read(&snapshot).unwrap(), data);
     };
-    assert_start_fails(&group[2], "", "is empty");
-    assert_start_fails(&group[2], "port 6379\n", "is not a group's state file");
-    assert_start_fails(&group[2], &state[..state.len() / 2], "is damaged");
-    assert_start_fails(&group[2], &state.replacen("voter", "learner", 1), "is damaged");
-    assert_start_fails(&group[2], &state.replacen(" 1\n", " 99\n", 1), "format version 99");
+    assert_start_fails(&group[2], "basalt-group-state 99\nother fields\n", "format version 99");
     let [a, b, c] = [0, 1, 2].map(|member| group[member].address.clone());
     group[2].configure("group", &format!("other {a} {b} {c}"));
     assert_start_fails(&group[2], &state, "belongs to group 'g'");
@@ -36,6 +32,28 @@ fn an_unusable_state_file_stops_the_start_and_nothing_is_changed() {
     group.configure_group_lines();
     group[2].start();
     group.settle();
+}
+
+#[test]
+fn a_member_with_a_damaged_or_older_state_file_rejoins_by_itself() {
+    let mut group = start(&[SAVES]);
+    on_primary(&group, "SET key 1");
+    let file = group[2].dir().join(STATE_FILE);
+    let state = fs::read_to_string(&file).unwrap();
+    for (text, reason) in [
+        (&state[..], "is an older copy"),
+        ("", "is empty"),
+        ("port 6379\n", "is not a group's state file"),
+        (&state.replacen("voter", "learner", 1)[..], "is damaged"),
+    ] {
+        group[2].stop();
+        fs::write(&file, text).unwrap();
+        group[2].start();
+        group.settle();
+        assert!(group[2].log().contains(reason));
+        assert_eq!(fs::read_to_string(file.with_extension("state.damaged")).unwrap(), text);
+        assert_eq!(group[2].conn().ok("GET key").text(), "1");
+    }
 }
 
 #[test]

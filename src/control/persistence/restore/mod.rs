@@ -36,7 +36,9 @@ use crate::control::replication::replica::load::{LoadError, Loader, SnapshotPosi
 use crate::control::{ControlExecutor, Env};
 use crate::observe::daemon::Supervisor;
 use crate::observe::replication::LoadingStatus;
+use crate::persistence::aof_threads::FileEnd;
 use crate::persistence::check::trial;
+use crate::persistence::checksums::{self, Checksum};
 use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
 use crate::rdb::{self, Reason};
 use crate::shard::barrier::BarrierWork;
@@ -66,6 +68,8 @@ pub(super) struct Restore {
     began: Instant,
     reported: Instant,
     files: Option<AppendOnly<Disk>>,
+    /// The checksum of the verified start of the last part.
+    proven: Checksum,
     /// Whether the parts are those of an append-only file, in which commands may follow RDB data.
     is_log: bool,
     parts: VecDeque<Part>,
@@ -230,10 +234,18 @@ impl Files {
         barriers.request(io, BarrierWork::FinishLoading { id }, Box::new(then));
     }
 
-    /// Resumes appending to `files`.
-    fn resume_aof(&mut self, io: &mut ShardIo, env: &Env, primary: &mut PrimarySide, files: AppendOnly<Disk>) {
-        let offset = primary.machine.stream().offset();
-        let begin = |signal| AofWriter::start(None, signal, Some(files), aof_names(&env.config), offset);
+    /// Resumes appending to `files`. `sum` covers the start of their last part.
+    fn resume_aof(
+        &mut self,
+        io: &mut ShardIo,
+        env: &Env,
+        primary: &mut PrimarySide,
+        files: AppendOnly<Disk>,
+        sum: Checksum,
+    ) {
+        let stream = primary.machine.stream();
+        let end = FileEnd::new(stream.history().id(), stream.offset(), sum);
+        let begin = |signal| AofWriter::start_at(None, signal, Some(files), aof_names(&env.config), end);
         let started = self.signal(io).and_then(begin);
         match started {
             Ok(log) => self.log = Some(log),
@@ -257,7 +269,7 @@ impl ControlExecutor {
         }
         self.files.locks = std::mem::take(&mut found.locks);
         if let Some(files) = found.files {
-            self.files.resume_aof(io, &self.env, &mut self.primary, files);
+            self.files.resume_aof(io, &self.env, &mut self.primary, files, found.proven);
         } else {
             self.configure_files(io);
         }
@@ -265,7 +277,7 @@ impl ControlExecutor {
 
     /// Starts loading the files in `found`. For DEBUG RELOAD, `reloads` is the pending reply to that command.
     pub(super) fn restore(&mut self, io: &mut ShardIo, found: StartupFiles, reloads: Option<Answer<Saved>>) {
-        let StartupFiles { mut parts, files, locks } = found;
+        let StartupFiles { mut parts, files, proven, locks } = found;
         let Some(part) = parts.pop_front() else { return };
         let total_bytes = part.len + parts.iter().map(|part| part.len).sum::<u64>();
         self.files.restore = Some(Box::new(Restore {
@@ -274,6 +286,7 @@ impl ControlExecutor {
             reported: Instant::now(),
             is_log: files.is_some() || self.env.config.is_trial(),
             files,
+            proven,
             parts,
             part,
             read: 0,
@@ -389,6 +402,7 @@ impl ControlExecutor {
                     break;
                 }
                 Ok(read) => {
+                    let read = checksums::piece_len(&buffer[..read]);
                     restore.read += read as u64;
                     self.replica.stream.feed(&buffer[..read]);
                     self.apply_stream(io);
@@ -444,6 +458,7 @@ impl ControlExecutor {
         let Restore {
             began,
             files,
+            proven,
             part,
             keys,
             has_position: is_placed,
@@ -487,8 +502,10 @@ impl ControlExecutor {
             // in the database that its primary's stream had selected.
             let database = if target.is_some() { self.replica.stream.database() } else { 0 };
             let head = position_annotation(history.id(), history.offset(), database);
-            reopen(&mut files, &head, is_placed);
-            self.files.resume_aof(io, &self.env, &mut self.primary, files);
+            let sum = reopen(&mut files, proven, &head, is_placed).unwrap_or_else(|error| {
+                exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"))
+            });
+            self.files.resume_aof(io, &self.env, &mut self.primary, files, sum);
         }
         let logs = self.files.log.is_some() || self.env.config.appendonly || is_placed;
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, number| {
@@ -512,16 +529,22 @@ impl ControlExecutor {
 /// Reopens `files` for appending, and writes the position annotation `head` first.
 ///
 /// The annotation is appended to the last file if that file is empty or its stream position is known. Otherwise it
-/// starts a new incremental file.
-fn reopen(files: &mut AppendOnly<Disk>, head: &[u8], is_placed: bool) {
-    let resumed = files.resume().map_err(|error| error.to_string()).and_then(|()| {
-        let is_empty = files.parts().last().is_some_and(|part| part.len == 0);
-        let begun = if is_placed || is_empty { files.append(&[head]) } else { files.begin_increment(head) };
-        begun.map_err(|error| error.to_string())
-    });
-    if let Err(error) = resumed {
-        exit_with_error(&format!("The append-only file cannot be reopened for appending: {error}"));
+/// starts a new incremental file. `proven` covers the start of the last file. Returns the checksum of the open file.
+fn reopen(files: &mut AppendOnly<Disk>, proven: Checksum, head: &[u8], is_placed: bool) -> io::Result<Checksum> {
+    files.resume().map_err(io::Error::other)?;
+    let mut sum = Checksum::default();
+    match files.parts().pop().filter(|last| is_placed || last.len == 0) {
+        Some(last) => {
+            if proven.covered_bytes() <= last.len {
+                sum = proven;
+            }
+            sum.add_rest_of(&last.path)?;
+            files.append(&[&sum.prove(head)])?;
+            files.sync()?;
+        }
+        None => files.begin_increment(&sum.prove(head))?,
     }
+    Ok(sum)
 }
 
 /// Truncates the last file of the append-only file, at `path`, to `end` bytes. The removed bytes are kept in a separate

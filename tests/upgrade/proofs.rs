@@ -1,0 +1,51 @@
+//! Format version 3: the checksums in the append-only file, `group.bounds`, and the serial number in `group.state`.
+
+use std::fs;
+
+use crate::common::{Launch, Server, free_port, wait_until};
+use crate::group::with_addresses;
+use crate::{released, sample};
+
+/// Starts the recorded member `number`, after `edit` has changed the text of its increment.
+fn start_member(number: usize, ports: [u16; 3], edit: fn(String) -> String) -> Server {
+    let (from, addresses) = (sample("v3", &format!("member-{number}")), ports.map(|port| format!("127.0.0.1:{port}")));
+    let launch = Launch::basalt().port(ports[number]).args(&["--appendonly", "yes", "--appendfsync", "always"]);
+    let state = with_addresses(&fs::read_to_string(from.join("group.state")).unwrap(), &addresses);
+    fs::write(launch.dir().join("group.state"), state).unwrap();
+    fs::copy(from.join("group.bounds"), launch.dir().join("group.bounds")).unwrap();
+    fs::create_dir(launch.dir().join("appendonlydir")).unwrap();
+    for entry in fs::read_dir(from.join("appendonlydir")).unwrap().map(Result::unwrap) {
+        let path = launch.dir().join("appendonlydir").join(entry.file_name());
+        fs::copy(entry.path(), &path).unwrap();
+        if path.extension().is_some_and(|extension| extension == "aof") {
+            fs::write(&path, edit(fs::read_to_string(&path).unwrap())).unwrap();
+        }
+    }
+    launch.args(&["--group-sentinel-port", "0", "--group", "cache"]).args(&addresses).start()
+}
+
+#[test]
+fn a_killed_group_resumes_and_its_recorded_proofs_expose_damage() {
+    let ports = [free_port(), free_port(), free_port()];
+    let mut flipped = start_member(2, ports, |text| text.replace("acknowledged", "Acknowledged"));
+    assert!(flipped.log().contains("do not match their checksum"), "{}", flipped.log());
+    flipped.stop();
+    let cut = start_member(2, ports, |text| text[..text.find("acknowledged").unwrap()].to_owned());
+    wait_until("the member misses the end", || cut.log().contains("but had reached offset"));
+    let whole = [0, 1].map(|number| start_member(number, ports, |text| text));
+    for member in whole.iter().chain([&cut]) {
+        wait_until("the member has the write", || member.conn().cmd("GET key").text_or_nil() == "acknowledged");
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary: run tests/upgrade/released.sh"]
+fn a_released_node_and_this_one_continue_each_others_append_only_file() {
+    let folder = Launch::basalt().config("node.conf", "appendonly yes\nappendfsync always\n").shared_dir();
+    for run in 1..=5 {
+        let launch = if run % 2 == 0 { released() } else { Launch::basalt() };
+        let server = launch.again(&folder, &folder.path().join("node.conf")).start();
+        wait_until("the data is loaded", || !server.conn().cmd("GET runs").is_error());
+        assert_eq!(server.conn().ok("INCR runs").int(), run);
+    }
+}
