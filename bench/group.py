@@ -4,6 +4,7 @@
     bench/group.py BINARY failover   time to the first accepted write after a kill, a partition and a hand-over
     bench/group.py BINARY writes     SET beside `durability async`, and beside Redis with two replicas and WAIT 1
     bench/group.py BINARY reads      GET on the primary beside a plain node, and beside BASELINE if that is set
+    bench/group.py BINARY cost       writes and idle members, beside a group of the build that BASELINE names
     bench/group.py BINARY steady     counts the failovers under a steady load
 
 It runs in a network namespace of its own, and needs ip and nft, and root or user namespaces.
@@ -43,6 +44,7 @@ from harness.tables import Row, print_table
 PORT = 6379
 SENTINEL_PORT = PORT + 20000
 TURN_SECONDS = 1
+IDLE_SECONDS = 20
 
 
 def ask(host: str, *words: object, port: int = PORT, timeout: float = 2) -> str:
@@ -195,6 +197,25 @@ def reads(program: Program, rounds: int) -> list[Row]:
     return rows
 
 
+def cost(program: Program, rounds: int) -> list[Row]:
+    if "BASELINE" not in os.environ:
+        raise MissingError("BASELINE names no build")
+    rows, builds = [], [program, parse_build("baseline", os.environ["BASELINE"])]
+    with ExitStack() as stack:
+        groups = {build.name: stack.enter_context(group(build, net)) for net, build in enumerate(builds, 1)}
+        time.sleep(IDLE_SECONDS / 4)
+        before = {name: members.cpu_seconds() for name, members in groups.items()}
+        time.sleep(IDLE_SECONDS)
+        for name, members in groups.items():
+            share = (members.cpu_seconds() - before[name]) / IDLE_SECONDS / len(members.hosts)
+            print(f"{name}: an idle member takes {share:.2%} of a CPU")
+        for command, load in ("SET", "--ratio=1:0"), ("INCR", "--command=INCR counter"):
+            for depth in 1, 16:
+                contenders = [Contender(*pair, [load, f"--pipeline={depth}"]) for pair in groups.items()]
+                rows += compare(f"{command}, pipeline {depth}", "Totals", contenders, rounds)
+    return rows
+
+
 def steady(program: Program, seconds: int) -> list[Row]:
     with group(program, 1) as members:
         before = int(info(members.hosts[0])["group_epoch"])
@@ -251,7 +272,7 @@ def failover(program: Program, rounds: int) -> list[Row]:
             times = []
             for turn in range(rounds):
                 # Vary the moment of the fault between two beacons.
-                time.sleep(0.2 + turn * 0.007 % 0.05)
+                time.sleep(0.2 + turn * 0.013 % 0.1)
                 times.append(time_failover(members, fault) * 1000)
             middle, worst = statistics.median(times), max(times)
             rows.append({"event": fault, "median, ms": f"{middle:.0f}", "worst, ms": f"{worst:.0f}"})
@@ -259,7 +280,13 @@ def failover(program: Program, rounds: int) -> list[Row]:
 
 
 def main() -> None:
-    scenarios = {"failover": (failover, 30), "writes": (writes, 9), "reads": (reads, 15), "steady": (steady, 600)}
+    scenarios = {
+        "failover": (failover, 30),
+        "writes": (writes, 9),
+        "reads": (reads, 15),
+        "cost": (cost, 15),
+        "steady": (steady, 600),
+    }
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary")
     parser.add_argument("scenario", choices=scenarios)

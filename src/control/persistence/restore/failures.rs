@@ -181,9 +181,13 @@ impl Files {
         } else {
             "Use the limits of the server that wrote the file, or rewrite the file with that server (BGREWRITEAOF)."
         };
+        let otherwise = match config.group {
+            Some(_) => "To copy the group's primary instead, move the append-only folder away.",
+            None => "To start without the commands that fail, set 'aof-load-skip-failed yes'.",
+        };
         restore.refuse_commands(
             &format!("{command} failed with '{}'", String::from_utf8_lossy(error).escape_debug()),
-            &format!("{remedy} To start without the commands that fail, set 'aof-load-skip-failed yes'."),
+            &format!("{remedy} {otherwise}"),
         )
     }
 }
