@@ -130,6 +130,11 @@ impl Group {
             && self.holdings.files_cover.is_some_and(|needed| needed.epoch > 0);
     }
 
+    /// Keeps the member from counting until it has caught up. Call it before the first step.
+    pub(crate) fn distrust_files(&mut self) {
+        self.holdings.files_cover = None;
+    }
+
     /// Decides whether the files that were loaded at the start hold every acknowledged write.
     fn judge_files(&mut self) {
         if self.is_state_older_than_data() && !self.omits(Rule::StateBound) {

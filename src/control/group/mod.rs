@@ -118,7 +118,7 @@ impl GroupSide {
             );
         }
         Ok(Some(Box::new(GroupSide {
-            catalog: CatalogSide::open(config, machine.is_member())?,
+            catalog: CatalogSide::open(config, &mut machine)?,
             machine,
             links: MemberLinks::new(),
             file,

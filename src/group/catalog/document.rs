@@ -2,7 +2,7 @@
 
 use crate::group::wire::{Wire, wire_enum, wire_struct};
 
-/// The largest document. It is written whole after each change, and copied whole after each failover.
+/// The largest document. It is written whole after each change, and copied whole after the first change of each epoch.
 pub const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 
 const FILE_MAGIC: &str = "basalt-catalog-1 ";

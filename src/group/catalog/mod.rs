@@ -9,7 +9,7 @@
 //! - A write is confirmed only by a majority that has it and knows no later epoch.
 //! - A new primary takes its role only after a majority has announced its versions in the new epoch, and it has the
 //!   latest of them. It therefore has every confirmed write.
-//! - It then gives each document a version of its own epoch, which supersedes the unconfirmed writes that it lacks.
+//! - Until it changes a document, it still copies a later version, which only an absent member may have kept.
 //! - An announcement precedes the first beacon on a link. A member that is up and has sent none has no catalog.
 //!
 //! Knows nothing about sockets, files, or the form of users and scripts.
@@ -60,6 +60,8 @@ pub(crate) struct Catalog {
     writes_in: Option<Term>,
     /// The latest users that were confirmed without a straggler. Later changes do not wait for a member that lacks them.
     overdue: Version,
+    /// The group from which this node has copied before it became a member.
+    early_source: Option<u64>,
     has_input: bool,
     outbox: Vec<(String, Body)>,
 }
@@ -206,7 +208,7 @@ impl Catalog {
                 document.begin_edition(roster.term);
             }
             Edit::Append(more) if document.content.len() + more.len() <= MAX_DOCUMENT_BYTES => {
-                if !document.exists() {
+                if document.version.term < roster.term {
                     document.begin_edition(roster.term);
                 }
                 document.content.extend(more);
@@ -229,14 +231,14 @@ impl Catalog {
         if self.peers.len() == MAX_PEERS {
             self.peers.retain(|address, _| roster.seats.iter().any(|seat| seat.address == address));
         }
+        if roster.group.is_some() && self.early_source.take().is_some_and(|source| Some(source) != roster.group) {
+            self.shelves.iter_mut().for_each(|shelf| (shelf.document, shelf.transfer) = Default::default());
+        }
         let mut has_changed = self.update_announcement(roster);
         if self.delays_promotion(roster) && self.has_confirmed_writes(roster) {
             self.writes_in = Some(roster.term);
-        }
-        if self.may_write(roster) {
-            let documents = self.shelves.iter_mut().map(|shelf| &mut shelf.document);
-            let inherited = documents.filter(|document| document.exists() && document.version.term < roster.term);
-            inherited.for_each(|document| document.begin_edition(roster.term));
+            // Apply all scripts again, because a replica can flush its own cache.
+            self.shelves[Topic::Scripts as usize].applied = Version::default();
         }
         if self.may_write(roster) && self.shares_users {
             self.record_logins(roster);
@@ -349,13 +351,13 @@ impl Catalog {
     /// Returns a member with a later version, and that version. A member that is not up qualifies too, because it may
     /// be unable to log in here until this node has its documents.
     fn source(&self, roster: &Roster<'_>, topic: Topic) -> Option<(String, Version)> {
-        // The primary copies only a document that it lacks altogether, as after a recovery on an empty member.
-        let is_author = self.may_write(roster) && self.document(topic).exists();
+        let is_author = self.may_write(roster) && self.document(topic).version.term == roster.term;
         let own = self.own.progress(topic).filter(|_| !is_author)?.held;
         let offers = self.peers.iter().filter_map(|(address, (_, state))| {
             let held = state.progress(topic)?.held;
             let is_up = roster.seats.iter().any(|seat| seat.run == Some(state.run));
-            let is_valid = roster.group.is_none_or(|own| own == state.group) && held.bytes <= MAX_DOCUMENT_BYTES as u64;
+            let is_valid = roster.group.or(self.early_source).is_none_or(|own| own == state.group)
+                && held.bytes <= MAX_DOCUMENT_BYTES as u64;
             (is_valid && held > own).then_some((is_up, held, address))
         });
         offers.max().map(|(_, held, address)| (address.clone(), held))
@@ -367,6 +369,7 @@ impl Catalog {
         let Shelf { document, transfer, .. } = &mut self.shelves[topic as usize];
         transfer.take_if(|transfer| source.as_ref().is_none_or(|(_, held)| !transfer.target.is_prefix_of(*held)));
         let Some((address, target)) = source else { return };
+        self.early_source = self.peers.get(&address).map(|(_, state)| state.group).filter(|_| roster.group.is_none());
         let start = document.version.bytes_kept_by(target);
         let transfer = transfer.get_or_insert(Transfer { target, start, bytes: Vec::new(), ask_ms: 0 });
         if now_ms >= transfer.ask_ms {

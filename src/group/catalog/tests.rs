@@ -187,3 +187,20 @@ fn an_announcement_of_another_run_does_not_hide_a_member() {
     world.settle();
     assert!(world.write(0, Edit::Replace(Vec::new())).is_ok());
 }
+
+#[test]
+fn a_confirmed_write_returns_with_the_last_member_that_has_it() {
+    let mut world = World::new();
+    for (content, absent) in [(1, None), (2, Some(2))] {
+        world.absent = absent;
+        world.write(0, Edit::Replace(vec![content])).expect("the primary");
+        world.settle();
+    }
+    world.members[1].shelves = Default::default();
+    world.epochs = [5; 3];
+    for absent in [Some(0), None] {
+        (world.absent, world.now_ms) = (absent, world.now_ms + RETRY_MS);
+        world.settle();
+    }
+    assert!(world.members.iter().all(|member| member.document(Topic::Users).content == [2]));
+}

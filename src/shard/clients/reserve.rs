@@ -4,7 +4,7 @@
 //! Invariants
 //! - Such a connection can only open a link between members. Any other command gets the error of `maxclients`.
 //! - It is served by the first shard, and does not count as a client.
-//! - A new one displaces the oldest, so silent clients cannot keep a member out.
+//! - A new one displaces the oldest that has sent nothing, so such clients cannot keep a member out.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -52,6 +52,12 @@ impl Shard {
     /// Refuses the reserved connections that are too many or too old.
     pub(super) fn trim_reserve(&mut self, io: &mut ShardIo) {
         self.reserve.0.retain(|socket| self.clients.get(*socket).is_some());
+        let is_silent = |socket: &SocketId| self.clients.get(*socket).is_some_and(|c| c.traffic.received_bytes == 0);
+        if self.reserve.0.len() > RESERVED_CONNECTIONS
+            && let Some(place) = self.reserve.0.iter().take(RESERVED_CONNECTIONS).position(is_silent)
+        {
+            self.reserve.0.make_contiguous()[..=place].rotate_right(1);
+        }
         while let Some(client) = self.reserve.0.front().and_then(|socket| self.clients.get(*socket))
             && (self.reserve.0.len() > RESERVED_CONNECTIONS
                 || self.env.now_ms.abs_diff(client.identity.connected_ms) > RESERVE_TIMEOUT_MS)

@@ -19,21 +19,24 @@ use crate::shard::ShardIo;
 const FILE_NAMES: [&str; 3] = ["group.logins", "group.users", "group.scripts"];
 /// The delay before a failed write is retried.
 const RETRY_MS: u64 = 500;
+/// The least time between two writes of the scripts, which can be large. No command waits for them.
+const SCRIPTS_INTERVAL_MS: u64 = 1000;
 
 pub(super) struct Files {
     signal: Arc<Signal>,
     writer: Worker<(Topic, Document), (Topic, io::Result<Version>)>,
     is_writing: bool,
+    next_scripts_ms: u64,
     /// For each topic whose last write has failed, the time of the next attempt.
     retry_ms: [Option<u64>; 3],
 }
 
-/// Reads a document. `obstacle` is the reason why an existing file must not be used.
-pub(super) fn read(topic: Topic, obstacle: Option<&str>) -> Document {
+/// Reads a document, or returns `None` if its file is damaged. `obstacle` is the reason why an existing file must not be used.
+pub(super) fn read(topic: Topic, obstacle: Option<&str>) -> Option<Document> {
     let name = FILE_NAMES[topic as usize];
     let reason = match (fs::read(name).map(|file| Document::decode(&file)), obstacle) {
-        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => return Document::default(),
-        (Ok(Some(document)), None) => return document,
+        (Err(error), _) if error.kind() == io::ErrorKind::NotFound => return Some(Document::default()),
+        (Ok(Some(document)), None) => return Some(document),
         (_, Some(obstacle)) => obstacle.to_owned(),
         (Ok(None), None) => "it is damaged".to_owned(),
         (Err(error), None) => format!("it cannot be read: {error}"),
@@ -42,7 +45,7 @@ pub(super) fn read(topic: Topic, obstacle: Option<&str>) -> Document {
         Ok(()) => warn!("Group: {name} is not used, because {reason}. It is now {name}.old."),
         Err(error) => warn!("Group: {name} is not used, because {reason}. It cannot be renamed: {error}"),
     }
-    Document::default()
+    obstacle.map(|_| Document::default())
 }
 
 impl Files {
@@ -53,7 +56,7 @@ impl Files {
             (topic, written.map(|()| document.version))
         };
         let writer = Worker::start("group-catalog", None, signal.clone(), write)?;
-        Ok(Files { signal, writer, is_writing: false, retry_ms: [None; 3] })
+        Ok(Files { signal, writer, is_writing: false, next_scripts_ms: 0, retry_ms: [None; 3] })
     }
 
     /// Registers `token` for the event that signals a finished write.
@@ -65,6 +68,12 @@ impl Files {
     pub(super) fn save(&mut self, catalog: &Catalog, now_ms: u64) {
         let is_due = |topic: &Topic| !catalog.is_saved(*topic) && self.retry_ms[*topic as usize] <= Some(now_ms);
         if let Some(topic) = Topic::ALL.into_iter().find(is_due).filter(|_| !self.is_writing) {
+            if topic == Topic::Scripts {
+                if now_ms < self.next_scripts_ms {
+                    return;
+                }
+                self.next_scripts_ms = now_ms + SCRIPTS_INTERVAL_MS;
+            }
             self.is_writing = self.writer.submit((topic, catalog.document(topic).clone()));
         }
     }

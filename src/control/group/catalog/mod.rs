@@ -46,14 +46,19 @@ pub(super) struct CatalogSide {
 
 impl CatalogSide {
     /// Reads the files, and puts the members' logins into `config`. The error is a message for the operator.
-    pub(super) fn open(config: &mut Config, is_member: bool) -> Result<CatalogSide, String> {
+    pub(super) fn open(config: &mut Config, machine: &mut Group) -> Result<CatalogSide, String> {
+        let is_member = machine.is_member();
         let obstacle = |topic| match topic {
             _ if !is_member => Some("this node starts as a new member"),
             Topic::Logins | Topic::Users => (!config.group_replicate_acl).then_some("'group-replicate-acl' is no"),
             Topic::Scripts => None,
         };
         let documents = Topic::ALL.map(|topic| files::read(topic, obstacle(topic)));
-        let mut catalog = Catalog::new(config.group_replicate_acl, documents);
+        if documents[Topic::Users as usize].is_none() {
+            // Together with a member that has missed a change of users, this one would elect a primary without it.
+            machine.distrust_files();
+        }
+        let mut catalog = Catalog::new(config.group_replicate_acl, documents.map(Option::unwrap_or_default));
         catalog.set_login(own_login(config));
         config.member_logins = catalog.document(Topic::Logins).logins().map(|(_, login)| login.to_owned()).collect();
         for topic in [Topic::Logins, Topic::Users] {
@@ -149,7 +154,7 @@ impl CatalogSide {
                 self.catalog.on_unsent();
             }
         }
-        // A promotion gives the document a new edition, which restores the scripts that a replica has flushed locally.
+        // A promotion restores the scripts that a replica has flushed locally.
         self.apply_scripts(registry);
         let is_outdated = [Topic::Logins, Topic::Users].into_iter().any(|topic| self.catalog.outdated(topic).is_some());
         if is_outdated && !std::mem::replace(&mut self.is_adopting, true) {

@@ -227,8 +227,13 @@ impl Shard {
         self.access.users.apply(change);
         self.env.show_users_to_group(&self.access.users);
         let clients = self.clients.iter().map(|connection| &connection.client);
+        // A member that has just started may have accepted a password that its group has revoked.
+        let is_late = self.env.config.replicates_users() && self.env.is_catching_up() && asking.is_none();
+        let is_changed = |user: &Rc<User>| change.set.iter().any(|new| new.name() == user.name());
+        let is_doubtful =
+            |client: &Client| client.session.is_authenticated() && client.session.user().is_some_and(is_changed);
         let revoked: Vec<_> = clients
-            .filter(|client| self.access.is_revoked(self.pubsub.registry(), client))
+            .filter(|client| self.access.is_revoked(self.pubsub.registry(), client) || is_late && is_doubtful(client))
             .map(|client| (client.id, client.socket))
             .collect();
         self.clients.update_users(&self.access.users);

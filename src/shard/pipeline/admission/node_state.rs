@@ -130,6 +130,11 @@ impl Env {
         }
     }
 
+    /// Returns whether this is a replica in a group that it has not caught up with.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        !self.leads_group() && matches!(self.shared.group_access(), Access::NotCaughtUp | Access::NoQuorum)
+    }
+
     /// Fails with NOQUORUM on a group's primary that has lost its quorum.
     pub(crate) fn check_quorum(&self) -> Outcome {
         if self.leads_group() && self.shared.group_access() == Access::NoQuorum { Err(NO_QUORUM) } else { Ok(()) }
