@@ -53,6 +53,8 @@ pub struct Backlog {
     blocks: VecDeque<Block>,
     blocks_capacity: usize,
     borrowed_bytes: usize,
+    /// Whether the last `size` bytes may include borrowed ones.
+    is_copying: bool,
     /// The memory block that is being filled. It never grows beyond its initial capacity.
     tail: Vec<u8>,
     tail_start: u64,
@@ -66,6 +68,7 @@ impl Backlog {
             blocks: VecDeque::new(),
             blocks_capacity: 0,
             borrowed_bytes: 0,
+            is_copying: false,
             tail: Vec::new(),
             tail_start: position,
         }
@@ -78,7 +81,7 @@ impl Backlog {
 
     /// Changes the configured size. Excess bytes are dropped by the next [`Backlog::trim`].
     pub fn set_size(&mut self, size: u64) {
-        self.size = size.max(MIN_SIZE);
+        (self.size, self.is_copying) = (size.max(MIN_SIZE), self.borrowed_bytes > 0);
     }
 
     /// The position of the first byte that is kept.
@@ -104,6 +107,11 @@ impl Backlog {
     /// Returns the part of [`Backlog::memory`] that is borrowed, and that its owners account for.
     pub(crate) fn borrowed_bytes(&self) -> usize {
         self.borrowed_bytes
+    }
+
+    /// Whether a further [`Backlog::trim`] would continue to replace borrowed bytes.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.is_copying
     }
 
     fn block_bytes(&self) -> usize {
@@ -147,6 +155,7 @@ impl Backlog {
         self.tail.shrink_to_fit();
         self.seal();
         self.borrowed_bytes += bytes.len();
+        self.is_copying = true;
         let block = Block { start: self.tail_start, bytes, capacity: 0 };
         self.tail_start = block.end();
         self.blocks.push_back(block);
@@ -172,6 +181,7 @@ impl Backlog {
                 self.blocks.insert(after, copy);
             }
         }
+        self.is_copying = copied > 0;
         self.borrowed_bytes -= copied;
         self.blocks_capacity += copied;
     }
@@ -197,7 +207,7 @@ impl Backlog {
     /// Drops the oldest memory blocks, but keeps the last `size` bytes and all bytes from position `needed` on.
     pub fn trim(&mut self, needed: u64) {
         let (start, end) = (self.start(), self.end());
-        if self.borrowed_bytes > 0 {
+        if self.is_copying {
             self.copy_borrowed();
         }
         while let Some(first) = self.blocks.front()

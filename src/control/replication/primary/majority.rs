@@ -27,6 +27,8 @@ pub(super) struct Majority {
     /// The other voters. Empty with `durability async`.
     pub voters: Vec<MemberId>,
     uncommitted_bytes: u64,
+    /// How many needed members have been disconnected for delaying a full sync.
+    dropped_syncs: u64,
     /// The end of the last batch that was larger than the window, and the size of the largest one that is not yet sent.
     large_batch: (u64, u64),
 }
@@ -43,7 +45,15 @@ impl Primary {
         let (majority, end) = (self.majority.get_or_insert_default(), self.stream.offset());
         voters.clone_into(&mut majority.voters);
         majority.uncommitted_bytes = commits.uncommitted(end);
-        self.links.values_mut().filter(|link| link.group_ack >= end).for_each(|link| link.group_ack_ms = now_ms);
+        // A link that has nothing to do has not stalled.
+        for link in self.links.values_mut() {
+            if link.group_ack >= end {
+                link.group_ack_ms = now_ms;
+            }
+            if link.phase == Phase::Online && !link.is_sending() {
+                link.progress_ms = now_ms;
+            }
+        }
     }
 
     /// Records that the stream has grown by `bytes` in one step.
@@ -96,8 +106,12 @@ impl Primary {
         if !self.links.values().any(|link| link.member().is_some() && waits(link)) {
             return;
         }
-        let blocks = |link: &&Link| reads(link) && link.is_sending() && now_ms - link.progress_ms > MAX_SYNC_BLOCK_MS;
-        for id in self.links.values().filter(blocks).map(|link| link.id).collect::<Vec<LinkId>>() {
+        // The patience grows, so that two slow members cannot displace each other for ever.
+        let patience_ms = MAX_SYNC_BLOCK_MS * (1 + self.majority.as_ref().map_or(0, |majority| majority.dropped_syncs));
+        let blocks = |link: &&Link| reads(link) && link.is_sending() && now_ms - link.progress_ms > patience_ms;
+        let blocking = self.links.values().filter(blocks).map(|link| (link.id, self.is_needed(link, now_ms)));
+        for (id, is_needed) in blocking.collect::<Vec<(LinkId, bool)>>() {
+            self.majority.iter_mut().for_each(|majority| majority.dropped_syncs += u64::from(is_needed));
             warn!("Disconnecting a stalled replica that delays the full sync of a member: {}", self.display(id));
             self.close(id, Reason::TimedOut, now_ms);
         }

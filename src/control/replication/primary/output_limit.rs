@@ -18,7 +18,7 @@ struct HoldBudget {
 }
 
 const BUDGET: HoldBudget = HoldBudget { max_ms: 3000, period_ms: 30_000 };
-/// A group waits only enough to keep a replica that is a little slower than its majority.
+/// A group waits only enough to keep a member that is a little slower than its majority.
 const GROUP_BUDGET: HoldBudget = HoldBudget { max_ms: 100, period_ms: 400 };
 
 /// The time for which writers have waited for replicas.
@@ -103,7 +103,7 @@ impl Primary {
             None => (max_bytes, BUDGET),
         };
         let makes_progress = |link: &Link| match self.majority {
-            Some(_) => link.phase == Phase::Online && now_ms - link.progress_ms < STALL_MS,
+            Some(_) => link.member().is_some() && link.phase == Phase::Online && now_ms - link.progress_ms < STALL_MS,
             // A replica takes nothing while it loads its snapshot. Closing it then would only start the next one.
             None => link.phase == Phase::Loading || now_ms - link.progress_ms < STALL_MS,
         };

@@ -28,7 +28,7 @@ use crate::commands::left_out;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Flags, Handler, Server, clipped, keys};
+use crate::commands::{Command, Flags, Group, Handler, Server, clipped, keys};
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, OwnedArgs, Proto};
 use crate::runtime::SocketId;
@@ -113,6 +113,17 @@ impl From<StreamError> for FollowError {
     }
 }
 
+/// Returns whether a member's settings could make a command fail that has succeeded on its primary.
+#[inline]
+fn may_fail(command: &Command) -> bool {
+    match command.group {
+        Group::String | Group::Bitmap | Group::HyperLogLog | Group::Hash | Group::List => false,
+        Group::Set | Group::SortedSet | Group::Geo | Group::Stream => false,
+        Group::Generic => !matches!(command.name, "del" | "unlink" | "pexpireat" | "persist"),
+        _ => true,
+    }
+}
+
 /// Work for the [`Dispatcher`](super::dispatch::Dispatcher).
 pub(crate) enum Ready {
     Batch(usize, Box<Batch>),
@@ -181,8 +192,6 @@ pub(crate) struct Applier {
     /// propagates.
     routes: Vec<Option<Route>>,
     slots: SlotMap,
-    /// The ID of SET.
-    set: Option<CommandId>,
     /// Whether the node may drop writes that do not fit in its memory.
     pub may_drop_writes: bool,
     /// Whether dispatching is paused because slots are about to move between shards.
@@ -228,7 +237,6 @@ impl Applier {
     pub(crate) fn new(commands: Arc<Commands>, slots: SlotMap) -> Applier {
         let routes = routes(&commands);
         Applier {
-            set: commands.find_original(b"set"),
             may_drop_writes: true,
             commands,
             routes,
@@ -532,9 +540,7 @@ impl Applier {
         }
         let place = number.wrapping_sub(self.first_number) as usize;
         self.outstanding[place].left += 1;
-        // A plain SET depends neither on the old value nor on a member's settings.
-        let is_plain_set = Some(command) == self.set && (args.len() == 3 || args.len() == 5 && args.is(3, "pxat"));
-        self.outstanding[place].may_fail |= !is_plain_set;
+        self.outstanding[place].may_fail |= may_fail(self.commands.get(command));
         if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
             self.close_batch(shard);
         }
@@ -544,19 +550,19 @@ impl Applier {
         self.close_batch(shard);
         self.open_batch(start, shard);
         let Some((number, batch)) = &mut self.open[shard] else { return };
+        let place = number.wrapping_sub(self.first_number) as usize;
         for (args, database) in block.commands() {
             // The lookup cannot fail: `destination_of_block` has just looked up the same command.
             if let Some(command) = self.commands.lookup(&args) {
                 batch.push(origin(*number, database), command, &args, None);
+                self.outstanding[place].may_fail |= may_fail(self.commands.get(command));
                 if self.weighs_commands {
                     self.weight += weight_of(self.commands.get(command));
                 }
             }
         }
         batch.block = Some(Box::new(batch::Block { watched: Vec::new(), verdict: batch::Verdict::Runs }));
-        let place = number.wrapping_sub(self.first_number) as usize;
         self.outstanding[place].left = batch.requests.len() as u32;
-        self.outstanding[place].may_fail = true;
         self.in_flight_units += batch.requests.len();
         self.close_batch(shard);
     }
