@@ -68,7 +68,10 @@ impl Group {
         let Some(Leading::Active { committed, .. }) = self.primary_state() else { return };
         let Some(primary) = self.appointed().and_then(|primary| self.beacon_of(primary)) else { return };
         let tag = record.generation.tag;
-        if self.settings.is_async || primary.is_async || self.omits(Rule::LostWrites) {
+        if self.losses.committed.is_some_and(|mark| mark.tag != tag) {
+            // GROUP RECOVER FORCE has given up the writes.
+            self.losses = Losses { folder: self.losses.folder.take(), ..Losses::default() };
+        } else if self.settings.is_async || primary.is_async || self.omits(Rule::LostWrites) {
             self.losses.committed = None;
         } else if own.epoch == record.epoch {
             // An epoch's commits begin after its marker.
@@ -76,7 +79,7 @@ impl Group {
                 let position = Position { offset: own.offset.min(committed), ..own };
                 self.losses.committed = Some(CommitMark { tag, position });
             }
-        } else if let Some(mark) = self.losses.committed.filter(|mark| mark.tag == tag && !self.losses.must_keep)
+        } else if let Some(mark) = self.losses.committed.filter(|_| !self.losses.must_keep)
             && mark.position.epoch <= own.epoch
             && own.epoch < record.epoch
         {

@@ -8,6 +8,7 @@ use super::record::MemberId;
 use super::wire::{Wire, wire_struct};
 
 const FORMAT: &str = "basalt-group-state";
+/// A later version must put its number into the checksum, or this one takes its file for a damaged one.
 const VERSION: &str = "1";
 const SERIAL: &str = "serial";
 
@@ -74,7 +75,7 @@ impl Saved {
         let content = line.ok_or("is damaged: its checksum does not match").and_then(|line| {
             let mut words = line.split_ascii_whitespace();
             let saved = Saved::read(&mut words).ok_or("is damaged: its fields cannot be read")?;
-            Ok((saved, words.find(|word| *word == SERIAL).and_then(|_| u64::read(&mut words))))
+            Ok((saved, words.next().filter(|word| *word == SERIAL).and_then(|_| u64::read(&mut words))))
         });
         let content = match format {
             Some((FORMAT, VERSION)) => content,

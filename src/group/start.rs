@@ -63,6 +63,8 @@ pub(crate) struct Start {
     pub saved: Saved,
     /// The highest serial number that a write of the state file is known to have had.
     pub serial: u64,
+    /// Whether the state file comes from a version that keeps bounds.
+    pub is_numbered: bool,
     /// Why the state file is replaced by that of a new member. It completes the sentence "The file ...".
     pub rejection: Option<String>,
     /// Whether the node has been a member, so that others have its data.
@@ -97,13 +99,25 @@ impl Start {
                     require_synced(&mut saved, id, *offset);
                 }
                 let was_member = saved.raft.is_some() || saved.files_cover.is_none();
-                return Ok(Start { saved, serial: last.serial.max(serial.unwrap_or(0)), rejection: None, was_member });
+                return Ok(Start {
+                    saved,
+                    serial: last.serial.max(serial.unwrap_or(0)),
+                    is_numbered: serial.is_some(),
+                    rejection: None,
+                    was_member,
+                });
             }
         };
         let mut saved = Group::first_state(&settings.name, seed());
         // A node that is not intact founds no group, which might lack the old one's data.
         saved.files_cover.take_if(|_| rejection.is_some());
-        Ok(Start { saved, serial: last.serial, was_member: rejection.is_some() || last.owner != 0, rejection })
+        Ok(Start {
+            saved,
+            serial: last.serial,
+            is_numbered: false,
+            was_member: rejection.is_some() || last.owner != 0,
+            rejection,
+        })
     }
 
     /// Whether damaged data files are set aside. Otherwise they may be the data that a group is to be founded with.

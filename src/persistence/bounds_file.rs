@@ -34,12 +34,16 @@ pub(crate) struct BoundsFile {
 
 impl BoundsFile {
     /// Returns the text of each line, or `None` if the file is missing or damaged.
-    pub(crate) fn read(path: &Path) -> Option<[String; 3]> {
+    pub(crate) fn read(path: &Path) -> io::Result<Option<[String; 3]>> {
         let decode = |line: &[u8]| {
             let text = str::from_utf8(line.get(..TEXT_BYTES)?).ok()?.trim_end();
             (encode(text).as_bytes() == line).then(|| text.to_owned())
         };
-        fs::read(path).ok()?.chunks(LINE_BYTES).map(decode).collect::<Option<Vec<_>>>()?.try_into().ok()
+        let bytes = match fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            bytes => bytes?,
+        };
+        Ok(bytes.chunks(LINE_BYTES).map(decode).collect::<Option<Vec<_>>>().and_then(|lines| lines.try_into().ok()))
     }
 
     /// Durably replaces the file by one with empty lines.

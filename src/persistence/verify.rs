@@ -43,8 +43,8 @@ pub(crate) struct Damage {
     pub path: PathBuf,
     /// In a file of commands, the bytes before `flaw.at` are sound.
     pub flaw: Flaw,
-    /// Whether the damage is a hole in the last file, as a power loss can leave among unsynced appends.
-    pub is_hole: bool,
+    /// For a hole in the last file, as a power loss can leave: the number of complete appends from the damage on.
+    pub appends_from_hole: Option<usize>,
 }
 
 impl Damage {
@@ -53,7 +53,7 @@ impl Damage {
     }
 
     fn at(path: &Path, flaw: Flaw) -> Damage {
-        Damage { path: path.to_owned(), flaw, is_hole: false }
+        Damage { path: path.to_owned(), flaw, appends_from_hole: None }
     }
 }
 
@@ -87,6 +87,18 @@ pub(crate) fn append_only(path: &Path, scope: Scope) -> Result<Checksum, Damage>
     order_of_parts(path, &manifest).map(|()| proven)
 }
 
+/// Looks for a hole after the `proven` start of the last file of the manifest at `path`. A command there can be well
+/// formed although a part of its value was never written.
+pub(crate) fn unproven_end(path: &Path, proven: &Checksum) -> Result<(), Damage> {
+    let manifest = read_start(path, MAX_MANIFEST_BYTES).and_then(|text| Manifest::parse(&text).ok());
+    let at = proven.covered_bytes();
+    let has_rest = |last: &PathBuf| at > 0 && last.metadata().is_ok_and(|file| file.len() > at);
+    let Some(last) = manifest.and_then(|manifest| manifest.paths(path).pop()).filter(has_rest) else { return Ok(()) };
+    let flaw = Flaw { at, what: "an unfinished append has a sector of zeros".into() };
+    let damage = Damage { appends_from_hole: Some(0), ..Damage::at(&last, flaw) };
+    with_bytes(&last, |bytes| if has_hole(bytes, at as usize) { Err(damage) } else { Ok(()) })
+}
+
 /// Verifies an RDB file, whatever `rdbchecksum` says.
 pub(crate) fn snapshot(path: &Path) -> Result<(), Damage> {
     with_bytes(path, |bytes| match rdb_end(bytes).map_err(|flaw| Damage::at(path, flaw))? {
@@ -110,7 +122,8 @@ fn read_start(path: &Path, max_bytes: u64) -> Option<Vec<u8>> {
 
 fn with_bytes<T: Default>(path: &Path, verify: impl FnOnce(&[u8]) -> Result<T, Damage>) -> Result<T, Damage> {
     let Ok((mapped, file)) = File::open(path).and_then(|file| Ok((MappedFile::new(&file)?, file))) else {
-        return Ok(T::default());
+        // Some file systems cannot map files.
+        return fs::read(path).map_or_else(|_| Ok(T::default()), |bytes| verify(&bytes));
     };
     let mut source = Source::of_file(&mapped, &file);
     source.reach(source.len()).map_err(|flaw| Damage::at(path, flaw))?;
@@ -120,7 +133,8 @@ fn with_bytes<T: Default>(path: &Path, verify: impl FnOnce(&[u8]) -> Result<T, D
 fn verify_part(path: &Path, bytes: &[u8], scope: Scope, is_last: bool) -> Result<Checksum, Damage> {
     let is_rdb = has_signature(bytes) || bytes.len() < SECTOR_BYTES && path.extension().is_some_and(|end| end == "rdb");
     let damage = |flaw: Flaw| Damage {
-        is_hole: is_last && !is_rdb && has_hole(bytes, flaw.at as usize),
+        appends_from_hole: (is_last && !is_rdb && has_hole(bytes, flaw.at as usize))
+            .then(|| sum_lines(&bytes[flaw.at as usize..]).count()),
         ..Damage::at(path, flaw)
     };
     let proven = if is_rdb { Checksum::default() } else { proven_start(bytes).map_err(damage)? };

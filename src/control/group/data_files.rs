@@ -12,6 +12,7 @@ use tracing::warn;
 use crate::base::files::sync_folder;
 use crate::config::Config;
 use crate::control::persistence::aof_names;
+use crate::persistence::aof_threads::MAX_CONCURRENT_SYNCS;
 use crate::persistence::append_only::{lacks_manifest, manifest_path};
 use crate::persistence::verify::{self, Damage, Scope};
 use crate::persistence::{Lock, side_files};
@@ -29,16 +30,32 @@ pub(super) struct DataFiles {
     manifest: Option<PathBuf>,
 }
 
-/// Returns the damage in the files that a start would load. If `cuts_holes`, a hole is cut off like a torn end: the
-/// synced position then shows whether anything is missing.
-pub(super) fn find_damage(config: &Config, cuts_holes: bool) -> Option<Damage> {
+/// Returns the damage in the files that a start would load. If `has_synced_bound`, a hole that a power loss may have
+/// left is cut off like a torn end, and the bound shows whether anything is missing. The error is a message for the
+/// operator.
+pub(super) fn find_damage(config: &Config, has_synced_bound: bool) -> Result<Option<Damage>, String> {
+    // Look twice, so that a passing read error does not cost the files.
+    let Some(damage) = inspect(config, has_synced_bound).and_then(|_| inspect(config, has_synced_bound)) else {
+        return Ok(None);
+    };
+    let may_be_unsynced = |appends| appends <= MAX_CONCURRENT_SYNCS || !config.syncs_always();
+    if !has_synced_bound || !damage.appends_from_hole.is_some_and(may_be_unsynced) {
+        return Ok(Some(damage));
+    }
+    if !config.aof_load_truncated {
+        return Err(format!("{damage}, as after a power loss. Set 'aof-load-truncated yes' to cut the file there."));
+    }
+    DataFiles::of(config).cut(&damage).map_err(|error| format!("{damage}. The file cannot be cut there: {error}."))?;
+    Ok(inspect(config, false))
+}
+
+/// If `is_proven`, this version has written the end of the append-only file, with a checksum after each append.
+fn inspect(config: &Config, is_proven: bool) -> Option<Damage> {
     let (files, names) = (DataFiles::of(config), aof_names(config));
     match &files.manifest {
-        Some(manifest) if manifest.exists() => {
-            let damage = verify::append_only(manifest, Scope::Everything).err()?;
-            let is_cut = damage.is_hole && cuts_holes && files.cut(&damage).is_ok();
-            if is_cut { find_damage(config, false) } else { Some(damage) }
-        }
+        Some(manifest) if manifest.exists() => verify::append_only(manifest, Scope::Everything)
+            .and_then(|proven| if is_proven { verify::unproven_end(manifest, &proven) } else { Ok(()) })
+            .err(),
         Some(manifest) if lacks_manifest(&names.folder, &names.file) => {
             Some(Damage::of_file(manifest, "the file is missing"))
         }

@@ -61,7 +61,7 @@ impl LossKeeper {
         if !losses.must_keep {
             self.saves_before = None;
         } else if !files.secure_data(&mut self.saves_before) {
-            return losses.on_kept(Err("its snapshot is not saved yet".into()));
+            return losses.on_kept(Err("its snapshot is not saved yet, and the log says why if that lasts".into()));
         }
         let has_alarm = losses.folder.is_some();
         let has_work = losses.must_keep || has_alarm || self.noted != losses.committed;

@@ -41,12 +41,12 @@ impl StateFile {
         let lock =
             Lock::take(&path).map_err(|error| format!("{error} (Each member needs a writable 'dir' of its own.)"))?;
         let bounds_path = Path::new(bounds_file::FILE_NAME);
-        let bounds = BoundsFile::read(bounds_path).map(Bounds::decode);
+        let bounds = BoundsFile::read(bounds_path).map_err(unusable_bounds)?.map(Bounds::decode);
         let (mut start, found) = read(&path, config, settings, bounds.as_ref())?;
         let mut committed = bounds.as_ref().and_then(|bounds| bounds.committed);
         let has_copied_primary = start.saved.data_epoch > 0 || committed.is_some();
-        let cuts_holes = bounds.is_some() && config.aof_load_truncated;
-        let damage = start.replaces_damaged_data(settings).then(|| find_damage(config, cuts_holes)).flatten();
+        let has_bound = start.is_numbered && bounds.as_ref().is_some_and(|bounds| bounds.synced.is_some());
+        let damage = if start.replaces_damaged_data(settings) { find_damage(config, has_bound)? } else { None };
         if damage.is_some() {
             start.forget_data();
         }
@@ -63,15 +63,20 @@ impl StateFile {
         }
         let mut writer =
             Writer { path, serial: start.serial, bounds: BoundsFile::open(bounds_path).map_err(unusable_bounds)? };
+        if !start.is_numbered {
+            // An earlier version may have appended since this bound was written.
+            writer.bounds.write(Line::Synced, "");
+        }
         if !is_written {
             writer.write(&start.saved).map_err(unusable)?;
         }
         if let Some(damage) = damage {
+            // If this start fails, the next one must not remove a further copy.
+            writer.bounds.write(Line::Committed, "");
+            committed = None;
             let moved = DataFiles::of(config).set_aside(has_copied_primary);
             let folder = moved.map_err(|error| format!("{damage}. The data files cannot be set aside: {error}."))?;
             warn!("Group: {damage}. The data files are moved to {folder}, and this member copies the primary.");
-            writer.bounds.write(Line::Committed, "");
-            committed = None;
         }
         let signal = Arc::new(Signal::new().map_err(unusable)?);
         let write = move |saved: Saved| writer.write(&saved);

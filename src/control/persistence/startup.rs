@@ -90,6 +90,10 @@ pub(crate) fn find(config: &Config, id: &str) -> Result<StartupFiles, String> {
             .map_err(|damage| format!("Bad file format reading the append only file {damage}. {}", verify::ADVICE))?;
         found.files = AppendOnly::open(Disk::here(), &names.folder, &names.file).map_err(|error| error.to_string())?;
         if let Some(files) = &found.files {
+            // Another server's file has no checksum yet. Computing it later would stop the control executor.
+            if let Some(last) = files.parts().pop().filter(|_| found.proven.covered_bytes() == 0) {
+                found.proven.add_rest_of(&last.path).map_err(|error| format!("{}: {error}", last.path.display()))?;
+            }
             if snapshot_time > log_time {
                 keep_newer_snapshot(snapshot, &names)?;
             }

@@ -269,11 +269,15 @@ fn a_hole_among_unsynced_appends_is_a_torn_end() {
     let mut group = start(&DURABLE);
     wait_for_voters(&group);
     write(&group, 0);
-    kill_all(&mut group);
-    let tail = [&[0; 1024][..], b"\r\n*1\r\n$4\r\nPING\r\n"].concat();
-    (0..3).for_each(|member| change(&file(group[member].dir(), INCREMENT), |bytes| bytes.extend(&tail)));
-    start_all(&mut group);
-    assert_all_have(&group, 0);
+    // The second hole is inside a value, where it leaves the command well formed.
+    for head in ["", "*3\r\n$3\r\nSET\r\n$4\r\ntorn\r\n$1024\r\n"] {
+        kill_all(&mut group);
+        let tail = [head.as_bytes(), &[0; 1024], b"\r\n*1\r\n$4\r\nPING\r\n"].concat();
+        (0..3).for_each(|member| change(&file(group[member].dir(), INCREMENT), |bytes| bytes.extend(&tail)));
+        start_all(&mut group);
+        assert_all_have(&group, 0);
+        assert!(super::on_primary(&group, "GET torn").is_nil());
+    }
 }
 
 #[test]
