@@ -49,7 +49,7 @@ pub(crate) fn may_link(commands: &Commands, user: &User) -> bool {
     let allows = |words: &[&str]| {
         let args: OwnedArgs = words.iter().map(|word| word.as_bytes()).collect();
         let is_allowed = |id| user.check(&Request { commands, id, args: args.args(), database: 0 }).is_ok();
-        commands.lookup(&args.args()).is_some_and(is_allowed)
+        commands.lookup(&args.args()).is_none_or(is_allowed)
     };
     user.is_enabled() && allows(&["replconf"]) && allows(&["psync", "?", "-1"])
 }

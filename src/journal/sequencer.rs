@@ -47,9 +47,11 @@ impl Sequencer {
     /// Records that the control executor has merged `bytes`. Returns whether waiting shards must be notified.
     pub fn merged(&self, bytes: usize) -> bool {
         let left = self.unmerged_bytes.fetch_sub(bytes, Ordering::SeqCst) - bytes;
-        left <= BACKPRESSURE_BYTES / 2
-            && self.waited_for.load(Ordering::SeqCst)
-            && self.waited_for.swap(false, Ordering::SeqCst)
+        left <= BACKPRESSURE_BYTES / 2 && self.take_waiters()
+    }
+
+    fn take_waiters(&self) -> bool {
+        self.waited_for.load(Ordering::SeqCst) && self.waited_for.swap(false, Ordering::SeqCst)
     }
 
     pub fn unmerged_bytes(&self) -> usize {
@@ -77,12 +79,7 @@ impl Sequencer {
         let withheld = BACKPRESSURE_BYTES.saturating_sub(room);
         withheld != self.withheld_bytes.load(Ordering::Relaxed)
             && withheld < self.withheld_bytes.swap(withheld, Ordering::SeqCst)
-            && self.waited_for.swap(false, Ordering::SeqCst)
-    }
-
-    /// Leaves writing clients no room, or all room. Returns whether they had none.
-    pub fn hold(&self, holds: bool) -> bool {
-        self.withheld_bytes.swap(if holds { BACKPRESSURE_BYTES } else { 0 }, Ordering::SeqCst) == BACKPRESSURE_BYTES
+            && self.take_waiters()
     }
 
     /// Whether paused writers must keep waiting. If so, [`Sequencer::merged`] or [`Sequencer::set_room`] reports when

@@ -295,7 +295,7 @@ mod tests {
             let flips = (0..8).map(|bit| [&bytes[..at], &[bytes[at] ^ 1 << bit], &bytes[at + 1..]].concat());
             for damaged in flips.chain([[&bytes[..at], &bytes[at + 1..]].concat()]) {
                 let found = damage(&damaged).unwrap_or_else(|| panic!("byte {at}"));
-                assert!(found.flaw.at <= at as u64 && !found.is_hole, "byte {at}: {found}");
+                assert!(found.flaw.at <= at as u64 && found.appends_from_hole.is_none(), "byte {at}: {found}");
             }
         }
     }
@@ -313,7 +313,7 @@ mod tests {
         for from in [SECTOR_BYTES, file(7).len()] {
             let mut bytes = file(20);
             bytes[from..2 * SECTOR_BYTES].fill(0);
-            assert!(damage(&bytes).unwrap().is_hole);
+            assert!(damage(&bytes).unwrap().appends_from_hole.is_some());
         }
     }
 }

@@ -36,9 +36,9 @@ pub(crate) fn a_shard_pauses_while_its_batches_are_merged() -> Verdict {
 /// The join stands for the message that the control executor sends to all shards when a hold ends.
 pub(crate) fn a_hold_ends() -> Verdict {
     let sequencer = Rc::new(Sequencer::default());
-    sequencer.hold(true);
+    sequencer.set_room(0);
     let control = sequencer.clone();
-    let control = thread::spawn(move || control.hold(false));
+    let control = thread::spawn(move || control.set_room(usize::MAX));
     let waits = sequencer.must_keep_waiting();
     let is_woken = control.join().expect("the thread ends");
     ensure(!waits || is_woken && !sequencer.must_keep_waiting(), "writers stay paused")

@@ -198,7 +198,6 @@ const MODELS: &[Model] = &[
 const ONE_FLAG: &str = "Both sides swap one flag, so the later swap acquires the earlier one.";
 const WITHDRAWAL: &str = "A withdrawal publishes no data, and the notification makes it visible.";
 const REFUSAL: &str = "The flag publishes no data, and under any ordering a sender may read it just before it is set.";
-const HOLD: &str = "A message to every shard follows the end of a hold.";
 
 const EXCEPTIONS: &[Exception] = &[
     ("needs_notification/self.is_notified.swap", AcqRel, ONE_FLAG),
@@ -207,9 +206,7 @@ const EXCEPTIONS: &[Exception] = &[
     ("is_withdrawn/self.state.load", Relaxed, WITHDRAWAL),
     ("refusal/self.refusal.load", Relaxed, REFUSAL),
     ("set_refusal/self.refusal.store", Relaxed, REFUSAL),
-    ("hold/self.held.swap", Relaxed, HOLD),
-    ("must_keep_waiting/self.held.load", Relaxed, HOLD),
-    ("merged/self.waited_for.swap", Relaxed, "The load before it decides, and a message to every shard follows."),
+    ("take_waiters/self.waited_for.swap", Relaxed, "The load before it decides, and a message to every shard follows."),
 ];
 
 #[test]

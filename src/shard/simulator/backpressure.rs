@@ -5,7 +5,7 @@ use super::world::World;
 
 fn hold_writers(world: &World, holds: bool) {
     world.with(1, |shard, _| {
-        shard.env.shared.sequencer.hold(holds);
+        shard.env.shared.sequencer.set_room(if holds { 0 } else { usize::MAX });
         shard.gates.log_backpressure = true;
     });
 }

@@ -16,7 +16,7 @@ const SHIFT: &str = "local old = {}
 const READ: &str = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2]), redis.call('GET', KEYS[3])}";
 
 /// The errors that promise that a command did not run.
-const REFUSALS: [&str; 4] = ["NOQUORUM", "READONLY", "MASTERDOWN", "LOADING"];
+const REFUSALS: [&str; 5] = ["NOQUORUM", "READONLY", "MISCONF", "MASTERDOWN", "LOADING"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
