@@ -154,7 +154,9 @@ impl Group {
             warn!("Group: this primary cannot pass on its last writes. It resigns, and the others elect a primary.");
             return tenure.resign(None, self.now_ms);
         }
-        if self.now_ms >= deadline_ms || successors.is_empty() && !(is_troubled && self.is_replaceable(record, None)) {
+        let needs_election = is_troubled || tenure.pauses_writes() && self.is_drain_blocked();
+        if self.now_ms >= deadline_ms || successors.is_empty() && !(needs_election && self.is_replaceable(record, None))
+        {
             warn!("Group: the hand-over is called off, because no member is ready to take over.");
             (tenure.stage, tenure.paused_ms, tenure.next_hand_over_ms) = (Stage::Leading, None, self.now_ms + RETRY_MS);
             tenure.next_preferred_ms.take_if(|_| self.now_ms < deadline_ms);
@@ -189,17 +191,21 @@ impl Group {
     /// Whether this primary has had its time to pass on its writes, and should leave the rest to an election.
     fn cannot_drain(&self, tenure: &Tenure, hand_over: HandOver) -> bool {
         let Some(paused_ms) = tenure.paused_ms else { return false };
-        let own = self.acknowledgeable_position().map(|position| position.offset);
-        let is_blocked = self.data.paused_at.is_none_or(|end| own < Some(end));
         if self.reason_to_resign().is_none() {
             // A short TIMEOUT proves nothing about the primary.
-            is_blocked && self.now_ms >= hand_over.deadline_ms.max(hand_over.began_ms + HAND_OVER_MS)
+            self.is_drain_blocked() && self.now_ms >= hand_over.deadline_ms.max(hand_over.began_ms + HAND_OVER_MS)
         } else if self.settings.is_async && !self.is_fully_received() {
             // The writes that are still on their way have been acknowledged.
             self.now_ms >= hand_over.deadline_ms
         } else {
             self.now_ms >= paused_ms + TROUBLED_DRAIN_MS
         }
+    }
+
+    /// Whether this primary's shards have yet to pause, or its disk lacks their last writes.
+    fn is_drain_blocked(&self) -> bool {
+        let own = self.acknowledgeable_position().map(|position| position.offset);
+        self.data.paused_at.is_none_or(|end| own < Some(end))
     }
 
     /// Whether another member has all writes that this primary may have acknowledged.

@@ -20,6 +20,7 @@ pub(crate) struct Settings {
     pub digests: String,
     /// The number of replicas without which a primary refuses writes.
     pub min_replicas: usize,
+    pub replicates_users: bool,
     pub is_async: bool,
     pub priority: u64,
     pub sentinel_port: u16,

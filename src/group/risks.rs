@@ -65,6 +65,9 @@ impl Group {
         if health.users != self.data.users_digest && health.users.min(self.data.users_digest) > 0 {
             clauses.push(format!("{address} has other users or passwords"));
         }
+        if self.settings.replicates_users && health.passed_check.is_none() {
+            clauses.push(format!("{address} has an earlier version and keeps its own users"));
+        }
         let lead_ms = self.data.clock_origin_ms.and_then(|origin_ms| self.peers.get(address)?.clock_lead_ms(origin_ms));
         if let Some(lead_ms) = lead_ms.filter(|lead_ms| lead_ms.unsigned_abs() > MAX_CLOCK_DIFFERENCE_MS.into()) {
             let direction = if lead_ms > 0 { "ahead of" } else { "behind" };

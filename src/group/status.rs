@@ -125,9 +125,8 @@ impl Group {
         record.members.iter().for_each(|member| self.add_risks(member, &mut absences));
         absences.extend(self.min_replicas_risk(record));
         let absences = if absences.is_empty() { String::new() } else { absences.join("; ") + "." };
-        let primary = self.serving_primary().and_then(|primary| self.beacon_of(primary));
-        let (state, problem) = if primary.is_some_and(|primary| primary.health.trouble.is_some()) {
-            (GroupState::Impaired, format!("The primary cannot serve fully, and has not been replaced: {absences}"))
+        let (state, problem) = if let Some(impairment) = self.impairment(record) {
+            (GroupState::Impaired, format!("{impairment}: {absences}"))
         } else if self.serving_primary().is_some() && self.has_lost_raft_majority() {
             (GroupState::Ok, format!("No failover is possible: {absences} Run GROUP RECOVER on the primary."))
         } else if self.serving_primary().is_some() {

@@ -4,6 +4,8 @@
 //! is no failure. A trouble that follows the role comes from the load, and another failover would not end it. Each
 //! failover therefore doubles the time for which the next primary bears the same trouble.
 
+use super::message::{Beacon, Leading};
+use super::record::Record;
 use super::wire::wire_enum;
 use super::{Commits, Group, Rule};
 
@@ -21,6 +23,8 @@ pub(crate) enum Trouble {
     LogFails,
     SnapshotFails,
     DiskHangs,
+    /// The disk hangs, but no client is waiting for it yet.
+    StateFileHangs,
     ShardHangs,
     ScriptRuns,
     NoFollowers,
@@ -29,6 +33,7 @@ wire_enum!(Trouble {
     "log" => LogFails {},
     "snapshot" => SnapshotFails {},
     "disk" => DiskHangs {},
+    "state" => StateFileHangs {},
     "shard" => ShardHangs {},
     "script" => ScriptRuns {},
     "followers" => NoFollowers {},
@@ -42,16 +47,11 @@ impl Trouble {
         match self {
             Trouble::LogFails => "cannot write its append-only file",
             Trouble::SnapshotFails => "has failed to save its last snapshot",
-            Trouble::DiskHangs => "has a disk that hangs",
+            Trouble::DiskHangs | Trouble::StateFileHangs => "has a disk that hangs",
             Trouble::ShardHangs => "has a shard that does not respond",
             Trouble::ScriptRuns => "is busy running a script",
             Trouble::NoFollowers => "gets no replication links from the other members",
         }
-    }
-
-    /// Whether the trouble is an error, as opposed to a wait.
-    fn is_error(self) -> bool {
-        matches!(self, Trouble::LogFails | Trouble::SnapshotFails)
     }
 }
 
@@ -83,14 +83,15 @@ impl Troubles {
 impl Group {
     pub(super) fn step_troubles(&mut self) {
         self.note_followers();
-        let saving = self.saving.as_ref().map(|_| (self.save_began_ms, Trouble::DiskHangs));
+        let saving = self.saving.as_ref().map(|_| (self.save_began_ms, Trouble::StateFileHangs));
         let unfollowed = self.troubles.unfollowed_ms.map(|(since_ms, _)| (since_ms, Trouble::NoFollowers));
-        let longest = [self.data.longest_wait, saving, unfollowed].into_iter().flatten().min();
+        let longest = [self.data.longest_wait, unfollowed].into_iter().flatten().min();
         let is_stall = |&(since_ms, kind): &(u64, Trouble)| {
             let has_had_time = self.now_ms >= self.peers.awake_ms + RESUME_MS || self.troubles.own() == Some(kind);
             has_had_time && self.now_ms >= since_ms + self.settings.stall_timeout_ms
         };
-        let trouble = longest.filter(is_stall).map(|(_, kind)| kind).or(self.data.error);
+        let stall = |wait: Option<(u64, Trouble)>| wait.filter(is_stall).map(|(_, kind)| kind);
+        let trouble = stall(longest).or(self.data.error).or(stall(saving));
         if trouble != self.troubles.own() {
             self.troubles.own = trouble.map(|trouble| (trouble, self.now_ms));
         }
@@ -136,13 +137,31 @@ impl Group {
     /// Returns the trouble for which this primary should give up its role now.
     pub(super) fn reason_to_resign(&self) -> Option<Trouble> {
         let (trouble, since_ms) = self.troubles.own.filter(|_| !self.omits(Rule::Resignation))?;
-        // An error rarely comes from the load, so the second one is still believed.
-        let doublings = self.recent_failovers(trouble).saturating_sub(trouble.is_error().into()).min(MAX_DOUBLINGS);
+        // Other troubles rarely follow the role, so their second failover is as quick as the first.
+        let is_from_command = matches!(trouble, Trouble::ShardHangs | Trouble::ScriptRuns);
+        let doublings = self.recent_failovers(trouble).saturating_sub((!is_from_command).into()).min(MAX_DOUBLINGS);
         (self.now_ms >= since_ms + self.settings.stall_timeout_ms * ((1 << doublings) - 1)).then_some(trouble)
+    }
+
+    /// Returns why the serving primary cannot acknowledge writes, if a member's trouble is the cause.
+    pub(super) fn impairment(&self, record: &Record) -> Option<&'static str> {
+        let primary = self.beacon_of(self.serving_primary()?)?;
+        if primary.health.trouble.is_some_and(|trouble| trouble != Trouble::StateFileHangs) {
+            return Some("The primary cannot serve fully, and has not been replaced");
+        }
+        let Leading::Active { committed, .. } = primary.leading? else { return None };
+        let is_stopped = |beacon: &Beacon| {
+            !matches!(beacon.health.trouble, None | Some(Trouble::SnapshotFails | Trouble::StateFileHangs))
+        };
+        let commits = record.is_majority(|member| self.beacon_of(member).is_some_and(|beacon| !is_stopped(beacon)));
+        let has_cause = record.voters().filter_map(|member| self.beacon_of(member)).any(is_stopped);
+        let waits = !primary.is_async && primary.position?.offset > committed;
+        (waits && !commits && has_cause).then_some("Too few members can acknowledge writes")
     }
 
     /// Whether the state file cannot be written now.
     pub(super) fn cannot_save(&self) -> bool {
-        self.save_failure.is_some() || self.saving.is_some() && self.troubles.own() == Some(Trouble::DiskHangs)
+        let hangs = matches!(self.troubles.own(), Some(Trouble::DiskHangs | Trouble::StateFileHangs));
+        self.save_failure.is_some() || self.saving.is_some() && hangs
     }
 }

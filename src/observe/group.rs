@@ -12,7 +12,7 @@ pub(crate) enum GroupState {
     /// There is no serving primary, but enough members are up to get one.
     Electing,
     Ok,
-    /// The primary has its majority, but its disk, a shard or a script keeps it from serving fully.
+    /// The primary has its majority, but a disk, a shard or a script keeps it from serving fully.
     Impaired,
     NoQuorum,
     Removed,

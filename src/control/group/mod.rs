@@ -275,6 +275,7 @@ fn settings(config: &Config, line: &GroupLine) -> Settings {
         stall_timeout_ms: config.group_stall_timeout,
         digests: digest_directives(|name| config.as_written(name)),
         min_replicas: if config.min_replicas_max_lag > 0 { config.min_replicas_to_write as usize } else { 0 },
+        replicates_users: config.replicates_users(),
         is_async: config.durability == Durability::Async,
         priority: config.replica_priority.into(),
         sentinel_port: config.sentinel_port_of_group().unwrap_or(0),

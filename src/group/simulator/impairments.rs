@@ -116,6 +116,9 @@ fn a_requested_hand_over_that_cannot_drain_ends_in_an_election() {
         world.impair(primary, fault);
         world.run_for(200);
         world.command(other, "SENTINEL FAILOVER", |machine| machine.ask_for_hand_over()).expect("a successor");
+        world.run_for(500);
+        // Replicas that receive nothing connect again.
+        world.hosts[primary].process.as_mut().expect("a process").plane.close_links(&mut world.env);
         let writes = world.writes_within(HAND_OVER_MS + FAILOVER_MS);
         world.check(writes);
     }
@@ -183,4 +186,18 @@ fn with_durability_async_a_primary_in_trouble_passes_on_its_writes_first() {
     let written = world.machine(primary).position();
     world.await_that(|world| world.primary().is_some_and(|new| new != primary));
     world.check(world.record().and_then(|record| record.primary).map(|heir| heir.position) >= written);
+}
+
+#[test]
+fn a_group_is_impaired_only_if_its_faults_stop_writes() {
+    for (persistence, state) in [(Persistence::Always, "impaired"), (Persistence::Nothing, "ok")] {
+        for first in [0, 1] {
+            let mut world = group(1, persistence, None);
+            let roles = world.roles();
+            roles[first..].iter().for_each(|host| world.impair(*host, Fault::HungDisk));
+            world.run_for(CHECK_INTERVAL_MS + 2 * STALL_MS);
+            let mut statuses = world.machines().map(|machine| machine.status());
+            world.check(statuses.all(|status| status.state.name() == state && status.problem.contains("hangs")));
+        }
+    }
 }

@@ -120,10 +120,11 @@ fn run(fault: Fault, mode: Mode, victim: Victim) -> io::Result<()> {
 
     // A primary without files needs no room to serve.
     let stops_primary = (fault, mode) != (Fault::FullDisk, Mode::NoFiles);
+    let is_harmless = fault == Fault::HungDisk && matches!(mode, Mode::NoFiles | Mode::Snapshots);
     let is_replaced = victim == Victim::Primary && stops_primary;
     if is_replaced {
         group.primary_among(&[replica, witness]);
-    } else if victim == Victim::All && stops_primary {
+    } else if victim == Victim::All && stops_primary && !is_harmless {
         await_impaired(&group, old, fault);
     } else {
         wait_for_problem(&group[witness], &format!("{} {}", group[victims[0]].address, fault.symptom(mode)));

@@ -160,7 +160,12 @@ fn a_replaced_majority_needs_a_recovery_and_a_replaced_group_starts_anew() {
         group[member].start();
     }
     group.wait_for_field(survivor, "group_state", "no-quorum");
-    wait_until("the recovery begins", || !group[survivor].conn().cmd("GROUP RECOVER FORCE").is_error());
+    wait_until("the recovery begins", || {
+        // A primary closes its clients when its quorum or its epoch ends, so the reply may be missing.
+        let mut conn = group[survivor].conn();
+        let _ = conn.send(&["GROUP", "RECOVER", "FORCE"]).and_then(|()| conn.read());
+        group[survivor].log().contains("recovering by force")
+    });
     group.settle();
     wait_until("all have the user", || accepting(&group, "shop pw") == 3);
     kill_all(&mut group);
