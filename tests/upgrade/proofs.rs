@@ -1,4 +1,5 @@
-//! Format version 3: the checksums in the append-only file, `group.bounds`, and the serial number in `group.state`.
+//! Format version 3: the checksums in the append-only file, `group.bounds`, the serial number in `group.state`, and
+//! the files of a group's users and scripts.
 
 use std::fs;
 
@@ -36,6 +37,24 @@ fn a_killed_group_resumes_and_its_recorded_proofs_expose_damage() {
     for member in whole.iter().chain([&cut]) {
         wait_until("the member has the write", || member.conn().cmd("GET key").text_or_nil() == "acknowledged");
     }
+}
+
+#[test]
+fn a_member_starts_with_its_recorded_users_logins_and_scripts() {
+    let (from, ports) = (sample("v3", "catalog"), [free_port(), free_port(), free_port()]);
+    let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    let launch = Launch::basalt().port(ports[0]).args(&["--group-replicate-acl", "yes", "--group-sentinel-port", "0"]);
+    let state = with_addresses(&fs::read_to_string(from.join("group.state")).unwrap(), &addresses);
+    fs::write(launch.dir().join("group.state"), state).unwrap();
+    for name in ["group.users", "group.logins", "group.scripts"] {
+        fs::copy(from.join(name), launch.dir().join(name)).unwrap();
+    }
+    let member = launch.args(&["--group", "cache"]).args(&addresses).start();
+    let mut conn = member.conn();
+    conn.ok("aUtH link");
+    conn.ok("AUTH shop secret");
+    let exists = "SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    wait_until("the script is loaded", || conn.ok(exists).items()[0].int() == 1);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, config, cluster, sentinels, group, proofs and modules. The default is all of them.
+The parts are data, config, cluster, sentinels, group, proofs, catalog and modules. The default is all of them.
 Run it with the first build of a new format version. The folders of earlier versions never change.
 """
 
@@ -295,6 +295,22 @@ def record_proofs(stack: ExitStack, out: Path) -> None:
             shutil.copy(member.folder / name, out / f"member-{number}")
 
 
+def record_catalog(stack: ExitStack, out: Path) -> None:
+    """Records one member's replicated users, logins and scripts."""
+    addresses = " ".join(f"127.0.0.1:{FIRST_PORT + number}" for number in range(3))
+    config = f"group cache {addresses}\ngroup-sentinel-port 0\ngroup-replicate-acl yes\nmasterauth link"
+    members = [Node(stack, number, config) for number in range(3)]
+    for member in members:
+        member.wait_for("INFO group", "group_redundant:1")
+    primary = next(member for member in members if "group_role:primary" in str(member.call("INFO", "group")))
+    primary.call("SCRIPT", "LOAD", "return 1")
+    primary.run("ACL SETUSER shop on >secret +@all")
+    time.sleep(2)
+    (out / "catalog").mkdir()
+    for name in ("state", "users", "logins", "scripts"):
+        shutil.copy(members[0].folder / f"group.{name}", out / "catalog")
+
+
 def record_modules(stack: ExitStack, out: Path) -> None:
     """Records a snapshot with JSON documents and Bloom filters."""
     node = Node(stack, 0, "shards 2\nshards-active 2\nenable-debug-command yes")
@@ -325,6 +341,7 @@ def main() -> None:
         "sentinels": record_sentinels,
         "group": record_group,
         "proofs": record_proofs,
+        "catalog": record_catalog,
         "modules": record_modules,
     }
     if len(sys.argv) < 3 or not set(sys.argv[3:]) <= set(parts):
