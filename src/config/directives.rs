@@ -543,7 +543,8 @@ directives! {
     /// Whether to stream a snapshot to replicas while it is created. With no, and for replicas that do not support the
     /// EOF marker, it is written to a temporary file first.
     repl_diskless_sync: bool = ("repl-diskless-sync", [], Kind::YesNo, "yes", Runtime, Replication),
-    /// Seconds to wait for more replicas before starting a snapshot for a full sync.
+    /// Seconds to wait for more replicas before starting a snapshot for a full sync. Unless this directive or
+    /// `repl-diskless-sync-max-replicas` is set, Basalt replicas wait only for a quarter of a second.
     repl_diskless_sync_delay: u32 = ("repl-diskless-sync-delay", [], INT, "5", Runtime, Replication),
     /// Number of waiting replicas that ends `repl-diskless-sync-delay` early. 0 always waits for the whole delay.
     repl_diskless_sync_max_replicas: u32 =

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::snapshot::progress::Transfer;
+
 /// The node's overall replication status.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Status {
@@ -167,6 +169,8 @@ pub(crate) struct ReplicaStatus {
     pub ip: String,
     pub port: u16,
     pub state: ReplicaState,
+    /// The progress of the snapshot that is being sent.
+    pub transfer: Option<Transfer>,
     /// The offset that the replica has acknowledged.
     pub offset: u64,
     /// The seconds since the replica's last acknowledgement.

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use super::info::ReplicationInfo;
 use crate::observe::replication::{LinkState, LinkStatus, LoadingStatus, ReplicaState, Status, SyncRefusal};
+use crate::snapshot::progress::Transfer;
 
 /// The `master_replid2` of a node that has no previous replication ID.
 const EMPTY_REPLICATION_ID: &str = "0000000000000000000000000000000000000000";
@@ -52,6 +53,25 @@ pub(super) fn section(text: &mut String, replication: &ReplicationInfo) {
         "repl_backlog_first_byte_offset": backlog.first_offset;
         "repl_backlog_histlen": backlog.length;
     );
+    // These lines are a Basalt extension. Tools parse the `slaveN` lines by position, so those stay as they are.
+    for (index, replica) in status.replicas.iter().enumerate() {
+        let Some(transfer) = replica.transfer else { continue };
+        let _ = write!(
+            text,
+            "full_sync{index}:ip={},port={},sent_bytes={},total_bytes={},perc={:.2},eta_seconds={}\r\n",
+            replica.ip,
+            replica.port,
+            transfer.done_bytes,
+            transfer.total_bytes,
+            transfer.percent(),
+            eta_seconds(transfer),
+        );
+    }
+}
+
+/// Returns the remaining seconds, or -1 if they are unknown.
+fn eta_seconds(transfer: Transfer) -> i64 {
+    transfer.remaining_ms().map_or(-1, |ms| ms.div_ceil(1000) as i64)
 }
 
 const EMPTY_PRIMARY_ADVICE: &str = "the primary restarted without its data; promote this replica to keep its keys, or \
@@ -153,6 +173,7 @@ mod tests {
             ip: "10.0.0.2".to_owned(),
             port: 6380,
             state,
+            transfer: None,
             offset: 14,
             lag_s: 1,
             peer: None,

@@ -170,6 +170,11 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// Whether the first of these encoded records continues the value of an earlier one.
+    pub(crate) fn begins_with_part(records: &[u8]) -> bool {
+        records.first() == Some(&PART)
+    }
+
     /// Whether the record has a whole value, and not one part of a large value of a module type.
     pub(crate) fn is_whole(&self) -> bool {
         !self.part && !module::is_part(self.kind, self.value)

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::progress::estimate_size;
 use super::{Chunk, SnapshotFormat, SnapshotHeader};
 use crate::commands::identity::REDIS_VERSION;
 use crate::rdb::frame::{Preamble, Totals, library_frame};
@@ -97,6 +98,9 @@ pub(crate) struct Snapshot {
     /// Chunks that arrived before the snapshot's replication offset was known.
     early: Vec<Chunk>,
     sinks: Vec<Progress>,
+    /// The number of keys that have arrived, and the number at the cut.
+    keys: u64,
+    total_keys: u64,
 }
 
 impl Snapshot {
@@ -117,6 +121,8 @@ impl Snapshot {
             shards_left: 0,
             early: Vec::new(),
             sinks: Vec::new(),
+            keys: 0,
+            total_keys: 0,
         }
     }
 
@@ -125,6 +131,7 @@ impl Snapshot {
         debug_assert_eq!(self.stage, Stage::Starting);
         self.stage = Stage::Running;
         self.shards_left = header.shards;
+        self.total_keys = header.sizes.iter().map(|(keys, _)| keys).sum();
         self.offset = position.map(|position| position.offset);
         match self.format {
             SnapshotFormat::Rdb(dialect) => {
@@ -134,8 +141,8 @@ impl Snapshot {
                 self.push(head.into(), None);
             }
             SnapshotFormat::Frames => {
-                let SnapshotHeader { databases, shards, ref sizes, .. } = *header;
-                let keys = sizes.iter().map(|(keys, _)| keys).sum();
+                let SnapshotHeader { databases, shards, .. } = *header;
+                let keys = self.total_keys;
                 let stream_db = position.map_or(0, |position| position.db as u32);
                 self.push(Preamble { databases, shards, stream_db, keys }.encode().into(), None);
                 let mut totals = Totals::default();
@@ -173,7 +180,8 @@ impl Snapshot {
     }
 
     fn append_chunk(&mut self, chunk: Chunk) -> bool {
-        let Chunk { shard, db, data, last, open, .. } = chunk;
+        let Chunk { shard, db, data, keys, last, open, .. } = chunk;
+        self.keys += keys;
         self.open = open.then_some(shard);
         if !data.is_empty() {
             match &mut self.framing {
@@ -214,6 +222,11 @@ impl Snapshot {
     /// Returns the length so far, which is the total once the snapshot is complete.
     pub(crate) fn end(&self) -> u64 {
         self.end
+    }
+
+    /// Returns the total length, which is an estimate until the snapshot is complete, or 0 if it is unknown.
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        if self.stage == Stage::Complete { self.end } else { estimate_size(self.end, self.keys, self.total_keys) }
     }
 
     /// Whether the snapshot is complete and ends at `to`.
@@ -338,7 +351,7 @@ mod tests {
         let sinks = [snapshot.add_sink(), snapshot.add_sink()];
         snapshot.begin(&SnapshotHeader { shards: 1, ..SnapshotHeader::default() }, None);
         let data = Bytes::from_static(b"\x00\x01k\x01v");
-        assert!(snapshot.chunk(Chunk { id: 1, shard: 0, db: 0, open: false, data, last: true }));
+        assert!(snapshot.chunk(Chunk { id: 1, shard: 0, db: 0, open: false, data, keys: 1, last: true }));
         let mut read = Out::default();
         snapshot.read(0, usize::MAX, &mut read);
         for (sink, credit) in sinks.into_iter().zip([0, 5]) {

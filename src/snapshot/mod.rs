@@ -2,15 +2,20 @@
 //!
 //! Shards serialise their data as of one common moment, the cut (`keyspace/snapshot/`, `shard/data/snapshot.rs`), and
 //! send it as [`Chunk`]s. [`assembly`] joins them into one byte stream in the readers' format. It keeps each piece
-//! until the slowest reader has it, and only then lets the shard send more.
+//! until the slowest reader has it, and only then lets the shard send more. [`pace`] limits the time that a shard
+//! spends on a snapshot, and [`bound`] the memory.
 //!
 //! Knows nothing about the readers or the transport.
 
 pub(crate) mod assembly;
+pub(crate) mod bound;
+pub(crate) mod pace;
+pub(crate) mod progress;
 
 use bytes::Bytes;
 
 use crate::rdb::Dialect;
+pub(crate) use bound::Audience;
 
 /// The encoding of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,21 +50,8 @@ pub(crate) struct Chunk {
     /// two.
     pub open: bool,
     pub data: Bytes,
+    /// The number of keys that begin in this chunk.
+    pub keys: u64,
     /// Whether this is the shard's last chunk.
     pub last: bool,
-}
-
-/// The readers of a snapshot, as far as they decide how long writers wait for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
-    /// A file, or the replicas of a node that leads no group.
-    Ordinary,
-    /// A member without which the group cannot commit.
-    Needed,
-    /// Replicas without which the group commits.
-    Spare,
-}
-
-impl Audience {
-    pub(crate) const ALL: [Audience; 3] = [Audience::Ordinary, Audience::Needed, Audience::Spare];
 }

@@ -18,6 +18,7 @@
 mod aof;
 pub(crate) mod aof_waits;
 pub(crate) mod flushall;
+mod giving_way;
 mod restore;
 mod saving;
 mod schedule;
@@ -70,6 +71,8 @@ pub(crate) struct Files {
     /// Raised by the file threads when they make progress.
     signal: Option<Arc<Signal>>,
     saving: Option<Saving>,
+    /// At most one save and one rewrite.
+    postponed: Vec<giving_way::Postponed>,
     emptying: Option<EmptySnapshots>,
     destinations: Destinations,
     /// Whether a full sync has replaced the data set since `dump.rdb` was written.
@@ -170,10 +173,7 @@ impl Files {
 
     /// Returns the persistence statistics that INFO shows.
     pub(crate) fn stats(&self, stream: &crate::journal::stream::Stream) -> PersistenceStatus {
-        let seconds_of = |purpose| {
-            let saving = self.saving.as_ref().filter(|saving| saving.purpose == purpose);
-            saving.map(|saving| saving.began.elapsed().as_secs())
-        };
+        let seconds_of = |purpose| self.save_began(purpose).map(|began| began.elapsed().as_secs());
         PersistenceStatus {
             saving_s: seconds_of(Purpose::Rdb),
             rewriting_s: seconds_of(Purpose::Base),

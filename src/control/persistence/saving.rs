@@ -2,7 +2,7 @@
 //! `rdb-save-incremental-fsync`. `schedule.rs` decides when a save starts.
 //!
 //! Invariants
-//! - Only one save runs at a time, and none while the shards produce a snapshot for replicas.
+//! - Only one save runs at a time, and none starts while the shards produce a snapshot for replicas.
 //! - The shards get only a bounded amount ahead of the disk.
 //! - The previous file stays until the new one is complete and synced. A failed save leaves nothing behind.
 //! - A save for which [`Saving::try_cancel`] has succeeded never replaces the file.
@@ -187,7 +187,9 @@ impl Files {
         if saving.snapshot.stage == Stage::Starting {
             return saving.snapshot.defer_chunk(chunk);
         }
-        saving.snapshot.chunk(chunk);
+        if saving.snapshot.chunk(chunk) {
+            primary.machine.release_shards_from_save();
+        }
         self.write_snapshot();
         self.finish_snapshot(io, primary);
     }
@@ -226,6 +228,9 @@ impl Files {
         let took_s = saving.began.elapsed().as_secs();
         let now_s = clock::unix_ms() / 1000;
         let is_well = result.is_ok();
+        if is_well {
+            self.forget_postponed(saving.purpose);
+        }
         match saving.purpose {
             Purpose::Base if matches!(result, Err(Failure::Cancelled(_))) => {
                 self.abandon_base();
@@ -284,6 +289,11 @@ impl Saving {
     /// Returns whether this is a save of `dump.rdb` that no client waits for.
     pub(super) fn is_background_save(&self) -> bool {
         self.purpose == Purpose::Rdb && self.answers.is_empty()
+    }
+
+    /// Returns whether the shards are past the cut and have more to send.
+    pub(super) fn is_being_produced(&self) -> bool {
+        self.snapshot.stage == Stage::Running
     }
 
     /// Stops the writer thread. Returns false if it is too late, because the thread is already replacing `dump.rdb`.

@@ -3,7 +3,8 @@
 //!
 //! Invariants
 //! - No snapshot starts while another one runs or while the data set is being loaded.
-//! - The reply "started" leaves after the cut, so the file has nothing that the client does next.
+//! - The reply "started" leaves after the cut, so the file has nothing that the client does next, unless the save
+//!   must start again (`giving_way.rs`).
 //! - After a failed load, only an explicit command may replace the files.
 
 use std::path::Path;
@@ -256,6 +257,7 @@ impl ControlExecutor {
             self.on_final_snapshot(io, &Ok(()));
         }
         self.regulate_writers(io);
+        self.give_way_to_sync(io);
         if let Some(restore) = &mut self.files.restore {
             restore.log_progress();
         }

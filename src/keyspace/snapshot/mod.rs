@@ -49,7 +49,7 @@ const CHUNK_SLACK_BYTES: usize = 4 << 10;
 /// databases.
 const MAX_OPEN_CHUNKS: usize = 8;
 
-/// Backpressure threshold: with this many bytes queued, writers wait until the consumer catches up.
+/// The bytes that a snapshot may always queue, however little headroom the node has.
 pub const BACKLOG_BYTES: usize = 4 << 20;
 
 /// The distance between two epochs. The version between them is that of the later snapshot's open segments.
@@ -558,7 +558,7 @@ impl Keyspace {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.queued_bytes)
     }
 
-    /// Returns whether so much data is queued that writers should wait.
+    /// Returns whether at least [`BACKLOG_BYTES`] are queued.
     #[inline]
     pub fn snapshot_backlogged(&self) -> bool {
         self.queued_bytes() >= BACKLOG_BYTES

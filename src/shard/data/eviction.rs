@@ -362,7 +362,7 @@ impl Evictor<'_> {
                 return Stop::StepDone;
             }
             // Each victim may add to the snapshot's queue.
-            if self.data.snapshot_holds_writers(env) {
+            if self.data.snapshot_holds_writers() {
                 return self.stop_without_victim();
             }
             let turn = self.turn();

@@ -3,21 +3,17 @@
 //! parts.
 //!
 //! A dedicated task serialises hash table segments and sends chunks. It does a bounded amount of work (a turn) between
-//! two ticks. While commands arrive, it sleeps between turns, leaving most of the time to them and to the threads that
-//! send or load the snapshot. A write to a key that the task has not reached yet first serialises the old value. Those
-//! records are queued in the keyspace.
+//! two ticks. `snapshot/pace.rs` decides how long it sleeps between turns. A write to a key that the task has not
+//! reached yet first serialises the old value. The shard keeps those records, compressed as they will be sent, until the
+//! readers take them.
 //!
 //! Invariants
 //! - Unacknowledged bytes stay below [`MAX_UNACKNOWLEDGED_BYTES`] plus one chunk.
-//! - Writers wait while more than [`BACKLOG_BYTES`](crate::keyspace::BACKLOG_BYTES) are queued, but only as long as the
-//!   consumer makes progress ([`CONSUMER_STALL_MS`]). Otherwise they resume, and the snapshot is abandoned when it
-//!   reaches its share of the replica output limit. They wait again when the queue fills its share of half the
-//!   headroom, and the snapshot is abandoned after [`FULL_STALL_MS`] without progress.
-//! - A group's primary never abandons a snapshot that its majority needs. For any other replica, writers wait only at
-//!   those two limits, and the snapshot is abandoned after a wait of [`MAX_SPARE_WAIT_MS`].
+//! - Kept records are memory in transit. Writers wait only while they are at the bound of `snapshot/bound.rs`.
 //! - The last chunk of a complete snapshot is marked as last. An abandoned or aborted snapshot has no such chunk.
 //! - Snapshot ids increase. A snapshot that is aborted before it starts never starts.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -26,18 +22,21 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Data;
+use crate::base::sys;
 use crate::base::transit::{self, Headroom};
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::observe::stats::Counters;
 use crate::rdb::frame::{BatchMetadata, FrameEncoder};
-use crate::rdb::{Compression, RecordFormat};
+use crate::rdb::{Compression, Record, RecordFormat};
 use crate::runtime::task::{Receiver, Sender};
 use crate::runtime::{CONTROL, Core};
 use crate::shard::control::ControlRequest;
 use crate::shard::pipeline::admission::Gates;
 use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
+use crate::snapshot::bound::max_kept_bytes;
+use crate::snapshot::pace::{MAX_SLEEP, Pace};
 use crate::snapshot::{Audience, Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
@@ -46,33 +45,25 @@ pub(crate) const MAX_UNACKNOWLEDGED_BYTES: usize = 1 << 20;
 /// Record bytes that the snapshot task serialises before it yields: some tens of microseconds of work.
 const TURN_BYTES: usize = 16 << 10;
 
-/// While commands run, the snapshot task sleeps this many times as long as it has just worked. It thus gets an eighth
-/// of the time.
-const SLEEP_TO_WORK_RATIO: u32 = 7;
-
-/// If no command has run for this long, the snapshot task stops sleeping between turns. The value allows for clients
-/// that go unscheduled for a few milliseconds because they share a CPU with the snapshot's reader or with other nodes.
-const IDLE_THRESHOLD: Duration = Duration::from_millis(10);
-
-/// Upper limit on the snapshot task's sleep between steps. The sleep is proportional to the last step's duration, which
-/// may have been long only because the thread was preempted.
-const MAX_SLEEP: Duration = Duration::from_millis(1);
-
-/// Queued bytes at which the snapshot stops sleeping, because writers are outrunning it.
+/// Records in the keyspace's queue at which writers are outrunning the snapshot. The task then stops sleeping, and each
+/// tick encodes up to [`MAX_ENCODED_PER_TICK`] chunks.
 const FULL_SPEED_BYTES: usize = BACKLOG_BYTES / 4;
+const MAX_ENCODED_PER_TICK: usize = 16;
 
-/// How long writers wait for a consumer that makes no progress.
-const CONSUMER_STALL_MS: u64 = 300;
-/// How long they wait for it once the queue has all the memory that the node can spare.
-const FULL_STALL_MS: u64 = 3000;
-/// How long they wait at a full queue for replicas that a group does not need, and how often that time is checked.
-const MAX_SPARE_WAIT_MS: u64 = 250;
-const SPARE_POLL: Duration = Duration::from_millis(10);
+/// How often the bound is checked while writers wait at it.
+const BOUND_POLL: Duration = Duration::from_millis(10);
 
 /// State of the snapshot being sent.
 struct ActiveSnapshot {
     id: u64,
     encoder: Option<FrameEncoder>,
+    /// Encoded chunks that have not been sent, and their memory.
+    encoded: VecDeque<(Chunk, usize)>,
+    encoded_bytes: usize,
+    /// Whether the last encoded chunk ends in the middle of a record.
+    is_mid_record: bool,
+    /// The bound on the kept records, as of the last tick.
+    max_kept_bytes: usize,
     /// Bytes sent but not yet acknowledged.
     unacknowledged: usize,
     started_ms: u64,
@@ -80,7 +71,7 @@ struct ActiveSnapshot {
     keys: u64,
     /// When the snapshot's consumer last acknowledged bytes.
     granted_ms: u64,
-    /// Since when the queue for an [`Audience::Spare`] has been at a limit.
+    /// Since when the kept records have been at their bound.
     full_since_ms: Option<u64>,
     /// Wakes the snapshot task, if it is waiting for the consumer to acknowledge bytes.
     waiting: Option<Sender<()>>,
@@ -89,15 +80,34 @@ struct ActiveSnapshot {
 }
 
 impl ActiveSnapshot {
-    /// Encodes a chunk for the snapshot's consumer, and counts its bytes as unacknowledged.
-    fn encode(&mut self, shard: usize, chunk: SnapshotChunk) -> Chunk {
+    /// Encodes a chunk for the snapshot's consumer, and queues it for sending.
+    fn encode(&mut self, shard: usize, chunk: SnapshotChunk) {
         let SnapshotChunk { db, records, slots, open, bytes, .. } = chunk;
+        let continues = std::mem::replace(&mut self.is_mid_record, open) || Record::begins_with_part(&bytes);
+        let keys = records.saturating_sub(continues.into());
         let data = match &mut self.encoder {
             None => bytes,
             Some(encoder) => encoder.encode(&BatchMetadata { db: db as u16, slots, records }, &bytes),
         };
-        self.unacknowledged += data.len();
-        Chunk { db, open, data: transit::share(data.capacity(), data), ..empty_chunk(self.id, shard) }
+        let memory = data.capacity();
+        self.encoded_bytes += memory;
+        let chunk = Chunk { db, open, keys, data: transit::share(memory, data), ..empty_chunk(self.id, shard) };
+        self.encoded.push_back((chunk, memory));
+    }
+
+    /// Sends up to `max_chunks` encoded chunks, as far as the consumer has room. Returns the number of their records.
+    fn send_encoded(&mut self, io: &mut ShardIo, max_chunks: usize) -> u64 {
+        let (mut chunks, mut records) = (0, 0);
+        while chunks < max_chunks
+            && self.unacknowledged < MAX_UNACKNOWLEDGED_BYTES
+            && let Some((chunk, memory)) = self.encoded.pop_front()
+        {
+            self.encoded_bytes -= memory;
+            self.unacknowledged += chunk.data.len();
+            (chunks, records) = (chunks + 1, records + chunk.keys.max(1));
+            post_chunk(io, chunk);
+        }
+        records
     }
 
     /// Adds the snapshot's progress since the last call to the counters.
@@ -139,12 +149,6 @@ impl Snapshots {
         }
     }
 
-    /// Returns whether the consumer has made progress recently enough for writers to wait for it.
-    fn awaits_consumer(&self, now_ms: u64, is_queue_full: bool) -> bool {
-        let patience_ms = if is_queue_full { FULL_STALL_MS } else { CONSUMER_STALL_MS };
-        self.sending.as_ref().is_some_and(|sending| now_ms.saturating_sub(sending.granted_ms) < patience_ms)
-    }
-
     /// Returns how long the last complete snapshot took.
     pub(crate) fn last_duration_seconds(&self) -> Option<u64> {
         self.last_took_ms.map(|ms| ms / 1000)
@@ -164,11 +168,24 @@ enum Turn {
 }
 
 async fn send(core: Rc<Core<Shard>>, id: u64) {
+    // CPU time leaves out the time for which the thread was preempted.
+    let cpu_time = || sys::thread_cpu_time().unwrap_or_default();
+    let (mut pace, mut ended_at, mut ended_cpu) = (Pace::default(), Instant::now(), cpu_time());
     loop {
-        let began = Instant::now();
-        match core.with(|shard, io| shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id)) {
+        let began_cpu = cpu_time();
+        let turn = core.with(|shard, io| {
+            if Duration::from_nanos(shard.metrics.idle_nanoseconds()) < ended_at.elapsed() {
+                pace.note_commands(began_cpu.saturating_sub(ended_cpu));
+            }
+            shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id)
+        });
+        (ended_at, ended_cpu) = (Instant::now(), cpu_time());
+        match turn {
             Turn::Again => core.tasks.turn().await,
-            Turn::AfterRest => core.tasks.sleep((began.elapsed() * SLEEP_TO_WORK_RATIO).min(MAX_SLEEP)).await,
+            Turn::AfterRest => match pace.sleep_after(ended_cpu.saturating_sub(began_cpu)) {
+                Some(sleep) => core.tasks.sleep(sleep).await,
+                None => core.tasks.turn().await,
+            },
             Turn::After(delay) => core.tasks.sleep(delay).await,
             Turn::Wait(credit) => drop(credit.await),
             Turn::Over => return,
@@ -207,6 +224,10 @@ impl Data {
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
             encoder,
+            encoded: VecDeque::new(),
+            encoded_bytes: 0,
+            is_mid_record: false,
+            max_kept_bytes: max_kept_bytes(Headroom::now(), env.shared.active_shards()),
             unacknowledged: 0,
             started_ms: env.now_ms,
             keys: self.key_count() as u64,
@@ -240,31 +261,31 @@ impl Data {
             sending.waiting = Some(sender);
             return Turn::Wait(receiver);
         }
-        let chunk = match self.keyspace.take_chunk() {
-            Some(chunk) => chunk,
-            None => {
-                let walk = self.keyspace.snapshot_some(TURN_BYTES);
-                match (walk, self.keyspace.take_chunk()) {
-                    (_, Some(chunk)) => chunk,
-                    (Walk::More, None) if self.keyspace.snapshot_awaits_table() => return Turn::After(MAX_SLEEP),
-                    (Walk::More, None) => return self.next_turn(gates, metrics),
-                    (Walk::Done, None) => {
-                        self.snapshots.last_took_ms = Some(env.now_ms.saturating_sub(sending.started_ms));
-                        post_chunk(io, Chunk { last: true, ..empty_chunk(id, env.id) });
-                        self.end_snapshot(env, &mut metrics.stats.counters);
-                        return Turn::Over;
-                    }
+        if sending.encoded.is_empty() {
+            let (walk, chunk) = match self.keyspace.take_chunk() {
+                Some(chunk) => (Walk::More, Some(chunk)),
+                None => (self.keyspace.snapshot_some(TURN_BYTES), self.keyspace.take_chunk()),
+            };
+            match (walk, chunk) {
+                (_, Some(chunk)) => sending.encode(env.id, chunk),
+                (Walk::More, None) if self.keyspace.snapshot_awaits_table() => return Turn::After(MAX_SLEEP),
+                (Walk::More, None) => return self.next_turn(gates),
+                (Walk::Done, None) => {
+                    self.snapshots.last_took_ms = Some(env.now_ms.saturating_sub(sending.started_ms));
+                    post_chunk(io, Chunk { last: true, ..empty_chunk(id, env.id) });
+                    self.end_snapshot(env, &mut metrics.stats.counters);
+                    return Turn::Over;
                 }
             }
-        };
-        let delay = key_delay(env.config.rdb_key_save_delay, chunk.records, env.shards());
-        post_chunk(io, sending.encode(env.id, chunk));
+        }
+        let max_chunks = if env.config.rdb_key_save_delay > 0 { 1 } else { usize::MAX };
+        let delay = key_delay(env.config.rdb_key_save_delay, sending.send_encoded(io, max_chunks), env.shards());
         sending.count(self.keyspace.snapshot_stats(), &mut metrics.stats.counters);
         if gates.log_backpressure {
             // Throttled writers may be able to resume.
             io.tick_again();
         }
-        if delay.is_zero() { self.next_turn(gates, metrics) } else { Turn::After(delay) }
+        if delay.is_zero() { self.next_turn(gates) } else { Turn::After(delay) }
     }
 
     /// Runs one bounded step of a digest. It queues no records, so it never holds writers back.
@@ -278,16 +299,15 @@ impl Data {
         let keys = self.keyspace.snapshot_stats().keys - keys_before;
         match key_delay(env.config.rdb_key_save_delay, keys, env.shards()) {
             Duration::ZERO if self.keyspace.snapshot_awaits_table() => Turn::After(MAX_SLEEP),
-            Duration::ZERO => self.next_turn(gates, metrics),
+            Duration::ZERO => self.next_turn(gates),
             delay => Turn::After(delay),
         }
     }
 
     /// Decides whether the snapshot sleeps before its next turn.
-    fn next_turn(&self, gates: Gates, metrics: &Metrics) -> Turn {
+    fn next_turn(&self, gates: Gates) -> Turn {
         let is_ahead = self.keyspace.queued_bytes() < FULL_SPEED_BYTES && !gates.log_backpressure;
-        let idle = metrics.idle_nanoseconds();
-        if is_ahead && idle < IDLE_THRESHOLD.as_nanos() as u64 { Turn::AfterRest } else { Turn::Again }
+        if is_ahead { Turn::AfterRest } else { Turn::Again }
     }
 
     /// Drops the running snapshot, if any.
@@ -298,8 +318,8 @@ impl Data {
         self.upkeep.discard(env, self.keyspace.end_snapshot());
     }
 
-    /// Throttles writers, or abandons the snapshot, if its queue is too long. Runs at the end of each tick during a
-    /// snapshot.
+    /// Encodes the records that writes have queued. At their bound, throttles writers or abandons the snapshot. Runs at
+    /// the end of each tick during a snapshot.
     pub(crate) fn check_snapshot_backlog(
         &mut self,
         env: &Env,
@@ -308,53 +328,41 @@ impl Data {
         io: &mut ShardIo,
     ) {
         let Some(sending) = &mut self.snapshots.sending else { return };
-        let full_since_ms = sending.full_since_ms.take().unwrap_or(env.now_ms);
-        if !self.keyspace.snapshot_backlogged() {
-            return;
+        for _ in 0..MAX_ENCODED_PER_TICK {
+            let is_outrun = self.keyspace.queued_bytes() >= FULL_SPEED_BYTES;
+            let Some(chunk) = is_outrun.then(|| self.keyspace.take_chunk()).flatten() else { break };
+            sending.encode(env.id, chunk);
         }
-        let queued = self.keyspace.queued_bytes();
-        let (is_over, is_full) = (exceeds_output_limit(env, queued), is_queue_full(env, queued));
-        let waits = match audience(env) {
-            Audience::Ordinary => !is_over && self.snapshots.awaits_consumer(env.now_ms, is_full),
-            Audience::Needed => true,
-            Audience::Spare if is_over || is_full => {
-                sending.full_since_ms = Some(full_since_ms);
-                io.wake_within(SPARE_POLL);
-                env.now_ms.abs_diff(full_since_ms) < MAX_SPARE_WAIT_MS
-            }
-            Audience::Spare => false,
-        };
-        if waits {
+        let kept_bytes = self.keyspace.queued_bytes() + sending.encoded_bytes;
+        if kept_bytes >= BACKLOG_BYTES {
+            sending.max_kept_bytes = max_kept_bytes(Headroom::now(), env.shared.active_shards());
+        }
+        if kept_bytes < sending.max_kept_bytes {
+            return sending.full_since_ms = None;
+        }
+        let waited_ms = env.now_ms.abs_diff(*sending.full_since_ms.get_or_insert(env.now_ms));
+        if audience(env).is_awaited(waited_ms, env.now_ms.saturating_sub(sending.granted_ms)) {
             gates.log_backpressure = true;
-        } else if is_over {
-            self.abandon_snapshot(env, counters, io, "'client-output-buffer-limit replica'");
-        } else if is_full {
-            self.abandon_snapshot(env, counters, io, "the headroom");
+            io.wake_within(BOUND_POLL);
+        } else {
+            self.abandon_snapshot(env, counters, io);
         }
     }
 
     /// Throttles writers if the last write has filled the snapshot's queue. A short command such as APPEND copies its
     /// key's whole value, so one tick could otherwise copy all data.
     #[inline]
-    pub(crate) fn throttle_for_snapshot(&self, env: &Env, gates: &mut Gates) {
-        if self.keyspace.snapshot_backlogged() {
-            gates.log_backpressure |=
-                self.snapshot_holds_writers(env) || is_queue_full(env, self.keyspace.queued_bytes());
+    pub(crate) fn throttle_for_snapshot(&self, gates: &mut Gates) {
+        if self.snapshot_holds_writers() {
+            gates.log_backpressure = true;
         }
     }
 
-    /// Returns whether throttled writers must keep waiting for the snapshot.
-    pub(super) fn snapshot_holds_writers(&self, env: &Env) -> bool {
-        let queued = self.keyspace.queued_bytes();
-        queued >= BACKLOG_BYTES - BACKLOG_BYTES / 8
-            && match audience(env) {
-                Audience::Ordinary => self.snapshots.awaits_consumer(env.now_ms, is_queue_full(env, queued)),
-                Audience::Needed => true,
-                Audience::Spare => {
-                    self.keyspace.snapshot_backlogged()
-                        && (exceeds_output_limit(env, queued) || is_queue_full(env, queued))
-                }
-            }
+    /// Returns whether the records that are kept for the snapshot are at their bound.
+    #[inline]
+    pub(super) fn snapshot_holds_writers(&self) -> bool {
+        let Some(sending) = &self.snapshots.sending else { return false };
+        self.keyspace.queued_bytes() + sending.encoded_bytes >= sending.max_kept_bytes
     }
 
     /// Returns the progress of the running snapshot. A digest is not reported, because it is no save.
@@ -365,12 +373,12 @@ impl Data {
     }
 
     #[cold]
-    fn abandon_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo, limit: &str) {
+    fn abandon_snapshot(&mut self, env: &Env, counters: &mut Counters, io: &mut ShardIo) {
         let Some(sending) = &self.snapshots.sending else { return };
         let id = sending.id;
         warn!(
-            "A snapshot was abandoned: writes outran it by more than {limit} allows. \
-             Replicas will request a new one; raise the limit if they, or the disk, take snapshots slowly."
+            "A snapshot was abandoned: the old values that it has yet to send fill half of the headroom. Replicas \
+             will request a new one. Lower maxmemory, or give the node more memory."
         );
         self.abort_snapshot(env, counters, id);
         send_to_control(io, ControlRequest::SnapshotFailed { id, error: "writes are too far ahead of it".to_owned() });
@@ -379,17 +387,6 @@ impl Data {
 
 fn audience(env: &Env) -> Audience {
     Audience::ALL[usize::from(env.shared.replication.snapshot_audience.load(Ordering::Relaxed))]
-}
-
-/// Returns whether a shard has queued more than its share of `client-output-buffer-limit replica`.
-fn exceeds_output_limit(env: &Env, queued_bytes: usize) -> bool {
-    let limit = env.config.client_output_buffer_limit.replica.hard_bytes / env.shared.active_shards() as u64;
-    limit > 0 && queued_bytes as u64 > limit
-}
-
-/// Returns whether a shard has queued more than the node can spare.
-fn is_queue_full(env: &Env, queued_bytes: usize) -> bool {
-    queued_bytes > (Headroom::now().half() / env.shared.active_shards()).max(BACKLOG_BYTES)
 }
 
 /// Returns how long one of several parallel shards sleeps after `keys` keys, so that the node as a whole takes
@@ -403,5 +400,5 @@ fn post_chunk(io: &mut ShardIo, chunk: Chunk) {
 }
 
 fn empty_chunk(id: u64, shard: usize) -> Chunk {
-    Chunk { id, shard, db: 0, open: false, data: Bytes::new(), last: false }
+    Chunk { id, shard, db: 0, open: false, data: Bytes::new(), keys: 0, last: false }
 }

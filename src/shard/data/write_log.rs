@@ -130,7 +130,7 @@ impl Data {
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
     pub(crate) fn must_writers_wait_for_log(&self, env: &Env, gates: &mut Gates) -> bool {
         if gates.log_backpressure {
-            gates.log_backpressure = env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers(env);
+            gates.log_backpressure = env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
         }
         gates.log_backpressure
     }

@@ -82,7 +82,7 @@ impl Shard {
             }
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         }
-        self.data.throttle_for_snapshot(&self.env, &mut self.gates);
+        self.data.throttle_for_snapshot(&mut self.gates);
         if let Err(error) = outcome {
             if result == CallResult::Ok {
                 result = CallResult::Failed;

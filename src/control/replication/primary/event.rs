@@ -253,6 +253,8 @@ pub(crate) struct Settings {
     pub timeout_s: u64,
     pub diskless: bool,
     pub diskless_delay_s: u64,
+    /// Whether the delay is only an upper bound.
+    pub may_sync_early: bool,
     pub diskless_max_replicas: usize,
     /// `rdb-dialect`, for clients that fetch a snapshot as a file.
     pub file_dialect: Dialect,
@@ -270,6 +272,7 @@ impl Default for Settings {
             timeout_s: 60,
             diskless: true,
             diskless_delay_s: 5,
+            may_sync_early: false,
             diskless_max_replicas: 0,
             file_dialect: Dialect::Redis,
             min_replicas_max_lag_s: 10,

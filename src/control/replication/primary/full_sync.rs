@@ -1,5 +1,5 @@
-//! Full resync on the primary: which replicas share a snapshot, when it starts (`repl-diskless-sync-delay`,
-//! `repl-diskless-sync-max-replicas`), and how it reaches them (`repl-diskless-sync`). The replica's side is
+//! Full resync on the primary: runs the snapshot that `turns.rs` has planned, and takes it to the replicas
+//! (`repl-diskless-sync`). The replica's side is
 //! `control/replication/replica/sync.rs`.
 
 use bytes::Bytes;
@@ -7,53 +7,32 @@ use tracing::{info, warn};
 
 use super::join::reply_empty;
 use super::link::{Link, Phase};
+use super::turns::Plan;
 use super::{Action, LinkId, Primary, Reason, Role};
 use crate::base::random::random_hex;
 use crate::journal::stream::CutAt;
 use crate::rdb::StreamPosition;
 use crate::snapshot::assembly::{Delivery, Snapshot, Stage};
-use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
+use crate::snapshot::{Chunk, SnapshotHeader};
 
 impl Primary {
     /// Requests a snapshot if replicas are waiting and there is no reason to delay.
     pub(super) fn start_snapshot(&mut self, now_ms: u64) {
         if self.snapshot.is_some()
-            || self.saving.is_on()
+            || self.saving.uses_shards()
             || self.is_log_turning_off
             || matches!(self.role, Role::Leaving { .. })
         {
             return;
         }
-        let mut waiting: Vec<(&Link, u64)> = self
-            .links
-            .values()
-            .filter_map(|link| match link.phase {
-                Phase::Waiting { since_ms } => Some((link, since_ms)),
-                _ => None,
-            })
-            .collect();
-        let Some(&(first, first_ms)) = waiting.iter().min_by_key(|(link, since_ms)| (*since_ms, link.id)) else {
-            return;
-        };
-        let count = waiting.len();
-        // A snapshot has one dialect. Replicas that need the other one wait for the next snapshot.
-        let dialect_of = |link: &Link| link.handshake.capabilities.dialect().unwrap_or(self.settings.file_dialect);
-        let dialect = dialect_of(first);
-        waiting.retain(|(link, _)| dialect_of(link) == dialect);
-        let direct = self.settings.diskless && waiting.iter().all(|(link, _)| link.handshake.capabilities.eof);
-        let max = self.settings.diskless_max_replicas;
-        let due = !direct || (max > 0 && count >= max) || now_ms - first_ms >= self.settings.diskless_delay_s * 1000;
-        if !due {
-            return;
-        }
-        let frames = direct && waiting.iter().all(|(link, _)| link.handshake.capabilities.frames);
-        let format = if frames { SnapshotFormat::Frames } else { SnapshotFormat::Rdb(dialect) };
+        let Some(Plan { readers, format, is_direct: direct, start }) = self.plan_snapshot(now_ms) else { return };
+        self.start = start;
         let delivery = if direct { Delivery::Direct { mark: random_hex() } } else { Delivery::Spool };
         let id = self.next_snapshot;
         self.next_snapshot += 1;
         info!("Starting BGSAVE for SYNC with target: {}", if direct { "replicas sockets" } else { "disk" });
         for link in self.links.values_mut() {
-            if matches!(link.phase, Phase::Waiting { .. }) && dialect_of(link) == dialect {
+            if readers.contains(&link.id) {
                 link.phase = Phase::AwaitingSnapshot;
             }
         }
@@ -105,6 +84,7 @@ impl Primary {
             } else if let Delivery::Direct { mark } = &snapshot.delivery {
                 link.reply(&format!("$EOF:{mark}\r\n"));
                 link.phase = Phase::Snapshot { taken: 0 };
+                link.transfer_began_ms = now_ms;
                 link.progress_ms = now_ms;
             }
         }
@@ -296,6 +276,7 @@ impl Primary {
         for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot) {
             link.reply(&format!("${len}\r\n"));
             link.phase = Phase::File { spool, taken: 0, len, asked: false };
+            link.transfer_began_ms = now_ms;
             link.progress_ms = now_ms;
             readers += 1;
         }

@@ -346,6 +346,7 @@ fn settings(config: &Config) -> Settings {
         timeout_s: config.repl_timeout.into(),
         diskless: config.repl_diskless_sync,
         diskless_delay_s: if is_member { 0 } else { config.repl_diskless_sync_delay.into() },
+        may_sync_early: !config.is_set("repl-diskless-sync-delay") && config.repl_diskless_sync_max_replicas == 0,
         diskless_max_replicas: config.repl_diskless_sync_max_replicas as usize,
         file_dialect: config.rdb_dialect.into(),
         min_replicas_max_lag_s: config.min_replicas_max_lag.into(),
@@ -527,6 +528,7 @@ impl ControlExecutor {
     /// Starts a snapshot for replicas on all shards.
     fn start_snapshot(&mut self, io: &mut ShardIo, id: u64, format: SnapshotFormat) {
         self.primary.pending_cut = Some(id);
+        self.count_sync_before_save();
         let then = move |executor: &mut ControlExecutor, io: &mut ShardIo, cut: Cut| {
             executor.primary.pending_cut = None;
             executor.drive_primary(io, Event::Cut { snapshot: id, at: cut.at, header: cut.header });

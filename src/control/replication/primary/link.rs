@@ -111,6 +111,8 @@ pub(super) struct Link {
     pub ack_ms: u64,
     /// The time when bytes of a snapshot or the stream were last sent.
     pub progress_ms: u64,
+    /// The time when the transfer of a snapshot began.
+    pub transfer_began_ms: u64,
     /// The time when the output first exceeded the soft limit.
     pub soft_since_ms: Option<u64>,
     /// The time of the last I/O in either direction.
@@ -143,6 +145,7 @@ impl Link {
             paced_at: None,
             ack_ms: now_ms,
             progress_ms: now_ms,
+            transfer_began_ms: now_ms,
             soft_since_ms: None,
             active_ms: now_ms,
             sent_bytes: 0,
@@ -210,6 +213,7 @@ impl Link {
                 Phase::Loading | Phase::Online => ReplicaState::Online,
             },
             offset: self.ack,
+            transfer: None,
             lag_s: self.lag_s(now_ms),
             peer: self.handshake.peer,
             local: self.handshake.local,

@@ -31,6 +31,7 @@ mod screen;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod verify;
 mod wait;
 
@@ -93,6 +94,7 @@ pub(crate) struct Primary {
     /// The snapshot's header, kept until all journal batches that precede the snapshot have arrived.
     header: SnapshotHeader,
     next_snapshot: u64,
+    start: turns::Start,
     waits: Waits,
     losses: screen::Losses,
     /// `repl-count-unverified`.
@@ -113,6 +115,8 @@ pub(crate) struct Primary {
     is_log_turning_off: bool,
     /// The state of the snapshot that is being saved to `dump.rdb` or an AOF base file, if any.
     saving: saving::Saving,
+    /// Whether a save has given way to so many full syncs that it goes first now.
+    pub is_save_overdue: bool,
     /// Whether a restart would load the append-only file. Set by [`Primary::set_aof_synced_offset`].
     is_file_recoverable: bool,
     /// The offset up to which the stream may be sent to replicas.
@@ -146,6 +150,7 @@ impl Primary {
             spool_sink: None,
             header: SnapshotHeader::default(),
             next_snapshot: 1,
+            start: turns::Start::default(),
             waits: Waits::default(),
             losses: screen::Losses::default(),
             counts_unverified: false,
@@ -159,6 +164,7 @@ impl Primary {
             good_replicas: 0,
             is_log_turning_off: false,
             saving: saving::Saving::default(),
+            is_save_overdue: false,
             is_file_recoverable: false,
             sendable: u64::MAX,
             is_shutting_down: false,
@@ -215,7 +221,10 @@ impl Primary {
         self.links
             .values()
             .filter(|link| link.phase != Phase::Leaving)
-            .map(|link| link.status(end, now_ms, now_unix_ms))
+            .map(|link| ReplicaStatus {
+                transfer: self.transfer_to(link, now_ms),
+                ..link.status(end, now_ms, now_unix_ms)
+            })
             .collect()
     }
 
@@ -528,6 +537,7 @@ impl Primary {
 
     fn tick(&mut self, now_ms: u64) {
         self.close_timed_out(now_ms);
+        self.displace_readers(now_ms);
         self.unblock_full_syncs(now_ms);
         if self.may_add_to_stream() && now_ms - self.pinged_ms >= self.settings.ping_period_s * 1000 {
             self.pinged_ms = now_ms;

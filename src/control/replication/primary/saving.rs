@@ -12,11 +12,17 @@ pub(super) enum Saving {
     /// The snapshot needs a replication offset, which is not known yet.
     AwaitsCut,
     Runs,
+    /// The shards are done, and only the disk still works.
+    Flushes,
 }
 
 impl Saving {
     pub(super) fn is_on(self) -> bool {
         self != Saving::No
+    }
+
+    pub(super) fn uses_shards(self) -> bool {
+        matches!(self, Saving::AwaitsCut | Saving::Runs)
     }
 
     pub(super) fn awaits_cut(self) -> bool {
@@ -56,6 +62,16 @@ impl Primary {
             self.saving = Saving::Runs;
         }
         offset
+    }
+
+    /// Records that the shards have sent all of the snapshot for a file, so that a full sync may start.
+    pub(crate) fn release_shards_from_save(&mut self) {
+        self.saving = Saving::Flushes;
+    }
+
+    /// Whether a full sync would start now if no snapshot were being saved.
+    pub(crate) fn is_sync_due(&self, now_ms: u64) -> bool {
+        self.plan_snapshot(now_ms).is_some()
     }
 
     /// Ends the snapshot for a file, successful or not.

@@ -1,5 +1,6 @@
 //! Tests the primary's state machine alone, with simulated shards, sockets and clock.
 
+mod turns;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -191,14 +191,14 @@ impl World {
     pub(super) fn chunk(&mut self, shard: usize, data: &[u8], last: bool) {
         let id = self.snapshots.last().expect("asked for").0;
         let data = Bytes::copy_from_slice(data);
-        self.deliver(Event::Chunk(Box::new(Chunk { id, shard, db: 0, open: false, data, last })));
+        self.deliver(Event::Chunk(Box::new(Chunk { id, shard, db: 0, open: false, data, keys: 1, last })));
     }
 
     /// Delivers a chunk whose last record continues in the shard's next chunk.
     pub(super) fn open_chunk(&mut self, shard: usize, data: &[u8]) {
         let id = self.snapshots.last().expect("asked for").0;
         let data = Bytes::copy_from_slice(data);
-        self.deliver(Event::Chunk(Box::new(Chunk { id, shard, db: 0, open: true, data, last: false })));
+        self.deliver(Event::Chunk(Box::new(Chunk { id, shard, db: 0, open: true, data, keys: 0, last: false })));
     }
 
     pub(super) fn whole_snapshot(&mut self) {

@@ -1,0 +1,56 @@
+//! The bound on the old values that one shard keeps for a snapshot, and what happens there.
+//!
+//! Invariants
+//! - Below the bound, no writer waits and no snapshot is abandoned, however slow the readers are.
+//! - At the bound, writers wait for the readers. The [`Audience`] decides for how long.
+
+use crate::base::transit::Headroom;
+use crate::keyspace::BACKLOG_BYTES;
+
+/// How long writers wait for readers that take nothing.
+const MAX_STALL_MS: u64 = 3000;
+/// How long writers wait for replicas that a group does not need.
+const MAX_SPARE_WAIT_MS: u64 = 250;
+
+/// The readers of a snapshot, as far as they decide how long writers wait for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// A file, or the replicas of a node that leads no group.
+    Ordinary,
+    /// A member without which the group cannot commit.
+    Needed,
+    /// Replicas without which the group commits.
+    Spare,
+}
+
+impl Audience {
+    pub(crate) const ALL: [Audience; 3] = [Audience::Ordinary, Audience::Needed, Audience::Spare];
+
+    /// Returns whether writers keep waiting after `waited_ms` at the bound, when the readers have taken nothing for
+    /// `stalled_ms`. If not, the snapshot is abandoned.
+    pub(crate) fn is_awaited(self, waited_ms: u64, stalled_ms: u64) -> bool {
+        match self {
+            Audience::Ordinary => stalled_ms < MAX_STALL_MS,
+            Audience::Needed => true,
+            Audience::Spare => waited_ms < MAX_SPARE_WAIT_MS,
+        }
+    }
+}
+
+/// Returns the bytes of old values that each of `shards` shards may keep.
+pub(crate) fn max_kept_bytes(headroom: Headroom, shards: usize) -> usize {
+    (headroom.half() / shards).max(BACKLOG_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_needed_member_is_awaited_without_end() {
+        let awaited = |waited_ms, stalled_ms| Audience::ALL.map(|audience| audience.is_awaited(waited_ms, stalled_ms));
+        assert_eq!(awaited(0, 0), [true, true, true]);
+        assert_eq!(awaited(60_000, 0), [true, true, false]);
+        assert_eq!(awaited(60_000, 60_000), [false, true, false]);
+    }
+}
