@@ -38,6 +38,7 @@ use std::time::{Duration, Instant};
 
 use tracing::error;
 
+pub use self::persistence::MAX_SYNCS_BEFORE_SAVE;
 use crate::base::clock;
 use crate::commands::lookup::Commands;
 use crate::config::Config;

@@ -131,6 +131,8 @@ pub(crate) struct LinkStatus {
     /// During a snapshot transfer: the total size (-1 if unknown), the bytes received, and the seconds since the last
     /// data.
     pub sync: Option<(i64, u64, i64)>,
+    /// The progress of that transfer, with an estimated size if none was announced.
+    pub transfer: Transfer,
     /// The seconds since the link went down, or -1 if it has never been up.
     pub down_since_s: i64,
     /// The replication offset up to which this replica has read the stream, including commands not yet applied.

@@ -53,7 +53,15 @@ pub(super) fn section(text: &mut String, replication: &ReplicationInfo) {
         "repl_backlog_first_byte_offset": backlog.first_offset;
         "repl_backlog_histlen": backlog.length;
     );
-    // These lines are a Basalt extension. Tools parse the `slaveN` lines by position, so those stay as they are.
+    write_transfers(text, status);
+}
+
+/// Appends Basalt's own fields for the snapshots that the node receives or sends.
+fn write_transfers(text: &mut String, status: &Status) {
+    if let Some(link) = status.link.as_ref().filter(|link| link.sync.is_some()) {
+        lines!(text, "master_sync_eta_seconds": eta_seconds(link.transfer););
+    }
+    // Tools parse the `slaveN` lines by position, so those stay as they are.
     for (index, replica) in status.replicas.iter().enumerate() {
         let Some(transfer) = replica.transfer else { continue };
         let _ = write!(
@@ -91,12 +99,12 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
         "slave_repl_offset": applied;
     );
     if let Some((total, read, idle_s)) = link.sync {
-        // A snapshot that ends with an EOF marker has no known length.
-        let total = total.max(0);
+        // A snapshot that ends with an EOF marker has only an estimated length.
+        let total = total.max(link.transfer.total_bytes as i64).max(0);
         lines!(text,
             "master_sync_total_bytes": total;
             "master_sync_read_bytes": read;
-            "master_sync_left_bytes": total - read as i64;
+            "master_sync_left_bytes": (total - read as i64).max(0);
             "master_sync_perc": format_args!("{:.2}", percent(read, total as u64));
             "master_sync_last_io_seconds_ago": idle_s;
         );

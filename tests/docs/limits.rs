@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use basalt::acl::limits as acl;
 use basalt::config::table;
-use basalt::control::group;
 use basalt::control::replication::replica::{apply, load};
+use basalt::control::{MAX_SYNCS_BEFORE_SAVE, group};
 use basalt::journal::log;
 use basalt::keyspace::{BACKLOG_BYTES, MAX_UNDO_BYTES};
 use basalt::observe::hotkeys;
@@ -256,10 +256,13 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "unsent snapshot records that one shard made early because their keys were about to change",
-            bytes(BACKLOG_BYTES),
-            "Clients that write wait, as long as the replicas make progress. Beyond the replicas' output buffer limit \
-             the snapshot is abandoned and requested again. That also happens after \
-             3 s without progress, once the records take half of the headroom.",
+            format!("its share of half the headroom, at least {}", bytes(BACKLOG_BYTES)),
+            "Clients that write wait. The snapshot is abandoned if its readers have taken nothing for 3 s.",
+        )
+        .row(
+            "full synchronisations that overtake one background save or rewrite",
+            MAX_SYNCS_BEFORE_SAVE,
+            "Further replicas wait for the save, unless a group needs them for its majority.",
         )
         .row(
             "a string or a `MULTI` block from the primary",

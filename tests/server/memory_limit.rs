@@ -356,3 +356,20 @@ fn writers_wait_for_a_slow_replica_that_the_headroom_has_no_room_for() {
     (0..70).for_each(|_| assert_eq!(conn.argv(&["SET", "k", &value]).text(), "OK"));
     reader.join().unwrap();
 }
+
+#[test]
+fn a_stalled_snapshot_is_abandoned_at_the_headroom_and_evicts_nothing() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let (server, mut conn) = full_cache(&container);
+    conn.ok("CONFIG SET repl-diskless-sync-delay 0");
+    let mut replica = server.conn();
+    replica.ok("REPLCONF capa eof");
+    replica.send(&["PSYNC", "?", "-1"]).unwrap();
+    wait_until("the snapshot runs", || info_number(&mut conn, "current_save_keys_processed") > 0);
+    for key in 0..64 {
+        conn.ok(&format!("SETRANGE {key} 0 y"));
+        assert!(info_number(&mut conn, "mem_not_counted_for_evict") < 24 * MIB);
+    }
+    assert!(server.log().contains("A snapshot was abandoned"), "{}", server.log());
+    assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
+}

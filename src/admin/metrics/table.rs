@@ -117,6 +117,7 @@ pub(super) const INFO: &[Metric] = &[
     gauge("compression_saved_bytes", "basalt_compression_saved_bytes"),
     // Persistence
     gauge("loading", "redis_loading_dump_file"),
+    gauge("loading_eta_seconds", "basalt_loading_eta_seconds"),
     gauge("async_loading", "redis_async_loading"),
     gauge("rdb_changes_since_last_save", "redis_rdb_changes_since_last_save"),
     gauge("rdb_bgsave_in_progress", "redis_rdb_bgsave_in_progress"),
@@ -229,6 +230,9 @@ pub(super) const PRIMARY_LINK_METRICS: &[Metric] = &[
     gauge("master_link_status", "redis_master_link_up"),
     gauge("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago"),
     gauge("master_sync_in_progress", "redis_master_sync_in_progress"),
+    gauge("master_sync_read_bytes", "basalt_master_sync_read_bytes"),
+    gauge("master_sync_total_bytes", "basalt_master_sync_size_bytes"),
+    gauge("master_sync_eta_seconds", "basalt_master_sync_eta_seconds"),
     gauge("slave_repl_offset", "redis_slave_repl_offset"),
 ];
 pub(super) const PRIMARY_ADDRESS_LABELS: LabelFields =
@@ -294,6 +298,16 @@ pub(super) const INFO_LINE_METRICS: &[InfoLineMetrics] = &[
         metrics: &[
             gauge("offset", "redis_connected_slave_offset_bytes"),
             gauge("lag", "redis_connected_slave_lag_seconds"),
+        ],
+    },
+    InfoLineMetrics {
+        prefix: "full_sync",
+        key: Key::None,
+        labels: &[("slave_ip", "ip"), ("slave_port", "port")],
+        metrics: &[
+            gauge("sent_bytes", "basalt_full_sync_sent_bytes"),
+            gauge("total_bytes", "basalt_full_sync_size_bytes"),
+            gauge("eta_seconds", "basalt_full_sync_eta_seconds"),
         ],
     },
     InfoLineMetrics {

@@ -181,7 +181,7 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
             (host, port) => address(host, port),
         };
         let cells = [primary, state.into(), String::new(), last_io];
-        rows.push(Row { is_alarming: !is_up, ..Row::new(cells) });
+        rows.push(with_progress(Row { is_alarming: !is_up, ..Row::new(cells) }, incoming_sync(now)));
         unapplied = format_or_dash(
             is_up.then(|| now.number("slave_read_repl_offset") - now.number("slave_repl_offset")),
             bytes,
@@ -189,7 +189,7 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
     }
     let depth = rows.len();
     rows.push(Row { depth, ..Row::new(["this node".into(), printable(now.role()), unapplied, String::new()]) });
-    rows.extend(now.numbered_lines("slave").map(|replica| {
+    rows.extend(now.numbered_lines("slave").enumerate().map(|(index, replica)| {
         let (is_online, silent) = (replica.text("state") == "online", replica.number("lag"));
         let lag_bytes = is_online.then(|| (now.number("master_repl_offset") - replica.number("offset")).max(0.0));
         let state = if is_online { "online" } else { "syncing" };
@@ -199,11 +199,63 @@ pub(super) fn replication(now: &InfoSnapshot) -> Panel {
             format_or_dash(lag_bytes, bytes),
             age(silent),
         ];
-        Row { depth: depth + 1, is_alarming: !is_online || silent > LAG_ALARM_SECONDS, ..Row::new(cells) }
+        let row = Row { depth: depth + 1, is_alarming: !is_online || silent > LAG_ALARM_SECONDS, ..Row::new(cells) };
+        let sync = now.line("full_sync", index);
+        with_progress(row, sync.and_then(|sync| Progress::of("sync", sync.text("perc"), sync.text("eta_seconds"))))
     }));
     Panel { note: if rows.len() == 1 { "no replicas" } else { "replicas ack once per second" }.into(), rows }
 }
 
+/// How far one step of a full sync is.
+struct Progress {
+    step: &'static str,
+    percent: f64,
+    left_s: u32,
+}
+
+impl Progress {
+    /// Returns `None` if the node has no estimate.
+    fn of(step: &'static str, percent: &str, left_s: &str) -> Option<Progress> {
+        Some(Progress { step, percent: percent.parse().ok()?, left_s: left_s.parse().ok()? })
+    }
+}
+
+/// Returns the progress of the transfer from the primary, or of the load that follows it.
+fn incoming_sync(now: &InfoSnapshot) -> Option<Progress> {
+    let transfer = Progress::of("sync", now.text("master_sync_perc"), now.text("master_sync_eta_seconds"))?;
+    let load = Progress::of("load", now.text("loading_loaded_perc"), now.text("loading_eta_seconds"));
+    load.filter(|_| transfer.left_s == 0).or(Some(transfer))
+}
+
+/// Shows the progress as a bar, and in place of a replication row's state and last contact.
+fn with_progress(mut row: Row, progress: Option<Progress>) -> Row {
+    let (Some(progress), [_, state, _, last_seen]) = (progress, &mut row.cells[..]) else { return row };
+    *state = format!("{} {} %", progress.step, progress.percent.floor());
+    *last_seen = format!("{} left", age(progress.left_s.into()));
+    row.with_bar(progress.percent, 100.0)
+}
+
 fn address(host: &str, port: &str) -> String {
     printable(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(index: usize, info: &str) -> String {
+        let fields = info.split(' ').filter_map(|line| line.split_once(':'));
+        let now = InfoSnapshot(fields.map(|(name, value)| (name.into(), value.into())).collect());
+        replication(&now).rows[index].cells[1..].join("|")
+    }
+
+    #[test]
+    fn both_sides_show_the_progress_of_a_sync_once_it_is_known() {
+        let primary = "slave0:state=online slave1:state=send_bulk full_sync1:perc=42.90,eta_seconds=";
+        assert_eq!(row(2, &format!("{primary}7")), "sync 42 %|–|7 s left");
+        assert_eq!(row(2, &format!("{primary}-1")), "syncing|–|0 s");
+        let replica = "role:slave loading_loaded_perc:9 loading_eta_seconds:3 master_sync_perc:";
+        assert_eq!(row(0, &format!("{replica}10 master_sync_eta_seconds:180")), "sync 10 %||3 min left");
+        assert_eq!(row(0, &format!("{replica}100 master_sync_eta_seconds:0")), "load 9 %||3 s left");
+    }
 }

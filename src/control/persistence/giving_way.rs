@@ -12,7 +12,7 @@ use crate::control::ControlExecutor;
 use crate::shard::ShardIo;
 
 /// The number of snapshots for replicas that may overtake a save, so that a failing replica cannot prevent saves.
-const MAX_SYNCS_BEFORE_SAVE: u32 = 3;
+pub const MAX_SYNCS_BEFORE_SAVE: u32 = 3;
 
 /// A save that has given way, and is scheduled or runs again.
 pub(super) struct Postponed {

@@ -46,6 +46,7 @@ use crate::shard::{Message, ShardIo};
 use crate::types::byte_text;
 use aof_waits::LogWait;
 use flushall::EmptySnapshots;
+pub use giving_way::MAX_SYNCS_BEFORE_SAVE;
 use restore::Restore;
 pub(super) use saving::Failure;
 pub(crate) use saving::Saved;

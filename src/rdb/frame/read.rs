@@ -49,6 +49,18 @@ impl Frame {
         self.header.records
     }
 
+    /// Returns the number of keys that begin in this frame, without verifying or decompressing it.
+    pub(crate) fn keys(&self) -> u64 {
+        let payload = &self.bytes[HEADER_BYTES..];
+        // An LZ4 block begins with a token, the rest of a length of 15 or more, and that many plain bytes.
+        let skipped = match payload {
+            _ if self.header.mark != MARK | FLAG_LZ4 => 0,
+            [0xf0..=0xff, length @ ..] => 2 + length.iter().take_while(|byte| **byte == u8::MAX).count(),
+            _ => 1,
+        };
+        self.records().saturating_sub(payload.get(skipped..).is_some_and(Record::begins_with_part).into())
+    }
+
     /// Verifies and returns the code if this frame holds a function library.
     pub(crate) fn library(&self) -> Result<Option<&[u8]>, Error> {
         if self.header.mark != MARK | FLAG_LIBRARY {

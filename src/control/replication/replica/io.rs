@@ -503,6 +503,7 @@ impl ReplicaSide {
             sync_refusal: self.sync_refusal(),
             last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
             sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
+            transfer: self.sync.as_ref().map(Sync::transfer).unwrap_or_default(),
             down_since_s: link.down_since_ms.map_or(-1, seconds_since),
             read_offset: self.position_state.offset_to_report(self.stream.received_offset()),
             applied_offset: self.position_state.offset_to_report(self.applier.applied_offset()),

@@ -28,6 +28,7 @@ pub(crate) mod link;
 pub mod load;
 pub(crate) mod payload;
 pub(crate) mod position_state;
+mod progress;
 mod slot_moves;
 mod spool;
 pub(crate) mod stream;

@@ -21,6 +21,7 @@ use super::io::{RECEIVE_BYTES, ReplicaSide};
 use super::link::{Event, Position};
 use super::load::{Loader, Summary};
 use super::position_state::PositionState;
+use super::progress::Progress;
 use super::spool::Spool;
 use crate::base::clock;
 use crate::base::random::random_hex;
@@ -37,6 +38,7 @@ use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::orders::Order;
 use crate::shard::role::Loading;
 use crate::shard::{Message, ShardIo};
+use crate::snapshot::progress::Transfer;
 
 /// The result of one step of a sync. The error is the event with which the link ends the sync.
 pub(super) type SyncStep<T = ()> = Result<T, Event<'static>>;
@@ -70,6 +72,7 @@ pub(super) struct Sync {
     pub(super) loader: Loader,
     summary: Option<Summary>,
     size: Option<u64>,
+    progress: Progress,
     started_ms: u64,
 }
 
@@ -107,6 +110,7 @@ impl Sync {
             loader,
             summary: None,
             size: None,
+            progress: Progress::default(),
             started_ms: 0,
         }
     }
@@ -153,11 +157,16 @@ impl Sync {
         self.ended && self.is_on_shards()
     }
 
+    pub(super) fn transfer(&self) -> Transfer {
+        let size = self.size.or(self.ended.then(|| self.progress.received_bytes()));
+        self.progress.transfer(size, self.checker.as_deref().unwrap_or(&self.loader))
+    }
+
     pub(super) fn status(&self) -> Option<LoadingStatus> {
         self.is_on_shards().then(|| LoadingStatus {
             is_async: self.mode == Loading::Async,
             started_ms: self.started_ms,
-            total_bytes: self.size.unwrap_or(0),
+            total_bytes: self.transfer().total_bytes,
             loaded_bytes: self.loader.taken,
         })
     }
@@ -269,6 +278,9 @@ impl ReplicaSide {
                 let Some(sync) = &mut self.sync else { return Ok(Destination::Undecided) };
                 sync.spool = Some(spool);
                 sync.checker = (keys > 0).then(|| Box::new(sync.loader.checker()));
+                if sync.checker.is_none() && size.is_none() {
+                    sync.progress.count_keys(&sync.early);
+                }
                 sync.stage = Stage::Receiving;
                 Ok(Destination::File { early: std::mem::take(&mut sync.early) })
             }
@@ -282,6 +294,9 @@ impl ReplicaSide {
     /// Handles received snapshot bytes.
     pub(super) fn on_payload(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
         self.guard_bytes(bytes)?;
+        if let Some(sync) = &mut self.sync {
+            sync.progress.on_received(bytes);
+        }
         self.store_snapshot_bytes(io, bytes)
     }
 

@@ -24,6 +24,7 @@ use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::loading::{LIBRARIES_SHARD, Parcel};
 use crate::slots;
 use crate::slots::SlotMap;
+use crate::snapshot::progress::estimate_size;
 use crate::types::Encodings;
 
 /// The limit on record bytes that the shards have not loaded yet.
@@ -128,6 +129,8 @@ pub(crate) struct Loader {
     /// The number of snapshot bytes fed so far.
     pub taken: u64,
     summary: Summary,
+    /// The number of keys that the snapshot has announced. An RDB stream does so at the start of each database.
+    announced_keys: u64,
     /// Keys that expire before this time are counted in `expired`. They are still loaded, so that their removal is
     /// propagated to replicas.
     pub expired_before_ms: u64,
@@ -163,6 +166,7 @@ impl Loader {
             expired_before_ms: 0,
             expired: 0,
             summary: Summary::default(),
+            announced_keys: 0,
             replication_id: None,
             replication_offset: None,
             slot_imports: Vec::new(),
@@ -199,6 +203,11 @@ impl Loader {
         self.feed(input)?;
         self.ready.clear();
         Ok(self.summary.keys)
+    }
+
+    /// Estimates the snapshot's size from the keys so far. Returns 0 if it is unknown.
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        estimate_size(self.taken, self.summary.keys, self.announced_keys)
     }
 
     /// Returns the snapshot's stream position, if the file records one.
@@ -317,7 +326,8 @@ impl Loader {
             },
             Item::FunctionLibrary { code } => self.libraries.push(code.to_vec()),
             Item::Version(number) => self.on_version(*number),
-            Item::Resize { .. } | Item::SlotInfo { .. } | Item::End => {}
+            Item::Resize { keys, .. } => self.announced_keys = self.announced_keys.saturating_add(*keys),
+            Item::SlotInfo { .. } | Item::End => {}
         }
         Ok(())
     }
@@ -335,8 +345,9 @@ impl Loader {
     fn feed_frames(&mut self, reader: &mut FrameReader, rest: &mut &[u8]) -> Result<(), LoadError> {
         while let Some(item) = reader.next(rest)? {
             match item {
-                FrameItem::Preamble(_) if self.purpose != Purpose::Load => {}
+                FrameItem::Preamble(preamble) if self.purpose != Purpose::Load => self.announced_keys = preamble.keys,
                 FrameItem::Preamble(preamble) => {
+                    self.announced_keys = preamble.keys;
                     let database = u16::try_from(preamble.stream_db).ok().filter(|database| *database < self.databases);
                     self.summary.stream_database = database.unwrap_or(0);
                     info!("Loading about {} keys in frames from {} shards", preamble.keys, preamble.shards);
@@ -428,7 +439,7 @@ impl Loader {
         }
         let (shard, end) = self.slots.run_from(*slots.start());
         if *slots.end() < end && self.purpose != Purpose::Check {
-            self.summary.keys = self.summary.keys.saturating_add(frame.records());
+            self.summary.keys = self.summary.keys.saturating_add(frame.keys());
             self.in_flight += frame.len();
             self.ready.push_back((shard, Parcel::Frame(Box::new(frame))));
             return Ok(());

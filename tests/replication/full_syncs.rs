@@ -1,0 +1,151 @@
+//! A full sync beside writers and background saves, and its progress.
+
+use crate::common::{Conn, Kind, Node, wait_until};
+use crate::support::{in_parallel, wait_link_up, wait_synced};
+
+/// Makes a snapshot stand still after each shard's first chunk.
+const FROZEN: &str = "10000000";
+
+fn primary_with(keys: usize, directives: &[(&str, &str)]) -> Node {
+    let primary = Node::start(Kind::Basalt(2), &[&[("repl-timeout", "600")], directives].concat());
+    wait_for_field(&primary, "aof_rewrite_scheduled", 0);
+    wait_for_field(&primary, "aof_rewrite_in_progress", 0);
+    primary.conn().ok(&format!("DEBUG POPULATE {keys} key 8000"));
+    primary
+}
+
+fn wait_for_field(node: &Node, field: &str, value: i64) {
+    wait_until(&format!("{field} is {value}"), || node.info().number(field) == value);
+}
+
+fn wait_for_first_chunks(node: &Node) {
+    wait_until("the snapshot runs", || node.info().number("current_save_keys_processed") > 0);
+}
+
+/// Returns a connection that has requested a snapshot, and reads none of it.
+fn ask_for_sync(primary: &Node) -> Conn {
+    let mut conn = primary.conn();
+    conn.ok("REPLCONF capa eof");
+    conn.send(&["PSYNC", "?", "-1"]).unwrap();
+    conn
+}
+
+#[test]
+fn old_values_are_kept_compressed_and_beyond_the_output_limit() {
+    let limit = ("client-output-buffer-limit", "replica 1mb 0 0");
+    let primary = primary_with(5000, &[limit, ("rdb-key-save-delay", "20000")]);
+    let replica = Node::start(Kind::Basalt(1), &[("repl-timeout", "600")]);
+    replica.replicate(primary.port);
+    wait_for_first_chunks(&primary);
+    let mut conn = primary.conn();
+    (0..5000).for_each(|key| _ = conn.ok(&format!("APPEND key:{key} x")));
+    let info = primary.info();
+    assert!(info.text("slave0").contains("send_bulk"), "{}", primary.log());
+    assert!(info.number("mem_not_counted_for_evict") < 10_000_000);
+    primary.set("rdb-key-save-delay", "0");
+    wait_synced(&primary, &[&replica]);
+    assert_eq!(primary.info().number("sync_full"), 1);
+}
+
+#[test]
+fn a_save_or_rewrite_gives_way_and_completes_afterwards() {
+    let cases = vec![
+        ("BGSAVE", "no", "rdb_saves"),
+        ("BGREWRITEAOF", "yes", "aof_rewrites"),
+        ("BGREWRITEAOF", "no", "aof_rewrites"),
+    ];
+    in_parallel(cases, |&(command, appendonly, count)| {
+        let mut primary = primary_with(100, &[("appendonly", appendonly)]);
+        let before = primary.info().number(count);
+        primary.set("rdb-key-save-delay", FROZEN);
+        primary.conn().ok(command);
+        wait_for_field(&primary, "current_save_keys_processed", 100);
+        primary.set("rdb-key-save-delay", "0");
+        let replica = Node::start(Kind::Basalt(1), &[]);
+        replica.replicate(primary.port);
+        wait_link_up(&replica);
+        wait_for_field(&primary, count, before + 1);
+        let info = primary.info();
+        assert_eq!([info.text("rdb_last_bgsave_status"), info.text("aof_last_bgrewrite_status")], ["ok"; 2]);
+        if command == "BGSAVE" || appendonly == "yes" {
+            primary.kill();
+            primary.restart();
+            wait_for_field(&primary, "loading", 0);
+            assert_eq!(primary.conn().ok("DBSIZE").int(), 100);
+        }
+    });
+}
+
+#[test]
+fn failing_replicas_prevent_neither_a_save_nor_a_shutdown() {
+    let primary = primary_with(2000, &[("rdbcompression", "no"), ("rdb-key-save-delay", "20000")]);
+    primary.conn().ok("BGSAVE");
+    for _ in 0..3 {
+        let replica = ask_for_sync(&primary);
+        wait_until("the sync runs", || primary.info().has("full_sync0"));
+        drop(replica);
+        wait_for_field(&primary, "connected_slaves", 0);
+        assert_eq!(primary.info().number("rdb_bgsave_in_progress"), 1);
+    }
+    // A waiting replica gets a newline every second.
+    let sent = primary.info().number("total_net_repl_output_bytes");
+    let replica = ask_for_sync(&primary);
+    wait_until("it is kept alive", || primary.info().number("total_net_repl_output_bytes") > sent + 1);
+    assert!(primary.info().text("slave0").contains("wait_bgsave"));
+    drop(replica);
+    primary.set("rdb-key-save-delay", "0");
+    wait_for_field(&primary, "rdb_saves", 1);
+    wait_for_field(&primary, "rdb_bgsave_in_progress", 0);
+
+    primary.set("rdb-key-save-delay", FROZEN);
+    primary.conn().ok("BGSAVE");
+    let _replica = ask_for_sync(&primary);
+    wait_until("the sync runs", || primary.info().has("full_sync0"));
+    primary.set("rdb-key-save-delay", "0");
+    primary.conn().send(&["SHUTDOWN", "SAVE", "NOW"]).unwrap();
+    wait_until("the node has saved", || primary.log().matches("DB saved on disk").count() == 2);
+}
+
+#[test]
+fn a_replica_waits_for_the_save_that_a_client_awaits() {
+    let primary = primary_with(100, &[("rdbcompression", "no"), ("rdb-key-save-delay", "10000")]);
+    let mut conn = primary.conn();
+    conn.send(&["SAVE"]).unwrap();
+    wait_until("the save runs", || primary.log().contains("saving started"));
+    let _replica = ask_for_sync(&primary);
+    assert_eq!(conn.read().unwrap().text(), "OK");
+}
+
+#[test]
+fn both_sides_estimate_the_size_and_the_remaining_time() {
+    let (basalt, redis) = (Kind::Basalt(2), Kind::Redis);
+    let cases =
+        vec![(basalt, "on-empty-db", 0), (basalt, "disabled", 0), (basalt, "disabled", 1), (redis, "swapdb", 0)];
+    in_parallel(cases, |&(kind, load, own_keys)| {
+        let primary = Node::start(kind, &[("rdbcompression", "no"), ("rdb-key-save-delay", "5000")]);
+        primary.conn().ok("DEBUG POPULATE 3000 key 4000");
+        let replica = Node::start(basalt, &[("repl-diskless-load", load)]);
+        replica.conn().ok(&format!("DEBUG POPULATE {own_keys}"));
+        replica.replicate(primary.port);
+        wait_until("the replica has an estimate", || {
+            let info = replica.info();
+            info.has("master_sync_perc") && (5.0..90.0).contains(&info.text("master_sync_perc").parse().unwrap_or(0.0))
+        });
+        let info = replica.info();
+        assert!(info.number("master_sync_eta_seconds") > 0 && info.number("master_sync_left_bytes") > 0);
+        let assert_near = |estimate: i64, size: i64| assert!((estimate - size).abs() < size / 4, "{estimate}, {size}");
+        if !primary.is_basalt() {
+            return assert_near(info.number("master_sync_total_bytes"), 3000 * 4000);
+        }
+        let line = primary.info().text("full_sync0").to_owned();
+        let field = |name| line.split(',').find_map(|pair| pair.strip_prefix(name)?.parse::<i64>().ok()).unwrap();
+        assert!(field("eta_seconds=") > 0, "{line}");
+        primary.set("rdb-key-save-delay", "0");
+        wait_link_up(&replica);
+        let after = primary.info();
+        assert!(!after.has("full_sync0"));
+        for estimate in [field("total_bytes="), info.number("master_sync_total_bytes")] {
+            assert_near(estimate, after.number("total_net_repl_output_bytes"));
+        }
+    });
+}
