@@ -232,10 +232,27 @@ pub(crate) unsafe fn discard(addresses: Range<usize>) {
     }
 }
 
-/// Asks the kernel to drop a synced file from the page cache, which counts towards a container's memory.
-pub(crate) fn drop_cached_pages(file: &File) {
+/// Starts writing `range` of a file to the disk, and waits for all bytes before it. A later sync does not repeat an
+/// error that this reports.
+pub(crate) fn write_behind(file: &File, range: Range<u64>) -> io::Result<()> {
+    let sync = |offset: u64, len: u64, flags| {
+        // SAFETY: the call takes no pointer.
+        check_errno(unsafe { libc::sync_file_range(file.as_raw_fd(), offset as i64, len as i64, flags) }).map(drop)
+    };
+    sync(range.start, range.end - range.start, libc::SYNC_FILE_RANGE_WRITE)?;
+    // A length of 0 would mean the whole file.
+    if range.start == 0 {
+        Ok(())
+    } else {
+        sync(0, range.start, libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER)
+    }
+}
+
+/// Asks the kernel to drop synced bytes of a file from the page cache, which counts towards a container's memory.
+pub(crate) fn drop_cached_pages(file: &File, range: Range<u64>) {
+    let (offset, len) = (range.start as libc::off_t, (range.end - range.start) as libc::off_t);
     // SAFETY: the call takes no pointer. It is only advice, so its result does not matter.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, len, libc::POSIX_FADV_DONTNEED) };
 }
 
 /// Returns how many bytes of these page-aligned addresses are resident. `flags` is scratch space.

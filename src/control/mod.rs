@@ -55,11 +55,12 @@ use group::GroupSide;
 use group::verify::Verifier;
 use persistence::{FILE_THREADS_TOKEN, Files, StartupFiles};
 use replication::primary::Event as PrimaryEvent;
-use replication::primary::io::{PrimarySide, SPOOL_THREADS_TOKEN};
+use replication::primary::io::PrimarySide;
 use replication::replica::apply::Applier;
 use replication::replica::dispatch::Dispatcher;
 use replication::replica::io::ReplicaSide;
 use replication::replica::late_reads::LateReads;
+use replication::spools::{PRIMARY_SPOOLS_TOKEN, REPLICA_SPOOLS_TOKEN};
 use replication::status::Stats;
 use roles::Roles;
 use shutdown::ShutdownState;
@@ -259,7 +260,8 @@ impl Service for ControlExecutor {
             None => Some(event),
         };
         match event {
-            Some(Event::Readable { token: SPOOL_THREADS_TOKEN }) => {
+            Some(Event::Readable { token: REPLICA_SPOOLS_TOKEN }) => self.on_replica_spools(io),
+            Some(Event::Readable { token: PRIMARY_SPOOLS_TOKEN }) => {
                 for event in self.primary.spool_events() {
                     self.drive_primary(io, event);
                 }

@@ -10,7 +10,8 @@
 //! - [`AofWriter`] decides when the append-only file is written and synced (`appendfsync`); [`aof_threads`] does the
 //!   I/O.
 //! - [`AppendOnly`] is the append-only file: base file, incremental files and manifest.
-//! - [`SnapshotFile`] is an RDB file that is being written.
+//! - [`SnapshotFile`] is an RDB file that is being written, and a [`spool`] is a temporary file for replication.
+//!   [`page_cache`] keeps both out of memory.
 //! - [`Lock`] keeps two processes from writing the same files.
 //! - [`side_files`] keeps data that is truncated or overwritten; [`leftovers`] removes temporary files of killed
 //!   processes.
@@ -34,11 +35,13 @@ mod error;
 pub(crate) mod leftovers;
 pub(crate) mod lock;
 pub(crate) mod manifest;
+pub(crate) mod page_cache;
 pub(crate) mod schedule;
 pub(crate) mod side_files;
 #[cfg(test)]
 pub(crate) mod simulated_disk;
 pub(crate) mod snapshot_file;
+pub mod spool;
 pub(crate) mod storage;
 pub(crate) mod verify;
 

@@ -7,16 +7,14 @@ use std::path::{self, Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::lock;
 use super::storage::sync_parent;
+use super::{lock, page_cache};
 use crate::base::sys;
 
 /// The file name prefix of Basalt's temporary snapshots. It distinguishes them from Redis's temporary snapshots, which
 /// are not locked while they are being written.
 pub(super) const TEMPORARY_PREFIX: &str = "temp-basalt-";
 
-/// Bytes written between incremental syncs, which keep the final sync short: Redis's `REDIS_AUTOSYNC_BYTES`.
-const INCREMENTAL_SYNC_BYTES: u64 = 4 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// When written data is synced: `rdb-save-incremental-fsync`.
@@ -66,12 +64,18 @@ impl SnapshotFile {
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let start = self.flushed();
         self.file.write_all(bytes)?;
         self.written += bytes.len() as u64;
-        if self.syncs == Syncs::AsItGrows && self.written - self.synced >= INCREMENTAL_SYNC_BYTES {
-            self.sync()?;
+        match self.syncs {
+            Syncs::AsItGrows => page_cache::release_written(self.file.get_ref(), start..self.flushed()),
+            Syncs::AtTheEnd => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Returns the number of bytes that have left the buffer.
+    fn flushed(&self) -> u64 {
+        self.written - self.file.buffer().len() as u64
     }
 
     /// Returns the number of bytes written so far.
@@ -101,7 +105,7 @@ impl SnapshotFile {
     fn sync(&mut self) -> io::Result<()> {
         self.file.flush()?;
         self.file.get_ref().sync_data()?;
-        sys::drop_cached_pages(self.file.get_ref());
+        sys::drop_cached_pages(self.file.get_ref(), 0..self.written);
         self.synced = self.written;
         Ok(())
     }

@@ -276,6 +276,12 @@ fn replication_and_persistence() -> Table {
             "The link is not read until half are executed.",
         )
         .row(
+            "snapshot data that a replica has not written to its temporary file",
+            bytes(basalt::persistence::spool::MAX_UNWRITTEN_BYTES),
+            "The socket is not read until the disk catches up. A full disk ends the synchronisation, and the replica \
+             keeps its data.",
+        )
+        .row(
             "snapshot data that shards have not loaded",
             bytes(load::IN_FLIGHT_BYTES),
             "The socket or file is not read until they catch up.",

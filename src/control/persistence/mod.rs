@@ -7,9 +7,8 @@
 //!   seconds.
 //! - Data that a failing disk rejects is kept and retried. Clients get errors until the disk works again.
 //!
-//! The control executor does block on the disk in some places. A restore reads its files synchronously, and so does a
-//! replica with the spool file of a full sync, which it also writes synchronously. Lock files and folders are created
-//! in place too. Meanwhile the executor serves neither its links nor the cluster bus.
+//! The control executor does block on the disk in some places. A restore reads its files synchronously. Lock files
+//! and folders are created in place too. Meanwhile the executor serves neither its links nor the cluster bus.
 //!
 //! This module drives [`crate::persistence`], which decides when a save or sync is due and does the file I/O on
 //! threads. It connects that code to the journal, the snapshot and the shards. [`Files`] holds the state; `schedule`

@@ -6,4 +6,5 @@ pub(crate) mod primary;
 pub mod replica;
 #[cfg(test)]
 mod simulator;
+pub(crate) mod spools;
 pub(crate) mod status;

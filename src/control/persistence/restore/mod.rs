@@ -39,7 +39,9 @@ use crate::observe::replication::LoadingStatus;
 use crate::persistence::aof_threads::FileEnd;
 use crate::persistence::check::trial;
 use crate::persistence::checksums::{self, Checksum};
-use crate::persistence::{Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, side_files};
+use crate::persistence::{
+    Annotation, AofWriter, AppendOnly, Disk, Kind, Lock, Part, annotations, page_cache, side_files,
+};
 use crate::rdb::{self, Reason};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::limits::MAX_STRING_BYTES;
@@ -162,6 +164,7 @@ impl Files {
                 Ok(read) => read,
                 Err(error) => restore.exit_on_read_error(&error),
             };
+            page_cache::release_read(file, restore.read..restore.read + read as u64);
             // The loader also reads the frames of a full sync, which are not a file format.
             if restore.read == 0 && !rdb::has_signature(&buffer[..read]) {
                 restore.refuse_rdb(&rdb::Error { offset: 0, reason: Reason::Magic }.into());
@@ -403,6 +406,7 @@ impl ControlExecutor {
                 }
                 Ok(read) => {
                     let read = checksums::piece_len(&buffer[..read]);
+                    page_cache::release_read(file, restore.read..restore.read + read as u64);
                     restore.read += read as u64;
                     self.replica.stream.feed(&buffer[..read]);
                     self.apply_stream(io);

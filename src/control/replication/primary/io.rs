@@ -13,7 +13,7 @@ use std::time::Instant;
 use tracing::{info, warn};
 
 use super::screen::inquiry::Inquiries;
-use super::spool::{Completion, Spools};
+use super::spool::Spools;
 use super::{Action, Event, FailoverRequest, LinkId, Primary, ReplicaHandshake, Settings, WaitFor};
 use crate::base::clock;
 use crate::base::transit::{Headroom, SMALL_BYTES, Transit};
@@ -33,9 +33,6 @@ use crate::shard::orders::Order;
 use crate::shard::{Handover, Message, ShardIo, WritePauseReason};
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::waiters::Waiter;
-
-/// The token of the descriptor that signals completions from the threads that read and write temporary snapshot files.
-pub(crate) const SPOOL_THREADS_TOKEN: u32 = 16;
 
 /// The least backlog of a group's member, unless that is more than `maxmemory` divided by the second number. It covers
 /// what the socket buffers hold of a busy stream when the primary dies.
@@ -81,8 +78,7 @@ pub(crate) struct PrimarySide {
     /// amounts yet.
     granted: Vec<usize>,
     granted_snapshot: u64,
-    /// The temporary snapshot files. `None` until a replica first needs its snapshot sent from a file.
-    spools: Option<Spools>,
+    spools: Spools,
 }
 
 impl PrimarySide {
@@ -104,7 +100,7 @@ impl PrimarySide {
             fails_over: false,
             granted: Vec::new(),
             granted_snapshot: 0,
-            spools: None,
+            spools: Spools::default(),
         }
     }
 
@@ -292,43 +288,9 @@ impl PrimarySide {
         }
     }
 
-    /// Carries out an action on a spool file (a temporary snapshot file). If support for spool files cannot be set up
-    /// and the action is a write, returns an event with the error.
-    fn spool(&mut self, io: &mut ShardIo, action: Action) -> Option<Event<'static>> {
-        let spools = match &mut self.spools {
-            Some(spools) => spools,
-            none => match Spools::new() {
-                Ok(spools) => {
-                    io.watch(SPOOL_THREADS_TOKEN, spools.fd());
-                    none.insert(spools)
-                }
-                Err(error) => {
-                    if let Action::SpoolWrite { spool, .. } = action {
-                        let result = Err(error.to_string());
-                        return Some(Event::SpoolWritten { spool, result });
-                    }
-                    return None;
-                }
-            },
-        };
-        match action {
-            Action::SpoolOpen { spool } => spools.open(spool),
-            Action::SpoolWrite { spool, bytes } => spools.write(spool, bytes),
-            Action::SpoolRead { spool, link, offset, len } => spools.read(spool, link, offset, len),
-            Action::SpoolClose { spool } => spools.close(spool),
-            _ => {}
-        }
-        None
-    }
-
     /// Takes the completed reads and writes of temporary snapshot files, as events for the state machine.
-    pub(crate) fn spool_events(&mut self) -> Vec<Event<'static>> {
-        let Some(spools) = &mut self.spools else { return Vec::new() };
-        let event = |done| match done {
-            Completion::Written { spool, result } => Event::SpoolWritten { spool, result },
-            Completion::Read { spool, link, result } => Event::SpoolRead { spool, link, result },
-        };
-        spools.completions().into_iter().map(event).collect()
+    pub(crate) fn spool_events(&self) -> Vec<Event<'static>> {
+        self.spools.events()
     }
 }
 
@@ -496,7 +458,7 @@ impl ControlExecutor {
             | Action::SpoolWrite { .. }
             | Action::SpoolRead { .. }
             | Action::SpoolClose { .. } => {
-                if let Some(failed) = self.primary.spool(io, action) {
+                if let Some(failed) = self.primary.spools.run(io, action) {
                     self.drive_primary(io, failed);
                 }
             }

@@ -1,138 +1,44 @@
-//! Temporary files for snapshots whose length must be sent before their content.
-//!
-//! Each file has its own thread, so a slow disk blocks nothing else. A file is unlinked as soon as it is open, so
-//! nothing remains however the process ends.
-//!
-//! Invariants
-//! - The jobs of one file run in submission order.
-//! - A thread exits when its file is closed.
+//! The primary's spools, which hold snapshots whose length must be sent before their content.
 
 use std::collections::HashMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::fd::RawFd;
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread;
 
-use bytes::Bytes;
+use super::{Action, Event, LinkId};
+use crate::control::replication::spools::{PRIMARY_SPOOLS_TOKEN, SpoolSignal};
+use crate::persistence::spool::{Completion, Spool};
+use crate::shard::ShardIo;
 
-use super::LinkId;
-use crate::base::clock;
-use crate::runtime::Signal;
-
-enum Job {
-    Write(Bytes),
-    Read { link: LinkId, offset: u64, len: usize },
-}
-
-/// A completed read or write of a temporary snapshot file.
-pub(super) enum Completion {
-    Written { spool: u64, result: Result<usize, String> },
-    Read { spool: u64, link: LinkId, result: Result<Bytes, String> },
-}
-
-/// The spool files (temporary snapshot files for replicas), by snapshot ID.
+/// The open spools, by snapshot ID.
+#[derive(Default)]
 pub(super) struct Spools {
-    files: HashMap<u64, Sender<Job>>,
-    sender: Sender<Completion>,
-    receiver: Receiver<Completion>,
-    /// Readable when a job has completed.
-    signal: Arc<Signal>,
+    files: HashMap<u64, Spool<LinkId>>,
+    signal: SpoolSignal<PRIMARY_SPOOLS_TOKEN>,
 }
 
 impl Spools {
-    pub(super) fn new() -> io::Result<Spools> {
-        let (sender, receiver) = mpsc::channel();
-        let signal = Arc::new(Signal::new()?);
-        Ok(Spools { files: HashMap::new(), sender, receiver, signal })
+    /// Carries out an action on a spool. Returns an event with the error if the spool cannot be started.
+    pub(super) fn run(&mut self, io: &mut ShardIo, action: Action) -> Option<Event<'static>> {
+        match action {
+            Action::SpoolOpen { spool } => match self.signal.start_spool(io) {
+                Ok(file) => drop(self.files.insert(spool, file)),
+                Err(error) => return Some(Event::SpoolWritten { spool, result: Err(error.to_string()) }),
+            },
+            Action::SpoolWrite { spool, bytes } => self.files.get(&spool)?.append(bytes),
+            Action::SpoolRead { spool, link, offset, len } => self.files.get(&spool)?.read(link, offset, len),
+            Action::SpoolClose { spool } => drop(self.files.remove(&spool)),
+            _ => {}
+        }
+        None
     }
 
-    /// Returns the descriptor to watch for completions.
-    pub(super) fn fd(&self) -> RawFd {
-        self.signal.fd()
-    }
-
-    /// Creates a file in the working directory (`dir`). A failure is reported by the first write.
-    pub(super) fn open(&mut self, spool: u64) {
-        let (jobs, receiver) = mpsc::channel();
-        let (done, signal) = (self.sender.clone(), self.signal.clone());
-        let started = thread::Builder::new().name(format!("spool-{spool}")).spawn(move || {
-            let file = create(spool);
-            for job in receiver {
-                let answer = run(spool, &file, job);
-                if done.send(answer).is_err() {
-                    return; // the executor is gone
-                }
-                signal.raise();
-            }
+    /// Takes the completed reads and writes, as events for the state machine.
+    pub(super) fn events(&self) -> Vec<Event<'static>> {
+        self.signal.reset();
+        let events = self.files.iter().flat_map(|(&spool, file)| {
+            file.completions().into_iter().map(move |completion| match completion {
+                Completion::Appended(result) => Event::SpoolWritten { spool, result },
+                Completion::Read(link, result) => Event::SpoolRead { spool, link, result },
+            })
         });
-        match started {
-            Ok(_) => {
-                self.files.insert(spool, jobs);
-            }
-            Err(error) => self.fail(spool, &error.to_string()),
-        }
-    }
-
-    pub(super) fn write(&mut self, spool: u64, bytes: Bytes) {
-        self.submit(spool, Job::Write(bytes));
-    }
-
-    pub(super) fn read(&mut self, spool: u64, link: LinkId, offset: u64, len: usize) {
-        self.submit(spool, Job::Read { link, offset, len });
-    }
-
-    fn submit(&mut self, spool: u64, job: Job) {
-        let Some(jobs) = self.files.get(&spool) else { return };
-        if jobs.send(job).is_err() {
-            self.fail(spool, "its thread has ended");
-        }
-    }
-
-    fn fail(&mut self, spool: u64, error: &str) {
-        // Cannot fail, because `self` owns the receiver.
-        let _ = self.sender.send(Completion::Written { spool, result: Err(error.to_owned()) });
-        self.signal.raise();
-    }
-
-    /// Closes a file, which ends its thread.
-    pub(super) fn close(&mut self, spool: u64) {
-        self.files.remove(&spool);
-    }
-
-    /// Returns the jobs completed since the last call.
-    pub(super) fn completions(&mut self) -> Vec<Completion> {
-        self.signal.take();
-        self.receiver.try_iter().collect()
-    }
-}
-
-fn create(spool: u64) -> io::Result<File> {
-    let name = format!("temp-{}.{}.{spool}.rdb", clock::unix_ms() / 1000, std::process::id());
-    let file = OpenOptions::new().read(true).write(true).create_new(true).open(&name)?;
-    fs::remove_file(&name)?;
-    Ok(file)
-}
-
-fn run(spool: u64, file: &io::Result<File>, job: Job) -> Completion {
-    match job {
-        Job::Write(bytes) => {
-            let result = with_open_file(file, |mut file| file.write_all(&bytes)).map(|()| bytes.len());
-            Completion::Written { spool, result }
-        }
-        Job::Read { link, offset, len } => {
-            let mut part = vec![0; len];
-            let result = with_open_file(file, |file| file.read_exact_at(&mut part, offset)).map(|()| part.into());
-            Completion::Read { spool, link, result }
-        }
-    }
-}
-
-fn with_open_file<R>(file: &io::Result<File>, work: impl FnOnce(&File) -> io::Result<R>) -> Result<R, String> {
-    match file {
-        Ok(file) => work(file).map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
+        events.collect()
     }
 }

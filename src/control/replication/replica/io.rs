@@ -24,6 +24,7 @@ use crate::commands::identity::REPLICA_VERSION;
 use crate::config::{Config, PrimaryAddress, PropagationErrors};
 use crate::control::barriers::Barriers;
 use crate::control::replication::primary::io::PrimarySide;
+use crate::control::replication::spools::{REPLICA_SPOOLS_TOKEN, SpoolSignal};
 use crate::control::{ControlExecutor, Env, order_all};
 use crate::net::{Links, Target};
 use crate::observe::replication::{LinkState, LinkStatus, Status, SyncRefusal};
@@ -66,6 +67,7 @@ pub(crate) struct ReplicaSide {
     pub(in crate::control) applier: Applier,
     pub(in crate::control) dispatcher: Dispatcher,
     pub(super) sync: Option<Sync>,
+    pub(super) spool_signal: SpoolSignal<REPLICA_SPOOLS_TOKEN>,
     /// The ID of the last load of a data set, either by a full sync or from files.
     last_load_id: u64,
     /// The number of abandoned snapshots that the shards have yet to drop.
@@ -113,6 +115,7 @@ impl ReplicaSide {
             applier,
             dispatcher,
             sync: None,
+            spool_signal: SpoolSignal::default(),
             last_load_id: 0,
             aborting: 0,
             position_state: PositionState::default(),

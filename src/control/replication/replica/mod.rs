@@ -14,7 +14,7 @@
 //! - Memory for unprocessed input is bounded. At the bound, the replica stops reading from the primary.
 //!
 //! [`io`] has the state, the socket and the clock, and `driver` carries out the link's actions. `sync` drives the
-//! stages of a full resync, using [`load`] for the snapshot's content and `spool` for its file. [`link`] (with
+//! stages of a full resync, using [`load`] for the snapshot's content and a spool for its file. [`link`] (with
 //! [`payload`]), [`stream`], [`apply`] and [`load`] are state machines without sockets, clocks or threads.
 
 pub mod apply;
@@ -30,6 +30,5 @@ pub(crate) mod payload;
 pub(crate) mod position_state;
 mod progress;
 mod slot_moves;
-mod spool;
 pub(crate) mod stream;
 mod sync;

@@ -13,16 +13,13 @@
 //! Stages: announced → deciding (size known) → receiving into a file → beginning on all shards → loading → installing.
 //! A diskless load skips the file.
 
-use std::path::Path;
-
 use tracing::{info, warn};
 
-use super::io::{RECEIVE_BYTES, ReplicaSide};
+use super::io::ReplicaSide;
 use super::link::{Event, Position};
 use super::load::{Loader, Summary};
 use super::position_state::PositionState;
 use super::progress::Progress;
-use super::spool::Spool;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::{Config, DisklessLoad};
@@ -31,6 +28,7 @@ use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::control::replication::primary::io::PrimarySide;
 use crate::control::{ControlExecutor, order_all};
 use crate::observe::replication::LoadingStatus;
+use crate::persistence::spool::SpoolQueue;
 use crate::rdb::Version;
 use crate::script::Engine;
 use crate::shard::barrier::BarrierWork;
@@ -62,7 +60,7 @@ pub(super) struct Sync {
     stage: Stage,
     /// How clients are served while the snapshot is loading.
     mode: Loading,
-    spool: Option<Spool>,
+    spool: Option<SpoolQueue>,
     /// Reads the snapshot on its way to the file, if the node has keys to lose.
     checker: Option<Box<Loader>>,
     /// Snapshot bytes that arrived before they could be processed.
@@ -122,7 +120,7 @@ impl Sync {
     /// Whether more snapshot bytes can be processed.
     pub(super) fn wants_bytes(&self) -> bool {
         match self.stage {
-            Stage::Announced | Stage::Receiving => true,
+            Stage::Announced | Stage::Receiving => !self.spool.as_ref().is_some_and(SpoolQueue::is_full),
             Stage::Loading => self.spool.is_none() && !self.loader.is_full(),
             Stage::Deciding { .. } => self.lacks_header(),
             Stage::Postponed | Stage::Beginning | Stage::Installing => false,
@@ -134,17 +132,26 @@ impl Sync {
         self.early.len() < Version::HEADER_BYTES && !self.ended
     }
 
-    /// Ends the transfer to the file, and prepares the file for loading.
+    /// Ends the transfer to the file, and checks that the snapshot is complete.
     fn finish_receiving(&mut self, config: &Config) -> SyncStep {
         if let Some(mut checker) = self.checker.take() {
             checker.finish().map_err(|error| unreadable(&error))?;
             Engine::check_libraries(checker.libraries(), config.script_max_memory as usize)
                 .map_err(|error| unreadable(&error))?;
         }
-        self.spool.as_mut().map_or(Ok(()), Spool::rewind).map_err(|error| {
-            warn!("The temporary snapshot file cannot be read: {error}");
-            Event::Failed
-        })
+        Ok(())
+    }
+
+    /// Takes the completed reads and writes of the file.
+    fn poll_spool(&mut self) -> SyncStep {
+        let Some(Err(error)) = self.spool.as_mut().map(SpoolQueue::poll) else { return Ok(()) };
+        if self.stage != Stage::Receiving {
+            return Err(self.failure(&error));
+        }
+        warn!(
+            "Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {error}"
+        );
+        Err(Event::Failed)
     }
 
     /// Whether the shards are involved in this sync yet.
@@ -240,7 +247,12 @@ impl ReplicaSide {
 
     /// Checks that the primary has not restarted empty, then chooses between a temporary file and a diskless load. Does
     /// nothing until all keys are counted and no command is in flight.
-    fn choose_destination(&mut self, config: &Config, primary: &PrimarySide) -> SyncStep<Destination> {
+    fn choose_destination(
+        &mut self,
+        io: &mut ShardIo,
+        config: &Config,
+        primary: &PrimarySide,
+    ) -> SyncStep<Destination> {
         let Some(sync) = &mut self.sync else { return Ok(Destination::Undecided) };
         let Stage::Deciding { waiting: 0, keys, expired } = sync.stage else { return Ok(Destination::Undecided) };
         let may_flush = matches!(config.repl_diskless_load, DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad);
@@ -273,7 +285,7 @@ impl ReplicaSide {
         if from_socket {
             return Ok(Destination::Shards);
         }
-        match Spool::create(Path::new("."), clock::unix_ms() / 1000) {
+        match self.spool_signal.start_spool(io).map(SpoolQueue::new) {
             Ok(spool) => {
                 let Some(sync) = &mut self.sync else { return Ok(Destination::Undecided) };
                 sync.spool = Some(spool);
@@ -306,12 +318,10 @@ impl ReplicaSide {
             checker.feed(bytes).map_err(|error| unreadable(&error))?;
         }
         match (sync.stage, &mut sync.spool) {
-            (Stage::Receiving, Some(spool)) => spool.write(bytes).map_err(|error| {
-                warn!(
-                    "Write error or short write writing to the DB dump file needed for MASTER <-> REPLICA synchronization: {error}"
-                );
-                Event::Failed
-            }),
+            (Stage::Receiving, Some(spool)) => {
+                spool.push(bytes);
+                Ok(())
+            }
             (Stage::Loading, None) => self.feed_snapshot_loader(io, bytes),
             _ => {
                 sync.early.extend_from_slice(bytes);
@@ -329,29 +339,21 @@ impl ReplicaSide {
         Ok(())
     }
 
-    /// Loads from the file until the shards apply backpressure.
+    /// Loads from the file until the shards apply backpressure, or the next bytes have yet to be read.
     fn load_from_spool_file(&mut self, io: &mut ShardIo, barriers: &mut Barriers) -> SyncStep {
-        let mut buffer = std::mem::take(&mut self.scratch);
-        buffer.resize(RECEIVE_BYTES, 0);
-        let mut step = Ok(());
-        while step.is_ok()
-            && let Some(sync) = &mut self.sync
+        while let Some(sync) = &mut self.sync
             && sync.stage == Stage::Loading
             && sync.summary.is_none()
             && !sync.loader.is_full()
             && let Some(spool) = &mut sync.spool
         {
-            step = match spool.read(&mut buffer) {
-                Ok(0) => self.finish_snapshot_input(io, barriers),
-                Ok(read) => self.feed_snapshot_loader(io, &buffer[..read]),
-                Err(error) => {
-                    warn!("The temporary snapshot file cannot be read: {error}");
-                    Err(Event::Failed)
-                }
-            };
+            match spool.pop() {
+                Some(bytes) => self.feed_snapshot_loader(io, &bytes)?,
+                None if spool.is_empty() => self.finish_snapshot_input(io, barriers)?,
+                None => break,
+            }
         }
-        self.scratch = buffer;
-        step
+        Ok(())
     }
 
     fn feed_snapshot_loader(&mut self, io: &mut ShardIo, bytes: &[u8]) -> SyncStep {
@@ -450,7 +452,7 @@ impl ControlExecutor {
 
     /// Starts receiving to a file or loading, once all keys are counted and no command is in flight.
     pub(in crate::control) fn choose_sync_destination(&mut self, io: &mut ShardIo) {
-        match self.replica.choose_destination(&self.env.config, &self.primary) {
+        match self.replica.choose_destination(io, &self.env.config, &self.primary) {
             Ok(Destination::Undecided) => {}
             Ok(Destination::Shards) => self.start_snapshot_load(io),
             Ok(Destination::File { early }) => {
@@ -464,6 +466,17 @@ impl ControlExecutor {
         }
     }
 
+    /// Resumes the work that waited for the disk.
+    pub(in crate::control) fn on_replica_spools(&mut self, io: &mut ShardIo) {
+        self.replica.spool_signal.reset();
+        if let Some(sync) = self.replica.sync.as_mut().filter(|sync| sync.spool.is_some()) {
+            let step = sync.poll_spool().and_then(|()| self.replica.load_from_spool_file(io, &mut self.barriers));
+            self.end_sync_if_failed(io, step);
+            self.advance_sync_if_received(io);
+            self.replica.receive(io);
+        }
+    }
+
     /// Advances to the next stage if all bytes have reached the file or the shards.
     pub(super) fn advance_sync_if_received(&mut self, io: &mut ShardIo) {
         let Some(sync) = &mut self.replica.sync else { return };
@@ -471,7 +484,7 @@ impl ControlExecutor {
             return;
         }
         match (sync.stage, &mut sync.spool) {
-            (Stage::Receiving, Some(_)) => match sync.finish_receiving(&self.env.config) {
+            (Stage::Receiving, Some(spool)) if spool.is_written() => match sync.finish_receiving(&self.env.config) {
                 Ok(()) => self.start_snapshot_load(io),
                 Err(end) => self.drive_link(io, end),
             },
