@@ -197,11 +197,13 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
     lines.extend(rows.iter().map(|row| {
         let style = if row.is_alarming { Style::Alarm } else { Style::Plain };
         let filled = (row.bar.unwrap_or(0.0) * bar_width as f64).round() as usize;
+        let track = if row.bar.is_some() { "·" } else { " " };
         let name = Line::of(style, cell(row, 0))
             .fit_to_width(room - bar_width - bar_width.min(1))
             .fit_to_width(room - bar_width);
         finish(
-            name.and(Style::Accent, "━".repeat(filled)).and(Style::Faint, "·".repeat(bar_width.saturating_sub(filled))),
+            name.and(Style::Accent, "━".repeat(filled))
+                .and(Style::Faint, track.repeat(bar_width.saturating_sub(filled))),
             row,
             style,
         )
