@@ -20,7 +20,7 @@ from pathlib import Path
 import cache
 import modules
 import scaling
-from harness import ceilings, comparisons
+from harness import applying, ceilings, comparisons
 from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
 from harness.loads import GET, MIXED, REPLICATED_SET, SYNCED_SET, Generator
 from harness.pages import ROOT, Pages
@@ -207,6 +207,13 @@ def serial(run: Run) -> list[Row]:
     return columns(rows, "load", "stage", "CPU µs", "ceiling, million/s", "shards fed")
 
 
+def apply(run: Run) -> list[Row]:
+    """a replica with a stream that has piled up"""
+    bench = run.bench(7, scaling.SHARED_TURN_SECONDS)
+    run.settings[-1] = f"turns of {applying.PASSES * applying.STREAM_BYTES >> 20} MiB"
+    return applying.rates(bench, run.peers(*REDIS_AND_VALKEY))
+
+
 def visits(run: Run) -> list[Row]:
     """commands that visit every shard"""
     rows = ceilings.shard_visits(run.bench(5, scaling.SHARED_TURN_SECONDS, Generator.REDIS))
@@ -277,7 +284,7 @@ def module_waits(run: Run) -> list[Row]:
 SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
-        *(throughput, loads, memory, failover, groups, latency, shards, serial, visits),
+        *(throughput, loads, memory, failover, groups, latency, shards, serial, apply, visits),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
     )
 }

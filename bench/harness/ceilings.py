@@ -1,7 +1,5 @@
 """The scenario that measures the work that more shards cannot divide, and the ceilings that follow from it."""
 
-import re
-from collections import Counter
 from dataclasses import replace
 from statistics import linear_regression
 
@@ -19,22 +17,9 @@ CONTROL = "basalt-repl"
 SHARD = r"basalt-\d+"
 HELPER = f"(?!{CONTROL}|{SHARD})"
 
-
-def busiest_replica_shard_us(turn: Turn) -> float:
-    cpu_ns: Counter[str] = Counter()
-    for thread in turn.replica_usage.threads.values() if turn.replica_usage else ():
-        if re.match(SHARD, thread.name):
-            cpu_ns[thread.name] += thread.cpu_ns
-    return max(cpu_ns.values()) / 1000 / turn.requests
-
-
 REPLICATION: dict[str, Figure] = {
     "primary: merge and sending": lambda turn: turn.cpu_us(CONTROL),
     "replica: stream parser": lambda turn: turn.replica_cpu_us(CONTROL),
-}
-APPLIER: dict[str, Figure] = {
-    "replica: busiest shard": busiest_replica_shard_us,
-    "replica: all shards": lambda turn: turn.replica_cpu_us(SHARD),
 }
 FILE: dict[str, Figure] = {
     "merge and appending": lambda turn: turn.cpu_us(CONTROL),
@@ -51,8 +36,8 @@ def serial(bench: Bench) -> None:
 def serial_stages(bench: Bench) -> list[Row]:
     options, rows = bench.options, []
     replicated = [Setup(build, SHARDS, has_replica=True) for build in options.builds]
-    for load, stages in (SET, REPLICATION), (MSET_8, REPLICATION | APPLIER), (MULTI, REPLICATION | APPLIER):
-        rows += measure_stages(bench, replace(load, name=f"{load.name} with one replica"), replicated, stages)
+    for load in SET, MSET_8, MULTI:
+        rows += measure_stages(bench, replace(load, name=f"{load.name} with one replica"), replicated, REPLICATION)
     appending = [Setup(build, SHARDS, appendfsync="everysec") for build in options.builds]
     return rows + measure_stages(bench, replace(SET, name="SET with appendfsync everysec"), appending, FILE)
 

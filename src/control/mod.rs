@@ -276,6 +276,7 @@ impl Service for ControlExecutor {
     fn on_message(&mut self, io: &mut ShardIo, _from: ExecutorId, message: Message) {
         if !matches!(message, Message::Log(_)) {
             self.stop_collecting(io);
+            self.collect_waves(io);
         }
         match message {
             Message::Stop => self.stop = true,
@@ -298,17 +299,9 @@ impl Service for ControlExecutor {
                 self.files.save_chunk(io, &mut self.primary, *chunk)
             }
             Message::Chunk(chunk) => self.drive_primary(io, PrimaryEvent::Chunk(chunk)),
-            Message::Replies(batch) => {
-                if self.files.is_restoring() {
-                    self.files.check_replayed(&self.env.config, &batch);
-                }
-                self.replica.applier.on_answers(batch);
-                self.replica.dispatcher.on_answered();
-                self.dispatch_stream(io);
-                self.on_applied(io);
-            }
             Message::Apply { .. }
             | Message::Requests(_)
+            | Message::Replies(_)
             | Message::BundlesPending
             | Message::BundleFinished(_)
             | Message::CheckOut(_)
@@ -331,6 +324,7 @@ impl Service for ControlExecutor {
     /// Finishes a tick after all its events and messages have been handled.
     #[inline]
     fn end_tick(&mut self, io: &mut ShardIo) {
+        self.collect_waves(io);
         // Handle signals after messages. The messages carry writes that were acknowledged before the signal, and
         // replicas must receive these writes before a shutdown.
         if mem::take(&mut self.signalled) {
@@ -355,6 +349,7 @@ impl Service for ControlExecutor {
         self.pump_aof(io);
         self.end_group_tick(io);
         self.flush_primary(io);
+        self.watch_waves(io);
         self.late_reads.release(io);
         self.plan_nap(io);
     }

@@ -133,13 +133,14 @@ impl ControlExecutor {
                 self.replica.dispatcher.on_confirmed();
                 self.dispatch_stream(io);
             }
+            ControlRequest::WaveApplied => self.collect_waves(io),
             ControlRequest::Applied => {
                 self.replica.applier.on_virtual_client_done();
                 self.on_applied(io);
             }
             ControlRequest::ApplyFailed { command, error } => {
                 self.files.on_replay_error(&self.env.config, "a script or a command over several shards", &error);
-                self.replica.applier.record_failure(&error, &command);
+                self.replica.applier.failures.record(&error, &command);
             }
             ControlRequest::SnapshotFailed { id, error } if self.files.is_saving_snapshot(id) => {
                 self.finish_save(io, Err(Failure::Broken(error)))

@@ -366,6 +366,13 @@ impl ShardStats {
         self.counters.command_nanos += nanos;
     }
 
+    /// Adds the time for a part of a command whose call is counted elsewhere.
+    #[inline]
+    pub(crate) fn record_time(&mut self, command: usize, nanos: u64) {
+        Self::command(&mut self.commands, self.command_count, command).nanos += nanos;
+        self.counters.command_nanos += nanos;
+    }
+
     /// Counts a command that was refused before it was executed.
     pub(crate) fn record_rejected(&mut self, command: usize) {
         Self::command(&mut self.commands, self.command_count, command).rejected_calls += 1;

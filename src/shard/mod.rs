@@ -66,7 +66,7 @@ pub(crate) use pipeline::admission::acl::{NOAUTH, subscriber_mode_error};
 pub(crate) use pipeline::admission::is_http;
 pub(crate) use pipeline::call::Route;
 pub(crate) use replication::{barrier, control, orders, replay, role};
-pub(crate) use sequenced::{KeyFinder, Wave};
+pub(crate) use sequenced::{FailedCommand, KeyFinder, Step, StepKind, Stretch, Wave};
 pub(crate) use server::{NO_PASSWORD, NOT_THE_PRIMARY, WRONGPASS, is_allowed_in_subscriber_mode};
 pub(crate) use shared::Shared;
 

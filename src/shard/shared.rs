@@ -219,6 +219,10 @@ pub(super) struct PerShard {
 }
 
 impl Shared {
+    pub(crate) fn has_tracking_clients(&self) -> bool {
+        self.tracking.clients.load(Ordering::Relaxed) > 0
+    }
+
     pub(crate) fn new(shards: usize, replication_id: String, starter: mpsc::Sender<Request>) -> Shared {
         Shared {
             process: Process {

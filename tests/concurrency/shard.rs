@@ -55,12 +55,12 @@ impl Part {
 }
 
 /// A wave uses the same atomics as a bundle that is not logged, so it has no model of its own.
-struct Wave {
+struct WaveOffer {
     placement: Placement,
-    has_locks: bool,
+    transaction: Option<usize>,
 }
 
-impl Wave {
+impl WaveOffer {
     fn is_free(&self, _owner: usize, summary: &LockSummary) -> bool {
         Part.is_free(summary)
     }

@@ -30,6 +30,7 @@ mod newer_streams;
 mod newer_versions;
 mod older_replicas;
 mod own_sentinel;
+mod parallel_apply;
 mod peers;
 mod pipelines;
 mod rules;

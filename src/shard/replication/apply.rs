@@ -1,7 +1,7 @@
-//! The virtual client: applies the cross-shard commands of a primary's stream and the commands between them, as a
-//! client of the first shard. `control/replication/replica/apply/mod.rs` dispatches the stream.
+//! The virtual client: applies the units of a primary's stream that cannot be cut into steps for single shards, and the
+//! units between them, as a client of the first shard. `control/replication/replica/apply/mod.rs` chooses them.
 //!
-//! It has no socket. The control executor sends it commands only when everything before them has been applied, and
+//! It has no socket. The control executor sends it commands only when all earlier waves have their places, and
 //! continues when the virtual client reports that it is done.
 
 use std::collections::VecDeque;

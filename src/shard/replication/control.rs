@@ -220,6 +220,8 @@ pub(crate) enum ControlRequest {
     LateReads { shard: usize },
     /// The virtual client, which applies the primary's cross-shard commands, has run all that it was sent.
     Applied,
+    /// A wave that the control executor awaits is applied.
+    WaveApplied,
     /// The answer to `Order::Confirm`.
     Confirmed,
     /// A command from the primary's stream has failed.

@@ -34,7 +34,9 @@ pub(crate) enum Order {
     /// Resume the reads that waited for the primary's stream.
     ReleaseLateReads,
     /// To the first shard: lock the keys of a diverted wave of the primary's stream, and place it.
-    PlaceWave(Wave),
+    PlaceWave(Arc<Wave>),
+    /// To the first shard, from the last owner to finish a diverted wave: release its locks.
+    UnlockWave { wave: Arc<Wave>, transaction: usize },
     /// Report that all earlier orders have arrived.
     Confirm,
     /// More writes are logged or durable, or the lease has grown, and output is waiting for that.
@@ -136,6 +138,7 @@ impl Shard {
             Order::LinkIsUp(up) => self.set_link_up(up),
             Order::ReleaseLateReads => self.replication.late_reads.release(&self.env, &mut self.clients, io),
             Order::PlaceWave(wave) => wave.place_under_locks(&self.env),
+            Order::UnlockWave { wave, transaction } => self.unlock_wave(io, &wave, transaction),
             Order::Confirm => send_to_control(io, ControlRequest::Confirmed),
             Order::RepliesMayLeave => self.on_gate_progress(),
             Order::GroupAccessChanged { closes_clients } => {

@@ -38,16 +38,21 @@ mod order;
 mod placing;
 mod replies;
 mod running;
+mod steps;
+mod stretch;
 mod wave;
 
 use std::sync::Arc;
 
 pub(crate) use bundle::Bundle;
 pub(super) use order::{Inbox, Incoming, Tickets};
-pub(crate) use wave::{KeyFinder, Wave};
+pub(crate) use stretch::{Step, StepKind, Stretch};
+use wave::WaveOffer;
+pub(crate) use wave::{FailedCommand, KeyFinder, Wave};
 
 use super::Env;
 use super::limits::SPARE_BUNDLES;
+use crate::resp::Out;
 use crate::transaction::summary::LockSummary;
 
 /// The bundles that this shard sends, and those that it has run in this tick.
@@ -65,8 +70,10 @@ pub(super) struct Sequenced {
     /// Whether this shard has just offered a bundle to itself.
     has_own_part: bool,
     forecast: forecast::Forecast,
-    /// The bundles whose fragments have run here in this tick.
-    finished: Vec<Arc<Bundle>>,
+    /// The bundles and waves that have run here in this tick.
+    finished: Vec<order::Offer>,
+    /// The buffer for the replies to a wave's commands.
+    discarded_reply: Out,
     spare: Vec<Bundle>,
     joiner: replies::Joiner,
     deferred: deferred::DeferredReads,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
 use super::omission::Rule;
-use super::{Bundle, Wave};
+use super::{Bundle, WaveOffer};
 use crate::base::sync::{AtomicBool, AtomicU8, AtomicU64, SegQueue, fence, yield_now};
 use crate::journal::log::{LogBatch, Sequencer};
 use crate::runtime::ExecutorId;
@@ -90,7 +90,7 @@ impl Placement {
 #[derive(Clone)]
 pub(super) enum Offer {
     Bundle(Arc<Bundle>),
-    Wave(Arc<Wave>),
+    Wave(Arc<WaveOffer>),
 }
 
 impl From<&Arc<Bundle>> for Offer {
@@ -99,8 +99,8 @@ impl From<&Arc<Bundle>> for Offer {
     }
 }
 
-impl From<&Arc<Wave>> for Offer {
-    fn from(wave: &Arc<Wave>) -> Offer {
+impl From<&Arc<WaveOffer>> for Offer {
+    fn from(wave: &Arc<WaveOffer>) -> Offer {
         Offer::Wave(wave.clone())
     }
 }
@@ -120,7 +120,7 @@ impl Offer {
     fn has_locks(&self) -> bool {
         match self {
             Offer::Bundle(bundle) => bundle.transaction.is_some(),
-            Offer::Wave(wave) => wave.has_locks,
+            Offer::Wave(wave) => wave.transaction.is_some(),
         }
     }
 

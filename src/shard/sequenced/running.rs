@@ -40,9 +40,7 @@ impl Shard {
                     Offer::Wave(wave) => self.run_wave(io, wave),
                 }
                 self.transactions.locks.incoming.end(&offer);
-                if let Offer::Bundle(bundle) = offer {
-                    self.sequenced.finished.push(bundle);
-                }
+                self.sequenced.finished.push(offer);
             }
         }
         // A request may also have waited for a bundle that was withdrawn.
@@ -229,11 +227,12 @@ impl Shard {
             return;
         }
         let mut finished = take(&mut self.sequenced.finished);
-        for bundle in finished.drain(..).filter(|bundle| bundle.finish_part()) {
-            if bundle.sender == self.env.id {
-                self.on_bundle_finished(io, bundle);
-            } else {
-                io.post(bundle.sender, Message::BundleFinished(bundle));
+        for offer in finished.drain(..) {
+            match offer {
+                Offer::Bundle(bundle) if !bundle.finish_part() => {}
+                Offer::Bundle(bundle) if bundle.sender == self.env.id => self.on_bundle_finished(io, bundle),
+                Offer::Bundle(bundle) => io.post(bundle.sender, Message::BundleFinished(bundle)),
+                Offer::Wave(wave) => self.finish_wave(io, &wave),
             }
         }
         self.sequenced.finished = finished;

@@ -1,32 +1,44 @@
 //! Waves: how a replica applies its primary's stream on all shards in parallel, while every read sees a prefix of it.
 //!
-//! A wave is a stretch of the stream, cut into batches for the keys' owners. It takes one place in the node's order,
-//! under the rules for a bundle. `control/replication/replica/dispatch.rs` forms the waves and offers them.
+//! A wave consists of consecutive stretches of the stream (`stretch.rs`). It takes one place in the node's order, under
+//! the rules for a bundle, so a command or MULTI block with steps on several shards is atomic.
+//! `control/replication/replica/dispatch.rs` forms the waves and offers them, and `steps.rs` runs them.
 //!
 //! Invariants
-//! - A placed wave never waits: an owner runs all its batches in one go, and answers each of them once.
+//! - A placed wave never waits: an owner runs all its steps in one go.
 //! - A wave that meets a lock or backpressure is *diverted* to the first shard, which waits for the backpressure to
-//!   end, locks the wave's keys and then places it.
+//!   end, locks the wave's keys and then places it. The locks stay until all owners have sent their invalidations.
+//! - A wave with split units is also diverted if a client may cache its keys. That client could otherwise read one half
+//!   of a block while it still has the other half cached.
 //! - A wave's keys are hashed in advance only if their shard has locks or blocked clients.
+//! - The end of a wave wakes the control executor only if that has asked for it, or if a command has failed.
 
 use std::mem::take;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering::{AcqRel, Acquire};
+use std::sync::atomic::{AtomicU8, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::omission::Rule;
 use super::order::{Inbox, Placement};
+use super::stretch::{StepKind, Stretch};
 use crate::commands::Error;
-use crate::commands::lookup::Commands;
+use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::traits::CombinedFlags;
 use crate::keyspace::{Hasher, KeyHash};
+use crate::runtime::ExecutorId;
 use crate::runtime::task::Sender;
-use crate::runtime::{CONTROL, ExecutorId};
-use crate::session::batch::Batch;
+use crate::shard::control::ControlRequest;
 use crate::shard::limits::WAVE_RETRY;
+use crate::shard::orders::Order;
 use crate::shard::transactions::Work;
-use crate::shard::{Env, Message, Shard, ShardIo, Shared};
+use crate::shard::{Env, Message, Shard, ShardIo, Shared, send_to_control};
 use crate::transaction::checkout::{Plan, for_each_lock};
-use crate::transaction::locks::{LockKey, Mode};
+use crate::transaction::locks::Mode;
 use crate::transaction::summary::{LockSummary, Refusal};
+
+// The flags in a wave's state.
+const AWAITED: u8 = 1;
+const APPLIED: u8 = 2;
 
 /// Finds the keys of commands, and hashes them as the shards do.
 pub(crate) struct KeyFinder {
@@ -34,124 +46,159 @@ pub(crate) struct KeyFinder {
     pub hasher: Hasher,
 }
 
-/// One owner's share of a wave.
-#[derive(Default)]
-struct Part {
-    /// Empty once the owner has begun to run them.
-    #[allow(clippy::vec_box)] // batches are answered in boxes
-    batches: Vec<Box<Batch>>,
-    keys: Option<Vec<(KeyHash, Mode)>>,
+/// A command of a wave that has failed.
+pub(crate) struct FailedCommand {
+    pub command: CommandId,
+    /// The command's first words, for a log message.
+    pub beginning: String,
+    pub error: Vec<u8>,
 }
 
-impl Part {
-    fn keys(&mut self, finder: &KeyFinder) -> &[(KeyHash, Mode)] {
-        self.keys.get_or_insert_with(|| {
-            let mut keys = Vec::new();
-            let mut add = |key: LockKey, mode| keys.push((KeyHash { slot: key.slot, hash: key.hash }, mode));
-            for batch in &self.batches {
-                for request in &batch.requests {
-                    for_each_lock(finder.commands.get(request.command), &batch.args(request), &finder.hasher, &mut add);
-                }
-            }
-            keys
-        })
-    }
+struct Owner {
+    id: ExecutorId,
+    keys: OnceLock<Vec<(KeyHash, Mode)>>,
 }
 
 pub(crate) struct Wave {
-    pub(super) placement: Placement,
-    /// Whether a transaction holds the locks on all keys.
-    pub(super) has_locks: bool,
-    /// Sorted by owner.
-    parts: Vec<(ExecutorId, Mutex<Part>)>,
+    stretches: Vec<Stretch>,
+    /// Sorted by id.
+    owners: Vec<Owner>,
     finder: Arc<KeyFinder>,
+    unfinished_owners: AtomicUsize,
+    state: AtomicU8,
+    failures: Mutex<Vec<FailedCommand>>,
+}
+
+/// One attempt to give a wave its place.
+pub(super) struct WaveOffer {
+    pub placement: Placement,
+    /// The first shard's transaction that holds the locks on all keys.
+    pub transaction: Option<usize>,
+    wave: Arc<Wave>,
+}
+
+impl WaveOffer {
+    pub(super) fn is_free(&self, owner: ExecutorId, summary: &LockSummary) -> bool {
+        self.wave.is_free(&self.wave.owners[self.wave.owners.partition_point(|other| other.id < owner)], summary)
+    }
 }
 
 impl Wave {
-    pub(crate) fn new(finder: Arc<KeyFinder>) -> Wave {
-        Wave { placement: Placement::default(), has_locks: false, parts: Vec::new(), finder }
+    pub(crate) fn new(stretches: Vec<Stretch>, finder: Arc<KeyFinder>) -> Arc<Wave> {
+        let ids = stretches.iter().flat_map(Stretch::owners);
+        let mut owners: Vec<_> = ids.map(|id| Owner { id, keys: OnceLock::new() }).collect();
+        owners.sort_unstable_by_key(|owner| owner.id);
+        owners.dedup_by_key(|owner| owner.id);
+        let unfinished_owners = owners.len().into();
+        Arc::new(Wave { stretches, owners, finder, unfinished_owners, state: 0.into(), failures: Mutex::default() })
     }
 
-    pub(crate) fn add(&mut self, owner: ExecutorId, batch: Box<Batch>) {
-        let at = self.position(owner);
-        if self.parts.get(at).is_none_or(|(other, _)| *other != owner) {
-            self.parts.insert(at, (owner, Mutex::default()));
-        }
-        self.parts[at].1.get_mut().unwrap_or_else(PoisonError::into_inner).batches.push(batch);
+    pub(crate) fn stretch_count(&self) -> usize {
+        self.stretches.len()
     }
 
-    /// Gives the wave its place. Returns it instead if it must be diverted.
-    pub(crate) fn place(self, shared: &Shared, io: &mut ShardIo) -> Result<(), Wave> {
-        if self.meets_backpressure(shared) || !self.are_keys_free(shared) {
-            return Err(self);
+    /// Gives the wave its place. Returns false if it must be diverted instead.
+    pub(crate) fn place(self: &Arc<Wave>, shared: &Shared, io: &mut ShardIo) -> bool {
+        let is_split = self.stretches.iter().any(|stretch| stretch.has_split_units);
+        let refusal = if is_split { Refusal::MultiShardWrites } else { Refusal::AllWrites };
+        if self.meets(refusal, shared) || !self.are_keys_free(shared) {
+            return false;
         }
-        let wave = self.offer(shared);
-        let is_free = wave.are_keys_free(shared);
+        let offer = self.offer(shared, None);
+        let is_free = self.are_keys_free(shared);
         if is_free {
-            wave.placement.take_place(false, &shared.sequencer, &shared.tickets);
+            offer.placement.take_place(false, &shared.sequencer, &shared.tickets);
         } else {
-            wave.placement.withdraw();
+            offer.placement.withdraw();
         }
         // Notify every time, because `replication/late_reads.rs` recognises pending writes by an unread message.
-        wave.owners().for_each(|owner| io.post(owner, Message::BundlesPending));
-        if is_free {
-            return Ok(());
-        }
-        let parts = wave.owners().map(|owner| (owner, Mutex::new(take(&mut *wave.part(owner))))).collect();
-        Err(Wave { parts, ..Wave::new(wave.finder.clone()) })
+        self.owners.iter().for_each(|owner| io.post(owner.id, Message::BundlesPending));
+        is_free
     }
 
-    fn offer(self, shared: &Shared) -> Arc<Wave> {
-        let wave = Arc::new(self);
-        Inbox::offer(wave.owners().map(|owner| &*shared.of(owner).bundles), &wave);
-        wave
+    pub(crate) fn is_applied(&self) -> bool {
+        self.state.load(Acquire) & APPLIED != 0
     }
 
-    fn meets_backpressure(&self, shared: &Shared) -> bool {
-        self.owners().any(|owner| shared.of(owner).lock_summary.refuses(Refusal::AllWrites))
+    /// Asks for [`ControlRequest::WaveApplied`]. Returns false if the wave is already applied.
+    pub(crate) fn request_notification(&self) -> bool {
+        self.state.fetch_or(AWAITED, AcqRel) & APPLIED == 0
+    }
+
+    pub(crate) fn take_failures(&self) -> Vec<FailedCommand> {
+        take(&mut self.failures.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn offer(self: &Arc<Wave>, shared: &Shared, transaction: Option<usize>) -> Arc<WaveOffer> {
+        let offer = Arc::new(WaveOffer { placement: Placement::default(), transaction, wave: self.clone() });
+        Inbox::offer(self.owners.iter().map(|owner| &*shared.of(owner.id).bundles), &offer);
+        offer
+    }
+
+    fn meets(&self, refusal: Refusal, shared: &Shared) -> bool {
+        self.owners.iter().any(|owner| shared.of(owner.id).lock_summary.refuses(refusal))
     }
 
     fn are_keys_free(&self, shared: &Shared) -> bool {
-        Rule::LockCheck.is_omitted() || self.owners().all(|owner| self.is_free(owner, &shared.of(owner).lock_summary))
+        Rule::LockCheck.is_omitted()
+            || self.owners.iter().all(|owner| self.is_free(owner, &shared.of(owner.id).lock_summary))
     }
 
-    /// Returns whether no mark conflicts with the keys of one owner. A running part conflicts with every mark.
-    pub(super) fn is_free(&self, owner: ExecutorId, summary: &LockSummary) -> bool {
-        if summary.is_all_free(Mode::Exclusive) {
-            return true;
-        }
-        let mut part = self.part(owner);
-        !part.batches.is_empty() && part.keys(&self.finder).iter().all(|(key, mode)| summary.is_free(key.hash, *mode))
+    /// Returns whether no mark conflicts with the keys of one owner.
+    fn is_free(&self, owner: &Owner, summary: &LockSummary) -> bool {
+        summary.is_all_free(Mode::Exclusive)
+            || self.keys(owner).iter().all(|(key, mode)| summary.is_free(key.hash, *mode))
     }
 
-    fn owners(&self) -> impl Iterator<Item = ExecutorId> {
-        self.parts.iter().map(|(owner, _)| *owner)
-    }
-
-    fn position(&self, owner: ExecutorId) -> usize {
-        self.parts.partition_point(|(other, _)| *other < owner)
-    }
-
-    fn part(&self, owner: ExecutorId) -> MutexGuard<'_, Part> {
-        self.parts[self.position(owner)].1.lock().unwrap_or_else(PoisonError::into_inner)
+    fn keys<'a>(&self, owner: &'a Owner) -> &'a [(KeyHash, Mode)] {
+        owner.keys.get_or_init(|| {
+            let mut keys = Vec::new();
+            self.stretches.iter().for_each(|stretch| self.finder.add_keys(stretch, owner.id, &mut keys));
+            keys
+        })
     }
 
     /// Starts the task that places a diverted wave.
-    pub(in crate::shard) fn place_under_locks(self, env: &Env) {
+    pub(in crate::shard) fn place_under_locks(self: Arc<Wave>, env: &Env) {
         let Some((core, tasks)) = env.executor() else {
             return; // the executor is stopping
         };
         tasks.spawn(async move {
             // Wait without the locks, so that reads continue.
-            while core.with(|shard, _| self.meets_backpressure(&shard.env.shared)) {
+            while core.with(|shard, _| self.meets(Refusal::AllWrites, &shard.env.shared)) {
                 core.tasks.sleep(WAVE_RETRY).await;
             }
-            let (sender, receiver) = core.tasks.oneshot();
-            core.with(|shard, io| shard.lock_wave(io, &self, sender));
-            let Some(locked) = receiver.await else { return };
-            let Ok(transaction) = locked else { unreachable!("the primary's stream is never refused") };
-            core.with(|shard, io| shard.place_locked_wave(io, self, transaction));
+            let mut transaction = None;
+            if self.owners.iter().any(|owner| !self.keys(owner).is_empty()) {
+                let (sender, receiver) = core.tasks.oneshot();
+                core.with(|shard, io| shard.lock_wave(io, &self, sender));
+                let Some(locked) = receiver.await else { return };
+                let Ok(number) = locked else { unreachable!("the primary's stream is never refused") };
+                transaction = Some(number);
+            }
+            core.with(|shard, io| shard.place_locked_wave(io, &self, transaction));
         });
+    }
+
+    fn mark_applied(&self, io: &mut ShardIo) {
+        if self.state.fetch_or(APPLIED, AcqRel) & AWAITED != 0 {
+            send_to_control(io, ControlRequest::WaveApplied);
+        }
+    }
+}
+
+impl KeyFinder {
+    fn add_keys(&self, stretch: &Stretch, owner: ExecutorId, keys: &mut Vec<(KeyHash, Mode)>) {
+        for step in stretch.steps_of(owner) {
+            let (command, args) = (self.commands.get(step.command), stretch.args(step));
+            match step.kind {
+                StepKind::Command | StepKind::InBlock => for_each_lock(command, &args, &self.hasher, |key, mode| {
+                    keys.push((KeyHash { slot: key.slot, hash: key.hash }, mode))
+                }),
+                StepKind::Key => keys.push((self.hasher.hash(args.get(step.key as usize)), Mode::Exclusive)),
+                StepKind::Publish => {}
+            }
+        }
     }
 }
 
@@ -159,39 +206,52 @@ impl Shard {
     fn lock_wave(&mut self, io: &mut ShardIo, wave: &Wave, sender: Sender<Result<usize, Error>>) {
         let socket = self.replication.applier.socket(io);
         let mut plan = Plan::new(&self.env.slots, socket);
-        for owner in wave.owners() {
-            wave.part(owner).keys(&wave.finder).iter().for_each(|(key, mode)| plan.lock_in_mode(*key, *mode));
-        }
+        wave.owners.iter().flat_map(|owner| wave.keys(owner)).for_each(|(key, mode)| plan.lock_in_mode(*key, *mode));
         self.metrics.stats.counters.bundles_diverted += 1;
         self.begin_transaction(io, plan, Work::Task { socket, sender, traits: CombinedFlags::default() });
         io.tick_again();
     }
 
-    fn place_locked_wave(&mut self, io: &mut ShardIo, wave: Wave, transaction: usize) {
+    fn place_locked_wave(&mut self, io: &mut ShardIo, wave: &Arc<Wave>, transaction: Option<usize>) {
         let shared = &self.env.shared;
-        let wave = Wave { has_locks: true, ..wave }.offer(shared);
-        wave.placement.take_place(false, &shared.sequencer, &shared.tickets);
+        wave.offer(shared, transaction).placement.take_place(false, &shared.sequencer, &shared.tickets);
+        let others = wave.owners.iter().filter(|owner| owner.id != self.env.id);
+        others.for_each(|owner| io.post(owner.id, Message::BundlesPending));
         self.run_bundles(io);
-        // The other owners catch up before they handle the message that releases their locks.
-        self.end_transaction(io, transaction);
-        wave.owners().filter(|owner| *owner != self.env.id).for_each(|owner| io.post(owner, Message::BundlesPending));
         io.tick_again();
     }
 
-    /// Runs and answers this shard's batches of a placed wave.
+    /// Runs this shard's steps of a placed wave.
     #[inline(never)]
-    pub(super) fn run_wave(&mut self, io: &mut ShardIo, wave: &Wave) {
+    pub(super) fn run_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, .. }: &WaveOffer) {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
         self.fairness.note_light_client();
-        let batches = take(&mut wave.part(self.env.id).batches);
-        for mut batch in batches {
-            self.metrics.stats.counters.remote_commands_executed += batch.requests.len() as u64;
-            self.run_batch(io, CONTROL, &mut batch);
-            self.answer_batch(io, CONTROL, batch);
+        let mut failures = Vec::new();
+        wave.stretches.iter().for_each(|stretch| self.run_steps(io, stretch, &mut failures));
+        if !failures.is_empty() {
+            wave.failures.lock().unwrap_or_else(PoisonError::into_inner).append(&mut failures);
+            wave.request_notification();
         }
-        // The answers make room for the next wave, which must know whether this one has caused backpressure.
+        // The next wave must know whether this one has caused backpressure.
         self.publish_write_refusal(io);
+    }
+
+    /// Reports that this shard has run its steps of a wave and sent the invalidations for them.
+    pub(super) fn finish_wave(&mut self, io: &mut ShardIo, WaveOffer { wave, transaction, .. }: &WaveOffer) {
+        if wave.unfinished_owners.fetch_sub(1, AcqRel) > 1 {
+            return;
+        }
+        match *transaction {
+            None => wave.mark_applied(io),
+            Some(transaction) if self.env.id == 0 => self.unlock_wave(io, wave, transaction),
+            Some(transaction) => io.post(0, Message::order(Order::UnlockWave { wave: wave.clone(), transaction })),
+        }
+    }
+
+    pub(in crate::shard) fn unlock_wave(&mut self, io: &mut ShardIo, wave: &Wave, transaction: usize) {
+        self.unlock_bundle(io, transaction);
+        wave.mark_applied(io);
     }
 }

@@ -13,20 +13,16 @@ pub(super) struct Upstream {
     stream: Stream,
     pub applier: Applier,
     dispatcher: Dispatcher,
-    /// Whether each shard gets its batches on their own, as when the node loads its files.
-    pub omits_waves: bool,
 }
 
 impl Upstream {
     /// Handles a shard's message, or returns it if it does not concern the stream.
     pub(super) fn on_message(&mut self, io: &mut ShardIo, message: Message) -> Option<Message> {
         match message {
-            Message::Replies(batch) => {
-                self.applier.on_answers(batch);
-                self.dispatcher.on_answered();
-            }
             Message::Control(request) => match *request {
                 ControlRequest::Applied => self.applier.on_virtual_client_done(),
+                ControlRequest::WaveApplied => {}
+                ControlRequest::ApplyFailed { command, .. } => panic!("{command} has failed"),
                 ControlRequest::Confirmed => self.dispatcher.on_confirmed(),
                 ControlRequest::PauseStream(answer) => {
                     self.applier.is_paused = true;
@@ -48,9 +44,11 @@ impl Upstream {
     }
 
     pub(super) fn end_tick(&mut self, io: &mut ShardIo, shared: &Shared) {
+        assert!(self.dispatcher.collect(&mut self.applier).is_empty(), "a command has failed");
         self.applier.take(&mut self.stream).expect("a valid stream");
-        self.dispatcher.post(io, shared, &mut self.applier, self.omits_waves);
+        self.dispatcher.post(io, shared, &mut self.applier);
         self.dispatcher.end_tick(io);
+        self.dispatcher.watch_oldest_wave(io, || true);
     }
 }
 
@@ -67,7 +65,6 @@ impl World {
             stream: Stream::new(0, 0),
             applier: Applier::new(shard.env.commands.clone(), shard.env.slots.copy()),
             dispatcher: Dispatcher::new(shard.env.commands.clone(), HASH_SEED),
-            omits_waves: false,
         }));
         world.settle();
         world

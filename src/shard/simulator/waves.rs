@@ -41,8 +41,13 @@ impl History {
         let keys = [(); 2].map(|()| self.rng.below(KEYS.len()));
         let [one, other] = keys.map(|key| KEYS[key]);
         let (written, lines) = match self.rng.below(30) {
-            0 => (2, format!("MSET {one} {n} {other} {n}\n")),
-            1 => (2, format!("MULTI\nSET {one} {n}\nSET {other} {n}\nEXEC\n")),
+            0 | 6 | 7 => (2, format!("MSET {one} {n} {other} {n}\n")),
+            1 | 8 | 9 => (2, format!("MULTI\nSET {one} {n}\nSET {other} {n}\nEXEC\n")),
+            10 => (2, format!("MULTI\nDEL {one} {other}\nPUBLISH c m\nMSET {one} {n} {other} {n}\nEXEC\n")),
+            11 => (2, format!("MULTI\nXADD queue {n}-1 job x\nMSET {one} {n} {other} {n}\nEXEC\nPING\n")),
+            12 => (1, format!("MULTI\nSELECT 1\nSET {other} x\nSELECT 0\nSET {one} {n}\nEXEC\n")),
+            13 => (1, format!("SET spare {n}\nRENAME spare {one}\n")),
+            14 if one != other => (2, format!("MULTI\nSET {one} {n}\nCOPY {one} {other} REPLACE\nEXEC\n")),
             2..6 => (1, format!("SET {one} {n}\nXADD queue {n}-1 job x\n")),
             _ => (1, format!("SET {one} {n}\n")),
         };
@@ -148,12 +153,73 @@ fn readers_see_a_growing_prefix_of_the_stream() {
 }
 
 #[test]
-fn without_waves_readers_see_writes_out_of_order() {
-    assert!((0..100).any(|seed| {
-        let mut history = History::new(seed);
-        history.world.upstream().omits_waves = true;
-        history.run(false).is_err()
-    }));
+fn without_catching_up_readers_see_writes_out_of_order() {
+    OMITTED.set(Some(Rule::CatchUp));
+    assert!((0..100).any(|seed| History::new(seed).run(false).is_err()));
+    OMITTED.set(None);
+}
+
+#[test]
+fn split_units_do_not_wait_for_a_stalled_shard() {
+    let mut world = World::replica(2);
+    let reader = world.connect(1);
+    world.replicate("SET b 0\nMSET a 1 b 1\nPING\nMULTI\nINCR a\nPUBLISH c m\nINCR b\nEXEC\nDEL b {a}2\nINCR a");
+    world.send(reader, "GET a");
+    assert_eq!(world.replies(reader), "$1 3 ");
+    world.tick(1, || usize::MAX);
+    assert_eq!(world.upstream().applier.applied_offset(), 0, "the first shard has applied nothing");
+    world.settle();
+    assert!(world.upstream().applier.is_idle());
+    assert_eq!(world.data().len(), 1);
+}
+
+#[test]
+fn commands_with_dependent_keys_share_one_check_out() {
+    let mut world = World::replica(2);
+    let reader = world.connect(1);
+    world.replicate(&"INCR a\nRENAME a b\nINCR b\nRENAME b a\n".repeat(20));
+    world.settle();
+    world.send(reader, "GET a");
+    assert_eq!(world.replies(reader), "$2 40 ");
+    assert_eq!(world.with(0, |shard, _| shard.metrics.stats.counters.transactions), 1);
+}
+
+/// The owner of the cached key stalls after each number of ticks, while the client reads the block's other key.
+#[test]
+fn a_caching_client_never_holds_half_a_block() {
+    for stalls_at in 0..6 {
+        let mut world = World::replica(2);
+        let tracker = world.connect(0);
+        world.send(tracker, "HELLO 3\nCLIENT TRACKING ON\nGET {a}cached");
+        world.settle();
+        world.replies(tracker);
+        world.replicate("MULTI\nSET {a}cached new\nSET b new\nEXEC");
+        for round in 0..12 {
+            for core in 0..if round < stalls_at { 2 } else { 1 } {
+                world.tick(core, || usize::MAX);
+                world.run_tasks(core);
+            }
+        }
+        world.send(tracker, "GET b");
+        world.settle();
+        let output = world.replies(tracker);
+        assert!(output.split("new").next().is_some_and(|before| before.contains("cached")), "{output}");
+        world.assert_idle(&[tracker]);
+    }
+}
+
+#[test]
+fn a_wave_without_keys_passes_backpressure() {
+    let mut world = World::replica(2);
+    let subscriber = world.connect(1);
+    world.send(subscriber, "SUBSCRIBE c");
+    world.settle();
+    world.replies(subscriber);
+    world.with(0, |shard, _| shard.transactions.lock_table().summary().set_refusal(Refusal::AllWrites));
+    world.replicate("PUBLISH c 1\nPUBLISH c 2");
+    world.settle();
+    assert_eq!(world.replies(subscriber), "*3 $7 message $1 c $1 1 *3 $7 message $1 c $1 2 ");
+    assert!(world.upstream().applier.is_idle());
 }
 
 #[test]
@@ -177,6 +243,7 @@ fn commands_after_a_keyless_one_keep_their_order() {
     let mut world = World::replica(2);
     world.relax_pipeline_order();
     let readers = [world.connect(0), world.connect(1)];
+    world.upstream().applier.conditions.reports_changes = true;
     world.replicate("PUBLISH channel message\nSET a 1\nSET b 1");
     (0..3).for_each(|_| _ = world.tick(0, || usize::MAX));
     for (reader, read) in readers.into_iter().zip(["GET b", "GET a"]) {
@@ -191,6 +258,7 @@ fn the_virtual_client_does_not_overtake_a_placed_read() {
     let reader = world.connect(0);
     world.send(reader, "MGET b a");
     (0..2).for_each(|_| _ = world.tick(0, || 0));
+    world.upstream().applier.conditions.reports_changes = true;
     world.replicate("PUBLISH channel message\nSET b 1\nSET a 1");
     (0..3).for_each(|_| _ = world.tick(0, || usize::MAX));
     world.settle();
@@ -213,7 +281,7 @@ fn a_long_script_on_one_shard_sees_a_prefix() {
 #[test]
 fn backpressure_stops_the_stream_after_a_short_wave() {
     let mut world = World::replica(2);
-    world.upstream().applier.expect_backpressure(true);
+    world.upstream().applier.conditions.writes_snapshot = true;
     world.replicate(&(0..100).map(|n| format!("APPEND {{a}}{n} x\nSET {{b}}{n} x\n")).collect::<String>());
     world.tick(1, || usize::MAX);
     world.with(1, |shard, _| shard.transactions.lock_table().summary().set_refusal(Refusal::AllWrites));

@@ -137,7 +137,7 @@ fn a_value_beyond_the_output_limit_costs_no_member_its_link() {
         let primary = group.primary();
         let links = || ["sync_full", "sync_partial_ok", "group_epoch"].map(|field| total(&group, field));
         let before = links();
-        // The keys are on both shards, so a replica's virtual client applies the MSET.
+        // The keys are on both shards, so a replica splits the MSET.
         for (words, key) in [(&["SET", "k", &value][..], "k"), (&["MSET", "a", &value, "b", "1"], "a")] {
             assert_eq!(group[primary].conn().argv(words).text(), "OK");
             for member in group.others(primary) {

@@ -12,19 +12,16 @@ use tracing::warn;
 
 use super::{Restore, exit_with_error};
 use crate::base::sys::MappedFile;
-use crate::commands::clipped;
 use crate::commands::left_out;
 use crate::config::Config;
 use crate::control::persistence::Files;
 use crate::control::replication::replica::apply::FollowError;
 use crate::control::replication::replica::load::LoadError;
 use crate::control::replication::replica::stream::StreamError;
-use crate::observe::stats::CallResult;
 use crate::persistence::check::commands::{End, scan};
 use crate::persistence::check::conversion::{CONVERSION_ADVICE, detect_conversion};
 use crate::persistence::check::source::Source;
 use crate::rdb::{self, Reason};
-use crate::session::batch::Batch;
 use crate::shard::replay::may_depend_on_data;
 
 const ADVICE_RAISE_DATABASES: &str = "Raise 'databases' (in a cluster, 'cluster-databases') and start again.";
@@ -147,21 +144,6 @@ impl Files {
                 let advice =
                     "Check 'rename-command', or rewrite the file with the server that wrote it (BGREWRITEAOF).";
                 restore.refuse_commands(&what, advice)
-            }
-        }
-    }
-
-    /// Checks the results of commands that a shard has replayed.
-    pub(crate) fn check_replayed(&mut self, config: &Config, batch: &Batch) {
-        let mut start = 0;
-        for (request, response) in batch.requests.iter().zip(&batch.responses) {
-            let reply = std::mem::replace(&mut start, response.end.bytes)..response.end.bytes;
-            if response.result != CallResult::Ok {
-                let reply = batch.replies.buf.get(reply).unwrap_or_default().trim_ascii();
-                let args = batch.args(request);
-                let words = args.iter_from(0).take(2).map(|word| clipped(word).escape_ascii().to_string());
-                let command = format!("the command '{} ...'", words.collect::<Vec<_>>().join(" "));
-                self.on_replay_error(config, &command, reply.strip_prefix(b"-").unwrap_or(reply));
             }
         }
     }

@@ -1,29 +1,32 @@
-//! Sends the applier's batches to the shards as waves (`shard/sequenced/wave.rs`), and decides when the next may leave.
+//! Sends the applier's stretches to the shards as waves (`shard/sequenced/wave.rs`), decides when the next may leave,
+//! and finds the waves that are applied.
 //!
 //! Invariants
-//! - Waves take their places in stream order. After a diverted wave, the next one waits for all answers.
-//! - Batches that cannot leave stay with the applier, within its bounds, and later form larger waves.
+//! - Waves take their places in stream order. After a diverted wave, nothing leaves until all waves are applied.
+//! - A message to the virtual client leaves once the earlier waves have their places. It cannot overtake them, because
+//!   a shard catches up before it handles any message.
+//! - Stretches that cannot leave stay with the applier, within its bounds, and later form larger waves.
 //! - The orders that follow from a slot migration's notes, such as the removal of a slot's keys, reach the shards after
 //!   the earlier waves and before the later ones.
-//!
-//! A node with one shard needs no waves, nor does one that loads its files and so has no readers.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::apply::{Applier, MAX_WAVE_COMMANDS, MAX_WAVE_WEIGHT, Ready};
+use super::apply::{Applier, MAX_WAVE_STEPS, MAX_WAVE_WEIGHT, Ready};
 use crate::commands::lookup::Commands;
 use crate::control::order_all;
 use crate::keyspace::Hasher;
 use crate::shard::orders::Order;
-use crate::shard::{KeyFinder, Message, ShardIo, Shared, Wave};
+use crate::shard::{FailedCommand, KeyFinder, Message, ShardIo, Shared, Wave};
 
-/// The number of unanswered batches at which the next wave waits. It bounds the waves that a shard has to sort.
-const MAX_UNANSWERED_BATCHES: usize = 256;
+/// The number of unapplied waves at which the next one waits. It bounds the waves that a shard has to sort.
+const MAX_UNAPPLIED_WAVES: usize = 128;
 
 pub(crate) struct Dispatcher {
     finder: Arc<KeyFinder>,
-    unanswered_batches: usize,
-    /// The weight of the waves that have left since all batches were last answered.
+    /// The waves that have left and are not known to be applied, in stream order.
+    waves: VecDeque<Arc<Wave>>,
+    /// The weight of the waves that have left since all were last applied.
     weight: usize,
     has_diverted_wave: bool,
     /// Whether the shards must handle their messages before the next wave: a migration's orders, or the release of a
@@ -37,7 +40,7 @@ impl Dispatcher {
     pub(crate) fn new(commands: Arc<Commands>, hash_seed: u64) -> Dispatcher {
         Dispatcher {
             finder: Arc::new(KeyFinder { commands, hasher: Hasher::new(hash_seed) }),
-            unanswered_batches: 0,
+            waves: VecDeque::new(),
             weight: 0,
             has_diverted_wave: false,
             needs_confirmation: false,
@@ -46,71 +49,73 @@ impl Dispatcher {
     }
 
     /// Sends as much of the applier's prepared work as may leave now.
-    pub(crate) fn post(&mut self, io: &mut ShardIo, shared: &Shared, applier: &mut Applier, is_restoring: bool) {
-        let uses_waves = applier.slots().shard_count() > 1 && !is_restoring;
-        while !self.has_diverted_wave {
-            if uses_waves && matches!(applier.ready.front(), Some(Ready::Batch(..))) {
-                if !self.has_room() {
-                    return;
+    pub(crate) fn post(&mut self, io: &mut ShardIo, shared: &Shared, applier: &mut Applier) {
+        while self.may_send(applier.ready.front())
+            && let Some(ready) = applier.ready.pop_front()
+        {
+            match ready {
+                Ready::Stretch { .. } => {
+                    applier.ready.push_front(ready);
+                    let wave = self.next_wave(applier);
+                    if !wave.place(shared, io) {
+                        self.has_diverted_wave = true;
+                        io.post(0, Message::order(Order::PlaceWave(wave.clone())));
+                    }
+                    self.waves.push_back(wave);
                 }
-                if let Err(wave) = self.next_wave(applier).place(shared, io) {
-                    self.has_diverted_wave = true;
-                    io.post(0, Message::order(Order::PlaceWave(wave)));
-                }
-                continue;
-            }
-            match applier.ready.pop_front() {
-                None => return,
-                Some(Ready::Batch(shard, batch)) => io.post(shard, Message::Requests(batch)),
-                Some(Ready::Boundary { .. }) => {}
-                Some(Ready::Apply(bytes)) => io.post(0, Message::Apply { bytes }),
-                Some(Ready::Notes(notes)) => {
+                Ready::Apply(bytes) => io.post(0, Message::Apply { bytes }),
+                Ready::Notes(notes) => {
                     applier.migration_notes.extend(notes);
-                    self.needs_confirmation |= uses_waves;
+                    self.needs_confirmation = true;
                     io.tick_again();
                 }
             }
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn may_send(&self, next: Option<&Ready>) -> bool {
         let awaits_orders = self.needs_confirmation || self.unconfirmed > 0;
-        self.unanswered_batches < MAX_UNANSWERED_BATCHES && self.weight < MAX_WAVE_WEIGHT && !awaits_orders
+        let has_room = self.waves.len() < MAX_UNAPPLIED_WAVES && self.weight < MAX_WAVE_WEIGHT;
+        !self.has_diverted_wave && (has_room && !awaits_orders || matches!(next, Some(Ready::Notes(_))))
     }
 
-    fn next_wave(&mut self, applier: &mut Applier) -> Wave {
-        let (mut wave, mut commands) = (Wave::new(self.finder.clone()), 0);
+    fn next_wave(&mut self, applier: &mut Applier) -> Arc<Wave> {
+        let (mut stretches, mut steps) = (Vec::with_capacity(1), 0);
         while self.weight < MAX_WAVE_WEIGHT
+            && steps < MAX_WAVE_STEPS
             && let Some(ready) = applier.ready.pop_front()
         {
-            match ready {
-                Ready::Batch(shard, batch) => {
-                    self.unanswered_batches += 1;
-                    commands += batch.requests.len();
-                    wave.add(shard, batch);
-                }
-                Ready::Boundary { weight } => {
-                    self.weight += weight;
-                    if commands >= MAX_WAVE_COMMANDS {
-                        break;
-                    }
-                }
-                Ready::Apply(_) | Ready::Notes(_) => {
-                    applier.ready.push_front(ready);
-                    break;
-                }
-            }
+            let Ready::Stretch { stretch, weight } = ready else {
+                applier.ready.push_front(ready);
+                break;
+            };
+            self.weight += weight;
+            steps += stretch.step_count();
+            stretches.push(stretch);
         }
-        wave
+        Wave::new(stretches, self.finder.clone())
     }
 
-    /// Records that a shard has answered a batch, which need not belong to a wave.
-    pub(crate) fn on_answered(&mut self) {
-        self.unanswered_batches = self.unanswered_batches.saturating_sub(1);
-        if self.unanswered_batches == 0 {
+    /// Returns whether [`Dispatcher::collect`] would find a wave.
+    #[inline]
+    pub(crate) fn has_applied_wave(&self) -> bool {
+        self.waves.front().is_some_and(|wave| wave.is_applied())
+    }
+
+    /// Reports the applied waves to the applier, in order. Returns their failed commands.
+    pub(crate) fn collect(&mut self, applier: &mut Applier) -> Vec<FailedCommand> {
+        let mut failures = Vec::new();
+        while self.has_applied_wave()
+            && let Some(wave) = self.waves.pop_front()
+        {
+            failures.append(&mut wave.take_failures());
+            applier.on_stretches_applied(wave.stretch_count());
+        }
+        if self.waves.is_empty() {
             self.weight = 0;
             self.needs_confirmation |= std::mem::take(&mut self.has_diverted_wave);
         }
+        failures
     }
 
     /// Makes the next wave wait for the messages that it could otherwise overtake.
@@ -118,6 +123,17 @@ impl Dispatcher {
         if std::mem::take(&mut self.needs_confirmation) {
             self.unconfirmed += io.shards();
             order_all(io, || Order::Confirm);
+        }
+    }
+
+    /// Arranges another tick for when the oldest wave is applied, if anything waits for that.
+    #[inline]
+    pub(crate) fn watch_oldest_wave(&self, io: &mut ShardIo, is_awaited: impl FnOnce() -> bool) {
+        if let Some(oldest) = self.waves.front()
+            && (self.has_diverted_wave || is_awaited())
+            && !oldest.request_notification()
+        {
+            io.tick_again();
         }
     }
 

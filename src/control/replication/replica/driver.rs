@@ -5,8 +5,6 @@
 //! - Every stream byte handed to the shards is appended to this node's backlog in the same tick.
 //! - A link has ended only when everything that it delivered is applied, and any snapshot is installed or dropped.
 
-use std::sync::atomic::Ordering;
-
 use super::apply::StopReason;
 use super::io::StreamDrainedCallback;
 use super::link::{Action, Event};
@@ -193,10 +191,7 @@ impl ControlExecutor {
             return;
         }
         let replica = &mut self.replica;
-        let may_evict = self.env.config.maxmemory > 0 && !self.env.config.ignores_maxmemory_as_replica();
-        replica
-            .applier
-            .expect_backpressure(may_evict || self.env.shared.counters.snapshot_parts.load(Ordering::Relaxed) > 0);
+        replica.applier.conditions = super::waves::conditions(&self.env);
         let result = replica.applier.take(&mut replica.stream);
         replica.has_pending_units = matches!(result, Ok(StopReason::Busy));
         let mut stream = std::mem::replace(&mut self.replica.stream, Stream::new(0, 0));
@@ -218,7 +213,7 @@ impl ControlExecutor {
 
     /// Sends the shards the commands that the applier has prepared, as far as they can take them.
     pub(in crate::control) fn dispatch_stream(&mut self, io: &mut ShardIo) {
-        self.replica.dispatcher.post(io, &self.env.shared, &mut self.replica.applier, self.files.is_restoring());
+        self.replica.dispatcher.post(io, &self.env.shared, &mut self.replica.applier);
     }
 
     /// Resumes everything that waited for more of the stream to be applied.
@@ -244,7 +239,7 @@ impl ControlExecutor {
         self.replica.check_propagation_errors(&self.env.config);
         // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
         // stream continues.
-        if let Some(failure) = self.replica.applier.take_failure()
+        if let Some(failure) = self.replica.applier.failures.take()
             && (self.env.config.is_read_only_as_replica() || !failure.may_depend_on_data())
             // While files are being loaded, each failure was already handled when it was reported.
             && !self.files.is_restoring()

@@ -327,7 +327,7 @@ impl ReplicaSide {
     }
 
     fn configure_stream(&mut self, config: &Config) {
-        self.applier.may_drop_writes = config.group.is_none();
+        self.applier.failures.needs_all_writes = config.group.is_some();
         self.stream.set_databases(u16::try_from(config.databases).unwrap_or(u16::MAX));
     }
 
@@ -344,7 +344,7 @@ impl ReplicaSide {
         let now_ms = self.now_ms();
         if now_ms.saturating_sub(self.reported_ms) >= REPORT_INTERVAL_MS {
             self.reported_ms = now_ms;
-            self.applier.report_errors();
+            self.applier.failures.report();
             if self.link.is_some() {
                 self.check_for_sentinels_or_cluster(io);
             }
@@ -479,7 +479,7 @@ impl ReplicaSide {
 
     /// Aborts the process if another command has failed and `propagation-error-behavior` says so.
     pub(super) fn check_propagation_errors(&mut self, config: &Config) {
-        let errors = self.applier.errors;
+        let errors = self.applier.failures.count;
         let more = errors > std::mem::replace(&mut self.errors_seen, errors);
         if more && config.propagation_error_behavior != PropagationErrors::Ignore {
             error!("A command of the primary has failed, and propagation-error-behavior is panic: aborting");
@@ -490,7 +490,7 @@ impl ReplicaSide {
     /// Adds the state of the link to the primary to `status`.
     pub(crate) fn describe(&self, status: &mut Status) {
         status.counters.input_bytes = self.input_bytes;
-        status.counters.unexpected_errors = self.applier.errors;
+        status.counters.unexpected_errors = self.applier.failures.count;
         status.loading = self.sync.as_ref().and_then(Sync::status);
         let (Some(link), Some(target)) = (&self.link, &self.target) else { return };
         let now_ms = self.now_ms();

@@ -32,3 +32,4 @@ mod progress;
 mod slot_moves;
 pub(crate) mod stream;
 mod sync;
+mod waves;

@@ -26,9 +26,8 @@ use crate::journal::stream::CutAt;
 use crate::keyspace::{Rng, StrRef};
 use crate::rdb::frame::{BatchMetadata, FrameEncoder};
 use crate::rdb::{Access, Compression, write_record};
-use crate::session::batch::{Batch, Response};
+use crate::shard::Stretch;
 use crate::shard::loading::Parcel;
-use crate::shard::mesh::held_back::HeldBack;
 use crate::slots::SlotMap;
 use crate::snapshot::{Chunk, SnapshotFormat, SnapshotHeader};
 
@@ -77,7 +76,7 @@ pub(super) enum Mail {
     WritesPaused {
         number: u64,
     },
-    Replies(Box<Batch>),
+    StretchApplied,
     AppliedAlone,
     /// The snapshot of full sync number `attempt` has been installed.
     Replaced {
@@ -101,7 +100,7 @@ pub(super) enum Mail {
 
 /// A message from the control executor to a shard.
 pub(super) enum Work {
-    Batch(Box<Batch>),
+    Stretch(Arc<Stretch>),
     Parcel { attempt: u64, parcel: Parcel },
 }
 
@@ -166,7 +165,6 @@ pub(super) struct Node {
     /// The number of a full sync and the data that it has loaded, until that data is installed.
     pub replacement: Option<(u64, Vec<State>)>,
     pub inbox: Vec<VecDeque<Work>>,
-    held_back: Vec<HeldBack>,
     pub alone: Option<Vec<u8>>,
     /// A requested snapshot that waits until the shards have applied all dispatched commands from the primary.
     wants_cut: Option<(u64, SnapshotFormat)>,
@@ -207,7 +205,6 @@ impl Node {
             next_target: None,
             replacement: None,
             inbox: (0..shards).map(|_| VecDeque::new()).collect(),
-            held_back: (0..shards).map(|_| HeldBack::default()).collect(),
             alone: None,
             wants_cut: None,
             last_ack: None,
@@ -434,8 +431,8 @@ impl Node {
             Mail::SpoolRead { spool, link, bytes } => {
                 self.drive_primary(Event::SpoolRead { spool, link, result: Ok(bytes) }, world);
             }
-            Mail::Replies(batch) => {
-                self.applier.on_answers(batch);
+            Mail::StretchApplied => {
+                self.applier.on_stretches_applied(1);
                 self.on_applied(world);
             }
             Mail::AppliedAlone => {
@@ -590,21 +587,19 @@ impl Node {
     // Shards of a replica
 
     pub(super) fn has_work(&self, shard: usize) -> bool {
-        !self.inbox[shard].is_empty() || !self.held_back[shard].is_empty()
+        !self.inbox[shard].is_empty()
     }
 
     pub(super) fn work(&mut self, shard: usize, rng: &mut Rng) {
         // A shard that is sending a snapshot holds back writes when the reader is slow.
-        let is_free = self.source.is_none() || rng.below(2) == 0;
-        if is_free && let Some((_, batch)) = self.held_back[shard].take_next(|_| true) {
-            return self.execute(shard, batch);
+        if self.source.is_none() || rng.below(2) == 0 {
+            self.run_next(shard);
         }
+    }
+
+    fn run_next(&mut self, shard: usize) {
         match self.inbox[shard].pop_front() {
-            Some(Work::Batch(batch)) => {
-                if let Some(batch) = self.held_back[shard].arrive(0, batch, is_free) {
-                    self.execute(shard, batch);
-                }
-            }
+            Some(Work::Stretch(stretch)) => self.execute(shard, &stretch),
             Some(Work::Parcel { attempt, parcel }) => {
                 let bytes = parcel.len();
                 if let Some(loading) = self.upstream.as_mut().and_then(|upstream| upstream.loading_of(attempt)) {
@@ -616,16 +611,15 @@ impl Node {
         }
     }
 
-    fn execute(&mut self, shard: usize, mut batch: Box<Batch>) {
-        let data = &mut self.data[shard];
-        batch.execute(0..batch.requests.len(), |request, args, out| {
-            assert_ne!(args.get(0), UNKNOWN_COMMAND, "a replica ran an unknown command");
-            let db = request.origin.database;
-            Effect::all(db, args).into_iter().for_each(|effect| effect.apply(data));
-            out.buf.extend_from_slice(b"+OK\r\n");
-            Response { end: out.end(), ..Response::default() }
-        });
-        self.mail[shard].push_back(Mail::Replies(batch));
+    /// Runs a shard's steps. Every shard gets every stretch, so stretches end in stream order.
+    fn execute(&mut self, shard: usize, stretch: &Arc<Stretch>) {
+        for (words, db) in stretch.commands_of(shard) {
+            assert_ne!(words.args().get(0), UNKNOWN_COMMAND, "a replica ran an unknown command");
+            Effect::all(db, &words.args()).into_iter().for_each(|effect| effect.apply(&mut self.data[shard]));
+        }
+        if Arc::strong_count(stretch) == 1 {
+            self.mail[shard].push_back(Mail::StretchApplied);
+        }
     }
 
     /// Installs the loaded data on all shards at once, whatever has happened to the link.
@@ -640,6 +634,12 @@ impl Node {
     /// Runs the pending cross-shard and keyless commands from the primary.
     pub(super) fn run_virtual_client(&mut self) {
         let Some(bytes) = self.alone.take() else { return };
+        // A shard catches up with the earlier waves before the virtual client reaches it.
+        for shard in 0..self.inbox.len() {
+            while self.has_work(shard) {
+                self.run_next(shard);
+            }
+        }
         let mut db = 0;
         let mut at = 0;
         for (end, words) in commands(&bytes) {

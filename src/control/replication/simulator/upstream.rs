@@ -480,8 +480,11 @@ impl Node {
         assert_eq!(self.stream.offset(), offset + consumed.len() as u64);
         while let Some(ready) = self.applier.ready.pop_front() {
             match ready {
-                Ready::Batch(shard, batch) => self.inbox[shard].push_back(Work::Batch(batch)),
-                Ready::Boundary { .. } | Ready::Notes(_) => {}
+                Ready::Stretch { stretch, .. } => {
+                    let stretch = std::sync::Arc::new(stretch);
+                    self.inbox.iter_mut().for_each(|inbox| inbox.push_back(Work::Stretch(stretch.clone())));
+                }
+                Ready::Notes(_) => {}
                 Ready::Apply(bytes) => {
                     assert!(self.alone.replace(bytes.concat()).is_none(), "one at a time runs alone")
                 }

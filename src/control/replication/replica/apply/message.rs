@@ -1,8 +1,16 @@
-//! Serialises commands for the virtual client, without copying their large values.
+//! Serialises units for the virtual client, without copying their large values.
+//!
+//! A command such as RENAME costs a round trip to borrow its keys. So it shares one MULTI block, and thereby one round
+//! trip, with the units that follow it. Readers then see fewer prefixes of the stream, but no other state.
 
 use bytes::Bytes;
 
+use super::cutter::Reach;
+use crate::control::replication::replica::stream::Unit;
 use crate::resp::{Args, write_bulk, write_command};
+
+/// The number of arguments at which a shared block ends. It bounds the keys that are locked together.
+pub(super) const MAX_SHARED_BLOCK_ARGS: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct ApplyMessage {
@@ -10,30 +18,67 @@ pub(super) struct ApplyMessage {
     pieces_bytes: usize,
     /// The bytes after the last piece.
     tail: Vec<u8>,
+    /// The database that is selected at the end of the message.
     database: u16,
+    may_share_blocks: bool,
+    /// The database that was selected before the open block, if there is one.
+    block_database: Option<u16>,
+    block_args: usize,
 }
 
 impl ApplyMessage {
+    pub(super) fn new(database: u16, may_share_blocks: bool) -> ApplyMessage {
+        let mut message = ApplyMessage { may_share_blocks, ..ApplyMessage::default() };
+        message.select(database);
+        message
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.pieces_bytes + self.tail.len()
     }
 
-    /// Returns the database that is selected at the end of the message.
-    pub(super) fn database(&self) -> u16 {
-        self.database
+    pub(super) fn push(&mut self, unit: Unit<'_>, reach: Reach) {
+        let shares_block = match reach {
+            Reach::Steps => self.block_database.is_some(),
+            Reach::Keys => self.may_share_blocks,
+            Reach::Node => false,
+        };
+        if !shares_block {
+            self.close_block();
+        }
+        if self.block_database.is_none() && (shares_block || matches!(unit, Unit::Block(_))) {
+            (self.block_database, self.block_args) = (Some(self.database), 0);
+            self.words(&[b"MULTI"]);
+        }
+        for (args, database) in unit.commands() {
+            self.block_args += args.len();
+            self.command(&args, database);
+        }
+        if !shares_block || self.block_args >= MAX_SHARED_BLOCK_ARGS {
+            self.close_block();
+        }
     }
 
-    pub(super) fn words(&mut self, words: &[&[u8]]) {
+    fn close_block(&mut self) {
+        let Some(database_before) = self.block_database.take() else { return };
+        self.words(&[b"EXEC"]);
+        if self.database != database_before {
+            // If the block is refused, for example for lack of memory, the SELECT inside it has no effect.
+            self.select(self.database);
+        }
+    }
+
+    fn words(&mut self, words: &[&[u8]]) {
         write_command(&mut self.tail, words.len(), words.iter().copied());
     }
 
-    pub(super) fn select(&mut self, database: u16) {
+    fn select(&mut self, database: u16) {
         self.database = database;
         self.words(&[b"SELECT", itoa::Buffer::new().format(database).as_bytes()]);
     }
 
     /// Appends a command, preceded by a SELECT if it is for another database.
-    pub(super) fn command(&mut self, args: &Args<'_>, database: u16) {
+    fn command(&mut self, args: &Args<'_>, database: u16) {
         if database != self.database {
             self.select(database);
         }
@@ -50,6 +95,7 @@ impl ApplyMessage {
     }
 
     pub(super) fn into_pieces(mut self) -> Vec<Bytes> {
+        self.close_block();
         self.pieces.push(self.tail.into());
         self.pieces
     }

@@ -1,150 +1,93 @@
-//! Dispatches the primary's stream to the shards: routing, ordering, and tracking of the applied offset.
+//! Prepares the primary's stream for the shards, and tracks the applied offset.
 //!
-//! A unit is one command or one MULTI block. The virtual client is a connection-less client on shard 0 that runs the
-//! units that no single shard can.
+//! A unit is one command or one MULTI block. Most units are cut into steps that the shards run in parallel
+//! (`cutter.rs`). The virtual client, a connection-less client on shard 0, runs the others (`message.rs`): units
+//! without keys, and those that need keys of several shards together.
 //!
 //! Invariants
-//! - Units on the same key reach their shard in stream order, and a MULTI block runs atomically.
-//! - A unit that spans several shards or has no key takes effect after all earlier units, and before all later ones.
-//!   The virtual client starts when the shards have answered, and they get nothing more until it is done.
+//! - Stretches and messages are ready in stream order. Nothing follows a message until the virtual client is done.
 //! - The applied offset never decreases, and everything before it is applied on every shard.
-//! - Unanswered units are bounded ([`IN_FLIGHT_UNITS`], [`IN_FLIGHT_BYTES`]). At the bound, nothing is taken from the
+//! - Unapplied stretches are bounded ([`IN_FLIGHT_UNITS`], [`IN_FLIGHT_BYTES`]). At the bound, nothing is taken from the
 //!   stream.
-//! - Only commands that a primary propagates are run ([`is_replicated`]). Any other command, or one that fails only
-//!   here, ends the stream ([`FollowError`]), because the data would diverge.
+//! - Only commands that a primary propagates are run (`routes.rs`). Any other command, or one that fails only here,
+//!   ends the stream (`failures.rs`), because the data would diverge.
 //!
-//! Batches and bytes to apply go out through [`Applier::ready`], and answers come back. No sockets, no clock.
+//! Knows nothing about sockets, threads or the clock.
 
+mod cutter;
+mod failures;
 mod message;
+mod routes;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tracing::{error, warn};
 
-use super::stream::{Block, Stream, StreamError, Unit};
-use crate::commands::left_out;
-use crate::commands::lookup::{CommandId, Commands};
-use crate::commands::sort::uses_pattern_keys;
-use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Flags, Group, Handler, Server, clipped, keys};
-use crate::observe::stats::CallResult;
-use crate::resp::{Args, OwnedArgs, Proto};
+use super::stream::{Stream, Unit};
+use crate::commands::lookup::Commands;
+use crate::resp::{OwnedArgs, Proto};
 use crate::runtime::SocketId;
-use crate::session::batch::{self, Batch, Origin};
-use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, SPARE_BUFFERS};
-use crate::shard::{Route, replay};
-use crate::slots::{self, SlotMap};
+use crate::session::batch::Origin;
+use crate::shard::Stretch;
+use crate::slots::SlotMap;
+use cutter::{Cutter, Reach, Room};
+use failures::Failures;
+pub(crate) use failures::FollowError;
 use message::ApplyMessage;
 
-/// The limit on commands that shards have not answered yet. At the limit, the stream pauses until half are answered.
+/// The limit on steps that shards have not applied yet. At the limit, the stream pauses until half are applied.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
-/// The limit on stream bytes that shards have not answered yet.
+/// The limit on stream bytes that shards have not applied yet.
 pub const IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
-/// The size limit of one message to the virtual client, which runs the primary's cross-shard and keyless commands.
-const MAX_APPLY_MESSAGE_BYTES: usize = 1024 * 1024;
-/// The maximum number of single-shard units that follow a cross-shard unit to the virtual client. Switching between it
-/// and the shards takes two round trips, and cross-shard commands rarely come alone.
-const MAX_RIDERS: i32 = 32;
-/// The number of commands from which a wave ends. It bounds the wait of readers, and the locks of a diverted wave.
-pub(super) const MAX_WAVE_COMMANDS: usize = 4096;
+/// The size at which a stretch, or a message to the virtual client, ends.
+const MAX_PIECE_BYTES: usize = 1024 * 1024;
+/// The maximum number of units that could run in parallel, but follow another unit to the virtual client. Switching
+/// between it and the shards takes a round trip, and cross-shard commands rarely come alone.
+const MAX_RIDERS: usize = 32;
+/// The number of steps from which a wave ends. It bounds the wait of readers, and the locks of a diverted wave.
+pub(super) const MAX_WAVE_STEPS: usize = 4096;
 /// The weight at which a wave ends while backpressure is expected. A shard cannot interrupt a wave, so this bounds the
 /// old values that it keeps for a snapshot, and the writes that outrun eviction.
 pub(super) const MAX_WAVE_WEIGHT: usize = 512;
-/// The weight of a command that may copy a string of any length for a snapshot. Other commands weigh 1.
-const STRING_COPY_WEIGHT: usize = 32;
-/// The maximum number of failed commands from the primary that are logged individually per second. Further failures are
-/// only counted.
-const MAX_ERRORS_LOGGED_PER_SECOND: u64 = 20;
 
 /// The pseudo socket that stream commands originate from. No real client has this ID.
 const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
 
-/// Why a primary cannot be followed any further.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum FollowError {
-    Stream(StreamError),
-    /// A command that this node does not know, or not with this number of arguments.
-    Unknown(String),
-    /// A command that a primary never propagates.
-    NotReplicated(String),
-    /// A command that failed on this node, with its error.
-    Failed {
-        command: String,
-        error: String,
-    },
+/// The states of the node that restrict how the stream is applied.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Conditions {
+    /// Whether the node enforces `maxmemory`. No unit is split then, because it may have to be refused as a whole.
+    pub limits_memory: bool,
+    pub writes_snapshot: bool,
+    /// Whether writes cause keyspace events or invalidations. A message, or any unit of the virtual client, then waits
+    /// until those of the earlier writes have left.
+    pub reports_changes: bool,
 }
 
-impl std::fmt::Display for FollowError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            FollowError::Stream(error) => error.fmt(f),
-            FollowError::Unknown(command) => {
-                let note = left_out::note(command.as_bytes());
-                write!(
-                    f,
-                    "it has sent the command '{command}'{note}, which is not known here in this form or under this name"
-                )
-            }
-            FollowError::NotReplicated(command) => {
-                write!(f, "it has sent the command '{command}', which a primary never propagates to replicas")
-            }
-            FollowError::Failed { command, error } => {
-                write!(f, "its command '{command}' has failed here, where it should not: '{error}'")
-            }
-        }
-    }
-}
-
-impl FollowError {
-    /// Returns whether the error could have been caused by writes of the replica's own clients. An unknown command or
-    /// an invalid argument cannot be caused that way.
-    pub(crate) fn may_depend_on_data(&self) -> bool {
-        matches!(self, FollowError::Failed { error, .. } if replay::may_depend_on_data(error.as_bytes()))
-    }
-}
-
-impl std::error::Error for FollowError {}
-
-impl From<StreamError> for FollowError {
-    fn from(error: StreamError) -> FollowError {
-        FollowError::Stream(error)
-    }
-}
-
-/// Returns whether a member's settings could make a command fail that has succeeded on its primary.
-#[inline]
-fn may_fail(command: &Command) -> bool {
-    match command.group {
-        Group::String | Group::Bitmap | Group::HyperLogLog | Group::Hash | Group::List => false,
-        Group::Set | Group::SortedSet | Group::Geo | Group::Stream => false,
-        Group::Generic => !matches!(command.name, "del" | "unlink" | "pexpireat" | "persist"),
-        _ => true,
+impl Conditions {
+    /// Returns whether the shards may have to hold back writes, in which case waves stay short.
+    fn expects_backpressure(self) -> bool {
+        self.limits_memory || self.writes_snapshot
     }
 }
 
 /// Work for the [`Dispatcher`](super::dispatch::Dispatcher).
 pub(crate) enum Ready {
-    Batch(usize, Box<Batch>),
-    /// The batches up to here hold a prefix of the stream, so a wave may end. `weight` is that of the batches since the
-    /// previous boundary.
-    Boundary {
-        weight: usize,
-    },
+    /// `weight` is 0 unless backpressure is expected.
+    Stretch { stretch: Stretch, weight: usize },
     /// The slot migration commands found among the preceding units.
     Notes(Vec<OwnedArgs>),
-    /// Serialised commands that span shards or have no key. The virtual client (a client without a connection, on
-    /// shard 0) runs them.
+    /// Serialised units for the virtual client.
     Apply(Vec<Bytes>),
 }
 
-/// A batch of commands for a shard that is still being filled, or that has been sent and awaits answers.
-struct OutstandingBatch {
-    /// The stream offset of the batch's first command.
+/// A stretch that is not known to be applied.
+struct Outstanding {
+    /// The stream offset at which it begins.
     start: u64,
-    /// The number of unanswered commands.
-    left: u32,
+    steps: usize,
     bytes: usize,
     /// Whether any of the commands could fail on this node.
     may_fail: bool,
@@ -155,65 +98,32 @@ struct OutstandingBatch {
 pub(crate) enum StopReason {
     /// All complete commands in the stream have been dispatched.
     Empty,
-    /// Dispatching can resume once the shards have answered earlier commands.
+    /// Dispatching can resume once the shards have applied earlier commands.
     Busy,
 }
 
-/// Whether the virtual client is busy. It runs the primary's cross-shard and keyless commands, one message at a time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Alone {
-    No,
-    /// The virtual client is running the commands that begin at stream offset `start`.
-    Runs {
-        start: u64,
-    },
-}
-
-/// The shard that owns a command's keys, and the slot if there is only one key.
-#[derive(Clone, Copy)]
-struct KeyOwner {
-    shard: usize,
-    slot: Option<u16>,
-}
-
-/// Where a command or MULTI block from the primary is executed.
-enum Destination<S> {
-    /// On the one shard that owns all its keys.
-    Shard(S),
-    /// On the virtual client, because it spans shards or has no key.
-    Alone,
-    /// Nowhere, because it is an empty MULTI block.
-    Nowhere,
+/// What follows a stretch.
+enum StretchEnd {
+    /// Another stretch may follow.
+    Boundary,
+    NoInput,
+    /// A unit that needs the virtual client.
+    VirtualClient,
 }
 
 pub(crate) struct Applier {
-    commands: Arc<Commands>,
-    /// How to find the keys of each command, indexed by command ID. `None` for a command that a primary never
-    /// propagates.
-    routes: Vec<Option<Route>>,
-    slots: SlotMap,
-    /// Whether the node may drop writes that do not fit in its memory.
-    pub may_drop_writes: bool,
+    cutter: Cutter,
+    pub conditions: Conditions,
     /// Whether dispatching is paused because slots are about to move between shards.
     pub is_paused: bool,
-    /// For each shard, the batch of commands that is being filled, with its batch number.
-    open: Vec<Option<(u32, Box<Batch>)>>,
-    /// The batches that are being filled or await answers, ordered by the stream offset of their first commands.
-    outstanding: VecDeque<OutstandingBatch>,
-    /// The batch number of the first entry in `outstanding`.
-    first_number: u32,
-    in_flight_units: usize,
+    /// In stream order.
+    outstanding: VecDeque<Outstanding>,
+    in_flight_steps: usize,
     in_flight_bytes: usize,
-    /// Set when a limit on unanswered commands or bytes is reached. Cleared when both have dropped to half their
-    /// limits.
-    full: bool,
-    alone: Alone,
-    weighs_commands: bool,
-    /// The weight of the commands since the last [`Ready::Boundary`].
-    weight: usize,
-    // The boxes are kept because batches are sent to the shards in boxes.
-    #[allow(clippy::vec_box)]
-    spare: Vec<Box<Batch>>,
+    /// Set when a limit on unapplied steps or bytes is reached. Cleared when both have dropped to half their limits.
+    is_full: bool,
+    /// The stream offset of the message that the virtual client has not finished, if there is one.
+    message_start: Option<u64>,
     /// Messages to post, in order.
     pub ready: VecDeque<Ready>,
     /// Slot migration commands found in the stream. They are drained every tick.
@@ -225,68 +135,46 @@ pub(crate) struct Applier {
     ack_at: Option<u64>,
     /// The marker of GROUP VERIFY at which dispatching has stopped, until the driver takes it.
     pub marker: Option<Vec<u8>>,
-    /// The first failure since the last [`Applier::take_failure`].
-    failure: Option<FollowError>,
-    /// The total number of commands from the primary that have failed.
-    pub errors: u64,
-    unlogged_errors: u64,
-    logged_errors: u64,
+    pub failures: Failures,
 }
 
 impl Applier {
     pub(crate) fn new(commands: Arc<Commands>, slots: SlotMap) -> Applier {
-        let routes = routes(&commands);
         Applier {
-            may_drop_writes: true,
-            commands,
-            routes,
-            open: (0..slots.shard_count()).map(|_| None).collect(),
-            slots,
+            cutter: Cutter::new(commands, slots),
+            conditions: Conditions::default(),
             is_paused: false,
             outstanding: VecDeque::new(),
-            first_number: 0,
-            in_flight_units: 0,
+            in_flight_steps: 0,
             in_flight_bytes: 0,
-            full: false,
-            alone: Alone::No,
-            weighs_commands: false,
-            weight: 0,
-            spare: Vec::new(),
+            is_full: false,
+            message_start: None,
             ready: VecDeque::new(),
             migration_notes: Vec::new(),
             taken: 0,
             ack_at: None,
             marker: None,
-            failure: None,
-            errors: 0,
-            unlogged_errors: 0,
-            logged_errors: 0,
+            failures: Failures::default(),
         }
     }
 
     /// Returns the map from slots to shards.
     pub(crate) fn slots(&self) -> &SlotMap {
-        &self.slots
+        self.cutter.slots()
     }
 
-    /// Replaces the slot map. The shards must have answered all dispatched commands.
+    /// Replaces the slot map. The shards must have applied all dispatched commands.
     pub(crate) fn set_slots(&mut self, slots: SlotMap) {
         debug_assert!(self.is_idle());
-        self.open.resize_with(slots.shard_count(), || None);
-        self.slots = slots;
+        self.cutter.set_slots(slots);
     }
 
-    /// Restarts at stream offset `offset`, as after a full resync. The shards must have answered all dispatched
+    /// Restarts at stream offset `offset`, as after a full resync. The shards must have applied all dispatched
     /// commands.
     pub(crate) fn begin_at(&mut self, offset: u64) {
         debug_assert!(self.is_idle());
         self.taken = offset;
         self.ack_at = None;
-    }
-
-    /// Sets whether the shards may have to hold back writes, in which case waves stay short.
-    pub(crate) fn expect_backpressure(&mut self, is_expected: bool) {
-        self.weighs_commands = is_expected && self.slots.shard_count() > 1;
     }
 
     /// Passes on the notes that wait for a wave, so that none arrives after the earlier ones are forgotten.
@@ -305,26 +193,17 @@ impl Applier {
 
     /// Returns the offset up to which everything is applied.
     pub(crate) fn applied_offset(&self) -> u64 {
-        match (self.alone, self.outstanding.front()) {
-            (Alone::Runs { start }, _) => start,
-            (Alone::No, Some(first)) => first.start,
-            (Alone::No, None) => self.taken,
-        }
+        self.outstanding.front().map(|first| first.start).or(self.message_start).unwrap_or(self.taken)
     }
 
     /// Returns an offset before the first dispatched command that may still fail, if there is such a command.
     pub(crate) fn uncertain_from(&self) -> Option<u64> {
-        match self.alone {
-            Alone::Runs { start } => Some(start),
-            Alone::No => {
-                self.outstanding.iter().find(|batch| batch.may_fail && batch.left > 0).map(|batch| batch.start)
-            }
-        }
+        self.outstanding.iter().find(|stretch| stretch.may_fail).map(|stretch| stretch.start).or(self.message_start)
     }
 
     /// Whether the shards have applied all commands that were dispatched to them.
     pub(crate) fn is_idle(&self) -> bool {
-        self.outstanding.is_empty() && self.alone == Alone::No
+        self.outstanding.is_empty() && self.message_start.is_none()
     }
 
     /// Returns true if the stream is applied up to the primary's pending GETACK, and clears that request.
@@ -336,395 +215,143 @@ impl Applier {
         due
     }
 
-    // Taking units
-
-    /// Dispatches as many commands from the stream as the limits allow, and queues the resulting batches for the
-    /// shards.
-    pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
-        if self.is_paused || self.marker.is_some() {
-            return Ok(StopReason::Busy);
-        }
-        let stop = self.take_units(stream);
-        self.flush();
-        if !stream.migration_notes.is_empty() {
-            self.ready.push_back(Ready::Notes(std::mem::take(&mut stream.migration_notes)));
-        }
-        stop
+    /// Returns whether work, an acknowledgement or the release of much memory waits for the shards' progress.
+    pub(crate) fn awaits_progress(&self) -> bool {
+        self.is_paused
+            || !self.ready.is_empty()
+            || self.ack_at.is_some()
+            || self.in_flight_bytes >= MAX_PIECE_BYTES
+            || self.uncertain_from().is_some()
     }
 
-    fn take_units(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
-        let mut wave_end = self.in_flight_units + MAX_WAVE_COMMANDS;
-        while !self.full && self.alone == Alone::No {
-            let start = stream.offset();
-            match stream.unit()? {
-                None => return Ok(StopReason::Empty),
-                Some(Unit::Nothing) => {}
-                Some(Unit::GetAck) => self.ack_at = Some(start),
-                Some(Unit::Marker(text)) => {
-                    self.marker = Some(text.to_vec());
-                    stream.consume();
-                    self.taken = stream.offset();
+    // Taking units
+
+    /// Takes as many units from the stream as the limits allow, and queues the resulting work in [`Applier::ready`].
+    pub(crate) fn take(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
+        self.cutter.set_conditions(self.conditions);
+        while !self.is_paused && !self.is_full && self.marker.is_none() && self.message_start.is_none() {
+            let (start, from) = (stream.offset(), stream.position());
+            let end = self.cut_stretch(stream);
+            if !self.cutter.is_empty() {
+                self.queue_stretch(start..stream.offset(), &stream.buffer()[from..stream.position()]);
+            }
+            self.taken = stream.offset();
+            if matches!(end, Ok(StretchEnd::VirtualClient)) {
+                if self.conditions.reports_changes && !self.is_idle() {
                     break;
                 }
-                Some(Unit::Command { args, database }) => match self.destination_of_command(&args)? {
-                    Destination::Shard((home, command)) => self.push(start, home, command, &args, database),
-                    Destination::Alone => return self.dispatch_to_virtual_client(stream),
-                    Destination::Nowhere => {}
-                },
-                Some(Unit::Block(block)) => match self.destination_of_block(block)? {
-                    Destination::Shard(shard) => self.push_block(start, shard, block),
-                    Destination::Alone => return self.dispatch_to_virtual_client(stream),
-                    Destination::Nowhere => {}
-                },
+                self.queue_message(stream);
             }
-            let bytes = stream.unit_bytes();
-            stream.consume();
-            self.taken = stream.offset();
-            if let Some(last) = self.outstanding.back_mut() {
-                // Count the bytes towards the newest batch. The command may have gone to another batch, but only the
-                // total matters.
-                last.bytes += bytes;
-                self.in_flight_bytes += bytes;
+            if !stream.migration_notes.is_empty() {
+                self.ready.push_back(Ready::Notes(std::mem::take(&mut stream.migration_notes)));
             }
-            self.full = self.in_flight_units >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
-            if self.weight >= MAX_WAVE_WEIGHT || self.in_flight_units >= wave_end {
-                wave_end = self.in_flight_units + MAX_WAVE_COMMANDS;
-                self.flush();
+            if matches!(end?, StretchEnd::NoInput) {
+                return Ok(StopReason::Empty);
             }
         }
         Ok(StopReason::Busy)
     }
 
-    /// Dispatches cross-shard or keyless commands, and those between them, to the virtual client. Does nothing until
-    /// all earlier commands have been applied.
-    fn dispatch_to_virtual_client(&mut self, stream: &mut Stream) -> Result<StopReason, FollowError> {
-        if !self.outstanding.is_empty() {
-            return Ok(StopReason::Busy);
+    fn cut_stretch(&mut self, stream: &mut Stream) -> Result<StretchEnd, FollowError> {
+        let (start, from, room) = (stream.offset(), stream.position(), self.room());
+        loop {
+            if stream.may_scan() {
+                let at = stream.position() - from;
+                let end = self.cutter.add_scanned(&stream.buffer()[from..], at, stream.database(), room);
+                stream.consume_scanned(end - at);
+            }
+            if !self.cutter.has_room(room, (stream.offset() - start) as usize) {
+                return Ok(StretchEnd::Boundary);
+            }
+            stream.unit()?;
+            let at = stream.position() - from;
+            match stream.found_unit() {
+                None => return Ok(StretchEnd::NoInput),
+                // A large unit begins its own stretch, which keeps the positions of its arguments within 32 bits.
+                Some(_) if at > 0 && stream.unit_bytes() > MAX_PIECE_BYTES => return Ok(StretchEnd::Boundary),
+                Some(Unit::Nothing) => {}
+                Some(Unit::GetAck) => self.ack_at = Some(stream.offset()),
+                Some(Unit::Marker(text)) => self.marker = Some(text.to_vec()),
+                Some(unit @ (Unit::Command { .. } | Unit::Block(_))) => {
+                    if self.cutter.add_parsed(unit, &stream.buffer()[from..], at)? != Reach::Steps {
+                        return Ok(StretchEnd::VirtualClient);
+                    }
+                }
+            }
+            stream.consume();
+            if self.cutter.is_empty() || self.marker.is_some() || !stream.migration_notes.is_empty() {
+                return Ok(StretchEnd::Boundary);
+            }
         }
-        let start = stream.offset();
-        let mut message = ApplyMessage::default();
-        message.select(stream.database());
-        // The number of further single-shard units that may follow without ending the message.
-        let max_riders = if self.slots.shards_in_use() > 1 { MAX_RIDERS } else { 0 };
-        let mut riders = max_riders;
-        let mut joins = |is_alone: bool| {
-            riders = if is_alone { max_riders } else { riders - 1 };
-            riders >= 0
-        };
-        // A parse error only ends this loop. A later call hits the same error and reports it, after the preceding
-        // commands have been applied.
-        while message.bytes() < MAX_APPLY_MESSAGE_BYTES
+    }
+
+    fn room(&self) -> Room {
+        Room {
+            steps: MAX_WAVE_STEPS.min(IN_FLIGHT_UNITS - self.in_flight_steps),
+            weight: if self.conditions.expects_backpressure() { MAX_WAVE_WEIGHT } else { usize::MAX },
+            bytes: MAX_PIECE_BYTES.min(IN_FLIGHT_BYTES - self.in_flight_bytes),
+        }
+    }
+
+    fn queue_stretch(&mut self, Range { start, end }: Range<u64>, text: &[u8]) {
+        let ((stretch, totals), bytes) = (self.cutter.finish(text), (end - start) as usize);
+        let weight = if self.conditions.expects_backpressure() { totals.weight } else { 0 };
+        self.ready.push_back(Ready::Stretch { stretch, weight });
+        self.outstanding.push_back(Outstanding { start, steps: totals.steps, bytes, may_fail: totals.may_fail });
+        self.in_flight_steps += totals.steps;
+        self.in_flight_bytes += bytes;
+        self.is_full = self.in_flight_steps >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
+    }
+
+    /// Queues the next units that need the virtual client, and those between them.
+    fn queue_message(&mut self, stream: &mut Stream) {
+        self.message_start = Some(stream.offset());
+        // A block cannot be interrupted by backpressure, and reports the changes of borrowed keys only at its end.
+        let may_share_blocks = !self.conditions.expects_backpressure() && !self.conditions.reports_changes;
+        let mut message = ApplyMessage::new(stream.database(), may_share_blocks);
+        let (mut riders, max_riders) = (0, if self.slots().owns_all_slots(0) { 0 } else { MAX_RIDERS });
+        // An error only ends this loop. A later call meets the same error and reports it.
+        while message.bytes() < MAX_PIECE_BYTES
             && let Ok(Some(unit)) = stream.unit()
         {
             match unit {
                 Unit::Nothing => {}
                 Unit::GetAck => self.ack_at = Some(stream.offset()),
                 Unit::Marker(_) => break,
-                Unit::Command { args, database } => match self.destination_of_command(&args) {
-                    Ok(Destination::Nowhere) => {}
-                    Ok(to) if joins(matches!(to, Destination::Alone)) => message.command(&args, database),
-                    Ok(_) | Err(_) => break,
-                },
-                Unit::Block(block) => match self.destination_of_block(block) {
-                    Ok(Destination::Nowhere) => {}
-                    Ok(to) if joins(matches!(to, Destination::Alone)) => {
-                        let before = message.database();
-                        message.words(&[b"MULTI"]);
-                        for (args, database) in block.commands() {
-                            message.command(&args, database);
-                        }
-                        message.words(&[b"EXEC"]);
-                        if message.database() != before {
-                            // Repeat the SELECT after the MULTI block. If the block is refused, for example for lack of
-                            // memory, the SELECT inside it has no effect.
-                            message.select(message.database());
-                        }
+                Unit::Command { .. } | Unit::Block(_) => {
+                    let Ok(reach) = self.cutter.reach_of(unit) else { break };
+                    riders = if reach == Reach::Steps { riders + 1 } else { 0 };
+                    if riders > max_riders {
+                        break;
                     }
-                    Ok(_) | Err(_) => break,
-                },
+                    message.push(unit, reach);
+                }
             }
             stream.consume();
         }
-        self.taken = stream.offset();
-        self.alone = Alone::Runs { start };
         self.ready.push_back(Ready::Apply(message.into_pieces()));
-        Ok(StopReason::Busy)
+        self.taken = stream.offset();
     }
 
-    #[inline]
-    fn destination_of_command(&self, args: &Args<'_>) -> Result<Destination<(KeyOwner, CommandId)>, FollowError> {
-        let id = self.find(args)?;
-        Ok(match self.key_owner(id, args) {
-            Some(home) => Destination::Shard((home, id)),
-            None => Destination::Alone,
-        })
+    // Progress
+
+    /// Records that all shards have applied the oldest `count` stretches.
+    pub(crate) fn on_stretches_applied(&mut self, count: usize) {
+        for stretch in self.outstanding.drain(..count) {
+            self.in_flight_steps -= stretch.steps;
+            self.in_flight_bytes -= stretch.bytes;
+        }
+        self.is_full &= self.in_flight_steps > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > IN_FLIGHT_BYTES / 2;
     }
 
-    /// Looks up a command from the primary, and refuses it unless a primary may propagate it.
-    #[inline]
-    fn find(&self, args: &Args<'_>) -> Result<CommandId, FollowError> {
-        match self.commands.lookup(args) {
-            Some(id) if self.routes[id.index()].is_some() && self.commands.get(id).accepts(args) => Ok(id),
-            found => Err(self.refuse(found, args)),
-        }
-    }
-
-    #[cold]
-    fn refuse(&self, found: Option<CommandId>, args: &Args<'_>) -> FollowError {
-        match found.filter(|id| self.commands.get(*id).accepts(args)) {
-            Some(id) => FollowError::NotReplicated(self.commands.full_name(id).to_owned()),
-            None => FollowError::Unknown(clipped(args.get(0)).escape_ascii().to_string()),
-        }
-    }
-
-    /// Returns the shard that owns all keys of a command, if there is one.
-    #[inline]
-    fn key_owner(&self, id: CommandId, args: &Args<'_>) -> Option<KeyOwner> {
-        let of = |index: usize| self.slots.shard_of_key(args.get(index));
-        match self.routes[id.index()]? {
-            Route::Keyless => None,
-            Route::One(_) if self.slots.shard_count() == 1 => Some(KeyOwner { shard: 0, slot: None }),
-            Route::One(index) => {
-                let slot = slots::slot_of(args.get(index.into()));
-                Some(KeyOwner { shard: self.slots.shard_of(slot), slot: Some(slot) })
-            }
-            // The command uses key patterns, so the keys that it reads depend on the elements of the value.
-            Route::Many if uses_pattern_keys(self.commands.get(id).name, args) => None,
-            Route::Many | Route::Blocking => {
-                let (mut first, mut several) = (None, false);
-                let found = keys::for_each_key(self.commands.get(id), args, |index| {
-                    several |= *first.get_or_insert(of(index)) != of(index);
-                });
-                // Treat the command as keyless if its keys cannot be extracted: its handler will reject the arguments
-                // on any shard.
-                first.filter(|_| found.is_ok() && !several).map(|shard| KeyOwner { shard, slot: None })
-            }
-        }
-    }
-
-    /// Chooses where a MULTI block runs, from the keys of all its commands.
-    fn destination_of_block(&self, block: Block<'_>) -> Result<Destination<usize>, FollowError> {
-        let (mut shard, mut several) = (None, false);
-        for (args, _) in block.commands() {
-            match self.key_owner(self.find(&args)?, &args) {
-                Some(home) => several |= *shard.get_or_insert(home.shard) != home.shard,
-                None => several = true,
-            }
-        }
-        Ok(match shard {
-            _ if several => Destination::Alone,
-            Some(shard) => Destination::Shard(shard),
-            None => Destination::Nowhere,
-        })
-    }
-
-    // Batches
-
-    #[inline]
-    fn push(
-        &mut self,
-        start: u64,
-        KeyOwner { shard, slot }: KeyOwner,
-        command: CommandId,
-        args: &Args<'_>,
-        database: u16,
-    ) {
-        if self.open[shard].is_none() {
-            self.open_batch(start, shard);
-        }
-        let Some((number, batch)) = &mut self.open[shard] else { return };
-        batch.push(origin(*number, database), command, args, slot);
-        self.in_flight_units += 1;
-        if self.weighs_commands {
-            self.weight += weight_of(self.commands.get(command));
-        }
-        let place = number.wrapping_sub(self.first_number) as usize;
-        self.outstanding[place].left += 1;
-        self.outstanding[place].may_fail |= may_fail(self.commands.get(command));
-        if batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES {
-            self.close_batch(shard);
-        }
-    }
-
-    fn push_block(&mut self, start: u64, shard: usize, block: Block<'_>) {
-        self.close_batch(shard);
-        self.open_batch(start, shard);
-        let Some((number, batch)) = &mut self.open[shard] else { return };
-        let place = number.wrapping_sub(self.first_number) as usize;
-        for (args, database) in block.commands() {
-            // The lookup cannot fail: `destination_of_block` has just looked up the same command.
-            if let Some(command) = self.commands.lookup(&args) {
-                batch.push(origin(*number, database), command, &args, None);
-                self.outstanding[place].may_fail |= may_fail(self.commands.get(command));
-                if self.weighs_commands {
-                    self.weight += weight_of(self.commands.get(command));
-                }
-            }
-        }
-        batch.block = Some(Box::new(batch::Block { watched: Vec::new(), verdict: batch::Verdict::Runs }));
-        self.outstanding[place].left = batch.requests.len() as u32;
-        self.in_flight_units += batch.requests.len();
-        self.close_batch(shard);
-    }
-
-    fn open_batch(&mut self, start: u64, shard: usize) {
-        let number = self.first_number.wrapping_add(self.outstanding.len() as u32);
-        self.outstanding.push_back(OutstandingBatch { start, left: 0, bytes: 0, may_fail: false });
-        self.open[shard] = Some((number, self.spare.pop().unwrap_or_default()));
-    }
-
-    fn close_batch(&mut self, shard: usize) {
-        if let Some((_, batch)) = self.open[shard].take() {
-            self.ready.push_back(Ready::Batch(shard, batch));
-        }
-    }
-
-    fn flush(&mut self) {
-        for shard in 0..self.slots.shard_count() {
-            self.close_batch(shard);
-        }
-        if matches!(self.ready.back(), Some(Ready::Batch(..))) {
-            self.ready.push_back(Ready::Boundary { weight: std::mem::take(&mut self.weight) });
-        }
-    }
-
-    // Answers
-
-    /// Handles a shard's answers. Commands that wait for locks are answered in a later batch.
-    pub(crate) fn on_answers(&mut self, batch: Box<Batch>) {
-        let mut answers = 0;
-        for (i, response) in batch.responses.iter().enumerate() {
-            answers += u32::from(!response.deferred);
-            if response.result != CallResult::Ok {
-                self.on_command_failed(&batch, i);
-            }
-        }
-        // Every command in a batch carries the batch's number as its sequence number.
-        if let Some(request) = batch.requests.first() {
-            let place = request.origin.sequence.wrapping_sub(self.first_number) as usize;
-            if let Some(outstanding) = self.outstanding.get_mut(place) {
-                outstanding.left = outstanding.left.saturating_sub(answers);
-                self.in_flight_units = self.in_flight_units.saturating_sub(answers as usize);
-            }
-        }
-        while let Some(first) = self.outstanding.front()
-            && first.left == 0
-        {
-            self.in_flight_bytes -= first.bytes;
-            self.first_number = self.first_number.wrapping_add(1);
-            self.outstanding.pop_front();
-        }
-        self.full &= self.in_flight_units > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > IN_FLIGHT_BYTES / 2;
-        if self.spare.len() < SPARE_BUFFERS
-            && let Some(batch) = batch.recycle()
-        {
-            self.spare.push(batch);
-        }
+    /// Records that the virtual client has run its message.
+    pub(crate) fn on_virtual_client_done(&mut self) {
+        self.message_start = None;
     }
 
     /// Gradually frees the spare buffers left by a burst. Call it several times per second.
     pub(crate) fn shrink_spares(&mut self) {
-        self.spare.truncate(self.spare.len() / 2);
-    }
-
-    /// Records that the virtual client has executed all the cross-shard and keyless commands that were sent to it.
-    pub(crate) fn on_virtual_client_done(&mut self) {
-        self.alone = Alone::No;
-    }
-
-    #[cold]
-    fn on_command_failed(&mut self, batch: &Batch, index: usize) {
-        let start = if index == 0 { 0 } else { batch.responses[index - 1].end.bytes };
-        let reply = batch.replies.buf.get(start..batch.responses[index].end.bytes).unwrap_or_default();
-        let command = batch.requests[index].command;
-        let name = self.commands.full_name(command).to_owned();
-        self.record_failure(reply.trim_ascii().strip_prefix(b"-").unwrap_or(reply), &name);
-    }
-
-    /// Notes that a command of the primary has failed.
-    pub(crate) fn record_failure(&mut self, message: &[u8], command: &str) {
-        self.errors += 1;
-        // An OOM error does not end replication: a replica with its own memory limit (`replica-ignore-maxmemory no`) is
-        // expected to keep only what fits.
-        if !(self.may_drop_writes && message.starts_with(b"OOM ")) {
-            let error = message.escape_ascii().to_string();
-            let failure = FollowError::Failed { command: command.to_owned(), error };
-            // Keep the first failure. The exception is a failure that a writable replica tolerates, which must not hide
-            // a later, fatal one.
-            if self.failure.as_ref().is_none_or(|first| first.may_depend_on_data() && !failure.may_depend_on_data()) {
-                self.failure = Some(failure);
-            }
-        }
-        if self.logged_errors >= MAX_ERRORS_LOGGED_PER_SECOND {
-            self.unlogged_errors += 1;
-            return;
-        }
-        self.logged_errors += 1;
-        let message = String::from_utf8_lossy(message);
-        error!(
-            "== CRITICAL == This replica is sending an error to its master: '{message}' after processing the command '{command}'"
-        );
-    }
-
-    /// Takes the first failure since the last call. From that command on, the data differs from the primary's.
-    #[inline]
-    pub(crate) fn take_failure(&mut self) -> Option<FollowError> {
-        self.failure.take()
-    }
-
-    /// Logs the number of suppressed errors. Call it once per second.
-    pub(crate) fn report_errors(&mut self) {
-        self.logged_errors = 0;
-        let more = std::mem::take(&mut self.unlogged_errors);
-        if more > 0 {
-            warn!("{more} more commands from the master failed in the last second");
-        }
-    }
-}
-
-fn weight_of(command: &Command) -> usize {
-    if command.edits_string() { STRING_COPY_WEIGHT } else { 1 }
-}
-
-/// Builds the table that says how to find each command's keys. Replicated commands other than data commands are treated
-/// as keyless.
-fn routes(commands: &Commands) -> Vec<Option<Route>> {
-    let routes = Route::table(commands).into_iter().enumerate();
-    let of_streams = |(id, route): (usize, Route)| {
-        let command = commands.get(CommandId(id as u16));
-        let has_keys = matches!(command.handler, Handler::Data(_));
-        is_replicated(command).then_some(if has_keys { route } else { Route::Keyless })
-    };
-    routes.map(of_streams).collect()
-}
-
-/// Whether a primary propagates `command`, which is the case if it changes data or publishes a message. Blocking
-/// commands are replaced by their non-blocking effects. [`Stream`] handles SELECT, PING, MULTI, EXEC and REPLCONF
-/// itself.
-fn is_replicated(command: &Command) -> bool {
-    match command.handler {
-        Handler::Data(_) => {
-            let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
-            changes && !command.flags.has(Flags::BLOCKING)
-        }
-        // Accept script calls, because Redis before version 5 propagated and logged them verbatim.
-        Handler::Server(Server::Eval | Server::EvalSha | Server::Fcall | Server::Function) => {
-            CombinedFlags::of(command).may_propagate()
-        }
-        Handler::Server(Server::Script) => matches!(command.name, "load" | "flush"),
-        Handler::Server(Server::Cluster) => matches!(command.name, "setslot" | "flushslot"),
-        Handler::Server(server) => {
-            matches!(
-                server,
-                Server::FlushAll
-                    | Server::FlushDb
-                    | Server::SwapDb
-                    | Server::TrimSlots
-                    | Server::Publish
-                    | Server::Spublish
-            )
-        }
-        Handler::Container => false,
+        self.cutter.shrink();
     }
 }
 

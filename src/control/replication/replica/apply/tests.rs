@@ -1,12 +1,12 @@
-//! Tests the applier against simulated shards that answer late, out of step, and defer commands that wait for locks.
+//! Tests the applier against simulated shards that run late and out of step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::resp::write_command;
-use crate::session::batch::Response;
+use crate::control::replication::replica::stream::StreamError;
+use crate::resp::{Args, write_command};
 use crate::slots::SlotMap;
 
 const SHARDS: usize = 3;
@@ -24,13 +24,20 @@ fn run(data: &mut Data, args: &Args<'_>, database: u16) {
     } else if args.is(0, "mset") {
         let words: Vec<&[u8]> = args.iter_from(1).collect();
         words.chunks(2).for_each(|pair| drop(data.insert((database, pair[0].into()), pair[1].into())));
+    } else if args.is(0, "rename") {
+        let value = data.remove(&(database, args.get(1).into()));
+        data.extend(value.map(|value| ((database, args.get(2).into()), value)));
     } else if args.is(0, "flushdb") {
         data.retain(|(db, _), _| *db != database);
     }
 }
 
 fn keys<'a>(args: &Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let count = if args.is(0, "del") || args.is(0, "mset") { args.len() - 1 } else { 1 };
+    let count = match args.get(0) {
+        b"DEL" | b"MSET" | b"RENAME" => args.len() - 1,
+        b"PUBLISH" | b"SPUBLISH" => 0,
+        _ => 1,
+    };
     let step = if args.is(0, "mset") { 2 } else { 1 };
     args.iter_from(1).take(count).step_by(step).collect::<Vec<_>>().into_iter()
 }
@@ -54,103 +61,80 @@ fn run_stream(data: &mut Data, bytes: &[u8]) {
 struct Node {
     applier: Applier,
     data: Data,
-    inbox: Vec<VecDeque<Box<Batch>>>,
-    replies: VecDeque<Box<Batch>>,
+    stretches: VecDeque<Stretch>,
+    /// The number of `stretches` that each shard has run.
+    done: [usize; SHARDS],
     alone: Option<Vec<u8>>,
-    /// The keys that are currently locked.
-    locked: BTreeSet<Vec<u8>>,
-    waiting: VecDeque<Box<Batch>>,
 }
 
 impl Node {
     fn new() -> Node {
-        Node {
-            applier: Applier::new(Arc::new(Commands::new()), SlotMap::even(SHARDS)),
-            data: Data::new(),
-            inbox: (0..SHARDS).map(|_| VecDeque::new()).collect(),
-            replies: VecDeque::new(),
-            alone: None,
-            locked: BTreeSet::new(),
-            waiting: VecDeque::new(),
-        }
+        let applier = Applier::new(Arc::new(Commands::new()), SlotMap::even(SHARDS));
+        Node { applier, data: Data::new(), stretches: VecDeque::new(), done: [0; SHARDS], alone: None }
+    }
+
+    /// Returns a node that has taken what it can of commands separated by `;`, and has run nothing.
+    fn given(conditions: Conditions, text: &str) -> Node {
+        let (mut node, mut stream) = (Node::new(), Stream::new(0, 0));
+        node.applier.conditions = conditions;
+        stream.feed(&encode(text));
+        node.applier.take(&mut stream).expect("a valid stream");
+        node.collect();
+        node
     }
 
     fn collect(&mut self) {
         while let Some(ready) = self.applier.ready.pop_front() {
+            assert!(self.alone.is_none(), "the virtual client is overtaken");
             match ready {
-                Ready::Batch(shard, batch) => self.inbox[shard].push_back(batch),
-                Ready::Boundary { .. } | Ready::Notes(_) => {}
-                Ready::Apply(bytes) => {
-                    // A batch that a shard returns may carry no answer, if all its commands were answered in other
-                    // batches.
-                    let answers =
-                        self.replies.iter().flat_map(|batch| &batch.responses).any(|response| !response.deferred);
-                    let waits = self.inbox.iter().any(|batches| !batches.is_empty()) || !self.waiting.is_empty();
-                    assert!(!answers && !waits && self.alone.is_none(), "it is not alone");
-                    self.alone = Some(bytes.concat());
-                }
+                Ready::Stretch { stretch, .. } => self.stretches.push_back(stretch),
+                Ready::Notes(_) => {}
+                Ready::Apply(bytes) => self.alone = Some(bytes.concat()),
             }
         }
     }
 
-    /// Executes a shard's next batch. Commands on a locked key wait in a separate batch.
-    fn execute(&mut self, shard: usize) {
-        let Some(mut batch) = self.inbox[shard].pop_front() else { return };
-        let (data, waiting, locked) = (&mut self.data, &mut self.waiting, &self.locked);
-        let is_block = batch.block.is_some();
-        batch.execute(0..batch.requests.len(), |request, args, out| {
-            assert!(request.origin.database < 16 && args.len() > 1);
-            let of_key = |key: &[u8]| SlotMap::even(SHARDS).shard_of_key(key);
-            assert_eq!(of_key(args.get(1)), shard);
-            let meets = |key: &[u8]| {
-                locked.contains(key)
-                    || waiting.iter().any(|batch| keys(&batch.args(&batch.requests[0])).any(|other| other == key))
-            };
-            let deferred = !is_block && keys(args).any(meets);
-            if deferred {
-                let mut later = Box::<Batch>::default();
-                later.push(request.origin, request.command, args, request.slot);
-                waiting.push_back(later);
-            } else {
-                run(data, args, request.origin.database);
-                out.buf.extend_from_slice(b"+OK\r\n");
-            }
-            Response { end: out.end(), deferred, ..Response::default() }
-        });
-        self.replies.push_back(batch);
+    /// Runs a shard's steps of its next stretch. Returns whether there was one.
+    fn execute(&mut self, shard: usize) -> bool {
+        let Some(stretch) = self.stretches.get(self.done[shard]) else { return false };
+        for (words, database) in stretch.commands_of(shard) {
+            assert!(keys(&words.args()).all(|key| self.applier.slots().shard_of_key(key) == shard));
+            run(&mut self.data, &words.args(), database);
+        }
+        self.done[shard] += 1;
+        true
     }
 
-    fn unlock(&mut self) {
-        self.locked.clear();
-        for mut batch in self.waiting.drain(..) {
-            let data = &mut self.data;
-            batch.execute(0..batch.requests.len(), |request, args, out| {
-                run(data, args, request.origin.database);
-                Response { end: out.end(), ..Response::default() }
-            });
-            self.replies.push_back(batch);
-        }
+    fn catch_up(&mut self) {
+        (0..SHARDS).for_each(|shard| while self.execute(shard) {});
+    }
+
+    fn report(&mut self) {
+        let count = self.done.into_iter().min().expect("shards");
+        self.done = self.done.map(|done| done - count);
+        self.stretches.drain(..count);
+        self.applier.on_stretches_applied(count);
     }
 
     fn run_alone(&mut self) {
         if let Some(bytes) = self.alone.take() {
+            self.catch_up();
             run_stream(&mut self.data, &bytes);
             self.applier.on_virtual_client_done();
         }
     }
 
     fn finish(&mut self) {
-        for shard in 0..SHARDS {
-            while !self.inbox[shard].is_empty() {
-                self.execute(shard);
-            }
-        }
-        self.unlock();
-        while let Some(batch) = self.replies.pop_front() {
-            self.applier.on_answers(batch);
-        }
+        self.catch_up();
+        self.report();
         self.run_alone();
     }
+}
+
+fn encode(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    text.split("; ").for_each(|line| write(&mut bytes, line));
+    bytes
 }
 
 fn write(out: &mut Vec<u8>, text: &str) {
@@ -162,14 +146,17 @@ fn write(out: &mut Vec<u8>, text: &str) {
 fn unit(kind: u8, keys: [u8; 3], n: usize) -> Vec<u8> {
     let [a, b, c] = keys.map(|key| key % 12);
     let mut out = Vec::new();
-    match kind % 12 {
+    match kind % 16 {
         0..=2 => write(&mut out, &format!("SET k{a} v{n}")),
         3 | 4 => write(&mut out, &format!("APPEND k{a} v{n}")),
         5 => write(&mut out, &format!("DEL k{a} k{b}")),
         6 => write(&mut out, &format!("MSET k{a} v{n} k{b} w{n} k{c} x{n}")),
         7 => write(&mut out, &format!("SELECT {}", a % 3)),
         8 => write(&mut out, if a % 2 == 0 { "PING" } else { "REPLCONF GETACK *" }),
-        9 => write(&mut out, "FLUSHDB"),
+        9 if a < 3 => write(&mut out, "FLUSHDB"),
+        10 if c < 3 => write(&mut out, &format!("RENAME k{a} k{b}")),
+        11 => out.extend(format!("MSET k{a} 'v {n}' k{b} w{n}\r\n").bytes()),
+        12 if c == 0 => write(&mut out, &format!("MSET k{a} {} k{b} w{n}", "v".repeat(40_000))),
         _ => {
             write(&mut out, "MULTI");
             write(&mut out, &format!("SET {{t{a}}}x v{n}"));
@@ -178,6 +165,9 @@ fn unit(kind: u8, keys: [u8; 3], n: usize) -> Vec<u8> {
             }
             let other = if b % 3 == 0 { b } else { a };
             write(&mut out, &format!("APPEND {{t{other}}}y v{n}"));
+            if c == 1 {
+                write(&mut out, &format!("RENAME {{t{a}}}y k{b}"));
+            }
             write(&mut out, "EXEC");
         }
     }
@@ -192,6 +182,7 @@ proptest! {
         units in proptest::collection::vec((any::<u8>(), any::<[u8; 3]>()), 1..80),
         steps in proptest::collection::vec((0u8..8, any::<u8>()), 1..400),
         chunk in 1usize..200,
+        [limits_memory, writes_snapshot, reports_changes] in any::<[bool; 3]>(),
     ) {
         let (mut bytes, mut ends) = (Vec::new(), vec![0u64]);
         for (n, (kind, keys)) in units.iter().enumerate() {
@@ -199,6 +190,7 @@ proptest! {
             ends.push(bytes.len() as u64);
         }
         let (mut node, mut stream) = (Node::new(), Stream::new(0, 0));
+        node.applier.conditions = Conditions { limits_memory, writes_snapshot, reports_changes };
         let (mut fed, mut applied) = (0, 0);
         let mut steps = steps.iter();
         while fed < bytes.len() || node.applier.applied_offset() < bytes.len() as u64 {
@@ -209,16 +201,8 @@ proptest! {
                     fed = end;
                     node.applier.take(&mut stream).expect("a valid stream");
                 }
-                Some((2 | 3, shard)) => node.execute(usize::from(*shard) % SHARDS),
-                Some((4, key)) => drop(node.locked.insert(format!("k{}", key % 12).into_bytes())),
-                Some((5, _)) => node.unlock(),
-                Some((6, which)) => {
-                    // Answers of different shards may come in any order.
-                    let which = usize::from(*which) % node.replies.len().max(1);
-                    if let Some(batch) = node.replies.remove(which) {
-                        node.applier.on_answers(batch);
-                    }
-                }
+                Some((2..6, shard)) => _ = node.execute(usize::from(*shard) % SHARDS),
+                Some((6, _)) => node.report(),
                 Some(_) => node.run_alone(),
                 None => {
                     stream.feed(&bytes[fed..]);
@@ -241,7 +225,7 @@ proptest! {
         run_stream(&mut expected, &bytes);
         prop_assert_eq!(&node.data, &expected);
         prop_assert!(node.applier.is_idle());
-        prop_assert_eq!(node.applier.errors, 0);
+        prop_assert_eq!(node.applier.failures.count, 0);
     }
 }
 
@@ -271,7 +255,7 @@ fn follow(text: &str) -> (u64, Result<StopReason, FollowError>) {
         node.finish();
         if stop != Ok(StopReason::Busy) {
             assert_eq!(
-                (node.applier.applied_offset(), node.applier.errors),
+                (node.applier.applied_offset(), node.applier.failures.count),
                 (stream.offset(), 0),
                 "all before is applied"
             );
@@ -335,32 +319,46 @@ fn a_block_with_a_function_command_runs_on_the_virtual_client() {
 /// A replica with its own memory limit may refuse a MULTI block, and then the SELECT inside the block has no effect.
 #[test]
 fn commands_after_a_block_reselect_their_database() {
-    let [stream_bytes, expected] = [
-        "MULTI; SET a 1; SELECT 1; SET b 1; EXEC; FLUSHDB",
-        "SELECT 0; MULTI; SET a 1; SELECT 1; SET b 1; EXEC; SELECT 1; FLUSHDB",
-    ]
-    .map(|lines| {
-        let mut bytes = Vec::new();
-        lines.split("; ").for_each(|line| write(&mut bytes, line));
-        bytes
-    });
-    let (mut node, mut stream) = (Node::new(), Stream::new(0, 0));
-    stream.feed(&stream_bytes);
-    assert!(node.applier.take(&mut stream).is_ok());
-    node.collect();
-    assert!(node.alone == Some(expected));
+    let conditions = Conditions { limits_memory: true, ..Conditions::default() };
+    let node = Node::given(conditions, "MULTI; SET a 1; SELECT 1; SET b 1; EXEC; FLUSHDB");
+    assert!(node.alone == Some(encode("SELECT 0; MULTI; SET a 1; SELECT 1; SET b 1; EXEC; SELECT 1; FLUSHDB")));
+}
+
+#[test]
+fn units_without_dependent_keys_share_one_stretch() {
+    let text = "MSET a 1 b 1; PING; UNLINK a b c; SELECT 2; MULTI; SET a 1; SELECT 1; PUBLISH c m; DEL a b; EXEC; \
+                PUBLISH c m; MULTI; RENAME a {a}2; INCR b; EXEC";
+    let node = Node::given(Conditions::default(), text);
+    assert_eq!(node.stretches.iter().map(Stretch::step_count).collect::<Vec<_>>(), [12]);
+    assert!(node.alone.is_none() && node.stretches[0].has_split_units);
+}
+
+#[test]
+fn commands_with_dependent_keys_share_bounded_blocks() {
+    let text = "SET a 1; RENAME a b; SET c 1; MULTI; COPY b a; DEL c; EXEC; FLUSHDB; SET a 2";
+    let expected = "SELECT 0; MULTI; RENAME a b; SET c 1; COPY b a; DEL c; EXEC; FLUSHDB; SET a 2";
+    assert!(Node::given(Conditions::default(), text).alone == Some(encode(expected)));
+    let full = "COPY a b REPLACE; ".repeat(message::MAX_SHARED_BLOCK_ARGS / 4);
+    let node = Node::given(Conditions::default(), &format!("{full}RENAME a b"));
+    assert!(node.alone == Some(encode(&format!("SELECT 0; MULTI; {full}EXEC; MULTI; RENAME a b; EXEC"))));
+}
+
+#[test]
+fn a_message_waits_for_the_events_of_earlier_writes() {
+    let node = Node::given(Conditions { reports_changes: true, ..Conditions::default() }, "SET a 1; PUBLISH c m");
+    assert!(node.alone.is_none() && node.stretches[0].step_count() == 1);
 }
 
 #[test]
 fn a_failure_is_reported_once_and_oom_is_not_a_failure() {
     let mut node = Node::new();
-    node.applier.record_failure(b"OOM command not allowed when used memory > 'maxmemory'.", "set");
-    assert_eq!(node.applier.take_failure(), None);
-    node.applier.record_failure(b"ERR value is not an integer or out of range", "incr");
-    node.applier.record_failure(b"ERR no such key", "lset");
+    node.applier.failures.record(b"OOM command not allowed when used memory > 'maxmemory'.", "set");
+    assert_eq!(node.applier.failures.take(), None);
+    node.applier.failures.record(b"ERR value is not an integer or out of range", "incr");
+    node.applier.failures.record(b"ERR no such key", "lset");
     let error = "ERR value is not an integer or out of range".to_owned();
-    assert_eq!(node.applier.take_failure(), Some(FollowError::Failed { command: "incr".to_owned(), error }));
-    assert_eq!((node.applier.take_failure(), node.applier.errors), (None, 3));
+    assert_eq!(node.applier.failures.take(), Some(FollowError::Failed { command: "incr".to_owned(), error }));
+    assert_eq!((node.applier.failures.take(), node.applier.failures.count), (None, 3));
 }
 
 #[test]
@@ -376,7 +374,7 @@ fn unanswered_commands_pause_the_stream() {
     assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Busy));
     assert_eq!(stream.pending_bytes(), held);
     node.collect();
-    assert!(node.inbox.iter().flatten().all(|batch| batch.requests.len() <= BATCH_COMMANDS));
+    assert!(node.stretches.iter().all(|stretch| stretch.step_count() <= MAX_WAVE_STEPS));
     node.finish();
     assert_eq!(node.applier.take(&mut stream), Ok(StopReason::Empty));
     node.collect();

@@ -1,0 +1,122 @@
+//! The commands that a primary may send, and how each is divided among the shards. The table is computed once.
+
+use std::sync::Arc;
+
+use super::FollowError;
+use crate::commands::lookup::{CommandId, Commands};
+use crate::commands::split::Split;
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Command, Flags, Group, Handler, Server, clipped, keys};
+use crate::resp::Args;
+
+/// The weight of a command that may copy a string of any length for a snapshot. Other commands weigh 1.
+const STRING_COPY_WEIGHT: u8 = 32;
+
+#[derive(Clone, Copy)]
+pub(super) enum Shape {
+    /// A single key, at this argument index.
+    OneKey(u8),
+    /// Keys that do not depend on each other, with this number of arguments per key.
+    EachKey(u8),
+    /// Keys that must be extracted from the arguments, and are needed together.
+    SeveralKeys,
+    Publish,
+    /// A command about the whole node, or a script.
+    Node,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Route {
+    pub id: CommandId,
+    pub command: &'static Command,
+    pub shape: Shape,
+    pub weight: u8,
+    pub may_fail: bool,
+}
+
+pub(super) struct Routes {
+    commands: Arc<Commands>,
+    /// Indexed by command ID. `None` for a command that a primary never propagates.
+    table: Vec<Option<Route>>,
+}
+
+impl Routes {
+    pub(super) fn new(commands: Arc<Commands>) -> Routes {
+        let table = (0..commands.count() as u16).map(CommandId).map(|id| {
+            let command = commands.get(id);
+            let weight = if command.edits_string() { STRING_COPY_WEIGHT } else { 1 };
+            is_replicated(command).then(|| Route {
+                id,
+                command,
+                shape: shape(command),
+                weight,
+                may_fail: may_fail(command),
+            })
+        });
+        Routes { table: table.collect(), commands }
+    }
+
+    /// Looks up a command. Returns `None` unless a primary may propagate it.
+    #[inline(always)]
+    pub(super) fn find(&self, args: &Args<'_>) -> Option<&Route> {
+        self.table[self.commands.lookup(args)?.index()].as_ref().filter(|route| route.command.accepts(args))
+    }
+
+    /// Returns the reason why [`Routes::find`] has not found a command.
+    #[cold]
+    pub(super) fn refusal(&self, args: &Args<'_>) -> FollowError {
+        match self.commands.lookup(args).filter(|id| self.commands.get(*id).accepts(args)) {
+            Some(id) => FollowError::NotReplicated(self.commands.full_name(id).to_owned()),
+            None => FollowError::Unknown(clipped(args.get(0)).escape_ascii().to_string()),
+        }
+    }
+}
+
+fn shape(command: &Command) -> Shape {
+    match (&command.handler, Split::of(command)) {
+        (Handler::Data(_), Some(split)) => Shape::EachKey(split.step as u8),
+        (Handler::Data(_), None) => keys::single_key(command).map_or(Shape::SeveralKeys, Shape::OneKey),
+        (Handler::Server(Server::Publish | Server::Spublish), _) => Shape::Publish,
+        (Handler::Server(_) | Handler::Container, _) => Shape::Node,
+    }
+}
+
+/// Returns whether a member's settings could make a command fail that has succeeded on its primary.
+fn may_fail(command: &Command) -> bool {
+    match command.group {
+        Group::String | Group::Bitmap | Group::HyperLogLog | Group::Hash | Group::List => false,
+        Group::Set | Group::SortedSet | Group::Geo | Group::Stream => false,
+        Group::Generic => !matches!(command.name, "del" | "unlink" | "pexpireat" | "persist"),
+        _ => !matches!(shape(command), Shape::Publish),
+    }
+}
+
+/// Whether a primary propagates `command`, which is the case if it changes data or publishes a message. Blocking
+/// commands are replaced by their non-blocking effects. The stream handles SELECT, PING, MULTI, EXEC and REPLCONF
+/// itself.
+fn is_replicated(command: &Command) -> bool {
+    match command.handler {
+        Handler::Data(_) => {
+            let changes = command.flags.has(Flags::WRITE) || command.flags.has(Flags::MAY_REPLICATE);
+            changes && !command.flags.has(Flags::BLOCKING)
+        }
+        // Accept script calls, because Redis before version 5 propagated and logged them verbatim.
+        Handler::Server(Server::Eval | Server::EvalSha | Server::Fcall | Server::Function) => {
+            CombinedFlags::of(command).may_propagate()
+        }
+        Handler::Server(Server::Script) => matches!(command.name, "load" | "flush"),
+        Handler::Server(Server::Cluster) => matches!(command.name, "setslot" | "flushslot"),
+        Handler::Server(server) => {
+            matches!(
+                server,
+                Server::FlushAll
+                    | Server::FlushDb
+                    | Server::SwapDb
+                    | Server::TrimSlots
+                    | Server::Publish
+                    | Server::Spublish
+            )
+        }
+        Handler::Container => false,
+    }
+}

@@ -1,0 +1,152 @@
+//! Runs one shard's steps of a stretch of the primary's stream. Replies are discarded, except for errors.
+
+use std::mem::take;
+
+use super::stretch::{Step, StepKind, Stretch};
+use super::wave::FailedCommand;
+use crate::commands::{Handler, Server, clipped};
+use crate::journal::log::LogBlock;
+use crate::keyspace::{KeyHash, PREFETCH_BATCH};
+use crate::observe::stats::CallResult;
+use crate::pubsub::Kind;
+use crate::resp::{Args, Out, Proto, Writer};
+use crate::shard::limits::KEEP_BUFFER_BYTES;
+use crate::shard::pipeline::call::Call;
+use crate::shard::{Shard, ShardIo};
+use crate::slots::slot_of;
+
+impl Shard {
+    pub(super) fn run_steps(&mut self, io: &mut ShardIo, stretch: &Stretch, failures: &mut Vec<FailedCommand>) {
+        let mut reply = take(&mut self.sequenced.discarded_reply);
+        self.metrics.begin_command();
+        for group in stretch.steps_of(self.env.id).chunks(PREFETCH_BATCH) {
+            let (hashes, mut at) = (self.prefetch_steps(stretch, group), 0);
+            for steps in group.chunk_by(|one, next| one.first_arg == next.first_arg) {
+                let (step, args) = (&steps[0], stretch.args(&steps[0]));
+                match step.kind {
+                    StepKind::Command | StepKind::InBlock => {
+                        if self.apply_command(step, &args, hashes[at], &mut reply) != CallResult::Ok {
+                            failures.push(failure(step, &args, &reply));
+                        }
+                    }
+                    StepKind::Key => self.apply_to_keys(steps, &args, &hashes[at..], &mut reply),
+                    StepKind::Publish => self.apply_publish(io, step, &args),
+                }
+                at += steps.len();
+                reply.clear();
+                if !self.data.keyspace().changes.is_empty() {
+                    self.process_key_changes(io, None);
+                }
+            }
+        }
+        if reply.buf.capacity() <= KEEP_BUFFER_BYTES {
+            self.sequenced.discarded_reply = reply;
+        }
+    }
+
+    /// Prefetches the keys of some steps, so that the cache misses overlap. Returns the hash of each step's only key.
+    #[inline]
+    fn prefetch_steps(&self, stretch: &Stretch, steps: &[Step]) -> [KeyHash; PREFETCH_BATCH] {
+        let keyspace = self.data.keyspace();
+        let ([mut hashes, mut wanted], mut count) = ([[KeyHash::default(); PREFETCH_BATCH]; 2], 0);
+        for (step, hash) in steps.iter().zip(&mut hashes).filter(|(step, _)| step.key > 0) {
+            let key = stretch.args(step).get(step.key as usize);
+            *hash = keyspace.hash(key, if step.slot == Step::NO_SLOT { slot_of(key) } else { step.slot });
+            if step.database == steps[0].database && keyspace.slots().contains(hash.slot) {
+                wanted[count] = *hash;
+                count += 1;
+            }
+        }
+        if count > 1 {
+            keyspace.prefetch(steps[0].database.into(), &wanted[..count]);
+        }
+        hashes
+    }
+
+    #[inline]
+    fn apply_command(&mut self, step: &Step, args: &Args<'_>, hash: KeyHash, reply: &mut Out) -> CallResult {
+        let call = Call { hash: (step.key > 0).then_some(hash), ..self.call_of(step) };
+        let skips_admission = self.gates.memory_limit && step.kind == StepKind::InBlock;
+        if skips_admission {
+            self.data.begin_block(LogBlock::default());
+        }
+        let response = self.run_handler(&call, args, reply);
+        if skips_admission {
+            let block = self.data.log_mut().leave_block();
+            self.data.log_mut().enter_block(block);
+        }
+        self.record_step(step, args, response.nanoseconds, response.result);
+        response.result
+    }
+
+    /// Runs steps that belong to one split command.
+    #[inline]
+    fn apply_to_keys(&mut self, steps: &[Step], args: &Args<'_>, hashes: &[KeyHash], reply: &mut Out) {
+        let call = self.call_of(&steps[0]);
+        let Some(split) = self.dispatch.split(call.id) else { unreachable!("only split commands have key steps") };
+        let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, &call);
+        self.data.run_for_keys(&call, Writer::new(reply, call.proto), self.env.now_ms, |ctx| {
+            for (step, hash) in steps.iter().zip(hashes) {
+                ctx.keys.hint_hash(args.get(step.key as usize), *hash);
+                (split.run_key)(ctx, args, step.key as usize);
+            }
+        });
+        if overrides_expiry_mode {
+            self.data.reset_expiry_mode(&self.env, &self.pauses);
+        }
+        self.data.throttle_for_snapshot(&self.env, &mut self.gates);
+        let nanoseconds = self.metrics.lap();
+        // The command counts as one call, on the shard of its first key.
+        if steps[0].key == 1 {
+            self.record_step(&steps[0], args, nanoseconds, CallResult::Ok);
+        } else {
+            self.metrics.stats.record_time(call.id.index(), nanoseconds);
+        }
+    }
+
+    fn apply_publish(&mut self, io: &mut ShardIo, step: &Step, args: &Args<'_>) {
+        let is_sharded = matches!(self.env.commands.get(step.command).handler, Handler::Server(Server::Spublish));
+        let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
+        self.pubsub.receive_announcements(&self.env);
+        self.publisher().publish_now(io, kind, args.get(1), args.get(2));
+        let nanoseconds = self.metrics.lap();
+        self.record_step(step, args, nanoseconds, CallResult::Ok);
+    }
+
+    #[inline]
+    fn call_of(&self, step: &Step) -> Call {
+        let Handler::Data(handler) = self.env.commands.get(step.command).handler else {
+            unreachable!("only data commands have keys");
+        };
+        Call {
+            id: step.command,
+            handler,
+            database: step.database.into(),
+            proto: Proto::Resp2,
+            touches: true,
+            tracks: false,
+            applied: true,
+            routing: Default::default(),
+            hash: None,
+            visiting: false,
+            blocks: false,
+        }
+    }
+
+    #[inline]
+    fn record_step(&mut self, step: &Step, args: &Args<'_>, nanoseconds: u64, result: CallResult) {
+        self.metrics.stats.counters.remote_commands_executed += 1;
+        self.metrics.stats.record_call(step.command.index(), nanoseconds, result);
+        if self.metrics.slots.is_enabled() {
+            self.metrics.count_applied_for_slot(&self.env, step.command, args, nanoseconds);
+        }
+    }
+}
+
+#[cold]
+fn failure(step: &Step, args: &Args<'_>, reply: &Out) -> FailedCommand {
+    let words: Vec<_> = args.iter_from(0).take(2).map(|word| clipped(word).escape_ascii().to_string()).collect();
+    let line = reply.buf.trim_ascii();
+    let error = line.strip_prefix(b"-").unwrap_or(line).to_vec();
+    FailedCommand { command: step.command, beginning: words.join(" "), error }
+}
