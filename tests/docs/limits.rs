@@ -273,7 +273,7 @@ fn replication_and_persistence() -> Table {
         .row(
             "commands from the primary that shards have not executed; their size",
             format!("{}; {}", apply::IN_FLIGHT_UNITS, bytes(apply::IN_FLIGHT_BYTES)),
-            "The link is not read until half are executed.",
+            "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a command.",
         )
         .row(
             "snapshot data that a replica has not written to its temporary file",

@@ -1,5 +1,7 @@
 //! Checks that every read on a replica sees a prefix of the primary's stream, and no later read a shorter one.
 
+use std::panic::catch_unwind;
+
 use super::world::{Peer, World};
 use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::base::clock;
@@ -26,6 +28,8 @@ struct History {
     /// The values of the keys after each unit of the stream. A value is the number of the unit that wrote it.
     states: Vec<[usize; KEYS.len()]>,
     seen: usize,
+    /// Whether some units need the virtual client, which then also takes most of the others.
+    has_dependent_keys: bool,
 }
 
 impl History {
@@ -33,7 +37,13 @@ impl History {
         let mut world = World::replica(SHARDS);
         world.replicate(&KEYS.map(|key| format!("SET {key} 0")).join("\n"));
         world.settle();
-        History { world, rng: Rng::new(seed), states: vec![[0; KEYS.len()]], seen: 0 }
+        History {
+            world,
+            rng: Rng::new(seed),
+            states: vec![[0; KEYS.len()]],
+            seen: 0,
+            has_dependent_keys: seed % 3 == 2,
+        }
     }
 
     fn next_unit(&mut self) -> String {
@@ -46,8 +56,10 @@ impl History {
             10 => (2, format!("MULTI\nDEL {one} {other}\nPUBLISH c m\nMSET {one} {n} {other} {n}\nEXEC\n")),
             11 => (2, format!("MULTI\nXADD queue {n}-1 job x\nMSET {one} {n} {other} {n}\nEXEC\nPING\n")),
             12 => (1, format!("MULTI\nSELECT 1\nSET {other} x\nSELECT 0\nSET {one} {n}\nEXEC\n")),
-            13 => (1, format!("SET spare {n}\nRENAME spare {one}\n")),
-            14 if one != other => (2, format!("MULTI\nSET {one} {n}\nCOPY {one} {other} REPLACE\nEXEC\n")),
+            13 if self.has_dependent_keys => (1, format!("SET spare {n}\nRENAME spare {one}\n")),
+            14 if self.has_dependent_keys && one != other => {
+                (2, format!("MULTI\nSET {one} {n}\nCOPY {one} {other} REPLACE\nEXEC\n"))
+            }
             2..6 => (1, format!("SET {one} {n}\nXADD queue {n}-1 job x\n")),
             _ => (1, format!("SET {one} {n}\n")),
         };
@@ -153,10 +165,14 @@ fn readers_see_a_growing_prefix_of_the_stream() {
 }
 
 #[test]
-fn without_catching_up_readers_see_writes_out_of_order() {
-    OMITTED.set(Some(Rule::CatchUp));
-    assert!((0..100).any(|seed| History::new(seed).run(false).is_err()));
-    OMITTED.set(None);
+fn without_the_order_or_the_lock_check_readers_see_no_prefix() {
+    for rule in [Rule::Order, Rule::LockCheck] {
+        OMITTED.set(Some(rule));
+        // Without a rule, a command may fail too. Only the readers' verdict counts.
+        let is_noticed = (0..100).any(|seed| matches!(catch_unwind(|| History::new(seed).run(false)), Ok(Err(_))));
+        OMITTED.set(None);
+        assert!(is_noticed, "{rule:?}");
+    }
 }
 
 #[test]
