@@ -182,7 +182,9 @@ impl Cutter {
     #[inline(always)]
     fn begin_unit(&mut self) -> Mark {
         self.steps.unit_shards = Steps::NO_SHARDS;
-        Mark { args: self.spans.len(), totals: self.steps.totals }
+        // Copy field by field: a wider load would stall on the narrow stores of the previous unit.
+        let Totals { steps, weight, may_fail, has_split_units } = self.steps.totals;
+        Mark { args: self.spans.len(), totals: Totals { steps, weight, may_fail, has_split_units } }
     }
 
     fn return_to(&mut self, mark: Mark) {

@@ -59,7 +59,14 @@ impl Routes {
     /// Looks up a command. Returns `None` unless a primary may propagate it.
     #[inline(always)]
     pub(super) fn find(&self, args: &Args<'_>) -> Option<&Route> {
-        self.table[self.commands.lookup(args)?.index()].as_ref().filter(|route| route.command.accepts(args))
+        let route = self.table[self.commands.find(args.get(0))?.index()].as_ref();
+        let plain = route.filter(|route| route.command.subcommands.is_empty());
+        plain.or_else(|| self.find_subcommand(*args)).filter(|route| route.command.accepts(args))
+    }
+
+    #[cold]
+    fn find_subcommand(&self, args: Args<'_>) -> Option<&Route> {
+        self.table[self.commands.lookup(&args)?.index()].as_ref()
     }
 
     /// Returns the reason why [`Routes::find`] has not found a command.

@@ -30,11 +30,13 @@ fn length_line(text: &[u8], at: usize, marker: u8) -> Option<(usize, usize)> {
     let line: &[u8; MAX_LINE_BYTES] = text.get(at..at + MAX_LINE_BYTES)?.first_chunk()?;
     let digit = |index: usize| Some(usize::from(line[index]).wrapping_sub(b'0'.into())).filter(|digit| *digit < 10);
     let mut number = digit(1).filter(|_| line[0] == marker)?;
-    for (index, byte) in line.iter().enumerate().take(MAX_LINE_BYTES - 1).skip(2) {
-        if *byte == b'\r' {
+    let mut index = 2;
+    while index < MAX_LINE_BYTES - 1 {
+        if line[index] == b'\r' {
             return Some((number, at + index + 2));
         }
         number = 10 * number + digit(index).filter(|_| number > 0)?;
+        index += 1;
     }
     None
 }
