@@ -94,7 +94,7 @@ impl Shard {
         if overrides_expiry_mode {
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         }
-        self.data.throttle_for_snapshot(&self.env, &mut self.gates);
+        self.data.throttle_for_snapshot(&mut self.gates);
         let nanoseconds = self.metrics.lap();
         // The command counts as one call, on the shard of its first key.
         if steps[0].key == 1 {
