@@ -566,7 +566,7 @@ directives! {
     /// Seconds without traffic from the peer after which a replication link is considered broken.
     repl_timeout: u32 = ("repl-timeout", [], POSITIVE_INT, "60", Runtime, Replication),
     /// Size of the replication backlog, from which a reconnecting replica can resume without a full sync. Values below
-    /// 16384 are treated as 16384.
+    /// 16384 are treated as 16384. Unless this is set, the backlog grows while a replica is away.
     repl_backlog_size: u64 =
         ("repl-backlog-size", [], Kind::Bytes { min: 1, max: MAX_SIGNED_SIZE }, "1mb", Runtime, Replication),
     /// Seconds after which a primary without replicas frees the backlog. 0 keeps it forever.

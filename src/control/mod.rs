@@ -39,7 +39,8 @@ use std::time::{Duration, Instant};
 use tracing::error;
 
 pub use self::persistence::MAX_SYNCS_BEFORE_SAVE;
-use crate::base::clock;
+use crate::base::transit::Headroom;
+use crate::base::{clock, memory};
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::observe::daemon::Signals;
@@ -216,6 +217,8 @@ impl ControlExecutor {
     fn on_timer(&mut self, io: &mut ShardIo) {
         let counters = self.raw_status().counters;
         self.stats.sample(clock::unix_us(), &counters);
+        let now_ms = self.primary.now_ms();
+        self.primary.machine.review_reservations(memory::data_bytes(), Headroom::now(), now_ms);
         self.drive_primary(io, PrimaryEvent::Tick);
         if let Some(tick) = self.replica.on_timer(io, &self.primary) {
             self.drive_link(io, tick);

@@ -347,8 +347,10 @@ impl ControlExecutor {
         let Some(group) = self.group.as_deref_mut() else { return };
         let (status, now_ms) = (group.status(), clock::lease_ms());
         group.log_problem(&status.problem, now_ms);
-        let followers = status.members.iter().filter(|member| member.is_up && !member.is_primary);
-        self.primary.machine.keep_for_members(followers.map(|member| member.offset));
+        if let Some(own) = status.members.iter().find(|member| member.address == status.address) {
+            let primary_ms = self.primary.now_ms();
+            self.primary.machine.reserve_for_members(own, &status.members, primary_ms);
+        }
         let offset = self.primary.machine.stream().offset();
         let primary = status.members.iter().find(|member| member.is_primary && member.is_up);
         let is_behind = primary.is_some_and(|primary| primary.offset > offset || !self.replica.is_streaming());

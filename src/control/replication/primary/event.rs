@@ -249,6 +249,9 @@ pub(crate) struct Settings {
     pub backlog_bytes: u64,
     /// `repl-backlog-ttl` in seconds. A value of 0 keeps the backlog forever.
     pub backlog_ttl_s: u64,
+    /// Whether the stream is kept beyond the backlog for absent replicas, and for how long. 0 sets no time limit.
+    pub backlog_grows: bool,
+    pub reservation_ttl_s: u64,
     pub ping_period_s: u64,
     pub timeout_s: u64,
     pub diskless: bool,
@@ -268,6 +271,8 @@ impl Default for Settings {
         Settings {
             backlog_bytes: 1 << 20,
             backlog_ttl_s: 3600,
+            backlog_grows: false,
+            reservation_ttl_s: 3600,
             ping_period_s: 10,
             timeout_s: 60,
             diskless: true,

@@ -304,6 +304,8 @@ fn settings(config: &Config) -> Settings {
     Settings {
         backlog_bytes: config.repl_backlog_size.max(min_backlog_bytes),
         backlog_ttl_s: if is_member { 0 } else { config.repl_backlog_ttl },
+        backlog_grows: !config.is_set("repl-backlog-size"),
+        reservation_ttl_s: config.repl_backlog_ttl,
         ping_period_s: config.repl_ping_replica_period.into(),
         timeout_s: config.repl_timeout.into(),
         diskless: config.repl_diskless_sync,

@@ -125,6 +125,9 @@ impl Primary {
     fn accept_partial_resync(&mut self, link: &mut Link, position: u64) {
         link.phase = Phase::Online;
         link.position = Some(position);
+        if self.settings.backlog_grows {
+            link.missed_bytes = self.stream.offset() - position;
+        }
         if link.handshake.capabilities.psync2 {
             link.reply(&format!("+CONTINUE {}\r\n", self.stream.history().id()));
         } else {

@@ -97,6 +97,8 @@ pub(super) struct Link {
     pub position: Option<u64>,
     pub ack: u64,
     pub fsynced: u64,
+    /// The lag from an absence that the replica has yet to make up. It counts towards no limit.
+    pub missed_bytes: u64,
     /// For a member of the group: its last report for GROUP VERIFY.
     pub verify_report: Option<Report>,
     /// For a replica that would skip a command that it lacks.
@@ -137,6 +139,7 @@ impl Link {
             position: None,
             ack: 0,
             fsynced: 0,
+            missed_bytes: 0,
             verify_report: None,
             screen: None,
             group_ack: 0,

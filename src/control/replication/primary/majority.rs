@@ -1,5 +1,5 @@
-//! What a group means for the limits on replicas: which members the primary must keep, how far a member counts as
-//! behind, and how much of the stream every member keeps for the others.
+//! What a group means for the limits on replicas: which members the primary must keep, and how far a member counts as
+//! behind.
 //!
 //! Invariants
 //! - A voter is *needed* unless a majority without it is further ahead and keeps acknowledging. No limit on memory
@@ -11,7 +11,6 @@ use tracing::warn;
 use super::link::{Link, Phase};
 use super::output_limit::STALL_MS;
 use super::{LinkId, Primary, Reason};
-use crate::base::transit::Headroom;
 use crate::group::{Commits, MemberId};
 use crate::snapshot::Audience;
 
@@ -85,7 +84,8 @@ impl Primary {
     pub(super) fn lag_bytes(&self, link: &Link) -> u64 {
         let majority = self.majority.as_ref().filter(|_| link.member().is_some());
         let (end, largest) = majority.map_or((0, 0), |majority| majority.large_batch);
-        self.kept_bytes(link).saturating_sub(end.saturating_sub(link.position.unwrap_or(end)).min(largest))
+        let large_bytes = end.saturating_sub(link.position.unwrap_or(end)).min(largest);
+        self.kept_bytes(link).saturating_sub(large_bytes + link.missed_bytes)
     }
 
     /// Returns how the shards must treat the readers of the running snapshot.
@@ -114,23 +114,6 @@ impl Primary {
             self.majority.iter_mut().for_each(|majority| majority.dropped_syncs += u64::from(is_needed));
             warn!("Disconnecting a stalled replica that delays the full sync of a member: {}", self.display(id));
             self.close(id, Reason::TimedOut, now_ms);
-        }
-    }
-
-    /// Keeps the stream after the other members' `offsets`, so that they can resume here after a failover.
-    pub(crate) fn keep_for_members(&mut self, offsets: impl Iterator<Item = u64>) {
-        let kept = self.stream.backlog().map(|backlog| backlog.start()..=backlog.end());
-        let lowest = kept.and_then(|kept| offsets.filter(|offset| kept.contains(offset)).min());
-        self.stream.update_follower(&mut self.members_follower, lowest);
-    }
-
-    /// Stops keeping the stream for other members at the limits that apply to a replica.
-    pub(super) fn limit_stream_for_members(&mut self, headroom: Headroom, wanted_bytes: usize) {
-        let Some(follower) = &self.members_follower else { return };
-        let bytes = self.stream.offset().saturating_sub(self.stream.position(follower));
-        if headroom.shortage(wanted_bytes) > 0 || bytes > self.hard_limit_bytes().min(self.affordable_bytes(headroom)) {
-            self.stream.update_follower(&mut self.members_follower, None);
-            self.stream.trim();
         }
     }
 }

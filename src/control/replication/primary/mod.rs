@@ -16,6 +16,7 @@
 //!
 //! Behaviour, names and texts follow Redis 7.2's replication.
 
+mod absence;
 mod event;
 mod failover;
 mod full_sync;
@@ -84,8 +85,7 @@ pub(crate) struct Primary {
     /// The registration of the slowest replica's read position with the stream, which keeps all later bytes in memory.
     replicas_follower: Option<Follower>,
     file_follower: Option<Follower>,
-    /// In a group: the position of the member that is furthest behind, which need not be connected to this node.
-    members_follower: Option<Follower>,
+    absences: absence::Absences,
     majority: Option<majority::Majority>,
     links: BTreeMap<LinkId, Link>,
     snapshot: Option<Snapshot>,
@@ -143,7 +143,7 @@ impl Primary {
             role: Role::Primary,
             replicas_follower: None,
             file_follower: None,
-            members_follower: None,
+            absences: absence::Absences::default(),
             majority: None,
             links: BTreeMap::new(),
             snapshot: None,
@@ -269,10 +269,12 @@ impl Primary {
             Event::Upstream { up } => self.set_upstream_state(up),
             Event::NewHistory { id, offset } => {
                 self.drop_all(Reason::Resync, now_ms);
+                self.absences.clear();
                 self.stream.adopt(id, offset);
             }
             Event::Continued { id, offset } => {
                 if self.stream.follow(&id, offset) {
+                    self.absences.forget_replicas();
                     // The replication ID has changed. Disconnect the replicas, which learn the new ID when they
                     // reconnect with a partial resync.
                     self.drop_all(Reason::Resync, now_ms);
@@ -293,10 +295,11 @@ impl Primary {
         if merged > 0 {
             self.actions.push(Action::Merged { bytes: merged });
         }
+        self.note_catching_up();
         self.check_output_limits(now_ms);
         self.send_all();
         self.ask_for_commands(now_ms);
-        let needed = self.links.values().filter_map(|link| link.position).min();
+        let needed = self.links.values().filter_map(|link| link.position).chain(self.reserved_offset(now_ms)).min();
         self.stream.update_follower(&mut self.replicas_follower, needed);
         self.stream.trim();
     }
@@ -401,6 +404,9 @@ impl Primary {
     }
 
     fn on_promoted(&mut self, now_ms: u64) {
+        if self.role != Role::Primary && self.next_epoch.is_none() {
+            self.reserve_for_former_peers(now_ms);
+        }
         self.role = Role::Primary;
         match self.next_epoch.take() {
             Some(epoch) => self.begin_epoch(epoch),
@@ -503,6 +509,7 @@ impl Primary {
     fn on_link_closed(&mut self, id: LinkId, now_ms: u64) {
         self.successor.take_if(|(successor, _)| *successor == id);
         let Some(link) = self.links.remove(&id) else { return };
+        self.reserve_for_replica(&link, now_ms);
         if let Some(screen) = &link.screen {
             self.losses.remember(screen);
         }

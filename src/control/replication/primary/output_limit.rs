@@ -80,7 +80,7 @@ impl Primary {
     /// Handles the replicas that hold more than half of the headroom. Writers wait for those that make progress, and the
     /// others are disconnected when the headroom is exhausted, or has no room for a client's value of `wanted_bytes`.
     pub(super) fn check_headroom(&mut self, headroom: Headroom, wanted_bytes: usize, now_ms: u64) {
-        self.limit_stream_for_members(headroom, wanted_bytes);
+        self.fit_reservations(headroom, wanted_bytes);
         let max_bytes = self.affordable_bytes(headroom);
         self.update_room(max_bytes, now_ms);
         if headroom.is_critical() || headroom.shortage(wanted_bytes) > 0 && !self.holds_writers() {

@@ -1,6 +1,7 @@
 //! Tests the primary's state machine alone, with simulated shards, sockets and clock.
 
 mod turns;
+mod absence;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
