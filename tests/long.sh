@@ -82,11 +82,13 @@ check_group() {
     step "group: random faults" env "BASALT_GROUP_FAILOVERS=${BASALT_GROUP_FAILOVERS:-500}" \
         cargo test --test group -- --nocapture faults::random
     step "group: impaired members" env BASALT_FULL_SIZE=1 cargo test --test group -- --nocapture operation::impaired
+    step "group: returning members" env BASALT_FULL_SIZE=1 cargo test --test group operation::returns
     step "group: large values" env BASALT_FULL_SIZE=1 cargo test --test group operation::flow::a_value
     local load=(tests/group/test_under_load.py "${CARGO_TARGET_DIR:-target}/release/basalt") container=()
     if docker info >/dev/null 2>&1; then container=(--container); fi
     step "group: build" cargo build --release
     step "group: rolling restart" "${load[@]}" restart "${container[@]}"
+    step "group: absence" "${load[@]}" absence
     step "group: overload" "${load[@]}" overload
     step "group: damaged files" env "BASALT_GROUP_DAMAGE=${BASALT_GROUP_DAMAGE:-all}" \
         cargo test --test group -- damage::any_file

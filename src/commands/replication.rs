@@ -12,6 +12,10 @@ use crate::types::quote::split_quoted;
 /// The capability of a member that answers GROUP VERIFY. The number is the version of the digest.
 pub(crate) const VERIFY_CAPABILITY: &[u8] = b"basalt-verify-1";
 
+/// The capability of a replica that accepts a repair. Its earlier histories follow, each as `,ID:offset`.
+pub(crate) const REPAIR_CAPABILITY: &str = "basalt-repair-1";
+const MAX_REPAIR_CAPABILITY_BYTES: usize = 1024;
+
 /// The properties that a connection announces with REPLCONF before it becomes a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaCapabilities {
@@ -29,6 +33,8 @@ pub(crate) struct ReplicaCapabilities {
     pub rdb_channel: bool,
     /// The replica has announced [`VERIFY_CAPABILITY`].
     pub verifies: bool,
+    /// The histories that the replica has announced with [`REPAIR_CAPABILITY`].
+    pub repair_ancestors: Option<Vec<(String, u64)>>,
     /// The version that the replica announced.
     pub version: String,
     /// The replica wants only the snapshot, without the replication stream that follows it.
@@ -143,6 +149,7 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
         } else if args.is(i, "capa") {
             capabilities.eof |= value.eq_ignore_ascii_case(b"eof");
             capabilities.verifies |= value == VERIFY_CAPABILITY;
+            capabilities.repair_ancestors = repair_ancestors(value).or(capabilities.repair_ancestors.take());
             capabilities.psync2 |= value.eq_ignore_ascii_case(b"psync2");
             capabilities.rdb_channel |= value.eq_ignore_ascii_case(b"rdb-channel-repl");
             capabilities.frames |= value.eq_ignore_ascii_case(b"basalt-frames");
@@ -169,6 +176,13 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
         }
     }
     Ok(ReplconfReply::Ok)
+}
+
+fn repair_ancestors(capability: &[u8]) -> Option<Vec<(String, u64)>> {
+    let mut parts =
+        str::from_utf8(capability).ok().filter(|text| text.len() <= MAX_REPAIR_CAPABILITY_BYTES)?.split(',');
+    parts.next().filter(|name| *name == REPAIR_CAPABILITY)?;
+    parts.map(|part| part.split_once(':').and_then(|(id, end)| Some((id.to_owned(), end.parse().ok()?)))).collect()
 }
 
 /// Validates the value of `REPLCONF rdb-filter-only`, which lists what the snapshot should include. Only `functions` is
@@ -263,6 +277,7 @@ mod tests {
         assert_eq!(said(&format!("replconf ip-address {long}")), Err(too_long));
         assert!(said("replconf ip-address 1,port=2").is_err());
         let expected = ReplicaCapabilities {
+            repair_ancestors: None,
             verifies: false,
             group_member: None,
             listening_port: 6380,

@@ -569,6 +569,9 @@ directives! {
     /// 16384 are treated as 16384. Unless this is set, the backlog grows while a replica is away.
     repl_backlog_size: u64 =
         ("repl-backlog-size", [], Kind::Bytes { min: 1, max: MAX_SIGNED_SIZE }, "1mb", Runtime, Replication),
+    /// Whether a replica that has diverged from its primary, such as a former primary, gets only the keys that differ
+    /// instead of a full sync. Both nodes must allow it.
+    repl_repair: bool = ("repl-repair", [], Kind::YesNo, "yes", Runtime, Replication),
     /// Seconds after which a primary without replicas frees the backlog. 0 keeps it forever.
     repl_backlog_ttl: u64 = ("repl-backlog-ttl", [], LONG, "3600", Runtime, Replication),
     /// Minimum number of replicas that a primary needs to accept writes. 0 disables the check.

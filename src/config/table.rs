@@ -201,7 +201,8 @@ impl Directive {
 
     /// Returns whether leaving the directive out can mean something other than its default value.
     fn differs_when_unset(&self) -> bool {
-        matches!(self.name, "active-defrag-ignore-bytes" | "repl-backlog-size" | "repl-diskless-sync-delay") || self.is_bloom_argument()
+        matches!(self.name, "active-defrag-ignore-bytes" | "repl-backlog-size" | "repl-diskless-sync-delay")
+            || self.is_bloom_argument()
     }
 
     /// Returns the current value.

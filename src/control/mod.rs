@@ -345,6 +345,7 @@ impl Service for ControlExecutor {
         for answer in mem::take(&mut self.status_requests) {
             answer.send(io, self.status());
         }
+        self.advance_repairs(io);
         self.end_verification_tick(io);
         self.end_cluster_tick(io);
         self.drive_migrations(io);

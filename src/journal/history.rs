@@ -9,7 +9,7 @@
 //!
 //! Invariants
 //! - The offset of a history never decreases.
-//! - The second ID is valid only for bytes numbered below `second.1`.
+//! - An earlier ID is valid only up to the offset at which the next one began. PSYNC accepts only the latest of them.
 //!
 //! Knows nothing about the bytes themselves.
 
@@ -19,6 +19,9 @@ pub(crate) const ID_LEN: usize = 40;
 /// The highest offset accepted from a file. It is far from overflowing, even as PSYNC's signed number.
 pub(crate) const MAX_OFFSET: u64 = 1 << 62;
 
+/// The number of earlier IDs that a node remembers, and so of the failovers after which it can repair another.
+pub(crate) const MAX_ANCESTORS: usize = 8;
+
 /// The placeholder that INFO shows when there is no second ID.
 pub(crate) const NO_ID: &str = "0000000000000000000000000000000000000000";
 
@@ -26,9 +29,8 @@ pub(crate) const NO_ID: &str = "0000000000000000000000000000000000000000";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
     id: String,
-    /// The ID before the last promotion (`master_replid2`), and the number of the first byte not shared with that
-    /// history.
-    second: Option<(String, u64)>,
+    /// The earlier IDs, latest first, each with the offset up to which this history equals that one.
+    ancestors: Vec<(String, u64)>,
     offset: u64,
 }
 
@@ -50,7 +52,7 @@ pub enum Refusal {
 
 impl History {
     pub fn new(id: String) -> History {
-        History { id, second: None, offset: 0 }
+        History { id, ancestors: Vec::new(), offset: 0 }
     }
 
     pub fn id(&self) -> &str {
@@ -60,7 +62,17 @@ impl History {
     /// Returns the previous replication ID (`master_replid2`) and the number of the first stream byte that does not
     /// belong to it.
     pub fn second(&self) -> Option<(&str, u64)> {
-        self.second.as_ref().map(|(id, offset)| (id.as_str(), *offset))
+        self.ancestors().next().map(|(id, end)| (id, end + 1))
+    }
+
+    pub(crate) fn ancestors(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.ancestors.iter().map(|(id, end)| (id.as_str(), *end))
+    }
+
+    /// Returns the offset up to which this history is known to equal history `id`.
+    pub(crate) fn end_of(&self, id: &[u8]) -> Option<u64> {
+        let mut lineage = std::iter::once((self.id(), self.offset)).chain(self.ancestors());
+        lineage.find(|(known, _)| known.as_bytes() == id).map(|(_, end)| end)
     }
 
     /// The number of bytes in the history so far.
@@ -75,7 +87,7 @@ impl History {
     /// Switches to the new replication ID `id` and forgets the previous IDs, so that no replica can resync partially.
     pub fn renew(&mut self, id: String) {
         self.id = id;
-        self.second = None;
+        self.ancestors.clear();
     }
 
     /// Switches to the new replication ID `id` on promotion. The old ID becomes the second ID, so that other replicas
@@ -85,12 +97,13 @@ impl History {
     }
 
     fn shift_at(&mut self, id: String, offset: u64) {
-        self.second = Some((std::mem::replace(&mut self.id, id), offset + 1));
+        self.ancestors.insert(0, (std::mem::replace(&mut self.id, id), offset));
+        self.ancestors.truncate(MAX_ANCESTORS);
     }
 
     /// Replaces the history with history `id` at `offset`.
     pub fn adopt(&mut self, id: String, offset: u64) {
-        *self = History { id, second: None, offset };
+        *self = History { id, ancestors: Vec::new(), offset };
     }
 
     /// Switches to the primary's ID `id` from `offset` on, keeping the previous ID as the second ID.
@@ -106,11 +119,11 @@ impl History {
     pub fn can_continue(&self, id: &[u8], asked: i64, kept: Option<(u64, u64)>) -> Result<u64, Refusal> {
         let is = |known: &str| id.eq_ignore_ascii_case(known.as_bytes());
         if !is(&self.id) {
-            match &self.second {
+            match self.second() {
                 _ if id.first() == Some(&b'?') => return Err(Refusal::FullSyncRequested),
                 Some((second, valid_to)) if is(second) => {
-                    if i128::from(asked) > i128::from(*valid_to) {
-                        return Err(Refusal::BeyondSecond { valid_to: *valid_to });
+                    if i128::from(asked) > i128::from(valid_to) {
+                        return Err(Refusal::BeyondSecond { valid_to });
                     }
                 }
                 _ => return Err(Refusal::OtherId),
@@ -136,6 +149,17 @@ mod tests {
         let mut history = History::new(id("a"));
         history.advance(offset);
         history
+    }
+
+    #[test]
+    fn a_limited_number_of_earlier_ids_is_remembered() {
+        let mut history = History::new("0".into());
+        for number in 1..=MAX_ANCESTORS + 1 {
+            history.advance(10);
+            history.shift(number.to_string());
+        }
+        history.advance(1);
+        assert_eq!([b"0", b"1", b"8", b"9"].map(|id| history.end_of(id)), [None, Some(20), Some(90), Some(91)]);
     }
 
     #[test]

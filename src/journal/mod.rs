@@ -8,8 +8,10 @@
 //! Knows nothing about the readers.
 
 pub(crate) mod backlog;
+pub(crate) mod cursor;
 pub(crate) mod history;
 pub mod log;
 pub(crate) mod merge;
 mod sequencer;
 pub(crate) mod stream;
+pub(crate) mod written_keys;

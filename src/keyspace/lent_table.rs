@@ -66,8 +66,9 @@ impl Keyspace {
     }
 
     /// Returns whether the running snapshot cannot end before a lent table is back.
+    /// It waits in the same way for the names of a selection.
     pub(crate) fn snapshot_awaits_table(&self) -> bool {
-        self.absent_tables.iter().any(|absent| absent.is_pending)
+        self.absent_tables.iter().any(|absent| absent.is_pending) || self.awaits_selection()
     }
 }
 

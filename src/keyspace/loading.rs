@@ -1,4 +1,4 @@
-//! Loading of a dataset next to the live one, which it replaces when complete.
+//! Loading of a dataset next to the live one, which it replaces when complete. A repair is merged into it instead.
 //!
 //! Expired keys are loaded too. Normal expiry removes them afterwards.
 
@@ -8,7 +8,7 @@ use super::eviction::Policy;
 use super::hash::{Hasher, KeyHash};
 use super::space::Garbage;
 use super::table::Table;
-use super::{Keyspace, Kind, NewCollection, NewStr, ValueRef};
+use super::{Keyspace, Kind, NameQueue, NewCollection, NewStr, ValueRef};
 use crate::rdb::Access;
 use crate::slots::SlotSet;
 use crate::types::Object;
@@ -145,6 +145,42 @@ impl Keyspace {
             tables: (0..self.tables.len()).map(|_| Table::new(&self.slots.span())).collect(),
             hasher: self.hasher.clone(),
             compressed: self.compressor.is_on.then(Vec::new),
+        }
+    }
+
+    /// Removes the keys with the `stale` names from all databases, and then moves the keys of `incoming` here. Handles
+    /// about `budget` keys, and returns whether more are left. No other shard may be borrowing a key.
+    pub(crate) fn merge_some(&mut self, stale: &mut NameQueue, incoming: &mut Incoming, budget: usize) -> bool {
+        let used: Vec<usize> = (0..self.tables.len()).filter(|db| self.tables[*db].len() > 0).collect();
+        let mut spent = 0;
+        while spent < budget {
+            spent += 1;
+            if let Some(name) = stale.pop() {
+                let hash = self.hasher.hash(name);
+                if self.slots.contains(hash.slot) {
+                    used.iter().for_each(|db| self.remove_if_present(*db, hash, name));
+                    spent += used.len();
+                }
+            } else if let Some(segment) = incoming.tables.last_mut().and_then(Table::pop_segment) {
+                let db = incoming.tables.len() - 1;
+                spent += segment.len();
+                segment.iter().for_each(Entry::prefetch);
+                for entry in segment.into_entries() {
+                    let hash = self.hasher.hash(entry.key());
+                    self.remove_if_present(db, hash, entry.key());
+                    self.insert(db, hash, entry);
+                }
+            } else if incoming.tables.pop().is_none() {
+                self.compressor.request_pass();
+                return false;
+            }
+        }
+        true
+    }
+
+    fn remove_if_present(&mut self, db: usize, hash: KeyHash, key: &[u8]) {
+        if let Some(place) = self.tables[db].find(hash, key) {
+            self.remove(db, place, hash);
         }
     }
 

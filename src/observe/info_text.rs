@@ -262,6 +262,9 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "sync_full": "{}", links.sync_full;
         "sync_partial_ok": "{}", links.sync_partial_ok;
         "sync_partial_err": "{}", links.sync_partial_err;
+        "sync_repair": "{}", links.sync_repair;
+        "sync_repair_err": "{}", links.sync_repair_err;
+        "sync_repair_keys": "{}", links.sync_repair_keys;
         "expired_keys": "{}", counters.expired_keys;
         "expired_subkeys": "{}", counters.expired_fields;
         "expired_stale_perc": "{:.2}", gauges.expired_stale_percent;

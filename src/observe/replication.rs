@@ -52,6 +52,10 @@ pub(crate) struct Counters {
     pub sync_full: u64,
     pub sync_partial_ok: u64,
     pub sync_partial_err: u64,
+    /// The repairs that were sent, those that were given up before, and the key names in the former.
+    pub sync_repair: u64,
+    pub sync_repair_err: u64,
+    pub sync_repair_keys: u64,
     /// The bytes received from a primary. `output_bytes` counts those sent to replicas.
     pub input_bytes: u64,
     pub output_bytes: u64,

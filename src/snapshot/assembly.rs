@@ -18,8 +18,9 @@ use bytes::Bytes;
 
 use super::progress::estimate_size;
 use super::{Chunk, SnapshotFormat, SnapshotHeader};
+use crate::base::transit;
 use crate::commands::identity::REDIS_VERSION;
-use crate::rdb::frame::{Preamble, Totals, library_frame};
+use crate::rdb::frame::{Preamble, Totals, library_frame, names_frame};
 use crate::rdb::{Dialect, Header, StreamPosition, StreamWriter};
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
@@ -140,7 +141,7 @@ impl Snapshot {
                 self.framing = Framing::Rdb(writer);
                 self.push(head.into(), None);
             }
-            SnapshotFormat::Frames => {
+            SnapshotFormat::Frames | SnapshotFormat::Selection => {
                 let SnapshotHeader { databases, shards, .. } = *header;
                 let keys = self.total_keys;
                 let stream_db = position.map_or(0, |position| position.db as u32);
@@ -152,6 +153,15 @@ impl Snapshot {
                 }
                 self.framing = Framing::Frames(totals);
             }
+        }
+    }
+
+    /// Adds a block with the names of a repair's keys.
+    pub(crate) fn add_names(&mut self, block: &[u8]) {
+        if let Framing::Frames(totals) = &mut self.framing {
+            let frame = names_frame(block);
+            totals.add(&frame);
+            self.push(transit::share(frame.capacity(), frame), None);
         }
     }
 

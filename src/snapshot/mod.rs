@@ -24,6 +24,8 @@ pub(crate) enum SnapshotFormat {
     Rdb(Dialect),
     /// Compressed frames, which shards encode and decode themselves.
     Frames,
+    /// Frames with only the keys of a repair, which the shards are given after the cut.
+    Selection,
 }
 
 /// Metadata about the node at the moment when the snapshot was taken.

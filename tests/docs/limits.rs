@@ -7,7 +7,7 @@ use basalt::config::table;
 use basalt::control::replication::replica::{apply, load};
 use basalt::control::{MAX_SYNCS_BEFORE_SAVE, group};
 use basalt::journal::log;
-use basalt::keyspace::{BACKLOG_BYTES, MAX_UNDO_BYTES};
+use basalt::keyspace::{BACKLOG_BYTES, MAX_NAME_BYTES, MAX_NAME_SET_BYTES, MAX_UNDO_BYTES};
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
 use basalt::ports::limits as ports;
@@ -237,6 +237,21 @@ fn commands_and_scripts() -> Table {
 
 fn replication_and_persistence() -> Table {
     Table::new()
+        .row(
+            "[stream for absent replicas](replication.md#after-an-absence)",
+            "the size of the data, half of the headroom, and 64 replicas",
+            "The replica needs a full synchronisation.",
+        )
+        .row(
+            "[a repair](replication.md#repair)",
+            format!(
+                "{} of key names, {} per name, a million arguments per command, values of half the replica's \
+                 headroom, 5 attempts",
+                bytes(MAX_NAME_SET_BYTES),
+                bytes(MAX_NAME_BYTES)
+            ),
+            "A full synchronisation follows.",
+        )
         .row(
             "stream that a replica has not received",
             "`client-output-buffer-limit`, class `replica`, but at least `repl-backlog-size`",

@@ -2,6 +2,7 @@
 """Operates a group of three under writers, and fails if an acknowledged write is lost. Gaps are only reported.
 
     restart    A rolling restart by the manual, with 1 GB of data and 10 MB/s of writes.
+    absence    A replica, and then the primary, is away for 30 s under 5 MB/s of writes. Fails after a full sync.
     overload   Bulk loads, slow commands and large values. Fails after a series of failovers.
 
 With --container, each member runs in Docker with a memory limit. With --released, the members begin with that binary,
@@ -12,6 +13,7 @@ import argparse
 import contextlib
 import itertools
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -27,6 +29,8 @@ VALUE_BYTES = 1000
 BATCH = 100
 BYTES_PER_SECOND = 10_000_000
 WAIT_SECONDS = 300
+ABSENCE_SECONDS = 30
+ABSENCE_BYTES_PER_SECOND = 5_000_000
 SPIN = "local t = tonumber(redis.call('TIME')[1]) + ARGV[1] repeat until tonumber(redis.call('TIME')[1]) >= t return 1"
 # A connection that is closed fails an assertion in `Connection.call`.
 REFUSALS = (OSError, AssertionError, ValueError)
@@ -67,6 +71,13 @@ class Group:
         self.processes[port].terminate()
         assert self.processes[port].wait(WAIT_SECONDS) == 0
         self.cleanups[port].close()
+
+    def send_signal(self, ports, number):
+        for port in ports:
+            self.processes[port].send_signal(number)
+
+    def total(self, field):
+        return sum(Connection(port).info(field) for port in self.ports)
 
     def passes(self, port, level):
         command = [self.arguments.binary, "--healthcheck", level, "-p", str(port)]
@@ -109,6 +120,52 @@ def restart(group, keys, report):
         group.start(port, group.arguments.binary)
         wait("the member is ready", lambda port=port: group.passes(port, "ready"))
         report(f"restart of {role}")
+
+
+def write_until(connection, keys, is_done):
+    due = time.monotonic()
+    while not is_done():
+        set_keys(connection, keys, BATCH)
+        due += BATCH * VALUE_BYTES / ABSENCE_BYTES_PER_SECOND
+        time.sleep(max(0, due - time.monotonic()))
+
+
+def return_after_absence(group, keys, primary, away):
+    """Resumes a paused member after its absence. Returns the seconds that it takes to catch up."""
+    connection, back = Connection(primary), time.monotonic() + ABSENCE_SECONDS
+    connection.call("CLIENT", "KILL", "TYPE", "replica")
+    write_until(connection, keys, lambda: time.monotonic() >= back)
+    group.send_signal([away], signal.SIGCONT)
+
+    def has_caught_up():
+        assert time.monotonic() < back + WAIT_SECONDS, "the member does not catch up"
+        with contextlib.suppress(*REFUSALS):
+            lag = connection.info("master_repl_offset") - Connection(away).info("master_repl_offset")
+            return lag < 2 * BATCH * VALUE_BYTES
+
+    write_until(connection, keys, has_caught_up)
+    seconds = time.monotonic() - back
+    wait("the member is ready", lambda: group.passes(away, "ready"))
+    connection.call("GROUP", "VERIFY")
+    assert [connection.file.readline() for _ in range(4)][1::2] == [b"result\r\n", b"equal\r\n"]
+    return seconds
+
+
+def absence(group, keys, _report):
+    old, syncs = group.primary(), group.total("sync_full")
+    others = [port for port in group.ports if port != old]
+    group.send_signal(others[:1], signal.SIGSTOP)
+    print(f"a replica has caught up in {return_after_absence(group, keys, old, others[0]):.2f} s", flush=True)
+    # The primary runs a write that no other member gets.
+    connection = Connection(old)
+    group.send_signal(others, signal.SIGSTOP)
+    connection.socket.sendall(array("CLIENT", "KILL", "TYPE", "replica") + array("SET", "lost", 1))
+    time.sleep(0.2)
+    group.send_signal([old], signal.SIGSTOP)
+    group.send_signal(others, signal.SIGCONT)
+    new = wait("there is a new primary", lambda: [port for port in others if group.passes(port, "primary")])[0]
+    print(f"the deposed primary has caught up in {return_after_absence(group, keys, new, old):.2f} s")
+    assert group.total("sync_full") == syncs and group.total("sync_repair") > 0
 
 
 def overload(group, keys, report):
@@ -159,7 +216,7 @@ def run(group, scenario):
 
 
 def main():
-    scenarios = {"restart": restart, "overload": overload}
+    scenarios = {"restart": restart, "absence": absence, "overload": overload}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=os.path.abspath)
     parser.add_argument("scenario", choices=scenarios)

@@ -181,7 +181,8 @@ fn diverged(kinds: &[Kind], seed: u64) {
     wait_synced(&nodes[1], &[&nodes[0]]);
     assert_eq!(nodes[0].conn().cmd("EXISTS only-here only-there").int(), 1);
     let info = nodes[1].info();
-    assert_eq!((info.number("sync_full"), info.number("sync_partial_ok")), (1, 0), "the histories differ");
+    let kind = if nodes.iter().all(Node::is_basalt) { "sync_repair" } else { "sync_full" };
+    assert_eq!((info.number(kind), info.number("sync_partial_ok")), (1, 0), "the histories differ");
 }
 
 #[test]

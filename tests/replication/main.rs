@@ -33,6 +33,7 @@ mod own_sentinel;
 mod parallel_apply;
 mod peers;
 mod pipelines;
+mod repair;
 mod rules;
 mod sentinel;
 mod sentinel_hostile;

@@ -207,6 +207,9 @@ pub(super) const INFO: &[Metric] = &[
     gauge("sync_full", "redis_replica_resyncs_full"),
     gauge("sync_partial_ok", "redis_replica_partial_resync_accepted"),
     gauge("sync_partial_err", "redis_replica_partial_resync_denied"),
+    counter("sync_repair", "basalt_replica_repairs_total"),
+    counter("sync_repair_err", "basalt_replica_repairs_denied_total"),
+    counter("sync_repair_keys", "basalt_replica_repaired_keys_total"),
     gauge("journal_pending_bytes", "basalt_journal_pending_bytes"),
     // CPU
     counter("used_cpu_sys", "redis_cpu_sys_seconds_total"),

@@ -70,9 +70,21 @@ impl Dataset {
 
 /// What a replication link carries.
 pub(super) enum Packet {
-    Psync { epoch: Epoch, member: MemberId, from: Option<(String, u64)> },
-    Continue { id: String },
+    Psync {
+        epoch: Epoch,
+        member: MemberId,
+        from: Option<(String, u64)>,
+    },
+    Continue {
+        id: String,
+    },
     FullSync(Dataset),
+    /// The primary's writes after the common offset. They stand for the keys that differ.
+    Repair {
+        id: String,
+        common: u64,
+        writes: Vec<u64>,
+    },
     Write(u64),
     Ack(u64),
     Closed,
@@ -282,7 +294,7 @@ impl DataPlane {
         let stage = self.upstream.as_mut().filter(|link| link.session == session).map(|link| &mut link.stage);
         match (packet, stage) {
             (Packet::Psync { epoch, member, from: position }, _) => {
-                let (reply, sent) = self.answer_psync(epoch, position);
+                let (reply, sent) = self.answer_psync(epoch, position, env.repairs);
                 env.send_packet(self.host, from, session, reply);
                 if let Some((leading, sent)) = self.leading.as_mut().zip(sent) {
                     leading.followers.insert(from, Downstream { session, member, sent, acknowledged: 0 });
@@ -304,19 +316,35 @@ impl DataPlane {
                     (self.data, self.synced_offset, self.syncing) = (None, None, None);
                 }
             }
+            (Packet::Repair { id, common, writes }, Some(stage)) => {
+                let mut data = Dataset { id, second: None, ..self.data.clone().expect("data to repair") };
+                let kept = usize::from(env.has_broken_repairs);
+                data.cut(common + kept as u64);
+                writes.into_iter().skip(kept).for_each(|write| data.push(write));
+                *stage = Stage::Loading { data, until_ms: env.now_ms + env.dice.between(0, env.max_work_ms) };
+            }
             (Packet::Write(write), Some(Stage::Loading { data, .. })) => data.push(write),
             (Packet::Write(write), Some(_)) => self.data.as_mut().expect("data to write to").push(write),
         }
     }
 
     /// Returns the reply to PSYNC, and the offset from which the stream follows it.
-    fn answer_psync(&self, epoch: Epoch, position: Option<(String, u64)>) -> (Packet, Option<u64>) {
+    fn answer_psync(&self, epoch: Epoch, position: Option<(String, u64)>, repairs: bool) -> (Packet, Option<u64>) {
         let leads = self.leading.as_ref().is_some_and(|leading| leading.epoch == epoch);
         let Some(data) = self.data.as_ref().filter(|_| leads) else { return (Packet::Closed, None) };
         let kept = self.backlog_start.max(data.offset().saturating_sub(BACKLOG))..=data.offset();
         let is_known = |(id, offset): &(String, u64)| {
             *id == data.id || data.second.as_ref().is_some_and(|(second, end)| id == second && offset <= end)
         };
+        if let Some(((id, offset), (second, common))) = position.as_ref().zip(data.second.as_ref())
+            && repairs
+            && id == second
+            && offset > common
+            && *common >= self.backlog_start
+        {
+            let writes = data.log[*common as usize..].iter().map(|(write, _)| *write).collect();
+            return (Packet::Repair { id: data.id.clone(), common: *common, writes }, Some(data.offset()));
+        }
         match position.filter(is_known).filter(|(_, offset)| kept.contains(offset)) {
             Some((_, offset)) => (Packet::Continue { id: data.id.clone() }, Some(offset)),
             None => (Packet::FullSync(Dataset { second: None, ..data.clone() }), Some(data.offset())),

@@ -18,6 +18,7 @@ mod network;
 mod oracle;
 mod process;
 mod recovery;
+mod repairs;
 mod scenarios;
 mod world;
 

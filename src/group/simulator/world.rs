@@ -32,6 +32,9 @@ pub(super) struct Env {
     pub max_work_ms: u64,
     /// Whether a full sync drops the old data before it loads the new.
     pub drops_data: bool,
+    /// Whether members that have diverged are repaired, and whether that wrongly keeps their own writes.
+    pub repairs: bool,
+    pub has_broken_repairs: bool,
     /// Copies of the sent messages with their recipients, if a test collects them.
     pub tapped: Option<Vec<(usize, Message)>>,
 }
@@ -95,6 +98,8 @@ impl World {
             write_percent: 20,
             max_work_ms: 20,
             drops_data: true,
+            repairs: seed % 2 == 1,
+            has_broken_repairs: false,
             tapped: None,
         };
         World { env, hosts, trace: String::new() }

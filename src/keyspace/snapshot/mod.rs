@@ -20,6 +20,7 @@
 //! Keys that have expired at the cut are written too, because their deletion is ordered after it.
 
 mod digest;
+mod selection;
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -39,6 +40,7 @@ use crate::slots;
 use crate::types::Object;
 pub(crate) use digest::DataDigest;
 use digest::Digester;
+use selection::Scope;
 
 /// A chunk is closed once it reaches this size. Only a single very large record makes it much larger.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
@@ -124,6 +126,7 @@ pub(super) struct Snapshot {
     writer: RecordWriter,
     /// If set, it gets the keys, and no record is written.
     digester: Option<Digester>,
+    scope: Scope,
     /// Tables that were flushed after the snapshot started and that it still has to write.
     detached: Vec<Table>,
     /// The partly written segment of such a table, with the slots of its keys.
@@ -210,6 +213,7 @@ impl Snapshot {
         Self {
             writer,
             digester: None,
+            scope: Scope::Tables,
             detached: Vec::new(),
             detached_segment: None,
             open: Vec::new(),
@@ -525,6 +529,8 @@ impl Keyspace {
                 spent += snapshot.walk_detached(&self.hasher);
             } else if awaits_table {
                 break;
+            } else if let Scope::Names(_) = snapshot.scope {
+                spent += snapshot.write_selected(&self.hasher, &self.slots, &mut self.tables);
             } else if let Some(table) = self.tables.get_mut(snapshot.walk_db) {
                 match table.cut {
                     Some(cut) => spent += snapshot.walk_next_segment(&self.hasher, table, cut),

@@ -622,3 +622,33 @@ fn a_snapshot_waits_for_a_lent_table_and_has_its_old_values() {
         assert!(finish(&mut owner) == expected);
     }
 }
+
+#[test]
+fn a_selection_has_its_keys_as_they_were_at_the_cut() {
+    let (mut space, policy) = (Keyspace::new(0..SLOTS, DATABASES, 1), Policy::default());
+    let set = |space: &mut Keyspace, db: usize, key: &str, value: &[u8]| {
+        space.view(db, NOW_MS, &policy).set_string(key.as_bytes(), NewStr::Copy(value), Expiry::None);
+    };
+    (0..20_000).for_each(|number| set(&mut space, 0, &number.to_string(), b"old"));
+    [(1, "1"), (2, "2")].into_iter().for_each(|(db, key)| set(&mut space, db, key, b"other"));
+    let at_cut = contents(&space);
+    space.begin_snapshot(COMPRESSED, &policy, NOW_MS);
+    space.await_selection();
+    assert_eq!((space.snapshot_some(usize::MAX), space.queued_bytes()), (Walk::More, 0));
+    ["3", "new", "99"].into_iter().for_each(|key| set(&mut space, 0, key, b"later"));
+    space.swap_db(0, 1);
+    drop(space.flush(2));
+    let hash = space.hasher.hash(b"4");
+    let lent = space.check_out(1, hash, b"4", NOW_MS, false);
+    let (names, mut selected) = ([&b"1"[..], b"2", b"3", b"4", b"new", b"absent"], crate::keyspace::NameSet::new());
+    names.iter().for_each(|name| selected.insert(name).unwrap());
+    space.select_keys(selected.blocks());
+    let found = finish(&mut space);
+    drop(lent);
+    space.end_lending(1, hash, b"4");
+    assert!(found.iter().all(|(key, value)| at_cut.get(key) == Some(value)));
+    assert_eq!(found.keys().filter(|(_, key)| names.contains(&&key[..])).count(), 6);
+    assert!(found.len() < at_cut.len() / 10);
+    space.begin_snapshot(COMPRESSED, &policy, NOW_MS);
+    assert_eq!(finish(&mut space), contents(&space), "the marks that are left do no harm");
+}

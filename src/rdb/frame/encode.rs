@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use lz4_flex::block::{CompressTable, compress_into_with_table, get_maximum_output_size};
 
-use super::{FLAG_END, FLAG_LIBRARY, FLAG_LZ4, FrameHeader, HEADER_BYTES, MARK, frame_checksum};
+use super::{FLAG_END, FLAG_LIBRARY, FLAG_LZ4, FLAG_NAMES, FrameHeader, HEADER_BYTES, MARK, frame_checksum};
 
 /// The maximum size of a batch of records that is compressed. Longer batches contain large values, and compressing them
 /// would need equally large buffers.
@@ -127,10 +127,19 @@ impl Totals {
 
 /// Returns the frame for a function library.
 pub(crate) fn library_frame(code: &[u8]) -> Vec<u8> {
-    let len = code.len() as u64;
+    plain_frame(FLAG_LIBRARY, code)
+}
+
+/// Returns the frame for a block of key names.
+pub(crate) fn names_frame(block: &[u8]) -> Vec<u8> {
+    plain_frame(FLAG_NAMES, block)
+}
+
+fn plain_frame(flag: u32, payload: &[u8]) -> Vec<u8> {
+    let len = payload.len() as u64;
     build_checksummed_frame(
-        FrameHeader { payload_len: len, records_len: len, mark: MARK | FLAG_LIBRARY, ..FrameHeader::default() },
-        code,
+        FrameHeader { payload_len: len, records_len: len, mark: MARK | flag, ..FrameHeader::default() },
+        payload,
     )
 }
 

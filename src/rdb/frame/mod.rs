@@ -31,7 +31,7 @@
 mod encode;
 mod read;
 
-pub(crate) use encode::{BatchMetadata, FrameEncoder, Totals, library_frame};
+pub(crate) use encode::{BatchMetadata, FrameEncoder, Totals, library_frame, names_frame};
 pub(crate) use read::{Frame, FrameItem, FrameReader, decode_frame};
 
 use std::ops::RangeInclusive;
@@ -56,6 +56,8 @@ pub(crate) const MARK: u32 = 0xba5a_0000;
 const FLAG_LZ4: u32 = 1;
 const FLAG_END: u32 = 2;
 const FLAG_LIBRARY: u32 = 8;
+/// Only in a repair: the frame holds a block of key names (`keyspace/names.rs`) instead of records.
+const FLAG_NAMES: u32 = 0x100;
 
 /// The header of the whole snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +146,7 @@ impl FrameHeader {
     /// Checks that the frame's magic number, flags and lengths are plausible. The frame checksum protects the other
     /// fields.
     fn check(&self, max_string_bytes: u64) -> Result<(), Reason> {
-        if !matches!(self.mark ^ MARK, 0 | FLAG_LZ4 | FLAG_END | FLAG_LIBRARY) {
+        if !matches!(self.mark ^ MARK, 0 | FLAG_LZ4 | FLAG_END | FLAG_LIBRARY | FLAG_NAMES) {
             return Err(Reason::FrameMark(self.mark));
         }
         let longest_record = max_string_bytes.saturating_mul(2).saturating_add(MAX_RECORD_OVERHEAD_BYTES);

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 
 use super::{
-    FLAG_LIBRARY, FLAG_LZ4, FrameHeader, HEADER_BYTES, MARK, PREAMBLE_BYTES, Preamble, Totals, frame_checksum,
+    FLAG_LIBRARY, FLAG_LZ4, FLAG_NAMES, FrameHeader, HEADER_BYTES, MARK, PREAMBLE_BYTES, Preamble, Totals,
+    frame_checksum,
 };
 use crate::rdb::{Error, Reason, Record, Records};
 
@@ -63,7 +64,16 @@ impl Frame {
 
     /// Verifies and returns the code if this frame holds a function library.
     pub(crate) fn library(&self) -> Result<Option<&[u8]>, Error> {
-        if self.header.mark != MARK | FLAG_LIBRARY {
+        self.payload_with(FLAG_LIBRARY)
+    }
+
+    /// Verifies and returns the block if this frame holds key names.
+    pub(crate) fn names(&self) -> Result<Option<&[u8]>, Error> {
+        self.payload_with(FLAG_NAMES)
+    }
+
+    fn payload_with(&self, flag: u32) -> Result<Option<&[u8]>, Error> {
+        if self.header.mark != MARK | flag {
             return Ok(None);
         }
         verify(&self.header, &self.bytes).map_err(|reason| self.error(reason))?;

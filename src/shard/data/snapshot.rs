@@ -213,10 +213,15 @@ impl Data {
         let compression = Compression::from_directive(env.config.rdbcompression);
         let (records, encoder) = match format {
             Some(SnapshotFormat::Rdb(dialect)) => (RecordFormat { compression, dialect, ..RecordFormat::PLAIN }, None),
-            Some(SnapshotFormat::Frames) => (RecordFormat::FRAMES, Some(FrameEncoder::new())),
+            Some(SnapshotFormat::Frames | SnapshotFormat::Selection) => {
+                (RecordFormat::FRAMES, Some(FrameEncoder::new()))
+            }
             None => (RecordFormat::PLAIN, None),
         };
         self.keyspace.begin_snapshot(records, &self.policy, env.now_ms);
+        if format == Some(SnapshotFormat::Selection) {
+            self.keyspace.await_selection();
+        }
         if format.is_none() {
             self.keyspace.digest_instead(&if env.id == 0 { env.shared.library_codes() } else { Vec::new() });
         }
@@ -237,6 +242,13 @@ impl Data {
             counted: SnapshotStats::default(),
         });
         tasks.spawn(send(core, id));
+    }
+
+    /// Gives snapshot `id` the names of its keys, unless it has ended.
+    pub(crate) fn select_keys(&mut self, id: u64, names: &[Bytes]) {
+        if self.snapshots.sending.as_ref().is_some_and(|sending| sending.id == id) {
+            self.keyspace.select_keys(names);
+        }
     }
 
     /// Aborts a snapshot, whether or not it has started.

@@ -7,6 +7,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
@@ -55,6 +56,11 @@ pub(crate) enum BarrierWork {
     FinishLoading {
         id: u64,
     },
+    /// Merge the loaded data into the current data, and add the resulting number of keys to `keys`.
+    FinishRepair {
+        id: u64,
+        keys: Arc<AtomicU64>,
+    },
     /// Drop the partly loaded data.
     AbortLoading {
         id: u64,
@@ -79,6 +85,11 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
             _ => lock_all(&core).await.map(Ok),
         };
         let Some(lock) = locked else { return };
+        if let BarrierWork::FinishRepair { id, .. } = work {
+            while on_all(&core, move |shard, _| shard.install_some_of_repair(id)).await.contains(&true) {
+                core.tasks.turn().await;
+            }
+        }
         let marker = if let BarrierWork::BeginDigest { marker, .. } = &work { marker.clone() } else { None };
         hold_logs(&core, move |shard, io| shard.at_barrier(io, &work)).await;
         if let Some(marker) = marker {

@@ -78,6 +78,8 @@ pub(crate) enum Order {
 
     /// Abort this snapshot, whether or not it has started.
     AbortSnapshot { id: u64 },
+    /// The blocks of names for the snapshot of a repair.
+    SelectKeys { id: u64, names: Arc<[Bytes]> },
     /// The consumer has processed `bytes` of this snapshot.
     GrantSnapshot { id: u64, bytes: usize },
     /// To the first shard: report whether Sentinels are subscribed on this node.
@@ -172,6 +174,7 @@ impl Shard {
             Order::AdoptUsers => group_users::start_adoption(&self.env),
             Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
+            Order::SelectKeys { id, names } => self.data.select_keys(id, &names),
             Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
             Order::LookForSentinels => {
                 self.pubsub.receive_announcements(&self.env);
@@ -207,6 +210,10 @@ impl Shard {
             BarrierWork::FinishLoading { id } => {
                 self.finish_loading(io, id);
                 self.set_link_up(true);
+            }
+            BarrierWork::FinishRepair { id, ref keys } => {
+                self.finish_repair(io, id);
+                keys.fetch_add(self.data.key_count() as u64, Ordering::Relaxed);
             }
             BarrierWork::AbortLoading { id } => {
                 self.abort_loading(id);

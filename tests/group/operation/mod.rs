@@ -13,6 +13,7 @@ mod members;
 mod moving;
 mod names;
 mod restarts;
+mod returns;
 mod risks;
 mod scripts;
 mod settings;
@@ -66,7 +67,7 @@ fn on_primary(group: &Group, line: &str) -> Reply {
 #[track_caller]
 fn make_primary(group: &Group, member: usize) {
     if group.settle() != member {
-        on_primary(group, &format!("FAILOVER TO 127.0.0.1 {}", group[member].port));
+        on_primary(group, &format!("FAILOVER TO {}", group[member].address.replace(':', " ")));
         group.primary_among(&[member]);
         group.settle();
     }

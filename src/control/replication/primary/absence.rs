@@ -17,6 +17,7 @@ use super::Primary;
 use super::link::{Link, Phase};
 use crate::base::transit::Headroom;
 use crate::observe::group::MemberStatus;
+use crate::snapshot::SnapshotFormat;
 
 /// The most reservations for replicas. A replica that leaves after that gets none.
 pub(super) const MAX_RESERVATIONS: usize = 64;
@@ -51,7 +52,7 @@ impl fmt::Display for Absentee {
 struct Reservation {
     offset: u64,
     since_ms: u64,
-    /// Whether this is a running member, which may lag as far as a connected replica.
+    /// Whether this is a running member that could resume, which may lag as far as a connected replica.
     is_up: bool,
 }
 
@@ -123,10 +124,11 @@ impl Primary {
     /// Keeps the stream for the other members of a group. Every member does, so that they can resume after a failover.
     pub(crate) fn reserve_for_members(&mut self, own: &MemberStatus, members: &[MemberStatus], now_ms: u64) {
         let Some(backlog) = self.stream.backlog() else { return };
+        let copying: Vec<_> = self.links_in_full_sync().filter_map(Link::member).collect();
         let reservations = &mut self.absences.reservations;
         let earlier: BTreeMap<_, _> =
             reservations.extract_if(.., |who, _| matches!(who, Absentee::Member(_))).collect();
-        for member in members.iter().filter(|member| member.id != own.id) {
+        for member in members.iter().filter(|member| member.id != own.id && !copying.contains(&member.id)) {
             let who = Absentee::Member(member.address.clone());
             let is_kept = member.is_up && member.offset >= backlog.start();
             let reported = is_kept.then(|| member.offset.min(backlog.end()));
@@ -138,12 +140,21 @@ impl Primary {
                 }
                 Some(_) | None => (reported, now_ms),
             };
-            reservations.extend(offset.map(|offset| (who, Reservation { offset, since_ms, is_up: member.is_up })));
+            reservations.extend(offset.map(|offset| (who, Reservation { offset, since_ms, is_up: is_kept })));
         }
+    }
+
+    /// Returns the replicas that receive all data, and so have no use for a reservation.
+    fn links_in_full_sync(&self) -> impl Iterator<Item = &Link> {
+        let is_full = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.format != SnapshotFormat::Selection);
+        self.links.values().filter(move |link| is_full && link.wants_snapshot())
     }
 
     /// Ends the reservations that are no longer needed or worthwhile. Call it periodically.
     pub(crate) fn review_reservations(&mut self, data_bytes: usize, headroom: Headroom, now_ms: u64) {
+        for who in self.links_in_full_sync().map(|link| Absentee::Replica(link.display())).collect::<Vec<_>>() {
+            self.absences.reservations.remove(&who);
+        }
         let Absences { reservations, worthwhile_bytes, affordable_bytes } = &mut self.absences;
         *worthwhile_bytes = if self.settings.backlog_grows { data_bytes as u64 } else { 0 };
         *affordable_bytes = headroom.half() as u64;

@@ -1,6 +1,7 @@
 //! The events that the primary's state machine receives, and the actions that it requests.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -183,6 +184,11 @@ pub(crate) enum Action {
     AbortSnapshot {
         id: u64,
     },
+    /// Give the shards the blocks of names for the snapshot of a repair.
+    SelectKeys {
+        id: u64,
+        names: Arc<[Bytes]>,
+    },
     /// Allow a shard to send `bytes` more bytes of the snapshot.
     Grant {
         snapshot: u64,
@@ -252,6 +258,8 @@ pub(crate) struct Settings {
     /// Whether the stream is kept beyond the backlog for absent replicas, and for how long. 0 sets no time limit.
     pub backlog_grows: bool,
     pub reservation_ttl_s: u64,
+    /// `repl-repair`.
+    pub repairs: bool,
     pub ping_period_s: u64,
     pub timeout_s: u64,
     pub diskless: bool,
@@ -273,6 +281,7 @@ impl Default for Settings {
             backlog_ttl_s: 3600,
             backlog_grows: false,
             reservation_ttl_s: 3600,
+            repairs: false,
             ping_period_s: 10,
             timeout_s: 60,
             diskless: true,

@@ -68,6 +68,7 @@ impl Primary {
             return; // no longer needed
         };
         let history = self.stream.history().id();
+        self.links.values_mut().for_each(|link| super::repair::announce(link, &mut self.header, offset));
         snapshot.begin(&self.header, Some(StreamPosition { db: db.into(), replication_id: history, offset }));
         if snapshot.delivery == Delivery::Spool {
             self.actions.push(Action::SpoolOpen { spool: snapshot.id });

@@ -245,6 +245,9 @@ impl PrimarySide {
         status.counters.sync_full = counters.sync_full;
         status.counters.sync_partial_ok = counters.sync_partial_ok;
         status.counters.sync_partial_err = counters.sync_partial_err;
+        status.counters.sync_repair = counters.sync_repair;
+        status.counters.sync_repair_err = counters.sync_repair_err;
+        status.counters.sync_repair_keys = counters.sync_repair_keys;
         status.counters.output_bytes = counters.output_bytes;
         status.counters.output_limit_disconnections = counters.output_limit_disconnections;
         status.replicas_bytes = machine.replicas_bytes();
@@ -306,6 +309,7 @@ fn settings(config: &Config) -> Settings {
         backlog_ttl_s: if is_member { 0 } else { config.repl_backlog_ttl },
         backlog_grows: !config.is_set("repl-backlog-size"),
         reservation_ttl_s: config.repl_backlog_ttl,
+        repairs: config.repl_repair,
         ping_period_s: config.repl_ping_replica_period.into(),
         timeout_s: config.repl_timeout.into(),
         diskless: config.repl_diskless_sync,
@@ -450,6 +454,7 @@ impl ControlExecutor {
                     self.drive_primary(io, over);
                 }
             }
+            Action::SelectKeys { id, names } => order_all(io, || Order::SelectKeys { id, names: names.clone() }),
             Action::Grant { snapshot, shard, bytes } => self.primary.grant_snapshot(io, snapshot, shard, bytes),
             Action::TurnLogOff => self.barriers.request(
                 io,

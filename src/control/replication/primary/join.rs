@@ -1,5 +1,5 @@
-//! Handles PSYNC and SYNC: admits a connection as a replica, with a partial resync (CONTINUE) or a full one
-//! (`full_sync.rs`), or refuses it (NOMASTERLINK). `journal/history.rs` has the rule for a partial resync.
+//! Handles PSYNC and SYNC: admits a connection as a replica, with a partial resync (CONTINUE), a repair (`repair.rs`)
+//! or a full resync (`full_sync.rs`), or refuses it (NOMASTERLINK). `journal/history.rs` has the rule for the first.
 
 use tracing::{info, warn};
 
@@ -105,6 +105,9 @@ impl Primary {
                 Err(refusal) => {
                     self.log_refusal(link, id, *offset, &refusal);
                     self.counters.sync_partial_err += u64::from(refusal != Refusal::FullSyncRequested);
+                    if self.begin_repair(link, id, *offset, &refusal, now_ms) {
+                        return;
+                    }
                 }
             }
         }

@@ -9,6 +9,7 @@
 
 use std::time::Instant;
 
+use super::repair::Repair;
 use super::screen::Screen;
 use super::{LinkId, ReplicaHandshake};
 use crate::control::group::verify::Report;
@@ -78,6 +79,11 @@ pub(super) enum ReplicaCommand {
         offset: u64,
     },
     GroupVerify(Report),
+    /// A block with the names of keys that the replica has written, and the end of those blocks.
+    RepairKeys(Vec<u8>),
+    RepairEnd {
+        checksum: Option<u64>,
+    },
     /// A command that is ignored.
     Nothing,
     /// The name of a command that a replica must not send.
@@ -103,6 +109,7 @@ pub(super) struct Link {
     pub verify_report: Option<Report>,
     /// For a replica that would skip a command that it lacks.
     pub screen: Option<Box<Screen>>,
+    pub repair: Option<Box<Repair>>,
     /// For a member of the group: its acknowledgement, whether the next flush leaves it out, and when one last did not.
     pub group_ack: u64,
     pub is_held: bool,
@@ -142,6 +149,7 @@ impl Link {
             missed_bytes: 0,
             verify_report: None,
             screen: None,
+            repair: None,
             group_ack: 0,
             group_ack_ms: now_ms,
             is_held: false,
@@ -406,6 +414,12 @@ fn classify(args: &Args<'_>) -> ReplicaCommand {
     let offset = |i: usize| args.opt(i).and_then(parse_i64).and_then(|offset| u64::try_from(offset).ok());
     if args.is(1, "group-ack") {
         return offset(2).map_or(ReplicaCommand::Nothing, |offset| ReplicaCommand::GroupAck { offset });
+    }
+    if args.is(1, "repair-keys") {
+        return ReplicaCommand::RepairKeys(args.get(2).to_vec());
+    }
+    if args.is(1, "repair-end") {
+        return ReplicaCommand::RepairEnd { checksum: String::from_utf8_lossy(args.get(2)).parse().ok() };
     }
     if args.is(1, "group-verify") {
         return Report::parse(args.get(2)).map_or(ReplicaCommand::Nothing, ReplicaCommand::GroupVerify);

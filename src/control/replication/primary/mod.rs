@@ -27,6 +27,7 @@ pub(crate) mod majority;
 mod members;
 mod output_limit;
 mod pacing;
+mod repair;
 mod saving;
 mod screen;
 mod spool;
@@ -299,7 +300,12 @@ impl Primary {
         self.check_output_limits(now_ms);
         self.send_all();
         self.ask_for_commands(now_ms);
-        let needed = self.links.values().filter_map(|link| link.position).chain(self.reserved_offset(now_ms)).min();
+        let needed = self
+            .links
+            .values()
+            .flat_map(|link| [link.position, link.repair.as_ref().map(|repair| repair.offset())])
+            .flatten();
+        let needed = needed.chain(self.reserved_offset(now_ms)).min();
         self.stream.update_follower(&mut self.replicas_follower, needed);
         self.stream.trim();
     }
@@ -457,6 +463,14 @@ impl Primary {
                 if link.phase == Phase::Loading {
                     link.phase = Phase::Online;
                 }
+                true
+            }
+            ReplicaCommand::RepairKeys(block) => {
+                link.repair.iter_mut().for_each(|repair| repair.on_names(&block, now_ms));
+                true
+            }
+            ReplicaCommand::RepairEnd { checksum } => {
+                link.repair.iter_mut().for_each(|repair| repair.on_end_of_names(checksum));
                 true
             }
             ReplicaCommand::GroupVerify(report) => {

@@ -55,6 +55,16 @@ impl Primary {
         } else if self.is_save_overdue {
             return None;
         }
+        // A repair has a snapshot of its own, which is short and so goes first.
+        if let Some(link) = waiting.iter().find(|link| link.repair.as_ref().is_some_and(|repair| repair.is_ready())) {
+            return Some(Plan {
+                readers: vec![link.id],
+                format: SnapshotFormat::Selection,
+                is_direct: true,
+                start: Start::Regular,
+            });
+        }
+        waiting.retain(|link| link.repair.is_none());
         let first = *waiting.iter().min_by_key(|link| (waiting_since(link), link.id))?;
         let first_ms = waiting_since(first)?;
         // A snapshot has one dialect. Replicas that need the other one wait for the next snapshot.

@@ -54,6 +54,12 @@ impl ReplicaSide {
         self.guard.begin(snapshot.map(|snapshot| OfferedSnapshot { own: &own, own_keys, snapshot }), now_ms);
     }
 
+    /// Finishes the check for a repair, whose snapshot does not show how many keys the primary has.
+    pub(super) fn guard_repair(&mut self, primary_keys: u64) -> SyncStep {
+        let now_ms = self.now_ms();
+        verdict_to_sync_step(Ok(self.guard.decide_verdict(primary_keys, now_ms)))
+    }
+
     /// Passes the next snapshot bytes to the guard that detects a primary that restarted empty.
     pub(super) fn guard_bytes(&mut self, bytes: &[u8]) -> SyncStep {
         let now_ms = self.now_ms();

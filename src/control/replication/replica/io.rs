@@ -74,6 +74,8 @@ pub(crate) struct ReplicaSide {
     pub(super) aborting: usize,
     pub(super) position_state: PositionState,
     pub(super) guard: Guard,
+    /// Whether the node has been a writable or evicting replica since its last full sync.
+    pub(super) may_have_local_writes: bool,
     /// Whether the node is in a cluster. The cluster then monitors it, so there is no need to look for Sentinels.
     pub(super) is_in_cluster: bool,
     /// In a group: what the next link announces with `REPLCONF group-member`.
@@ -120,6 +122,7 @@ impl ReplicaSide {
             aborting: 0,
             position_state: PositionState::default(),
             guard: Guard::default(),
+            may_have_local_writes: false,
             is_in_cluster,
             group_member: None,
             has_loaded_data: false,
@@ -328,6 +331,7 @@ impl ReplicaSide {
 
     fn configure_stream(&mut self, config: &Config) {
         self.applier.failures.needs_all_writes = config.group.is_some();
+        self.note_local_writes(config);
         self.stream.set_databases(u16::try_from(config.databases).unwrap_or(u16::MAX));
     }
 
@@ -336,6 +340,7 @@ impl ReplicaSide {
         let position = self.position_state.resume_position(primary.machine.stream());
         if let Some(link) = &mut self.link {
             link.resume = position;
+            link.repair.set_history((!self.may_have_local_writes).then(|| primary.machine.stream().history()));
         }
     }
 
@@ -401,6 +406,10 @@ impl ReplicaSide {
         if let Some(connection) = &self.connection {
             self.links.send(io, connection.socket, bytes);
         }
+    }
+
+    pub(super) fn is_sending(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| self.links.pending_bytes(connection.socket) > 0)
     }
 
     pub(super) fn hang_up(&mut self, io: &mut ShardIo) {
@@ -532,6 +541,7 @@ fn settings(config: &Config) -> Settings {
         },
         announce_ip: config.replica_announce_ip.clone(),
         frames: true,
+        repairs: config.repl_repair,
         version: REPLICA_VERSION.to_owned(),
     }
 }

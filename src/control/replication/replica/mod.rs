@@ -29,6 +29,7 @@ pub mod load;
 pub(crate) mod payload;
 pub(crate) mod position_state;
 mod progress;
+mod repair;
 mod slot_moves;
 pub(crate) mod stream;
 mod sync;

@@ -11,7 +11,7 @@
 //!   familiar header is enough.
 //!
 //! Stages: announced → deciding (size known) → receiving into a file → beginning on all shards → loading → installing.
-//! A diskless load skips the file.
+//! A diskless load skips the file, and so does a repair (`repair.rs`).
 
 use tracing::{info, warn};
 
@@ -20,6 +20,7 @@ use super::link::{Event, Position};
 use super::load::{Loader, Summary};
 use super::position_state::PositionState;
 use super::progress::Progress;
+use super::repair::RepairLoad;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::{Config, DisklessLoad};
@@ -58,6 +59,7 @@ pub(super) struct Sync {
     id: u64,
     position: Option<Position>,
     stage: Stage,
+    repair: Option<RepairLoad>,
     /// How clients are served while the snapshot is loading.
     mode: Loading,
     spool: Option<SpoolQueue>,
@@ -100,6 +102,7 @@ impl Sync {
             id,
             position,
             stage: Stage::Announced,
+            repair: None,
             mode: Loading::No,
             spool: None,
             checker: None,
@@ -210,9 +213,11 @@ impl ReplicaSide {
     /// Starts a sync, because the primary has announced a snapshot for `position`.
     pub(super) fn on_sync_announced(&mut self, config: &Config, position: Option<Position>) {
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
-        let loader = Loader::new(self.applier.slots().clone(), databases, MAX_STRING_BYTES, config.rdbchecksum);
+        let mut loader = Loader::new(self.applier.slots().clone(), databases, MAX_STRING_BYTES, config.rdbchecksum);
         let id = self.next_load_id();
-        self.sync = Some(Sync::new(id, position, loader));
+        let repair = self.link.as_ref().and_then(|link| link.repair.announced_keys()).map(RepairLoad::new);
+        loader.is_repair = repair.is_some();
+        self.sync = Some(Sync { repair, ..Sync::new(id, position, loader) });
     }
 
     /// Called when the snapshot's bytes begin. Asks the shards to count their keys, because the count determines how
@@ -260,9 +265,16 @@ impl ReplicaSide {
             return Ok(Destination::Undecided);
         }
         let (size, ended, position, early) = (sync.size, sync.ended, sync.position.clone(), sync.early.clone());
+        let repair_keys = sync.repair.as_ref().map(|repair| repair.primary_keys);
         // Leave expired keys out of the count. Only the primary removes them, so they accumulate on a replica while the
         // primary is unreachable.
         self.guard_snapshot(primary, position.as_ref(), keys.saturating_sub(expired) as u64);
+        if let Some(keys) = repair_keys {
+            self.guard_repair(keys)?;
+            info!("MASTER <-> REPLICA sync: receiving only the keys that differ");
+            // A last command of the previous stream may have failed since the repair was agreed.
+            return if self.has_position() { Ok(Destination::Shards) } else { Err(Event::Failed) };
+        }
         self.guard_bytes(&early)?;
         if ended {
             self.guard_end()?;
@@ -380,6 +392,7 @@ impl ReplicaSide {
         let Some(sync) = self.sync_of(id) else { return Ok(()) };
         sync.loader.on_parcel_loaded(bytes);
         result.map_err(|error| sync.failure(&error))?;
+        sync.repair.as_ref().map_or(Ok(()), RepairLoad::check_memory)?;
         if sync.spool.is_some() && sync.summary.is_none() {
             self.load_from_spool_file(io, barriers)
         } else {
@@ -411,14 +424,13 @@ impl ReplicaSide {
         let took_ms = clock::unix_ms().saturating_sub(sync.started_ms);
         let keys = sync.summary.unwrap_or_default().keys;
         info!("Done loading RDB, keys loaded: {keys}, in {:.3} seconds", took_ms as f64 / 1000.0);
-        if sync.mode == Loading::Async {
+        let work = sync.repair.as_ref().map_or(BarrierWork::FinishLoading { id }, |repair| repair.installation(id));
+        if sync.repair.is_some() {
+            sync.mode = Loading::Blocking;
+        } else if sync.mode == Loading::Async {
             info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
         }
-        barriers.request(
-            io,
-            BarrierWork::FinishLoading { id },
-            Box::new(move |executor, io, _| executor.on_sync_installed(io)),
-        );
+        barriers.request(io, work, Box::new(move |executor, io, _| executor.on_sync_installed(io)));
     }
 
     /// Aborts the sync in progress, if any. The shards drop the partly loaded data before they start any later
@@ -505,9 +517,9 @@ impl ControlExecutor {
             return;
         }
         // As in Redis, clients may read the old data during the load only if the snapshot has the same replication ID.
-        let swaps = self.env.config.repl_diskless_load == DisklessLoad::Swapdb;
+        let swaps = sync.repair.is_some() || self.env.config.repl_diskless_load == DisklessLoad::Swapdb;
         let same = sync.position.as_ref().is_some_and(|position| position.id == own_id);
-        sync.mode = if swaps && same { Loading::Async } else { Loading::Blocking };
+        sync.mode = if swaps && same || sync.repair.is_some() { Loading::Async } else { Loading::Blocking };
         sync.stage = Stage::Beginning;
         sync.started_ms = clock::unix_ms();
         let (id, mode) = (sync.id, sync.mode);
@@ -549,6 +561,12 @@ impl ControlExecutor {
 
     /// Resumes replication once the loaded data has replaced the old.
     fn on_sync_installed(&mut self, io: &mut ShardIo) {
+        let repair = self.replica.sync.as_ref().and_then(|sync| sync.repair.as_ref());
+        self.replica.may_have_local_writes &= repair.is_some();
+        if let Some(Err(end)) = repair.map(RepairLoad::check_installed) {
+            self.forget_position(io, PositionState::Diverged);
+            return self.drive_link(io, end);
+        }
         let Some((Position { id, offset }, database)) = self.replica.position_state.finish_replacement() else {
             return;
         };

@@ -24,6 +24,7 @@
 mod hand_over;
 mod node;
 pub(super) mod oracle;
+mod repairs;
 mod restarts;
 mod upstream;
 mod wire;
@@ -42,6 +43,8 @@ use crate::shard::simulator::{number_from_env, seeds};
 use oracle::Truth;
 
 const TICK_MS: u64 = 100;
+/// The size of the data, as far as it limits the stream that is kept for absent replicas.
+const MAX_RESERVED_BYTES: usize = 100_000;
 /// The number of steps that run after an injected fault, before the simulation starts to repair the system.
 const STEPS_AFTER_FAULT: u64 = 100;
 
@@ -89,6 +92,13 @@ enum Faults {
     /// Node 0 fails over to node 1 as soon as node 1 is in sync. The fault is injected on node `victim`, `after` steps
     /// later.
     InHandOver {
+        after: u64,
+        fault: Fault,
+        victim: usize,
+    },
+    /// Node 1 is promoted, both nodes write, and node 0 follows node 1. The fault is injected on the replica if `victim`
+    /// is 1 and otherwise on the primary, `after` steps after they have found their common offset.
+    InRepair {
         after: u64,
         fault: Fault,
         victim: usize,
@@ -167,7 +177,8 @@ impl Simulation {
             setting.fault_every = 0;
             setting.steps = setting.steps.min(800);
         }
-        let is_operation = matches!(faults, Faults::InHandOver { .. } | Faults::InLoad { .. });
+        let is_operation =
+            matches!(faults, Faults::InHandOver { .. } | Faults::InLoad { .. } | Faults::InRepair { .. });
         if is_operation {
             // Keep the failover or the load short, so that a fault can be tried at each of its steps.
             setting =
@@ -189,10 +200,13 @@ impl Simulation {
                     soft_bytes: [0, 10_000][rng.below(2)],
                     soft_seconds: 1,
                 },
+                backlog_grows: !seed.is_multiple_of(3),
+                repairs: true,
                 ..Settings::default()
             },
             timeout_ms: 5000,
-            frames: rng.below(2) == 0,
+            flaw: None,
+            frames: rng.below(2) == 0 || matches!(faults, Faults::InRepair { .. }),
             swaps: rng.below(2) == 0,
             has_unknown: rng.below(5) == 0 && !is_operation,
             commands: Arc::new(Commands::new()),
@@ -222,6 +236,10 @@ impl Simulation {
                 self.prepare_operation();
                 self.nodes[0].hand_over(1, &mut self.world);
                 self.inject_fault_after_steps(after, fault, victim);
+            }
+            Faults::InRepair { after, fault, victim } => {
+                self.diverge();
+                self.inject_fault_after_steps(after, fault, 1 - victim);
             }
             Faults::InLoad { after, fault, victim } => {
                 self.prepare_operation();
@@ -292,6 +310,7 @@ impl Simulation {
     fn tick(&mut self) {
         self.world.now_ms += TICK_MS;
         for node in self.nodes.iter_mut().filter(|node| node.is_up) {
+            node.machine.review_reservations(MAX_RESERVED_BYTES, repairs::ample_headroom(), self.world.now_ms);
             node.drive_primary(PrimaryEvent::Tick, &mut self.world);
             let applied = node.applier.applied_offset();
             node.drive_link(LinkEvent::Tick { applied }, &mut self.world);
@@ -478,7 +497,12 @@ impl Simulation {
                 self.inject_fault_on_random_node(fault);
             }
             Faults::One { step, fault } if step == self.steps => self.inject_fault_on_random_node(fault),
-            Faults::Random | Faults::One { .. } | Faults::None | Faults::InHandOver { .. } | Faults::InLoad { .. } => {}
+            Faults::Random
+            | Faults::One { .. }
+            | Faults::None
+            | Faults::InHandOver { .. }
+            | Faults::InLoad { .. }
+            | Faults::InRepair { .. } => {}
         }
     }
 
@@ -654,6 +678,7 @@ pub(super) struct Summary {
     /// The number of partial resyncs.
     partial: u64,
     full: u64,
+    repairs: u64,
     /// The number of promotions that ended a FAILOVER.
     hand_overs: u64,
     /// Snapshots whose load continued after their connection had ended.
@@ -680,14 +705,14 @@ fn simulate(seed: u64, faults: Faults) -> Summary {
 
 #[test]
 fn random_histories_keep_the_replication_invariants() {
-    let mut counts = [0; 4];
+    let mut counts = [0; 5];
     for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(150)) {
         let summary = simulate(seed, Faults::Random);
-        let more = [summary.partial, summary.full, summary.hand_overs, summary.refusals];
+        let more = [summary.partial, summary.full, summary.repairs, summary.hand_overs, summary.refusals];
         counts.iter_mut().zip(more).for_each(|(count, more)| *count += more);
     }
     if number_from_env("BASALT_TEST_SEED").is_none() {
-        assert!(!counts.contains(&0), "both synchronisations, hand-overs and refusals are tried: {counts:?}");
+        assert!(!counts.contains(&0), "all synchronisations, hand-overs and refusals are tried: {counts:?}");
     }
 }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::Summary;
 use super::hand_over::HOST;
 use super::oracle::{Effect, Key, Recorder, State, Truth, UNKNOWN_COMMAND, Writes, commands};
+use super::repairs::{Flaw, names_in};
 use super::restarts::Dump;
 use super::upstream::Upstream;
 use super::wire::{Phase, Wires};
@@ -43,6 +44,8 @@ pub(super) struct World {
     pub settings: Settings,
     pub timeout_ms: u64,
     pub frames: bool,
+    /// A deliberate fault in repairs, which the checks must notice.
+    pub flaw: Option<Flaw>,
     /// Whether a snapshot is loaded beside the old data and swapped in at the end. Otherwise the old data is dropped
     /// first.
     pub swaps: bool,
@@ -346,6 +349,16 @@ impl Node {
         self.source = Some(Source { id, format, shards: self.data.iter().map(part).collect() });
     }
 
+    /// Reduces a snapshot to the named keys, and a few others as if they had changed since the cut.
+    fn select_keys(&mut self, id: u64, blocks: &[u8], world: &mut World) {
+        let Some(source) = self.source.as_mut().filter(|source| source.id == id) else { return };
+        let names = names_in(blocks);
+        source.format = SnapshotFormat::Frames;
+        for part in &mut source.shards {
+            part.left.retain(|(key, _)| names.contains(&key.1) || world.rng.below(10) == 0);
+        }
+    }
+
     /// Whether this replica is waiting to start a snapshot. It applies no new commands meanwhile.
     pub(super) fn awaits_cut(&self) -> bool {
         self.wants_cut.is_some()
@@ -370,7 +383,10 @@ impl Node {
             used_memory: 1,
             databases: 16,
             shards: self.shards() as u32,
-            sizes: Vec::new(),
+            sizes: vec![(
+                self.source.iter().flat_map(|source| &source.shards).map(|part| part.left.len() as u64).sum(),
+                0,
+            )],
         };
         self.drive_primary(Event::Cut { snapshot, at, header }, world);
     }
@@ -385,7 +401,7 @@ impl Node {
     pub(super) fn can_send_chunk(&self, shard: usize) -> bool {
         self.source.as_ref().is_some_and(|source| {
             let part = &source.shards[shard];
-            !part.is_over && part.credit > 0
+            !part.is_over && part.credit > 0 && source.format != SnapshotFormat::Selection
         })
     }
 
@@ -404,7 +420,7 @@ impl Node {
                 let of = SlotMap::even(self.data.len()).range_of(shard);
                 FrameEncoder::new().encode(&BatchMetadata { db, slots: of.start..=of.end - 1, records }, &run)
             }
-            SnapshotFormat::Frames | SnapshotFormat::Rdb(_) => run,
+            SnapshotFormat::Frames | SnapshotFormat::Selection | SnapshotFormat::Rdb(_) => run,
         };
         part.credit -= data.len() as i64;
         part.is_over = part.left.is_empty();
@@ -455,7 +471,7 @@ impl Node {
     }
 
     pub(super) fn flush(&mut self, world: &mut World) {
-        self.needs_flush = false;
+        self.needs_flush = self.advance_repairs(world);
         self.observe(world);
         self.machine.flush(world.now_ms);
         self.act(world);
@@ -495,6 +511,7 @@ impl Node {
             Action::Close { link, .. } => world.wires.close_by_primary(link),
             Action::StartSnapshot { id, format } => self.start_snapshot(id, format, world),
             Action::AbortSnapshot { id } => self.abort_snapshot(id),
+            Action::SelectKeys { id, names } => self.select_keys(id, &names.concat(), world),
             Action::Grant { snapshot, shard, bytes } => {
                 if let Some(source) = self.source.as_mut().filter(|source| source.id == snapshot) {
                     source.shards[shard].credit += bytes as i64;
@@ -727,13 +744,8 @@ impl Node {
                 return;
             }
             let reply: &[u8] = if args.is(0, "ping") { b"+PONG\r\n" } else { b"+OK\r\n" };
-            for i in 1..args.len() {
-                capabilities.eof |= args.is(i, "eof");
-                capabilities.psync2 |= args.is(i, "psync2");
-                capabilities.frames |= args.is(i, "basalt-frames");
-            }
-            if args.len() == 3 && args.is(1, "listening-port") {
-                capabilities.listening_port = String::from_utf8_lossy(args.get(2)).parse().expect("a port");
+            if args.is(0, "replconf") {
+                crate::commands::replication::replconf(capabilities, &args).expect("valid options");
             }
             wire.to_replica.push(reply);
         }

@@ -2,6 +2,7 @@
 
 use super::node::{Node, Role, Work, World};
 use super::oracle::{State, commands};
+use super::repairs::{Flaw, names_in};
 use super::wire::Phase;
 use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::control::replication::replica::apply::{FollowError, Ready};
@@ -63,6 +64,9 @@ pub(super) struct Loading {
     /// check for a primary that restarted empty.
     unguarded: Option<Vec<u8>>,
     incoming: Vec<State>,
+    /// In a repair: the number of the primary's keys, and the blocks of names that each shard has received.
+    repair_keys: Option<u64>,
+    stale_names: Vec<Vec<u8>>,
 }
 
 impl Loading {
@@ -81,6 +85,7 @@ impl Loading {
             Parcel::Records { database, bytes, .. } => {
                 Records::new(bytes, MAX_STRING_BYTES).for_each(|record| insert(*database, record.expect("sound")));
             }
+            Parcel::Names(block) => self.stale_names[shard].extend_from_slice(block),
             Parcel::Libraries(_) => panic!("these snapshots have no functions"),
             Parcel::Frame(frame) => {
                 let mut scratch = Vec::new();
@@ -103,10 +108,12 @@ impl Node {
             timeout_ms: world.timeout_ms,
             listening_port: 1 + self.id as u16,
             frames: world.frames,
+            repairs: world.settings.repairs,
             version: "7.2.4".into(),
             ..Settings::default()
         };
         let mut link = Link::new("node".into(), target as u16, settings, self.resume(), world.now_ms);
+        link.repair.set_history(Some(self.machine.stream().history()));
         link.failover = self.asks_for_takeover;
         link.is_synced = self.machine.is_successor_synced();
         self.guard.on_link_created(world.now_ms);
@@ -176,7 +183,8 @@ impl Node {
         }
         upstream.input.clear();
         if let Some(loading) = upstream.loading.take() {
-            let has_dropped_keys = loading.replaces_keys && !loading.flushes && !world.swaps;
+            let has_dropped_keys =
+                loading.replaces_keys && !loading.flushes && !world.swaps && loading.repair_keys.is_none();
             assert!(!has_dropped_keys, "node {} abandons the snapshot for which it has dropped its keys", self.id);
         }
         self.guard.cancel();
@@ -185,6 +193,7 @@ impl Node {
         let resume = self.resume();
         if let Some(upstream) = &mut self.upstream {
             upstream.link.resume = resume;
+            upstream.link.repair.set_history(Some(self.machine.stream().history()));
         }
         self.drive_primary(PrimaryEvent::Upstream { up: false }, world);
     }
@@ -262,13 +271,18 @@ impl Node {
             Action::FullResync(position) => {
                 let position = position.expect("every primary knows positions");
                 upstream.attempts += 1;
+                let repair_keys = upstream.link.repair.announced_keys();
+                let mut loader = Loader::new(SlotMap::even(self.data.len()), DATABASES, MAX_STRING_BYTES, true);
+                loader.is_repair = repair_keys.is_some();
                 upstream.loading = Some(Loading {
                     attempt: upstream.attempts,
-                    loader: Loader::new(SlotMap::even(self.data.len()), DATABASES, MAX_STRING_BYTES, true),
+                    loader,
+                    repair_keys,
+                    stale_names: vec![Vec::new(); self.data.len()],
                     position,
                     has_ended: false,
                     installs: false,
-                    flushes: !world.swaps,
+                    flushes: !world.swaps && repair_keys.is_none(),
                     replaces_keys: false,
                     unguarded: Some(Vec::new()),
                     incoming: vec![State::new(); self.data.len()],
@@ -297,7 +311,7 @@ impl Node {
         }
     }
 
-    fn send_upstream(&mut self, bytes: &[u8], world: &mut World) {
+    pub(super) fn send_upstream(&mut self, bytes: &[u8], world: &mut World) {
         for (_, words) in commands(bytes) {
             let args = words.args();
             if args.is(0, "replconf") && args.is(1, "ack") {
@@ -352,7 +366,10 @@ impl Node {
                 self.guard.mark_watched(world.now_ms);
             }
             self.guard.begin(offer, world.now_ms);
-            verdict = self.guard.feed(&bytes, world.now_ms).expect("a sound snapshot");
+            verdict = match loading.repair_keys {
+                Some(keys) => self.guard.decide_verdict(keys, world.now_ms),
+                None => self.guard.feed(&bytes, world.now_ms).expect("a sound snapshot"),
+            };
         }
         if verdict == Verdict::Proceed && loading.has_ended {
             verdict = self.guard.finish(world.now_ms).expect("a whole snapshot");
@@ -409,6 +426,15 @@ impl Node {
         let summary = loading.loader.finish().expect("it was whole before");
         self.standing =
             PositionState::Replacing { position: Some(loading.position.clone()), database: summary.stream_database };
+        if loading.repair_keys.is_some() {
+            world.summary.repairs += 1;
+            for ((old, new), blocks) in self.data.iter().zip(&mut loading.incoming).zip(&loading.stale_names) {
+                let stale = names_in(if world.flaw == Some(Flaw::NoDeletions) { &[] } else { blocks });
+                for (key, value) in old.iter().filter(|(key, _)| !stale.contains(&key.1)) {
+                    new.entry(key.clone()).or_insert_with(|| value.clone());
+                }
+            }
+        }
         self.replacement = Some((loading.attempt, std::mem::take(&mut loading.incoming)));
         self.check_wipe_is_allowed(world);
     }

@@ -9,13 +9,15 @@
 //! another shard, the record is forwarded through the control executor. All parts of a large value take the same way,
 //! so they stay in order.
 
+mod repair;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::Data;
 use super::snapshot::key_delay;
 use crate::commands::Error;
-use crate::keyspace::{Incoming, KeyHash, Kind, NewCollection, NewStr, Policy, Value};
+use crate::keyspace::{Incoming, KeyHash, Kind, NameQueue, NewCollection, NewStr, Policy, Value};
 use crate::rdb::frame::{Frame, decode_frame};
 use crate::rdb::{self, Reason, Record, Records, Text};
 use crate::script::Libraries;
@@ -45,6 +47,8 @@ pub(crate) enum Parcel {
     Frame(Box<Frame>),
     /// The source code of all function libraries.
     Libraries(Vec<Vec<u8>>),
+    /// In a repair: a block with the names of keys that the snapshot replaces or deletes, on any shard.
+    Names(bytes::Bytes),
 }
 
 impl Parcel {
@@ -52,6 +56,7 @@ impl Parcel {
         match self {
             Parcel::Records { bytes, .. } => bytes.len(),
             Parcel::Frame(frame) => frame.len(),
+            Parcel::Names(block) => block.len(),
             Parcel::Libraries(codes) => codes.iter().map(|code| size_of_val(code) + code.len()).sum(),
         }
     }
@@ -105,6 +110,7 @@ pub(crate) struct Load {
     id: u64,
     incoming: Incoming,
     libraries: Libraries,
+    stale_names: NameQueue,
     /// Reusable buffer for decoding snapshot frames.
     scratch: Vec<u8>,
     /// The time at which the simulated `key-load-delay` for all data received so far has elapsed.
@@ -125,6 +131,7 @@ impl Data {
             id,
             incoming: self.keyspace.incoming(),
             libraries: Libraries::default(),
+            stale_names: NameQueue::default(),
             scratch: Vec::new(),
             delayed_until: Instant::now(),
         }));
@@ -175,6 +182,10 @@ impl Data {
                 let damaged = |reason| rdb::Error { offset: *offset, reason };
                 let records = Records::new(bytes, max_string_bytes).map(|record| record.map_err(damaged));
                 insert_all(&mut load.incoming, &run(*database, *offset), records)
+            }
+            Parcel::Names(block) => {
+                load.stale_names.push(block.clone());
+                Ok(0)
             }
             Parcel::Libraries(codes) => {
                 load.libraries = scripts.compile_libraries(codes).map_err(LoadError::Library)?;
@@ -242,9 +253,12 @@ impl Shard {
 
     /// Replaces the live data set with the loaded one. The caller holds all locks and calls this on every shard.
     pub(crate) fn finish_loading(&mut self, io: &mut ShardIo, id: u64) {
-        if !self.data.switch_to_loaded_data(&self.env, id) {
-            return;
+        if self.data.switch_to_loaded_data(&self.env, id) {
+            self.serve_loaded_data(io, id);
         }
+    }
+
+    fn serve_loaded_data(&mut self, io: &mut ShardIo, id: u64) {
         self.note_all_keys_changed(io, 2 * id + 1);
         for database in 0..self.data.keyspace.databases() {
             self.rounds().database_changed(database);

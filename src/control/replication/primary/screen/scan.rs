@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use crate::commands::table::COMMANDS;
 use crate::commands::{Command, Flags, Handler};
 use crate::journal::backlog::Backlog;
+use crate::journal::cursor::Cursor;
 
 /// The length of `PING ""`. Every command with a key and a name of four letters or more is at least as long.
 pub(super) const MIN_COMMAND_BYTES: u64 = 20;
@@ -96,103 +97,45 @@ impl Need {
 /// Returns the offsets and the need of the first command that starts within `offsets` and needs more than `has`. If there
 /// is none, returns an empty range at the start of a later command.
 pub(super) fn find(backlog: &Backlog, offsets: Range<u64>, has: CommandSet) -> (Range<u64>, Option<Need>) {
-    let mut cursor = Cursor { backlog, at: offsets.start, rest: &[] };
-    while cursor.at < offsets.end {
-        let start = cursor.at;
-        match cursor.command() {
-            Some(Some(need)) if !has.includes(need.command) && cursor.at - start >= MIN_COMMAND_BYTES => {
-                return (start..cursor.at, Some(need));
+    let mut cursor = Cursor::new(backlog, offsets.start);
+    while cursor.offset() < offsets.end {
+        let start = cursor.offset();
+        match read_command(&mut cursor) {
+            Some(Some(need)) if !has.includes(need.command) && cursor.offset() - start >= MIN_COMMAND_BYTES => {
+                return (start..cursor.offset(), Some(need));
             }
             Some(_) => {}
             // The replica has asked for an offset inside a command. The backlog ends between two.
             None => return (backlog.end()..backlog.end(), None),
         }
     }
-    (cursor.at..cursor.at, None)
+    (cursor.offset()..cursor.offset(), None)
 }
 
-/// A position in the backlog. Its methods return `None` at bytes that are not RESP.
-struct Cursor<'a> {
-    backlog: &'a Backlog,
-    at: u64,
-    /// The bytes from `at` to the end of their block, or none if the block has not been looked up.
-    rest: &'a [u8],
-}
-
-impl Cursor<'_> {
-    /// Consumes a command, or one byte of the blank lines between commands.
-    fn command(&mut self) -> Option<Option<Need>> {
-        if self.byte()? != b'*' {
-            return Some(None);
+/// Consumes a command, or one byte of the blank lines between commands.
+fn read_command(cursor: &mut Cursor<'_>) -> Option<Option<Need>> {
+    if cursor.byte()? != b'*' {
+        return Some(None);
+    }
+    let mut left = cursor.number()?.checked_sub(1)?;
+    let (mut name, mut word) = ([0; MAX_WORD_BYTES], [0; MAX_WORD_BYTES]);
+    let name = cursor.argument(&mut name)?;
+    let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+    let mut need = if name.len() < MIN_NAME_BYTES { None } else { Need::of(name) };
+    if left >= 3 && (is("restore") || is("restore-asking")) {
+        cursor.skip_arguments(2)?;
+        need = Need::of_payload(cursor.argument(&mut word)?);
+        left -= 3;
+    } else if left == 8 && is("xadd") {
+        // XADD key NOMKSTREAM IDMP producer message id "" "" only counts a duplicate.
+        let mut is_duplicate = true;
+        for expected in [None, Some("NOMKSTREAM"), Some("IDMP"), None, None, None, Some(""), Some("")] {
+            let found = cursor.argument(&mut word)?;
+            is_duplicate &= expected.is_none_or(|expected| found == expected.as_bytes());
         }
-        let mut left = self.number()?.checked_sub(1)?;
-        let (mut name, mut word) = ([0; MAX_WORD_BYTES], [0; MAX_WORD_BYTES]);
-        let name = self.argument(&mut name)?;
-        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
-        let mut need = if name.len() < MIN_NAME_BYTES { None } else { Need::of(name) };
-        if left >= 3 && (is("restore") || is("restore-asking")) {
-            self.skip_arguments(2)?;
-            need = Need::of_payload(self.argument(&mut word)?);
-            left -= 3;
-        } else if left == 8 && is("xadd") {
-            // XADD key NOMKSTREAM IDMP producer message id "" "" only counts a duplicate.
-            let mut is_duplicate = true;
-            for expected in [None, Some("NOMKSTREAM"), Some("IDMP"), None, None, None, Some(""), Some("")] {
-                let found = self.argument(&mut word)?;
-                is_duplicate &= expected.is_none_or(|expected| found == expected.as_bytes());
-            }
-            return Some(if is_duplicate { Need::of(b"xidmprecord") } else { None });
-        }
-        self.skip_arguments(left).map(|()| need)
+        return Some(if is_duplicate { Need::of(b"xidmprecord") } else { None });
     }
-
-    fn skip_arguments(&mut self, count: u64) -> Option<()> {
-        (0..count).try_for_each(|_| self.argument(&mut []).map(drop))
-    }
-
-    /// Consumes an argument, and returns as much of its start as fits in `room`.
-    #[inline]
-    fn argument<'r>(&mut self, room: &'r mut [u8]) -> Option<&'r [u8]> {
-        self.byte().filter(|byte| *byte == b'$')?;
-        let len = self.number()?;
-        let kept = room.len().min(len as usize);
-        for byte in &mut room[..kept] {
-            *byte = self.byte()?;
-        }
-        let skipped = (len - kept as u64).checked_add(2).filter(|bytes| *bytes <= self.backlog.end() - self.at)?;
-        self.at += skipped;
-        self.rest = self.rest.get(skipped as usize..).unwrap_or_default();
-        Some(&room[..kept])
-    }
-
-    /// Consumes a number and the end of its line.
-    #[inline]
-    fn number(&mut self) -> Option<u64> {
-        let mut number: u64 = 0;
-        loop {
-            match self.byte()? {
-                digit @ b'0'..=b'9' => number = number.checked_mul(10)?.checked_add((digit - b'0').into())?,
-                b'\r' => return self.byte().map(|_| number),
-                _ => return None,
-            }
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn enter_block(&mut self) {
-        self.rest = self.backlog.block_from(self.at);
-    }
-
-    #[inline(always)]
-    fn byte(&mut self) -> Option<u8> {
-        if self.rest.is_empty() {
-            self.enter_block();
-        }
-        let (byte, rest) = self.rest.split_first()?;
-        (self.at, self.rest) = (self.at + 1, rest);
-        Some(*byte)
-    }
+    cursor.skip_arguments(left).map(|()| need)
 }
 
 #[cfg(test)]

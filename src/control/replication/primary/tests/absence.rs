@@ -64,6 +64,14 @@ fn the_backlog_shrinks_when_the_replica_is_back() {
 }
 
 #[test]
+fn a_full_sync_ends_the_reservation() {
+    let mut world = after_absence(growing());
+    world.join(2);
+    world.review(100, 100, 0);
+    assert_eq!(world.kept_mib(), 1);
+}
+
+#[test]
 fn each_limit_ends_a_reservation() {
     assert_eq!(after_absence(Settings { backlog_grows: false, ..growing() }).kept_mib(), 1);
     let cases = [(6, 12, 8, 3600, 6), (4, 12, 8, 0, 1), (6, 8, 0, 0, 1), (6, 12, 10, 0, 1), (6, 12, 8, 3601, 1)];

@@ -1,7 +1,8 @@
 //! Tests the primary's state machine alone, with simulated shards, sockets and clock.
 
-mod turns;
 mod absence;
+mod repair;
+mod turns;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -58,6 +58,9 @@ impl World {
     /// Carries out actions until the state machine has none left.
     pub(super) fn settle(&mut self) {
         loop {
+            while self.machine.has_repairs()
+                && self.machine.advance_repairs(&crate::commands::lookup::Commands::new(), self.now_ms)
+            {}
             self.machine.flush(self.now_ms);
             let actions = self.machine.take_actions();
             if actions.is_empty() {
@@ -98,7 +101,7 @@ impl World {
             }
             Action::SpoolClose { spool } => assert!(self.files.remove(&spool).is_some()),
             Action::TurnLogOff => self.log_off += 1,
-            Action::Merged { .. } => {}
+            Action::Merged { .. } | Action::SelectKeys { .. } => {}
             Action::GoodReplicas(count) => self.good = count,
             Action::Answer { who, acknowledged } => {
                 let replicas = acknowledged.map(|acknowledged| acknowledged.replicas);

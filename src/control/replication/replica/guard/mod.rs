@@ -185,7 +185,8 @@ impl Guard {
         self.inspection = None;
     }
 
-    fn decide_verdict(&mut self, keys: u64, now_ms: u64) -> Verdict {
+    /// Returns the final verdict on a primary that has `keys` keys.
+    pub(crate) fn decide_verdict(&mut self, keys: u64, now_ms: u64) -> Verdict {
         let Some(Inspection { id, own_keys, enough_keys, .. }) = self.inspection.take() else {
             return Verdict::Proceed;
         };

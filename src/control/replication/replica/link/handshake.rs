@@ -55,6 +55,7 @@ impl Link {
                     self.send_psync(now_ms, actions);
                 }
             }
+            Step::Psync if self.on_repair_line(&text, now_ms, actions) => {}
             Step::Psync => self.on_psync_reply(&text, now_ms, actions),
         }
     }
@@ -78,8 +79,14 @@ impl Link {
         if !settings.announce_ip.is_empty() {
             enqueue(Step::Replconf("ip-address"), &[b"REPLCONF", b"ip-address", settings.announce_ip.as_bytes()]);
         }
-        let capabilities: [&[u8]; 7] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", b"basalt-frames"];
-        enqueue(Step::Replconf("capa"), &capabilities[..if settings.frames { 7 } else { 5 }]);
+        let mut capabilities: Vec<&[u8]> = vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
+        if settings.frames {
+            capabilities.extend([&b"capa"[..], b"basalt-frames"]);
+        }
+        if let Some(offer) = self.repair.offer().filter(|_| settings.repairs && self.position().is_some()) {
+            capabilities.extend([b"capa", offer.as_bytes()]);
+        }
+        enqueue(Step::Replconf("capa"), &capabilities);
         enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
         if let Some(member) = &self.group_member {
             enqueue(Step::Replconf("group-member"), &[b"REPLCONF", b"group-member", member.as_bytes()]);

@@ -16,6 +16,7 @@
 //! order and the log lines follow Redis 7.2 (replication.c), so any primary with that protocol works.
 
 mod handshake;
+mod repair;
 
 use std::ops::Range;
 
@@ -67,6 +68,8 @@ pub(crate) struct Settings {
     pub announce_ip: String,
     /// Whether to accept a snapshot in the frame format.
     pub frames: bool,
+    /// `repl-repair`.
+    pub repairs: bool,
     pub version: String,
 }
 
@@ -159,6 +162,7 @@ pub(crate) struct Link {
     /// The position from which to request a partial resync. It includes all commands that were dispatched to the
     /// shards. The driver updates it while the link is down.
     pub resume: Option<Position>,
+    pub repair: repair::Repair,
     /// The position of the incoming snapshot.
     incoming: Option<Position>,
     /// Whether PSYNC carries FAILOVER, which asks the receiving node to take over as primary from this node.
@@ -199,6 +203,7 @@ impl Link {
             port,
             settings,
             resume,
+            repair: repair::Repair::default(),
             incoming: None,
             failover: false,
             is_synced: false,
@@ -321,6 +326,7 @@ impl Link {
     }
 
     fn begin_stream(&mut self, now_ms: u64) {
+        self.repair.on_in_sync();
         (self.stream_since_ms, self.snapshot_backoff) = (now_ms, 1);
         self.enter(State::Stream, now_ms);
     }
@@ -383,6 +389,7 @@ impl Link {
     fn connect(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
         info!("Connecting to MASTER {}:{}", self.host, self.port);
         info!("MASTER <-> REPLICA sync started");
+        self.repair.on_connect();
         self.enter(State::Connecting, now_ms);
         actions.push(Action::Connect);
     }
@@ -433,6 +440,7 @@ impl Link {
             return;
         }
         self.fail_attempt(now_ms, actions);
+        self.repair.on_load_failed();
         let pause_ms = self.snapshot_backoff * if self.group_member.is_some() { MEMBER_RETRY_MS } else { RETRY_MS };
         self.snapshot_backoff = (self.snapshot_backoff * 2).min(MAX_SNAPSHOT_BACKOFF);
         info!("The next synchronization will be tried in {} s.", pause_ms as f64 / 1000.0);

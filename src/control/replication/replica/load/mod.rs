@@ -142,6 +142,8 @@ pub(crate) struct Loader {
     pub slot_imports: Vec<OwnedArgs>,
     /// A buffer for decoding the frames whose keys belong to several shards.
     scratch: Vec<u8>,
+    /// Whether the snapshot was announced as a repair.
+    pub is_repair: bool,
     /// Only a load keeps the records and writes log lines.
     purpose: Purpose,
     /// Whether the snapshot has a newer RDB version. A check then also decodes its values.
@@ -171,6 +173,7 @@ impl Loader {
             replication_offset: None,
             slot_imports: Vec::new(),
             scratch: Vec::new(),
+            is_repair: false,
             purpose: Purpose::Load,
             is_newer: false,
         }
@@ -427,6 +430,9 @@ impl Loader {
     /// Forwards a frame unchanged if one shard owns all its slots. Otherwise decodes the frame and distributes its
     /// records.
     fn on_frame(&mut self, frame: Frame) -> Result<(), LoadError> {
+        if let Some(block) = frame.names()? {
+            return self.on_names(frame.offset, block);
+        }
         if let Some(code) = frame.library()? {
             self.libraries.push(code.to_vec());
             return Ok(());
@@ -449,6 +455,19 @@ impl Loader {
             self.record(offset, &record?)?;
         }
         self.scratch = scratch;
+        Ok(())
+    }
+
+    /// Sends a repair's block of key names to every shard.
+    fn on_names(&mut self, offset: u64, block: &[u8]) -> Result<(), LoadError> {
+        if !self.is_repair {
+            return Err(Error { offset, reason: Reason::FrameMagic }.into());
+        }
+        let block = crate::base::transit::share(block.len(), block.to_vec());
+        for shard in 0..self.runs.len() {
+            self.in_flight += block.len();
+            self.ready.push_back((shard, Parcel::Names(block.clone())));
+        }
         Ok(())
     }
 

@@ -73,7 +73,7 @@ fn take(loader: &mut Loader, found: &mut Vec<(u16, Vec<u8>)>) {
             Parcel::Records { database, bytes, .. } => {
                 Records::new(bytes, MAX).for_each(|record| add(*database, &record.expect("whole").key));
             }
-            Parcel::Libraries(_) => panic!("these snapshots have no functions"),
+            Parcel::Libraries(_) | Parcel::Names(_) => panic!("these snapshots have only keys"),
             Parcel::Frame(frame) => decode_frame(frame, &mut scratch, MAX)
                 .expect("sound")
                 .for_each(|record| add(frame.db(), &record.expect("whole").key)),

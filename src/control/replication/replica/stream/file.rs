@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{Stream, StreamError};
+use crate::journal::history::MAX_ANCESTORS;
 use crate::persistence::{Annotation, annotations};
 
 impl Stream {
@@ -76,7 +77,8 @@ impl Stream {
             if self.annotated_ids.back().is_none_or(|(id, _)| id != position.replication_id) {
                 self.annotated_ids.push_back((position.replication_id.to_owned(), position.offset));
             }
-            if self.annotated_ids.len() > 2 {
+            // The first of these IDs may not follow the history before it, so the others must displace that one.
+            if self.annotated_ids.len() > MAX_ANCESTORS + 1 {
                 self.annotated_ids.pop_front();
             }
         }
