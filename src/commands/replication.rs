@@ -9,6 +9,9 @@ use crate::resp::Args;
 use crate::types::numbers::parse_i64;
 use crate::types::quote::split_quoted;
 
+/// The capability of a replica that reads the records of `rdb/pieces/` in a snapshot's frames.
+pub(crate) const PIECES_CAPABILITY: &[u8] = b"basalt-pieces";
+
 /// The capability of a member that answers GROUP VERIFY. The number is the version of the digest.
 pub(crate) const VERIFY_CAPABILITY: &[u8] = b"basalt-verify-1";
 
@@ -27,6 +30,8 @@ pub(crate) struct ReplicaCapabilities {
     pub eof: bool,
     /// The replica accepts a new replication ID in the reply to PSYNC.
     pub psync2: bool,
+    /// The replica has announced [`PIECES_CAPABILITY`].
+    pub pieces: bool,
     /// The replica is a Basalt node, and accepts a snapshot in Basalt's own framed format (sync frames).
     pub frames: bool,
     /// The replica offers a second connection for its snapshot, which shows that it is Redis 8 or later.
@@ -150,6 +155,7 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
             capabilities.eof |= value.eq_ignore_ascii_case(b"eof");
             capabilities.verifies |= value == VERIFY_CAPABILITY;
             capabilities.repair_ancestors = repair_ancestors(value).or(capabilities.repair_ancestors.take());
+            capabilities.pieces |= value == PIECES_CAPABILITY;
             capabilities.psync2 |= value.eq_ignore_ascii_case(b"psync2");
             capabilities.rdb_channel |= value.eq_ignore_ascii_case(b"rdb-channel-repl");
             capabilities.frames |= value.eq_ignore_ascii_case(b"basalt-frames");
@@ -284,6 +290,7 @@ mod tests {
             ip_address: "10.0.0.9".to_owned(),
             eof: true,
             psync2: true,
+            pieces: false,
             frames: true,
             rdb_channel: false,
             version: "8.1.0".to_owned(),

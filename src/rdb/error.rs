@@ -39,6 +39,8 @@ pub enum Reason {
     /// A later part of a value that was split into several records, where the first part is missing or has a different
     /// type.
     OrphanPart,
+    /// Too many large records arrive at once, or the system has no memory for a decoder's stack.
+    NoRoomForPieces,
     /// An element occurs twice in its collection.
     DuplicateElement,
     /// Extra bytes follow the value.
@@ -128,6 +130,7 @@ impl fmt::Display for Reason {
             Reason::Stream(flaw) => flaw.fmt(f),
             Reason::Packed => f.write_str("a packed collection is damaged"),
             Reason::OrphanPart => f.write_str("a part of a value without its beginning"),
+            Reason::NoRoomForPieces => f.write_str("no room to decode another large value"),
             Reason::NotAScore => f.write_str("a score is not a number"),
             Reason::DuplicateElement => f.write_str("an element occurs twice in its collection"),
             Reason::Trailing => f.write_str("a value is followed by more bytes"),

@@ -8,6 +8,7 @@
 //! | 18 | 7.0 | a count, then per node: its kind, and a string holding a listpack or one large element |
 
 use super::packed_read::ListNode;
+use super::source::Source;
 use super::string::{self, Compression};
 use super::{Reason, length};
 use crate::types::list::encoding::Limit;
@@ -21,42 +22,49 @@ const QUICKLIST: u8 = 14;
 pub(super) const QUICKLIST_2: u8 = 18;
 
 /// Reads the number of elements or nodes in a list of type `kind`.
-fn read_item_count(kind: u8, input: &mut &[u8]) -> Result<u64, Reason> {
+fn read_item_count(kind: u8, input: &mut impl Source) -> Result<u64, Reason> {
     match kind {
         ZIPLIST => Ok(1),
-        PLAIN | QUICKLIST | QUICKLIST_2 => length::read_plain(input),
+        PLAIN | QUICKLIST | QUICKLIST_2 => input.length(),
         _ => Err(Reason::Type(kind)),
     }
 }
 
 /// Skips a list in `input` without decoding it.
-pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(kind: u8, input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     for _ in 0..read_item_count(kind, input)? {
         if kind == QUICKLIST_2 {
-            length::read_plain(input)?;
+            input.length()?;
         }
-        string::skip(input, max_string_bytes)?;
+        input.skip_string(max_string_bytes)?;
     }
     Ok(())
 }
 
 /// Reads a list from `input`.
-pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(super) fn read(
+    kind: u8,
+    input: &mut impl Source,
+    max_string_bytes: u64,
+    encodings: &Encodings,
+) -> Result<Value, Reason> {
     let mut list = List::new(encodings.list_compress_depth);
-    for _ in 0..read_item_count(kind, input)? {
+    let count = read_item_count(kind, input)?;
+    let read = input.repeat(count, |input| {
         let container = if kind == QUICKLIST_2 { length::read_plain(input)? } else { 0 };
         let part = string::read_text(input, max_string_bytes)?;
         let node = match kind {
             PLAIN => {
                 list.push(Side::Back, &part);
-                continue;
+                return Ok(());
             }
             QUICKLIST_2 => ListNode::of_kind(container, &part),
             _ => ListNode::of_ziplist(&part),
         };
         node.map_err(|_| Reason::Packed)?.for_each(|item| list.push_item(Side::Back, item));
-    }
-    if list.is_empty() { Err(Reason::Empty) } else { Ok(value_of(list, encodings.list)) }
+        Ok(())
+    });
+    input.keep_if(read, if list.is_empty() { Err(Reason::Empty) } else { Ok(value_of(list, encodings.list)) })
 }
 
 /// Converts a fully loaded list to a value, using the compact encoding if possible.

@@ -12,6 +12,7 @@
 //! - [`StreamWriter`] combines batches into a stream or file that Redis 7.0 and later can load.
 //! - [`Reader`] reads such a stream in arbitrary chunks. `version.rs` says which versions it accepts.
 //! - [`frame`] is the format between two Basalt nodes: compressed batches that the receiving shards decode.
+//! - [`pieces`] carries a large record to its shard, and decodes it there, in bounded steps.
 //! - [`dump`] and [`restore`] handle the payloads of DUMP and RESTORE.
 //!
 //! Knows nothing of connections, files or commands.
@@ -29,10 +30,12 @@ pub(crate) mod lzf;
 mod module;
 mod packed_read;
 mod packed_write;
+pub mod pieces;
 mod reader;
 pub(crate) mod readers;
 mod record;
 pub(crate) mod set;
+mod source;
 mod stream;
 pub(crate) mod string;
 pub(crate) mod value;
@@ -44,6 +47,7 @@ pub use dialect::Dialect;
 pub(crate) use dump::{Portable, dump_exactly, dump_in};
 pub use dump::{RestoreError, add_missing_checksum, checked_content, dump, dump_ref, restore, seal};
 pub use error::{Error, Reason};
+pub(crate) use large::approximate_bytes;
 pub use large::{LargeWriter, Piece, SplitMode, append, is_large, unpacked};
 pub use module::ModuleId;
 pub use reader::{FUNCTION, Item, Reader, library_name};

@@ -5,7 +5,7 @@
 
 use super::large::{PART, SplitMode};
 use super::string::{self, Compression, Text};
-use super::{Dialect, Reason, Supplement, length, module, stream, take_array, value};
+use super::{Dialect, Reason, Supplement, length, module, pieces, stream, take_array, value};
 use crate::types::value::{Value, ValueRef};
 use crate::types::{Encodings, Object};
 
@@ -33,13 +33,20 @@ pub struct RecordFormat {
     pub compression: Compression,
     pub pieces: SplitMode,
     pub dialect: Dialect,
+    /// Whether a long string may be written in steps. In frames, only a reader of [`pieces`] understands that.
+    pub splits_strings: bool,
 }
 
 impl RecordFormat {
     /// Whole records without compression.
-    pub const PLAIN: Self = Self { compression: Compression::None, pieces: SplitMode::Whole, dialect: Dialect::Redis };
+    pub const PLAIN: Self = Self {
+        compression: Compression::None,
+        pieces: SplitMode::Whole,
+        dialect: Dialect::Redis,
+        splits_strings: true,
+    };
     /// The records inside Basalt's own frames, which are compressed as a whole.
-    pub const FRAMES: Self = Self { pieces: SplitMode::Parts, ..Self::PLAIN };
+    pub const FRAMES: Self = Self { pieces: SplitMode::Parts, splits_strings: false, ..Self::PLAIN };
 }
 
 /// Appends the record for one key in Redis's dialect.
@@ -116,18 +123,23 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// Reads a record from `input`.
     pub fn read(input: &mut &'a [u8], max_string_bytes: u64) -> Result<Record<'a>, Reason> {
-        Record::read_with(input, max_string_bytes, value::check, |kind, _, input| {
-            value::skip(kind, input, max_string_bytes)
+        let check_type = |kind| if kind == pieces::TYPE { Ok(()) } else { value::check(kind) };
+        Record::read_with(input, max_string_bytes, check_type, |kind, input| {
+            if kind != pieces::TYPE {
+                return value::skip(kind, input, max_string_bytes);
+            }
+            let all = *input;
+            pieces::read(input).map(|_| &all[..all.len() - input.len()])
         })
     }
 
-    /// Reads a record whose type `check_type` accepts, and whose value `take_value` consumes, given the type and key.
+    /// Reads a record whose type `check_type` accepts, and whose value `take_value` consumes, given the type.
     #[inline]
     pub(super) fn read_with(
         input: &mut &'a [u8],
         max_string_bytes: u64,
         check_type: impl FnOnce(u8) -> Result<(), Reason>,
-        take_value: impl FnOnce(u8, &[u8], &mut &'a [u8]) -> Result<&'a [u8], Reason>,
+        take_value: impl FnOnce(u8, &mut &'a [u8]) -> Result<&'a [u8], Reason>,
     ) -> Result<Record<'a>, Reason> {
         let all = *input;
         let (mut expire_at_ms, mut access) = (None, Access::Unknown);
@@ -153,7 +165,7 @@ impl<'a> Record<'a> {
         };
         check_type(kind)?;
         let key = string::read_text(input, max_string_bytes)?;
-        let value = take_value(kind, &key, input)?;
+        let value = take_value(kind, input)?;
         Ok(Record { key, expire_at_ms, access, kind, value, part, raw: &all[..all.len() - input.len()] })
     }
 
@@ -175,9 +187,15 @@ impl<'a> Record<'a> {
         records.first() == Some(&PART)
     }
 
-    /// Whether the record has a whole value, and not one part of a large value of a module type.
+    /// Whether the record is one of the [`pieces`] of a large record.
+    #[inline]
+    pub(crate) fn is_piece(&self) -> bool {
+        self.kind == pieces::TYPE
+    }
+
+    /// Whether the record has a whole value, and neither a piece nor one part of a large value of a module type.
     pub(crate) fn is_whole(&self) -> bool {
-        !self.part && !module::is_part(self.kind, self.value)
+        !self.part && !self.is_piece() && !module::is_part(self.kind, self.value)
     }
 
     /// Decodes the value.

@@ -12,6 +12,7 @@
 //! limits decide the in-memory encoding of a loaded set.
 
 use super::packed_read::{Intset, Listpack};
+use super::source::Source;
 use super::string::{self, Compression};
 use super::{Reason, length, take_array};
 use crate::types::hash::MAX_EXPIRE_AT_MS;
@@ -85,26 +86,36 @@ fn write_members(out: &mut Vec<u8>, set: SetRef<'_>, compression: Compression) {
 }
 
 /// Skips a set in `input` without decoding it.
-pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(crate) fn skip(kind: u8, input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     if matches!(kind, EXPIRING | EXPIRING_LISTPACK) {
-        take_array::<8>(input)?;
+        input.array::<8>()?;
     }
-    let strings = if matches!(kind, PLAIN | EXPIRING) { length::read_plain(input)? } else { 1 };
+    let strings = if matches!(kind, PLAIN | EXPIRING) { input.length()? } else { 1 };
     for _ in 0..strings {
         if kind == EXPIRING {
-            length::read_plain(input)?;
+            input.length()?;
         }
-        string::skip(input, max_string_bytes)?;
+        input.skip_string(max_string_bytes)?;
     }
     Ok(())
 }
 
 /// Reads a set from `input`.
-pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
-    let limits = &encodings.set;
+pub(crate) fn read(
+    kind: u8,
+    input: &mut impl Source,
+    max_string_bytes: u64,
+    encodings: &Encodings,
+) -> Result<Value, Reason> {
+    match kind {
+        PLAIN => read_members(input, max_string_bytes, &encodings.set),
+        EXPIRING => read_expiring(input, max_string_bytes),
+        _ => input.parse(|input| read_packed(kind, input, max_string_bytes, &encodings.set)),
+    }
+}
+
+fn read_packed(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: &Limits) -> Result<Value, Reason> {
     let draft = match kind {
-        PLAIN => read_members(input, max_string_bytes, limits)?,
-        EXPIRING => Draft::Full(read_expiring(input, max_string_bytes)?),
         EXPIRING_LISTPACK => Draft::Full(read_expiring_listpack(input, max_string_bytes)?),
         INTSET => {
             let blob = string::read_text(input, max_string_bytes)?;
@@ -121,26 +132,32 @@ pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings
         }
         _ => return Err(Reason::Type(kind)),
     };
+    unless_empty(draft)
+}
+
+fn unless_empty(draft: Draft) -> Result<Value, Reason> {
     if draft.as_ref().is_empty() { Err(Reason::Empty) } else { Ok(value_of(draft)) }
 }
 
-fn read_members(input: &mut &[u8], max_string_bytes: u64, limits: &Limits) -> Result<Draft, Reason> {
-    let count = length::read_plain(input)?;
+fn read_members(input: &mut impl Source, max_string_bytes: u64, limits: &Limits) -> Result<Value, Reason> {
+    let count = input.length()?;
     let is_large = count > limits.intset_entries as u64;
     let mut draft = if is_large { Draft::Full(Set::new()) } else { Draft::integers() };
-    for _ in 0..count {
+    let read = input.repeat(count, |input| {
         let member = string::read_text(input, max_string_bytes)?;
         if !draft.add(&member, limits) {
             return Err(Reason::DuplicateElement);
         }
-    }
-    Ok(draft)
+        Ok(())
+    });
+    input.keep_if(read, unless_empty(draft))
 }
 
-fn read_expiring(input: &mut &[u8], max_string_bytes: u64) -> Result<Set, Reason> {
-    let earliest_ms = u64::from_le_bytes(take_array(input)?);
+fn read_expiring(input: &mut impl Source, max_string_bytes: u64) -> Result<Value, Reason> {
+    let earliest_ms = u64::from_le_bytes(input.array()?);
     let mut set = Set::new();
-    for _ in 0..length::read_plain(input)? {
+    let count = input.length()?;
+    let read = input.repeat(count, |input| {
         let expire_at_ms =
             length::read_plain(input)?.checked_sub(1).map(|later_ms| earliest_ms.saturating_add(later_ms));
         if expire_at_ms > Some(MAX_EXPIRE_AT_MS) {
@@ -149,8 +166,9 @@ fn read_expiring(input: &mut &[u8], max_string_bytes: u64) -> Result<Set, Reason
         if !set.load(&string::read_text(input, max_string_bytes)?, expire_at_ms) {
             return Err(Reason::DuplicateElement);
         }
-    }
-    Ok(set)
+        Ok(())
+    });
+    input.keep_if(read, unless_empty(Draft::Full(set)))
 }
 
 fn read_expiring_listpack(input: &mut &[u8], max_string_bytes: u64) -> Result<Set, Reason> {

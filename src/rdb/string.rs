@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::length::{self, Length};
 use super::lzf::{self, Compressor};
+use super::source::{Arriving, Source, TRUSTED_BYTES};
 use super::{Reason, take, take_array};
 use crate::types::numbers::parse_i64;
 use crate::types::value::Value;
@@ -37,6 +38,9 @@ const MAX_INT32_CHARS: usize = 11;
 /// [`LZF_MIN_SAVED_BYTES`] bytes.
 const LZF_MIN_BYTES: usize = 21;
 const LZF_MIN_SAVED_BYTES: usize = 4;
+
+/// The decoded bytes in one chunk of a string.
+const CHUNK_BYTES: usize = 16 << 10;
 
 thread_local! {
     static COMPRESSOR: RefCell<Compressor> = RefCell::default();
@@ -114,64 +118,132 @@ impl<'a> EncodedString<'a> {
     fn take(input: &mut &'a [u8], max_bytes: u64) -> Result<EncodedString<'a>, Reason> {
         Ok(match length::read(input)? {
             Length::Plain(len) => EncodedString::Plain(take(input, check_length_limit(len, max_bytes)?)?),
-            Length::Encoding(INT8) => EncodedString::Int(i8::from_le_bytes(take_array(input)?).into()),
-            Length::Encoding(INT16) => EncodedString::Int(i16::from_le_bytes(take_array(input)?).into()),
-            Length::Encoding(INT32) => EncodedString::Int(i32::from_le_bytes(take_array(input)?)),
             Length::Encoding(LZF) => {
                 let compressed_len = check_length_limit(length::read_plain(input)?, max_bytes)?;
                 let len = check_length_limit(length::read_plain(input)?, max_bytes)?;
                 EncodedString::Lzf { compressed: take(input, compressed_len)?, len }
             }
-            Length::Encoding(encoding) => return Err(Reason::StringEncoding(encoding)),
+            Length::Encoding(encoding) => EncodedString::Int(read_int(input, encoding)?),
         })
     }
 }
 
-/// The unread part of a string that is read in pieces.
-#[derive(Clone, Copy)]
-pub(super) struct Remainder {
+/// Reads a string in chunks, so that it is never in memory whole.
+pub(super) struct Chunks {
+    /// The decoded bytes that remain.
     len: usize,
-    compressed_len: Option<usize>,
+    form: ChunkForm,
 }
 
-impl Remainder {
-    /// Consumes the head of a string of at most `max_bytes`. Returns `None` unless it is plain or compressed.
-    pub(super) fn open(input: &mut &[u8], max_bytes: u64) -> Result<Option<Remainder>, Reason> {
-        let (compressed_len, len) = match length::read(input)? {
-            Length::Plain(len) => (None, len),
-            Length::Encoding(LZF) => {
-                (Some(check_length_limit(length::read_plain(input)?, max_bytes)?), length::read_plain(input)?)
+enum ChunkForm {
+    Plain,
+    Int(i32),
+    Lzf { stored: usize, expander: lzf::Expander },
+}
+
+impl Chunks {
+    /// Consumes the head of a string of at most `max_bytes`. A whole source must contain all of the string.
+    pub(super) fn open<S: Source>(input: &mut S, max_bytes: u64) -> Result<Chunks, Reason> {
+        input.parse(|input| {
+            if S::IS_WHOLE {
+                skip(&mut { *input }, max_bytes)?;
             }
-            Length::Encoding(_) => return Ok(None),
-        };
-        Ok(Some(Remainder { len: check_length_limit(len, max_bytes)?, compressed_len }))
+            match Chunks::read_head(input, max_bytes)? {
+                Chunks { len, form: ChunkForm::Lzf { stored, .. } }
+                    if len as u64 > (stored as u64).saturating_mul(lzf::MAX_EXPANSION) || len == 0 && stored > 0 =>
+                {
+                    Err(Reason::Lzf)
+                }
+                chunks => Ok(chunks),
+            }
+        })
     }
 
-    /// Returns the length after decompression.
-    pub(super) fn len(self) -> usize {
+    #[inline]
+    fn read_head(input: &mut &[u8], max_bytes: u64) -> Result<Chunks, Reason> {
+        let (len, form) = match length::read(input)? {
+            Length::Plain(len) => (len, ChunkForm::Plain),
+            Length::Encoding(LZF) => {
+                let stored = check_length_limit(length::read_plain(input)?, max_bytes)?;
+                (length::read_plain(input)?, ChunkForm::Lzf { stored, expander: lzf::Expander::default() })
+            }
+            Length::Encoding(encoding) => {
+                let number = read_int(input, encoding)?;
+                return Ok(Chunks { len: NumberText::new(number).len.into(), form: ChunkForm::Int(number) });
+            }
+        };
+        Ok(Chunks { len: check_length_limit(len, max_bytes)?, form })
+    }
+
+    /// Returns the number of decoded bytes that remain.
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn is_compressed(self) -> bool {
-        self.compressed_len.is_some()
+    /// Appends the next chunk to `out`. Returns false if none is left.
+    pub(super) fn read(&mut self, input: &mut impl Source, out: &mut Vec<u8>) -> Result<bool, Reason> {
+        let (wanted @ 1.., start) = (self.len.min(CHUNK_BYTES), out.len()) else { return Ok(false) };
+        match &mut self.form {
+            ChunkForm::Plain => input.parse(|input| take(input, wanted).map(|bytes| out.extend_from_slice(bytes)))?,
+            ChunkForm::Int(number) => out.extend_from_slice(&Text::Number(NumberText::new(*number))),
+            ChunkForm::Lzf { stored, expander } => input.parse(|input| {
+                let (instructions, len) = lzf::take_instructions(input, wanted)?;
+                *stored = stored.checked_sub(instructions.len()).ok_or(Reason::Lzf)?;
+                if len > self.len || (len == self.len) != (*stored == 0) {
+                    return Err(Reason::Lzf);
+                }
+                expander.expand(instructions, len).map(|bytes| out.extend_from_slice(bytes)).ok_or(Reason::Lzf)
+            })?,
+        }
+        self.len -= out.len() - start;
+        Ok(true)
     }
 
-    /// Consumes the stored form of about `bytes` more bytes. Returns it with its length after decompression.
-    pub(super) fn take<'a>(&mut self, input: &mut &'a [u8], bytes: usize) -> Result<(&'a [u8], usize), Reason> {
-        let wanted = bytes.min(self.len);
-        let Some(stored) = self.compressed_len else {
-            let piece = take(input, wanted)?;
-            self.len -= wanted;
-            return Ok((piece, wanted));
-        };
-        let (piece, len) = lzf::take_instructions(input, wanted)?;
-        match (self.len.checked_sub(len), stored.checked_sub(piece.len())) {
-            (Some(left), Some(stored)) if (left == 0) == (stored == 0) => {
-                *self = Remainder { len: left, compressed_len: Some(stored) };
-                Ok((piece, len))
-            }
-            _ => Err(Reason::Lzf),
+    /// Runs `decode` with the string's bytes as its source. It must consume them all.
+    pub(super) fn decode<T>(
+        mut self,
+        input: &mut impl Source,
+        decode: impl FnOnce(&mut Arriving<'_>) -> Result<T, Reason>,
+    ) -> Result<T, Reason> {
+        let mut refill = |buffer: &mut Vec<u8>| self.read(input, buffer);
+        let mut content = Arriving::new(&mut refill);
+        let decoded = decode(&mut content)?;
+        let unread = content.unread();
+        if unread + self.len == 0 { Ok(decoded) } else { Err(Reason::Trailing) }
+    }
+}
+
+/// Consumes the head of a string of at most `max_bytes`. Returns the number of its stored bytes that follow.
+#[inline]
+pub(super) fn read_stored_len(input: &mut &[u8], max_bytes: u64) -> Result<usize, Reason> {
+    Chunks::read_head(input, max_bytes).map(|head| match head.form {
+        ChunkForm::Plain => head.len,
+        ChunkForm::Int(_) => 0,
+        ChunkForm::Lzf { stored, .. } => stored,
+    })
+}
+
+/// Reads a string value of at most `max_bytes` that is still arriving, straight into its final allocation.
+pub(super) fn read_in_chunks(input: &mut impl Source, max_bytes: u64) -> Result<Value, Reason> {
+    let mut chunks = Chunks::open(input, max_bytes)?;
+    let mut text = Vec::with_capacity(chunks.len().min(TRUSTED_BYTES + 2 * CHUNK_BYTES));
+    while chunks.read(input, &mut text)? {
+        if text.len() >= TRUSTED_BYTES {
+            // If this fails, the text keeps doubling.
+            _ = text.try_reserve_exact(chunks.len());
         }
+    }
+    Ok(parse_i64(&text).map_or_else(|| Value::Str(text.into()), Value::Int))
+}
+
+/// Reads the integer that follows the marker of its `encoding`.
+#[inline]
+fn read_int(input: &mut &[u8], encoding: u8) -> Result<i32, Reason> {
+    match encoding {
+        INT8 => Ok(i8::from_le_bytes(take_array(input)?).into()),
+        INT16 => Ok(i16::from_le_bytes(take_array(input)?).into()),
+        INT32 => Ok(i32::from_le_bytes(take_array(input)?)),
+        _ => Err(Reason::StringEncoding(encoding)),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each type that the keyspace supports has a module, and a match arm in each function here. The module types of
 //! Redis share one arm, and [`module`] tells them apart. Other types are rejected by name.
 
+use super::source::Source;
 use super::string::{self, Compression};
 use super::{Reason, hash, list, module, set, stream, zset};
 use crate::types::value::{Kind, StrRef, Value, ValueRef};
@@ -105,8 +106,15 @@ pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
 #[inline]
 pub(crate) fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) -> Result<&'a [u8], Reason> {
     let all = *input;
+    pass(kind, input, max_string_bytes)?;
+    Ok(&all[..all.len() - input.len()])
+}
+
+/// Consumes a value from `input` without decoding it.
+#[inline]
+pub(super) fn pass(kind: u8, input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     match KIND_BY_TYPE_BYTE[usize::from(kind)] {
-        Some(Kind::String) => string::skip(input, max_string_bytes)?,
+        Some(Kind::String) => input.skip_string(max_string_bytes)?,
         Some(Kind::Set) => set::skip(kind, input, max_string_bytes)?,
         Some(Kind::Hash) => hash::skip(kind, input, max_string_bytes)?,
         Some(Kind::Stream) => stream::skip(kind, input, max_string_bytes)?,
@@ -117,13 +125,19 @@ pub(crate) fn skip<'a>(kind: u8, input: &mut &'a [u8], max_string_bytes: u64) ->
             module::skip(input, max_string_bytes)?;
         }
     }
-    Ok(&all[..all.len() - input.len()])
+    Ok(())
 }
 
 /// Reads a value from `input`.
-pub(crate) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(crate) fn read<S: Source>(
+    kind: u8,
+    input: &mut S,
+    max_string_bytes: u64,
+    encodings: &Encodings,
+) -> Result<Value, Reason> {
     match KIND_BY_TYPE_BYTE[usize::from(kind)] {
-        Some(Kind::String) => string::read(input, max_string_bytes),
+        Some(Kind::String) if S::IS_WHOLE => input.parse(|input| string::read(input, max_string_bytes)),
+        Some(Kind::String) => string::read_in_chunks(input, max_string_bytes),
         Some(Kind::Set) => set::read(kind, input, max_string_bytes, encodings),
         Some(Kind::Hash) => hash::read(kind, input, max_string_bytes, encodings),
         Some(Kind::Stream) => stream::read(kind, input, max_string_bytes, encodings.stream_idempotency),

@@ -5,6 +5,7 @@
 
 use super::packed_read::{Listpack, Ziplist};
 use super::packed_write::ListpackWriter;
+use super::source::Source;
 use super::string::{self, Compression};
 use super::{Reason, length, take, take_array};
 use crate::types::dict::hash;
@@ -33,38 +34,41 @@ const INFINITY: u8 = 254;
 const MINUS_INFINITY: u8 = 255;
 
 /// Skips a sorted set in `input` without decoding it.
-pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(kind: u8, input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     match kind {
-        ZIPLIST | LISTPACK => return string::skip(input, max_string_bytes),
+        ZIPLIST | LISTPACK => return input.skip_string(max_string_bytes),
         TEXT_SCORES | BINARY_SCORES => {}
         _ => return Err(Reason::Type(kind)),
     }
-    for _ in 0..length::read_plain(input)? {
-        string::skip(input, max_string_bytes)?;
+    for _ in 0..input.length()? {
+        input.skip_string(max_string_bytes)?;
         if kind == BINARY_SCORES {
-            take(input, SCORE_BYTES)?;
+            input.array::<SCORE_BYTES>()?;
         } else {
-            read_text_score(input)?;
+            input.parse(read_text_score)?;
         }
     }
     Ok(())
 }
 
 /// Reads a sorted set from `input`.
-pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(super) fn read(
+    kind: u8,
+    input: &mut impl Source,
+    max_string_bytes: u64,
+    encodings: &Encodings,
+) -> Result<Value, Reason> {
     match kind {
         TEXT_SCORES => read_plain(input, max_string_bytes, encodings.zset, read_text_score),
         BINARY_SCORES => read_plain(input, max_string_bytes, encodings.zset, read_binary_score),
-        ZIPLIST => {
-            let bytes = string::read_text(input, max_string_bytes)?;
-            let ziplist = Ziplist::new(&bytes).map_err(|_| Reason::Packed)?;
+        ZIPLIST => input.with_string(max_string_bytes, |bytes| {
+            let ziplist = Ziplist::new(bytes).map_err(|_| Reason::Packed)?;
             read_packed(ziplist.len(), || ziplist.iter(), encodings.zset)
-        }
-        LISTPACK => {
-            let bytes = string::read_text(input, max_string_bytes)?;
-            let listpack = Listpack::new(&bytes).map_err(|_| Reason::Packed)?;
+        }),
+        LISTPACK => input.with_string(max_string_bytes, |bytes| {
+            let listpack = Listpack::new(bytes).map_err(|_| Reason::Packed)?;
             read_packed(listpack.len(), || listpack.iter(), encodings.zset)
-        }
+        }),
         _ => Err(Reason::Type(kind)),
     }
 }
@@ -85,20 +89,22 @@ fn read_text_score(input: &mut &[u8]) -> Result<f64, Reason> {
 }
 
 fn read_plain(
-    input: &mut &[u8],
+    input: &mut impl Source,
     max_string_bytes: u64,
     limits: Limits,
     read_score: fn(&mut &[u8]) -> Result<f64, Reason>,
 ) -> Result<Value, Reason> {
     let mut zset = Zset::new();
     let mut fits = true;
-    for _ in 0..length::read_plain(input)? {
+    let count = input.length()?;
+    let read = input.repeat(count, |input| {
         let member = string::read_text(input, max_string_bytes)?;
         let score = read_score(input)?;
         add(&mut zset, &member, score)?;
         fits = fits && limits.admit(zset.len(), &member);
-    }
-    value_of(zset, fits)
+        Ok(())
+    });
+    input.keep_if(read, value_of(zset, fits))
 }
 
 fn add(zset: &mut Zset, member: &[u8], score: f64) -> Result<(), Reason> {

@@ -141,7 +141,7 @@ impl Snapshot {
                 self.framing = Framing::Rdb(writer);
                 self.push(head.into(), None);
             }
-            SnapshotFormat::Frames | SnapshotFormat::Selection => {
+            SnapshotFormat::Frames | SnapshotFormat::FramesWithPieces | SnapshotFormat::Selection => {
                 let SnapshotHeader { databases, shards, .. } = *header;
                 let keys = self.total_keys;
                 let stream_db = position.map_or(0, |position| position.db as u32);

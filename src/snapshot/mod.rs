@@ -26,6 +26,8 @@ pub(crate) enum SnapshotFormat {
     Frames,
     /// Frames with only the keys of a repair, which the shards are given after the cut.
     Selection,
+    /// Frames in which a long string travels in [pieces](crate::rdb::pieces).
+    FramesWithPieces,
 }
 
 /// Metadata about the node at the moment when the snapshot was taken.

@@ -11,6 +11,7 @@ use basalt::keyspace::{BACKLOG_BYTES, MAX_NAME_BYTES, MAX_NAME_SET_BYTES, MAX_UN
 use basalt::observe::hotkeys;
 use basalt::persistence::aof_writer;
 use basalt::ports::limits as ports;
+use basalt::rdb::pieces;
 use basalt::resp::parser;
 use basalt::runtime::limits as runtime;
 use basalt::shard::limits as shard;
@@ -295,6 +296,16 @@ fn replication_and_persistence() -> Table {
             bytes(basalt::persistence::spool::MAX_UNWRITTEN_BYTES),
             "The socket is not read until the disk catches up. A full disk ends the synchronisation, and the replica \
              keeps its data.",
+        )
+        .row(
+            "a record of an RDB snapshot that is loaded in one step",
+            bytes(pieces::MIN_SPLIT_BYTES),
+            "A larger one is decoded in pieces while it arrives. Each single element is still decoded whole.",
+        )
+        .row(
+            "large records that one shard decodes at once",
+            pieces::MAX_OPEN_RECORDS,
+            "The synchronisation fails. A primary sends one per shard at most.",
         )
         .row(
             "snapshot data that shards have not loaded",

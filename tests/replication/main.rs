@@ -22,6 +22,7 @@ mod full_syncs;
 mod import_mode;
 mod interrupted_loads;
 mod json;
+mod large_records;
 mod links;
 mod matrix;
 mod member_expiry;

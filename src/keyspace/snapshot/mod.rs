@@ -35,7 +35,8 @@ use super::space::Garbage;
 use super::table::{EntryPlace, Table};
 use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
 use crate::base::transit::Transit;
-use crate::rdb::{Compression, LargeWriter, Piece, RecordFormat, is_large, write_record_in};
+use crate::rdb::pieces::StringWriter;
+use crate::rdb::{Compression, LargeWriter, Piece, RecordFormat, approximate_bytes, is_large, write_record_in};
 use crate::slots;
 use crate::types::Object;
 pub(crate) use digest::DataDigest;
@@ -53,6 +54,9 @@ const MAX_OPEN_CHUNKS: usize = 8;
 
 /// The bytes that a snapshot may always queue, however little headroom the node has.
 pub const BACKLOG_BYTES: usize = 4 << 20;
+
+/// A value of this size is written in steps, however few elements it has.
+const HUGE_BYTES: usize = BACKLOG_BYTES;
 
 /// The distance between two epochs. The version between them is that of the later snapshot's open segments.
 const EPOCH_STEP: u64 = 2;
@@ -156,7 +160,15 @@ pub(super) struct Snapshot {
 struct LargeValue {
     db: u32,
     slot: u16,
-    writer: LargeWriter,
+    writer: ValueWriter,
+    /// Whether the last chunk ended in the middle of a record.
+    is_open: bool,
+}
+
+#[derive(Debug)]
+enum ValueWriter {
+    Object(Box<LargeWriter>),
+    String(StringWriter),
 }
 
 /// A long string as it was when the snapshot started. One MULTI block or script can touch any number of them, and their
@@ -174,7 +186,7 @@ struct LongString {
 impl LongString {
     /// Whether the string fills the snapshot's queue by itself.
     fn is_huge(&self) -> bool {
-        self.bytes() >= BACKLOG_BYTES
+        self.bytes() >= HUGE_BYTES
     }
 
     fn bytes(&self) -> usize {
@@ -284,7 +296,9 @@ impl Snapshot {
             return chunk;
         }
         match entry.value() {
-            ValueRef::Object(object) if is_large(object) => self.defer_large_value(chunk.db, object, entry),
+            ValueRef::Object(object) if is_large(object) || approximate_bytes(object) >= HUGE_BYTES => {
+                self.defer_large_value(chunk.db, object, entry)
+            }
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => {
                 self.defer_string(chunk.db, entry.duplicate_compressed(), None)
             }
@@ -331,7 +345,8 @@ impl Snapshot {
     fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
         let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, self.writer.format);
-        self.large.push_back(LargeValue { db, slot: slots::cluster_slot_of(entry.key()), writer });
+        let writer = ValueWriter::Object(Box::new(writer));
+        self.large.push_back(LargeValue { db, slot: slots::cluster_slot_of(entry.key()), writer, is_open: false });
     }
 
     #[cold]
@@ -341,11 +356,18 @@ impl Snapshot {
         self.long_strings.push(string);
     }
 
-    /// Writes the record of a deferred string. Returns the bytes written.
+    /// Writes the record of a deferred string, or makes a huge one the next large value. Returns the bytes written.
     fn write_long_string(&mut self, string: &LongString) -> usize {
         let LongString { db, entry, shared, .. } = string;
         self.queued_bytes -= string.bytes();
         let (before, slot) = (self.queued_bytes, slots::cluster_slot_of(entry.key()));
+        if let Some(text) = shared.as_ref().filter(|_| string.is_huge() && self.writer.format.splits_strings) {
+            let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
+            let writer =
+                StringWriter::new(entry.key(), text.clone(), entry.expire_at_ms(), access, self.writer.format.pieces);
+            self.large.push_front(LargeValue { db: *db, slot, writer: ValueWriter::String(writer), is_open: false });
+            return 0;
+        }
         let value = shared.as_ref().map_or_else(|| entry.value(), |text| ValueRef::Str(StrRef::Shared(text)));
         // A replica passes a chunk of one slot to its shard without copying it.
         let chunk = if string.is_huge() { SnapshotChunk::new(*db) } else { self.take_open_chunk(*db) };
@@ -354,18 +376,30 @@ impl Snapshot {
         self.queued_bytes - before
     }
 
+    /// Whether the first large value comes before the long strings, for which writers may be waiting. No record can
+    /// leave in the middle of another, and only one string at a time is left out of `queued_bytes`.
+    fn is_large_value_next(&self) -> bool {
+        self.large.front().is_some_and(|large| {
+            large.is_open || matches!(large.writer, ValueWriter::String(_)) || self.long_strings.is_empty()
+        })
+    }
+
     /// Writes one chunk of the first large value. Returns the bytes written.
     fn write_large(&mut self) -> usize {
         let Some(large) = self.large.front_mut() else { return 0 };
         let mut chunk = SnapshotChunk::new(large.db);
-        let piece = large.writer.step(&mut chunk.bytes, CHUNK_BYTES);
+        let piece = match &mut large.writer {
+            ValueWriter::Object(writer) => writer.step(&mut chunk.bytes, CHUNK_BYTES),
+            ValueWriter::String(writer) => writer.step(&mut chunk.bytes, CHUNK_BYTES),
+        };
         chunk.transit.cover([chunk.bytes.capacity()]);
         let written = chunk.bytes.len();
         self.queued_bytes += written;
         self.stats.bytes += written as u64;
         chunk.widen_slot_range(&(large.slot..=large.slot));
         chunk.records = 1;
-        chunk.open = piece == Piece::Open;
+        large.is_open = piece == Piece::Open;
+        chunk.open = large.is_open;
         if piece == Piece::Last {
             self.large.pop_front();
         }
@@ -420,7 +454,7 @@ impl Snapshot {
         segment.iter().for_each(Entry::prefetch);
         self.open_segment(cut, segment);
         let long = segment.iter().position(|entry| is_long_string(entry) && !entry.is_marked() && !entry.is_lent());
-        if let Some(entry) = long.and_then(|bucket| segment.mark(bucket)) {
+        if let Some(entry) = long.and_then(|bucket| mark_for_writing(segment, bucket)) {
             self.write_alone(cut.db, entry);
             return Walk::More;
         }
@@ -453,6 +487,16 @@ impl Snapshot {
         }
         self.queued_bytes - before
     }
+}
+
+/// Marks an entry and returns it, unless it is marked already. A huge string that was edited in place becomes shared,
+/// so that it can be written without a copy.
+fn mark_for_writing(segment: &mut Segment, bucket: usize) -> Option<&Entry> {
+    let entry = segment.get_mut(bucket).filter(|entry| !entry.is_marked())?;
+    if matches!(entry.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= HUGE_BYTES) {
+        entry.share();
+    }
+    segment.mark(bucket)
 }
 
 fn is_long_string(entry: &Entry) -> bool {
@@ -518,8 +562,7 @@ impl Keyspace {
         while spent < budget {
             spent += SEGMENT_VISIT_COST_BYTES;
             let had_strings = !snapshot.long_strings.is_empty();
-            // Writers may wait for the long strings, but no record can leave in the middle of another.
-            if !snapshot.large.is_empty() && (snapshot.mid_record || snapshot.long_strings.is_empty()) {
+            if snapshot.is_large_value_next() {
                 spent += snapshot.write_large();
             } else if let Some(string) = snapshot.long_strings.pop() {
                 spent += snapshot.write_long_string(&string);
@@ -610,7 +653,7 @@ impl Keyspace {
         let segment = table.segment_mut(place.segment);
         if cut.stage_of(segment) != Stage::Written {
             snapshot.open_segment(cut, segment);
-            if let Some(entry) = segment.mark(place.bucket) {
+            if let Some(entry) = mark_for_writing(segment, place.bucket) {
                 snapshot.write_alone(cut.db, entry);
                 snapshot.stats.forced_keys += 1;
             }

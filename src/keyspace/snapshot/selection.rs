@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{Snapshot, Stage};
+use super::{Snapshot, Stage, mark_for_writing};
 use crate::keyspace::hash::{Hasher, KeyHash};
 use crate::keyspace::table::Table;
 use crate::keyspace::{Keyspace, NameQueue};
@@ -73,7 +73,7 @@ impl Snapshot {
             // A lent entry cannot be marked as written, but its segment can.
             let slots = table.slots_of(hasher, table.segment(place.segment));
             self.write_segment(cut, slots, table.segment_mut(place.segment));
-        } else if let Some(entry) = table.segment_mut(place.segment).mark(place.bucket) {
+        } else if let Some(entry) = mark_for_writing(table.segment_mut(place.segment), place.bucket) {
             self.write_alone(cut.db, entry);
         }
     }

@@ -568,6 +568,28 @@ fn large_values_are_written_in_pieces_as_of_the_snapshot_start() {
 }
 
 #[test]
+fn huge_strings_that_are_deleted_within_another_record_are_written_in_steps() {
+    let (mut space, policy) = (Keyspace::new(0..SLOTS, 2, 7), Policy::default());
+    large_set(&mut space, 0, "set", 30_000);
+    for key in [b"a", b"b"] {
+        space.view(1, 0, &policy).set_string(key, NewStr::Copy(&key.repeat(HUGE_BYTES)), Expiry::None);
+    }
+    space.begin_snapshot(RecordFormat::PLAIN, &policy, 0);
+    while space.queued_bytes() == 0 {
+        space.snapshot_some(1);
+    }
+    assert!([b"a", b"b"].into_iter().all(|key| space.view(1, 0, &policy).remove(key)));
+    while space.snapshot_some(1) == Walk::More {}
+    let chunks: Vec<_> = std::iter::from_fn(|| space.take_chunk()).collect();
+    assert!(chunks.iter().all(|chunk| chunk.bytes.len() < 2 * CHUNK_BYTES));
+    let found = read_large(chunks);
+    assert_eq!(found.len(), 3);
+    for key in [b"a", b"b"] {
+        assert!(found[&(1, key.to_vec())] == Value::Str(key.repeat(HUGE_BYTES).into()));
+    }
+}
+
+#[test]
 fn keys_moved_from_another_shard_are_all_in_the_next_snapshot() {
     let policy = Policy::default();
     for earlier in 0..4 {

@@ -24,8 +24,9 @@ use templates::Columns;
 
 use super::packed_read::{Listpack, Ziplist, Zipmap};
 use super::packed_write::ListpackWriter;
+use super::source::Source;
 use super::string::{self, Compression};
-use super::{Reason, length, take, take_array};
+use super::{Reason, length, take_array};
 use crate::types::hash::{Hash, Limits, MAX_EXPIRE_AT_MS, Pair, compact};
 use crate::types::packed::Item;
 use crate::types::value::{Kind, Value, ValueRef};
@@ -167,57 +168,64 @@ pub(super) fn write_field_for_valkey(
 }
 
 /// Skips a hash in `input` without decoding it.
-pub(super) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(kind: u8, input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     if matches!(kind, TYPE_EXPIRING | TYPE_EXPIRING_LISTPACK) {
-        take(input, EARLIEST_EXPIRY_BYTES)?;
+        input.array::<EARLIEST_EXPIRY_BYTES>()?;
     }
     match kind {
         TYPE_PLAIN | TYPE_EXPIRING | TYPE_EXPIRING_VALKEY => {
-            for _ in 0..length::read_plain(input)? {
+            for _ in 0..input.length()? {
                 if kind == TYPE_EXPIRING {
-                    length::read_plain(input)?;
+                    input.length()?;
                 }
-                string::skip(input, max_string_bytes)?;
-                string::skip(input, max_string_bytes)?;
+                input.skip_string(max_string_bytes)?;
+                input.skip_string(max_string_bytes)?;
                 if kind == TYPE_EXPIRING_VALKEY {
-                    take_array::<8>(input)?;
+                    input.array::<8>()?;
                 }
             }
             Ok(())
         }
         TYPE_ZIPMAP | TYPE_ZIPLIST | TYPE_LISTPACK | TYPE_EXPIRING_LISTPACK | TYPE_EXPIRING_LISTPACK_PRERELEASE => {
-            string::skip(input, max_string_bytes)
+            input.skip_string(max_string_bytes)
         }
-        templates::LISTPACK | templates::STRINGS => Columns::take(kind, input, max_string_bytes).map(drop),
+        templates::LISTPACK | templates::STRINGS => {
+            input.parse(|input| Columns::take(kind, input, max_string_bytes).map(drop))
+        }
         _ => Err(Reason::Type(kind)),
     }
 }
 
 /// Reads a hash from `input`.
-pub(super) fn read(kind: u8, input: &mut &[u8], max_string_bytes: u64, encodings: &Encodings) -> Result<Value, Reason> {
+pub(super) fn read(
+    kind: u8,
+    input: &mut impl Source,
+    max_string_bytes: u64,
+    encodings: &Encodings,
+) -> Result<Value, Reason> {
     let limits = encodings.hash;
     match kind {
         TYPE_PLAIN | TYPE_EXPIRING | TYPE_EXPIRING_VALKEY => read_pairs(kind, input, max_string_bytes, limits),
         TYPE_EXPIRING_LISTPACK => {
             // Skip the earliest expiry, which can be derived from the fields.
-            take(input, EARLIEST_EXPIRY_BYTES)?;
-            read_blob(kind, &string::read_text(input, max_string_bytes)?, limits)
+            input.array::<EARLIEST_EXPIRY_BYTES>()?;
+            input.with_string(max_string_bytes, |blob| read_blob(kind, blob, limits))
         }
         TYPE_ZIPMAP | TYPE_ZIPLIST | TYPE_LISTPACK | TYPE_EXPIRING_LISTPACK_PRERELEASE => {
-            read_blob(kind, &string::read_text(input, max_string_bytes)?, limits)
+            input.with_string(max_string_bytes, |blob| read_blob(kind, blob, limits))
         }
         templates::LISTPACK | templates::STRINGS => {
-            Columns::take(kind, input, max_string_bytes)?.decode(max_string_bytes, limits)
+            input.parse(|input| Columns::take(kind, input, max_string_bytes)?.decode(max_string_bytes, limits))
         }
         _ => Err(Reason::Type(kind)),
     }
 }
 
-fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits) -> Result<Value, Reason> {
-    let earliest_ms = if kind == TYPE_EXPIRING { u64::from_le_bytes(take_array(input)?) } else { 1 };
-    let count = length::read_plain(input)?;
+fn read_pairs(kind: u8, input: &mut impl Source, max_string_bytes: u64, limits: Limits) -> Result<Value, Reason> {
+    let earliest_ms = if kind == TYPE_EXPIRING { u64::from_le_bytes(input.array()?) } else { 1 };
+    let count = input.length()?;
     let mut hash = HashBuilder::new(limits, count);
-    for _ in 0..count {
+    let read = input.repeat(count, |input| {
         let mut expire_at_ms = match if kind == TYPE_EXPIRING { length::read_plain(input)? } else { 0 } {
             0 => None,
             // The stored number is the offset from the hash's earliest expiry plus 1, because 0 means no expiry.
@@ -237,9 +245,9 @@ fn read_pairs(kind: u8, input: &mut &[u8], max_string_bytes: u64, limits: Limits
             };
         }
         hash.check_lengths(&field, &value);
-        hash.push(&field, &value, expire_at_ms)?;
-    }
-    hash.finish()
+        hash.push(&field, &value, expire_at_ms)
+    });
+    input.keep_if(read, hash.finish())
 }
 
 fn read_blob(kind: u8, blob: &[u8], limits: Limits) -> Result<Value, Reason> {

@@ -30,8 +30,10 @@ pub(super) const PART: u8 = 0xf3;
 /// millisecond.
 pub(super) const MIN_LARGE_VALUE_ELEMENTS: usize = 2048;
 
-/// The number of elements written between two checks of whether the output has reached its byte budget.
-const ELEMENTS_PER_STEP: usize = 64;
+/// The most elements written between two checks of whether the output has reached its byte budget.
+const MAX_ELEMENTS_PER_STEP: usize = 64;
+/// Fewer are written if their average size would exceed this many bytes.
+const STEP_BYTES: usize = 32 << 10;
 
 const LIST: u8 = 1;
 const ZSET_2: u8 = 5;
@@ -79,6 +81,9 @@ pub struct LargeWriter {
     kind: u8,
     cursor: WriteCursor,
     begun: bool,
+    elements_per_step: usize,
+    /// The elements that no part has yet.
+    unwritten: u64,
     /// A buffer for list nodes, and for elements whose count is not known yet.
     scratch: Vec<u8>,
 }
@@ -86,6 +91,11 @@ pub struct LargeWriter {
 /// Returns whether `object` is large enough to be written in pieces.
 pub fn is_large(object: &Object) -> bool {
     if matches!(object, module_object!()) { module::is_large(object) } else { object.len() >= MIN_LARGE_VALUE_ELEMENTS }
+}
+
+/// Returns the rough size of an object's record, without visiting its elements.
+pub(crate) fn approximate_bytes(object: &Object) -> usize {
+    if let Object::List(list) = object { list.packed_bytes() as usize } else { object.heap_bytes() }
 }
 
 impl LargeWriter {
@@ -107,6 +117,9 @@ impl LargeWriter {
         LargeWriter {
             head,
             key: key.into(),
+            elements_per_step: (STEP_BYTES * object.len() / approximate_bytes(&object).max(1))
+                .clamp(1, MAX_ELEMENTS_PER_STEP),
+            unwritten: object.len() as u64,
             object: Some(object),
             pieces: format.pieces,
             dialect: format.dialect,
@@ -187,7 +200,9 @@ impl LargeWriter {
         while more && elements.len() < budget {
             let (written, left) = self.write_elements(&mut elements, object);
             count += written;
-            more = left;
+            self.unwritten -= written;
+            // A scan may have only empty ranges left, and a reader refuses a part without elements.
+            more = left && self.unwritten > 0;
         }
         length::write(out, count);
         out.extend_from_slice(&elements);
@@ -236,7 +251,7 @@ impl LargeWriter {
         let mut count = 0;
         match object {
             Object::Set(set) => {
-                *at = set.scan(*at, ELEMENTS_PER_STEP, |member| {
+                *at = set.scan(*at, self.elements_per_step, |member| {
                     set::write_member(out, set, member, Compression::None);
                     count += 1;
                 });
@@ -245,7 +260,7 @@ impl LargeWriter {
             Object::Hash(hash) => {
                 let earliest_ms = hash.earliest_expiry();
                 let is_valkey_type = self.dialect == Dialect::Valkey && earliest_ms.is_some();
-                *at = hash.walk(*at, ELEMENTS_PER_STEP, |pair| {
+                *at = hash.walk(*at, self.elements_per_step, |pair| {
                     if is_valkey_type {
                         let at_ms = pair.expire_at_ms();
                         hash::write_field_for_valkey(out, pair.field(), pair.value(), at_ms, Compression::None);
@@ -258,7 +273,7 @@ impl LargeWriter {
             }
             Object::Zset(zset) => {
                 let end = zset.len() - *at as usize;
-                let begin = end.saturating_sub(ELEMENTS_PER_STEP);
+                let begin = end.saturating_sub(self.elements_per_step);
                 for element in zset.descending(begin..end) {
                     string::write_bytes(out, element.name(), Compression::None);
                     out.extend_from_slice(&element.score().to_le_bytes());
@@ -268,7 +283,7 @@ impl LargeWriter {
                 (count, begin > 0)
             }
             Object::List(list) => {
-                list.range(Side::Front, *at, ELEMENTS_PER_STEP as u64, |item| {
+                list.range(Side::Front, *at, self.elements_per_step as u64, |item| {
                     string::write_bytes(out, item.text(&mut [0; _]), Compression::None);
                     count += 1;
                 });
@@ -403,4 +418,4 @@ fn reject_duplicate(new: bool) -> Result<(), Reason> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -10,7 +10,7 @@ use crate::types::stream::{BlockLimits, NewId, Stream};
 const MAX_STRING_BYTES: u64 = 1 << 20;
 const ELEMENTS: usize = 10_000;
 
-fn objects_of_every_type() -> Vec<Object> {
+pub(in crate::rdb) fn objects_of_every_type() -> Vec<Object> {
     let (mut list, mut set, mut zset) = (List::new(CompressDepth::All), Set::new(), Zset::new());
     let (mut hash, mut stream) = (Hash::new(), Stream::new());
     for n in 0..ELEMENTS {
@@ -34,7 +34,7 @@ fn objects_of_every_type() -> Vec<Object> {
 }
 
 /// Returns the digest of the value and the expiry times of its fields.
-fn digest(value: &Value) -> (String, Vec<(Vec<u8>, u64)>) {
+pub(in crate::rdb) fn digest(value: &Value) -> (String, Vec<(Vec<u8>, u64)>) {
     let mut expiries = Vec::new();
     if let Value::Object(object) = value
         && let Object::Hash(hash) = &**object
@@ -177,5 +177,19 @@ fn parts_of_a_stream_keep_its_metadata() {
             panic!("not a stream");
         };
         assert!(written(whole) == written(original), "parts of {budget} bytes");
+    }
+}
+
+#[test]
+fn a_part_has_few_long_elements_and_is_never_empty() {
+    for round in 0..20 {
+        let mut hash = Hash::new();
+        (0..40).for_each(|n| assert!(hash.load(&[round, n], &[n; 50_000], None)));
+        let mut writer = LargeWriter::new(b"key", &Object::Hash(hash), None, Access::Unknown, RecordFormat::FRAMES);
+        let mut bytes = Vec::new();
+        while writer.step(&mut bytes, 1000) != Piece::Last {}
+        for part in Records::new(&bytes, MAX_STRING_BYTES) {
+            assert!((50_000..1_000_000).contains(&part.expect("a sound record").value.len()));
+        }
     }
 }

@@ -3,7 +3,9 @@
 
 use std::fmt;
 
-use crate::rdb::{Compression, Reason, Text, length, string, take, take_array};
+use crate::rdb::source::{Arriving, Source};
+use crate::rdb::string::Chunks;
+use crate::rdb::{Compression, Reason, length, string};
 
 const END: u64 = 0;
 const SIGNED: u64 = 1;
@@ -97,21 +99,16 @@ impl ItemWriter<'_> {
 }
 
 /// Reads the items of a value. An item of another type than expected is an error.
-pub(super) struct ItemReader<'i, 'a> {
+pub(super) struct ItemReader<'i, S> {
     id: ModuleId,
-    input: &'i mut &'a [u8],
+    input: &'i mut S,
     max_string_bytes: u64,
 }
 
-impl<'i, 'a> ItemReader<'i, 'a> {
+impl<'i, S: Source> ItemReader<'i, S> {
     /// Consumes the ID with which a value starts.
-    pub(super) fn open(input: &'i mut &'a [u8], max_string_bytes: u64) -> Result<Self, Reason> {
-        Ok(ItemReader { id: ModuleId::read(input)?, input, max_string_bytes })
-    }
-
-    /// Continues with the next item of a value whose earlier items are read already.
-    pub(super) fn resume(id: ModuleId, input: &'i mut &'a [u8], max_string_bytes: u64) -> Self {
-        ItemReader { id, input, max_string_bytes }
+    pub(super) fn open(input: &'i mut S, max_string_bytes: u64) -> Result<Self, Reason> {
+        Ok(ItemReader { id: input.parse(ModuleId::read)?, input, max_string_bytes })
     }
 
     pub(super) fn id(&self) -> ModuleId {
@@ -120,23 +117,37 @@ impl<'i, 'a> ItemReader<'i, 'a> {
 
     pub(super) fn unsigned(&mut self) -> Result<u64, Reason> {
         self.expect(UNSIGNED)?;
-        length::read_plain(self.input)
+        self.input.length()
     }
 
     pub(super) fn double(&mut self) -> Result<f64, Reason> {
         self.expect(DOUBLE)?;
-        take_array(self.input).map(f64::from_le_bytes)
+        self.input.array().map(f64::from_le_bytes)
     }
 
-    pub(super) fn string(&mut self) -> Result<Text<'a>, Reason> {
+    /// Passes all bytes of a string to `visit`.
+    pub(super) fn string<T>(&mut self, visit: impl FnMut(&[u8]) -> Result<T, Reason>) -> Result<T, Reason> {
         self.expect(STRING)?;
-        string::read_text(self.input, self.max_string_bytes)
+        self.input.with_string(self.max_string_bytes, visit)
     }
 
-    /// Consumes the head of a string whose bytes the caller reads in pieces. Returns `None` if it is stored as an integer.
-    pub(super) fn begin_string(&mut self) -> Result<Option<string::Remainder>, Reason> {
+    /// Runs `decode` on the bytes of a string while they arrive.
+    pub(super) fn long_string<T>(
+        &mut self,
+        decode: impl FnOnce(&mut Arriving<'_>) -> Result<T, Reason>,
+    ) -> Result<T, Reason> {
+        self.begin_string()?.decode(self.input, decode)
+    }
+
+    /// Consumes the head of a string, whose bytes must then be read with [`ItemReader::continue_string`].
+    pub(super) fn begin_string(&mut self) -> Result<Chunks, Reason> {
         self.expect(STRING)?;
-        string::Remainder::open(self.input, self.max_string_bytes)
+        Chunks::open(self.input, self.max_string_bytes)
+    }
+
+    /// Appends the next chunk of a string to `out`. Returns false if none is left.
+    pub(super) fn continue_string(&mut self, string: &mut Chunks, out: &mut Vec<u8>) -> Result<bool, Reason> {
+        string.read(self.input, out)
     }
 
     pub(super) fn end(mut self) -> Result<(), Reason> {
@@ -146,18 +157,18 @@ impl<'i, 'a> ItemReader<'i, 'a> {
     /// Consumes the remaining items and the end mark.
     pub(super) fn skip_rest(self) -> Result<(), Reason> {
         loop {
-            match length::read_plain(self.input)? {
+            match self.input.length()? {
                 END => return Ok(()),
-                SIGNED | UNSIGNED => drop(length::read_plain(self.input)?),
-                FLOAT => drop(take(self.input, size_of::<f32>())?),
-                DOUBLE => drop(take(self.input, size_of::<f64>())?),
-                STRING => string::skip(self.input, self.max_string_bytes)?,
+                SIGNED | UNSIGNED => drop(self.input.length()?),
+                FLOAT => drop(self.input.array::<4>()?),
+                DOUBLE => drop(self.input.array::<8>()?),
+                STRING => self.input.skip_string(self.max_string_bytes)?,
                 opcode => return Err(Reason::ModuleOpcode(opcode)),
             }
         }
     }
 
     fn expect(&mut self, opcode: u64) -> Result<(), Reason> {
-        if length::read_plain(self.input)? == opcode { Ok(()) } else { Err(Reason::ModuleValue(self.id)) }
+        if self.input.length()? == opcode { Ok(()) } else { Err(Reason::ModuleValue(self.id)) }
     }
 }

@@ -9,10 +9,10 @@ mod bloom;
 mod items;
 mod json;
 
-pub(super) use bloom::FilterSplitter;
 pub use items::ModuleId;
 use items::{ItemReader, ItemWriter};
 
+use super::source::Source;
 use super::{Compression, Reason, SplitMode, string};
 use crate::types::Object;
 use crate::types::json::Json;
@@ -50,14 +50,14 @@ pub(super) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, compression: Compres
 }
 
 /// Consumes a value without decoding it.
-pub(super) fn skip(input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(super) fn skip(input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     let items = ItemReader::open(input, max_string_bytes)?;
     BuiltIn::of(items.id())?;
     items.skip_rest()
 }
 
 /// Reads a whole value, or the first part of a split one.
-pub(super) fn read(input: &mut &[u8], max_string_bytes: u64) -> Result<Value, Reason> {
+pub(super) fn read(input: &mut impl Source, max_string_bytes: u64) -> Result<Value, Reason> {
     let mut items = ItemReader::open(input, max_string_bytes)?;
     let value = match BuiltIn::of(items.id())? {
         BuiltIn::Json => json::read(&mut items)?,

@@ -5,6 +5,7 @@
 //!   Otherwise it is buffered, and the buffer grows with the bytes received, whatever length the data claims.
 //! - A large incomplete item is parsed again only after it has grown by half, so the total work is a small multiple of
 //!   its length. It may therefore be returned late, and [`Reader::drain`] returns what remains at the end of the input.
+//! - A [splitting](Reader::splitting_from) reader buffers no large record. It returns its pieces while it arrives.
 //! - Every byte up to the end marker is checksummed exactly once.
 //! - Input after the end of the stream is not consumed.
 //!
@@ -14,7 +15,7 @@ use super::crc::Crc64;
 use super::hash::templates::{self, Templates};
 use super::large::PART;
 use super::length;
-use super::module::FilterSplitter;
+use super::pieces::Splitter;
 use super::record::{FIRST_OPCODE, Record};
 use super::string::{self, Text};
 use super::{Dialect, Error, ModuleId, Reason, Version, module, take_array, value};
@@ -96,6 +97,10 @@ pub struct Reader {
     consumed: usize,
     /// The number of bytes to buffer before the next parse attempt, or 0 if none are needed.
     missing: u64,
+    /// The size from which an incomplete record is split, if any.
+    min_split_bytes: Option<u64>,
+    /// The latest record that was split, with its offset.
+    splitter: Option<Box<(u64, Splitter)>>,
 }
 
 /// The state of the stream after the last returned item.
@@ -104,7 +109,6 @@ struct Progress {
     offset: u64,
     /// The running checksum, or `None` if verification is off.
     checksum: Option<Crc64>,
-    splitter: Option<Box<FilterSplitter>>,
     templates: Templates,
 }
 
@@ -116,15 +120,22 @@ impl Reader {
             state: State::Signature,
             offset: 0,
             checksum: verify.then(Crc64::new),
-            splitter: None,
             templates: Templates::default(),
         };
-        Reader { max_string_bytes, progress, buffer: Vec::new(), consumed: 0, missing: 0 }
+        Reader {
+            max_string_bytes,
+            progress,
+            buffer: Vec::new(),
+            consumed: 0,
+            missing: 0,
+            min_split_bytes: None,
+            splitter: None,
+        }
     }
 
-    /// Makes the reader return a large Bloom filter as a record with several parts, so that it is never buffered whole.
-    pub(crate) fn splitting_filters(mut self) -> Reader {
-        self.progress.splitter = Some(Box::default());
+    /// Makes the reader return a record in [pieces](super::pieces) instead of buffering `bytes` or more of it.
+    pub(crate) fn splitting_from(mut self, bytes: usize) -> Reader {
+        self.min_split_bytes = Some(bytes as u64);
         self
     }
 
@@ -136,6 +147,9 @@ impl Reader {
     pub fn next<'a, 'b: 'a>(&'a mut self, input: &mut &'b [u8]) -> Result<Option<Item<'a>>, Error> {
         if self.progress.state == State::Ended || input.is_empty() {
             return Ok(None);
+        }
+        if self.is_splitting() {
+            return self.next_piece(input);
         }
         if self.has_buffered() {
             return self.next_buffered(input);
@@ -149,6 +163,7 @@ impl Reader {
             }
             Err(Reason::Incomplete { missing }) => {
                 self.start_buffering(all, missing);
+                self.split_if_large(missing)?;
                 *input = &[];
                 Ok(None)
             }
@@ -158,7 +173,7 @@ impl Reader {
 
     /// Returns the next buffered item after the input has ended, or `None` if no complete item remains.
     pub fn drain(&mut self) -> Result<Option<Item<'_>>, Error> {
-        if self.progress.state == State::Ended || !self.has_buffered() {
+        if self.progress.state == State::Ended || !self.has_buffered() || self.is_splitting() {
             return Ok(None);
         }
         match self.buffered_item_length() {
@@ -193,6 +208,9 @@ impl Reader {
                         self.consumed = 0;
                         let length = self.buffer.len() as u64;
                         self.missing = if length < SHORT_ITEM_BYTES as u64 { missing } else { missing.max(length / 2) };
+                        if self.split_if_large(missing)? {
+                            return self.next_piece(input);
+                        }
                     }
                     Ok(length) => {
                         // Bytes after the item that were buffered from the current chunk are given back to `input`.
@@ -214,6 +232,47 @@ impl Reader {
                 return Ok(None);
             }
         }
+    }
+
+    #[inline]
+    fn is_splitting(&self) -> bool {
+        self.splitter.as_deref().is_some_and(|(_, splitter)| splitter.is_open())
+    }
+
+    /// Starts to split the buffered item, which lacks `missing` bytes, if it is a large record. Returns whether it is.
+    fn split_if_large(&mut self, missing: u64) -> Result<bool, Error> {
+        let (State::Body { version }, Some(min_bytes)) = (self.progress.state, self.min_split_bytes) else {
+            return Ok(false);
+        };
+        let mut held = &self.buffer[self.consumed..];
+        if missing.saturating_add(held.len() as u64) < min_bytes {
+            return Ok(false);
+        }
+        let head = Record::read_with(&mut held, self.max_string_bytes, |kind| version.check_type(kind), |_, _| Ok(&[]));
+        let Some(head) = head.ok().filter(|head| !head.part && Splitter::supports(head.kind)) else { return Ok(false) };
+        let splitter = Splitter::new(&head, self.max_string_bytes).map_err(|reason| self.progress.error(0, reason))?;
+        self.splitter = Some(Box::new((self.progress.offset, splitter)));
+        self.progress.pass(head.raw);
+        self.consumed += head.raw.len();
+        self.missing = 0;
+        Ok(true)
+    }
+
+    /// Continues the record that is being split, first from the buffer and then from `input`.
+    fn next_piece(&mut self, input: &mut &[u8]) -> Result<Option<Item<'_>>, Error> {
+        let Some((offset, splitter)) = self.splitter.as_deref_mut() else { return Ok(None) };
+        while !splitter.has_piece() {
+            let mut held = &self.buffer[self.consumed..];
+            let taken = match (held, *input) {
+                ([], []) => return Ok(None),
+                ([], _) => self.progress.pass_to(splitter, input),
+                _ => self.progress.pass_to(splitter, &mut held),
+            };
+            self.consumed = self.buffer.len() - held.len();
+            taken?;
+        }
+        let record = splitter.piece().map_err(|reason| self.progress.error(0, reason))?;
+        Ok(Some(Item::Record { offset: *offset, record }))
     }
 
     /// Returns the length of the buffered item.
@@ -271,9 +330,6 @@ impl Progress {
     /// Parses the next item from `input`.
     #[inline]
     fn parse<'a>(&self, input: &mut &'a [u8], max: u64) -> Result<Item<'a>, Reason> {
-        if let Some(splitter) = self.splitter.as_ref().filter(|splitter| splitter.is_open()) {
-            return Ok(Item::Record { offset: self.offset, record: splitter.take_piece(input, max)? });
-        }
         match self.state {
             State::Body { version } if input.first().is_some_and(|&byte| is_opcode_of(version, byte)) => {
                 parse_non_record_item(input, version, max)
@@ -284,13 +340,11 @@ impl Progress {
             }
             State::Body { version } if input.first().is_some_and(|&byte| Record::is_record_start(byte)) => {
                 let check_type = |kind| version.check_type(kind);
-                let record = Record::read_with(input, max, check_type, |kind, key, input| {
+                let record = Record::read_with(input, max, check_type, |kind, input| {
                     if templates::is_reference(kind) {
                         return self.templates.skip(kind, input, max);
                     }
-                    let may_split = kind == module::TYPE && self.splitter.is_some();
-                    let head = if may_split { FilterSplitter::take_head(key, input, max)? } else { None };
-                    head.map_or_else(|| value::skip(kind, input, max), Ok)
+                    value::skip(kind, input, max)
                 })?;
                 Ok(Item::Record { offset: self.offset, record })
             }
@@ -300,20 +354,15 @@ impl Progress {
         }
     }
 
-    /// Turns a piece of a large filter into a part, and gives a compact hash its field names. Returns any other item
-    /// unchanged.
+    /// Gives a compact hash its field names. Returns any other item unchanged.
     #[inline]
     fn convert<'a>(&'a mut self, item: Item<'a>, max: u64) -> Result<Item<'a>, Error> {
-        match (item, &mut self.splitter) {
-            (Item::Record { offset, record }, Some(splitter)) if record.kind == module::TYPE => {
-                let record = splitter.convert(record, max).map_err(|reason| Error { offset, reason })?;
-                Ok(Item::Record { offset, record })
-            }
-            (Item::Record { offset, record }, _) if templates::is_reference(record.kind) => {
+        match item {
+            Item::Record { offset, record } if templates::is_reference(record.kind) => {
                 let record = self.templates.resolve(&record, max).map_err(|reason| Error { offset, reason })?;
                 Ok(Item::Record { offset, record })
             }
-            (item, _) => Ok(item),
+            item => Ok(item),
         }
     }
 
@@ -341,6 +390,20 @@ impl Progress {
         }
         self.offset += bytes.len() as u64;
         Ok(())
+    }
+
+    /// Advances past the bytes that `splitter` takes from `input`.
+    fn pass_to(&mut self, splitter: &mut Splitter, input: &mut &[u8]) -> Result<(), Error> {
+        let all = *input;
+        let taken = splitter.take(input);
+        self.pass(&all[..all.len() - input.len()]);
+        taken.map_err(|reason| self.error(0, reason))
+    }
+
+    /// Advances past some bytes of a record.
+    fn pass(&mut self, bytes: &[u8]) {
+        self.update_checksum(bytes);
+        self.offset += bytes.len() as u64;
     }
 
     #[inline]

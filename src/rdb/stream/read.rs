@@ -8,8 +8,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{LISTPACKS, LISTPACKS_2, LISTPACKS_3, LISTPACKS_4, LISTPACKS_5};
+use crate::rdb::Reason;
 use crate::rdb::packed_read::Listpack;
-use crate::rdb::{Reason, length, string, take, take_array};
+use crate::rdb::source::Source;
 use crate::types::Object;
 use crate::types::packed::Item;
 use crate::types::stream::load::{Block, Delta, Fields, State, read_flags};
@@ -68,55 +69,55 @@ impl From<Flaw> for Reason {
 }
 
 /// Skips a stream of type `kind` in `input` without decoding it.
-pub(crate) fn skip(kind: u8, input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
+pub(crate) fn skip(kind: u8, input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
     let kind = check_stream_type(kind)?;
-    for _ in 0..length::read_plain(input)? {
-        string::skip(input, max_string_bytes)?;
-        string::skip(input, max_string_bytes)?;
+    for _ in 0..input.length()? {
+        input.skip_string(max_string_bytes)?;
+        input.skip_string(max_string_bytes)?;
     }
     let counters = if kind == LISTPACKS { 3 } else { 8 };
     for _ in 0..counters {
-        length::read_plain(input)?;
+        input.length()?;
     }
-    for _ in 0..length::read_plain(input)? {
-        string::skip(input, max_string_bytes)?;
+    for _ in 0..input.length()? {
+        input.skip_string(max_string_bytes)?;
         let counters = if kind == LISTPACKS { 2 } else { 3 };
         for _ in 0..counters {
-            length::read_plain(input)?;
+            input.length()?;
         }
-        for _ in 0..length::read_plain(input)? {
-            take(input, 24)?;
-            length::read_plain(input)?;
+        for _ in 0..input.length()? {
+            input.array::<24>()?;
+            input.length()?;
         }
-        for _ in 0..length::read_plain(input)? {
-            string::skip(input, max_string_bytes)?;
-            take(input, 8)?;
+        for _ in 0..input.length()? {
+            input.skip_string(max_string_bytes)?;
+            input.array::<8>()?;
             if kind >= LISTPACKS_3 {
-                take(input, 8)?;
+                input.array::<8>()?;
             }
-            for _ in 0..length::read_plain(input)? {
-                take(input, 16)?;
+            for _ in 0..input.length()? {
+                input.array::<16>()?;
             }
         }
         if kind >= LISTPACKS_5 {
-            for _ in 0..length::read_plain(input)? {
-                take(input, 16)?;
+            for _ in 0..input.length()? {
+                input.array::<16>()?;
             }
         }
     }
     if kind >= LISTPACKS_4 { skip_idempotency(input, max_string_bytes) } else { Ok(()) }
 }
 
-fn skip_idempotency(input: &mut &[u8], max_string_bytes: u64) -> Result<(), Reason> {
-    let (_duration, _max_size) = (length::read_plain(input)?, length::read_plain(input)?);
-    for _ in 0..length::read_plain(input)? {
-        string::skip(input, max_string_bytes)?;
-        for _ in 0..length::read_plain(input)? {
-            string::skip(input, max_string_bytes)?;
+fn skip_idempotency(input: &mut impl Source, max_string_bytes: u64) -> Result<(), Reason> {
+    let (_duration, _max_size) = (input.length()?, input.length()?);
+    for _ in 0..input.length()? {
+        input.skip_string(max_string_bytes)?;
+        for _ in 0..input.length()? {
+            input.skip_string(max_string_bytes)?;
             read_id(input)?;
         }
     }
-    let (_added, _duplicates) = (length::read_plain(input)?, length::read_plain(input)?);
+    let (_added, _duplicates) = (input.length()?, input.length()?);
     Ok(())
 }
 
@@ -132,7 +133,7 @@ fn check_stream_type(kind: u8) -> Result<u8, Reason> {
 /// producers, and takes `directives`.
 pub(crate) fn read(
     kind: u8,
-    input: &mut &[u8],
+    input: &mut impl Source,
     max_string_bytes: u64,
     directives: IdempotencyLimits,
 ) -> Result<Value, Reason> {
@@ -142,24 +143,23 @@ pub(crate) fn read(
 
 pub(super) fn read_stream(
     kind: u8,
-    input: &mut &[u8],
+    input: &mut impl Source,
     max_string_bytes: u64,
     directives: IdempotencyLimits,
 ) -> Result<Stream, Reason> {
     check_stream_type(kind)?;
     let mut stream = Stream::with_directives(directives);
-    for _ in 0..length::read_plain(input)? {
-        let key = string::read_text(input, max_string_bytes)?;
-        let base = Id::from_bytes((*key).try_into().map_err(|_| Flaw::BlockId)?);
-        let listpack = string::read_text(input, max_string_bytes)?;
-        if let Some(block) = read_block(base, &listpack)?
+    for _ in 0..input.length()? {
+        let base =
+            input.with_string(max_string_bytes, |id| Ok(Id::from_bytes(id.try_into().map_err(|_| Flaw::BlockId)?)))?;
+        if let Some(block) = input.with_string(max_string_bytes, |listpack| Ok(read_block(base, listpack)?))?
             && !stream.log_mut().load_block(block)
         {
             return Err(Flaw::Order.into());
         }
     }
     read_counters(kind, input, stream.log_mut())?;
-    for _ in 0..length::read_plain(input)? {
+    for _ in 0..input.length()? {
         let group = read_group(kind, input, max_string_bytes, stream.log())?;
         if !stream.load_group(Arc::new(group)) {
             return Err(Flaw::Duplicate.into());
@@ -177,12 +177,12 @@ pub(super) fn read_stream(
 /// Reads the state for idempotent producers. Redis stores limits with every stream, so they count as the stream's own
 /// only if they differ from `directives`. Expired records are loaded too, and left to the active expiry cycle.
 fn read_idempotency(
-    input: &mut &[u8],
+    input: &mut impl Source,
     max_string_bytes: u64,
     directives: IdempotencyLimits,
 ) -> Result<Idempotency, Reason> {
     let mut read_limit = |range: RangeInclusive<u32>| -> Result<u32, Reason> {
-        Ok(u32::try_from(length::read_plain(input)?).ok().filter(|limit| range.contains(limit)).ok_or(Flaw::Limits)?)
+        Ok(u32::try_from(input.length()?).ok().filter(|limit| range.contains(limit)).ok_or(Flaw::Limits)?)
     };
     let duration_s = read_limit(IdempotencyLimits::DURATIONS_S)?;
     let limits = IdempotencyLimits { duration_s, max_size: read_limit(IdempotencyLimits::MAX_SIZES)? };
@@ -190,40 +190,44 @@ fn read_idempotency(
     if limits != directives {
         state = state.with_limits(limits);
     }
-    for _ in 0..length::read_plain(input)? {
-        let producer = string::read_text(input, max_string_bytes)?;
+    for _ in 0..input.length()? {
+        let producer = read_name(input, max_string_bytes)?;
         if producer.is_empty() || state.has_producer(&producer) {
             return Err(Flaw::Producers.into());
         }
-        for _ in 0..length::read_plain(input)? {
-            let iid = string::read_text(input, max_string_bytes)?;
+        for _ in 0..input.length()? {
+            let iid = read_name(input, max_string_bytes)?;
             if iid.is_empty() || state.find(&producer, &iid).is_some() {
                 return Err(Flaw::Producers.into());
             }
             state.record(&producer, &iid, read_id(input)?, 0);
         }
     }
-    (state.added, state.duplicates) = (length::read_plain(input)?, length::read_plain(input)?);
+    (state.added, state.duplicates) = (input.length()?, input.length()?);
     Ok(state)
 }
 
-fn read_id(input: &mut &[u8]) -> Result<Id, Reason> {
-    Ok(Id::new(length::read_plain(input)?, length::read_plain(input)?))
+fn read_name(input: &mut impl Source, max_string_bytes: u64) -> Result<Vec<u8>, Reason> {
+    input.with_string(max_string_bytes, |name| Ok(name.to_vec()))
 }
 
-fn read_time(input: &mut &[u8]) -> Result<i64, Reason> {
-    take_array(input).map(i64::from_le_bytes)
+fn read_id(input: &mut impl Source) -> Result<Id, Reason> {
+    Ok(Id::new(input.length()?, input.length()?))
 }
 
-fn read_counters(kind: u8, input: &mut &[u8], log: &mut Log) -> Result<(), Reason> {
-    let entries = length::read_plain(input)?;
+fn read_time(input: &mut impl Source) -> Result<i64, Reason> {
+    input.array().map(i64::from_le_bytes)
+}
+
+fn read_counters(kind: u8, input: &mut impl Source, log: &mut Log) -> Result<(), Reason> {
+    let entries = input.length()?;
     let last_id = read_id(input)?;
     let (max_deleted_id, entries_added) = if kind == LISTPACKS {
         (Id::MIN, entries)
     } else {
         // Skip the stored ID of the first entry, which is already known from the entries that were loaded.
         read_id(input)?;
-        (read_id(input)?, length::read_plain(input)?)
+        (read_id(input)?, input.length()?)
     };
     if entries != log.len() {
         return Err(Flaw::Length.into());
@@ -342,30 +346,30 @@ fn read_entry<'a>(
     Ok(ReadEntry { id, state, fields, count, items })
 }
 
-fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> Result<Group, Reason> {
-    let name = string::read_text(input, max_string_bytes)?;
+fn read_group(kind: u8, input: &mut impl Source, max_string_bytes: u64, log: &Log) -> Result<Group, Reason> {
+    let name = read_name(input, max_string_bytes)?;
     let last_id = read_id(input)?;
     let entries_read = if kind == LISTPACKS {
         entries_added_up_to(log, last_id)
     } else {
         // Accept any value: XGROUP and XSETID can make this counter wrap around in Redis.
-        Some(length::read_plain(input)? as i64).filter(|&read| read != -1)
+        Some(input.length()? as i64).filter(|&read| read != -1)
     };
     let mut group = Group::new(&name, last_id, entries_read);
-    for _ in 0..length::read_plain(input)? {
-        let id = Id::from_bytes(take_array(input)?);
-        let (delivered_ms, deliveries) = (read_time(input)?, length::read_plain(input)?);
+    for _ in 0..input.length()? {
+        let id = Id::from_bytes(input.array()?);
+        let (delivered_ms, deliveries) = (read_time(input)?, input.length()?);
         if !group.load_pending(id, delivered_ms, deliveries) {
             return Err(Flaw::Pending.into());
         }
     }
     let mut owned = 0;
-    for _ in 0..length::read_plain(input)? {
+    for _ in 0..input.length()? {
         owned += read_consumer(kind, input, max_string_bytes, &mut group)?;
     }
     if kind >= LISTPACKS_5 {
-        for _ in 0..length::read_plain(input)? {
-            if !group.load_released(Id::from_bytes(take_array(input)?)) {
+        for _ in 0..input.length()? {
+            if !group.load_released(Id::from_bytes(input.array()?)) {
                 return Err(Flaw::Released.into());
             }
         }
@@ -375,8 +379,8 @@ fn read_group(kind: u8, input: &mut &[u8], max_string_bytes: u64, log: &Log) -> 
 }
 
 /// Reads a consumer and returns the number of pending entries that it owns.
-fn read_consumer(kind: u8, input: &mut &[u8], max_string_bytes: u64, group: &mut Group) -> Result<usize, Reason> {
-    let name = string::read_text(input, max_string_bytes)?;
+fn read_consumer(kind: u8, input: &mut impl Source, max_string_bytes: u64, group: &mut Group) -> Result<usize, Reason> {
+    let name = read_name(input, max_string_bytes)?;
     let seen_ms = read_time(input)?;
     let active_ms = if kind >= LISTPACKS_3 { read_time(input)? } else { seen_ms };
     let owner = group.create_consumer(&name, seen_ms).ok_or(Flaw::Duplicate)?;
@@ -384,8 +388,8 @@ fn read_consumer(kind: u8, input: &mut &[u8], max_string_bytes: u64, group: &mut
         consumer.active_ms = active_ms;
     }
     let mut owned = 0;
-    for _ in 0..length::read_plain(input)? {
-        if !group.load_owner(Id::from_bytes(take_array(input)?), owner) {
+    for _ in 0..input.length()? {
+        if !group.load_owner(Id::from_bytes(input.array()?), owner) {
             return Err(Flaw::Owner.into());
         }
         owned += 1;

@@ -213,8 +213,9 @@ impl Data {
         let compression = Compression::from_directive(env.config.rdbcompression);
         let (records, encoder) = match format {
             Some(SnapshotFormat::Rdb(dialect)) => (RecordFormat { compression, dialect, ..RecordFormat::PLAIN }, None),
-            Some(SnapshotFormat::Frames | SnapshotFormat::Selection) => {
-                (RecordFormat::FRAMES, Some(FrameEncoder::new()))
+            Some(SnapshotFormat::Frames) => (RecordFormat::FRAMES, Some(FrameEncoder::new())),
+            Some(SnapshotFormat::FramesWithPieces | SnapshotFormat::Selection) => {
+                (RecordFormat { splits_strings: true, ..RecordFormat::FRAMES }, Some(FrameEncoder::new()))
             }
             None => (RecordFormat::PLAIN, None),
         };

@@ -186,7 +186,7 @@ impl Shard {
                 let expired = self.data.keyspace().estimate_due(crate::base::clock::unix_ms());
                 send_to_control(io, ControlRequest::KeysCounted { id, keys, expired });
             }
-            Order::Load { id, parcel } => self.data.on_parcel(&self.env, &mut self.scripts, io, id, &parcel),
+            Order::Load { id, parcel } => self.data.on_parcel(&self.env, id, parcel),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Parses JSON text with `serde_json`, straight into a document. Its error messages are also those of Redis.
 
-use std::fmt;
+use std::{fmt, io};
 
 use serde_core::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
@@ -10,8 +10,21 @@ impl Document {
     /// Parses a value that nests at most `max_depth` arrays and objects. With a `precision`, each array's numbers are
     /// rounded to it, up to the first entry of another type.
     pub(crate) fn parse(text: &str, max_depth: usize, precision: Option<Precision>) -> serde_json::Result<Document> {
+        Document::build(serde_json::Deserializer::from_str(text), max_depth, precision)
+    }
+
+    /// Parses a value whose text is not in memory whole. It nests at most `max_depth` arrays and objects.
+    pub(crate) fn parse_from(text: &mut dyn io::Read, max_depth: usize) -> serde_json::Result<Document> {
+        Document::build(serde_json::Deserializer::from_reader(io::BufReader::new(text)), max_depth, None)
+    }
+
+    #[inline]
+    fn build<'de>(
+        mut parser: serde_json::Deserializer<impl serde_json::de::Read<'de>>,
+        max_depth: usize,
+        precision: Option<Precision>,
+    ) -> serde_json::Result<Document> {
         let mut builder = Builder::new(max_depth);
-        let mut parser = serde_json::Deserializer::from_str(text);
         if max_depth > MAX_DEPTH {
             parser.disable_recursion_limit();
         }

@@ -138,9 +138,14 @@ pub(crate) fn full_resync(offset: i64, form: SnapshotFraming, snapshot: &[u8], s
 
 /// Fetches the RDB snapshot that a node sends to a replica.
 pub(crate) fn take_snapshot(port: u16) -> io::Result<Vec<u8>> {
+    take_snapshot_with(port, "")
+}
+
+/// Fetches the snapshot that a node sends to a replica with these further REPLCONF options.
+pub(crate) fn take_snapshot_with(port: u16, options: &str) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
-    stream.write_all(b"REPLCONF capa eof capa psync2\r\n")?;
+    stream.write_all(format!("REPLCONF capa eof capa psync2 {options}\r\n").as_bytes())?;
     let mut reader = BufReader::new(stream.try_clone()?);
     // PSYNC is refused while an earlier reply is pending.
     reader.read_line(&mut String::new())?;

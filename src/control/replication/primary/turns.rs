@@ -82,7 +82,11 @@ impl Primary {
             _ if frames && self.settings.may_sync_early && now_ms >= first_ms + GATHER_MS => Start::Early { due_ms },
             Start::Regular | Start::Early { .. } | Start::Again { .. } => return None,
         };
-        let format = if frames { SnapshotFormat::Frames } else { SnapshotFormat::Rdb(dialect) };
+        let format = match (frames, waiting.iter().all(|link| link.handshake.capabilities.pieces)) {
+            (true, true) => SnapshotFormat::FramesWithPieces,
+            (true, false) => SnapshotFormat::Frames,
+            (false, _) => SnapshotFormat::Rdb(dialect),
+        };
         Some(Plan { readers: waiting.iter().map(|link| link.id).collect(), format, is_direct, start })
     }
 

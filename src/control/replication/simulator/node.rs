@@ -416,11 +416,14 @@ impl Node {
             records += 1;
         }
         let data = match source.format {
-            SnapshotFormat::Frames if records > 0 => {
+            SnapshotFormat::Frames | SnapshotFormat::FramesWithPieces if records > 0 => {
                 let of = SlotMap::even(self.data.len()).range_of(shard);
                 FrameEncoder::new().encode(&BatchMetadata { db, slots: of.start..=of.end - 1, records }, &run)
             }
-            SnapshotFormat::Frames | SnapshotFormat::Selection | SnapshotFormat::Rdb(_) => run,
+            SnapshotFormat::Frames
+            | SnapshotFormat::FramesWithPieces
+            | SnapshotFormat::Selection
+            | SnapshotFormat::Rdb(_) => run,
         };
         part.credit -= data.len() as i64;
         part.is_over = part.left.is_empty();

@@ -16,6 +16,7 @@ mod nodes;
 mod tests;
 
 use super::items::{ItemReader, ItemWriter, ModuleId};
+use crate::rdb::source::Source;
 use crate::rdb::{Compression, Reason};
 use crate::types::Collection;
 use crate::types::json::{Document, Json, Limit, MAX_STORED_DEPTH, Pieces};
@@ -54,19 +55,20 @@ pub(super) fn write(out: &mut ItemWriter<'_>, root: Json<'_>, compression: Compr
     out.end();
 }
 
-pub(super) fn read(items: &mut ItemReader<'_, '_>) -> Result<Value, Reason> {
+pub(super) fn read<S: Source>(items: &mut ItemReader<'_, S>) -> Result<Value, Reason> {
     let document = match items.id().version() {
         NODES => nodes::read(items)?,
         TEXT_AND_INDEX => {
-            let document = parse(&items.string()?, MAX_STORED_DEPTH)?;
+            let document = read_text(items)?;
             if items.unsigned()? > 0 {
-                items.string()?;
-                items.string()?;
+                items.string(|_| Ok(()))?;
+                items.string(|_| Ok(()))?;
             }
             document
         }
-        TEXT => parse(&items.string()?, MAX_STORED_DEPTH)?,
-        CBOR => cbor::read(&items.string()?)?,
+        TEXT => read_text(items)?,
+        CBOR if S::IS_WHOLE => items.string(|mut bytes| cbor::read(&mut bytes))?,
+        CBOR => items.long_string(|bytes| cbor::read(bytes))?,
         _ => return Err(Reason::ModuleVersion(items.id())),
     };
     Ok(match document.as_packed() {
@@ -79,17 +81,27 @@ fn utf8(bytes: &[u8]) -> Result<&str, Reason> {
     str::from_utf8(bytes).map_err(|_| DAMAGED)
 }
 
+fn read_text<S: Source>(items: &mut ItemReader<'_, S>) -> Result<Document, Reason> {
+    if S::IS_WHOLE {
+        return items.string(|text| parse(text, MAX_STORED_DEPTH));
+    }
+    items.long_string(|text| Document::parse_from(text, MAX_STORED_DEPTH).map_err(reason_for))
+}
+
 fn parse(text: &[u8], max_depth: usize) -> Result<Document, Reason> {
+    Document::parse(utf8(text)?, max_depth, None).map_err(reason_for)
+}
+
+fn reason_for(error: serde_json::Error) -> Reason {
     // The parser classifies errors of the builder, which are all limits, as errors in the data.
-    Document::parse(utf8(text)?, max_depth, None)
-        .map_err(|error| if error.is_data() { Reason::ModuleLimit(ID) } else { DAMAGED })
+    if error.is_data() { Reason::ModuleLimit(ID) } else { DAMAGED }
 }
 
 /// Adds a later part to the document that the earlier ones have built.
-pub(super) fn append(document: &mut Document, items: &mut ItemReader<'_, '_>) -> Result<(), Reason> {
+pub(super) fn append(document: &mut Document, items: &mut ItemReader<'_, impl Source>) -> Result<(), Reason> {
     for _ in 0..items.unsigned()? {
         let depth = usize::try_from(items.unsigned()?).map_err(|_| DAMAGED)?;
-        let piece = parse(&items.string()?, MAX_STORED_DEPTH.checked_sub(depth).ok_or(DAMAGED)?)?;
+        let piece = items.string(|text| parse(text, MAX_STORED_DEPTH.checked_sub(depth).ok_or(DAMAGED)?))?;
         document.add_piece(depth, piece.root()).ok_or(DAMAGED)?;
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use super::{DAMAGED, ItemReader, utf8};
 use crate::rdb::Reason;
+use crate::rdb::source::Source;
 use crate::types::json::{Builder, Built, Document, MAX_STORED_DEPTH, Number, Type};
 
 const NULL: u64 = 0x01;
@@ -13,19 +14,19 @@ const OBJECT: u64 = 0x20;
 const ARRAY: u64 = 0x40;
 const MEMBER: u64 = 0x80;
 
-pub(super) fn read(items: &mut ItemReader<'_, '_>) -> Result<Document, Reason> {
+pub(super) fn read(items: &mut ItemReader<'_, impl Source>) -> Result<Document, Reason> {
     let mut builder = Builder::new(MAX_STORED_DEPTH);
     let root = read_value(items, &mut builder)?;
     Ok(builder.finish(root)?)
 }
 
-fn read_value(items: &mut ItemReader<'_, '_>, builder: &mut Builder) -> Result<Built, Reason> {
+fn read_value(items: &mut ItemReader<'_, impl Source>, builder: &mut Builder) -> Result<Built, Reason> {
     let kind = match items.unsigned()? {
         NULL => return Ok(builder.null()),
-        STRING => return Ok(builder.string(utf8(&items.string()?)?)),
+        STRING => return items.string(|text| Ok(builder.string(utf8(text)?))),
         FLOAT => return Ok(builder.number(Number::float(items.double()?).ok_or(DAMAGED)?)),
         INTEGER => return Ok(builder.number(Number::Int(items.unsigned()? as i64))),
-        BOOLEAN => return Ok(builder.bool(items.string()?.starts_with(b"1"))),
+        BOOLEAN => return items.string(|text| Ok(builder.bool(text.starts_with(b"1")))),
         OBJECT => Type::Object,
         ARRAY => Type::Array,
         _ => return Err(DAMAGED),
@@ -36,7 +37,7 @@ fn read_value(items: &mut ItemReader<'_, '_>, builder: &mut Builder) -> Result<B
             if items.unsigned()? != MEMBER {
                 return Err(DAMAGED);
             }
-            builder.name(utf8(&items.string()?)?)?;
+            items.string(|name| Ok(builder.name(utf8(name)?)?))?;
         }
         let value = read_value(items, builder)?;
         builder.end_entry(&mut container, value);

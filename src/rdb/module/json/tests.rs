@@ -31,8 +31,10 @@ fn into_document(value: Value) -> Document {
 }
 
 fn decode(value: &[u8]) -> Result<String, Reason> {
-    let value = rdb::decode_value(module::TYPE, value, 1 << 20, &Encodings::default())?;
-    Ok(text_of(into_document(value).root()))
+    let text = |value| text_of(into_document(value).root());
+    let whole = rdb::decode_value(module::TYPE, value, 1 << 20, &Encodings::default()).map(text);
+    assert_eq!(rdb::pieces::tests::decode_in_pieces(module::TYPE, value, 7).map(text).ok(), whole.clone().ok());
+    whole
 }
 
 fn encode(version: u16, items: impl FnOnce(&mut ItemWriter<'_>)) -> Vec<u8> {

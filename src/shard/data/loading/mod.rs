@@ -8,10 +8,13 @@
 //! A frame arrives at the shard that owns its range of Redis's slots. If an implicit tag places one of its keys on
 //! another shard, the record is forwarded through the control executor. All parts of a large value take the same way,
 //! so they stay in order.
+//!
+//! A shard loads one parcel per tick, so that it keeps serving its clients. A large record spans many parcels, as
+//! [pieces](rdb::pieces), and its key is inserted with the last.
 
 mod repair;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::Data;
@@ -19,6 +22,7 @@ use super::snapshot::key_delay;
 use crate::commands::Error;
 use crate::keyspace::{Incoming, KeyHash, Kind, NameQueue, NewCollection, NewStr, Policy, Value};
 use crate::rdb::frame::{Frame, decode_frame};
+use crate::rdb::pieces::Joiner;
 use crate::rdb::{self, Reason, Record, Records, Text};
 use crate::script::Libraries;
 use crate::shard::control::ControlRequest;
@@ -109,6 +113,9 @@ pub(crate) struct Load {
     /// Identifies this load.
     id: u64,
     incoming: Incoming,
+    /// The parcels that wait for their tick. The control executor limits their size.
+    waiting: VecDeque<Parcel>,
+    joiner: Joiner,
     libraries: Libraries,
     stale_names: NameQueue,
     /// Reusable buffer for decoding snapshot frames.
@@ -130,6 +137,8 @@ impl Data {
         self.load = Some(Box::new(Load {
             id,
             incoming: self.keyspace.incoming(),
+            waiting: VecDeque::new(),
+            joiner: Joiner::default(),
             libraries: Libraries::default(),
             stale_names: NameQueue::default(),
             scratch: Vec::new(),
@@ -137,8 +146,32 @@ impl Data {
         }));
     }
 
-    /// Loads one piece of a snapshot and reports the result to the control executor.
-    pub(crate) fn on_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
+    /// Queues a parcel. It is dropped unless `id` is the load in progress.
+    pub(crate) fn on_parcel(&mut self, env: &Env, id: u64, parcel: Parcel) {
+        let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return };
+        load.waiting.push_back(parcel);
+        if load.waiting.len() == 1
+            && let Some((core, tasks)) = env.executor()
+        {
+            tasks.spawn(async move {
+                while core.with(|shard, io| shard.data.load_next_parcel(&shard.env, &mut shard.scripts, io, id)) {
+                    core.tasks.turn().await;
+                }
+            });
+        }
+    }
+
+    /// Loads the oldest waiting parcel of load `id`. Returns whether more are waiting.
+    fn load_next_parcel(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64) -> bool {
+        let Some(load) = self.load.as_mut().filter(|load| load.id == id) else { return false };
+        let Some(parcel) = load.waiting.pop_front() else { return false };
+        let has_more = !load.waiting.is_empty();
+        self.load_and_report(env, scripts, io, id, &parcel);
+        has_more
+    }
+
+    /// Loads a parcel and reports the result to the control executor.
+    fn load_and_report(&mut self, env: &Env, scripts: &mut Scripts, io: &mut ShardIo, id: u64, parcel: &Parcel) {
         let loaded = self.load_parcel(env, scripts, io, id, parcel).map_err(|error| error.to_string());
         let delay =
             loaded.as_ref().map_or(Duration::ZERO, |keys| key_delay(env.config.key_load_delay, *keys, env.shards()));
@@ -181,7 +214,7 @@ impl Data {
             Parcel::Records { database, bytes, offset } => {
                 let damaged = |reason| rdb::Error { offset: *offset, reason };
                 let records = Records::new(bytes, max_string_bytes).map(|record| record.map_err(damaged));
-                insert_all(&mut load.incoming, &run(*database, *offset), records)
+                insert_all(&mut load.incoming, &mut load.joiner, &run(*database, *offset), records)
             }
             Parcel::Names(block) => {
                 load.stale_names.push(block.clone());
@@ -202,7 +235,7 @@ impl Data {
                     }
                     owner == env.id
                 });
-                let loaded = insert_all(&mut load.incoming, &run(frame.db(), frame.offset), records);
+                let loaded = insert_all(&mut load.incoming, &mut load.joiner, &run(frame.db(), frame.offset), records);
                 for (shard, bytes) in foreign {
                     let parcel = Parcel::Records { database: frame.db(), bytes, offset: frame.offset };
                     send_to_control(io, ControlRequest::ForwardParcel { id, shard, parcel });
@@ -303,6 +336,7 @@ impl RecordContext<'_> {
 /// Inserts records in small groups, so that their cache misses overlap.
 fn insert_all<'a>(
     incoming: &mut Incoming,
+    joiner: &mut Joiner,
     run: &RecordContext<'_>,
     mut records: impl Iterator<Item = Result<Record<'a>, rdb::Error>>,
 ) -> Result<u64, LoadError> {
@@ -330,7 +364,7 @@ fn insert_all<'a>(
         }
         incoming.prefetch(database, &hashes);
         for (record, hash) in group.iter().zip(&hashes) {
-            insert(incoming, run, record, *hash)?;
+            insert(incoming, joiner, run, record, *hash)?;
         }
         count += group.len() as u64;
     }
@@ -339,14 +373,15 @@ fn insert_all<'a>(
 #[inline]
 fn insert(
     incoming: &mut Incoming,
+    joiner: &mut Joiner,
     run: &RecordContext<'_>,
     record: &Record<'_>,
     hash: KeyHash,
 ) -> Result<(), LoadError> {
-    let clock = run.policy.loaded_clock(record.access, run.now_ms);
+    let mut clock = run.policy.loaded_clock(record.access, run.now_ms);
     let database = usize::from(run.database);
-    let (key, expire_at_ms) = (&record.key, record.expire_at_ms);
-    if record.part {
+    let (key, mut expire_at_ms) = (&record.key, record.expire_at_ms);
+    if record.part && !record.is_piece() {
         let unpack = |kind: Kind, bytes: &[u8]| rdb::unpacked(kind, bytes, run.encodings);
         if let Some(supplement) = rdb::Supplement::of(record) {
             incoming.extend(database, hash, key, unpack, |object| supplement.apply(object));
@@ -366,7 +401,14 @@ fn insert(
         };
         incoming.insert(database, hash, key, value, expire_at_ms, clock)
     } else {
-        let loaded = record.load(run.max_string_bytes, run.encodings);
+        let loaded = if record.is_piece() {
+            let joined = joiner.add(run.database, record, run.max_string_bytes, run.encodings);
+            let Some(joined) = joined.map_err(|reason| run.corruption_error(reason))? else { return Ok(()) };
+            (expire_at_ms, clock) = (joined.expire_at_ms, run.policy.loaded_clock(joined.access, run.now_ms));
+            Ok(Some(joined.value))
+        } else {
+            record.load(run.max_string_bytes, run.encodings)
+        };
         let Some(value) = loaded.map_err(|reason| run.corruption_error(reason))? else { return Ok(()) };
         match value {
             Value::Packed(kind, bytes) => {

@@ -19,6 +19,7 @@ fn load_bytes(incoming: &mut Incoming, run: &RecordContext<'_>, bytes: &[u8]) ->
     let offset = run.offset;
     insert_all(
         incoming,
+        &mut Joiner::default(),
         run,
         Records::new(bytes, MAX_VALUE_BYTES).map(|record| record.map_err(|reason| rdb::Error { offset, reason })),
     )
@@ -135,7 +136,10 @@ fn copy_by_frames(space: &mut Keyspace) -> Keyspace {
             let frame = encoder.encode(&contents, &chunk.bytes);
             let Ok(Some(FrameItem::Frame(frame))) = reader.next(&mut &frame[..]) else { panic!("no frame") };
             let records = decode_frame(&frame, &mut scratch, MAX_VALUE_BYTES).expect("sound");
-            assert_eq!(insert_all(&mut incoming, &run(frame.db(), &policy), records), Ok(chunk.records));
+            assert_eq!(
+                insert_all(&mut incoming, &mut Joiner::default(), &run(frame.db(), &policy), records),
+                Ok(chunk.records)
+            );
         }
         if walk == Walk::Done {
             break;

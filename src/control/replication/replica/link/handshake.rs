@@ -5,7 +5,7 @@ use tracing::{info, warn};
 
 use super::{Action, Link, Position, State, send};
 use crate::acl::member::login_command;
-use crate::commands::replication::VERIFY_CAPABILITY;
+use crate::commands::replication::{PIECES_CAPABILITY, VERIFY_CAPABILITY};
 use crate::resp::{auth_command, write_command};
 
 /// Length of a replication ID.
@@ -81,7 +81,7 @@ impl Link {
         }
         let mut capabilities: Vec<&[u8]> = vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
         if settings.frames {
-            capabilities.extend([&b"capa"[..], b"basalt-frames"]);
+            capabilities.extend([&b"capa"[..], b"basalt-frames", b"capa", PIECES_CAPABILITY]);
         }
         if let Some(offer) = self.repair.offer().filter(|_| settings.repairs && self.position().is_some()) {
             capabilities.extend([b"capa", offer.as_bytes()]);

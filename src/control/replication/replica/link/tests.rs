@@ -143,7 +143,7 @@ fn the_handshake_identifies_the_replica_and_awaits_each_reply() {
             "AUTH repl secret",
             "REPLCONF listening-port 7000",
             "REPLCONF ip-address 10.0.0.9",
-            "REPLCONF capa eof capa psync2 capa basalt-frames",
+            "REPLCONF capa eof capa psync2 capa basalt-frames capa basalt-pieces",
             "REPLCONF version 7.2.4"
         ]
     );

@@ -11,20 +11,15 @@
 //!
 //! Between Basalt nodes a large filter travels in parts, under the ID [`PARTS`]. The first part is one string, the
 //! filter's [`Outline`]. Each later part is an offset and a string of bits. Pages that were never written are left out.
-//! Parts that a node makes for itself ([`split`]) may also have [`LAYER_END`] in place of an offset.
-
-mod split;
-
-pub(in crate::rdb) use split::FilterSplitter;
 
 use super::{ItemReader, ItemWriter, ModuleId};
+use crate::rdb::source::Source;
+use crate::rdb::string::Chunks;
 use crate::rdb::{Compression, Reason};
 use crate::types::bloom::{Bloom, MAX_LAYERS, Options, Outline, Refusal, Shape};
 
 pub(super) const ID: ModuleId = ModuleId::new(b"MBbloom--", 4);
 const PARTS: ModuleId = ID.with_version(ModuleId::PARTS_VERSION);
-/// Starts a part that has the newest layer's number of items, whether another layer follows, and that layer's shape.
-const LAYER_END: u64 = u64::MAX;
 
 const FIRST_VERSION_WITH_BITS: u16 = 1;
 const FIRST_VERSION_WITH_OPTIONS: u16 = 2;
@@ -125,30 +120,37 @@ impl Cursor {
 }
 
 /// Reads a whole filter, or the first part of one.
-pub(super) fn read(input: &mut ItemReader<'_, '_>) -> Result<Bloom, Reason> {
+pub(super) fn read(input: &mut ItemReader<'_, impl Source>) -> Result<Bloom, Reason> {
     if input.id() == PARTS {
-        return create(&Outline::decode(&input.string()?).ok_or(DAMAGED)?);
+        return input.string(|outline| create(&Outline::decode(outline).ok_or(DAMAGED)?));
     }
     let (mut outline, count) = read_head(input)?;
-    let mut all_bits = Vec::new();
-    for _ in 0..count {
-        let (shape, bits) = (read_shape(input)?, input.string()?);
-        if bits.len() != shape.bytes() {
-            return Err(DAMAGED);
+    let mut later_layers = 0..count.checked_sub(1).ok_or(DAMAGED)?;
+    let (shape, mut bits) = begin_layer(input)?;
+    outline.layers.push((shape, 0));
+    let (mut filter, mut offset, mut chunk) = (create(&outline)?, 0, Vec::new());
+    loop {
+        while input.continue_string(&mut bits, &mut chunk)? {
+            filter.write_chunk(offset, &chunk).map_err(|_| DAMAGED)?;
+            offset += chunk.len();
+            chunk.clear();
         }
-        outline.layers.push((shape, input.unsigned()?));
-        all_bits.push(bits);
+        let items = input.unsigned()?;
+        let (shape, next_bits) = later_layers.next().map(|_| begin_layer(input)).transpose()?.unzip();
+        filter.end_loaded_layer(items, shape).map_err(reason_for)?;
+        let Some(next_bits) = next_bits else { return Ok(filter) };
+        bits = next_bits;
     }
-    let (mut filter, mut offset) = (create(&outline)?, 0);
-    for bits in all_bits {
-        filter.write_chunk(offset, &bits).map_err(|_| DAMAGED)?;
-        offset += bits.len();
-    }
-    Ok(filter)
+}
+
+/// Reads a layer up to its bits.
+fn begin_layer(input: &mut ItemReader<'_, impl Source>) -> Result<(Shape, Chunks), Reason> {
+    let (shape, bits) = (read_shape(input)?, input.begin_string()?);
+    if bits.len() == shape.bytes() { Ok((shape, bits)) } else { Err(DAMAGED) }
 }
 
 /// Reads the items before the first layer. Returns an outline without layers, and their number.
-fn read_head(input: &mut ItemReader<'_, '_>) -> Result<(Outline, u64), Reason> {
+fn read_head(input: &mut ItemReader<'_, impl Source>) -> Result<(Outline, u64), Reason> {
     let version = input.id().version();
     if version > ID.version() {
         return Err(Reason::ModuleVersion(input.id()));
@@ -164,7 +166,7 @@ fn read_head(input: &mut ItemReader<'_, '_>) -> Result<(Outline, u64), Reason> {
     Ok((Outline { options: Options::from_bits(options).ok_or(DAMAGED)?, expansion, layers: Vec::new() }, count))
 }
 
-fn read_shape(input: &mut ItemReader<'_, '_>) -> Result<Shape, Reason> {
+fn read_shape(input: &mut ItemReader<'_, impl Source>) -> Result<Shape, Reason> {
     let (capacity, error_rate) = (input.unsigned()?, input.double()?);
     let (hashes, bits_per_item) = (narrow(input.unsigned()?)?, input.double()?);
     let (bits, log_bits) = if input.id().version() >= FIRST_VERSION_WITH_BITS {
@@ -176,18 +178,12 @@ fn read_shape(input: &mut ItemReader<'_, '_>) -> Result<Shape, Reason> {
 }
 
 /// Applies a later part to the filter that the first part created.
-pub(super) fn append(filter: &mut Bloom, input: &mut ItemReader<'_, '_>) -> Result<(), Reason> {
+pub(super) fn append(filter: &mut Bloom, input: &mut ItemReader<'_, impl Source>) -> Result<(), Reason> {
     if input.id() != PARTS {
         return Err(Reason::OrphanPart);
     }
-    match input.unsigned()? {
-        LAYER_END => {
-            let items = input.unsigned()?;
-            let next = if input.unsigned()? == 0 { None } else { Some(read_shape(input)?) };
-            filter.end_loaded_layer(items, next).map_err(reason_for)
-        }
-        offset => filter.write_chunk(narrow(offset)?, &input.string()?).map_err(|_| DAMAGED),
-    }
+    let offset = narrow(input.unsigned()?)?;
+    input.string(|bits| filter.write_chunk(offset, bits).map_err(|_| DAMAGED))
 }
 
 fn create(outline: &Outline) -> Result<Bloom, Reason> {
@@ -210,7 +206,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::rdb::{self, Access, Item, LargeWriter, Piece, Reader, RecordFormat, Records, RestoreError, module};
+    use crate::rdb::{self, Access, LargeWriter, Piece, RecordFormat, Records, RestoreError, module};
     use crate::types::value::{Value, ValueRef};
     use crate::types::{Encodings, Object};
 
@@ -241,9 +237,17 @@ mod tests {
 
     fn load(bytes: &[u8]) -> Result<Option<Box<Object>>, Reason> {
         let (mut whole, encodings) = (None::<Box<Object>>, Encodings::default());
+        let mut joiner = rdb::pieces::Joiner::default();
         for record in Records::new(bytes, u64::MAX) {
             let record = record?;
             match &mut whole {
+                _ if record.is_piece() => {
+                    if let Some(joined) = joiner.add(0, &record, u64::MAX, &encodings)?
+                        && let Value::Object(object) = joined.value
+                    {
+                        whole = Some(object);
+                    }
+                }
                 Some(whole) => rdb::append(whole, &record, u64::MAX, &encodings)?,
                 None => match record.decode(u64::MAX, &encodings)? {
                     Value::Object(object) => whole = Some(object),
@@ -275,21 +279,7 @@ mod tests {
 
     /// Returns the records that a splitting reader makes of a stream that arrives in chunks.
     fn split(stream: &[u8], chunk_bytes: usize) -> Result<Vec<Vec<u8>>, rdb::Error> {
-        let (mut reader, mut records) = (Reader::new(u64::MAX, true).splitting_filters(), Vec::new());
-        let mut keep = |item: Item<'_>| {
-            if let Item::Record { record, .. } = item {
-                records.push(record.raw.to_vec());
-            }
-        };
-        for mut chunk in stream.chunks(chunk_bytes) {
-            while let Some(item) = reader.next(&mut chunk)? {
-                keep(item);
-            }
-        }
-        while let Some(item) = reader.drain()? {
-            keep(item);
-        }
-        reader.finish().map(|()| records)
+        rdb::pieces::tests::split(stream, chunk_bytes, 1000)
     }
 
     #[test]
@@ -297,11 +287,12 @@ mod tests {
         for object in [filter(2, 40_000), filter(30_000, 30_100), filter(100_000, 3000), filter(100_000, 0)] {
             for (compression, chunk_bytes) in [Compression::None, Compression::Lzf]
                 .into_iter()
-                .flat_map(|compression| [3, 5000, usize::MAX].map(|bytes| (compression, bytes)))
+                .flat_map(|compression| [3, 700, 2000].map(|bytes| (compression, bytes)))
             {
                 let records = split(&stream(&object, compression), chunk_bytes).expect("a sound stream");
-                assert!(records.len() > 2 && records.iter().all(|record| record.len() < 66_000));
+                assert!(records.iter().all(|record| record.len() < 66_000));
                 let first = Records::new(&records[0], u64::MAX).next().expect("a record").expect("a sound one");
+                assert!(first.is_piece());
                 assert_eq!((&first.key[..], first.expire_at_ms), (&b"key"[..], Some(7)));
                 let loaded = load(&records.concat()).expect("sound records").expect("a filter");
                 assert!(dump(&loaded) == dump(&object));
