@@ -149,3 +149,27 @@ fn both_sides_estimate_the_size_and_the_remaining_time() {
         }
     });
 }
+
+#[test]
+fn a_replica_frees_its_old_data_before_it_loads_the_new() {
+    let primary = primary_with(8000, &[]);
+    let replica = Node::start(Kind::Basalt(1), &[("repl-timeout", "600")]);
+    // Many small keys are freed more slowly than a few large ones are loaded.
+    (0..10).for_each(|part| _ = replica.conn().ok(&format!("DEBUG POPULATE 30000 old{part} 200")));
+    let before = replica.server().peak_rss();
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    let grown = replica.server().peak_rss().saturating_sub(before);
+    assert!(grown < 32 << 20, "{grown} bytes");
+}
+
+#[test]
+fn a_value_in_many_frames_counts_as_one_key() {
+    let (primary, replica) = (primary_with(10, &[]), Node::start(Kind::Basalt(1), &[]));
+    let script = "for i = 1, 20000 do redis.call('HSET', KEYS[1], i, string.rep('v', 100)) end";
+    primary.conn().argv(&["EVAL", script, "1", "a hash whose name begins with a long literal"]);
+    primary.conn().argv(&["EVAL", script, "1", "aaaaaaaaaaaaaaaa"]);
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    assert!(replica.log().contains("keys loaded: 12,"), "{}", replica.log());
+}

@@ -8,6 +8,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use crate::commands::Error;
 use crate::commands::traits::CombinedFlags;
@@ -23,6 +24,9 @@ use crate::transaction::locks::Mode;
 
 /// The socket id for work that no client requested.
 pub(crate) const NO_CLIENT: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
+
+/// How often a load checks whether the old data is freed.
+const FREEING_POLL: Duration = Duration::from_millis(1);
 
 /// The work that every shard performs at a barrier, as ordered by the control executor.
 pub(crate) enum BarrierWork {
@@ -46,7 +50,7 @@ pub(crate) enum BarrierWork {
         why: WritePauseReason,
         hold: bool,
     },
-    /// Start loading a snapshot from the primary. If `flushes` is true, delete the current data first.
+    /// Start loading a snapshot from the primary. If `flushes` is true, delete and free the current data first.
     BeginLoading {
         id: u64,
         mode: Loading,
@@ -91,18 +95,31 @@ pub(super) fn start_barrier(env: &Env, work: BarrierWork) {
             }
         }
         let marker = if let BarrierWork::BeginDigest { marker, .. } = &work { marker.clone() } else { None };
+        let flushes = matches!(work, BarrierWork::BeginLoading { flushes: true, .. });
         hold_logs(&core, move |shard, io| shard.at_barrier(io, &work)).await;
         if let Some(marker) = marker {
             core.with(|shard, io| shard.log_marker(io, &marker));
         }
         let number = release_logs(&core).await;
-        core.with(|shard, io| {
-            send_to_control(io, ControlRequest::BarrierPassed { number });
-            if let Ok(lock) = lock {
-                shard.end_transaction(io, lock);
-            }
-        });
+        let report = |_: &mut Shard, io: &mut ShardIo| send_to_control(io, ControlRequest::BarrierPassed { number });
+        if !flushes {
+            core.with(report);
+        }
+        if let Ok(lock) = lock {
+            core.with(|shard, io| shard.end_transaction(io, lock));
+        }
+        if flushes {
+            await_freed_data(&core).await;
+            core.with(report);
+        }
     });
+}
+
+/// Waits until all shards have freed the deleted data. A load would outrun that, and need memory for both data sets.
+async fn await_freed_data(core: &Rc<Core<Shard>>) {
+    while on_all(core, |shard, _| shard.data.upkeep().pending_frees() > 0).await.contains(&true) {
+        core.tasks.sleep(FREEING_POLL).await;
+    }
 }
 
 /// Locks all keys on all shards. Returns the transaction that the caller must end.
