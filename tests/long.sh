@@ -61,7 +61,7 @@ check_simulators() {
     unit_step "simulators: group model" BASALT_GROUP_MODEL 4,1,1 group::model::every_state
     unit_step "simulators: group input" BASALT_FUZZ_ITERATIONS 100000 group::simulator::fuzz
     unit_step "simulators: append-only" BASALT_FILE_HISTORIES 300000 append_only
-    unit_step "simulators: damaged input" BASALT_FUZZ_ITERATIONS 1000000 rdb:: resp::
+    unit_step "simulators: damaged input" BASALT_FUZZ_ITERATIONS 1000000 rdb:: resp:: replication::frames::
 }
 
 check_properties() {

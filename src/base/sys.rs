@@ -255,6 +255,15 @@ pub(crate) fn drop_cached_pages(file: &File, range: Range<u64>) {
     unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, len, libc::POSIX_FADV_DONTNEED) };
 }
 
+/// Returns the space that this process can still use on the file's disk, if the file system reports a size.
+pub(crate) fn free_disk_bytes(file: &File) -> Option<u64> {
+    // SAFETY: the struct consists of integers, for which zeros are valid.
+    let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
+    // SAFETY: the call writes only to `stats`.
+    let result = unsafe { libc::fstatvfs(file.as_raw_fd(), &mut stats) };
+    (result == 0 && stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
+}
+
 /// Returns how many bytes of these page-aligned addresses are resident. `flags` is scratch space.
 pub(crate) fn resident_bytes_in(addresses: Range<usize>, flags: &mut Vec<u8>) -> io::Result<usize> {
     flags.resize(addresses.len().div_ceil(page_bytes()), 0);

@@ -19,6 +19,9 @@ pub(crate) const VERIFY_CAPABILITY: &[u8] = b"basalt-verify-1";
 pub(crate) const REPAIR_CAPABILITY: &str = "basalt-repair-1";
 const MAX_REPAIR_CAPABILITY_BYTES: usize = 1024;
 
+/// The capability of a node that reads and writes the frames of `control/replication/frames/`.
+pub(crate) const FRAMED_CAPABILITY: &[u8] = b"basalt-stream-1";
+
 /// The properties that a connection announces with REPLCONF before it becomes a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaCapabilities {
@@ -34,6 +37,8 @@ pub(crate) struct ReplicaCapabilities {
     pub pieces: bool,
     /// The replica is a Basalt node, and accepts a snapshot in Basalt's own framed format (sync frames).
     pub frames: bool,
+    /// The replica, or the source of a slot migration, has announced [`FRAMED_CAPABILITY`].
+    pub framed: bool,
     /// The replica offers a second connection for its snapshot, which shows that it is Redis 8 or later.
     pub rdb_channel: bool,
     /// The replica has announced [`VERIFY_CAPABILITY`].
@@ -158,6 +163,7 @@ pub(crate) fn replconf(capabilities: &mut ReplicaCapabilities, args: &Args<'_>) 
             capabilities.pieces |= value == PIECES_CAPABILITY;
             capabilities.psync2 |= value.eq_ignore_ascii_case(b"psync2");
             capabilities.rdb_channel |= value.eq_ignore_ascii_case(b"rdb-channel-repl");
+            capabilities.framed |= value.eq_ignore_ascii_case(FRAMED_CAPABILITY);
             capabilities.frames |= value.eq_ignore_ascii_case(b"basalt-frames");
         } else if args.is(i, "version") {
             capabilities.version = String::from_utf8_lossy(&value[..value.len().min(MAX_VERSION_BYTES)]).into_owned();
@@ -284,6 +290,7 @@ mod tests {
         assert!(said("replconf ip-address 1,port=2").is_err());
         let expected = ReplicaCapabilities {
             repair_ancestors: None,
+            framed: false,
             verifies: false,
             group_member: None,
             listening_port: 6380,

@@ -156,8 +156,6 @@ pub(super) static ABSENT: &[Directive] = &[
 
     kept(&["dual-channel-replication-enabled"], YES_NO, "no", Runtime, Replication, "No effect: a full sync needs no second connection."),
     kept(&["repl-rdb-channel"], YES_NO, "yes", Runtime, Replication, "No effect: a full sync needs no second connection."),
-    kept(&["replica-full-sync-buffer-limit"], Kind::Bytes { min: 0, max: i64::MAX as u64 }, "0", Runtime, Replication, "No effect: the primary holds the writes made during a full sync."),
-    kept(&["repl-compression"], TEXT, "no", Runtime, Replication, "No effect: the stream is not compressed."),
     kept(&["repl-throttling-enabled"], YES_NO, "no", Runtime, Replication, "No effect: clients are not slowed for a replica that lags."),
     kept(&["repl-mptcp"], YES_NO, "no", Start, Replication, "No effect: replication uses TCP."),
     kept(&["repl-diskless-sync-period"], INT, "0", Runtime, Replication, "No effect: use `repl-diskless-sync-delay` instead."),

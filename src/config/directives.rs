@@ -558,6 +558,13 @@ directives! {
     /// and cannot be asked whether it has that command. Set yes if you know that such replicas have all the commands
     /// that your clients use.
     repl_count_unverified: bool = ("repl-count-unverified", [], Kind::YesNo, "no", Runtime, Replication),
+    /// Whether to compress the writes that this node sends to Basalt replicas, members and targets of slot migrations.
+    /// Set yes where the link is slow or its traffic is billed. A full sync is compressed in either case.
+    repl_compression: bool = ("repl-compression", [], Kind::YesNo, "no", Runtime, Replication),
+    /// The most compressed bytes that a replica keeps, in memory and on disk, of the writes that a Basalt primary sends
+    /// during a full sync. The primary keeps the rest. With 0, only the headroom and the disk limit them.
+    replica_full_sync_buffer_limit: u64 =
+        ("replica-full-sync-buffer-limit", [], Kind::Bytes { min: 0, max: i64::MAX as u64 }, "0", Runtime, Replication),
     /// Whether to disable TCP_NODELAY on replica links, so that data may be delayed to fill packets.
     repl_disable_tcp_nodelay: bool = ("repl-disable-tcp-nodelay", [], Kind::YesNo, "no", Runtime, Replication),
     /// Seconds between the pings that a primary sends its replicas.

@@ -227,10 +227,12 @@ impl Directive {
 
     /// Parses `words` and stores the value in `config`.
     pub(super) fn assign(&self, config: &mut Config, words: &[String]) -> Result<(), Reason> {
-        // Valkey 9.2 also takes the name of an algorithm. Basalt compresses with the one that every server reads.
+        // Valkey 9.2 also takes the name of an algorithm. Basalt compresses with the one that its readers know.
         let is_algorithm = |word: &str| ["lzf", "lz4", "zstd"].iter().any(|name| word.eq_ignore_ascii_case(name));
         let setting = match words {
-            [word] if self.name == "rdbcompression" && is_algorithm(word) => Setting::Flag(true),
+            [word] if matches!(self.name, "rdbcompression" | "repl-compression") && is_algorithm(word) => {
+                Setting::Flag(true)
+            }
             _ => self.kind.read(words, Some(&self.value(config)))?,
         };
         self.check_feature_stays_disabled(&setting)?;

@@ -334,6 +334,7 @@ impl Service for ControlExecutor {
             self.stop_collecting(io);
             self.handle_signals(io);
         }
+        self.pump_frames(io);
         let now = Instant::now();
         if !self.status_requests.is_empty() || self.collector.releases(self.demand(), now) {
             self.merge_batches(io);

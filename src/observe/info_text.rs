@@ -319,6 +319,11 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "acl_access_denied_channel": "{}", counters.channel_denied;
         "acl_access_denied_tls_cert": "{}", counters.certificate_denied;
         "acl_access_denied_db": "{}", counters.database_denied;
+        "repl_frames_input_plain_bytes": "{}", links.framed_input.plain;
+        "repl_frames_input_wire_bytes": "{}", links.framed_input.wire;
+        "repl_frames_output_plain_bytes": "{}", links.framed_output.plain;
+        "repl_frames_output_wire_bytes": "{}", links.framed_output.wire;
+        "repl_frames_damaged": "{}", links.damaged_frames;
     );
     miss_ratio(text, gauges.miss_ratio);
 }

@@ -24,6 +24,9 @@ pub(crate) struct Status {
     pub loading: Option<LoadingStatus>,
     /// The bytes of the replication stream that are buffered for replicas in addition to the backlog.
     pub replicas_bytes: usize,
+    /// The frames of the stream that have arrived during a full sync and are not applied yet, and their highest size.
+    pub sync_buffer_bytes: u64,
+    pub sync_buffer_peak_bytes: u64,
     /// The number of cluster bus connections. `bus_bytes` is the data waiting to be sent on them.
     pub bus_links: usize,
     pub bus_bytes: usize,
@@ -59,6 +62,10 @@ pub(crate) struct Counters {
     /// The bytes received from a primary. `output_bytes` counts those sent to replicas.
     pub input_bytes: u64,
     pub output_bytes: u64,
+    /// The replication stream and the slot migrations that have travelled in frames.
+    pub framed_input: FramedBytes,
+    pub framed_output: FramedBytes,
+    pub damaged_frames: u64,
     /// The number of replicas disconnected for exceeding their output buffer limit.
     pub output_limit_disconnections: u64,
     /// The number of replicated commands that failed on this node.
@@ -66,6 +73,26 @@ pub(crate) struct Counters {
     /// The current input rate in bytes per second. `output_rate` has the same unit.
     pub input_rate: u64,
     pub output_rate: u64,
+}
+
+/// The size of a stream before and after framing and compression.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FramedBytes {
+    pub plain: u64,
+    pub wire: u64,
+}
+
+impl FramedBytes {
+    pub(crate) fn add(&mut self, plain: usize, wire: usize) {
+        *self += FramedBytes { plain: plain as u64, wire: wire as u64 };
+    }
+}
+
+impl std::ops::AddAssign for FramedBytes {
+    fn add_assign(&mut self, other: FramedBytes) {
+        self.plain += other.plain;
+        self.wire += other.wire;
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

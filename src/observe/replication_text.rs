@@ -56,8 +56,14 @@ pub(super) fn section(text: &mut String, replication: &ReplicationInfo) {
     write_transfers(text, status);
 }
 
-/// Appends Basalt's own fields for the snapshots that the node receives or sends.
+/// Appends the fields that Redis 7.0 lacks for the snapshots that the node receives or sends.
 fn write_transfers(text: &mut String, status: &Status) {
+    if status.link.is_some() {
+        lines!(text,
+            "replica_full_sync_buffer_size": status.sync_buffer_bytes;
+            "replica_full_sync_buffer_peak": status.sync_buffer_peak_bytes;
+        );
+    }
     if let Some(link) = status.link.as_ref().filter(|link| link.sync.is_some()) {
         lines!(text, "master_sync_eta_seconds": eta_seconds(link.transfer););
     }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use crate::base::{files, sys};
 
 /// The size of a window: Redis's `REDIS_AUTOSYNC_BYTES`.
-pub(super) const WINDOW_BYTES: u64 = 4 << 20;
+pub(crate) const WINDOW_BYTES: u64 = 4 << 20;
 
 /// Call after appending the bytes at `range`. If they finish a window, waits until the disk has all earlier ones.
 /// That makes nothing durable, but keeps a later sync short.

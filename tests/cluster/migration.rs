@@ -342,6 +342,35 @@ fn writes_after_the_snapshot_begin_in_database_0() {
 }
 
 #[test]
+fn slots_move_in_frames_and_a_damaged_frame_fails_the_import() {
+    let cluster = Cluster::start(&[BASALT, BASALT], &[], &[]);
+    let number =
+        |node: usize, field: &str| info_number(&mut cluster.nodes[node].conn(), &format!("repl_frames_{field}"));
+    cluster.nodes[0].set("repl-compression", "yes");
+    pipeline(&mut cluster.nodes[0].conn(), (0..3000).map(|n| format!("SET {{b}}{n} {}", "abc".repeat(300))));
+    let before = digest(&cluster.nodes[0]);
+    for (from, is_compressed) in [(0, true), (1, false)] {
+        begin(&cluster, from);
+        cluster.nodes.iter().cycle().skip(from).take(2).for_each(|node| await_state(node, "success"));
+        wait_until("the source has removed its keys", || tagged_keys(&cluster.nodes[from]) == 0);
+        assert_eq!(digest(&cluster.nodes[1 - from]), before);
+        for (node, way) in [(from, "output"), (1 - from, "input")] {
+            let [plain, wire] = ["plain", "wire"].map(|form| number(node, &format!("{way}_{form}_bytes")));
+            assert!(plain > 100_000 && (wire < plain / 2) == is_compressed, "{way}: {wire} of {plain}");
+        }
+    }
+    let (mut source, id) = (cluster.nodes[1].conn(), &cluster.ids[0]);
+    source.send_raw(b"CLUSTER SYNCSLOTS CAPA basalt-stream-1\r\n").unwrap();
+    assert_eq!(
+        source.ok(&format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {id} NAME {id} SLOTSRANGE {SLOTS}")).text(),
+        "FRAMES"
+    );
+    source.send_raw(&[3; 16]).unwrap();
+    await_failure(&cluster.nodes[1], "damaged header");
+    assert_eq!(number(1, "damaged"), 1);
+}
+
+#[test]
 fn a_hostile_source_fails_its_import_and_nothing_else() {
     let cluster = Cluster::start(&[BASALT, BASALT], &[], &[]);
     let (target, own) = (&cluster.nodes[1], cluster.key_of(1));

@@ -3,6 +3,7 @@
 //! - `cut` closes or resets all connections. New ones are accepted immediately, unless `refuse` was called.
 //! - `stall` silently stops forwarding in both directions, like a network that drops all packets.
 //! - `limit` cuts the connections once, after a given number of bytes in one direction.
+//! - `damage` changes one byte on its way down.
 //!
 //! "Down" is from the node to the client, and "up" is towards the node.
 
@@ -35,6 +36,18 @@ struct Way {
     passed: AtomicU64,
     /// The value of `passed` at which the link is cut once. `u64::MAX` means never.
     cut_at: AtomicU64,
+    /// The number of bytes to pass before one is damaged.
+    damage_in: Mutex<Option<usize>>,
+}
+
+impl Way {
+    fn damage(&self, chunk: &mut [u8]) {
+        let mut damage_in = self.damage_in.lock().unwrap();
+        if let Some(byte) = damage_in.and_then(|at| chunk.get_mut(at)) {
+            *byte ^= 0x40;
+        }
+        *damage_in = damage_in.and_then(|at| at.checked_sub(chunk.len()));
+    }
 }
 
 #[derive(Default)]
@@ -142,6 +155,11 @@ impl Link {
         way.cut_at.store(way.passed.load(Ordering::SeqCst) + bytes, Ordering::SeqCst);
     }
 
+    /// Damages the byte that goes down after `bytes` more.
+    pub(crate) fn damage(&self, bytes: usize) {
+        *self.shared.down.damage_in.lock().unwrap() = Some(bytes);
+    }
+
     /// How often a limit was reached.
     pub(crate) fn cuts(&self) -> u64 {
         self.shared.cuts.load(Ordering::SeqCst)
@@ -232,6 +250,7 @@ fn pump(shared: &Shared, connection: &Connection, direction: Direction) {
         }
         let left = way.cut_at.load(Ordering::SeqCst).saturating_sub(way.passed.load(Ordering::SeqCst));
         let allowed = (got as u64).min(left) as usize;
+        way.damage(&mut chunk[..allowed]);
         if !write_all(&mut to, &chunk[..allowed], connection) {
             return;
         }

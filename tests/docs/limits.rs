@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use basalt::acl::limits as acl;
 use basalt::config::table;
-use basalt::control::replication::replica::{apply, load};
+use basalt::control::replication::replica::{apply, inbound, load};
 use basalt::control::{MAX_SYNCS_BEFORE_SAVE, group};
 use basalt::journal::log;
 use basalt::keyspace::{BACKLOG_BYTES, MAX_NAME_BYTES, MAX_NAME_SET_BYTES, MAX_UNDO_BYTES};
@@ -311,6 +311,24 @@ fn replication_and_persistence() -> Table {
             "snapshot data that shards have not loaded",
             bytes(load::IN_FLIGHT_BYTES),
             "The socket or file is not read until they catch up.",
+        )
+        .row(
+            "one frame between Basalt nodes",
+            bytes(basalt::control::replication::frames::MAX_FRAME_BYTES),
+            "The data continues in the next frame.",
+        )
+        .row(
+            "writes that a replica holds in memory during a full synchronisation",
+            format!("1/{} of the headroom", inbound::driver::HEADROOM_DIVISOR),
+            "They go to a temporary file, which takes at most half of the free disk space.",
+        )
+        .row(
+            "those writes in memory and on disk",
+            directive("replica-full-sync-buffer-limit"),
+            format!(
+                "The primary keeps the further writes. If it still sends {}, the synchronisation fails.",
+                bytes(inbound::MAX_BYTES_AFTER_PAUSE as usize)
+            ),
         )
         .row(
             "keys with an expiry that clients wrote to a writable replica, per shard",

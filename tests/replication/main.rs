@@ -18,6 +18,7 @@ mod digests;
 mod empty_primary;
 mod failover;
 mod following;
+mod frames;
 mod full_syncs;
 mod import_mode;
 mod interrupted_loads;

@@ -19,7 +19,7 @@ const DEFAULTS: &str = "\
     min-io-threads-avoid-copy-reply=7 min-string-size-avoid-copy-reply=16384 \
     min-string-size-avoid-copy-reply-threaded=65536 mptcp=no prefetch-batch-max-size=16 rdb-version-check=strict \
     rdma-bind= rdma-completion-vector=-1 rdma-port=0 rdma-rx-size=1048576 repl-mptcp=no repl-rdb-channel=yes \
-    replica-full-sync-buffer-limit=0 vset-force-single-threaded-execution=no watchdog-period=0";
+    vset-force-single-threaded-execution=no watchdog-period=0";
 
 #[test]
 fn defaults_are_accepted_silently() {

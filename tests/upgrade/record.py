@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, config, cluster, sentinels, group, proofs, catalog and modules. The default is all of them.
+The parts are data, frames, config, cluster, sentinels, group, proofs, catalog and modules. The default is all of them.
 Run it with the first build of a new format version. The folders of earlier versions never change.
 """
 
@@ -182,6 +182,26 @@ def record_data(stack: ExitStack, out: Path) -> None:
     (out / "data.json").write_text(answers(node, checks))
 
 
+def record_frames(stack: ExitStack, out: Path) -> None:
+    """Records a framed link: a snapshot with writes beside it, then compressed and uncompressed writes."""
+    node = Node(stack, 0, "enable-debug-command yes\nrepl-diskless-sync-delay 0\nrdb-key-save-delay 10000")
+    node.call("DEBUG", "POPULATE", 100)
+    with socket.create_connection(("127.0.0.1", node.port), 2) as replica:
+        replica.sendall(encode("REPLCONF", "capa", "eof", "capa", "basalt-frames", "capa", "basalt-stream-1"))
+        replica.recv(len("+OK\r\n"))
+        replica.sendall(encode("PSYNC", "?", -1))
+        node.wait_for("INFO replication", "send_bulk")
+        received = b""
+        for compression in ("no", "yes", "no"):
+            node.call("CONFIG", "SET", "repl-compression", compression)
+            for number in range(5):
+                node.call("RPUSH", "list", f"element {number} repeats most of the element before it")
+            received += receive_until_silent(replica)
+            replica.sendall(encode("REPLCONF", "ACK", 0))
+    (out / "link.frames").write_bytes(received)
+    (out / "link.json").write_text(answers(node, ["DEBUG DIGEST", "DBSIZE", "LLEN list"]))
+
+
 def receive_until_silent(connection: socket.socket) -> bytes:
     received = b""
     try:
@@ -336,6 +356,7 @@ def record_modules(stack: ExitStack, out: Path) -> None:
 def main() -> None:
     parts = {
         "data": record_data,
+        "frames": record_frames,
         "config": record_config,
         "cluster": record_cluster,
         "sentinels": record_sentinels,

@@ -30,6 +30,19 @@ fn a_replica_follows_the_recorded_sync_of_a_released_primary(version: &str) {
     assert_recorded_replies(&replica, version, "data.json");
 }
 
+#[test]
+fn a_replica_follows_a_recorded_link_with_frames() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let replica = Server::basalt(&["--enable-debug-command", "yes", "--replicaof", "127.0.0.1", &port]);
+    let mut link = Conn::over(listener.accept().unwrap().0).unwrap();
+    await_psync(&mut link).unwrap();
+    link.send_raw(&fs::read(sample("v3", "link.frames")).unwrap()).unwrap();
+    wait_link_up(&replica);
+    wait_until("the stream is applied", || replica.conn().ok("LLEN list").int() == 15);
+    assert_recorded_replies(&replica, "v3", "link.json");
+}
+
 fn wait_link_up(replica: &Server) {
     wait_until("the link is up", || info_field(&mut replica.conn(), "master_link_status").as_deref() == Some("up"));
 }

@@ -17,12 +17,16 @@ pub(super) struct SpoolSignal<const TOKEN: u32>(Option<Arc<Signal>>);
 impl<const TOKEN: u32> SpoolSignal<TOKEN> {
     /// Starts a spool whose completions make `TOKEN` readable.
     pub(super) fn start_spool<R: Send + 'static>(&mut self, io: &mut ShardIo) -> io::Result<Spool<R>> {
+        Spool::start(self.get(io)?)
+    }
+
+    pub(super) fn get(&mut self, io: &mut ShardIo) -> io::Result<Arc<Signal>> {
         if let Some(signal) = &self.0 {
-            return Spool::start(signal.clone());
+            return Ok(signal.clone());
         }
         let signal = self.0.insert(Arc::new(Signal::new()?));
         io.watch(TOKEN, signal.fd());
-        Spool::start(signal.clone())
+        Ok(signal.clone())
     }
 
     /// Call before taking the completions of all spools of this side.

@@ -40,6 +40,11 @@ impl Stats {
             (&mut counters.input_bytes, zero.input_bytes),
             (&mut counters.output_bytes, zero.output_bytes),
             (&mut counters.output_limit_disconnections, zero.output_limit_disconnections),
+            (&mut counters.framed_input.plain, zero.framed_input.plain),
+            (&mut counters.framed_input.wire, zero.framed_input.wire),
+            (&mut counters.framed_output.plain, zero.framed_output.plain),
+            (&mut counters.framed_output.wire, zero.framed_output.wire),
+            (&mut counters.damaged_frames, zero.damaged_frames),
             (&mut counters.unexpected_errors, zero.unexpected_errors),
         ] {
             *counter = counter.saturating_sub(zero);
@@ -71,6 +76,7 @@ impl ControlExecutor {
         let mut status = Status::default();
         self.primary.describe(&mut status);
         self.replica.describe(&mut status);
+        self.migrations.count_frames(&mut status.counters);
         status.files = self.files.stats(self.primary.machine.stream());
         status.loading = self.files.loading().or(status.loading).or(self.barriers.ending_load());
         status.shutdown_in = self.shutdown.time_left();

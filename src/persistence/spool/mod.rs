@@ -125,7 +125,7 @@ fn describe(verb: &str, error: &io::Error) -> String {
 }
 
 /// Creates a file without a name, never reusing an existing one.
-fn create(folder: &Path, unix_s: u64) -> io::Result<File> {
+pub(crate) fn create(folder: &Path, unix_s: u64) -> io::Result<File> {
     for attempt in 0..MAX_FILE_NAME_ATTEMPTS {
         let path = folder.join(format!("temp-{unix_s}.{}.{attempt}.rdb", std::process::id()));
         match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {

@@ -14,6 +14,7 @@ use crate::acl::{Denial, Reason, Users};
 use crate::cluster::migration::redis::INTERNAL_USER;
 use crate::cluster::migration::{OUT_OF_MEMORY, Part, PartRequest, Subcommand, requests};
 use crate::commands::lookup::CommandId;
+use crate::commands::replication::FRAMED_CAPABILITY;
 use crate::commands::{Error, Handler, Outcome, Server, clipped};
 use crate::keyspace::ExpiryMode;
 use crate::observe::stats::CallResult;
@@ -156,12 +157,19 @@ impl Shard {
         let error = match Subcommand::parse(args.get(2)) {
             None if args.is(2, "establish") => {
                 match requests::establish(args, self.cluster.topology(), |slot| self.data.importing().contains(slot)) {
-                    Ok(_) => return self.clients.hand_over(client, args, Default::default()),
+                    Ok(_) => {
+                        let capabilities = client.identity.capabilities.take().unwrap_or_default();
+                        return self.clients.hand_over(client, args, *capabilities);
+                    }
                     Err(error) => error,
                 }
             }
-            // As in Valkey, SYNCSLOTS CAPA gets no reply. No capabilities are defined.
-            Some(Subcommand::Capa) => return,
+            // As in Valkey, SYNCSLOTS CAPA gets no reply.
+            Some(Subcommand::Capa) => {
+                client.identity.capabilities.get_or_insert_default().framed |=
+                    args.iter_from(3).any(|name| name == FRAMED_CAPABILITY);
+                return;
+            }
             Some(word) => Error::with(format!(
                 "ERR CLUSTER SYNCSLOTS {} should only be used by slot migration clients",
                 word.name()

@@ -8,11 +8,12 @@ use crate::base::random::random_hex;
 use crate::cluster::migration::requests::{self, Move, write_with_ranges};
 use crate::cluster::migration::{Direction, Input, Job, Protocol, Timeouts, status};
 use crate::commands::options::int;
+use crate::commands::replication::FRAMED_CAPABILITY;
 use crate::commands::{Error, Outcome};
 use crate::config::Config;
 use crate::control::Env;
 use crate::control::cluster::ClusterSide;
-use crate::resp::{Args, Out, Proto, Writer};
+use crate::resp::{Args, Out, Proto, Writer, write_command};
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
 
@@ -158,6 +159,11 @@ impl Migrations {
 
     fn begin_export(&mut self, io: &mut ShardIo, env: &Env, wanted: Move) {
         let (job, mut link) = self.connect_job(io, &env.config, Direction::Export, wanted);
+        write_command(
+            &mut link.unsent,
+            4,
+            [b"CLUSTER".as_slice(), b"SYNCSLOTS", b"CAPA", FRAMED_CAPABILITY].into_iter(),
+        );
         let words = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", &job.source, "NAME", &job.name];
         write_with_ranges(&mut link.unsent, &words, &job.slots, &[]);
         let export = Export::new(env, &job);
@@ -179,7 +185,8 @@ impl Migrations {
         };
         job.handle(Input::Established, self.now_ms());
         let mut import = Import::new(env, &job, io.shards());
-        import.stream.feed(&handover.rest);
+        import.frames = handover.capabilities.framed.then(Default::default);
+        import.receive(&handover.rest);
         self.add(job, Link::accepted(socket), Side::Import(import));
         self.hidden_is_outdated = true;
     }

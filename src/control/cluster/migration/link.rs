@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use super::Migrations;
+use super::framing::Outgoing;
 use super::task::{Side, Task};
 use crate::base::transit::Transit;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
 use crate::config::Config;
+use crate::control::replication::frames::ACCEPTED;
 use crate::net::{Links, Target};
 use crate::resp::reply::{self, Reply};
 use crate::resp::{Out, auth_command, write_command};
@@ -27,6 +30,8 @@ pub(super) struct Link {
     /// The number of bytes that have left `unsent`.
     sent: u64,
     owed_replies: usize,
+    /// Set on a source whose target has accepted frames.
+    frames: Option<Box<Outgoing>>,
 }
 
 impl Link {
@@ -93,6 +98,20 @@ impl Link {
         true
     }
 
+    /// Starts sending the unsent bytes, in frames if the peer has accepted those. Returns whether a send has begun.
+    pub(super) fn flush_framed(&mut self, migrations: &mut Migrations, io: &mut ShardIo, compresses: bool) -> bool {
+        let (Some(frames), Some(socket)) = (&mut self.frames, self.socket) else {
+            return self.flush(&mut migrations.links, io);
+        };
+        let sends = (frames.has_output() || !self.unsent.is_empty()) && !self.is_lost && !io.is_sending(socket);
+        if sends {
+            let bytes = frames.next_send(&mut self.unsent, compresses, &mut migrations.counters);
+            self.is_lost = !migrations.links.send(io, socket, &bytes);
+        }
+        self.spare.set(self.unsent.capacity() - self.unsent.len());
+        sends
+    }
+
     pub(super) fn close(&mut self, links: &mut Links, io: &mut ShardIo) {
         if let Some(socket) = std::mem::take(self).socket {
             links.close(io, socket);
@@ -123,7 +142,7 @@ impl Task {
             Event::Received { data, .. } => {
                 self.job.last_received_ms = now_ms;
                 match &mut self.side {
-                    Side::Import(import) => import.stream.feed(data),
+                    Side::Import(import) => import.receive(data),
                     Side::Export(_) | Side::Invitation => self.read_replies(data, now_ms),
                 }
             }
@@ -167,7 +186,10 @@ impl Task {
                 };
                 Input::Fail(format!("Received error during handshake to {peer}: -{error}{hint}"))
             }
-            (1, Reply::Simple(_)) if matches!(self.side, Side::Export(_)) => Input::Established,
+            (1, Reply::Simple(_)) if matches!(self.side, Side::Export(_)) => {
+                self.link.frames = (reply.text() == ACCEPTED.strip_prefix('+')).then(Box::default);
+                Input::Established
+            }
             (1 | 2, Reply::Simple(_)) => return None,
             (0, Reply::Array(words)) => {
                 Input::Received(words.get(2).and_then(|word| Subcommand::parse(word.text()?.as_bytes())))

@@ -11,6 +11,7 @@
 
 mod callers;
 mod commands;
+mod framing;
 mod inherited;
 mod link;
 mod redis;
@@ -32,6 +33,7 @@ use crate::control::ControlExecutor;
 use crate::control::barriers::Barriers;
 use crate::journal::log::LogBatch;
 use crate::net::Links;
+use crate::observe::replication::Counters;
 use crate::runtime::{Event, SocketId};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::mesh::tasks::build_reply;
@@ -78,6 +80,8 @@ pub(crate) struct Migrations {
     /// The finished jobs, newest first. At most `cluster-slot-migration-log-max-len`.
     ended: VecDeque<Job>,
     links: Links,
+    /// Only the counts of frames are used.
+    counters: Counters,
     callers: Vec<callers::Caller>,
     trims: trims::Trims,
     /// Connections to close once their error reply has been sent.
@@ -112,6 +116,7 @@ impl Migrations {
             last_task: INHERITED_PURGE_TASK_ID,
             ended: VecDeque::new(),
             links: Links::new(DNS_RESOLVED_TOKEN),
+            counters: Counters::default(),
             callers: Vec::new(),
             trims: trims::Trims::default(),
             refused: Vec::new(),
@@ -162,6 +167,13 @@ impl Migrations {
             Side::Export(_) | Side::Invitation => 0,
         };
         self.tasks.iter().map(received).sum()
+    }
+
+    /// Adds the frames of all migrations so far to `counters`.
+    pub(crate) fn count_frames(&self, counters: &mut Counters) {
+        counters.framed_input += self.counters.framed_input;
+        counters.framed_output += self.counters.framed_output;
+        counters.damaged_frames += self.counters.damaged_frames;
     }
 
     pub(crate) fn on_log(&mut self, batch: &LogBatch) {

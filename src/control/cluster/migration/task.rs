@@ -1,5 +1,6 @@
 //! A running migration job with its link and buffers, and the work it does in each tick.
 
+use super::framing::Incoming;
 use super::link::Link;
 use super::redis::{Channels, Progress};
 use super::{Switch, send_migration_order};
@@ -8,12 +9,13 @@ use crate::cluster;
 use crate::cluster::migration::{Feed, Input, Intake, Job, Phase, Protocol, Step, Subcommand};
 use crate::config::Config;
 use crate::control::cluster::{ClusterSide, Migrations};
+use crate::control::replication::frames::ACCEPTED;
 use crate::control::replication::primary::io::{PrimarySide, WaitRequester};
 use crate::control::replication::replica::apply::origin;
 use crate::control::replication::replica::io::ReplicaSide;
 use crate::control::replication::replica::stream::{Stream, Unit};
 use crate::control::{ControlExecutor, Env};
-use crate::net::Links;
+use crate::observe::replication::Counters;
 use crate::shard::ShardIo;
 use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
@@ -61,6 +63,8 @@ impl Export {
 }
 
 pub(super) struct Import {
+    /// Set if the source sends frames. They are decoded only as `stream` runs dry.
+    pub frames: Option<Incoming>,
     pub stream: Stream,
     pub intake: Intake,
     /// A received SYNCSLOTS subcommand, which is handled only after the commands before it have run.
@@ -84,8 +88,9 @@ impl Task {
     }
 
     /// Starts sending on both links. Returns whether a send has begun.
-    fn flush(&mut self, links: &mut Links, io: &mut ShardIo) -> bool {
-        self.link.flush(links, io) | self.snapshot_link.flush(links, io)
+    fn flush(&mut self, migrations: &mut Migrations, io: &mut ShardIo, config: &Config) -> bool {
+        self.link.flush_framed(migrations, io, config.repl_compression)
+            | self.snapshot_link.flush(&mut migrations.links, io)
     }
 
     pub(super) fn awaits_replicas_or_aof(&self) -> bool {
@@ -200,7 +205,7 @@ impl Migrations {
 
     /// Passes received commands to the shards. `is_current` is the result of [`Self::jobs_have_current_topology`].
     fn run_import(
-        &self,
+        &mut self,
         io: &mut ShardIo,
         config: &Config,
         replica: &ReplicaSide,
@@ -223,9 +228,7 @@ impl Migrations {
                     break false;
                 }
                 job.handle(Input::Received(import.word.take()), now_ms);
-            } else if !import.take_unit(job, replica.applier.slots(), now_ms)?
-                && !import.channels.refill(&mut import.stream)
-            {
+            } else if !import.take_unit(job, replica.applier.slots(), now_ms)? && !import.refill(&mut self.counters)? {
                 break true;
             }
         };
@@ -234,7 +237,8 @@ impl Migrations {
         if is_starved && import.stream.pending_bytes() as u64 > config.client_query_buffer_limit {
             return Err("The source sent a command larger than 'client-query-buffer-limit'".to_owned());
         }
-        let has_room = is_starved || import.stream.pending_bytes() < MAX_PENDING_INPUT_BYTES;
+        let framed_bytes = import.frames.as_ref().map_or(0, |frames| frames.reader.pending_bytes());
+        let has_room = is_starved || import.stream.pending_bytes() + framed_bytes < MAX_PENDING_INPUT_BYTES;
         match (job.protocol, job.phase()) {
             (Protocol::Valkey, _) => link.set_receiving(io, has_room),
             // A Redis source closes the snapshot channel after its last byte, which may not have been parsed yet.
@@ -253,12 +257,27 @@ impl Import {
         let mut stream = Stream::new(0, 0);
         stream.set_databases(u16::try_from(env.config.databases).unwrap_or(u16::MAX));
         let intake = Intake::new(env.commands.clone(), job.slots.clone(), job.protocol, shards);
-        Box::new(Import { stream, intake, word: None, channels: Channels::default() })
+        Box::new(Import { frames: None, stream, intake, word: None, channels: Channels::default() })
+    }
+
+    pub(super) fn receive(&mut self, bytes: &[u8]) {
+        match &mut self.frames {
+            Some(frames) => frames.reader.feed(bytes),
+            None => self.stream.feed(bytes),
+        }
+    }
+
+    /// Feeds the stream input that has been waiting. Returns whether there was any.
+    fn refill(&mut self, counters: &mut Counters) -> Result<bool, String> {
+        match &mut self.frames {
+            Some(frames) => frames.refill(&mut self.stream, counters),
+            None => Ok(self.channels.refill(&mut self.stream)),
+        }
     }
 
     /// Processes the next complete command or MULTI block. Returns whether there was one.
     fn take_unit(&mut self, job: &mut Job, slot_map: &SlotMap, now_ms: u64) -> Result<bool, String> {
-        let Import { stream, intake, word, channels } = self;
+        let Import { stream, intake, word, channels, .. } = self;
         match stream.unit().map_err(|error| format!("The source cannot be followed: {error}"))? {
             None => return Ok(false),
             Some(Unit::Nothing | Unit::GetAck | Unit::Marker(_)) => {}
@@ -302,11 +321,11 @@ impl ControlExecutor {
             self.migrations.advance_job_if_ready(cluster, task, now_ms);
         }
         self.run_job_steps(io, task);
-        task.flush(&mut self.migrations.links, io);
+        task.flush(&mut self.migrations, io, &self.env.config);
         task.follow_acknowledgements(&self.env.config, now_ms);
         let is_current =
             self.cluster.as_ref().is_some_and(|cluster| self.migrations.jobs_have_current_topology(cluster));
-        let (migrations, config) = (&self.migrations, &self.env.config);
+        let (migrations, config) = (&mut self.migrations, &self.env.config);
         if task.job.needs_link()
             && let Err(message) = migrations
                 .send_export(io, config, &self.replica, task, now_ms)
@@ -327,7 +346,7 @@ impl ControlExecutor {
         if !task.job.needs_link() {
             task.snapshot_link.close(&mut self.migrations.links, io);
         }
-        if task.flush(&mut self.migrations.links, io) {
+        if task.flush(&mut self.migrations, io, &self.env.config) {
             // The send has emptied the link's buffer, so run another tick to produce more output.
             io.tick_again();
         }
@@ -354,6 +373,9 @@ impl ControlExecutor {
                     self.migrations.open_channel(io, &self.env.config, task, now_ms);
                 }
                 Step::Send(word) => word.write(&mut task.link.unsent),
+                Step::Accept if matches!(&task.side, Side::Import(import) if import.frames.is_some()) => {
+                    task.link.unsent.extend(ACCEPTED.bytes().chain(*b"\r\n"));
+                }
                 Step::Accept => task.link.unsent.extend_from_slice(b"+OK\r\n"),
                 Step::Purge => {
                     // An import from Redis starts to hide its slots here, before it asks for their keys.

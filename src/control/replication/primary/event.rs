@@ -262,6 +262,8 @@ pub(crate) struct Settings {
     pub repairs: bool,
     pub ping_period_s: u64,
     pub timeout_s: u64,
+    /// `repl-compression`.
+    pub compresses: bool,
     pub diskless: bool,
     pub diskless_delay_s: u64,
     /// Whether the delay is only an upper bound.
@@ -284,6 +286,7 @@ impl Default for Settings {
             repairs: false,
             ping_period_s: 10,
             timeout_s: 60,
+            compresses: false,
             diskless: true,
             diskless_delay_s: 5,
             may_sync_early: false,

@@ -248,6 +248,7 @@ impl PrimarySide {
         status.counters.sync_repair = counters.sync_repair;
         status.counters.sync_repair_err = counters.sync_repair_err;
         status.counters.sync_repair_keys = counters.sync_repair_keys;
+        status.counters.framed_output += counters.framed_output;
         status.counters.output_bytes = counters.output_bytes;
         status.counters.output_limit_disconnections = counters.output_limit_disconnections;
         status.replicas_bytes = machine.replicas_bytes();
@@ -312,6 +313,7 @@ fn settings(config: &Config) -> Settings {
         repairs: config.repl_repair,
         ping_period_s: config.repl_ping_replica_period.into(),
         timeout_s: config.repl_timeout.into(),
+        compresses: config.repl_compression,
         diskless: config.repl_diskless_sync,
         diskless_delay_s: if is_member { 0 } else { config.repl_diskless_sync_delay.into() },
         may_sync_early: !config.is_set("repl-diskless-sync-delay") && config.repl_diskless_sync_max_replicas == 0,

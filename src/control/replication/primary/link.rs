@@ -4,15 +4,18 @@
 //! - One [`Action::Send`](super::Action::Send) is in flight at a time.
 //! - The output is, in order: replies to the request, the snapshot, and the replication stream. The stream starts at
 //!   the snapshot's offset, or at the requested offset in a partial resync, and has no gaps.
+//! - A link with frames also carries the stream from the cut until the snapshot is loaded (`framing.rs`).
 //! - An online replica sends only REPLCONF ACK and newlines. A command that would need a reply closes the link, as in
 //!   Redis.
 
 use std::time::Instant;
 
+use super::framing::{Framing, STREAM_SHARE};
 use super::repair::Repair;
 use super::screen::Screen;
 use super::{LinkId, ReplicaHandshake};
 use crate::control::group::verify::Report;
+use crate::control::replication::frames::{ACCEPTED, Encoder, PAUSE_OPTION};
 use crate::group::MemberId;
 use crate::journal::stream::Stream;
 use crate::observe::replication::{ReplicaState, ReplicaStatus};
@@ -42,8 +45,8 @@ pub(super) enum Phase {
     Snapshot { taken: u64 },
     /// Receiving a snapshot from a file.
     File { spool: u64, taken: u64, len: u64, asked: bool },
-    /// A snapshot with an EOF mark has been sent. Nothing may follow until the replica acknowledges, which shows that
-    /// it found the mark.
+    /// A snapshot with an EOF mark has been sent. Without frames, nothing may follow until the replica acknowledges,
+    /// which shows that it found the mark.
     Loading,
     /// Receiving the stream.
     Online,
@@ -51,18 +54,24 @@ pub(super) enum Phase {
     Leaving,
 }
 
-/// The content of the send in flight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Replies,
-    Snapshot,
-    Stream,
+/// The send in flight.
+#[derive(Clone, Copy, Debug, Default)]
+struct InFlightSend {
+    /// The bytes of the stream and of the snapshot that it carries, before framing. The snapshot's come last.
+    stream_bytes: usize,
+    snapshot_bytes: usize,
+    left: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct InFlightSend {
-    kind: Kind,
-    left: usize,
+/// The sources of the replicas' output.
+pub(super) struct Sources<'a> {
+    pub stream: &'a Stream,
+    /// The offset up to which the stream may be sent.
+    pub sendable: u64,
+    pub snapshot: Option<&'a Snapshot>,
+    pub encoder: &'a mut Encoder,
+    /// `repl-compression`.
+    pub compresses: bool,
 }
 
 /// A message received from a replica.
@@ -84,6 +93,8 @@ pub(super) enum ReplicaCommand {
     RepairEnd {
         checksum: Option<u64>,
     },
+    /// The replica has no room for more of the stream until it has loaded its snapshot.
+    PauseStream,
     /// A command that is ignored.
     Nothing,
     /// The name of a command that a replica must not send.
@@ -132,6 +143,7 @@ pub(super) struct Link {
     /// Bytes read from the temporary snapshot file and not yet sent.
     file_part: Option<bytes::Bytes>,
     in_flight: Option<InFlightSend>,
+    framing: Option<Framing>,
     parser: Parser,
     input: Vec<u8>,
 }
@@ -163,6 +175,7 @@ impl Link {
             replies: Vec::new(),
             file_part: None,
             in_flight: None,
+            framing: None,
             parser: Parser::default(),
             input: Vec::new(),
         }
@@ -209,7 +222,7 @@ impl Link {
 
     /// Returns the number of stream bytes not yet sent to the replica.
     pub(super) fn unsent_stream_bytes(&self, end: u64) -> u64 {
-        let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Stream).map_or(0, |flight| flight.left);
+        let in_flight = self.in_flight.map_or(0, |flight| flight.left.min(flight.stream_bytes));
         self.position.map_or(0, |position| end - position) + in_flight as u64
     }
 
@@ -285,51 +298,95 @@ impl Link {
         Some((*taken, (*len - *taken).min(MAX_SEND_BYTES as u64) as usize))
     }
 
-    /// Fills `out` with the replica's next output, including stream bytes only up to offset `sendable`. Leaves `out`
-    /// empty if there is nothing to send or a send is in flight.
-    pub(super) fn take(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) {
-        if self.in_flight.is_some() {
-            return;
-        }
-        let kind = self.fill(stream, sendable, snapshot, out);
-        if !out.is_empty() {
-            self.in_flight = Some(InFlightSend { kind, left: out.len() });
+    /// Whether the replica is being sent the stream, after its snapshot or beside it.
+    pub(super) fn takes_stream(&self) -> bool {
+        match self.phase {
+            Phase::Online => true,
+            Phase::AwaitingSnapshot | Phase::Snapshot { .. } | Phase::File { .. } | Phase::Loading => {
+                self.framing.as_ref().is_some_and(|framing| !framing.is_paused)
+            }
+            Phase::Waiting { .. } | Phase::Leaving => false,
         }
     }
 
-    fn fill(&mut self, stream: &Stream, sendable: u64, snapshot: Option<&Snapshot>, out: &mut Out) -> Kind {
-        if !self.replies.is_empty() {
-            out.buf.append(&mut self.replies);
-            return Kind::Replies;
+    /// Stops sending the stream beside the snapshot.
+    pub(super) fn pause_stream(&mut self) {
+        self.framing.iter_mut().for_each(|framing| framing.is_paused = true);
+    }
+
+    /// Fills `out` with the replica's next output. Leaves it empty if there is nothing to send or a send is in flight.
+    pub(super) fn take(&mut self, sources: &mut Sources<'_>, out: &mut Out) {
+        if self.in_flight.is_some() {
+            return;
         }
-        match &mut self.phase {
-            Phase::Snapshot { taken } => {
-                if let Some(snapshot) = snapshot {
-                    *taken += snapshot.read(*taken, MAX_SEND_BYTES, out) as u64;
-                }
-                Kind::Snapshot
-            }
-            Phase::File { taken, .. } => {
-                if let Some(part) = self.file_part.take() {
-                    *taken += part.len() as u64;
-                    out.attach(part);
-                }
-                Kind::Snapshot
-            }
-            Phase::Online => {
-                if let (Some(position), Some(backlog)) = (&mut self.position, stream.bytes())
-                    && *position < backlog.end().min(sendable)
-                {
-                    let end = backlog.end().min(sendable).min(*position + MAX_SEND_BYTES as u64);
-                    match &mut self.screen {
-                        Some(screen) => *position = screen.read(backlog, *position..end, out),
-                        None => *position += backlog.read(*position, (end - *position) as usize, out) as u64,
-                    }
-                }
-                Kind::Stream
-            }
-            Phase::Waiting { .. } | Phase::AwaitingSnapshot | Phase::Loading | Phase::Leaving => Kind::Replies,
+        let mut send = InFlightSend::default();
+        if self.replies.is_empty() {
+            send.stream_bytes = self.take_stream(sources, out);
+            let is_behind = send.stream_bytes > MAX_SEND_BYTES;
+            let max = if is_behind { out.len().div_ceil(STREAM_SHARE) } else { MAX_SEND_BYTES };
+            send.snapshot_bytes = self.take_snapshot(sources.snapshot, max, out);
+        } else {
+            self.take_replies(out);
         }
+        if !out.is_empty() {
+            out.count();
+            self.in_flight = Some(InFlightSend { left: out.len(), ..send });
+        }
+    }
+
+    fn take_replies(&mut self, out: &mut Out) {
+        if self.sent_bytes == 0 && self.handshake.capabilities.framed && !self.uses_sync && self.screen.is_none() {
+            out.buf.extend(ACCEPTED.bytes().chain(*b"\r\n"));
+            self.framing = Some(Framing::default());
+        }
+        match &mut self.framing {
+            Some(framing) => {
+                framing.write_sync(self.replies.len(), out, |len, out| out.buf.extend(self.replies.drain(..len)));
+            }
+            None => out.buf.append(&mut self.replies),
+        }
+    }
+
+    /// Appends the next part of the stream, and returns its length before framing.
+    fn take_stream(&mut self, sources: &mut Sources<'_>, out: &mut Out) -> usize {
+        let (Some(from), Some(backlog)) = (self.position, sources.stream.bytes()) else { return 0 };
+        let end = backlog.end().min(sources.sendable);
+        if !self.takes_stream() || from >= end {
+            return 0;
+        }
+        let len = (end - from).min(MAX_SEND_BYTES as u64);
+        let to = match (&mut self.framing, &mut self.screen) {
+            (Some(framing), _) => {
+                let compresses = sources.compresses || self.phase != Phase::Online;
+                framing.write_stream(sources.encoder, backlog, from..end, compresses, out)
+            }
+            (None, Some(screen)) => screen.read(backlog, from..from + len, out),
+            (None, None) => from + backlog.read(from, len as usize, out) as u64,
+        };
+        self.position = Some(to);
+        (to - from) as usize
+    }
+
+    /// Appends up to `max` bytes of the snapshot, and returns their number.
+    fn take_snapshot(&mut self, snapshot: Option<&Snapshot>, max: usize, out: &mut Out) -> usize {
+        let snapshot = snapshot.filter(|_| matches!(self.phase, Phase::Snapshot { .. }));
+        let (Phase::Snapshot { taken } | Phase::File { taken, .. }) = &mut self.phase else { return 0 };
+        let before = *taken;
+        let mut read = |max: usize, out: &mut Out| {
+            if let Some(snapshot) = snapshot {
+                *taken += snapshot.read(*taken, max, out) as u64;
+            } else if let Some(mut rest) = self.file_part.take() {
+                let part = rest.split_to(max.min(rest.len()));
+                *taken += part.len() as u64;
+                out.attach(part);
+                self.file_part = Some(rest).filter(|rest| !rest.is_empty());
+            }
+        };
+        match &mut self.framing {
+            Some(framing) => framing.write_sync(max, out, read),
+            None => read(max, out),
+        }
+        (*taken - before) as usize
     }
 
     /// Records that `bytes` bytes have been sent.
@@ -339,7 +396,7 @@ impl Link {
         let Some(flight) = &mut self.in_flight else { return };
         debug_assert!(bytes <= flight.left);
         flight.left = flight.left.saturating_sub(bytes);
-        if flight.kind != Kind::Replies {
+        if flight.stream_bytes + flight.snapshot_bytes > 0 {
             self.progress_ms = now_ms;
         }
         if flight.left == 0 {
@@ -355,7 +412,7 @@ impl Link {
     /// Returns how many bytes of a diskless snapshot have been sent.
     pub(super) fn snapshot_bytes_sent(&self) -> Option<u64> {
         let Phase::Snapshot { taken } = self.phase else { return None };
-        let in_flight = self.in_flight.filter(|flight| flight.kind == Kind::Snapshot).map_or(0, |flight| flight.left);
+        let in_flight = self.in_flight.map_or(0, |flight| flight.left.min(flight.snapshot_bytes));
         Some(taken - in_flight as u64)
     }
 
@@ -420,6 +477,9 @@ fn classify(args: &Args<'_>) -> ReplicaCommand {
     }
     if args.is(1, "repair-end") {
         return ReplicaCommand::RepairEnd { checksum: String::from_utf8_lossy(args.get(2)).parse().ok() };
+    }
+    if args.is(1, PAUSE_OPTION) {
+        return ReplicaCommand::PauseStream;
     }
     if args.is(1, "group-verify") {
         return Report::parse(args.get(2)).map_or(ReplicaCommand::Nothing, ReplicaCommand::GroupVerify);

@@ -19,6 +19,7 @@
 mod absence;
 mod event;
 mod failover;
+mod framing;
 mod full_sync;
 pub(crate) mod io;
 mod join;
@@ -43,10 +44,11 @@ use tracing::{info, warn};
 
 pub(crate) use event::{Action, Event, LinkId, Reason, ReplicaHandshake, Settings};
 use failover::{Failover, Successor};
-use link::{Link, Phase, ReplicaCommand};
+use link::{Link, Phase, ReplicaCommand, Sources};
 use wait::Waits;
 
 use crate::commands::replication::FailoverRequest;
+use crate::control::replication::frames::Encoder;
 use crate::group::Epoch;
 use crate::journal::log::LogBatch;
 use crate::journal::stream::{Follower, Stream};
@@ -131,6 +133,7 @@ pub(crate) struct Primary {
     pub next_epoch: Option<Epoch>,
     failover: Failover,
     successor: Option<Successor>,
+    encoder: Encoder,
     spare: Vec<Out>,
     actions: Vec<Action>,
 }
@@ -173,6 +176,7 @@ impl Primary {
             next_epoch: None,
             failover: Failover::None,
             successor: None,
+            encoder: Encoder::default(),
             spare: Vec::new(),
             actions: Vec::new(),
         }
@@ -206,7 +210,7 @@ impl Primary {
     }
 
     pub(crate) fn counters(&self) -> Counters {
-        self.counters
+        Counters { framed_output: self.encoder.sent(), ..self.counters }
     }
 
     pub(crate) fn backlog_status(&self) -> Option<BacklogStatus> {
@@ -311,12 +315,20 @@ impl Primary {
     }
 
     fn send_all(&mut self) {
+        self.encoder.begin_round(self.links.len());
+        let mut sources = Sources {
+            stream: &self.stream,
+            sendable: self.sendable,
+            snapshot: self.snapshot.as_ref(),
+            encoder: &mut self.encoder,
+            compresses: self.settings.compresses,
+        };
         let mut out = self.spare.pop().unwrap_or_default();
         for link in self.links.values_mut() {
             if std::mem::take(&mut link.is_held) {
                 continue;
             }
-            link.take(&self.stream, self.sendable, self.snapshot.as_ref(), &mut out);
+            link.take(&mut sources, &mut out);
             if !out.is_empty() {
                 let next = self.spare.pop().unwrap_or_default();
                 self.actions.push(Action::Send { link: link.id, out: std::mem::replace(&mut out, next) });
@@ -452,6 +464,10 @@ impl Primary {
                 true
             }
             ReplicaCommand::Nothing => true,
+            ReplicaCommand::PauseStream => {
+                link.pause_stream();
+                true
+            }
             ReplicaCommand::GroupAck { offset } => {
                 (link.group_ack, link.group_ack_ms) = (offset, now_ms);
                 true

@@ -103,7 +103,7 @@ impl Primary {
             None => (max_bytes, BUDGET),
         };
         let makes_progress = |link: &Link| match self.majority {
-            Some(_) => link.member().is_some() && link.phase == Phase::Online && now_ms - link.progress_ms < STALL_MS,
+            Some(_) => link.member().is_some() && link.takes_stream() && now_ms - link.progress_ms < STALL_MS,
             // A replica takes nothing while it loads its snapshot. Closing it then would only start the next one.
             None => link.phase == Phase::Loading || now_ms - link.progress_ms < STALL_MS,
         };

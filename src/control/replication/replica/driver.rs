@@ -80,11 +80,8 @@ impl ControlExecutor {
                 self.drive_link(io, Event::ConnectFailed(&error.to_string()));
             }
             SocketEvent::ReceivedInto { buffer, .. } => self.on_bytes_received(io, buffer),
-            SocketEvent::Ended { error, .. } => {
-                let error = error.map(|error| error.to_string());
-                self.drive_link(io, Event::Ended(error.as_deref()));
-            }
-            SocketEvent::SendFailed { error, .. } => self.drive_link(io, Event::Ended(Some(&error.to_string()))),
+            SocketEvent::Ended { error, .. } => self.on_primary_lost(io, error),
+            SocketEvent::SendFailed { error, .. } => self.on_primary_lost(io, Some(error)),
             SocketEvent::Sent { .. }
             | SocketEvent::SentPart { .. }
             | SocketEvent::Received { .. }
@@ -95,24 +92,35 @@ impl ControlExecutor {
         }
     }
 
+    fn on_primary_lost(&mut self, io: &mut ShardIo, error: Option<std::io::Error>) {
+        let reason = error.map_or_else(|| "connection lost".to_owned(), |error| error.to_string());
+        if self.replica.framed.held_bytes() > 0 {
+            self.replica.framed.end(reason);
+            self.pump_frames(io);
+        } else {
+            self.drive_link(io, Event::Ended(Some(&reason)));
+        }
+    }
+
     fn on_bytes_received(&mut self, io: &mut ShardIo, buffer: Vec<u8>) {
         self.replica.note_received(buffer.len());
         let now_ms = self.replica.now_ms();
-        if self.replica.is_streaming() {
+        self.replica.link.iter_mut().for_each(|link| link.record_activity(now_ms));
+        if self.replica.framed.is_on() {
+            self.replica.framed.put_back(buffer);
+        } else if self.replica.is_streaming() {
             self.replica.stream.put_back(buffer);
-            if let Some(link) = &mut self.replica.link {
-                link.record_activity(now_ms);
-            }
             self.apply_stream(io);
         } else {
             self.take_input(io, buffer);
             self.choose_sync_destination(io);
         }
+        self.pump_frames(io);
         self.replica.receive(io);
     }
 
     /// Passes the bytes of the handshake and the snapshot to the link's state machine.
-    fn take_input(&mut self, io: &mut ShardIo, mut input: Vec<u8>) {
+    pub(super) fn take_input(&mut self, io: &mut ShardIo, mut input: Vec<u8>) {
         let now_ms = self.replica.now_ms();
         let mut start = 0;
         while let Some(link) = &mut self.replica.link
@@ -121,6 +129,7 @@ impl ControlExecutor {
             let mut actions = std::mem::take(&mut self.replica.actions);
             let consumed = link.handle(Event::Input(&input[start..]), now_ms, &mut actions);
             let had_actions = !actions.is_empty();
+            let begins_frames = link.is_framed() && !self.replica.framed.is_on();
             self.run_link_actions(io, &mut actions, &input[start..]);
             start += consumed;
             if consumed == 0 && !had_actions {
@@ -128,6 +137,9 @@ impl ControlExecutor {
             }
             if !self.replica.is_connected() {
                 return; // the link closed the connection
+            }
+            if begins_frames {
+                return self.replica.framed.start(&input[start..]);
             }
         }
         input.drain(..start);

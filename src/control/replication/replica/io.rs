@@ -15,6 +15,7 @@ use tracing::error;
 use super::apply::Applier;
 use super::dispatch::Dispatcher;
 use super::guard::Guard;
+use super::inbound::driver::FramedInput;
 use super::link::{Action, Event, Link, Settings};
 use super::position_state::PositionState;
 use super::stream::Stream;
@@ -63,6 +64,7 @@ pub(crate) struct ReplicaSide {
     pub links: Links,
     /// Unprocessed input from the primary during the handshake and the snapshot transfer.
     pub(super) input: Vec<u8>,
+    pub(super) framed: FramedInput,
     pub(in crate::control) stream: Stream,
     pub(in crate::control) applier: Applier,
     pub(in crate::control) dispatcher: Dispatcher,
@@ -113,6 +115,7 @@ impl ReplicaSide {
             connection: None,
             links: Links::new(DNS_RESOLVED_TOKEN),
             input: Vec::new(),
+            framed: FramedInput::default(),
             stream: Stream::new(0, 0),
             applier,
             dispatcher,
@@ -361,7 +364,7 @@ impl ReplicaSide {
         self.links.check_timeouts(io, Instant::now());
         let link = self.link.as_mut()?;
         let may_listen = matches!(link.state(), LinkState::Sync | LinkState::Connected);
-        if may_listen && self.connection.as_ref().is_some_and(|connection| connection.receiving.is_none()) {
+        if may_listen && self.connection.as_ref().is_none_or(|connection| connection.receiving.is_none()) {
             // This node has paused reading from the socket, so the primary's apparent silence must not count towards
             // the timeout.
             link.record_activity(now_ms);
@@ -428,6 +431,7 @@ impl ReplicaSide {
     ) {
         self.hang_up(io);
         self.input = Vec::new();
+        self.framed.stop();
         self.applier.forget_acknowledgement();
         let (offset, database) = (self.stream.offset(), self.stream.database());
         self.stream = Stream::new(offset, database);
@@ -438,16 +442,26 @@ impl ReplicaSide {
 
     /// Starts the next read from the primary's socket, if more input can be processed.
     pub(super) fn receive(&mut self, io: &mut ShardIo) {
+        if self.framed.has_work() && self.is_streaming() && !self.has_pending_units {
+            io.tick_again();
+        }
         let Some(Connection { socket, receiving: None, .. }) = self.connection else { return };
         let Some(link) = &self.link else { return };
-        let (buffer, max) = if link.is_streaming() {
+        let wants_snapshot = || self.sync.as_ref().is_none_or(Sync::wants_bytes);
+        let (buffer, max) = if self.framed.is_on() {
+            let is_busy = link.is_streaming() && self.has_pending_units && self.framed.held_bytes() == 0;
+            if is_busy || link.takes_input() && !wants_snapshot() {
+                return;
+            }
+            let Some(buffer) = self.framed.lend(link.takes_input()) else { return };
+            (buffer, RECEIVE_BYTES)
+        } else if link.is_streaming() {
             if self.has_pending_units {
                 return;
             }
             self.stream.lend()
         } else {
-            let wanted = link.takes_input() && self.sync.as_ref().is_none_or(Sync::wants_bytes);
-            if !wanted {
+            if !link.takes_input() || !wants_snapshot() {
                 return;
             }
             let mut buffer = std::mem::take(&mut self.input);
@@ -498,6 +512,7 @@ impl ReplicaSide {
 
     /// Adds the state of the link to the primary to `status`.
     pub(crate) fn describe(&self, status: &mut Status) {
+        self.framed.describe(status);
         status.counters.input_bytes = self.input_bytes;
         status.counters.unexpected_errors = self.applier.failures.count;
         status.loading = self.sync.as_ref().and_then(Sync::status);
@@ -542,6 +557,7 @@ fn settings(config: &Config) -> Settings {
         announce_ip: config.replica_announce_ip.clone(),
         frames: true,
         repairs: config.repl_repair,
+        framed: true,
         version: REPLICA_VERSION.to_owned(),
     }
 }

@@ -16,12 +16,14 @@
 //! [`io`] has the state, the socket and the clock, and `driver` carries out the link's actions. `sync` drives the
 //! stages of a full resync, using [`load`] for the snapshot's content and a spool for its file. [`link`] (with
 //! [`payload`]), [`stream`], [`apply`] and [`load`] are state machines without sockets, clocks or threads.
+//! If the primary sends frames, all input passes through [`inbound`] first.
 
 pub mod apply;
 pub(crate) mod dispatch;
 mod driver;
 pub(crate) mod guard;
 pub(crate) mod guard_driver;
+pub mod inbound;
 pub(crate) mod io;
 pub(crate) mod late_reads;
 pub(crate) mod link;

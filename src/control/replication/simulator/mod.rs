@@ -21,6 +21,7 @@
 //!
 //! `BASALT_SIM_HISTORIES` is the number of histories; `BASALT_TEST_SEED` repeats one.
 
+mod framed;
 mod hand_over;
 mod node;
 pub(super) mod oracle;
@@ -193,6 +194,7 @@ impl Simulation {
                 backlog_ttl_s: [0, 2, 3600][rng.below(3)],
                 ping_period_s: 1 + rng.below(3) as u64,
                 timeout_s: [5, 60][rng.below(2)],
+                compresses: seed % 5 < 3,
                 diskless: rng.below(4) > 0,
                 diskless_delay_s: rng.below(2) as u64,
                 output_limit: OutputLimit {
@@ -207,6 +209,8 @@ impl Simulation {
             timeout_ms: 5000,
             flaw: None,
             frames: rng.below(2) == 0 || matches!(faults, Faults::InRepair { .. }),
+            framed: seed % 4 < 3,
+            sync_buffer_limit: (seed % 3 == 1).then_some(100),
             swaps: rng.below(2) == 0,
             has_unknown: rng.below(5) == 0 && !is_operation,
             commands: Arc::new(Commands::new()),
@@ -461,7 +465,10 @@ impl Simulation {
             return node;
         }
         let count = 1 + self.world.rng.below(self.setting.piece_bytes.min(wire.to_replica.bytes.len()));
-        let bytes: Vec<u8> = wire.to_replica.bytes.drain(..count).collect();
+        let mut bytes: Vec<u8> = wire.to_replica.bytes.drain(..count).collect();
+        if matches!(self.faults, Faults::Random) && self.setting.fault_every > 0 && !self.heals {
+            self.nodes[node].damage_frames(&mut bytes, &mut self.world);
+        }
         self.nodes[node].on_upstream_bytes(&bytes, &mut self.world);
         node
     }
@@ -683,6 +690,9 @@ pub(super) struct Summary {
     hand_overs: u64,
     /// Snapshots whose load continued after their connection had ended.
     orphaned_loads: u64,
+    /// Frames of the stream that arrived during a full sync and were applied after it.
+    held_frames: u64,
+    damaged_frames: u64,
     /// Snapshots of an empty primary that were refused.
     refusals: u64,
 }
@@ -705,14 +715,22 @@ fn simulate(seed: u64, faults: Faults) -> Summary {
 
 #[test]
 fn random_histories_keep_the_replication_invariants() {
-    let mut counts = [0; 5];
+    let mut counts = [0; 7];
     for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(150)) {
         let summary = simulate(seed, Faults::Random);
-        let more = [summary.partial, summary.full, summary.repairs, summary.hand_overs, summary.refusals];
+        let more = [
+            summary.partial,
+            summary.full,
+            summary.repairs,
+            summary.hand_overs,
+            summary.refusals,
+            summary.held_frames,
+            summary.damaged_frames,
+        ];
         counts.iter_mut().zip(more).for_each(|(count, more)| *count += more);
     }
     if number_from_env("BASALT_TEST_SEED").is_none() {
-        assert!(!counts.contains(&0), "all synchronisations, hand-overs and refusals are tried: {counts:?}");
+        assert!(!counts.contains(&0), "every kind of event occurs: {counts:?}");
     }
 }
 

@@ -46,6 +46,9 @@ pub(super) struct World {
     pub frames: bool,
     /// A deliberate fault in repairs, which the checks must notice.
     pub flaw: Option<Flaw>,
+    /// Whether replicas offer frames for the whole connection.
+    pub framed: bool,
+    pub sync_buffer_limit: Option<u64>,
     /// Whether a snapshot is loaded beside the old data and swapped in at the end. Otherwise the old data is dropped
     /// first.
     pub swaps: bool,

@@ -7,6 +7,7 @@ use super::wire::Phase;
 use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::control::replication::replica::apply::{FollowError, Ready};
 use crate::control::replication::replica::guard::{OfferedSnapshot, Verdict};
+use crate::control::replication::replica::inbound::Inbound;
 use crate::control::replication::replica::link::{Action, Event, Link, Position, Settings};
 use crate::control::replication::replica::load::Loader;
 use crate::control::replication::replica::position_state::PositionState;
@@ -25,6 +26,7 @@ pub(super) struct Upstream {
     pub target: usize,
     pub link: Link,
     pub wire: Option<u64>,
+    pub inbound: Option<Inbound>,
     /// Unconsumed input, while the link is not streaming.
     input: Vec<u8>,
     loading: Option<Loading>,
@@ -109,6 +111,7 @@ impl Node {
             listening_port: 1 + self.id as u16,
             frames: world.frames,
             repairs: world.settings.repairs,
+            framed: world.framed,
             version: "7.2.4".into(),
             ..Settings::default()
         };
@@ -118,7 +121,8 @@ impl Node {
         link.is_synced = self.machine.is_successor_synced();
         self.guard.on_link_created(world.now_ms);
         let attempts = self.upstream.as_ref().map_or(0, |upstream| upstream.attempts);
-        self.upstream = Some(Upstream { target, link, wire: None, input: Vec::new(), loading: None, attempts });
+        self.upstream =
+            Some(Upstream { target, link, wire: None, inbound: None, input: Vec::new(), loading: None, attempts });
     }
 
     /// Records that a command has explicitly selected the primary, so that even an empty primary is copied.
@@ -182,6 +186,7 @@ impl Node {
             world.wires.close_by_replica(wire);
         }
         upstream.input.clear();
+        upstream.inbound = None;
         if let Some(loading) = upstream.loading.take() {
             let has_dropped_keys =
                 loading.replaces_keys && !loading.flushes && !world.swaps && loading.repair_keys.is_none();
@@ -211,8 +216,17 @@ impl Node {
     /// Handles bytes from the primary.
     pub(super) fn on_upstream_bytes(&mut self, bytes: &[u8], world: &mut World) {
         let Some(upstream) = &mut self.upstream else { return };
+        upstream.link.record_activity(world.now_ms);
+        match &mut upstream.inbound {
+            Some(inbound) => inbound.feed(bytes),
+            None => self.on_plain_bytes(bytes, world),
+        }
+        self.take_frames(world);
+    }
+
+    pub(super) fn on_plain_bytes(&mut self, bytes: &[u8], world: &mut World) {
+        let Some(upstream) = &mut self.upstream else { return };
         if upstream.is_up() {
-            upstream.link.record_activity(world.now_ms);
             return self.feed(bytes, world);
         }
         upstream.input.extend_from_slice(bytes);
@@ -232,6 +246,9 @@ impl Node {
                 self.link_action(action, &input, world);
             }
             let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.wire == wire) else { return };
+            if upstream.link.is_framed() && upstream.inbound.is_none() {
+                return upstream.inbound.insert(Inbound::default()).feed(&input[consumed..]);
+            }
             upstream.input.extend_from_slice(&input[consumed..]);
             if consumed == 0 {
                 break;
@@ -460,6 +477,7 @@ impl Node {
         self.note_in_sync(world);
         self.drive_link(Event::Installed, world);
         self.take_input(world);
+        self.take_frames(world);
         self.change_role_after_load(world);
         self.on_applied(world);
     }

@@ -5,7 +5,7 @@ use tracing::{info, warn};
 
 use super::{Action, Link, Position, State, send};
 use crate::acl::member::login_command;
-use crate::commands::replication::{PIECES_CAPABILITY, VERIFY_CAPABILITY};
+use crate::commands::replication::{FRAMED_CAPABILITY, PIECES_CAPABILITY, VERIFY_CAPABILITY};
 use crate::resp::{auth_command, write_command};
 
 /// Length of a replication ID.
@@ -85,6 +85,9 @@ impl Link {
         }
         if let Some(offer) = self.repair.offer().filter(|_| settings.repairs && self.position().is_some()) {
             capabilities.extend([b"capa", offer.as_bytes()]);
+        }
+        if settings.framed {
+            capabilities.extend([b"capa", FRAMED_CAPABILITY]);
         }
         enqueue(Step::Replconf("capa"), &capabilities);
         enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);

@@ -24,6 +24,7 @@ use tracing::{error, info, warn};
 
 use super::payload::{MARK_BYTES, Payload};
 use crate::acl::member;
+use crate::control::replication::frames::{ACCEPTED, PAUSE_OPTION};
 use crate::observe::replication::LinkState;
 use crate::resp::write_command;
 use handshake::Step;
@@ -70,6 +71,8 @@ pub(crate) struct Settings {
     pub frames: bool,
     /// `repl-repair`.
     pub repairs: bool,
+    /// Whether to offer frames for the whole connection.
+    pub framed: bool,
     pub version: String,
 }
 
@@ -88,6 +91,8 @@ pub(crate) enum Event<'a> {
     Tick {
         applied: u64,
     },
+    /// There is no room for more of the stream that arrives beside the snapshot.
+    BufferFull,
     /// The snapshot is installed: the stream begins.
     Installed,
     /// The snapshot could not be loaded. The error is already logged.
@@ -188,6 +193,7 @@ pub(crate) struct Link {
     /// Whether the primary has reported a replication position. If it has not, as with a primary without PSYNC, it is
     /// sent no acknowledgements.
     knows_positions: bool,
+    is_framed: bool,
     /// Why the last stream could not be applied. Cleared when a snapshot is installed.
     pub refused: Option<String>,
     /// The delay before the full sync that was scheduled the last time that the primary's stream could not be applied.
@@ -216,6 +222,7 @@ impl Link {
             saved_to: None,
             last_ack_ms: now_ms,
             knows_positions: true,
+            is_framed: false,
             refused: None,
             refused_pause_ms: 0,
             stream_since_ms: now_ms,
@@ -236,6 +243,12 @@ impl Link {
     /// Whether received bytes must be passed as [`Event::Input`].
     pub(crate) fn takes_input(&self) -> bool {
         matches!(self.state, State::Handshake(_) | State::Announcement | State::Payload(_))
+    }
+
+    /// Whether the primary has accepted frames. The call that finds this out consumes no further input, and later input
+    /// must be the content of the frames.
+    pub(crate) fn is_framed(&self) -> bool {
+        self.is_framed
     }
 
     pub(crate) fn is_streaming(&self) -> bool {
@@ -279,6 +292,7 @@ impl Link {
             Event::Input(input) => return self.input(input, now_ms, actions),
             Event::Ended(reason) => self.on_connection_ended(reason, now_ms, actions),
             Event::Tick { applied } => self.tick(applied, now_ms, actions),
+            Event::BufferFull => actions.push(send(&[b"REPLCONF", PAUSE_OPTION.as_bytes(), b"1"])),
             Event::Installed => self.on_snapshot_installed(now_ms, actions),
             Event::Failed => self.on_snapshot_failed(now_ms, actions),
             Event::Declined { pause_ms } => {
@@ -391,6 +405,7 @@ impl Link {
         info!("MASTER <-> REPLICA sync started");
         self.repair.on_connect();
         self.enter(State::Connecting, now_ms);
+        self.is_framed = false;
         actions.push(Action::Connect);
     }
 
@@ -522,6 +537,10 @@ impl Link {
             };
             let line = rest[..end].strip_suffix(b"\r").unwrap_or(&rest[..end]);
             consumed += end + 1;
+            if self.settings.framed && !self.is_framed && line == ACCEPTED.as_bytes() {
+                self.is_framed = true;
+                return consumed;
+            }
             // An empty line is only a keepalive.
             if !line.is_empty() {
                 self.on_reply_line(line, now_ms, actions);

@@ -1,0 +1,60 @@
+//! The frames for one Basalt replica, and how its snapshot and its stream share the connection.
+//!
+//! Invariants
+//! - The stream goes first, because it takes memory while it waits, whereas the snapshot is produced on demand.
+//! - The snapshot gets a share of every send, so a full sync ends at any rate of writes.
+
+use crate::control::replication::frames::{Encoder, MAX_FRAME_BYTES};
+use crate::journal::backlog::Backlog;
+use crate::resp::Out;
+
+/// A send takes no further frame once it has this much of the stream. That bounds the time spent on compressing it.
+const MAX_STREAM_BYTES_PER_SEND: u64 = 1 << 20;
+/// While the stream is behind, it gets this many times the snapshot's bytes.
+pub(super) const STREAM_SHARE: usize = 7;
+
+#[derive(Default)]
+pub(super) struct Framing {
+    sync_position: u64,
+    /// The offset at which this connection's stream began.
+    stream_start: Option<u64>,
+    /// Whether the replica has no room for more of the stream until it has loaded its snapshot.
+    pub is_paused: bool,
+}
+
+impl Framing {
+    /// Frames up to `max` bytes of replies or of the snapshot. `read` appends at most the given number of bytes.
+    pub(super) fn write_sync(&mut self, max: usize, out: &mut Out, mut read: impl FnMut(usize, &mut Out)) {
+        let (mut payload, mut taken) = (Out::default(), 0);
+        while taken < max {
+            read(MAX_FRAME_BYTES.min(max - taken), &mut payload);
+            if payload.is_empty() {
+                break;
+            }
+            Encoder::write_sync(self.sync_position, &payload, out);
+            self.sync_position += payload.len() as u64;
+            taken += payload.len();
+            payload.clear();
+        }
+    }
+
+    /// Frames one send's part of `unsent`, and returns the offset that it has reached.
+    pub(super) fn write_stream(
+        &mut self,
+        encoder: &mut Encoder,
+        backlog: &Backlog,
+        unsent: std::ops::Range<u64>,
+        compresses: bool,
+        out: &mut Out,
+    ) -> u64 {
+        let mut offset = unsent.start;
+        let start = *self.stream_start.get_or_insert_with(|| {
+            encoder.write_start(self.sync_position, offset, out);
+            offset
+        });
+        while offset < unsent.end.min(unsent.start + MAX_STREAM_BYTES_PER_SEND) {
+            offset = encoder.write_stream(backlog, offset, &(start..unsent.end), compresses, out);
+        }
+        offset
+    }
+}

@@ -1,0 +1,177 @@
+//! Frames between Basalt nodes: compression, damage, and the stream that travels beside a snapshot.
+
+use crate::common::link::{Direction, Ending};
+use crate::common::{Conn, Kind, Launch, Link, Node, Rng, info_number, wait_until};
+use crate::support::{in_parallel, wait_link_up, wait_synced, wait_synced_to};
+
+const BASALT: Kind = Kind::Basalt(2);
+const HELD: &str = "replica_full_sync_buffer_size";
+/// The pause per key, in microseconds, that keeps a snapshot from ending.
+const CRAWL: &str = "20000";
+
+fn number(port: u16, field: &str) -> i64 {
+    info_number(&mut Conn::open(port), field) as i64
+}
+
+fn start_primary(directives: &[(&str, &str)]) -> Node {
+    Node::start(
+        BASALT,
+        &[&[("repl-diskless-sync-delay", "0"), ("repl-ping-replica-period", "1000")], directives].concat(),
+    )
+}
+
+/// Writes 256 KiB that do not compress, and a command that must be applied exactly once.
+fn write_noise(primary: &Node) {
+    let mut conn = primary.conn();
+    let count = conn.ok("INCR count").int();
+    assert!(!conn.argv(&[&b"SET"[..], b"noise", &Rng::new(count as u64).bytes(256 << 10)]).is_error());
+}
+
+/// Starts a full sync that lasts until [`finish_sync`].
+fn begin_endless_sync(primary: &Node, replica: u16) {
+    primary.conn().ok("DEBUG POPULATE 2000 key 1500");
+    primary.set("rdb-key-save-delay", CRAWL);
+    Conn::open(replica).ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    wait_until("the sync begins", || number(replica, "master_sync_in_progress") == 1);
+}
+
+fn finish_sync(primary: &Node, replica: u16) {
+    primary.set("rdb-key-save-delay", "0");
+    wait_synced_to(primary.port, &[replica]);
+    assert_eq!((number(primary.port, "sync_full"), number(replica, HELD)), (1, 0), "{}", primary.log());
+}
+
+/// Writes until the replica holds `bytes`, without outrunning the link.
+fn write_until_held(primary: &Node, replica: u16, bytes: i64) {
+    loop {
+        let held = number(replica, HELD);
+        if held >= bytes {
+            return;
+        }
+        write_noise(primary);
+        wait_until("the write arrives", || number(replica, HELD) > held);
+    }
+}
+
+#[test]
+fn each_node_of_a_chain_compresses_as_its_directive_says() {
+    let [primary, middle, last] = [(); 3].map(|()| start_primary(&[]));
+    let (link, redis) = (Link::to(primary.port), Node::start(Kind::Redis, &[]));
+    for (node, port) in [(&middle, link.port), (&last, middle.port), (&redis, middle.port)] {
+        node.replicate(port);
+        wait_link_up(node);
+    }
+    // Only the preceding stream makes this value compressible.
+    let value = Rng::new(1).bytes(1000);
+    for settings in [["yes", "no"], ["no", "yes"], ["yes", "yes"]] {
+        primary.set("repl-compression", settings[0]);
+        middle.set("repl-compression", settings[1]);
+        [&primary, &middle, &last].iter().for_each(|node| drop(node.conn().ok("CONFIG RESETSTAT")));
+        let (mut conn, offset, passed) = (primary.conn(), primary.info().offset(), link.passed(Direction::Down));
+        (0..200).for_each(|key| drop(conn.argv(&[b"SET", key.to_string().as_bytes(), &value])));
+        wait_synced(&primary, &[&middle, &last, &redis]);
+        let sizes = |node: &Node, way| {
+            ["plain", "wire"].map(|form| number(node.port, &format!("repl_frames_{way}_{form}_bytes")))
+        };
+        for (from, to, setting) in [(&primary, &middle, settings[0]), (&middle, &last, settings[1])] {
+            let [plain, wire] = sizes(from, "output");
+            assert_eq!((plain, plain), (primary.info().offset() - offset, sizes(to, "input")[0]));
+            assert_eq!(wire < plain / 5, setting == "yes", "{wire} of {plain}");
+        }
+        let wire = sizes(&middle, "input")[1] as u64;
+        wait_until("the link has counted the same", || link.passed(Direction::Down) - passed == wire);
+    }
+}
+
+#[test]
+fn a_damaged_frame_applies_nothing_and_ends_in_a_partial_resync() {
+    let (primary, replica) = (start_primary(&[("repl-compression", "yes")]), Node::start(BASALT, &[]));
+    let link = Link::to(primary.port);
+    replica.replicate(link.port);
+    wait_link_up(&replica);
+    // The high byte of the length, the checksum and the payload.
+    for (round, at) in [(1, 2), (2, 9), (3, 20)] {
+        primary.conn().ok("SET key old");
+        wait_synced(&primary, &[&replica]);
+        link.refuse(true);
+        link.damage(at);
+        primary.conn().ok(&format!("SET key {}", "new".repeat(100)));
+        wait_until("the link closes", || !replica.info().link_up());
+        assert_eq!(replica.conn().ok("GET key").text(), "old");
+        link.refuse(false);
+        wait_synced(&primary, &[&replica]);
+        assert_eq!(number(replica.port, "repl_frames_damaged"), round);
+        assert_eq!(["sync_full", "sync_partial_ok"].map(|field| number(primary.port, field)), [1, round]);
+    }
+}
+
+#[test]
+fn writes_beyond_the_output_limit_travel_beside_the_snapshot_in_every_mode() {
+    let loads = ["disabled", "on-empty-db", "swapdb", "flushdb"];
+    in_parallel(loads.iter().flat_map(|load| [(*load, "yes"), (*load, "no")]).collect(), |(load, diskless)| {
+        let primary =
+            start_primary(&[("repl-diskless-sync", diskless), ("client-output-buffer-limit", "replica 2mb 0 0")]);
+        let replica = Node::start(BASALT, &[("repl-diskless-load", load)]);
+        replica.conn().ok("SET old 1");
+        begin_endless_sync(&primary, replica.port);
+        write_until_held(&primary, replica.port, 4 << 20);
+        let mut conn = primary.conn();
+        conn.ok("INCR count");
+        assert_eq!(conn.ok("WAIT 1 20").int(), 0, "held writes are not acknowledged");
+        finish_sync(&primary, replica.port);
+        assert!(number(replica.port, "replica_full_sync_buffer_peak") >= 4 << 20);
+    });
+}
+
+#[test]
+fn the_stream_travels_during_the_load_and_outlives_its_link() {
+    in_parallel(vec![false, true], |is_damaged| {
+        let primary = start_primary(&[("repl-backlog-size", "512kb")]);
+        let replica = Node::start(BASALT, &[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
+        let link = Link::to(primary.port);
+        primary.conn().ok("DEBUG POPULATE 1000");
+        replica.replicate(link.port);
+        wait_until("the load begins", || number(replica.port, "loading") == 1);
+        write_until_held(&primary, replica.port, 1 << 20);
+        if *is_damaged {
+            link.damage(0)
+        } else {
+            link.cut(Ending::Reset)
+        }
+        primary.conn().ok("INCR count");
+        replica.set("key-load-delay", "0");
+        finish_sync(&primary, replica.port);
+        assert_eq!(number(primary.port, "sync_partial_ok"), 1);
+    });
+}
+
+#[test]
+fn at_the_buffer_limit_the_primary_keeps_the_stream() {
+    let (primary, replica) = (start_primary(&[]), Node::start(BASALT, &[("replica-full-sync-buffer-limit", "1mb")]));
+    begin_endless_sync(&primary, replica.port);
+    write_until_held(&primary, replica.port, 1 << 20);
+    wait_until("the replica asks for a pause", || replica.log().contains("stopped buffering"));
+    (0..24).for_each(|_| write_noise(&primary));
+    finish_sync(&primary, replica.port);
+    assert!(number(replica.port, "replica_full_sync_buffer_peak") < 4 << 20);
+}
+
+#[test]
+fn beyond_its_headroom_a_replica_uses_the_disk_until_that_is_full() {
+    // The replica may hold 26 MiB in memory, and about as much in a file.
+    let script = r#"ulimit -d 200000 && ulimit -f 50000 && exec "$@""#;
+    let launch = Launch::basalt().through(&["sh", "-c", script, "sh"]);
+    let (primary, replica) =
+        (start_primary(&[]), launch.args(&["--shards", "1", "--enable-debug-command", "yes"]).start());
+    begin_endless_sync(&primary, replica.port);
+    write_until_held(&primary, replica.port, 44 << 20);
+    assert!(number(replica.port, "used_memory") < 40 << 20);
+    wait_until("the disk is full", || {
+        write_noise(&primary);
+        replica.log().contains("stopped buffering")
+    });
+    assert!(replica.log().contains("cannot be kept in a temporary file"));
+    write_noise(&primary);
+    finish_sync(&primary, replica.port);
+    assert_eq!(number(primary.port, "sync_partial_ok"), 0);
+}
