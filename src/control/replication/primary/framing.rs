@@ -3,6 +3,7 @@
 //! Invariants
 //! - The stream goes first, because it takes memory while it waits, whereas the snapshot is produced on demand.
 //! - The snapshot gets a share of every send, so a full sync ends at any rate of writes.
+//! - Writers cannot outrun the compression, which would end at the output limit although the link has room.
 
 use crate::control::replication::frames::{Encoder, MAX_FRAME_BYTES};
 use crate::journal::backlog::Backlog;
@@ -20,9 +21,17 @@ pub(super) struct Framing {
     stream_start: Option<u64>,
     /// Whether the replica has no room for more of the stream until it has loaded its snapshot.
     pub is_paused: bool,
+    /// Whether the last send was compressed and had to leave a part of the stream for the next one.
+    is_compression_behind: bool,
 }
 
 impl Framing {
+    /// Returns how much may be written until the control executor runs again. It is never 0, so writers wait only while
+    /// that executor is busy, and never for the replica.
+    pub(super) fn room_bytes(&self) -> u64 {
+        if self.is_compression_behind { MAX_STREAM_BYTES_PER_SEND / 2 } else { u64::MAX }
+    }
+
     /// Frames up to `max` bytes of replies or of the snapshot. `read` appends at most the given number of bytes.
     pub(super) fn write_sync(&mut self, max: usize, out: &mut Out, mut read: impl FnMut(usize, &mut Out)) {
         let (mut payload, mut taken) = (Out::default(), 0);
@@ -38,7 +47,7 @@ impl Framing {
         }
     }
 
-    /// Frames one send's part of `unsent`, and returns the offset that it has reached.
+    /// Frames one send's part of `unsent` into an empty `out`, and returns the offset that it has reached.
     pub(super) fn write_stream(
         &mut self,
         encoder: &mut Encoder,
@@ -55,6 +64,32 @@ impl Framing {
         while offset < unsent.end.min(unsent.start + MAX_STREAM_BYTES_PER_SEND) {
             offset = encoder.write_stream(backlog, offset, &(start..unsent.end), compresses, out);
         }
+        self.is_compression_behind = offset < unsent.end && (out.len() as u64) < offset - unsent.start;
         offset
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writers_get_less_than_a_send_while_compression_is_behind() {
+        let mut backlog = Backlog::new(1 << 20, 0);
+        backlog.append(&vec![7; 1_200_000]);
+        for compresses in [false, true] {
+            let (mut framing, mut encoder, mut offset) = (Framing::default(), Encoder::default(), 0);
+            for is_limited in [compresses, false] {
+                offset = framing.write_stream(
+                    &mut encoder,
+                    &backlog,
+                    offset..backlog.end(),
+                    compresses,
+                    &mut Out::default(),
+                );
+                assert_eq!(framing.room_bytes() < MAX_STREAM_BYTES_PER_SEND, is_limited);
+            }
+            assert_eq!(offset, backlog.end());
+        }
     }
 }

@@ -309,6 +309,11 @@ impl Link {
         }
     }
 
+    /// Returns how much may be written per tick without outrunning the compression for this replica.
+    pub(super) fn compression_room_bytes(&self) -> u64 {
+        self.framing.as_ref().filter(|_| self.takes_stream()).map_or(u64::MAX, Framing::room_bytes)
+    }
+
     /// Stops sending the stream beside the snapshot.
     pub(super) fn pause_stream(&mut self) {
         self.framing.iter_mut().for_each(|framing| framing.is_paused = true);

@@ -118,6 +118,8 @@ impl Primary {
         let fastest = members.filter(|link| link.phase == Phase::Online).filter_map(room_of).max();
         self.writer_hold.update(least == 0, budget, now_ms);
         self.room_bytes = if least > 0 || self.writer_hold.is_on { least } else { fastest.unwrap_or(max_bytes / 2) };
+        let moving = self.links.values().filter(|link| now_ms - link.progress_ms < STALL_MS);
+        self.room_bytes = moving.map(Link::compression_room_bytes).fold(self.room_bytes, u64::min);
     }
 
     /// Returns the number of further stream bytes for which the replicas have room.
