@@ -1,5 +1,7 @@
 //! Frames between Basalt nodes: compression, damage, and the stream that travels beside a snapshot.
 
+use std::sync::LazyLock;
+
 use crate::common::link::{Direction, Ending};
 use crate::common::{Conn, Kind, Launch, Link, Node, Rng, info_number, wait_until};
 use crate::support::{in_parallel, wait_link_up, wait_synced, wait_synced_to};
@@ -22,14 +24,15 @@ fn start_primary(directives: &[(&str, &str)]) -> Node {
 
 /// Writes 256 KiB that do not compress, and a command that must be applied exactly once.
 fn write_noise(primary: &Node) {
+    static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| Rng::new(1).bytes(256 << 10));
     let mut conn = primary.conn();
-    let count = conn.ok("INCR count").int();
-    assert!(!conn.argv(&[&b"SET"[..], b"noise", &Rng::new(count as u64).bytes(256 << 10)]).is_error());
+    conn.ok("INCR count");
+    assert!(!conn.argv(&[&b"SET"[..], b"noise", NOISE.as_slice()]).is_error());
 }
 
 /// Starts a full sync that lasts until [`finish_sync`].
 fn begin_endless_sync(primary: &Node, replica: u16) {
-    primary.conn().ok("DEBUG POPULATE 2000 key 1500");
+    primary.conn().ok("DEBUG POPULATE 4000 key 1500");
     primary.set("rdb-key-save-delay", CRAWL);
     Conn::open(replica).ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
     wait_until("the sync begins", || number(replica, "master_sync_in_progress") == 1);
@@ -43,13 +46,9 @@ fn finish_sync(primary: &Node, replica: u16) {
 
 /// Writes until the replica holds `bytes`, without outrunning the link.
 fn write_until_held(primary: &Node, replica: u16, bytes: i64) {
-    loop {
-        let held = number(replica, HELD);
-        if held >= bytes {
-            return;
-        }
-        write_noise(primary);
-        wait_until("the write arrives", || number(replica, HELD) > held);
+    for mib in 1..=bytes >> 20 {
+        (0..4).for_each(|_| write_noise(primary));
+        wait_until("the writes arrive", || number(replica, HELD) >= mib << 20);
     }
 }
 
@@ -167,7 +166,7 @@ fn beyond_its_headroom_a_replica_uses_the_disk_until_that_is_full() {
     write_until_held(&primary, replica.port, 44 << 20);
     assert!(number(replica.port, "used_memory") < 40 << 20);
     wait_until("the disk is full", || {
-        write_noise(&primary);
+        (0..4).for_each(|_| write_noise(&primary));
         replica.log().contains("stopped buffering")
     });
     assert!(replica.log().contains("cannot be kept in a temporary file"));
