@@ -208,9 +208,14 @@ mod tests {
     fn attempts_become_rare_for_random_data_and_resume_after_it() {
         let mut compressor = Compressor::default();
         let mut attempts = |plain: &[u8]| {
-            (0..2000)
-                .filter_map(|_| compressor.takes_turn(plain.len()).then(|| compressor.compress(plain, &[]).is_some()))
-                .count()
+            let mut count = 0;
+            for _ in 0..2000 {
+                if compressor.takes_turn(plain.len()) {
+                    compressor.compress(plain, &[]);
+                    count += 1;
+                }
+            }
+            count
         };
         assert!(attempts(&noise(1, 1000)) < 30);
         assert!(attempts(&[7; 1000]) >= 2000 - usize::from(MAX_SKIPPED_FRAMES));
