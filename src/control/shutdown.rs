@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::cluster::ClusterSide;
-use super::persistence::Failure;
+use super::persistence::{Failure, Purpose};
 use super::replication::primary::io::WaitRequester;
 use super::{ControlExecutor, order_all};
 use crate::config::Config;
@@ -232,6 +232,7 @@ impl ControlExecutor {
         if self.files.lacks_data(&self.replica) {
             return self.flush_at_shutdown(io); // memory holds nothing newer than the files
         }
+        self.files.cancel_postponed(&[Purpose::Rdb, Purpose::Base]);
         self.cancel_save(io, "the node is shutting down and will save again");
         self.shutdown.set_awaits_final_snapshot(true);
         self.files.schedule_save();

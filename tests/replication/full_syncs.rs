@@ -106,6 +106,51 @@ fn failing_replicas_prevent_neither_a_save_nor_a_shutdown() {
     wait_until("the node has saved", || primary.log().matches("DB saved on disk").count() == 2);
 }
 
+/// Makes the running save give way to a sync, which lasts until the returned connection is dropped.
+fn postpone_save(primary: &Node) -> Conn {
+    let replica = ask_for_sync(primary);
+    wait_until("the sync runs", || primary.info().has("full_sync0"));
+    replica
+}
+
+#[test]
+fn commands_treat_a_postponed_save_as_running() {
+    let primary = primary_with(100, &[("rdbcompression", "no"), ("rdb-key-save-delay", FROZEN)]);
+    let mut conn = primary.conn();
+    conn.ok("BGSAVE");
+    let replica = postpone_save(&primary);
+    let second = conn.cmd("BGSAVE");
+    conn.ok("FLUSHALL");
+    drop(replica);
+    wait_for_field(&primary, "rdb_bgsave_in_progress", 0);
+    assert_eq!(primary.info().number("rdb_saves"), 0, "an empty snapshot has replaced the file");
+    assert!(format!("{second:?}").contains("already in progress"), "{second:?}");
+}
+
+#[test]
+fn a_shutdown_does_not_wait_for_a_postponed_rewrite() {
+    let primary = primary_with(100, &[("rdbcompression", "no"), ("rdb-key-save-delay", FROZEN)]);
+    primary.conn().ok("BGREWRITEAOF");
+    let _replica = postpone_save(&primary);
+    primary.set("rdb-key-save-delay", "0");
+    let mut conn = primary.conn();
+    conn.send(&["SHUTDOWN", "SAVE", "NOW"]).unwrap();
+    wait_until("the node has saved", || primary.log().contains("DB saved on disk"));
+    let log = primary.log();
+    assert!(!log.split_once("Saving the final").unwrap().1.contains("rewriting started"), "{log}");
+}
+
+#[test]
+fn a_client_replaces_the_save_after_a_sync_even_if_that_has_given_way() {
+    let primary = primary_with(100, &[]);
+    let replica = Node::start(Kind::Basalt(1), &[("save", "3600 1"), ("rdb-key-save-delay", FROZEN)]);
+    replica.replicate(primary.port);
+    wait_for_first_chunks(&replica);
+    drop(postpone_save(&replica));
+    wait_until("the save runs again", || replica.log().matches("Background saving started").count() == 2);
+    replica.conn().ok("BGSAVE");
+}
+
 #[test]
 fn a_replica_waits_for_the_save_that_a_client_awaits() {
     let primary = primary_with(100, &[("rdbcompression", "no"), ("rdb-key-save-delay", "10000")]);

@@ -209,7 +209,7 @@ impl ControlExecutor {
     /// Cancels any save and suspends the append-only file. Called when another node's data replaces the data set, which
     /// the file cannot continue.
     pub(in crate::control) fn on_data_replaced(&mut self, io: &mut ShardIo) {
-        self.files.drop_postponed_saves();
+        self.files.cancel_postponed(&[Purpose::Rdb, Purpose::Base]);
         if self.files.saving.is_some() {
             self.cancel_save(io, "the master's data set is replacing this node's");
         }

@@ -114,6 +114,7 @@ impl ControlExecutor {
     /// Cancels a running save of `dump.rdb`, which may contain the flushed keys. If save points are configured, also
     /// empties `dump.rdb` before sending `answer`.
     pub(crate) fn save_after_flushall(&mut self, io: &mut ShardIo, changes: u64, answer: Answer<Saved>) {
+        self.files.cancel_postponed(&[Purpose::Rdb]);
         if self.files.saving.as_ref().is_some_and(|saving| saving.purpose == Purpose::Rdb) {
             self.cancel_save(io, "all databases were emptied");
         }

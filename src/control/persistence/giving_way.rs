@@ -1,7 +1,8 @@
 //! A background save or rewrite gives way to a full sync: it is cancelled, and starts again by itself afterwards.
 //!
 //! Invariants
-//! - A postponed save is no failure, and INFO shows it as running until its file is complete.
+//! - A postponed save is no failure, and counts as running: INFO and BGSAVE report it, and whatever cancels a running
+//!   save cancels it too.
 //! - After [`MAX_SYNCS_BEFORE_SAVE`] full syncs, it gives way only to a member without which a group takes no writes.
 //! - A snapshot never gives way if a client or a shutdown waits for it, or if the node needs it to accept or keep writes.
 
@@ -19,6 +20,7 @@ pub(super) struct Postponed {
     purpose: Purpose,
     began: Instant,
     syncs: u32,
+    is_preemptible: bool,
 }
 
 impl Files {
@@ -30,9 +32,15 @@ impl Files {
         postponed.filter(|_| is_scheduled || running.is_some()).map(|save| save.began).or(running)
     }
 
-    /// Drops the postponed saves, because the data that they were for is gone.
-    pub(super) fn drop_postponed_saves(&mut self) {
-        for save in std::mem::take(&mut self.postponed) {
+    /// Whether the node had started the postponed save on its own, so that a client's save replaces it.
+    pub(super) fn is_postponed_save_preemptible(&self) -> bool {
+        self.postponed.iter().any(|save| save.is_preemptible)
+    }
+
+    /// Keeps the postponed saves for `purposes` from starting again.
+    pub(in crate::control) fn cancel_postponed(&mut self, purposes: &[Purpose]) {
+        while let Some(index) = self.postponed.iter().position(|save| purposes.contains(&save.purpose)) {
+            let save = self.postponed.remove(index);
             self.set_scheduled(save.purpose, false);
         }
     }
@@ -55,7 +63,7 @@ impl Files {
     /// Schedules the running save again if it may give way. Returns whether the caller must cancel it.
     fn postpone_save(&mut self) -> bool {
         let Some(saving) = self.saving.as_ref().filter(|saving| saving.is_being_produced()) else { return false };
-        let (purpose, began) = (saving.purpose, saving.began);
+        let (purpose, began, is_preemptible) = (saving.purpose, saving.began, saving.is_preemptible);
         let may_wait = match purpose {
             Purpose::Rdb => saving.is_background_save() && self.stats.last_save.is_none_or(|(is_well, _)| is_well),
             Purpose::Base => self.rewrites_only || self.has_complete_aof(),
@@ -64,7 +72,7 @@ impl Files {
         if may_wait {
             self.set_scheduled(purpose, true);
             if self.postponed.iter().all(|save| save.purpose != purpose) {
-                self.postponed.push(Postponed { purpose, began, syncs: 0 });
+                self.postponed.push(Postponed { purpose, began, syncs: 0, is_preemptible });
             }
         }
         may_wait

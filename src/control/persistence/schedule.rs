@@ -133,24 +133,24 @@ impl ControlExecutor {
             self.preempt_automatic_save(io);
         }
         let may_begin = self.files.may_save(&self.primary, &self.replica);
-        let reply = match (order, &self.files.saving) {
-            (SaveOrder::Cancel, _) => self.cancel_background_save(io),
-            (SaveOrder::Save(_), Some(saving)) if saving.purpose == Purpose::Rdb => Err(SAVE_IN_PROGRESS_ERROR),
-            (SaveOrder::Rewrite(_), Some(saving)) if saving.purpose == Purpose::Base => Err(REWRITE_IN_PROGRESS_ERROR),
-            (SaveOrder::Save(SaveStart::Now), _) if !may_begin => Err(SNAPSHOT_BUSY_ERROR),
-            (SaveOrder::Save(start), _) if !may_begin || start == SaveStart::Later => {
+        let reply = match order {
+            SaveOrder::Cancel => self.cancel_background_save(io),
+            SaveOrder::Save(_) if self.files.save_began(Purpose::Rdb).is_some() => Err(SAVE_IN_PROGRESS_ERROR),
+            SaveOrder::Rewrite(_) if self.files.save_began(Purpose::Base).is_some() => Err(REWRITE_IN_PROGRESS_ERROR),
+            SaveOrder::Save(SaveStart::Now) if !may_begin => Err(SNAPSHOT_BUSY_ERROR),
+            SaveOrder::Save(start) if !may_begin || start == SaveStart::Later => {
                 self.files.is_save_scheduled = true;
                 Ok(Purpose::Rdb.reply(false))
             }
-            (SaveOrder::Save(_), _) => {
+            SaveOrder::Save(_) => {
                 self.begin_saving(io, Purpose::Rdb, None);
                 return self.files.answer_after_cut(answer);
             }
-            (SaveOrder::Rewrite(start), _) if !may_begin || start == SaveStart::Later => {
+            SaveOrder::Rewrite(start) if !may_begin || start == SaveStart::Later => {
                 self.files.is_rewrite_scheduled = true;
                 Ok(Purpose::Base.reply(false))
             }
-            (SaveOrder::Rewrite(_), _) => match self.begin_rewriting(io) {
+            SaveOrder::Rewrite(_) => match self.begin_rewriting(io) {
                 Ok(()) => return self.files.answer_after_cut(answer),
                 Err(error) => Err(error),
             },
@@ -215,6 +215,9 @@ impl ControlExecutor {
     /// Abandons a digest, or a snapshot that the node started on its own, so that it does not block a client's request.
     fn preempt_automatic_save(&mut self, io: &mut ShardIo) {
         self.interrupt_digest(io);
+        if self.files.is_postponed_save_preemptible() {
+            self.files.cancel_postponed(&[Purpose::Rdb]);
+        }
         if self.files.saving.as_ref().is_some_and(|saving| saving.is_preemptible) && !self.shutdown.is_pending() {
             self.cancel_save(io, "a client requested a save");
         }
@@ -245,7 +248,14 @@ impl ControlExecutor {
             // Ignore an error: it has been logged, and no client waits for this rewrite.
             let _ = self.begin_rewriting(io);
         } else if std::mem::take(&mut files.is_save_scheduled) {
-            self.begin_saving(io, Purpose::Rdb, None);
+            self.begin_background_save(io, self.files.is_postponed_save_preemptible());
+        }
+    }
+
+    fn begin_background_save(&mut self, io: &mut ShardIo, is_preemptible: bool) {
+        self.begin_saving(io, Purpose::Rdb, None);
+        if let Some(saving) = &mut self.files.saving {
+            saving.is_preemptible = is_preemptible;
         }
     }
 
@@ -273,10 +283,7 @@ impl ControlExecutor {
             && self.files.may_save(&self.primary, &self.replica)
             && self.files.needs_unscheduled_save(&self.env.config)
         {
-            self.begin_saving(io, Purpose::Rdb, None);
-            if let Some(saving) = &mut self.files.saving {
-                saving.is_preemptible = true;
-            }
+            self.begin_background_save(io, true);
         }
         self.pump_aof(io);
     }
