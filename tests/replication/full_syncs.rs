@@ -218,3 +218,27 @@ fn a_value_in_many_frames_counts_as_one_key() {
     wait_link_up(&replica);
     assert!(replica.log().contains("keys loaded: 12,"), "{}", replica.log());
 }
+
+#[test]
+fn a_full_cache_of_large_values_evicts_no_more_during_a_sync() {
+    const FILL: &str = "for i = 1, 2100 do redis.call('HSET', KEYS[1], i, ARGV[1]) end";
+    let primary = primary_with(0, &[("maxmemory-policy", "allkeys-lru"), ("rdb-key-save-delay", "100000")]);
+    let (mut conn, value) = (primary.conn(), "v".repeat(500));
+    conn.argv(&["EVAL", FILL, "1", "0", &value]);
+    (1..40).for_each(|key| _ = conn.ok(&format!("COPY 0 {key}")));
+    let replica = Node::start(Kind::Basalt(1), &[("repl-timeout", "600")]);
+    replica.replicate(primary.port);
+    wait_for_first_chunks(&primary);
+    let limit = primary.info().number("used_memory") / 10 * 8;
+    primary.set("maxmemory", &limit.to_string());
+    wait_until("the data fits", || {
+        let info = primary.info();
+        assert!(info.number("evicted_keys") < 20);
+        info.number("used_memory") - info.number("mem_not_counted_for_evict") <= limit
+    });
+    primary.set("rdb-key-save-delay", "0");
+    wait_synced(&primary, &[&replica]);
+    assert!((1..20).contains(&primary.info().number("evicted_keys")));
+    assert!(replica.log().contains("keys loaded: 40,"), "{}", replica.log());
+    wait_until("the values are freed", || primary.info().number("mem_not_counted_for_evict") < 4 << 20);
+}

@@ -73,6 +73,7 @@ impl Keyspace {
     ) -> Option<Evicted> {
         let (db, place, hash) = self.next_victim(policy, now_ms, min_score, is_unlocked)?;
         let entry = self.remove(db, place, hash);
+        self.after_eviction(db, &entry);
         if policy.kind.is_adaptive() {
             self.adaptive.note_eviction(policy.time, db, hash, entry.clock());
         }

@@ -146,8 +146,8 @@ pub(super) struct Snapshot {
     closed_large: VecDeque<SnapshotChunk>,
     /// Whether the most recently taken chunk ends in the middle of a record.
     mid_record: bool,
-    /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, and of the
-    /// `long_strings`.
+    /// Total bytes of the chunks that the consumer has not taken yet, including partly filled ones, of the
+    /// `long_strings`, and of the `large` values whose keys were evicted.
     queued_bytes: usize,
     stats: SnapshotStats,
     /// The database that the background scan is writing. It has finished all lower-numbered databases.
@@ -163,6 +163,14 @@ struct LargeValue {
     writer: ValueWriter,
     /// Whether the last chunk ended in the middle of a record.
     is_open: bool,
+    /// The value's size once its key has been evicted. It is in transit from then on.
+    evicted: Option<(usize, Transit)>,
+}
+
+impl LargeValue {
+    fn new(db: u32, slot: u16, writer: ValueWriter) -> Self {
+        LargeValue { db, slot, writer, is_open: false, evicted: None }
+    }
 }
 
 #[derive(Debug)]
@@ -296,9 +304,7 @@ impl Snapshot {
             return chunk;
         }
         match entry.value() {
-            ValueRef::Object(object) if is_large(object) || approximate_bytes(object) >= HUGE_BYTES => {
-                self.defer_large_value(chunk.db, object, entry)
-            }
+            ValueRef::Object(object) if is_written_in_steps(object) => self.defer_large_value(chunk.db, object, entry),
             ValueRef::Compressed(text) if text.plain_len() >= SHARED_BYTES => {
                 self.defer_string(chunk.db, entry.duplicate_compressed(), None)
             }
@@ -346,7 +352,27 @@ impl Snapshot {
         let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, self.writer.format);
         let writer = ValueWriter::Object(Box::new(writer));
-        self.large.push_back(LargeValue { db, slot: slots::cluster_slot_of(entry.key()), writer, is_open: false });
+        self.large.push_back(LargeValue::new(db, slots::cluster_slot_of(entry.key()), writer));
+    }
+
+    /// Counts the unwritten large value of an evicted key as queued. If it still counted as data, its eviction would
+    /// gain nothing, and all other keys would follow.
+    #[cold]
+    fn adopt_evicted_value(&mut self, db: u32, key: &[u8]) {
+        let slot = slots::cluster_slot_of(key);
+        let size_of_match = |(index, large): (usize, &LargeValue)| match &large.writer {
+            ValueWriter::Object(writer) if (large.db, large.slot) == (db, slot) && large.evicted.is_none() => {
+                (writer.key() == key).then(|| (index, writer.value_heap_bytes()))
+            }
+            ValueWriter::Object(_) | ValueWriter::String(_) => None,
+        };
+        let Some((index, bytes)) = self.large.iter().enumerate().rev().find_map(size_of_match) else { return };
+        self.queued_bytes += bytes;
+        self.large[index].evicted = Some((bytes, Transit::of(bytes)));
+        // Writers may have to wait for it, so it comes next.
+        if let Some(large) = self.large.remove(index) {
+            self.large.insert(index.min(1), large);
+        }
     }
 
     #[cold]
@@ -365,7 +391,7 @@ impl Snapshot {
             let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
             let writer =
                 StringWriter::new(entry.key(), text.clone(), entry.expire_at_ms(), access, self.writer.format.pieces);
-            self.large.push_front(LargeValue { db: *db, slot, writer: ValueWriter::String(writer), is_open: false });
+            self.large.push_front(LargeValue::new(*db, slot, ValueWriter::String(writer)));
             return 0;
         }
         let value = shared.as_ref().map_or_else(|| entry.value(), |text| ValueRef::Str(StrRef::Shared(text)));
@@ -401,6 +427,7 @@ impl Snapshot {
         large.is_open = piece == Piece::Open;
         chunk.open = large.is_open;
         if piece == Piece::Last {
+            self.queued_bytes -= large.evicted.as_ref().map_or(0, |(bytes, _)| *bytes);
             self.large.pop_front();
         }
         self.closed_large.push_back(chunk);
@@ -497,6 +524,10 @@ fn mark_for_writing(segment: &mut Segment, bucket: usize) -> Option<&Entry> {
         entry.share();
     }
     segment.mark(bucket)
+}
+
+fn is_written_in_steps(object: &Object) -> bool {
+    is_large(object) || approximate_bytes(object) >= HUGE_BYTES
 }
 
 fn is_long_string(entry: &Entry) -> bool {
@@ -607,12 +638,6 @@ impl Keyspace {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.queued_bytes)
     }
 
-    /// Returns whether at least [`BACKLOG_BYTES`] are queued.
-    #[inline]
-    pub fn snapshot_backlogged(&self) -> bool {
-        self.queued_bytes() >= BACKLOG_BYTES
-    }
-
     /// Returns whether a snapshot is active. A finished snapshot stays active until [`Keyspace::end_snapshot`].
     pub fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
@@ -635,6 +660,16 @@ impl Keyspace {
     pub(super) fn before_change(&mut self, db: usize, place: EntryPlace) {
         if self.snapshot.is_some() {
             self.write_before_change(db, place);
+        }
+    }
+
+    /// Lets a running snapshot take over the memory of an evicted entry that it has yet to write.
+    #[inline]
+    pub(super) fn after_eviction(&mut self, db: usize, entry: &Entry) {
+        if let Some(snapshot) = &mut self.snapshot
+            && matches!(entry.value(), ValueRef::Object(object) if is_written_in_steps(object))
+        {
+            snapshot.adopt_evicted_value(self.tables[db].cut.map_or(db as u32, |cut| cut.db), entry.key());
         }
     }
 

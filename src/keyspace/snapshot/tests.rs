@@ -405,15 +405,15 @@ fn a_slow_consumer_causes_backpressure() {
     }
     space.begin_snapshot(COMPRESSED, &policy, 0);
     for n in 0..4 {
-        assert!(!space.snapshot_backlogged());
+        assert!(space.queued_bytes() < BACKLOG_BYTES);
         assert!(space.view(0, 0, &policy).remove(format!("key:{n}").as_bytes()));
     }
-    assert!(space.snapshot_backlogged());
+    assert!(space.queued_bytes() >= BACKLOG_BYTES);
     while space.queued_bytes() >= BACKLOG_BYTES {
         space.snapshot_some(1);
         assert!(space.take_chunk().is_some());
     }
-    assert!(!space.snapshot_backlogged());
+    assert!(space.queued_bytes() < BACKLOG_BYTES);
 }
 
 #[test]

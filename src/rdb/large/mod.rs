@@ -130,6 +130,15 @@ impl LargeWriter {
         }
     }
 
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// Returns the memory of the value, which the writer keeps until its last step.
+    pub(crate) fn value_heap_bytes(&self) -> usize {
+        self.object.as_ref().map_or(0, Object::heap_bytes)
+    }
+
     /// Appends about `budget` more bytes of the value.
     pub fn step(&mut self, out: &mut Vec<u8>, budget: usize) -> Piece {
         // Move the object out, so that it can be read while `self` is mutated.
