@@ -71,9 +71,9 @@ impl Files {
     }
 
     /// Whether a load of the data set is in progress or has failed. The files then hold more data than memory does, so
-    /// only an explicit command may replace them.
+    /// only an explicit command may replace them. The installation of a repair only delays a save.
     pub(crate) fn lacks_data(&self, replica: &ReplicaSide) -> bool {
-        self.is_loading(replica) || replica.has_dropped_data()
+        self.is_loading(replica) && !replica.is_repairing() || replica.has_dropped_data()
     }
 
     /// Schedules a save of `dump.rdb`, which the next [`ControlExecutor::start_scheduled_save`] starts.

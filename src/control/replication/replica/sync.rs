@@ -210,6 +210,10 @@ impl ReplicaSide {
         self.sync.as_ref().is_some_and(|sync| sync.stage == Stage::Postponed)
     }
 
+    pub(crate) fn is_repairing(&self) -> bool {
+        self.sync.as_ref().is_some_and(|sync| sync.repair.is_some())
+    }
+
     /// Starts a sync, because the primary has announced a snapshot for `position`.
     pub(super) fn on_sync_announced(&mut self, config: &Config, position: Option<Position>) {
         let databases = u16::try_from(config.databases).unwrap_or(u16::MAX);
