@@ -161,8 +161,11 @@ fn a_chain_turned_around() {
 }
 
 /// The old primary's unreplicated writes must be discarded when it returns as a replica.
-fn diverged(kinds: &[Kind], seed: u64) {
+fn diverged(kinds: &[Kind], repairs: bool, seed: u64) {
     let nodes = group(kinds);
+    if !repairs && nodes.iter().all(Node::is_basalt) {
+        nodes[0].conn().ok("CONFIG SET repl-repair no");
+    }
     let link = Link::to(nodes[0].port);
     nodes[1].replicate(link.port);
     wait_link_up(&nodes[1]);
@@ -181,14 +184,16 @@ fn diverged(kinds: &[Kind], seed: u64) {
     wait_synced(&nodes[1], &[&nodes[0]]);
     assert_eq!(nodes[0].conn().cmd("EXISTS only-here only-there").int(), 1);
     let info = nodes[1].info();
-    let kind = if nodes.iter().all(Node::is_basalt) { "sync_repair" } else { "sync_full" };
-    assert_eq!((info.number(kind), info.number("sync_partial_ok")), (1, 0), "the histories differ");
+    let syncs = (info.number("sync_full"), info.number("sync_partial_ok"));
+    assert_eq!(syncs, (i64::from(!repairs), 0), "the histories differ");
+    assert!(!repairs || info.number("sync_repair") == 1);
 }
 
 #[test]
 fn unreplicated_writes_of_the_old_primary_are_discarded() {
     let seed = seed();
-    in_parallel(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| diverged(kinds, seed));
+    in_parallel(GROUPS.map(|kinds| &kinds[..2]).to_vec(), |kinds| diverged(kinds, false, seed));
+    diverged(&[Kind::Basalt(2), Kind::Basalt(3)], true, seed);
 }
 
 /// With FAILOVER, the primary waits until a replica has caught up and then swaps roles with it. No acknowledged write

@@ -166,6 +166,51 @@ fn a_full_sync_follows_when_the_backlogs_do_not_name_every_change() {
 }
 
 #[test]
+fn a_former_writable_replica_repairs_no_other_node() {
+    let (old, new) = in_sync(&[]);
+    run(&new, "CONFIG SET replica-read-only no;SET a local;REPLICAOF NO ONE;CONFIG SET replica-read-only yes");
+    run(&old, "INCR b");
+    old.replicate(new.port);
+    wait_link_up(&old);
+    assert_eq!((old.conn().ok("GET a").text(), syncs(&new)), ("local".into(), (1, 0)));
+}
+
+#[test]
+fn a_cut_off_primary_that_has_outwritten_its_backlog_is_repaired() {
+    in_parallel(vec![false, true], |&notices| {
+        let [old, new] = [(); 2].map(|()| Node::start(Basalt(1), &[("repl-compression", "yes")]));
+        run(&old, "DEBUG POPULATE 200 key 50000");
+        let link = Link::to(old.port);
+        new.replicate(link.port);
+        wait_link_up(&new);
+        run(&old, "SET a 1;WAIT 1 0");
+        link.stall(true);
+        new.promote();
+        if notices {
+            link.cut(Ending::Reset);
+        }
+        run(&old, "SET lost 1");
+        [&old, &new].into_iter().for_each(|node| write_mib(node, 3));
+        follow(&old, &new);
+        assert_eq!(syncs(&new), (0, 1));
+    });
+}
+
+#[test]
+fn a_shutdown_during_a_repair_saves_the_data() {
+    let (mut old, new) = diverged(&[("save", "3600 1000000")]);
+    // The repair ends while the final snapshot is being written.
+    run(&old, "CONFIG SET key-load-delay 50000 rdb-key-save-delay 100");
+    old.replicate(new.port);
+    wait_until("the keys arrive", || old.log().contains("Loading DB in memory"));
+    old.stop();
+    old.restart();
+    wait_until("the file is loaded", || !old.conn().cmd("DBSIZE").is_error());
+    assert_eq!(old.conn().ok("DBSIZE").int(), KEYS + 5);
+    follow(&old, &new);
+}
+
+#[test]
 fn clients_see_the_old_data_or_the_new_and_learn_of_the_change() {
     let (old, new) = diverged(&[]);
     // The list of these keys takes several sends, and their installation several steps.
