@@ -44,6 +44,8 @@ pub(crate) const MAX_UNACKNOWLEDGED_BYTES: usize = 1 << 20;
 
 /// Record bytes that the snapshot task serialises before it yields: some tens of microseconds of work.
 const TURN_BYTES: usize = 16 << 10;
+/// A repair is short, and a node is missing until it ends. It takes a whole chunk per turn, and never sleeps.
+const REPAIR_TURN_BYTES: usize = 64 << 10;
 
 /// Records in the keyspace's queue at which writers are outrunning the snapshot. The task then stops sleeping, and each
 /// tick encodes up to [`MAX_ENCODED_PER_TICK`] chunks.
@@ -56,6 +58,7 @@ const BOUND_POLL: Duration = Duration::from_millis(10);
 /// State of the snapshot being sent.
 struct ActiveSnapshot {
     id: u64,
+    is_repair: bool,
     encoder: Option<FrameEncoder>,
     /// Encoded chunks that have not been sent, and their memory.
     encoded: VecDeque<(Chunk, usize)>,
@@ -220,7 +223,8 @@ impl Data {
             None => (RecordFormat::PLAIN, None),
         };
         self.keyspace.begin_snapshot(records, &self.policy, env.now_ms);
-        if format == Some(SnapshotFormat::Selection) {
+        let is_repair = format == Some(SnapshotFormat::Selection);
+        if is_repair {
             self.keyspace.await_selection();
         }
         if format.is_none() {
@@ -229,6 +233,7 @@ impl Data {
         env.shared.counters.snapshot_parts.fetch_add(1, Ordering::Relaxed);
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
+            is_repair,
             encoder,
             encoded: VecDeque::new(),
             encoded_bytes: 0,
@@ -275,9 +280,10 @@ impl Data {
             return Turn::Wait(receiver);
         }
         if sending.encoded.is_empty() {
+            let turn_bytes = if sending.is_repair { REPAIR_TURN_BYTES } else { TURN_BYTES };
             let (walk, chunk) = match self.keyspace.take_chunk() {
                 Some(chunk) => (Walk::More, Some(chunk)),
-                None => (self.keyspace.snapshot_some(TURN_BYTES), self.keyspace.take_chunk()),
+                None => (self.keyspace.snapshot_some(turn_bytes), self.keyspace.take_chunk()),
             };
             match (walk, chunk) {
                 (_, Some(chunk)) => sending.encode(env.id, chunk),
@@ -320,7 +326,8 @@ impl Data {
     /// Decides whether the snapshot sleeps before its next turn.
     fn next_turn(&self, gates: Gates) -> Turn {
         let is_ahead = self.keyspace.queued_bytes() < FULL_SPEED_BYTES && !gates.log_backpressure;
-        if is_ahead { Turn::AfterRest } else { Turn::Again }
+        let is_repair = self.snapshots.sending.as_ref().is_some_and(|sending| sending.is_repair);
+        if is_ahead && !is_repair { Turn::AfterRest } else { Turn::Again }
     }
 
     /// Drops the running snapshot, if any.
