@@ -1,9 +1,10 @@
 //! A member that returns needs no full sync, and a further fault during its return loses nothing.
 
 use super::verify::assert_equal;
+use super::writers::Writers;
 use super::{make_primary, on_primary};
 use crate::common::wait_until;
-use crate::support::Group;
+use crate::support::{DURABLE, Group, Route};
 
 fn count(group: &Group, field: &str) -> i64 {
     group.current().into_iter().map(|member| group[member].info().number(field)).sum()
@@ -44,38 +45,84 @@ fn members_return_after_more_writes_than_the_backlog_holds() {
     }
 }
 
-/// The log lines of a returning member. Only the first is used unless `BASALT_FULL_SIZE` is set.
-const STEPS: [&str; 5] = [
-    "Loading DB in memory",
-    "Trying a partial resynchronization",
-    "Full resync from master",
-    "Done loading RDB",
-    "Background append only file rewriting started",
+const LOADING: Option<&str> = Some("Loading DB in memory");
+/// The log lines of a returning member. `None` stands for its first acknowledgements.
+const STEPS: [Option<&str>; 7] = [
+    Some("Trying a partial resynchronization"),
+    Some("Full resync from master"),
+    LOADING,
+    Some("Done loading RDB"),
+    Some("Background append only file rewriting started"),
+    Some("Background AOF rewrite finished"),
+    None,
 ];
 
-fn crash_during_returns(repairs: &str) {
-    let directives =
-        [("group-timeout", "1500"), ("appendonly", "yes"), ("appendfsync", "always"), ("repl-repair", repairs)];
-    let mut group = Group::start_proxied(3, &directives);
-    let steps = if std::env::var_os("BASALT_FULL_SIZE").is_some() { &STEPS[..] } else { &STEPS[..1] };
-    for (round, (step, kills_primary)) in steps.iter().flat_map(|step| [(step, false), (step, true)]).enumerate() {
-        let (old, new) = depose(&group);
-        group[new].conn().ok("INCR acknowledged");
-        group[old].set("key-load-delay", "200000");
-        let seen = group[old].log().len();
-        group.network().heal();
-        wait_until(step, || group[old].log()[seen..].contains(step));
-        let victim = if kills_primary { new } else { old };
-        group[victim].kill();
-        group[victim].start();
-        make_primary(&group, old);
-        assert_eq!(on_primary(&group, "GET acknowledged").text(), (round + 1).to_string());
-        assert!(on_primary(&group, "GET lost").is_nil());
-        assert_equal(&group);
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    KillMember,
+    KillPrimary,
+    KillBoth,
+    IsolatePrimary,
+}
+
+/// Lets a deposed primary return while the third member is cut off, so that commits depend on it. After the fault, those
+/// two must continue without the primary.
+fn interrupt_return(group: &mut Group, writers: &Writers, step: Option<&str>, fault: Fault) {
+    let (old, new) = depose(group);
+    let third = 3 - old - new;
+    writers.wait_for_progress();
+    // The delays keep the transfer, the load and the rewrite running until the fault.
+    let delay = |group: &Group, us| ["key-load-delay", "rdb-key-save-delay"].map(|name| group.set_on_all(name, us));
+    delay(group, "100000");
+    let seen = group[old].log().len();
+    group.isolate(third);
+    group.network().set_between(&[old], &[new], Route::Open);
+    let line = step.unwrap_or("Finished with success");
+    wait_until(line, || group[old].log()[seen..].contains(line));
+    if step.is_none() {
+        writers.wait_for_progress();
     }
+    let victims = match fault {
+        Fault::KillMember => vec![old],
+        Fault::KillPrimary => vec![new],
+        Fault::KillBoth => vec![old, new],
+        Fault::IsolatePrimary => vec![],
+    };
+    victims.iter().for_each(|&victim| group[victim].kill());
+    if !matches!(fault, Fault::KillMember) {
+        group.isolate(new);
+        group.network().reset(third);
+        group.network().set_between(&[old], &[third], Route::Open);
+    }
+    victims.iter().for_each(|&victim| group[victim].start());
+    delay(group, "0");
+    writers.wait_for_progress();
+    group.network().heal();
+    make_primary(group, old);
+    assert!(on_primary(group, "GET lost").is_nil());
+    assert_equal(group);
+}
+
+fn crash_during_returns(repairs: &str) {
+    let mut group =
+        Group::start_proxied(3, &[DURABLE[0], DURABLE[1], ("group-timeout", "1500"), ("repl-repair", repairs)]);
+    let cases = if std::env::var_os("BASALT_FULL_SIZE").is_some() {
+        let faults = [Fault::KillMember, Fault::KillPrimary, Fault::KillBoth, Fault::IsolatePrimary];
+        STEPS.into_iter().flat_map(|step| faults.map(|fault| (step, fault))).collect()
+    } else {
+        vec![(LOADING, Fault::KillMember), (LOADING, Fault::KillPrimary), (None, Fault::KillBoth)]
+    };
+    let writers = Writers::on(&group);
+    for (step, fault) in cases {
+        println!("repl-repair {repairs}: {fault:?} at {step:?}");
+        interrupt_return(&mut group, &writers, step, fault);
+    }
+    writers.assert_nothing_lost(&group);
     let logs: String = group.current().into_iter().map(|member| group[member].log()).collect();
-    assert_eq!(logs.contains("only the keys that differ"), repairs == "yes");
-    assert!(!logs.contains("lacks acknowledged writes"));
+    let [repaired, copied] = ["only the keys that differ", "Flushing old data"].map(|line| logs.matches(line).count());
+    println!("repl-repair {repairs}: {repaired} repairs and {copied} full syncs have begun");
+    assert_eq!(repaired > 0, repairs == "yes");
+    assert!(!logs.contains("lacks acknowledged writes") && !logs.contains("After its repair"));
 }
 
 #[test]
