@@ -318,6 +318,7 @@ impl DataPlane {
             }
             (Packet::Repair { id, common, writes }, Some(stage)) => {
                 let mut data = Dataset { id, second: None, ..self.data.clone().expect("data to repair") };
+                env.begun_repairs += 1;
                 let kept = usize::from(env.has_broken_repairs);
                 data.cut(common + kept as u64);
                 writes.into_iter().skip(kept).for_each(|write| data.push(write));

@@ -96,17 +96,19 @@ fn run_history(seed: u64, omitted: Option<Rule>) -> World {
 fn random_histories_lose_nothing_and_recover() {
     let first = number_from_environment("BASALT_TEST_SEED");
     let count = number_from_environment("BASALT_GROUP_HISTORIES").unwrap_or(if first.is_some() { 1 } else { 24 });
-    let (mut epochs, mut simulated_ms, mut failures) = (0, 0, Vec::new());
+    let (mut epochs, mut repairs, mut simulated_ms, mut failures) = (0, 0, 0, Vec::new());
     for seed in (first.unwrap_or(0)..).take(count as usize) {
         let world = std::panic::catch_unwind(|| run_history(seed, None));
         let world = world.unwrap_or_else(|_| panic!("repeat with BASALT_TEST_SEED={seed}"));
         (epochs, simulated_ms) = (epochs + world.env.oracle.epochs(), simulated_ms + world.env.now_ms);
+        repairs += world.env.begun_repairs;
         if let Some(violation) = &world.env.oracle.violation {
             println!("BASALT_TEST_SEED={seed}: {violation}\n{}", world.report());
             failures.push(seed);
         }
     }
-    println!("{count} histories, {epochs} epochs, {} simulated seconds", simulated_ms / 1000);
+    println!("{count} histories, {epochs} epochs, {repairs} repairs, {} simulated seconds", simulated_ms / 1000);
+    assert!(repairs > 0 || count < 500, "no member is repaired");
     assert!(failures.is_empty(), "repeat with BASALT_TEST_SEED set to one of {failures:?}");
 }
 

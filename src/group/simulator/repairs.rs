@@ -20,6 +20,7 @@ fn after_partition(persistence: Persistence, repairs: bool) -> (World, usize, us
 
 #[test]
 fn a_crash_or_a_failover_at_any_step_of_a_return_loses_nothing() {
+    let mut cases = 0;
     for repairs in [true, false] {
         for fault in 0..4 {
             for ticks in 0.. {
@@ -36,12 +37,48 @@ fn a_crash_or_a_failover_at_any_step_of_a_return_loses_nothing() {
                 world.env.network.heal();
                 (0..3).for_each(|host| world.start(host));
                 world.assert_settles();
+                cases += 1;
                 if is_over {
                     break;
                 }
             }
         }
     }
+    println!("{cases} cases");
+}
+
+/// The third member is cut off, so commits depend on the returning one. Those two then continue without the primary.
+#[test]
+fn a_returning_member_keeps_the_writes_that_only_it_has_acknowledged() {
+    let mut cases = 0;
+    for (repairs, loses_power) in [(true, false), (true, true), (false, false), (false, true)] {
+        for ticks in 0.. {
+            let (mut world, old, new) = after_partition(Persistence::Always, repairs);
+            world.env.network.isolate(3 - old - new);
+            (0..ticks).for_each(|_| world.tick());
+            let is_over = world.machine(old).is_in_step();
+            if is_over {
+                world.assert_writes();
+            }
+            world.cut_power(new);
+            if loses_power {
+                world.cut_power(old);
+                world.start(old);
+            }
+            world.env.network.set_cut(old, 3 - old - new, false);
+            // A member that has dropped its data for a full sync cannot elect.
+            let writes = world.writes_within(5000);
+            world.check(writes || !repairs);
+            world.env.network.heal();
+            world.start(new);
+            world.assert_settles();
+            cases += 1;
+            if is_over {
+                break;
+            }
+        }
+    }
+    println!("{cases} cases");
 }
 
 #[test]

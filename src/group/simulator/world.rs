@@ -35,6 +35,7 @@ pub(super) struct Env {
     /// Whether members that have diverged are repaired, and whether that wrongly keeps their own writes.
     pub repairs: bool,
     pub has_broken_repairs: bool,
+    pub begun_repairs: u64,
     /// Copies of the sent messages with their recipients, if a test collects them.
     pub tapped: Option<Vec<(usize, Message)>>,
 }
@@ -100,6 +101,7 @@ impl World {
             drops_data: true,
             repairs: seed % 2 == 1,
             has_broken_repairs: false,
+            begun_repairs: 0,
             tapped: None,
         };
         World { env, hosts, trace: String::new() }
