@@ -48,6 +48,8 @@ const TICK_MS: u64 = 100;
 const MAX_RESERVED_BYTES: usize = 100_000;
 /// The number of steps that run after an injected fault, before the simulation starts to repair the system.
 const STEPS_AFTER_FAULT: u64 = 100;
+/// An operation that takes more steps is waiting for a timer.
+const MAX_INTERRUPTED_STEPS: u64 = 500;
 
 /// Parameters that are chosen from the seed once per simulation run.
 #[derive(Debug)]
@@ -281,6 +283,8 @@ impl Simulation {
 
     fn inject_fault_after_steps(&mut self, after: u64, fault: Fault, victim: usize) {
         (0..after).for_each(|_| self.step());
+        let is_linked = |node: &Node| node.upstream.as_ref().is_some_and(|link| link.is_up());
+        self.world.summary.was_linked_at_fault = self.nodes[..2].iter().any(is_linked);
         self.inject_fault(fault, victim);
         (0..STEPS_AFTER_FAULT).for_each(|_| self.step());
     }
@@ -695,6 +699,8 @@ pub(super) struct Summary {
     damaged_frames: u64,
     /// Snapshots of an empty primary that were refused.
     refusals: u64,
+    /// Whether the link of an interrupted operation was up when the fault struck.
+    was_linked_at_fault: bool,
 }
 
 /// Prints the seed when a history fails.
@@ -752,27 +758,44 @@ fn a_fault_may_strike_at_every_step() {
     }
 }
 
-/// Runs the operation once for each fault at each of its first `steps` steps, on the primary and on the replica.
-fn interrupt_at_every_step(steps: u64, faults: impl Fn(u64, Fault, usize) -> Faults) -> Vec<Summary> {
-    let mut summaries = Vec::new();
-    for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").map_or(1, |histories| histories.div_ceil(1000))) {
-        for after in 0..steps {
+/// Runs the operation once for each fault at each step, on the primary and on the replica. It covers at least `steps`
+/// steps, and continues until the link is up. Further seeds follow until one has reached that end, and `is_wanted`.
+fn interrupt_at_every_step(steps: u64, faults: fn(u64, Fault, usize) -> Faults, is_wanted: fn(&Summary) -> bool) {
+    const SPARE_SEEDS: u64 = 20;
+    let min_seeds = number_from_env("BASALT_SIM_HISTORIES").map_or(1, |histories| histories.div_ceil(1000));
+    let (mut runs, mut wanted) = (0, 0);
+    for seed in seeds(min_seeds + SPARE_SEEDS) {
+        let late = faults(MAX_INTERRUPTED_STEPS, Fault::Cut, 0);
+        if matches!(late, Faults::InRepair { .. }) && simulate(seed, late).repairs == 0 {
+            continue; // a full sync has followed instead
+        }
+        let mut summaries = Vec::new();
+        for after in 0..MAX_INTERRUPTED_STEPS {
             let on_replica = [Fault::Cut, Fault::Die, Fault::Restart, Fault::Damage, Fault::FailOver, Fault::Repoint];
             let cases = on_replica.map(|fault| (fault, 1)).into_iter().chain([(Fault::Die, 0)]);
             summaries.extend(cases.map(|(fault, victim)| simulate(seed, faults(after, fault, victim))));
+            if after >= steps && summaries.last().is_some_and(|summary| summary.was_linked_at_fault) {
+                wanted += summaries.iter().filter(|summary| is_wanted(summary)).count();
+                break;
+            }
+        }
+        runs += summaries.len();
+        if wanted > 0 && seed + 1 >= min_seeds {
+            break;
         }
     }
-    summaries
+    println!("{runs} runs, {wanted} of them with the wanted event");
+    assert!(wanted > 0 || number_from_env("BASALT_TEST_SEED").is_some(), "no run has the wanted event");
 }
 
 #[test]
 fn a_hand_over_may_be_interrupted_at_every_step() {
-    let summaries = interrupt_at_every_step(120, |after, fault, victim| Faults::InHandOver { after, fault, victim });
-    assert!(summaries.iter().any(|summary| summary.hand_overs > 0));
+    let faults = |after, fault, victim| Faults::InHandOver { after, fault, victim };
+    interrupt_at_every_step(120, faults, |summary| summary.hand_overs > 0);
 }
 
 #[test]
 fn a_load_may_be_interrupted_at_every_step() {
-    let summaries = interrupt_at_every_step(48, |after, fault, victim| Faults::InLoad { after, fault, victim });
-    assert!(summaries.iter().any(|summary| summary.orphaned_loads > 0), "no primary dies during a load");
+    let faults = |after, fault, victim| Faults::InLoad { after, fault, victim };
+    interrupt_at_every_step(48, faults, |summary| summary.orphaned_loads > 0);
 }

@@ -62,8 +62,8 @@ impl Simulation {
 
 #[test]
 fn a_repair_may_be_interrupted_at_every_step() {
-    let summaries = interrupt_at_every_step(120, |after, fault, victim| Faults::InRepair { after, fault, victim });
-    assert!(summaries.iter().any(|summary| summary.repairs > 0));
+    let faults = |after, fault, victim| Faults::InRepair { after, fault, victim };
+    interrupt_at_every_step(120, faults, |summary| summary.repairs > 0 && summary.held_frames > 0);
 }
 
 #[test]
