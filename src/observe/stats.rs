@@ -366,6 +366,12 @@ impl ShardStats {
         self.counters.command_nanos += nanos;
     }
 
+    /// Counts calls that take no time of their own.
+    pub(crate) fn record_untimed_calls(&mut self, command: usize, calls: u64) {
+        Self::command(&mut self.commands, self.command_count, command).calls += calls;
+        self.counters.commands_processed += calls;
+    }
+
     /// Adds the time for a part of a command whose call is counted elsewhere.
     #[inline]
     pub(crate) fn record_time(&mut self, command: usize, nanos: u64) {

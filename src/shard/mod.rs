@@ -217,7 +217,10 @@ impl Service for Shard {
             Message::Question(job) => job(self, io),
             Message::Answer { token, value } => self.questions.deliver(token, value),
             Message::Order(order) => self.on_order(io, *order),
-            Message::Apply { bytes } => self.apply_pieces(io, &bytes),
+            Message::Apply { bytes, merged_blocks } => {
+                self.count_blocks(merged_blocks.into());
+                self.apply_pieces(io, &bytes);
+            }
             Message::Log(_) | Message::Handover(_) | Message::Chunk(_) | Message::Control(_) => {
                 error!("A shard received a message meant for the control executor.");
             }

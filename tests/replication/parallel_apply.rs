@@ -106,3 +106,33 @@ fn a_replica_without_memory_drops_whole_commands() {
     wait_until("the stream is applied", || replica.conn().cmd("EXISTS last").int() == 0);
     assert_eq!(read_round(&mut replica.conn(), "MGET a b c"), 0);
 }
+
+#[test]
+fn the_statistics_count_each_block_once() {
+    let (primary, replica) = pair(Kind::Basalt(1), &[]);
+    let bodies = ["INCR a;INCR b", "INCR a;INCR a", "INCR c;SELECT 1;INCR c;SELECT 0", "INCR a;RENAME a b"];
+    for (done, body) in bodies.into_iter().enumerate() {
+        pipeline(&mut primary.conn(), &(format!("MULTI;{body};EXEC;").repeat(10) + "PING"));
+        wait_synced(&primary, &[&replica]);
+        let stats = replica.conn().ok("INFO commandstats").text();
+        for name in ["multi", "exec"] {
+            assert!(stats.contains(&format!("cmdstat_{name}:calls={},", 10 * (done + 1))), "{body}: {stats}");
+        }
+    }
+}
+
+#[test]
+fn monitor_shows_each_command_once() {
+    let (primary, replica) = pair(Kind::Basalt(1), &[]);
+    let mut monitor = replica.conn();
+    monitor.ok("MONITOR");
+    // This round trip to all shards follows the monitor's announcement.
+    monitor.send(&["INFO"]).expect("sent");
+    while !monitor.read().expect("a reply").text().contains("# Keyspace") {}
+    for command in ["MSET a 1 b 1 c 1", "PUBLISH news 1", "SET c 2", "DEL c b a", "FLUSHDB"] {
+        primary.conn().ok(command);
+        let mut lines = std::iter::repeat_with(|| monitor.read().expect("a line").text().replace('"', ""));
+        let line = lines.find(|line| line.contains("?:0") && !line.contains("SELECT")).expect("endless");
+        assert!(line.ends_with(&format!("[0 ?:0] {command}")), "{line}");
+    }
+}

@@ -87,8 +87,8 @@ pub(crate) enum Message {
     Order(Box<Order>),
     /// From the control executor to the first shard: RESP commands from the primary's stream that involve several
     /// shards. An internal client without a socket runs them in order, and a [`Message::Control`] reports their
-    /// completion.
-    Apply { bytes: Vec<bytes::Bytes> },
+    /// completion. `merged_blocks` of the primary's blocks have no MULTI and EXEC of their own in `bytes`.
+    Apply { bytes: Vec<bytes::Bytes>, merged_blocks: u32 },
     /// The process is exiting: stop this executor.
     Stop,
 }

@@ -81,6 +81,7 @@ pub(in crate::shard) struct Dispatch {
     splits: Vec<Option<Split>>,
     /// Whether each command is [cheap](Dispatch::is_cheap), indexed by id.
     cheap: Vec<bool>,
+    pub multi_id: CommandId,
     pub exec_id: CommandId,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
     pub max_reply_bytes: usize,
@@ -97,6 +98,7 @@ impl Dispatch {
             routes: Route::table(commands),
             splits: (0..commands.count()).map(|id| Split::of(commands.get(CommandId(id as u16)))).collect(),
             cheap: (0..commands.count()).map(|id| is_cheap(commands.get(CommandId(id as u16)))).collect(),
+            multi_id: commands.find(b"multi").unwrap_or(CommandId(0)),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,

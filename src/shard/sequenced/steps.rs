@@ -7,13 +7,18 @@ use super::wave::FailedCommand;
 use crate::commands::{Handler, Server, clipped};
 use crate::journal::log::LogBlock;
 use crate::keyspace::{KeyHash, PREFETCH_BATCH};
+use crate::observe::monitor::{self, Source};
 use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
 use crate::resp::{Args, Out, Proto, Writer};
 use crate::shard::limits::KEEP_BUFFER_BYTES;
 use crate::shard::pipeline::call::Call;
+use crate::shard::push::monitor::monitor_line;
 use crate::shard::{Shard, ShardIo};
 use crate::slots::slot_of;
+
+/// The address under which MONITOR shows the steps. It is that of the virtual client.
+const MONITOR_SOURCE: Source<'static> = Source::Tcp("?:0");
 
 impl Shard {
     pub(super) fn run_steps(&mut self, io: &mut ShardIo, stretch: &Stretch, failures: &mut Vec<FailedCommand>) {
@@ -41,6 +46,33 @@ impl Shard {
         }
         if reply.buf.capacity() <= KEEP_BUFFER_BYTES {
             self.sequenced.discarded_reply = reply;
+        }
+        if stretch.owners().next() == Some(self.env.id) {
+            self.count_blocks(stretch.blocks);
+        }
+        if self.gates.monitors {
+            self.show_to_monitors(io, stretch);
+        }
+    }
+
+    /// Counts the MULTI and EXEC of the primary's blocks that are applied without these two commands.
+    pub(in crate::shard) fn count_blocks(&mut self, blocks: u64) {
+        for id in [self.dispatch.multi_id, self.dispatch.exec_id] {
+            self.metrics.stats.record_untimed_calls(id.index(), blocks);
+        }
+    }
+
+    #[cold]
+    fn show_to_monitors(&mut self, io: &mut ShardIo, stretch: &Stretch) {
+        let mut lines = Out::default();
+        for step in stretch.steps_of(self.env.id) {
+            if step.is_first() && monitor::is_shown(self.env.commands.get(step.command).flags) {
+                let (database, args) = (step.database.into(), stretch.args(step));
+                lines.append(&monitor_line(&self.env, database, MONITOR_SOURCE, step.command, &args));
+            }
+        }
+        if !lines.is_empty() {
+            self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &lines);
         }
     }
 
@@ -96,8 +128,7 @@ impl Shard {
         }
         self.data.throttle_for_snapshot(&mut self.gates);
         let nanoseconds = self.metrics.lap();
-        // The command counts as one call, on the shard of its first key.
-        if steps[0].key == 1 {
+        if steps[0].is_first() {
             self.record_step(&steps[0], args, nanoseconds, CallResult::Ok);
         } else {
             self.metrics.stats.record_time(call.id.index(), nanoseconds);

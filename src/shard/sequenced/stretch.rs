@@ -43,6 +43,11 @@ pub(crate) struct Step {
 
 impl Step {
     pub(crate) const NO_SLOT: u16 = u16::MAX;
+
+    /// Returns whether this is its command's first step, on whose shard the command is counted and shown.
+    pub(super) fn is_first(&self) -> bool {
+        self.kind != StepKind::Key || self.key == 1
+    }
 }
 
 pub(crate) struct Stretch {
@@ -54,6 +59,8 @@ pub(crate) struct Stretch {
     shares: Vec<(ExecutorId, Range<usize>)>,
     /// Whether a command or MULTI block has steps on several shards.
     pub has_split_units: bool,
+    /// The number of MULTI blocks.
+    pub blocks: u64,
     _transit: Transit,
 }
 
@@ -67,7 +74,7 @@ impl Stretch {
         });
         let (spans, steps, shares) = (spans.to_vec(), by_shard.concat(), shares.collect());
         let _transit = Transit::of(capacity_of(&spans) + capacity_of(&steps) + capacity_of(&shares));
-        Stretch { text, spans, large_args, steps, shares, has_split_units: false, _transit }
+        Stretch { text, spans, large_args, steps, shares, has_split_units: false, blocks: 0, _transit }
     }
 
     pub(crate) fn step_count(&self) -> usize {

@@ -63,7 +63,7 @@ impl Dispatcher {
                     }
                     self.waves.push_back(wave);
                 }
-                Ready::Apply(bytes) => io.post(0, Message::Apply { bytes }),
+                Ready::Apply { bytes, merged_blocks } => io.post(0, Message::Apply { bytes, merged_blocks }),
                 Ready::Notes(notes) => {
                     applier.migration_notes.extend(notes);
                     self.needs_confirmation = true;

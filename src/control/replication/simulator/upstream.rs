@@ -529,7 +529,7 @@ impl Node {
                     self.inbox.iter_mut().for_each(|inbox| inbox.push_back(Work::Stretch(stretch.clone())));
                 }
                 Ready::Notes(_) => {}
-                Ready::Apply(bytes) => {
+                Ready::Apply { bytes, .. } => {
                     assert!(self.alone.replace(bytes.concat()).is_none(), "one at a time runs alone")
                 }
             }

@@ -49,6 +49,7 @@ pub(super) struct Totals {
     /// Whether any of the commands could fail on this node.
     pub may_fail: bool,
     has_split_units: bool,
+    blocks: u64,
 }
 
 /// The state before a unit, to which the cutter returns if the unit does not consist of steps.
@@ -125,6 +126,7 @@ impl Cutter {
         while !text[at..].starts_with(scan::EXEC) {
             at = self.scan_command(text, at, database, StepKind::InBlock)?;
         }
+        self.steps.totals.blocks += 1;
         Some(at + scan::EXEC.len())
     }
 
@@ -176,6 +178,7 @@ impl Cutter {
             reach = reach.max(self.steps.add(route, &args, first_arg, database, kind));
             first_arg += args.len();
         }
+        self.steps.totals.blocks += u64::from(kind == StepKind::InBlock);
         Ok(reach.max(self.steps.end_unit()))
     }
 
@@ -183,8 +186,8 @@ impl Cutter {
     fn begin_unit(&mut self) -> Mark {
         self.steps.unit_shards = Steps::NO_SHARDS;
         // Copy field by field: a wider load would stall on the narrow stores of the previous unit.
-        let Totals { steps, weight, may_fail, has_split_units } = self.steps.totals;
-        Mark { args: self.spans.len(), totals: Totals { steps, weight, may_fail, has_split_units } }
+        let Totals { steps, weight, may_fail, has_split_units, blocks } = self.steps.totals;
+        Mark { args: self.spans.len(), totals: Totals { steps, weight, may_fail, has_split_units, blocks } }
     }
 
     fn return_to(&mut self, mark: Mark) {
@@ -199,7 +202,7 @@ impl Cutter {
     pub(super) fn finish(&mut self, text: &[u8]) -> (Stretch, Totals) {
         let (text, totals) = (transit::share(text.len(), text.to_vec()), take(&mut self.steps.totals));
         let mut stretch = Stretch::new(text, &self.spans, take(&mut self.large_args), &self.steps.by_shard);
-        stretch.has_split_units = totals.has_split_units;
+        (stretch.has_split_units, stretch.blocks) = (totals.has_split_units, totals.blocks);
         self.spans.clear();
         self.steps.by_shard.iter_mut().for_each(Vec::clear);
         self.count_buffers();

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::Ready;
 use super::cutter::Reach;
 use crate::control::replication::replica::stream::Unit;
 use crate::resp::{Args, write_bulk, write_command};
@@ -24,6 +25,8 @@ pub(super) struct ApplyMessage {
     /// The database that was selected before the open block, if there is one.
     block_database: Option<u16>,
     block_args: usize,
+    /// The number of the primary's blocks that have joined an open block.
+    merged_blocks: u32,
 }
 
 impl ApplyMessage {
@@ -46,7 +49,10 @@ impl ApplyMessage {
         if !shares_block {
             self.close_block();
         }
-        if self.block_database.is_none() && (shares_block || matches!(unit, Unit::Block(_))) {
+        let is_block = matches!(unit, Unit::Block(_));
+        if self.block_database.is_some() {
+            self.merged_blocks += u32::from(is_block);
+        } else if shares_block || is_block {
             (self.block_database, self.block_args) = (Some(self.database), 0);
             self.words(&[b"MULTI"]);
         }
@@ -94,9 +100,9 @@ impl ApplyMessage {
         }
     }
 
-    pub(super) fn into_pieces(mut self) -> Vec<Bytes> {
+    pub(super) fn finish(mut self) -> Ready {
         self.close_block();
         self.pieces.push(self.tail.into());
-        self.pieces
+        Ready::Apply { bytes: self.pieces, merged_blocks: self.merged_blocks }
     }
 }

@@ -79,8 +79,8 @@ pub(crate) enum Ready {
     Stretch { stretch: Stretch, weight: usize },
     /// The slot migration commands found among the preceding units.
     Notes(Vec<OwnedArgs>),
-    /// Serialised units for the virtual client.
-    Apply(Vec<Bytes>),
+    /// Serialised units for the virtual client. `merged_blocks` of them have lost their own MULTI and EXEC.
+    Apply { bytes: Vec<Bytes>, merged_blocks: u32 },
 }
 
 /// A stretch that is not known to be applied.
@@ -329,7 +329,7 @@ impl Applier {
             }
             stream.consume();
         }
-        self.ready.push_back(Ready::Apply(message.into_pieces()));
+        self.ready.push_back(message.finish());
         self.taken = stream.offset();
     }
 

@@ -89,7 +89,7 @@ impl Node {
             match ready {
                 Ready::Stretch { stretch, .. } => self.stretches.push_back(stretch),
                 Ready::Notes(_) => {}
-                Ready::Apply(bytes) => self.alone = Some(bytes.concat()),
+                Ready::Apply { bytes, .. } => self.alone = Some(bytes.concat()),
             }
         }
     }
