@@ -93,7 +93,8 @@ impl Shard {
         }
         let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
         let overflow = Overflow::of(out.len(), max_bytes);
-        if overflow.is_some() {
+        // A replica finds the failures of its primary's commands in their replies.
+        if overflow.is_some() && (result == CallResult::Ok || !applied) {
             out.truncate(start);
         }
         if needs_admission {
