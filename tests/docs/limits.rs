@@ -292,6 +292,26 @@ fn replication_and_persistence() -> Table {
             "The link is not read until half are executed. Each key of `MSET`, `DEL` or `UNLINK` counts as a command.",
         )
         .row(
+            "waves of those commands that shards have been given; commands in one",
+            format!("{}; {}", apply::MAX_UNAPPLIED_WAVES, apply::MAX_WAVE_STEPS),
+            "Further commands wait and form larger waves. A full wave is followed by another, but no block is divided.",
+        )
+        .row(
+            "commands in all waves, while the replica writes a snapshot or enforces `maxmemory`",
+            apply::MAX_WAVE_WEIGHT,
+            "The next wave waits until they are executed. `APPEND` and the like count as several commands.",
+        )
+        .row(
+            "arguments of the primary's commands that lock keys on several shards together",
+            apply::MAX_SHARED_BLOCK_ARGS,
+            "The next command or block takes its own locks.",
+        )
+        .row(
+            "batches of the primary's `PUBLISH` messages and `MONITOR` lines that a shard has not taken",
+            shard::OUTBOX_BATCHES,
+            "The next wave for their sender waits.",
+        )
+        .row(
             "snapshot data that a replica has not written to its temporary file",
             bytes(basalt::persistence::spool::MAX_UNWRITTEN_BYTES),
             "The socket is not read until the disk catches up. A full disk ends the synchronisation, and the replica \

@@ -2,6 +2,7 @@
 
 use std::thread;
 
+use crate::common::proc::peak_rss;
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
 use crate::support::{in_parallel, wait_link_up, wait_synced};
 
@@ -40,6 +41,10 @@ fn read_round(conn: &mut Conn, read: &str) -> usize {
     let values = pipeline(conn, read).items();
     assert!(values.iter().all(|value| *value == values[0]), "{read} sees half a block: {values:?}");
     values[0].text().parse().expect("a number")
+}
+
+fn has_calls(node: &Node, command: &str, calls: usize) -> bool {
+    node.conn().ok("INFO commandstats").text().contains(&format!("cmdstat_{command}:calls={calls},"))
 }
 
 #[test]
@@ -114,9 +119,8 @@ fn the_statistics_count_each_block_once() {
     for (done, body) in bodies.into_iter().enumerate() {
         pipeline(&mut primary.conn(), &(format!("MULTI;{body};EXEC;").repeat(10) + "PING"));
         wait_synced(&primary, &[&replica]);
-        let stats = replica.conn().ok("INFO commandstats").text();
         for name in ["multi", "exec"] {
-            assert!(stats.contains(&format!("cmdstat_{name}:calls={},", 10 * (done + 1))), "{body}: {stats}");
+            wait_until(&format!("{name} is counted for {body}"), || has_calls(&replica, name, 10 * (done + 1)));
         }
     }
 }
@@ -135,4 +139,30 @@ fn monitor_shows_each_command_once() {
         let line = lines.find(|line| line.contains("?:0") && !line.contains("SELECT")).expect("endless");
         assert!(line.ends_with(&format!("[0 ?:0] {command}")), "{line}");
     }
+}
+
+#[test]
+fn the_output_limit_hides_no_failure() {
+    let (primary, replica) = pair(Kind::Basalt(1), &[("replica-read-only", "no")]);
+    replica.conn().ok("SET c text");
+    // The replies to the commands fill the limit, wherever they begin.
+    replica.set("client-output-buffer-limit", "normal 64 0 0");
+    pipeline(&mut primary.conn(), &format!("SET a 1;MULTI;{}INCR c;EXEC", "COPY a b REPLACE;".repeat(20)));
+    wait_until("the failure is logged", || replica.server().log().contains("the command 'incr'"));
+}
+
+#[test]
+fn a_replica_evicts_for_blocks() {
+    let directives = [("replica-ignore-maxmemory", "no"), ("maxmemory", "8mb"), ("maxmemory-policy", "allkeys-lru")];
+    let (primary, replica) = (Node::start(Kind::Redis, &[]), Node::start(Kind::Basalt(1), &directives));
+    replica.replicate(primary.port);
+    wait_synced(&primary, &[&replica]);
+    let before = peak_rss(replica.server().pid());
+    replica.pause();
+    let blocks: String = (0..6000).map(|n| format!("MULTI;SETRANGE {n} 8000 x;EXPIRE {n} 999;EXEC;")).collect();
+    pipeline(&mut primary.conn(), &(blocks + "PING"));
+    replica.resume();
+    wait_until("the stream is applied", || has_calls(&replica, "setrange", 6000));
+    let growth = peak_rss(replica.server().pid()) - before;
+    assert!(growth < 15 << 20, "{growth}");
 }

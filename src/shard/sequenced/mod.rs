@@ -50,8 +50,8 @@ pub(crate) use stretch::{Step, StepKind, Stretch};
 use wave::WaveOffer;
 pub(crate) use wave::{FailedCommand, KeyFinder, Wave};
 
-use super::Env;
-use super::limits::SPARE_BUNDLES;
+use super::limits::{OUTBOX_BATCHES, SPARE_BUNDLES};
+use super::{Env, ShardIo};
 use crate::resp::Out;
 use crate::transaction::summary::LockSummary;
 
@@ -74,6 +74,8 @@ pub(super) struct Sequenced {
     finished: Vec<order::Offer>,
     /// The buffer for the replies to a wave's commands.
     discarded_reply: Out,
+    /// Whether a wave has sent output for subscribers or monitors, and their shards may be slow to take it.
+    has_pushed: bool,
     spare: Vec<Bundle>,
     joiner: replies::Joiner,
     deferred: deferred::DeferredReads,
@@ -109,6 +111,17 @@ impl Sequenced {
         self.spare.truncate(self.spare.len() / 2);
         self.draft = Default::default();
         self.deferred.trim();
+    }
+
+    /// Returns whether the next wave must wait for the shards of subscribers or monitors. A wave has no client to pause.
+    #[inline]
+    fn awaits_listeners(&mut self, env: &Env, io: &mut ShardIo) -> bool {
+        self.has_pushed = self.has_pushed && (0..env.shards()).any(|shard| io.untaken(shard) > OUTBOX_BATCHES);
+        if self.has_pushed {
+            // No event signals that a mailbox has drained.
+            io.poll_soon();
+        }
+        self.has_pushed
     }
 
     fn new_bundle(&mut self) -> Bundle {

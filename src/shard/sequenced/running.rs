@@ -207,15 +207,17 @@ impl Shard {
     /// Publishes whether bundles may write to this shard. They could not wait here for the log, a snapshot, an outbox
     /// or eviction, and their invalidations would not all leave at one moment.
     #[inline]
-    pub(in crate::shard) fn publish_write_refusal(&mut self, io: &ShardIo) {
-        let refusal =
-            if !may_run_remote_commands(&self.env, &self.gates, io) || is_memory_full(&self.env, &mut self.gates) {
-                Refusal::AllWrites
-            } else if self.tracking.may_invalidate(&self.env) {
-                Refusal::MultiShardWrites
-            } else {
-                Refusal::None
-            };
+    pub(in crate::shard) fn publish_write_refusal(&mut self, io: &mut ShardIo) {
+        let refusal = if self.sequenced.awaits_listeners(&self.env, io)
+            || !may_run_remote_commands(&self.env, &self.gates, io)
+            || is_memory_full(&self.env, &mut self.gates)
+        {
+            Refusal::AllWrites
+        } else if self.tracking.may_invalidate(&self.env) {
+            Refusal::MultiShardWrites
+        } else {
+            Refusal::None
+        };
         self.transactions.lock_table().summary().set_refusal(refusal);
     }
 

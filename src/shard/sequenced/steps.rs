@@ -50,6 +50,13 @@ impl Shard {
         if stretch.owners().next() == Some(self.env.id) {
             self.count_blocks(stretch.blocks);
         }
+        if self.gates.memory_limit {
+            // Nothing is evicted within a block. One call evicts a bounded number of keys, so each command gets its own.
+            for step in stretch.steps_of(self.env.id).iter().filter(|step| step.kind == StepKind::InBlock) {
+                let flags = self.env.commands.get(step.command).flags;
+                _ = self.evictor().make_room_for(flags);
+            }
+        }
         if self.gates.monitors {
             self.show_to_monitors(io, stretch);
         }
@@ -73,6 +80,7 @@ impl Shard {
         }
         if !lines.is_empty() {
             self.monitors.send(&self.env, &mut self.clients, &mut self.pubsub, io, &lines);
+            self.sequenced.has_pushed = true;
         }
     }
 
@@ -140,6 +148,7 @@ impl Shard {
         let kind = if is_sharded { Kind::ShardChannel } else { Kind::Channel };
         self.pubsub.receive_announcements(&self.env);
         self.publisher().publish_now(io, kind, args.get(1), args.get(2));
+        self.sequenced.has_pushed = true;
         let nanoseconds = self.metrics.lap();
         self.record_step(step, args, nanoseconds, CallResult::Ok);
     }

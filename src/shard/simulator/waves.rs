@@ -5,7 +5,9 @@ use std::panic::catch_unwind;
 use super::world::{Peer, World};
 use super::{Disconnects, Seed, number_from_env, seeds};
 use crate::base::clock;
+use crate::control::replication::replica::apply::MAX_UNAPPLIED_WAVES;
 use crate::keyspace::Rng;
+use crate::shard::limits::OUTBOX_BATCHES;
 use crate::shard::sequenced::omission::{OMITTED, Rule};
 use crate::transaction::summary::Refusal;
 
@@ -156,6 +158,15 @@ impl History {
     }
 }
 
+fn apply_all(world: &mut World) {
+    // A diverted wave's task sleeps, which looks like an idle node.
+    let began = std::time::Instant::now();
+    while !world.upstream().applier.is_idle() {
+        assert!(began.elapsed().as_secs() < 60, "the wave is never placed");
+        world.settle();
+    }
+}
+
 #[test]
 fn readers_see_a_growing_prefix_of_the_stream() {
     for seed in seeds(number_from_env("BASALT_SIM_HISTORIES").unwrap_or(2000) / 10) {
@@ -172,6 +183,53 @@ fn without_the_order_or_the_lock_check_readers_see_no_prefix() {
         let is_noticed = (0..100).any(|seed| matches!(catch_unwind(|| History::new(seed).run(false)), Ok(Err(_))));
         OMITTED.set(None);
         assert!(is_noticed, "{rule:?}");
+    }
+}
+
+#[test]
+fn without_catching_up_a_reader_sees_half_a_command() {
+    for (omitted, value) in [(None, "$1 1 "), (Some(Rule::CatchUp), "$-1 ")] {
+        let mut world = World::replica(2);
+        let readers = [world.connect(0), world.connect(1)];
+        world.replicate("MSET a 1 b 1");
+        world.tick(0, || usize::MAX);
+        OMITTED.set(omitted);
+        world.send(readers[0], "GET b");
+        world.send(readers[1], "GET a");
+        OMITTED.set(None);
+        assert_eq!(readers.map(|reader| world.replies(reader)), ["$1 1 ", value]);
+    }
+}
+
+#[test]
+fn a_stalled_shard_gets_a_bounded_number_of_waves() {
+    let mut world = World::replica(2);
+    for n in 0..MAX_UNAPPLIED_WAVES + 10 {
+        world.replicate(&format!("MSET a {n} {{b}}{n} x"));
+        world.tick(0, || usize::MAX);
+    }
+    assert_eq!(world.data().len(), MAX_UNAPPLIED_WAVES);
+    world.settle();
+    assert_eq!(world.data().len(), MAX_UNAPPLIED_WAVES + 11);
+}
+
+#[test]
+fn the_stream_waits_for_the_stalled_shard_of_a_listener() {
+    for (listen, command) in [("SUBSCRIBE c", "PUBLISH c text"), ("MONITOR", "SET b text")] {
+        let mut world = World::replica(2);
+        let listener = world.connect(1);
+        world.send(listener, listen);
+        world.settle();
+        // The mailbox counts only the messages since it has last grown.
+        let count = 5 * OUTBOX_BATCHES;
+        for _ in 0..count {
+            world.replicate(command);
+            world.tick(0, || usize::MAX);
+            world.run_tasks(0);
+        }
+        assert!(world.upstream().applier.ready.len() > OUTBOX_BATCHES, "{listen}");
+        apply_all(&mut world);
+        assert_eq!(world.replies(listener).matches("text").count(), count);
     }
 }
 
@@ -307,12 +365,7 @@ fn backpressure_stops_the_stream_after_a_short_wave() {
     }
     assert_eq!(world.data().len(), 31);
     assert!(world.with(0, |shard, _| shard.transactions.lock_table().is_idle()), "reads continue");
-    // The diverted wave's task sleeps, which looks like an idle node.
-    let began = std::time::Instant::now();
-    while !world.upstream().applier.is_idle() {
-        assert!(began.elapsed().as_secs() < 60, "the wave is never placed");
-        world.settle();
-    }
+    apply_all(&mut world);
     assert_eq!(world.data().len(), 200);
 }
 

@@ -12,15 +12,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::apply::{Applier, MAX_WAVE_STEPS, MAX_WAVE_WEIGHT, Ready};
+use super::apply::{Applier, MAX_UNAPPLIED_WAVES, MAX_WAVE_STEPS, MAX_WAVE_WEIGHT, Ready};
 use crate::commands::lookup::Commands;
 use crate::control::order_all;
 use crate::keyspace::Hasher;
 use crate::shard::orders::Order;
 use crate::shard::{FailedCommand, KeyFinder, Message, ShardIo, Shared, Wave};
-
-/// The number of unapplied waves at which the next one waits. It bounds the waves that a shard has to sort.
-const MAX_UNAPPLIED_WAVES: usize = 128;
 
 pub(crate) struct Dispatcher {
     finder: Arc<KeyFinder>,

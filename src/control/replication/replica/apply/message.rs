@@ -11,7 +11,7 @@ use crate::control::replication::replica::stream::Unit;
 use crate::resp::{Args, write_bulk, write_command};
 
 /// The number of arguments at which a shared block ends. It bounds the keys that are locked together.
-pub(super) const MAX_SHARED_BLOCK_ARGS: usize = 1024;
+pub const MAX_SHARED_BLOCK_ARGS: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct ApplyMessage {

@@ -36,6 +36,7 @@ use cutter::{Cutter, Reach, Room};
 use failures::Failures;
 pub(crate) use failures::FollowError;
 use message::ApplyMessage;
+pub use message::MAX_SHARED_BLOCK_ARGS;
 
 /// The limit on steps that shards have not applied yet. At the limit, the stream pauses until half are applied.
 pub const IN_FLIGHT_UNITS: usize = 64 * 1024;
@@ -46,11 +47,13 @@ const MAX_PIECE_BYTES: usize = 1024 * 1024;
 /// The maximum number of units that could run in parallel, but follow another unit to the virtual client. Switching
 /// between it and the shards takes a round trip, and cross-shard commands rarely come alone.
 const MAX_RIDERS: usize = 32;
-/// The number of steps from which a wave ends. It bounds the wait of readers, and the locks of a diverted wave.
-pub(super) const MAX_WAVE_STEPS: usize = 4096;
+/// The number of unapplied waves at which the next one waits. It bounds the waves that a shard has to sort.
+pub const MAX_UNAPPLIED_WAVES: usize = 128;
+/// The number of steps from which a wave ends. It bounds the locks of a diverted wave.
+pub const MAX_WAVE_STEPS: usize = 4096;
 /// The weight at which a wave ends while backpressure is expected. A shard cannot interrupt a wave, so this bounds the
 /// old values that it keeps for a snapshot, and the writes that outrun eviction.
-pub(super) const MAX_WAVE_WEIGHT: usize = 512;
+pub const MAX_WAVE_WEIGHT: usize = 512;
 
 /// The pseudo socket that stream commands originate from. No real client has this ID.
 const STREAM_SOCKET: SocketId = SocketId { index: u32::MAX, generation: u32::MAX };
