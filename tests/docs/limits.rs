@@ -318,8 +318,8 @@ fn replication_and_persistence() -> Table {
              keeps its data.",
         )
         .row(
-            "a record of an RDB snapshot that is loaded in one step",
-            bytes(pieces::MIN_SPLIT_BYTES),
+            "a record of an RDB snapshot that is loaded in one step; an uncompressed string",
+            format!("{}; {}", bytes(pieces::MIN_SPLIT_BYTES), bytes(pieces::MIN_SPLIT_STRING_BYTES)),
             "A larger one is decoded in pieces while it arrives. Each single element is still decoded whole.",
         )
         .row(

@@ -30,6 +30,8 @@ pub(super) const TYPE: u8 = 0xe0;
 
 /// A record of this size is cut into pieces. Decoding a smaller one takes a few milliseconds at most.
 pub const MIN_SPLIT_BYTES: usize = 256 << 10;
+/// An uncompressed string is cut only from this size. Copying a shorter one is cheaper than starting two decoders.
+pub const MIN_SPLIT_STRING_BYTES: usize = 2 << 20;
 pub const PIECE_BYTES: usize = 64 << 10;
 /// The most records that a shard joins at once. Each of the primary's up to 1024 shards sends one at a time.
 pub const MAX_OPEN_RECORDS: usize = 1024;

@@ -16,7 +16,7 @@ const END: &[u8] = b"\xff\0\0\0\0\0\0\0\0";
 
 /// Returns the records that a reader, which splits from `min_bytes`, makes of a stream that arrives in chunks.
 pub(in crate::rdb) fn split(stream: &[u8], chunk_bytes: usize, min_bytes: usize) -> Result<Vec<Vec<u8>>, rdb::Error> {
-    let (mut reader, mut records) = (Reader::new(MAX, true).splitting_from(min_bytes), Vec::new());
+    let (mut reader, mut records) = (Reader::new(MAX, true).splitting_from(min_bytes, 0), Vec::new());
     let mut keep = |item: Item<'_>| {
         if let Item::Record { record, .. } = item {
             records.push(record.raw.to_vec());
@@ -81,6 +81,22 @@ fn a_large_value_of_every_type_is_loaded_in_bounded_pieces() {
             assert_eq!(digest(loaded), digest(&value));
         }
     }
+}
+
+#[test]
+fn an_uncompressed_string_is_split_only_from_its_own_limit() {
+    let is_split = |len, compression| {
+        let (mut stream, value) = (b"REDIS0012".to_vec(), Value::Str(vec![b'v'; len].into()));
+        rdb::write_record(&mut stream, b"key", value.as_ref(), None, Access::Unknown, compression);
+        let mut reader = Reader::new(MAX, true).splitting_from(50, 10_000);
+        stream.chunks(1).find_map(|mut byte| match reader.next(&mut byte).unwrap()? {
+            Item::Record { record, .. } => Some(record.is_piece()),
+            _ => None,
+        })
+    };
+    assert_eq!(is_split(9999, Compression::None), Some(false));
+    assert_eq!(is_split(10_000, Compression::None), Some(true));
+    assert_eq!(is_split(9999, Compression::Lzf), Some(true));
 }
 
 #[test]

@@ -99,6 +99,7 @@ pub struct Reader {
     missing: u64,
     /// The size from which an incomplete record is split, if any.
     min_split_bytes: Option<u64>,
+    min_split_string_bytes: u64,
     /// The latest record that was split, with its offset.
     splitter: Option<Box<(u64, Splitter)>>,
 }
@@ -129,12 +130,15 @@ impl Reader {
             consumed: 0,
             missing: 0,
             min_split_bytes: None,
+            min_split_string_bytes: 0,
             splitter: None,
         }
     }
 
     /// Makes the reader return a record in [pieces](super::pieces) instead of buffering `bytes` or more of it.
-    pub(crate) fn splitting_from(mut self, bytes: usize) -> Reader {
+    /// An uncompressed string must also have at least `string_bytes`.
+    pub(crate) fn splitting_from(mut self, bytes: usize, string_bytes: usize) -> Reader {
+        self.min_split_string_bytes = string_bytes as u64;
         self.min_split_bytes = Some(bytes as u64);
         self
     }
@@ -250,6 +254,10 @@ impl Reader {
         }
         let head = Record::read_with(&mut held, self.max_string_bytes, |kind| version.check_type(kind), |_, _| Ok(&[]));
         let Some(head) = head.ok().filter(|head| !head.part && Splitter::supports(head.kind)) else { return Ok(false) };
+        let is_short = |len| len < self.min_split_string_bytes;
+        if head.kind == value::STRING && length::read_plain(&mut held).is_ok_and(is_short) {
+            return Ok(false);
+        }
         let splitter = Splitter::new(&head, self.max_string_bytes).map_err(|reason| self.progress.error(0, reason))?;
         self.splitter = Some(Box::new((self.progress.offset, splitter)));
         self.progress.pass(head.raw);

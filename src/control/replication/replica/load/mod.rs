@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use crate::journal::history::{ID_LEN, MAX_OFFSET};
 use crate::rdb::frame::{Frame, FrameItem, FrameReader, decode_frame};
-use crate::rdb::pieces::MIN_SPLIT_BYTES;
+use crate::rdb::pieces::{MIN_SPLIT_BYTES, MIN_SPLIT_STRING_BYTES};
 use crate::rdb::{Error, Item, Reader, Reason, Record, Supplement, Version};
 use crate::resp::OwnedArgs;
 use crate::shard::limits::MAX_STRING_BYTES;
@@ -256,7 +256,7 @@ impl Loader {
                 SnapshotReader::Frames(FrameReader::new(self.max_string_bytes))
             } else {
                 let reader = Reader::new(self.max_string_bytes, self.verify);
-                SnapshotReader::Rdb(Box::new(reader.splitting_from(MIN_SPLIT_BYTES)))
+                SnapshotReader::Rdb(Box::new(reader.splitting_from(MIN_SPLIT_BYTES, MIN_SPLIT_STRING_BYTES)))
             };
         }
         self.taken += input.len() as u64;
