@@ -339,7 +339,7 @@ fn replication_and_persistence() -> Table {
         )
         .row(
             "writes that a replica holds in memory during a full synchronisation",
-            format!("1/{} of the headroom", inbound::driver::HEADROOM_DIVISOR),
+            format!("1/{} of the memory", inbound::driver::MEMORY_DIVISOR),
             "They go to a temporary file, which takes at most half of the free disk space.",
         )
         .row(

@@ -156,15 +156,15 @@ fn at_the_buffer_limit_the_primary_keeps_the_stream() {
 }
 
 #[test]
-fn beyond_its_headroom_a_replica_uses_the_disk_until_that_is_full() {
-    // The replica may hold 26 MiB in memory, and about as much in a file.
+fn a_replica_leaves_its_memory_to_the_snapshot_and_uses_the_disk_until_that_is_full() {
+    // The replica may hold 4 MiB in memory, and 24 MiB in a file.
     let script = r#"ulimit -d 200000 && ulimit -f 50000 && exec "$@""#;
     let launch = Launch::basalt().through(&["sh", "-c", script, "sh"]);
     let (primary, replica) =
         (start_primary(&[]), launch.args(&["--shards", "1", "--enable-debug-command", "yes"]).start());
     begin_endless_sync(&primary, replica.port);
-    write_until_held(&primary, replica.port, 44 << 20);
-    assert!(number(replica.port, "used_memory") < 40 << 20);
+    write_until_held(&primary, replica.port, 24 << 20);
+    assert!(number(replica.port, "used_memory") < 20 << 20);
     wait_until("the disk is full", || {
         (0..4).for_each(|_| write_noise(&primary));
         replica.log().contains("stopped buffering")

@@ -3,7 +3,6 @@
 //! Invariants
 //! - Bytes leave in the order in which they came.
 //! - A block stays in memory until it has been written, so a full disk loses nothing.
-//! - Blocks also move to the file later, because the headroom shrinks as the snapshot loads.
 //! - Places in the file are reused, so the file is no larger than the queue has ever been.
 //!
 //! Does no I/O: the caller carries out one [`Job`] at a time.

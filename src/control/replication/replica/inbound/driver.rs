@@ -7,7 +7,7 @@ use tracing::{info, warn};
 
 use super::Inbound;
 use super::file::BlockFile;
-use crate::base::transit::Headroom;
+use crate::base::cgroup;
 use crate::config::Config;
 use crate::control::ControlExecutor;
 use crate::control::replication::frames::{Damage, Reader};
@@ -18,8 +18,9 @@ use crate::observe::replication::{FramedBytes, Status};
 use crate::runtime::Signal;
 use crate::shard::ShardIo;
 
-/// The held stream may take this fraction of the headroom. The rest is for the snapshot, clients and other replicas.
-pub const HEADROOM_DIVISOR: usize = 4;
+/// The held stream may take this fraction of the memory, which is half of the least headroom. The current headroom is no
+/// measure: the snapshot is about to fill it, and the disk may have no room for the stream then.
+pub const MEMORY_DIVISOR: usize = 32;
 /// The most stream bytes that are decoded in one step, so that the executor's other work continues.
 const MAX_BYTES_PER_STEP: usize = 1 << 20;
 
@@ -99,7 +100,7 @@ impl FramedInput {
             return self.file.close();
         };
         let limit_bytes = Some(config.replica_full_sync_buffer_limit).filter(|bytes| *bytes > 0);
-        inbound.set_limits(Headroom::now().bytes / HEADROOM_DIVISOR, limit_bytes);
+        inbound.set_limits(cgroup::available_bytes() as usize / MEMORY_DIVISOR, limit_bytes);
         let Some(held) = &mut inbound.held else { return };
         match self.file.serve(&mut held.buffer, signal) {
             Ok(has_progressed) => self.is_dry &= !has_progressed,
