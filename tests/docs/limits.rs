@@ -351,6 +351,11 @@ fn replication_and_persistence() -> Table {
             ),
         )
         .row(
+            "time in which none of those writes can be applied while a change of role waits",
+            format!("{} s", inbound::driver::MAX_STALL_MS / 1000),
+            "The rest is discarded.",
+        )
+        .row(
             "keys with an expiry that clients wrote to a writable replica, per shard",
             shard::MAX_OWN_EXPIRIES,
             "Further keys are not removed when they expire, but only when a client writes to them.",

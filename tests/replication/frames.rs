@@ -145,6 +145,25 @@ fn the_stream_travels_during_the_load_and_outlives_its_link() {
 }
 
 #[test]
+fn a_promotion_applies_the_held_writes_first() {
+    in_parallel(vec![false, true], |is_cut| {
+        let primary = start_primary(&[]);
+        let replica = Node::start(BASALT, &[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
+        let link = Link::to(primary.port);
+        primary.conn().ok("DEBUG POPULATE 1000");
+        replica.replicate(link.port);
+        wait_until("the load begins", || number(replica.port, "loading") == 1);
+        write_until_held(&primary, replica.port, 2 << 20);
+        if *is_cut {
+            link.refuse(true);
+            link.cut(Ending::Reset);
+        }
+        replica.conn().ok("REPLICAOF NO ONE");
+        assert_eq!(replica.conn().ok("INCR count").int(), 9);
+    });
+}
+
+#[test]
 fn at_the_buffer_limit_the_primary_keeps_the_stream() {
     let (primary, replica) = (start_primary(&[]), Node::start(BASALT, &[("replica-full-sync-buffer-limit", "1mb")]));
     begin_endless_sync(&primary, replica.port);

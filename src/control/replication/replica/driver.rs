@@ -21,6 +21,9 @@ impl ControlExecutor {
         if !self.replica.may_close() {
             return;
         }
+        if self.replica.is_streaming() && self.replica.framed.drain(self.replica.now_ms()) {
+            return self.replica.hang_up(io);
+        }
         if self.replica.drop_link(io, &self.env.config, &self.primary, &mut self.barriers) {
             self.note_link_state(io);
         }

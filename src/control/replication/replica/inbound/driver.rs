@@ -23,6 +23,8 @@ use crate::shard::ShardIo;
 pub const MEMORY_DIVISOR: usize = 32;
 /// The most stream bytes that are decoded in one step, so that the executor's other work continues.
 const MAX_BYTES_PER_STEP: usize = 1 << 20;
+/// A role change gives up the held stream if none of it could be applied for this long, as with a stuck disk.
+pub const MAX_STALL_MS: u64 = 3000;
 
 /// The frames from the current primary, and the totals of all connections.
 #[derive(Default)]
@@ -33,6 +35,8 @@ pub(in crate::control) struct FramedInput {
     ended: Option<String>,
     /// Whether the last attempt to decode the stream found no frame.
     is_dry: bool,
+    /// While a role change waits: the held bytes, and since when their number has not changed.
+    stall: Option<(u64, u64)>,
     file: BlockFile,
     received: FramedBytes,
     damaged_frames: u64,
@@ -52,7 +56,7 @@ impl FramedInput {
     /// Discards everything that the connection has delivered.
     pub(in crate::control) fn stop(&mut self) {
         self.received += self.inbound.take().map(|inbound| inbound.received).unwrap_or_default();
-        self.ended = None;
+        (self.ended, self.stall) = (None, None);
         self.file.close();
     }
 
@@ -81,6 +85,16 @@ impl FramedInput {
     pub(in crate::control) fn end(&mut self, reason: String) {
         self.inbound.iter_mut().for_each(|inbound| inbound.reader = Reader::default());
         self.ended = Some(reason);
+    }
+
+    /// Ends the input for a role change. Returns whether the change must wait for the held stream.
+    pub(in crate::control) fn drain(&mut self, now_ms: u64) -> bool {
+        let bytes = self.held_bytes();
+        if bytes > 0 && self.ended.is_none() {
+            self.end("the role changes".to_owned());
+        }
+        self.stall.take_if(|(before, _)| *before != bytes);
+        self.ended.is_some() && now_ms - self.stall.get_or_insert((bytes, now_ms)).1 < MAX_STALL_MS
     }
 
     /// Runs one read. Damage ends the input, and counts as nothing read.
@@ -135,9 +149,11 @@ impl ControlExecutor {
         if let Some(reason) = framed.ended.clone() {
             if awaits_snapshot || framed.held_bytes() == 0 && !is_applying {
                 framed.stop();
+                self.try_finish_closing_link(io);
                 return self.drive_link(io, Event::Ended(Some(&reason)));
             }
             self.replica.hang_up(io);
+            self.try_finish_closing_link(io);
         } else if awaits_snapshot && framed.inbound.as_mut().is_some_and(Inbound::take_pause_request) {
             info!(
                 "Replication buffer limit has been reached, stopped buffering replication stream. Further accumulation may occur on master side."
@@ -194,5 +210,22 @@ fn deliver(stream: &mut Stream, mut bytes: &[u8]) {
         buffer.extend_from_slice(now);
         stream.put_back(buffer);
         bytes = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::replication::frames::tests::framed;
+
+    #[test]
+    fn a_role_change_waits_only_while_the_held_stream_shrinks() {
+        let mut input = FramedInput::default();
+        assert!(!input.drain(0));
+        input.start(&framed(&[vec![1], vec![2]]).concat());
+        input.read(|inbound| inbound.read_sync(None));
+        assert!(input.drain(0));
+        input.read(|inbound| inbound.read_stream(|_| {}));
+        assert_eq!([1, 2].map(|stalls| input.drain(stalls * MAX_STALL_MS)), [true, false]);
     }
 }

@@ -6,7 +6,7 @@
 //! - Held bytes count towards no offset, so they are never acknowledged.
 //! - Lack of room never stops the snapshot. The replica asks the primary to pause the stream, and keeps reading.
 //! - While it catches up, the replica accepts less than it applies. The held stream therefore ends at any rate of writes.
-//! - The held stream outlives its connection, because the primary's backlog no longer has it.
+//! - The held stream outlives its connection and precedes a role change, because no backlog may have it any more.
 //!
 //! No sockets, files or clock: those are in `driver` and `file`.
 
