@@ -1,7 +1,7 @@
 //! The frames for one Basalt replica, and how its snapshot and its stream share the connection.
 //!
 //! Invariants
-//! - The stream goes first, because it takes memory while it waits, whereas the snapshot is produced on demand.
+//! - A lagging stream goes first, because it takes memory while it waits, whereas the snapshot is produced on demand.
 //! - The snapshot gets a share of every send, so a full sync ends at any rate of writes.
 //! - Writers cannot outrun the compression, which would end at the output limit although the link has room.
 
@@ -11,7 +11,12 @@ use crate::resp::Out;
 
 /// A send takes no further frame once it has this much of the stream. That bounds the time spent on compressing it.
 const MAX_STREAM_BYTES_PER_SEND: u64 = 1 << 20;
-/// While the stream is behind, it gets this many times the snapshot's bytes.
+/// The stream lags once a send leaves more than this. Writers wait for the compression from half of it, so that only a
+/// slow link takes the snapshot's share.
+pub(super) const LAG_BYTES: u64 = 4 << 20;
+/// Writers make up for at most this much, which bounds their wait after a huge value.
+const MAX_DEBT_BYTES: u64 = 16 << 20;
+/// While the stream lags, it gets this many times the snapshot's bytes.
 pub(super) const STREAM_SHARE: usize = 7;
 
 #[derive(Default)]
@@ -21,15 +26,27 @@ pub(super) struct Framing {
     stream_start: Option<u64>,
     /// Whether the replica has no room for more of the stream until it has loaded its snapshot.
     pub is_paused: bool,
-    /// Whether the last send was compressed and had to leave a part of the stream for the next one.
-    is_compression_behind: bool,
+    /// The end of the stream at the last send.
+    known_end: Option<u64>,
+    /// The bytes by which the writers have outrun the sends. It excludes an older lag, such as that from an absence.
+    debt_bytes: u64,
+    holds_writers: bool,
+    /// Whether the socket has taken a part of its send since the last flush, and has more to take.
+    is_flowing: bool,
 }
 
 impl Framing {
-    /// Returns how much may be written until the control executor runs again. It is never 0, so writers wait only while
-    /// that executor is busy, and never for the replica.
-    pub(super) fn room_bytes(&self) -> u64 {
-        if self.is_compression_behind { MAX_STREAM_BYTES_PER_SEND / 2 } else { u64::MAX }
+    pub(super) fn holds_writers(&self) -> bool {
+        self.holds_writers
+    }
+
+    pub(super) fn on_sent(&mut self, has_more: bool) {
+        self.is_flowing = has_more;
+    }
+
+    /// Releases the writers in the first tick in which the socket takes nothing, so they never wait for the replica.
+    pub(super) fn begin_flush(&mut self) {
+        self.holds_writers &= std::mem::take(&mut self.is_flowing);
     }
 
     /// Frames up to `max` bytes of replies or of the snapshot. `read` appends at most the given number of bytes.
@@ -64,32 +81,11 @@ impl Framing {
         while offset < unsent.end.min(unsent.start + MAX_STREAM_BYTES_PER_SEND) {
             offset = encoder.write_stream(backlog, offset, &(start..unsent.end), compresses, out);
         }
-        self.is_compression_behind = offset < unsent.end && (out.len() as u64) < offset - unsent.start;
+        let written = unsent.end.saturating_sub(self.known_end.replace(unsent.end).unwrap_or(unsent.end));
+        let (sent, left) = (offset - unsent.start, unsent.end - offset);
+        // The other half of the send reduces an older lag.
+        self.debt_bytes = (self.debt_bytes + written).saturating_sub(sent / 2).min(left).min(MAX_DEBT_BYTES);
+        self.holds_writers = self.debt_bytes > LAG_BYTES / 2 && (out.len() as u64) < sent;
         offset
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn writers_get_less_than_a_send_while_compression_is_behind() {
-        let mut backlog = Backlog::new(1 << 20, 0);
-        backlog.append(&vec![7; 1_200_000]);
-        for compresses in [false, true] {
-            let (mut framing, mut encoder, mut offset) = (Framing::default(), Encoder::default(), 0);
-            for is_limited in [compresses, false] {
-                offset = framing.write_stream(
-                    &mut encoder,
-                    &backlog,
-                    offset..backlog.end(),
-                    compresses,
-                    &mut Out::default(),
-                );
-                assert_eq!(framing.room_bytes() < MAX_STREAM_BYTES_PER_SEND, is_limited);
-            }
-            assert_eq!(offset, backlog.end());
-        }
     }
 }

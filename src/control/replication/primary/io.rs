@@ -382,7 +382,7 @@ impl ControlExecutor {
         self.primary.machine.flush(now_ms);
         let (machine, shared) = (&mut self.primary.machine, &self.env.shared);
         let borrowed_bytes = machine.stream().bytes().map_or(0, Backlog::borrowed_bytes);
-        if machine.stream().bytes().is_some_and(Backlog::is_copying) {
+        if machine.stream().bytes().is_some_and(Backlog::is_copying) || machine.is_compression_behind() {
             io.tick_again();
         }
         let migration_bytes = self.migrations.buffered_bytes() + self.migrations.received_bytes();

@@ -72,6 +72,8 @@ pub(super) struct Sources<'a> {
     pub encoder: &'a mut Encoder,
     /// `repl-compression`.
     pub compresses: bool,
+    /// The unsent bytes from which the stream goes before a snapshot.
+    pub lag_bytes: u64,
 }
 
 /// A message received from a replica.
@@ -309,9 +311,9 @@ impl Link {
         }
     }
 
-    /// Returns how much may be written per tick without outrunning the compression for this replica.
-    pub(super) fn compression_room_bytes(&self) -> u64 {
-        self.framing.as_ref().filter(|_| self.takes_stream()).map_or(u64::MAX, Framing::room_bytes)
+    /// Whether writers have outrun the compression for this replica.
+    pub(super) fn holds_writers(&self) -> bool {
+        self.framing.as_ref().is_some_and(Framing::holds_writers)
     }
 
     /// Stops sending the stream beside the snapshot.
@@ -321,13 +323,15 @@ impl Link {
 
     /// Fills `out` with the replica's next output. Leaves it empty if there is nothing to send or a send is in flight.
     pub(super) fn take(&mut self, sources: &mut Sources<'_>, out: &mut Out) {
+        self.framing.iter_mut().for_each(Framing::begin_flush);
         if self.in_flight.is_some() {
             return;
         }
         let mut send = InFlightSend::default();
         if self.replies.is_empty() {
             send.stream_bytes = self.take_stream(sources, out);
-            let is_behind = send.stream_bytes > MAX_SEND_BYTES;
+            let is_behind = send.stream_bytes > MAX_SEND_BYTES
+                && self.unsent_stream_bytes(sources.stream.offset()) > sources.lag_bytes;
             let max = if is_behind { out.len().div_ceil(STREAM_SHARE) } else { MAX_SEND_BYTES };
             send.snapshot_bytes = self.take_snapshot(sources.snapshot, max, out);
         } else {
@@ -401,6 +405,7 @@ impl Link {
         let Some(flight) = &mut self.in_flight else { return };
         debug_assert!(bytes <= flight.left);
         flight.left = flight.left.saturating_sub(bytes);
+        self.framing.iter_mut().for_each(|framing| framing.on_sent(flight.left > 0));
         if flight.stream_bytes + flight.snapshot_bytes > 0 {
             self.progress_ms = now_ms;
         }

@@ -317,6 +317,7 @@ impl Primary {
     fn send_all(&mut self) {
         self.encoder.begin_round(self.links.len());
         let mut sources = Sources {
+            lag_bytes: framing::LAG_BYTES.min(self.hard_limit_bytes() / 8),
             stream: &self.stream,
             sendable: self.sendable,
             snapshot: self.snapshot.as_ref(),

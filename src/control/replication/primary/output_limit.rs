@@ -118,13 +118,16 @@ impl Primary {
         let fastest = members.filter(|link| link.phase == Phase::Online).filter_map(room_of).max();
         self.writer_hold.update(least == 0, budget, now_ms);
         self.room_bytes = if least > 0 || self.writer_hold.is_on { least } else { fastest.unwrap_or(max_bytes / 2) };
-        let moving = self.links.values().filter(|link| now_ms - link.progress_ms < STALL_MS);
-        self.room_bytes = moving.map(Link::compression_room_bytes).fold(self.room_bytes, u64::min);
+    }
+
+    /// Whether writers wait for the compression. The next flush must then follow at once, because it may end that wait.
+    pub(super) fn is_compression_behind(&self) -> bool {
+        self.links.values().any(Link::holds_writers)
     }
 
     /// Returns the number of further stream bytes for which the replicas have room.
     pub(crate) fn room_of_replicas(&self) -> u64 {
-        self.room_bytes
+        if self.is_compression_behind() { 0 } else { self.room_bytes }
     }
 
     /// Returns whether writing clients must wait for a replica.

@@ -1,6 +1,7 @@
 //! Tests the primary's state machine alone, with simulated shards, sockets and clock.
 
 mod absence;
+mod framing;
 mod repair;
 mod turns;
 mod world;
