@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::base::memory;
 use crate::journal::backlog::Backlog;
 use crate::keyspace::Rng;
 use crate::resp::{Out, write_command};
@@ -45,6 +46,7 @@ pub(crate) fn framed(parts: &[Vec<u8>]) -> Vec<Vec<u8>> {
 /// Reads `wire` in pieces, and returns the stream up to the first damage.
 fn read(wire: &[u8], piece_bytes: usize) -> (Vec<u8>, Option<Damage>) {
     let (mut reader, mut decoder, mut stream) = (Reader::default(), Decoder::default(), Vec::new());
+    let before = memory::thread_transit_bytes();
     let result = wire.chunks(piece_bytes).try_for_each(|piece| {
         reader.feed(piece);
         while let Some(frame) = reader.next()? {
@@ -53,6 +55,7 @@ fn read(wire: &[u8], piece_bytes: usize) -> (Vec<u8>, Option<Damage>) {
             stream.extend_from_slice(plain);
         }
         assert!(reader.pending_bytes() < HEADER_BYTES + MAX_FRAME_BYTES);
+        assert!(memory::thread_transit_bytes() - before <= (2 * piece_bytes + 5 * MAX_FRAME_BYTES) as i64);
         Ok(())
     });
     (stream, result.err())
@@ -144,6 +147,56 @@ fn a_mutated_payload_under_a_correct_checksum_has_its_announced_length_or_is_ref
         let added = if damage.is_some() || kind == Kind::Start { 0 } else { len };
         assert_eq!(stream.len(), position + added, "BASALT_TEST_SEED={seed}");
     }
+}
+
+/// Returns an LZ4 block with arbitrary lengths and distances, and the length that it claims.
+fn arbitrary_block(rng: &mut Rng) -> (Vec<u8>, usize) {
+    let mut draw = |bits| 1 << rng.below(bits);
+    let (distances, runs) = (draw(17), draw(10));
+    let (distance, run) = (rng.below(distances) as u16, rng.below(runs));
+    ([&[0x1f, 7][..], &distance.to_le_bytes(), &vec![0xff; run], &[0, 0x10, 7]].concat(), 21 + 255 * run)
+}
+
+#[test]
+fn arbitrary_frames_with_correct_checksums_take_bounded_memory() {
+    let allocated = || memory::thread_data_bytes() + memory::thread_transit_bytes();
+    let (mut accepted, mut refused) = ([0; 4], [0; 4]);
+    for seed in seeds(number_from_env("BASALT_FUZZ_ITERATIONS").unwrap_or(3000)) {
+        let (mut rng, before) = (Rng::new(seed), allocated());
+        let (mut reader, mut decoder) = (Reader::default(), Decoder::default());
+        let (mut sync_position, mut stream_position) = (0, 0u64);
+        for _ in 0..64 {
+            let kind = [Kind::Sync, Kind::Start, Kind::Plain, Kind::Plain, Kind::Lz4, Kind::Lz4][rng.below(6)];
+            let start = [0, rng.next_u64(), u64::MAX - rng.below(100_000) as u64][rng.below(3)];
+            let size = [1, 1 + rng.below(MAX_FRAME_BYTES), MAX_FRAME_BYTES][rng.below(3)];
+            let (position, (payload, len)) = match kind {
+                Kind::Sync => (sync_position, (vec![7; size], size)),
+                Kind::Start => (sync_position, (start.to_le_bytes().to_vec(), 8)),
+                Kind::Plain => (stream_position, (vec![7; size], size)),
+                Kind::Lz4 => (stream_position, arbitrary_block(&mut rng)),
+            };
+            let len = if rng.below(20) == 0 { 1 + rng.below(size) } else { len.min(MAX_FRAME_BYTES) };
+            reader.feed(&Header::new(kind, position, payload.len(), len).finish(&[&payload]));
+            reader.feed(&payload);
+            let result = reader.next().map(|frame| frame.expect("a complete frame causes no wait"));
+            let result =
+                result.and_then(|frame| if kind == Kind::Sync { Ok(frame.payload()) } else { decoder.decode(frame) });
+            assert!(allocated() - before <= 6 * MAX_FRAME_BYTES as i64, "BASALT_TEST_SEED={seed}");
+            let Ok(plain) = result else {
+                refused[kind as usize - 1] += 1;
+                break;
+            };
+            accepted[kind as usize - 1] += 1;
+            assert_eq!(plain.len(), if kind == Kind::Start { 0 } else { len }, "BASALT_TEST_SEED={seed}");
+            match kind {
+                Kind::Sync => sync_position += len as u64,
+                Kind::Start => stream_position = start,
+                Kind::Plain | Kind::Lz4 => stream_position += len as u64,
+            }
+        }
+    }
+    println!("frames by kind: {accepted:?} accepted, {refused:?} refused");
+    assert!(refused.iter().sum::<u64>() < 1000 || !accepted.contains(&0) && !refused.contains(&0));
 }
 
 proptest! {
