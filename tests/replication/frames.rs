@@ -7,6 +7,7 @@ use crate::common::{Conn, Kind, Launch, Link, Node, Rng, info_number, wait_until
 use crate::support::{in_parallel, wait_link_up, wait_synced, wait_synced_to};
 
 const BASALT: Kind = Kind::Basalt(2);
+const PATIENT: (&str, &str) = ("repl-timeout", "2000");
 const HELD: &str = "replica_full_sync_buffer_size";
 /// The pause per key, in microseconds, that keeps a snapshot from ending.
 const CRAWL: &str = "20000";
@@ -15,11 +16,10 @@ fn number(port: u16, field: &str) -> i64 {
     info_number(&mut Conn::open(port), field) as i64
 }
 
-fn start_primary(directives: &[(&str, &str)]) -> Node {
-    Node::start(
-        BASALT,
-        &[&[("repl-diskless-sync-delay", "0"), ("repl-ping-replica-period", "1000")], directives].concat(),
-    )
+/// Starts a node that neither sends nor misses PINGs, which would change the counts of bytes and resyncs.
+fn start(directives: &[(&str, &str)]) -> Node {
+    let quiet = [("repl-diskless-sync-delay", "0"), ("repl-ping-replica-period", "1000"), PATIENT];
+    Node::start(BASALT, &[&quiet, directives].concat())
 }
 
 /// Writes 256 KiB that do not compress, and a command that must be applied exactly once.
@@ -54,8 +54,8 @@ fn write_until_held(primary: &Node, replica: u16, bytes: i64) {
 
 #[test]
 fn each_node_of_a_chain_compresses_as_its_directive_says() {
-    let [primary, middle, last] = [(); 3].map(|()| start_primary(&[]));
-    let (link, redis) = (Link::to(primary.port), Node::start(Kind::Redis, &[]));
+    let [primary, middle, last] = [(); 3].map(|()| start(&[]));
+    let (link, redis) = (Link::to(primary.port), Node::start(Kind::Redis, &[PATIENT]));
     for (node, port) in [(&middle, link.port), (&last, middle.port), (&redis, middle.port)] {
         node.replicate(port);
         wait_link_up(node);
@@ -84,7 +84,7 @@ fn each_node_of_a_chain_compresses_as_its_directive_says() {
 
 #[test]
 fn a_damaged_frame_applies_nothing_and_ends_in_a_partial_resync() {
-    let (primary, replica) = (start_primary(&[("repl-compression", "yes")]), Node::start(BASALT, &[]));
+    let (primary, replica) = (start(&[("repl-compression", "yes")]), start(&[]));
     let link = Link::to(primary.port);
     replica.replicate(link.port);
     wait_link_up(&replica);
@@ -108,9 +108,8 @@ fn a_damaged_frame_applies_nothing_and_ends_in_a_partial_resync() {
 fn writes_beyond_the_output_limit_travel_beside_the_snapshot_in_every_mode() {
     let loads = ["disabled", "on-empty-db", "swapdb", "flushdb"];
     in_parallel(loads.iter().flat_map(|load| [(*load, "yes"), (*load, "no")]).collect(), |(load, diskless)| {
-        let primary =
-            start_primary(&[("repl-diskless-sync", diskless), ("client-output-buffer-limit", "replica 2mb 0 0")]);
-        let replica = Node::start(BASALT, &[("repl-diskless-load", load)]);
+        let primary = start(&[("repl-diskless-sync", diskless), ("client-output-buffer-limit", "replica 2mb 0 0")]);
+        let replica = start(&[("repl-diskless-load", load)]);
         replica.conn().ok("SET old 1");
         begin_endless_sync(&primary, replica.port);
         write_until_held(&primary, replica.port, 4 << 20);
@@ -125,8 +124,8 @@ fn writes_beyond_the_output_limit_travel_beside_the_snapshot_in_every_mode() {
 #[test]
 fn the_stream_travels_during_the_load_and_outlives_its_link() {
     in_parallel(vec![false, true], |is_damaged| {
-        let primary = start_primary(&[("repl-backlog-size", "512kb")]);
-        let replica = Node::start(BASALT, &[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
+        let primary = start(&[("repl-backlog-size", "512kb")]);
+        let replica = start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
         let link = Link::to(primary.port);
         primary.conn().ok("DEBUG POPULATE 1000");
         replica.replicate(link.port);
@@ -147,8 +146,8 @@ fn the_stream_travels_during_the_load_and_outlives_its_link() {
 #[test]
 fn a_promotion_applies_the_held_writes_first() {
     in_parallel(vec![false, true], |is_cut| {
-        let primary = start_primary(&[]);
-        let replica = Node::start(BASALT, &[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
+        let primary = start(&[]);
+        let replica = start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
         let link = Link::to(primary.port);
         primary.conn().ok("DEBUG POPULATE 1000");
         replica.replicate(link.port);
@@ -165,7 +164,7 @@ fn a_promotion_applies_the_held_writes_first() {
 
 #[test]
 fn at_the_buffer_limit_the_primary_keeps_the_stream() {
-    let (primary, replica) = (start_primary(&[]), Node::start(BASALT, &[("replica-full-sync-buffer-limit", "1mb")]));
+    let (primary, replica) = (start(&[]), start(&[("replica-full-sync-buffer-limit", "1mb")]));
     begin_endless_sync(&primary, replica.port);
     write_until_held(&primary, replica.port, 1 << 20);
     wait_until("the replica asks for a pause", || replica.log().contains("stopped buffering"));
@@ -179,8 +178,7 @@ fn a_replica_leaves_its_memory_to_the_snapshot_and_uses_the_disk_until_that_is_f
     // The replica may hold 4 MiB in memory, and 24 MiB in a file.
     let script = r#"ulimit -d 200000 && ulimit -f 50000 && exec "$@""#;
     let launch = Launch::basalt().through(&["sh", "-c", script, "sh"]);
-    let (primary, replica) =
-        (start_primary(&[]), launch.args(&["--shards", "1", "--enable-debug-command", "yes"]).start());
+    let (primary, replica) = (start(&[]), launch.args(&["--shards", "1", "--enable-debug-command", "yes"]).start());
     begin_endless_sync(&primary, replica.port);
     write_until_held(&primary, replica.port, 24 << 20);
     assert!(number(replica.port, "used_memory") < 20 << 20);
