@@ -112,8 +112,9 @@ impl Sentinel {
     /// expected.
     pub(super) fn is_report_awaited(&self, group: &Group, node: &Instance) -> bool {
         let may_answer = self.links.get(&node.link).is_some_and(|link| link.refused_since.is_none() && !link.is_busy);
-        // A primary may be marked down only because it reports the wrong role. In that case it still answers INFO.
-        let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.is_responsive(node);
+        // A primary may be marked down only because it reports the wrong role. In that case it still answers INFO,
+        // also if it has just closed the link: another Sentinel that restores it disconnects its clients.
+        let is_there = node.down_since.is_none() || node.kind == Kind::Primary && self.has_answered_recently(node);
         may_answer && is_there && !self.has_reported(group, node)
     }
 
@@ -124,10 +125,12 @@ impl Sentinel {
         node.report_number > group.failover.infos_before && up_since.is_some_and(|since| node.info_ms >= Some(since))
     }
 
+    fn has_answered_recently(&self, node: &Instance) -> bool {
+        self.links.get(&node.link).is_some_and(|link| self.clock.now_ms - link.good_ms <= 5 * self.periods.ping_ms)
+    }
+
     fn is_responsive(&self, node: &Instance) -> bool {
-        self.links.get(&node.link).is_some_and(|link| {
-            link.is_up() && !link.is_busy && self.clock.now_ms - link.good_ms <= 5 * self.periods.ping_ms
-        })
+        self.links.get(&node.link).is_some_and(|link| link.is_up() && !link.is_busy) && self.has_answered_recently(node)
     }
 
     /// Whether a replica may be promoted, now or when it has finished loading.

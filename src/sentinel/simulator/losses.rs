@@ -130,34 +130,42 @@ fn a_replica_that_is_loading_takes_over_when_it_has_finished() {
     world.assert_has(&snapshot, "after the load");
 }
 
-/// The primary stays healthy while replicas lag, restart and sync, leaders die, and failovers are requested from any
-/// Sentinel at any time.
 #[test]
 fn no_planned_operation_loses_an_acknowledged_write() {
-    each_seed(4, |seed| {
-        let mut rng = Rng::new(seed);
-        let mut world = calm_world(seed, FailoverSupport::ALL[rng.below(FailoverSupport::ALL.len())]);
-        let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
-        for _ in 0..20 {
-            let number = rng.below(nodes);
-            let is_spare = world.can_restart_without_data_loss(number);
-            match rng.below(12) {
-                0..=3 => world.ask_for_failover(rng.below(sentinels), &[]),
-                4 => world.ask_for_failover(rng.below(sentinels), &["COORDINATED"]),
-                5 | 6 => world.lag(number, rng.below(5_000) as u64),
-                7 if is_spare => world.restart_empty(number),
-                8 if is_spare => world.end_node(number),
-                9 => world.leader_dies_in = Some(rng.below(30) as u32),
-                10 => world.restart_sentinel(rng.below(sentinels)),
-                _ => world.heal(),
-            }
-            let longest_ms = [20, 200, 3_000][rng.below(3)];
-            world.run_for(rng.below(longest_ms) as u64);
+    each_seed(4, run_planned_operations);
+}
+
+/// One Sentinel restores the primary after an abandoned hand-over, while another one still takes it for a replica.
+#[test]
+fn a_restored_primary_is_not_replaced_on_an_old_report() {
+    run_planned_operations(37_327_249_090_755);
+}
+
+/// The primary stays healthy while replicas lag, restart and sync, leaders die, and failovers are requested from any
+/// Sentinel at any time.
+fn run_planned_operations(seed: u64) {
+    let mut rng = Rng::new(seed);
+    let mut world = calm_world(seed, FailoverSupport::ALL[rng.below(FailoverSupport::ALL.len())]);
+    let (nodes, sentinels) = (world.nodes.len(), world.sentinels.len());
+    for _ in 0..20 {
+        let number = rng.below(nodes);
+        let is_spare = world.can_restart_without_data_loss(number);
+        match rng.below(12) {
+            0..=3 => world.ask_for_failover(rng.below(sentinels), &[]),
+            4 => world.ask_for_failover(rng.below(sentinels), &["COORDINATED"]),
+            5 | 6 => world.lag(number, rng.below(5_000) as u64),
+            7 if is_spare => world.restart_empty(number),
+            8 if is_spare => world.end_node(number),
+            9 => world.leader_dies_in = Some(rng.below(30) as u32),
+            10 => world.restart_sentinel(rng.below(sentinels)),
+            _ => world.heal(),
         }
-        world.heal();
-        // Let the last operation begin.
-        world.run_for(1_000);
-        settle(&mut world, "no agreement");
-        world.assert_has(&world.acknowledged, "at the end");
-    });
+        let longest_ms = [20, 200, 3_000][rng.below(3)];
+        world.run_for(rng.below(longest_ms) as u64);
+    }
+    world.heal();
+    // Let the last operation begin.
+    world.run_for(1_000);
+    settle(&mut world, "no agreement");
+    world.assert_has(&world.acknowledged, "at the end");
 }
