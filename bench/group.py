@@ -14,20 +14,17 @@ MEMTIER and REDIS_SERVER name memtier_benchmark and the Redis to compare with.
 import argparse
 import json
 import os
-import shutil
 import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
+from harness.hosts import PORT, Servers, ask, group, info, partitioned, replicated
 from harness.loads import Generator
 from harness.programs import (
-    CPUS,
     Kind,
     MissingError,
     Program,
@@ -38,84 +35,12 @@ from harness.programs import (
     require_peer,
     run_script,
 )
-from harness.servers import KEYS, Connection, Server, Setup, start_empty, until
+from harness.servers import KEYS, until
 from harness.tables import Row, print_table
 
-PORT = 6379
 SENTINEL_PORT = PORT + 20000
 TURN_SECONDS = 1
 IDLE_SECONDS = 20
-
-
-def ask(host: str, *words: object, port: int = PORT, timeout: float = 2) -> str:
-    """Sends one command on a new connection. Returns a simple reply, or the first string of a longer one."""
-    with closing(Connection(port, host, timeout)) as link:
-        return link.ask(*words)[0]
-
-
-def info(host: str) -> dict[str, str]:
-    with closing(Connection(PORT, host, timeout=2)) as link:
-        return link.info()
-
-
-class Servers:
-    """Servers that listen on 127.0.NET.1 and up, and keep their files and options when they restart."""
-
-    def __init__(self, program: Program, net: int, count: int, folder: Path) -> None:
-        self.program, self.folder = program, folder
-        self.hosts = [f"127.0.{net}.{number}" for number in range(1, count + 1)]
-        self.running: dict[str, tuple[Server, ExitStack]] = {}
-        self.options: dict[str, list[str]] = {}
-
-    def start(self, host: str, *options: str) -> None:
-        folder, stack = self.folder / host, ExitStack()
-        folder.mkdir(exist_ok=True)
-        chosen = self.options.setdefault(host, ["--bind-source-addr", host, "--protected-mode", "no", *options])
-        server = start_empty(Setup(self.program, host=host), CPUS, *chosen, port=PORT, folder=str(folder))
-        self.running[host] = stack.enter_context(server), stack
-
-    def kill(self, host: str) -> None:
-        _, stack = self.running.pop(host)
-        stack.close()
-
-    def primary(self) -> str:
-        return next(host for host in self.hosts if info(host)["role"] == "master")
-
-    def await_group(self) -> None:
-        until("the group is whole", lambda: all(info(host)["group_voters_up"] == "3" for host in self.hosts))
-
-    def cpu_seconds(self) -> float:
-        return sum(server.usage().cpu_ns() for server, _ in self.running.values()) / 1e9
-
-
-@contextmanager
-def servers(program: Program, net: int, count: int) -> Iterator[Servers]:
-    with tempfile.TemporaryDirectory(prefix="bench-group-") as folder:
-        nodes = Servers(program, net, count, Path(folder))
-        try:
-            yield nodes
-        finally:
-            for host in list(nodes.running):
-                nodes.kill(host)
-
-
-@contextmanager
-def group(program: Program, net: int, *options: str) -> Iterator[Servers]:
-    with servers(program, net, 3) as members:
-        for host in members.hosts:
-            members.start(host, "--group", "g", *(f"{member}:{PORT}" for member in members.hosts), *options)
-        members.await_group()
-        yield members
-
-
-@contextmanager
-def replicated(program: Program, net: int, replicas: int) -> Iterator[Servers]:
-    with servers(program, net, 1 + replicas) as nodes:
-        nodes.start(nodes.hosts[0], "--repl-diskless-sync-delay", "0")
-        for host in nodes.hosts[1:]:
-            nodes.start(host, "--replicaof", nodes.hosts[0], str(PORT))
-        until("replicas are in sync", lambda: all(info(h)["master_link_status"] == "up" for h in nodes.hosts[1:]))
-        yield nodes
 
 
 def memtier(host: str, seconds: int, *options: str) -> dict[str, dict[str, float]]:
@@ -224,10 +149,6 @@ def steady(program: Program, seconds: int) -> list[Row]:
     return [{"seconds": str(seconds), "thousand/s": f"{totals['Ops/sec'] / 1000:.0f}", "failovers": str(failovers)}]
 
 
-def nft(rules: str) -> None:
-    subprocess.run(["nft", "-f", "-"], input=rules.encode(), check=True)
-
-
 def write_elsewhere(sentinel: str, old: str) -> bool:
     """Does what a Sentinel client does, and returns whether a new primary has accepted a write."""
     host = ask(sentinel, "sentinel", "get-master-addr-by-name", "g", port=SENTINEL_PORT)
@@ -238,17 +159,16 @@ def time_failover(members: Servers, fault: str) -> float:
     old = members.primary()
     sentinel = next(host for host in members.hosts if host != old)
     began = time.monotonic()
-    if fault == "kill -9":
-        members.kill(old)
-    elif fault == "partition":
-        nft(f"add rule ip t c ip saddr {old} drop\nadd rule ip t c ip daddr {old} drop\n")
-    else:
-        ask(old, "failover")
-    until("a write is accepted", lambda: write_elsewhere(sentinel, old))
-    seconds = time.monotonic() - began
-    if fault == "kill -9":
-        members.start(old)
-    nft("flush chain ip t c\n")
+    with ExitStack() as undo:
+        if fault == "kill -9":
+            members.kill(old)
+            undo.callback(members.start, old)
+        elif fault == "partition":
+            undo.enter_context(partitioned(old))
+        else:
+            ask(old, "failover")
+        until("a write is accepted", lambda: write_elsewhere(sentinel, old))
+        seconds = time.monotonic() - began
     members.await_group()
     return seconds
 
@@ -261,9 +181,6 @@ def keep_writing(host: str) -> None:
 
 
 def failover(program: Program, rounds: int) -> list[Row]:
-    if not shutil.which("nft"):
-        raise MissingError("nft is not on the path")
-    nft("add table ip t\nadd chain ip t c { type filter hook input priority 0; }\n")
     rows = []
     with group(program, 1) as members, ExitStack() as writers:
         for host in members.hosts:

@@ -7,7 +7,6 @@ Without them only Basalt is measured. REDIS_BENCHMARK names the generator, if it
 
 import argparse
 import base64
-import json
 import multiprocessing
 import os
 import random
@@ -21,6 +20,7 @@ from multiprocessing.connection import Connection as Pipe
 from statistics import median
 
 from harness.comparisons import ratio
+from harness.documents import compact, typical_document
 from harness.loads import Load
 from harness.programs import BenchError, Kind, Program, divide_cpus, find, parse_build, run_script
 from harness.servers import HOST, KEYS, Connection, Server, Setup, encode, free_port, start_empty, until
@@ -47,40 +47,6 @@ FILTER_CHUNK_BYTES = 1 << 20
 LARGE_KEY, PROBE_KEY = "large", "probe"
 POLL_SECONDS = 0.02
 ACTION_TIMEOUT_SECONDS = 300
-
-
-def compact(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"))
-
-
-def typical_document(number: int) -> str:
-    """Returns a customer record of about 1 KB."""
-    rng = random.Random(number)
-    orders = [
-        {
-            "id": rng.randrange(10**8),
-            "sku": f"SKU-{rng.randrange(10**6):06}",
-            "quantity": rng.randint(1, 9),
-            "price": rng.randrange(100, 50_000) / 100,
-            "shipped": rng.random() < 0.8,
-            "date": f"2025-{rng.randint(1, 12):02}-{rng.randint(1, 28):02}",
-        }
-        for _ in range(6)
-    ]
-    return compact(
-        {
-            "id": number,
-            "name": f"Customer {number}",
-            "email": f"customer{number}@example.com",
-            "active": True,
-            "visits": rng.randrange(1000),
-            "tags": rng.sample(["new", "loyal", "mobile", "newsletter", "business", "returns"], 3),
-            "settings": {"language": "en", "currency": "EUR", "theme": "dark", "referrer": None},
-            "address": {"street": f"{rng.randrange(200)} Station Road", "city": "Southampton", "zip": "SO14 7DU"},
-            "orders": orders,
-            "session": rng.randbytes(48).hex(),
-        }
-    )
 
 
 def store_documents(server: Server, count: int) -> None:

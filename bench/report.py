@@ -23,6 +23,7 @@ import scaling
 from harness import applying, ceilings, comparisons
 from harness.comparisons import MULTI_KEY_LOADS, REDIS_AND_VALKEY, cheapest, fastest, of_kind, ratio
 from harness.loads import GET, MIXED, REPLICATED_SET, SYNCED_SET, Generator
+from harness.network import absences, streams, syncs
 from harness.pages import ROOT, Pages
 from harness.programs import (
     CPUS,
@@ -214,6 +215,35 @@ def apply(run: Run) -> list[Row]:
     return applying.rates(bench, run.peers(*REDIS_AND_VALKEY))
 
 
+def slow_link(run: Run) -> list[Row]:
+    """sustained writes over a slow link, with and without `repl-compression`"""
+    run.peers(*REDIS_AND_VALKEY)
+    return streams.slow_link(run.programs, run.rounds(3))
+
+
+def stream_cost(run: Run) -> list[Row]:
+    """CPU time of `repl-compression`"""
+    return streams.stream_cost(run.programs, run.rounds(41))
+
+
+def sync(run: Run) -> list[Row]:
+    """a full sync over a long link, beside writers"""
+    run.peers(*REDIS_AND_VALKEY)
+    return syncs.sync(run.programs, run.rounds(3), run.amount("MB", syncs.MEGABYTES, 100))
+
+
+def limited_sync(run: Run) -> list[Row]:
+    """a full sync over a slow link, with little memory; needs root"""
+    run.peers(*REDIS_AND_VALKEY)
+    return syncs.limited_sync(run.programs, run.rounds(1), run.amount("MB", syncs.LIMITED_MEGABYTES, 20))
+
+
+def absence(run: Run) -> list[Row]:
+    """catching up after a partition"""
+    run.peers(*REDIS_AND_VALKEY)
+    return absences.absence(run.programs, run.rounds(1), run.amount("MB", absences.MEGABYTES, 200))
+
+
 def visits(run: Run) -> list[Row]:
     """commands that visit every shard"""
     rows = ceilings.shard_visits(run.bench(5, scaling.SHARED_TURN_SECONDS, Generator.REDIS))
@@ -285,6 +315,7 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
         *(throughput, loads, memory, failover, groups, latency, shards, serial, apply, visits),
+        *(slow_link, stream_cost, sync, limited_sync, absence),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
     )
 }

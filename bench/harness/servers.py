@@ -1,5 +1,6 @@
 """Starts and fills servers, and reads their counters from INFO and /proc."""
 
+import os
 import re
 import socket
 import tempfile
@@ -92,6 +93,8 @@ class Setup:
     # None means that there is no append-only file.
     appendfsync: str | None = None
     host: str = HOST
+    # A command that runs its arguments, for example in a cgroup.
+    launcher: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -114,7 +117,7 @@ class Setup:
             options += ["--repl-diskless-sync-delay", "0"]
         if self.appendfsync:
             options += ["--appendonly", "yes", "--appendfsync", self.appendfsync, "--auto-aof-rewrite-percentage", "0"]
-        return ["env", *program.variables, program.path, *options, *program.options]
+        return [*self.launcher, "env", *program.variables, program.path, *options, *program.options]
 
 
 @dataclass(frozen=True)
@@ -193,6 +196,10 @@ class Server:
                 threads[task.name] = Thread((task / "comm").read_text().strip(), cpu_ns, switches)
         user, system = stat_fields(self.proc)[11:13]
         return Usage(threads, int(user), int(system))
+
+    def forks_cpu_seconds(self) -> float:
+        """Returns the CPU time of the child processes that have ended."""
+        return sum(map(int, stat_fields(self.proc)[13:15])) / os.sysconf("SC_CLK_TCK")
 
     def status_bytes(self, field: str) -> int:
         """Returns a size in /proc/PID/status, such as VmRSS."""

@@ -1,0 +1,1 @@
+"""Replication over links with limited bandwidth, delay and partitions."""
