@@ -8,7 +8,7 @@ use std::ffi::{CString, OsStr, c_char, c_int, c_short};
 use std::fs::File;
 use std::marker::PhantomData;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -508,6 +508,14 @@ pub(crate) fn poll_now(fds: &[RawFd], events: c_short) -> Vec<bool> {
     // SAFETY: the pointer and length come from a live vector.
     unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, 0) };
     entries.iter().map(|entry| entry.revents & events != 0).collect()
+}
+
+/// Sets `TCP_RTO_MAX_MS`. Fails with `ENOPROTOOPT` before Linux 6.15.
+pub(crate) fn set_max_retransmission_pause(socket: &impl AsFd, milliseconds: c_int) -> io::Result<()> {
+    const TCP_RTO_MAX_MS: c_int = 44;
+    let (fd, value, len) = (socket.as_fd().as_raw_fd(), (&raw const milliseconds).cast(), size_of::<c_int>() as _);
+    // SAFETY: the pointer and the length are those of a local variable, which the kernel only reads.
+    check_errno(unsafe { libc::setsockopt(fd, libc::IPPROTO_TCP, TCP_RTO_MAX_MS, value, len) }).map(drop)
 }
 
 /// Takes an exclusive `flock`; fails with `EWOULDBLOCK` if it is held.

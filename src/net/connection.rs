@@ -47,6 +47,21 @@ pub(crate) fn prepare_tcp(fd: &impl AsFd, keepalive: Duration) {
     }
 }
 
+/// The longest pause between retransmissions on a replication link. The kernel accepts no shorter one.
+const MAX_RETRANSMISSION_PAUSE_MS: i32 = 1000;
+/// When the kernel gives up on a replication link. `repl-timeout` normally ends it long before.
+const REPLICATION_USER_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Makes a replication link resume within a second after a partition. TCP otherwise doubles its pauses, and can stay
+/// silent for as long again as the partition has lasted. Does nothing before Linux 6.15.
+pub(crate) fn retransmit_often(fd: &impl AsFd) {
+    // Without a timeout, the kernel would give up after `tcp_retries2` of the short pauses.
+    let set_timeout = |()| SockRef::from(fd).set_tcp_user_timeout(Some(REPLICATION_USER_TIMEOUT));
+    if let Err(error) = sys::set_max_retransmission_pause(fd, MAX_RETRANSMISSION_PAUSE_MS).and_then(set_timeout) {
+        debug!("TCP_RTO_MAX_MS: {error}");
+    }
+}
+
 /// Clears `TCP_NODELAY`, so that the kernel may delay small packets.
 pub(crate) fn disable_tcp_nodelay(fd: &impl AsFd) -> io::Result<()> {
     SockRef::from(fd).set_tcp_nodelay(false)
@@ -79,6 +94,14 @@ mod tests {
 
     use super::*;
     use crate::runtime::unread_bytes;
+
+    #[test]
+    fn short_retransmission_pauses_come_with_a_long_timeout() {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+        retransmit_often(&socket);
+        let has_option = std::path::Path::new("/proc/sys/net/ipv4/tcp_rto_max_ms").exists();
+        assert_eq!(socket.tcp_user_timeout().expect("a TCP socket"), has_option.then_some(REPLICATION_USER_TIMEOUT));
+    }
 
     #[test]
     fn hang_ups_are_detected_per_connection() {

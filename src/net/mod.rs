@@ -16,7 +16,7 @@ pub(crate) mod resolver;
 pub(crate) mod tls;
 
 pub(crate) use connection::{
-    Endpoints, detect_hang_ups, disable_tcp_nodelay, endpoints, is_broken, prepare_tcp, refuse,
+    Endpoints, detect_hang_ups, disable_tcp_nodelay, endpoints, is_broken, prepare_tcp, refuse, retransmit_often,
 };
 pub use known_names::MAX_KNOWN_NAMES;
 pub(crate) use links::{Links, Target};

@@ -128,6 +128,7 @@ impl PrimarySide {
         {
             warn!("Disabling TCP_NODELAY for a replica failed: {error}");
         }
+        net::retransmit_often(&connection);
         if capabilities.filtered {
             self.machine.set_libraries(env.shared.library_codes());
         }

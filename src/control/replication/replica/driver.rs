@@ -12,6 +12,7 @@ use super::position_state::PositionState;
 use super::stream::{Piece, Stream};
 use crate::control::ControlExecutor;
 use crate::control::replication::primary::Event as PrimaryEvent;
+use crate::net;
 use crate::runtime::Event as SocketEvent;
 use crate::shard::ShardIo;
 
@@ -75,7 +76,8 @@ impl ControlExecutor {
     /// Handles an event on the socket to the primary. `ReplicaSide::owns_socket` must be true for the socket.
     pub(crate) fn on_primary_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) {
         match event {
-            SocketEvent::Connected { error: None, .. } => {
+            SocketEvent::Connected { socket, error: None } => {
+                io.borrow_fd(socket).iter().for_each(net::retransmit_often);
                 self.drive_link(io, Event::Connected);
                 self.replica.receive(io);
             }
