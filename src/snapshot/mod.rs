@@ -11,6 +11,7 @@ pub(crate) mod assembly;
 pub(crate) mod bound;
 pub(crate) mod pace;
 pub(crate) mod progress;
+pub(crate) mod sprint;
 
 use bytes::Bytes;
 

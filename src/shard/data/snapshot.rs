@@ -37,6 +37,7 @@ use crate::shard::pipeline::metrics::Metrics;
 use crate::shard::{Env, Message, Shard, ShardIo, send_to_control};
 use crate::snapshot::bound::max_kept_bytes;
 use crate::snapshot::pace::{MAX_SLEEP, Pace};
+use crate::snapshot::sprint::Sprints;
 use crate::snapshot::{Audience, Chunk, SnapshotFormat};
 
 /// Maximum chunk bytes in flight to, or held by, the consumer.
@@ -170,21 +171,24 @@ enum Turn {
     Over,
 }
 
-async fn send(core: Rc<Core<Shard>>, id: u64) {
+async fn send(core: Rc<Core<Shard>>, id: u64, mut sprints: Option<Sprints>) {
     // CPU time leaves out the time for which the thread was preempted.
     let cpu_time = || sys::thread_cpu_time().unwrap_or_default();
     let (mut pace, mut ended_at, mut ended_cpu) = (Pace::default(), Instant::now(), cpu_time());
     loop {
         let began_cpu = cpu_time();
-        let turn = core.with(|shard, io| {
+        let (turn, commands) = core.with(|shard, io| {
             if Duration::from_nanos(shard.metrics.idle_nanoseconds()) < ended_at.elapsed() {
                 pace.note_commands(began_cpu.saturating_sub(ended_cpu));
             }
-            shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id)
+            let turn = shard.data.snapshot_turn(&shard.env, shard.gates, &mut shard.metrics, io, id);
+            (turn, shard.metrics.stats.counters.commands_processed)
         });
         (ended_at, ended_cpu) = (Instant::now(), cpu_time());
+        let is_sprint = sprints.as_mut().is_some_and(|sprints| sprints.is_on(ended_at, commands));
         match turn {
             Turn::Again => core.tasks.turn().await,
+            Turn::AfterRest if is_sprint => core.tasks.turn().await,
             Turn::AfterRest => match pace.sleep_after(ended_cpu.saturating_sub(began_cpu)) {
                 Some(sleep) => core.tasks.sleep(sleep).await,
                 None => core.tasks.turn().await,
@@ -230,6 +234,7 @@ impl Data {
         if format.is_none() {
             self.keyspace.digest_instead(&if env.id == 0 { env.shared.library_codes() } else { Vec::new() });
         }
+        let sprints = encoder.is_some().then(|| Sprints::new(Instant::now(), counters.commands_processed));
         env.shared.counters.snapshot_parts.fetch_add(1, Ordering::Relaxed);
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
@@ -247,7 +252,7 @@ impl Data {
             waiting: None,
             counted: SnapshotStats::default(),
         });
-        tasks.spawn(send(core, id));
+        tasks.spawn(send(core, id, sprints));
     }
 
     /// Gives snapshot `id` the names of its keys, unless it has ended.
