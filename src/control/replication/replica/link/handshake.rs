@@ -6,6 +6,7 @@ use tracing::{info, warn};
 use super::{Action, Link, Position, State, send};
 use crate::acl::member::login_command;
 use crate::commands::replication::{FRAMED_CAPABILITY, PIECES_CAPABILITY, VERIFY_CAPABILITY};
+use crate::resp::parser::UNAUTHENTICATED_MAX_MULTIBULK;
 use crate::resp::{auth_command, write_command};
 
 /// Length of a replication ID.
@@ -13,6 +14,10 @@ const ID_BYTES: usize = 40;
 /// The highest initial offset accepted from a primary. The protocol uses signed 64-bit offsets, and no stream is long
 /// enough to overflow from here.
 pub(super) const MAX_FIRST_OFFSET: u64 = 1 << 62;
+
+/// The most words after a REPLCONF, in whole pairs. A primary closes the link for a longer command unless a user has
+/// logged in, which a member's own login does not do.
+const MAX_OPTION_WORDS: usize = (UNAUTHENTICATED_MAX_MULTIBULK as usize - 1) / 2 * 2;
 
 /// An answer that the handshake waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +84,7 @@ impl Link {
         if !settings.announce_ip.is_empty() {
             enqueue(Step::Replconf("ip-address"), &[b"REPLCONF", b"ip-address", settings.announce_ip.as_bytes()]);
         }
-        let mut capabilities: Vec<&[u8]> = vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
+        let mut capabilities: Vec<&[u8]> = vec![b"capa", b"eof", b"capa", b"psync2"];
         if settings.frames {
             capabilities.extend([&b"capa"[..], b"basalt-frames", b"capa", PIECES_CAPABILITY]);
         }
@@ -89,7 +94,9 @@ impl Link {
         if settings.framed {
             capabilities.extend([b"capa", FRAMED_CAPABILITY]);
         }
-        enqueue(Step::Replconf("capa"), &capabilities);
+        for words in capabilities.chunks(MAX_OPTION_WORDS) {
+            enqueue(Step::Replconf("capa"), &[&[&b"REPLCONF"[..]], words].concat());
+        }
         enqueue(Step::Replconf("version"), &[b"REPLCONF", b"version", settings.version.as_bytes()]);
         if let Some(member) = &self.group_member {
             enqueue(Step::Replconf("group-member"), &[b"REPLCONF", b"group-member", member.as_bytes()]);
