@@ -632,6 +632,7 @@ fn info_and_role_have_redis_s_shape() {
         let text = node.conn().cmd("INFO replication").text();
         text.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.to_owned()).collect::<Vec<_>>()
     };
+    let of_redis_8 = ["replica_full_sync_buffer_size", "replica_full_sync_buffer_peak"].map(str::to_owned);
     /// Returns the structure of a reply, as type names.
     fn shape(reply: &Reply) -> String {
         match reply {
@@ -644,7 +645,7 @@ fn info_and_role_have_redis_s_shape() {
     let [redis, basalt] =
         [(Kind::Redis, Kind::Redis), (Kind::Basalt(2), Kind::Basalt(2))].map(|kinds| pair(&kinds, &[]));
     assert_eq!(fields(&redis.0), fields(&basalt.0));
-    assert_eq!(fields(&redis.1), fields(&basalt.1));
+    assert_eq!([&fields(&redis.1)[..], &of_redis_8].concat(), fields(&basalt.1));
     let role = |node: &Node| shape(&node.conn().cmd("ROLE"));
     assert_eq!(role(&redis.0), role(&basalt.0));
     assert_eq!(role(&redis.1), role(&basalt.1));
@@ -663,7 +664,7 @@ fn info_and_role_have_redis_s_shape() {
         link.cut(Ending::Orderly);
         wait_until("the link is down", || !replica.info().link_up());
     }
-    assert_eq!(fields(&redis.1), fields(&basalt.1));
+    assert_eq!([&fields(&redis.1)[..], &of_redis_8].concat(), fields(&basalt.1));
     assert_eq!(role(&redis.1), role(&basalt.1));
 }
 
