@@ -216,14 +216,15 @@ fn assert_snapshot_stays_within_the_headroom(pipeline: &str) {
     for (container, shards) in Container::of_each_version(256 * MIB).iter().zip(["1", "3"]) {
         let server = container.start(&["--shards", shards, "--shards-active", shards, "--rdb-key-save-delay", "1000"]);
         let mut conn = server.conn();
-        (0..400).for_each(|key| _ = conn.argv(&["SET", &key.to_string(), &"v".repeat(400_000)]));
+        // The values fill their allocations. Unused ends would become resident when the values are copied.
+        (0..400).for_each(|key| _ = conn.argv(&["SET", &key.to_string(), &"v".repeat(458_000)]));
         // A new connection is light, so no time slice ends its turn.
         let (before, mut light) = (server.peak_rss(), server.conn());
         conn.ok("BGSAVE");
         light.send_raw(pipeline.as_bytes()).unwrap();
         pipeline.lines().for_each(|_| assert!(!light.read().unwrap().is_error()));
         let grown = server.peak_rss() - before;
-        assert!(grown < 60 * MIB, "{shards} shards: {} MiB", grown / MIB);
+        assert!(grown < 50 * MIB, "{shards} shards: {} MiB", grown / MIB);
     }
 }
 
