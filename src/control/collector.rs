@@ -22,9 +22,11 @@ use crate::journal::log::LogBatch;
 
 /// The longest time for which a batch is collected. A wake-up and a send cost a few percent of this time.
 const MAX_DELAY: Duration = Duration::from_millis(1);
-/// This many bytes, or this many batches, are worth a merge at any time.
+/// This many bytes that await a sync, or this many batches, are worth a merge at any time.
 const MAX_BYTES: usize = 64 << 10;
 const MAX_BATCHES: usize = 1024;
+/// The limit on bytes while no reply waits for them. Larger sends cost the control executor less per byte.
+const MAX_BACKGROUND_BYTES: usize = 256 << 10;
 
 /// A batch from a tick with several clients adds this much to [`Collector::load`], and any other batch subtracts 1.
 const LOAD_PER_SHARED_TICK: u32 = 4;
@@ -121,7 +123,7 @@ impl Collector {
     pub(super) fn nap(&mut self, demand: Demand, now: Instant) -> Option<Nap> {
         let nap = match demand {
             Demand::Immediate => return None,
-            Demand::Background => Nap { end: self.began + MAX_DELAY, bytes: MAX_BYTES },
+            Demand::Background => Nap { end: self.began + MAX_DELAY, bytes: MAX_BACKGROUND_BYTES },
             Demand::AfterSync => Nap { end: self.arrived_at + QUIET_TIME, bytes: MAX_BYTES },
             Demand::NextSync { sync_time } => {
                 self.note_idle_disk(now);
@@ -186,10 +188,10 @@ mod tests {
         let (mut collector, end) = (loaded(now), now + MAX_DELAY);
         collector.push(batch(1, 10), now);
         assert_eq!(tick(&mut collector, Demand::Background, now), None);
-        assert_eq!(collector.nap(Demand::Background, now), Some(Nap { end, bytes: MAX_BYTES }));
+        assert_eq!(collector.nap(Demand::Background, now), Some(Nap { end, bytes: MAX_BACKGROUND_BYTES }));
         assert_eq!(tick(&mut collector, Demand::Background, end), Some(10));
-        collector.push(batch(2, MAX_BYTES), end);
-        assert_eq!(tick(&mut collector, Demand::Background, end), Some(MAX_BYTES));
+        collector.push(batch(2, MAX_BACKGROUND_BYTES), end);
+        assert_eq!(tick(&mut collector, Demand::Background, end), Some(MAX_BACKGROUND_BYTES));
         (0..MAX_BATCHES).for_each(|_| collector.push(batch(2, 0), end));
         assert_eq!(tick(&mut collector, Demand::Background, end), Some(0));
     }
