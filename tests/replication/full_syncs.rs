@@ -22,6 +22,13 @@ fn wait_for_first_chunks(node: &Node) {
     wait_until("the snapshot runs", || node.info().number("current_save_keys_processed") > 0);
 }
 
+/// Starts a save or rewrite that promises no particular moment.
+fn schedule(node: &Node, command: &str) {
+    let mut conn = node.conn();
+    ["MULTI", command, "EXEC"].iter().for_each(|line| _ = conn.ok(line));
+    wait_for_first_chunks(node);
+}
+
 /// Returns a connection that has requested a snapshot, and reads none of it.
 fn ask_for_sync(primary: &Node) -> Conn {
     let mut conn = primary.conn();
@@ -58,7 +65,7 @@ fn a_save_or_rewrite_gives_way_and_completes_afterwards() {
         let mut primary = primary_with(100, &[("appendonly", appendonly)]);
         let before = primary.info().number(count);
         primary.set("rdb-key-save-delay", FROZEN);
-        primary.conn().ok(command);
+        schedule(&primary, command);
         wait_for_field(&primary, "current_save_keys_processed", 100);
         primary.set("rdb-key-save-delay", "0");
         let replica = Node::start(Kind::Basalt(1), &[]);
@@ -79,7 +86,7 @@ fn a_save_or_rewrite_gives_way_and_completes_afterwards() {
 #[test]
 fn failing_replicas_prevent_neither_a_save_nor_a_shutdown() {
     let primary = primary_with(2000, &[("rdbcompression", "no"), ("rdb-key-save-delay", "20000")]);
-    primary.conn().ok("BGSAVE");
+    schedule(&primary, "BGSAVE");
     for _ in 0..3 {
         let replica = ask_for_sync(&primary);
         wait_until("the sync runs", || primary.info().has("full_sync0"));
@@ -98,7 +105,7 @@ fn failing_replicas_prevent_neither_a_save_nor_a_shutdown() {
     wait_for_field(&primary, "rdb_bgsave_in_progress", 0);
 
     primary.set("rdb-key-save-delay", FROZEN);
-    primary.conn().ok("BGSAVE");
+    schedule(&primary, "BGSAVE");
     let _replica = ask_for_sync(&primary);
     wait_until("the sync runs", || primary.info().has("full_sync0"));
     primary.set("rdb-key-save-delay", "0");
@@ -117,7 +124,7 @@ fn postpone_save(primary: &Node) -> Conn {
 fn commands_treat_a_postponed_save_as_running() {
     let primary = primary_with(100, &[("rdbcompression", "no"), ("rdb-key-save-delay", FROZEN)]);
     let mut conn = primary.conn();
-    conn.ok("BGSAVE");
+    schedule(&primary, "BGSAVE");
     let replica = postpone_save(&primary);
     let second = conn.cmd("BGSAVE");
     conn.ok("FLUSHALL");
@@ -159,6 +166,19 @@ fn a_replica_waits_for_the_save_that_a_client_awaits() {
     wait_until("the save runs", || primary.log().contains("saving started"));
     let _replica = ask_for_sync(&primary);
     assert_eq!(conn.read().unwrap().text(), "OK");
+}
+
+#[test]
+fn a_started_bgsave_keeps_its_data_when_a_replica_arrives() {
+    let mut primary = primary_with(100, &[("rdbcompression", "no"), ("rdb-key-save-delay", "10000")]);
+    primary.conn().ok("BGSAVE");
+    primary.conn().ok("DEL key:1");
+    let _replica = ask_for_sync(&primary);
+    wait_until("the file is complete", || primary.log().contains("DB saved on disk"));
+    primary.kill();
+    primary.restart();
+    wait_for_field(&primary, "loading", 0);
+    assert_eq!(primary.conn().ok("DBSIZE").int(), 100);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! Invariants
 //! - A postponed save is no failure, and counts as running: INFO and BGSAVE report it, and whatever cancels a running
 //!   save cancels it too.
-//! - After [`MAX_SYNCS_BEFORE_SAVE`] full syncs, it gives way only to a member without which a group takes no writes.
+//! - After [`MAX_SYNCS_BEFORE_SAVE`] full syncs, it gives way only to a member without which a group takes no writes. So
+//!   does a BGSAVE that has replied "started".
 //! - A snapshot never gives way if a client or a shutdown waits for it, or if the node needs it to accept or keep writes.
 
 use std::time::Instant;
@@ -56,8 +57,9 @@ impl Files {
         }
     }
 
-    fn is_save_overdue(&self) -> bool {
-        self.postponed.iter().any(|save| save.syncs >= MAX_SYNCS_BEFORE_SAVE)
+    fn save_goes_first(&self) -> bool {
+        self.saving.as_ref().is_some_and(|saving| saving.is_cut_promised && saving.is_being_produced())
+            || self.postponed.iter().any(|save| save.syncs >= MAX_SYNCS_BEFORE_SAVE)
     }
 
     /// Schedules the running save again if it may give way. Returns whether the caller must cancel it.
@@ -87,7 +89,7 @@ impl ControlExecutor {
                 self.files.forget_postponed(purpose);
             }
         }
-        self.primary.machine.is_save_overdue = self.files.is_save_overdue();
+        self.primary.machine.save_goes_first = self.files.save_goes_first();
         let is_due = self.primary.machine.is_sync_due(self.primary.now_ms());
         if is_due && !self.shutdown.is_pending() && self.files.postpone_save() {
             self.cancel_save(io, "a replica needs a full sync. It starts again after that");
@@ -97,6 +99,6 @@ impl ControlExecutor {
     /// Records that a snapshot for replicas starts.
     pub(in crate::control) fn count_sync_before_save(&mut self) {
         self.files.postponed.iter_mut().for_each(|save| save.syncs += 1);
-        self.primary.machine.is_save_overdue = self.files.is_save_overdue();
+        self.primary.machine.save_goes_first = self.files.save_goes_first();
     }
 }

@@ -77,6 +77,8 @@ pub(super) struct Saving {
     /// Whether the node started this save on its own, without a client or a save point. A client's SAVE or BGSAVE
     /// cancels such a save.
     pub is_preemptible: bool,
+    /// Whether a BGSAVE has started this save at once, so that its client expects the data of that moment.
+    pub is_cut_promised: bool,
     /// Whether `Job::Finish` has been submitted to the writer thread.
     is_finishing: bool,
     /// Makes the writer thread stop early.
@@ -138,6 +140,7 @@ impl Files {
         debug_assert!(self.saving.is_some(), "a cut is never made during its request");
         if let Some(saving) = &mut self.saving {
             saving.starter = Some(answer);
+            saving.is_cut_promised = saving.purpose == Purpose::Rdb;
         }
     }
 
@@ -349,6 +352,7 @@ impl ControlExecutor {
             answers,
             starter: None,
             is_preemptible: false,
+            is_cut_promised: false,
             is_finishing: false,
             cancellation: Cancellation::default(),
         };

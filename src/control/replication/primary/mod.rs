@@ -118,8 +118,8 @@ pub(crate) struct Primary {
     is_log_turning_off: bool,
     /// The state of the snapshot that is being saved to `dump.rdb` or an AOF base file, if any.
     saving: saving::Saving,
-    /// Whether a save has given way to so many full syncs that it goes first now.
-    pub is_save_overdue: bool,
+    /// Whether a save goes before all full syncs but those that a group needs to take writes.
+    pub save_goes_first: bool,
     /// Whether a restart would load the append-only file. Set by [`Primary::set_aof_synced_offset`].
     is_file_recoverable: bool,
     /// The offset up to which the stream may be sent to replicas.
@@ -168,7 +168,7 @@ impl Primary {
             good_replicas: 0,
             is_log_turning_off: false,
             saving: saving::Saving::default(),
-            is_save_overdue: false,
+            save_goes_first: false,
             is_file_recoverable: false,
             sendable: u64::MAX,
             is_shutting_down: false,

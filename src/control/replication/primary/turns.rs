@@ -52,7 +52,7 @@ impl Primary {
         let count = waiting.len();
         if waiting.iter().any(|link| self.is_needed(link, now_ms)) {
             waiting.retain(|link| self.is_needed(link, now_ms));
-        } else if self.is_save_overdue {
+        } else if self.save_goes_first {
             return None;
         }
         // A repair has a snapshot of its own, which is short and so goes first.

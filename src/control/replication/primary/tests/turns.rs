@@ -69,7 +69,7 @@ fn a_needed_member_goes_before_other_replicas_and_an_overdue_save() {
     world.join(1);
     world.cut();
     world.join(2);
-    world.machine.is_save_overdue = true;
+    world.machine.save_goes_first = true;
     let member = ReplicaCapabilities { group_member: Some((world.id(), 7)), ..capabilities() };
     world.join_as(3, member, &["PSYNC", "?", "-1"]);
     world.advance_time(100);
