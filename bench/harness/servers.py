@@ -63,7 +63,7 @@ class Connection:
 
     def read_reply(self) -> list[str]:
         line = self.replies.readline().decode().rstrip()
-        if line[:1] in ("", "-") or line[1:] == "-1":
+        if line[:1] in ("", "-") or line in ("$-1", "*-1"):
             raise ReplyError(line or "the connection was closed")
         if line[0] == "*":
             return [word for _ in range(int(line[1:])) for word in self.read_reply()]
@@ -157,6 +157,10 @@ class Server:
         self.proc = Path(f"/proc/{pid}")
         self.connection = Connection(port, setup.host)
         self.replica: Server | None = None
+
+    def reconnect(self) -> None:
+        self.connection.close()
+        self.connection = Connection(self.port, self.setup.host)
 
     def counters(self) -> Counter[str]:
         """Returns INFO's integers, each command's calls as `cmdstat_NAME`, and sums over shards as `shard_FIELD`."""

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from functools import partial
 from statistics import median
 
-from ..hosts import PORT, Servers, group, info, partitioned, replicated
+from ..hosts import PORT, Servers, ask, group, info, partitioned, replicated
 from ..programs import Kind, Program
 from ..servers import Connection, encode, until
 from ..tables import Row
@@ -33,14 +33,16 @@ def leave_and_return(nodes: Servers, megabytes: int, deposes: bool) -> tuple[flo
         with partitioned(host):
             until("there is a primary", lambda: any(info(other)["role"] == "master" for other in others))
             primary = nodes.server(next(other for other in others if info(other)["role"] == "master"))
-            until("the primary takes writes", lambda: primary.connection.ask("SET", "probe", 1) == ["OK"])
+            until("the primary takes writes", lambda: ask(primary.setup.host, "SET", "probe", 1) == "OK")
+            primary.reconnect()
             before = primary.counters()
             stack.enter_context(writing(primary, megabytes, MEGABYTES_PER_SECOND))
             time.sleep(AWAY_SECONDS)
-        # A deposed primary has closed the connections of its clients.
-        absent.connection.close()
-        absent.connection = Connection(PORT, host)
-        seconds = seconds_to_catch_up(primary, absent, MAX_SECONDS)
+        began = time.monotonic()
+        # A deposed primary closes the connections of its clients.
+        until("the node is a replica", lambda: info(host)["role"] == "slave")
+        absent.reconnect()
+        seconds = time.monotonic() - began + seconds_to_catch_up(primary, absent, MAX_SECONDS)
     counted = primary.counters() - before
     check_digests(primary, absent)
     return seconds, counted

@@ -85,8 +85,9 @@ def stream_offset(primary: Server) -> int:
 
 def applied_offset(replica: Server) -> int:
     """Returns -1 while the node follows no primary."""
-    state = replica.connection.info("replication")
-    return int(state["slave_repl_offset"]) if state.get("master_link_status") == "up" else -1
+    # INFO also counts what Basalt's shards have yet to apply.
+    role = replica.connection.ask("ROLE")
+    return int(role[4]) if role[3:4] == ["connected"] else -1
 
 
 def seconds_to_catch_up(primary: Server, replica: Server, max_seconds: float) -> float:
