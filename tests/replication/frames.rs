@@ -33,6 +33,8 @@ fn write_noise(primary: &Node) {
 /// Starts a full sync that lasts until [`finish_sync`].
 fn begin_endless_sync(primary: &Node, replica: u16) {
     primary.conn().ok("DEBUG POPULATE 4000 key 1500");
+    // The pause is taken per chunk, and would last a minute for a chunk of compressed values.
+    primary.set("rdbcompression", "no");
     primary.set("rdb-key-save-delay", CRAWL);
     Conn::open(replica).ok(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
     wait_until("the sync begins", || number(replica, "master_sync_in_progress") == 1);
@@ -141,6 +143,23 @@ fn the_stream_travels_during_the_load_and_outlives_its_link() {
         finish_sync(&primary, replica.port);
         assert_eq!(number(primary.port, "sync_partial_ok"), 1);
     });
+}
+
+#[test]
+fn the_backlog_grows_for_a_replica_that_loses_its_link_during_the_load() {
+    let (primary, replica) = (start(&[]), start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]));
+    let link = Link::to(primary.port);
+    primary.conn().ok("DEBUG POPULATE 1000 key 20000");
+    replica.replicate(link.port);
+    wait_until("the load begins", || number(replica.port, "loading") == 1);
+    write_until_held(&primary, replica.port, 1 << 20);
+    link.refuse(true);
+    link.cut(Ending::Reset);
+    wait_until("the link is lost", || number(primary.port, "connected_slaves") == 0);
+    (0..16).for_each(|_| write_noise(&primary));
+    link.refuse(false);
+    replica.set("key-load-delay", "0");
+    finish_sync(&primary, replica.port);
 }
 
 #[test]

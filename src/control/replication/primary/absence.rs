@@ -80,7 +80,7 @@ impl Absences {
 fn resume_offset(link: &Link) -> Option<u64> {
     let is_known = link.handshake.capabilities.listening_port > 0 && !link.uses_sync && link.member().is_none();
     let offset = if link.fsynced > 0 { link.ack.min(link.fsynced) } else { link.ack };
-    (is_known && link.phase == Phase::Online).then_some(offset)
+    (is_known && link.is_online()).then_some(offset)
 }
 
 impl Primary {
