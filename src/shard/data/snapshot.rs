@@ -22,8 +22,8 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Data;
-use crate::base::sys;
 use crate::base::transit::{self, Headroom};
+use crate::base::{clock, sys};
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
 use crate::observe::stats::Counters;
@@ -185,7 +185,7 @@ async fn send(core: Rc<Core<Shard>>, id: u64, mut sprints: Option<Sprints>) {
             (turn, shard.metrics.stats.counters.commands_processed)
         });
         (ended_at, ended_cpu) = (Instant::now(), cpu_time());
-        let is_sprint = sprints.as_mut().is_some_and(|sprints| sprints.is_on(ended_at, commands));
+        let is_sprint = sprints.as_mut().is_some_and(|sprints| sprints.is_on(clock::lease_us(), commands));
         match turn {
             Turn::Again => core.tasks.turn().await,
             Turn::AfterRest if is_sprint => core.tasks.turn().await,
@@ -234,7 +234,7 @@ impl Data {
         if format.is_none() {
             self.keyspace.digest_instead(&if env.id == 0 { env.shared.library_codes() } else { Vec::new() });
         }
-        let sprints = encoder.is_some().then(|| Sprints::new(Instant::now(), counters.commands_processed));
+        let sprints = encoder.is_some().then(|| Sprints::new(clock::lease_us(), counters.commands_processed));
         env.shared.counters.snapshot_parts.fetch_add(1, Ordering::Relaxed);
         self.snapshots.sending = Some(ActiveSnapshot {
             id,
