@@ -321,7 +321,7 @@ impl ControlExecutor {
         // New orders may allow an acknowledgement that was waiting, and there may be no further event.
         group.needs_step =
             plane.advance(io, &self.env, orders, &self.primary.machine, &mut self.replica) && !orders.pauses_writes;
-        // A ping that no member receives would be an uncommitted tail, and cost a full sync after the failover.
+        // A ping that no member receives would be an uncommitted tail, and cost a repair after the failover.
         self.primary.machine.is_paused = orders.pauses_writes || orders.lease_until_ms <= now_ms;
         machine.take_messages().iter().for_each(|(address, message)| links.send(io, address, message));
         machine.take_save().inspect(|saved| file.write(saved));
