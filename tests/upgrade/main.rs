@@ -7,6 +7,7 @@
 //! | `v1-modules` | 1, with JSON documents and Bloom filters | the one that added the folder |
 //! | `v2` | 2 | 7163354 |
 //! | `v3` | 3, only the files that differ from 2 | the one that added the folder |
+//! | `v4` | 4, only the framed link, with a string in pieces | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commits and runs the tests that need their binaries.

@@ -186,8 +186,10 @@ def record_frames(stack: ExitStack, out: Path) -> None:
     """Records a framed link: a snapshot with writes beside it, then compressed and uncompressed writes."""
     node = Node(stack, 0, "enable-debug-command yes\nrepl-diskless-sync-delay 0\nrdb-key-save-delay 10000")
     node.call("DEBUG", "POPULATE", 100)
+    node.call("SETRANGE", "in pieces", 5 << 20, "end")
+    capabilities = "eof", "basalt-frames", "basalt-pieces", "basalt-stream-1"
     with socket.create_connection(("127.0.0.1", node.port), 2) as replica:
-        replica.sendall(encode("REPLCONF", "capa", "eof", "capa", "basalt-frames", "capa", "basalt-stream-1"))
+        replica.sendall(encode("REPLCONF", *(word for name in capabilities for word in ("capa", name))))
         replica.recv(len("+OK\r\n"))
         replica.sendall(encode("PSYNC", "?", -1))
         node.wait_for("INFO replication", "send_bulk")

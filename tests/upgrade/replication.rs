@@ -37,10 +37,10 @@ fn a_replica_follows_a_recorded_link_with_frames() {
     let replica = Server::basalt(&["--enable-debug-command", "yes", "--replicaof", "127.0.0.1", &port]);
     let mut link = Conn::over(listener.accept().unwrap().0).unwrap();
     await_psync(&mut link).unwrap();
-    link.send_raw(&fs::read(sample("v3", "link.frames")).unwrap()).unwrap();
+    link.send_raw(&fs::read(sample("v4", "link.frames")).unwrap()).unwrap();
     wait_link_up(&replica);
     wait_until("the stream is applied", || replica.conn().ok("LLEN list").int() == 15);
-    assert_recorded_replies(&replica, "v3", "link.json");
+    assert_recorded_replies(&replica, "v4", "link.json");
 }
 
 fn wait_link_up(replica: &Server) {
