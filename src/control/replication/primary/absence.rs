@@ -88,10 +88,13 @@ impl Primary {
     pub(super) fn reserved_offset(&self, now_ms: u64) -> Option<u64> {
         let Absences { reservations, worthwhile_bytes, affordable_bytes } = &self.absences;
         let max_bytes = self.settings.backlog_bytes.saturating_add(*worthwhile_bytes.min(affordable_bytes));
-        let lowest = self.stream.backlog()?.end().saturating_sub(max_bytes);
+        let backlog = self.stream.backlog()?;
+        let lowest = backlog.end().saturating_sub(max_bytes);
         let unacknowledged = |link: &Link| {
             let max_bytes = if now_ms - link.ack_ms < ACK_OVERDUE_MS { MAX_UNACKNOWLEDGED_BYTES } else { u64::MAX };
-            Some(resume_offset(link)?.max(link.position?.saturating_sub(max_bytes)))
+            // A replica acknowledges nothing while it loads, and may lack all that is still kept.
+            let offset = resume_offset(link).map(|offset| if link.ack == 0 { backlog.start() } else { offset })?;
+            Some(offset.max(link.position?.saturating_sub(max_bytes)))
         };
         let links = self.links.values().filter(|_| self.settings.backlog_grows).filter_map(unacknowledged);
         let offsets = links.filter(|offset| *offset >= lowest).chain(reservations.values().map(|kept| kept.offset));

@@ -64,6 +64,17 @@ fn the_backlog_shrinks_when_the_replica_is_back() {
 }
 
 #[test]
+fn the_stream_is_kept_for_a_silent_replica_that_has_never_acknowledged() {
+    let mut world = World::new(growing());
+    world.bring_replica_online(1);
+    world.write_mib(20);
+    world.review(10, 100, 0);
+    world.now_ms += 2000;
+    world.write_mib(5);
+    assert_eq!(world.kept_mib(), 6);
+}
+
+#[test]
 fn a_full_sync_ends_the_reservation() {
     let mut world = after_absence(growing());
     world.join(2);
