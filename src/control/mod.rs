@@ -220,6 +220,7 @@ impl ControlExecutor {
         let now_ms = self.primary.now_ms();
         self.primary.machine.review_reservations(memory::data_bytes(), Headroom::now(), now_ms);
         self.drive_primary(io, PrimaryEvent::Tick);
+        self.primary.tune_online_links(io);
         if let Some(tick) = self.replica.on_timer(io, &self.primary) {
             self.drive_link(io, tick);
         }

@@ -54,6 +54,8 @@ const REPLICATION_USER_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Makes a replication link resume within a second after a partition. TCP otherwise doubles its pauses, and can stay
 /// silent for as long again as the partition has lasted. Does nothing before Linux 6.15.
+///
+/// If the peer's window was closed, the kernel may end the connection after `tcp_retries2` seconds of a partition.
 pub(crate) fn retransmit_often(fd: &impl AsFd) {
     // Without a timeout, the kernel would give up after `tcp_retries2` of the short pauses.
     let set_timeout = |()| SockRef::from(fd).set_tcp_user_timeout(Some(REPLICATION_USER_TIMEOUT));

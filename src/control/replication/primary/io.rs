@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use tracing::{info, warn};
 
+use super::link::Phase;
 use super::screen::inquiry::Inquiries;
 use super::spool::Spools;
 use super::{Action, Event, FailoverRequest, LinkId, Primary, ReplicaHandshake, Settings, WaitFor};
@@ -64,6 +65,8 @@ pub(crate) struct PrimarySide {
     started: Instant,
     sockets: HashMap<SocketId, LinkId>,
     links: HashMap<LinkId, SocketId>,
+    /// The links that have yet to come online.
+    joining: Vec<LinkId>,
     inquiries: Inquiries,
     /// The pending waits for replica acknowledgements, by the ID that the state machine uses for them.
     waiting: HashMap<u64, WaitRequester>,
@@ -91,6 +94,7 @@ impl PrimarySide {
             started: Instant::now(),
             sockets: HashMap::new(),
             links: HashMap::new(),
+            joining: Vec::new(),
             inquiries: Inquiries::new(),
             waiting: HashMap::new(),
             next_wait: 0,
@@ -128,7 +132,6 @@ impl PrimarySide {
         {
             warn!("Disabling TCP_NODELAY for a replica failed: {error}");
         }
-        net::retransmit_often(&connection);
         if capabilities.filtered {
             self.machine.set_libraries(env.shared.library_codes());
         }
@@ -145,8 +148,18 @@ impl PrimarySide {
         let socket = io.attach(connection);
         self.sockets.insert(socket, client_id);
         self.links.insert(client_id, socket);
+        self.joining.push(client_id);
         io.start_receiving(socket);
         (Event::Joined { link: client_id, handshake: Box::new(handshake) }, rest)
+    }
+
+    /// Applies [`net::retransmit_often`] to the links that have come online. During a full sync, a lost connection would
+    /// cost more than a long pause.
+    pub(crate) fn tune_online_links(&mut self, io: &mut ShardIo) {
+        let has_joined = |id: &mut LinkId| self.machine.links.get(id).is_none_or(|link| link.phase == Phase::Online);
+        for socket in self.joining.extract_if(.., has_joined).filter_map(|id| self.links.get(&id)) {
+            io.borrow_fd(*socket).iter().for_each(net::retransmit_often);
+        }
     }
 
     /// Translates an event on a replica's socket for the state machine. [`Self::owns`] must be true for the event.
