@@ -66,6 +66,7 @@ impl Files {
     fn postpone_save(&mut self) -> bool {
         let Some(saving) = self.saving.as_ref().filter(|saving| saving.is_being_produced()) else { return false };
         let (purpose, began, is_preemptible) = (saving.purpose, saving.began, saving.is_preemptible);
+        let syncs = if saving.is_cut_promised { MAX_SYNCS_BEFORE_SAVE } else { 0 };
         let may_wait = match purpose {
             Purpose::Rdb => saving.is_background_save() && self.stats.last_save.is_none_or(|(is_well, _)| is_well),
             Purpose::Base => self.rewrites_only || self.has_complete_aof(),
@@ -74,7 +75,7 @@ impl Files {
         if may_wait {
             self.set_scheduled(purpose, true);
             if self.postponed.iter().all(|save| save.purpose != purpose) {
-                self.postponed.push(Postponed { purpose, began, syncs: 0, is_preemptible });
+                self.postponed.push(Postponed { purpose, began, syncs, is_preemptible });
             }
         }
         may_wait
