@@ -201,9 +201,14 @@ class Server:
         user, system = stat_fields(self.proc)[11:13]
         return Usage(threads, int(user), int(system))
 
-    def forks_cpu_seconds(self) -> float:
-        """Returns the CPU time of the child processes that have ended."""
-        return sum(map(int, stat_fields(self.proc)[13:15])) / os.sysconf("SC_CLK_TCK")
+    def total_cpu_seconds(self) -> float:
+        """Includes the threads and child processes that have ended."""
+        return sum(map(int, stat_fields(self.proc)[11:15])) / os.sysconf("SC_CLK_TCK")
+
+    def applied_offset(self) -> int:
+        """Returns -1 while the node follows no primary. INFO would also count what Basalt's shards have yet to apply."""
+        role = self.connection.ask("ROLE")
+        return int(role[4]) if role[3:4] == ["connected"] else -1
 
     def status_bytes(self, field: str) -> int:
         """Returns a size in /proc/PID/status, such as VmRSS."""
@@ -240,7 +245,7 @@ class Server:
         """Waits until the replica, if there is one, has applied all writes so far."""
         if replica := self.replica:
             offset = self.counters()["master_repl_offset"]
-            until("the replica catches up", lambda: replica.counters()["slave_repl_offset"] >= offset)
+            until("the replica catches up", lambda: replica.applied_offset() >= offset)
 
 
 def free_port() -> int:

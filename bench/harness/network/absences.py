@@ -8,7 +8,7 @@ from functools import partial
 from statistics import median
 
 from ..hosts import PORT, Servers, ask, group, info, partitioned, replicated
-from ..programs import Kind, Program
+from ..programs import BenchError, Kind, Program
 from ..servers import Connection, encode, until
 from ..tables import Row
 from .common import check_digests, fill, options, seconds_to_catch_up, writing
@@ -17,6 +17,7 @@ MEGABYTES = 1000
 MEGABYTES_PER_SECOND = 5
 AWAY_SECONDS = 30
 MAX_SECONDS = 120
+MIN_WRITER_SHARE = 0.9
 # Keeps the primary busy until the partition has begun, and then makes a write that no other member gets.
 LATE_WRITE = encode("DEBUG", "SLEEP", 0.3) + encode("SET", "unreplicated", 1)
 
@@ -36,8 +37,10 @@ def leave_and_return(nodes: Servers, megabytes: int, deposes: bool) -> tuple[flo
             until("the primary takes writes", lambda: ask(primary.setup.host, "SET", "probe", 1) == "OK")
             primary.reconnect()
             before = primary.counters()
-            stack.enter_context(writing(primary, megabytes, MEGABYTES_PER_SECOND))
+            share = stack.enter_context(writing(primary, megabytes, MEGABYTES_PER_SECOND))
             time.sleep(AWAY_SECONDS)
+        if share() < MIN_WRITER_SHARE:
+            raise BenchError(f"the writer has reached only {share():.0%} of its rate")
         began = time.monotonic()
         # A deposed primary closes the connections of its clients.
         until("the node is a replica", lambda: info(host)["role"] == "slave")

@@ -75,19 +75,14 @@ def writing(server: Server, megabytes: int, megabytes_per_second: int) -> Iterat
             due = max(due + interval, now - MAX_CREDIT_SECONDS)
             time.sleep(max(0, due - now))
 
-    with forked(run):
+    with forked(run) as process:
         yield lambda: pipelines.value * interval / (time.monotonic() - began)
+        if not process.is_alive():
+            raise ReplyError("the writer has failed")
 
 
 def stream_offset(primary: Server) -> int:
     return int(primary.connection.info("replication")["master_repl_offset"])
-
-
-def applied_offset(replica: Server) -> int:
-    """Returns -1 while the node follows no primary."""
-    # INFO also counts what Basalt's shards have yet to apply.
-    role = replica.connection.ask("ROLE")
-    return int(role[4]) if role[3:4] == ["connected"] else -1
 
 
 def seconds_to_catch_up(primary: Server, replica: Server, max_seconds: float) -> float:
@@ -95,7 +90,7 @@ def seconds_to_catch_up(primary: Server, replica: Server, max_seconds: float) ->
     began = time.monotonic()
     recent: deque[tuple[float, int]] = deque()
     while time.monotonic() < began + max_seconds:
-        applied = applied_offset(replica)
+        applied = replica.applied_offset()
         recent.append((now := time.monotonic(), stream_offset(primary)))
         while recent[0][0] < now - MAX_LAG_SECONDS:
             recent.popleft()

@@ -10,7 +10,7 @@ from statistics import median
 from ..programs import CPUS, Kind, Program
 from ..servers import HOST, Server, Setup, start_empty, until
 from ..tables import Row
-from .common import PIPELINE, applied_offset, options, random_keys, stream_offset, write
+from .common import PIPELINE, options, random_keys, stream_offset, write
 from .relay import STEP_SECONDS, Link, Relay, relayed
 
 LINK = Link(100, 0.002)
@@ -29,7 +29,7 @@ def start_node(stack: ExitStack, program: Program) -> Server:
 def attach_replica(stack: ExitStack, primary: Server, port: int) -> Server:
     replica = primary.replica = start_node(stack, primary.setup.program)
     replica.connection.ask("REPLICAOF", HOST, port)
-    until("the replica is in sync", lambda: applied_offset(replica) >= 0)
+    until("the replica is in sync", lambda: replica.applied_offset() >= 0)
     write(primary.connection, range(PIPELINE))
     primary.await_replica()
     return replica
@@ -39,7 +39,7 @@ def saturate(primary: Server, replica: Server, relay: Relay, kind: str) -> tuple
     """Returns the stream's bytes per second, and the share of them that the link has carried."""
     began, first, carried = time.monotonic(), stream_offset(primary), relay.bytes_from_server.value
     while time.monotonic() < began + TURN_SECONDS:
-        if stream_offset(primary) - applied_offset(replica) < LEAD_BYTES:
+        if stream_offset(primary) - replica.applied_offset() < LEAD_BYTES:
             write(primary.connection, random_keys(MEGABYTES), kind)
         else:
             time.sleep(STEP_SECONDS)

@@ -22,7 +22,7 @@ MAX_SECONDS = 120
 
 @dataclass(frozen=True)
 class Outcome:
-    # Infinity if the replica has not caught up, and NaN if a node has ended.
+    # Infinity if the replica has not caught up, and NaN if a node has ended or refused a write.
     seconds: float
     attempts: int = 0
     evicted_keys: int = 0
@@ -32,7 +32,7 @@ class Outcome:
 
 def measure(primary: Server, replica: Server, link: Link, megabytes: int, megabytes_per_second: int) -> Outcome:
     fill(primary, megabytes)
-    before, cpu_ns = primary.counters(), primary.usage().cpu_ns()
+    before, cpu_before = primary.counters(), primary.total_cpu_seconds()
     with relayed(primary.port, link) as relay:
         try:
             with writing(primary, megabytes, megabytes_per_second) as share:
@@ -41,7 +41,7 @@ def measure(primary: Server, replica: Server, link: Link, megabytes: int, megaby
         except (ReplyError, ConnectionError):
             return Outcome(math.nan)
         counted = primary.counters() - before
-        cpu_seconds = (primary.usage().cpu_ns() - cpu_ns + replica.usage().cpu_ns()) / 1e9 + primary.forks_cpu_seconds()
+        cpu_seconds = primary.total_cpu_seconds() - cpu_before + replica.total_cpu_seconds()
         if math.isfinite(seconds):
             check_digests(primary, replica)
     return Outcome(seconds, counted["sync_full"], counted["evicted_keys"], writers_share, cpu_seconds)
@@ -57,7 +57,7 @@ def summarise(name: str, own: list[Outcome]) -> Row:
         "CPU s": f"{median(outcome.cpu_seconds for outcome in own):.1f}",
     }
     if any(math.isnan(outcome.seconds) for outcome in own):
-        cells = dict.fromkeys(cells, "") | {"seconds": "a node has ended"}
+        cells = dict.fromkeys(cells, "") | {"seconds": "failed"}
     return {"server": name} | cells
 
 
