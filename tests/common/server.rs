@@ -32,9 +32,11 @@ const FIRST_PORT: u32 = 17_000;
 const PORTS: u32 = 15_000;
 /// Distance between allocated ports. A test may use the following ports for per-shard endpoints.
 const PORT_STRIDE: u32 = 20;
+/// One process leaves a third of the ports to the suite that runs beside it.
+const MAX_CLAIMS: usize = (PORTS / PORT_STRIDE * 2 / 3) as usize;
 
 /// Returns a free port that is followed by further free ports. No other test process gets it while this one lives, and
-/// this process reuses it only after all other ports.
+/// this process reuses it only after all its other ports.
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     static CLAIMS: Mutex<BTreeMap<u16, UnixListener>> = Mutex::new(BTreeMap::new());
@@ -44,8 +46,9 @@ pub(crate) fn free_port() -> u16 {
         // An abstract socket name acts as a lock between processes, which the kernel releases on exit.
         let name = UnixAddr::from_abstract_name(format!("basalt-test-port-{port}")).expect("a short name");
         let mut claims = CLAIMS.lock().expect("nothing panics while it holds the claims");
+        let may_claim = claims.len() < MAX_CLAIMS;
         if let Entry::Vacant(unclaimed) = claims.entry(port) {
-            let Ok(claim) = UnixListener::bind_addr(&name) else { continue };
+            let Some(Ok(claim)) = may_claim.then(|| UnixListener::bind_addr(&name)) else { continue };
             unclaimed.insert(claim);
         }
         if (port..port + 8).all(|p| TcpListener::bind(("127.0.0.1", p)).is_ok()) {
