@@ -40,6 +40,15 @@ fn begin_endless_sync(primary: &Node, replica: u16) {
     wait_until("the sync begins", || number(replica, "master_sync_in_progress") == 1);
 }
 
+/// Returns a replica that has received its snapshot and is loading it, and its link.
+fn begin_slow_load(primary: &Node) -> (Node, Link) {
+    let replica = start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
+    let link = Link::to(primary.port);
+    replica.replicate(link.port);
+    wait_until("the load begins", || number(replica.port, "loading") == 1);
+    (replica, link)
+}
+
 fn finish_sync(primary: &Node, replica: u16) {
     primary.set("rdb-key-save-delay", "0");
     wait_synced_to(primary.port, &[replica]);
@@ -127,11 +136,8 @@ fn writes_beyond_the_output_limit_travel_beside_the_snapshot_in_every_mode() {
 fn the_stream_travels_during_the_load_and_outlives_its_link() {
     in_parallel(vec![false, true], |is_damaged| {
         let primary = start(&[("repl-backlog-size", "512kb")]);
-        let replica = start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
-        let link = Link::to(primary.port);
         primary.conn().ok("DEBUG POPULATE 1000");
-        replica.replicate(link.port);
-        wait_until("the load begins", || number(replica.port, "loading") == 1);
+        let (replica, link) = begin_slow_load(&primary);
         write_until_held(&primary, replica.port, 1 << 20);
         if *is_damaged {
             link.damage(0)
@@ -147,11 +153,9 @@ fn the_stream_travels_during_the_load_and_outlives_its_link() {
 
 #[test]
 fn the_backlog_grows_for_a_replica_that_loses_its_link_during_the_load() {
-    let (primary, replica) = (start(&[]), start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]));
-    let link = Link::to(primary.port);
+    let primary = start(&[]);
     primary.conn().ok("DEBUG POPULATE 1000 key 20000");
-    replica.replicate(link.port);
-    wait_until("the load begins", || number(replica.port, "loading") == 1);
+    let (replica, link) = begin_slow_load(&primary);
     write_until_held(&primary, replica.port, 1 << 20);
     link.refuse(true);
     link.cut(Ending::Reset);
@@ -166,11 +170,8 @@ fn the_backlog_grows_for_a_replica_that_loses_its_link_during_the_load() {
 fn a_promotion_applies_the_held_writes_first() {
     in_parallel(vec![false, true], |is_cut| {
         let primary = start(&[]);
-        let replica = start(&[("repl-diskless-load", "disabled"), ("key-load-delay", "4000")]);
-        let link = Link::to(primary.port);
         primary.conn().ok("DEBUG POPULATE 1000");
-        replica.replicate(link.port);
-        wait_until("the load begins", || number(replica.port, "loading") == 1);
+        let (replica, link) = begin_slow_load(&primary);
         write_until_held(&primary, replica.port, 2 << 20);
         if *is_cut {
             link.refuse(true);

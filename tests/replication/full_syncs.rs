@@ -88,8 +88,7 @@ fn failing_replicas_prevent_neither_a_save_nor_a_shutdown() {
     let primary = primary_with(2000, &[("rdbcompression", "no"), ("rdb-key-save-delay", "20000")]);
     schedule(&primary, "BGSAVE");
     for _ in 0..3 {
-        let replica = ask_for_sync(&primary);
-        wait_until("the sync runs", || primary.info().has("full_sync0"));
+        let replica = postpone_save(&primary);
         drop(replica);
         wait_for_field(&primary, "connected_slaves", 0);
         assert_eq!(primary.info().number("rdb_bgsave_in_progress"), 1);
@@ -106,8 +105,7 @@ fn failing_replicas_prevent_neither_a_save_nor_a_shutdown() {
 
     primary.set("rdb-key-save-delay", FROZEN);
     schedule(&primary, "BGSAVE");
-    let _replica = ask_for_sync(&primary);
-    wait_until("the sync runs", || primary.info().has("full_sync0"));
+    let _replica = postpone_save(&primary);
     primary.set("rdb-key-save-delay", "0");
     primary.conn().send(&["SHUTDOWN", "SAVE", "NOW"]).unwrap();
     wait_until("the node has saved", || primary.log().matches("DB saved on disk").count() == 2);

@@ -2,7 +2,6 @@
 
 use std::thread;
 
-use crate::common::proc::peak_rss;
 use crate::common::{Conn, Kind, Node, Reply, wait_until};
 use crate::support::{in_parallel, wait_link_up, wait_synced};
 
@@ -157,12 +156,12 @@ fn a_replica_evicts_for_blocks() {
     let (primary, replica) = (Node::start(Kind::Redis, &[]), Node::start(Kind::Basalt(1), &directives));
     replica.replicate(primary.port);
     wait_synced(&primary, &[&replica]);
-    let before = peak_rss(replica.server().pid());
+    let before = replica.server().peak_rss();
     replica.pause();
     let blocks: String = (0..6000).map(|n| format!("MULTI;SETRANGE {n} 8000 x;EXPIRE {n} 999;EXEC;")).collect();
     pipeline(&mut primary.conn(), &(blocks + "PING"));
     replica.resume();
     wait_until("the stream is applied", || has_calls(&replica, "setrange", 6000));
-    let growth = peak_rss(replica.server().pid()) - before;
+    let growth = replica.server().peak_rss() - before;
     assert!(growth < 15 << 20, "{growth}");
 }

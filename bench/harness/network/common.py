@@ -5,12 +5,12 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache
 
 from ..documents import typical_document
-from ..programs import BenchError, Kind, Program, ReplyError, forked
-from ..servers import Connection, Server
+from ..programs import CPUS, BenchError, Kind, Program, ReplyError, forked
+from ..servers import Connection, Server, Setup, start_empty
 
 VALUE_BYTES = 1000
 KEYS_PER_MEGABYTE = 10**6 // VALUE_BYTES
@@ -31,6 +31,10 @@ def options(program: Program) -> list[str]:
         return ["--enable-debug-command", "yes"]
     channel = "--repl-rdb-channel" if program.kind is Kind.REDIS else "--dual-channel-replication-enabled"
     return [channel, "yes", "--repl-diskless-sync-delay", "0", "--repl-diskless-load", "on-empty-db"]
+
+
+def start_node(stack: ExitStack, program: Program, *directives: str, launcher: tuple[str, ...] = ()) -> Server:
+    return stack.enter_context(start_empty(Setup(program, launcher=launcher), CPUS, *options(program), *directives))
 
 
 @cache

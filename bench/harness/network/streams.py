@@ -7,10 +7,10 @@ from contextlib import ExitStack
 from dataclasses import replace
 from statistics import median
 
-from ..programs import CPUS, Kind, Program
-from ..servers import HOST, Server, Setup, start_empty, until
+from ..programs import Kind, Program
+from ..servers import HOST, Server, until
 from ..tables import Row
-from .common import PIPELINE, options, random_keys, stream_offset, write
+from .common import PIPELINE, random_keys, start_node, stream_offset, write
 from .relay import STEP_SECONDS, Link, Relay, relayed
 
 LINK = Link(100, 0.002)
@@ -20,10 +20,6 @@ TURN_SECONDS = 2
 # The writer stays this far ahead of the replica, which keeps the link busy and every output buffer within its limit.
 LEAD_BYTES = 4 << 20
 PIPELINES_PER_TURN = 100
-
-
-def start_node(stack: ExitStack, program: Program) -> Server:
-    return stack.enter_context(start_empty(Setup(program), CPUS, *options(program)))
 
 
 def attach_replica(stack: ExitStack, primary: Server, port: int) -> Server:

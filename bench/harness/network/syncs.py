@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from ..programs import CPUS, Kind, MissingError, Program, ReplyError
-from ..servers import HOST, Server, Setup, start_empty, until
+from ..programs import Kind, MissingError, Program, ReplyError
+from ..servers import HOST, Server, until
 from ..tables import Row
-from .common import check_digests, fill, options, seconds_to_catch_up, writing
+from .common import check_digests, fill, seconds_to_catch_up, start_node, writing
 from .relay import Link, relayed
 
 MEGABYTES = 2000
@@ -74,7 +74,7 @@ def sync(programs: Sequence[Program], rounds: int, megabytes: int = MEGABYTES) -
 
     def start(stack: ExitStack, program: Program) -> Server:
         unlimited = [] if program.kind is Kind.BASALT else ["--client-output-buffer-limit", "replica 0 0 0"]
-        return stack.enter_context(start_empty(Setup(program), CPUS, *options(program), *unlimited))
+        return start_node(stack, program, *unlimited)
 
     return compare(programs, rounds, lambda *of: measure(start(*of), start(*of), Link(1000, 0.02), megabytes, 50))
 
@@ -101,8 +101,7 @@ def limited_sync(programs: Sequence[Program], rounds: int, megabytes: int = LIMI
     """nodes of 512 MiB over 100 Mbit/s, beside 10 MB/s of writes"""
 
     def start(stack: ExitStack, program: Program) -> Server:
-        setup = Setup(program, launcher=stack.enter_context(memory_limit()))
         cache = "--maxmemory", str(MEMORY_LIMIT_BYTES * 3 // 4), "--maxmemory-policy", "allkeys-lru"
-        return stack.enter_context(start_empty(setup, CPUS, *options(program), *cache))
+        return start_node(stack, program, *cache, launcher=stack.enter_context(memory_limit()))
 
     return compare(programs, rounds, lambda *of: measure(start(*of), start(*of), Link(100, 0.02), megabytes, 10))
