@@ -21,26 +21,11 @@ use crate::types::numbers::parse_i64;
 impl Cluster {
     pub(crate) fn command(&mut self, request: &Request<'_>, now_ms: u64, out: &mut Writer<'_>) -> Outcome {
         self.advance_clock(now_ms);
-        let Request { args, viewer, .. } = request;
+        let args = &request.args;
         match (request.name, args.len()) {
-            ("info", 2) => out.verbatim(&self.info_text()),
-            ("myid", 2) => out.bulk(self.myself().id.as_bytes()),
-            ("myshardid", 2) => out.bulk(self.myself().shard.as_bytes()),
-            ("nodes", 2) => out.verbatim(
-                &self.table.iter().map(|(key, _)| self.format_nodes_line(key, viewer) + "\n").collect::<String>(),
-            ),
-            ("slots", 2) => self.write_slots(viewer, out),
-            ("shards", 2) => self.write_shards(viewer, out),
+            _ if self.views().answer(request, out)? => {}
             ("links", 2) => self.write_links(request.unsent_bytes, out),
-            ("replicas" | "slaves", 3) => {
-                let node = &self.table[self.find_named_node(args.get(2))?];
-                if node.is_replica() {
-                    return Err(Error::text("ERR The specified node is not a master"));
-                }
-                out.array(node.replicas.len());
-                node.replicas.iter().for_each(|key| out.bulk_str(&self.format_nodes_line(*key, viewer)));
-            }
-            ("count-failure-reports", 3) => out.int(self.count_reports(self.find_named_node(args.get(2))?) as i64),
+            ("count-failure-reports", 3) => out.int(self.count_reports(self.table.find_named(args.get(2))?) as i64),
             ("bumpepoch", 2) => {
                 let word = if self.bump_epoch() { "BUMPED" } else { "STILL" };
                 out.simple(&format!("{word} {}", self.myself().config_epoch));
@@ -81,12 +66,6 @@ impl Cluster {
             _ => return Err(Error::subcommand_syntax(args)),
         }
         Ok(())
-    }
-
-    pub(super) fn find_named_node(&self, word: &[u8]) -> Result<Key, Error> {
-        NodeId::parse(word)
-            .and_then(|id| self.table.find(&id))
-            .ok_or_else(|| error_with_argument("ERR Unknown node ", word))
     }
 
     fn meet(&mut self, args: &Args<'_>) -> Outcome {
@@ -130,7 +109,7 @@ impl Cluster {
     }
 
     fn replicate(&mut self, request: &Request<'_>) -> Outcome {
-        let key = self.find_named_node(request.args.get(2))?;
+        let key = self.table.find_named(request.args.get(2))?;
         if key == MYSELF {
             return Err(Error::text("ERR Can't replicate myself"));
         }
@@ -236,7 +215,7 @@ impl Cluster {
     }
 
     fn kill_links(&mut self, args: &Args<'_>) -> Outcome {
-        let key = self.find_named_node(args.get(4))?;
+        let key = self.table.find_named(args.get(4))?;
         if key == MYSELF {
             return Err(Error::text("ERR Cannot free cluster link(s) to myself"));
         }
@@ -251,6 +230,13 @@ impl Cluster {
         self.table[key].dial_ms = self.now() + super::bus::REDIAL_MS;
         links.into_iter().flatten().for_each(|link| self.close(link));
         Ok(())
+    }
+}
+
+impl Table {
+    /// Finds the node that a command names.
+    pub(super) fn find_named(&self, word: &[u8]) -> Result<Key, Error> {
+        NodeId::parse(word).and_then(|id| self.find(&id)).ok_or_else(|| error_with_argument("ERR Unknown node ", word))
     }
 }
 

@@ -15,9 +15,9 @@ use tracing::info;
 
 use super::migration::Timeouts;
 use super::node::{Node, NodeId};
-use super::ranges::Ranges;
 use super::table::{Key, MYSELF};
 use super::{Cluster, Interruption};
+use crate::slots::Ranges;
 use crate::slots::SlotSet;
 
 /// A slot import whose slots this node has recently claimed. No two entries share a slot, which bounds the number of

@@ -19,6 +19,7 @@ mod election;
 mod failure;
 mod fresh_claims;
 mod gossip;
+pub(crate) mod groups;
 mod handover;
 mod interface;
 mod limits;
@@ -27,7 +28,7 @@ pub(crate) mod migration;
 mod node;
 mod nodes_conf;
 mod ownership;
-mod ranges;
+
 mod receive;
 #[cfg(test)]
 mod simulator;
@@ -199,15 +200,9 @@ impl Cluster {
         let ip = if is_learned { &myself.address.ip } else { &config.cluster_announce_ip }.clone();
         let address = Address { ip, port, second_port, bus_port };
         let profile = Profile {
-            hostname: config.cluster_announce_hostname.clone(),
-            human_name: config.cluster_announce_human_nodename.clone(),
-            client_ipv4: config.cluster_announce_client_ipv4.clone(),
-            client_ipv6: config.cluster_announce_client_ipv6.clone(),
-            client_port: config.cluster_announce_client_port,
-            client_tls_port: config.cluster_announce_client_tls_port,
-            zone: config.availability_zone.clone(),
             cores: myself.profile().cores.clone(),
             is_volatile: !keeps_data_on_sigterm(config),
+            ..Profile::announced(config)
         };
         let no_failover = config.cluster_replica_no_failover;
         if myself.set_profile(&profile) || myself.address != address || myself.no_failover != no_failover {
@@ -341,7 +336,7 @@ impl Cluster {
 
     fn primary_endpoint(&self) -> Option<(&str, u16)> {
         let primary = &self.table[self.myself().primary()?];
-        Some((&primary.address.ip, self.reachable_port(primary, self.config.tls_replication)))
+        Some((&primary.address.ip, self.views().reachable_port(primary, self.config.tls_replication)))
     }
 
     pub(crate) fn set_migration_fields(&mut self, fields: Vec<(&'static str, u64)>) {

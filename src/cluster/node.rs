@@ -7,11 +7,11 @@ use std::fmt;
 
 use super::LinkId;
 use super::limits::MAX_NAME_BYTES;
-use super::ranges::Ranges;
 use super::table::Key;
 use super::wire::{Address, Dialect, Mark, flag};
-use crate::config::Secret;
+use crate::config::{Config, Secret};
 use crate::slots::CoreEndpoint;
+use crate::slots::Ranges;
 use crate::types::rng::Rng;
 
 /// The ID of a node or of a cluster shard (a primary with its replicas): 40 digits and lower-case letters.
@@ -76,6 +76,22 @@ pub(super) struct Profile {
     pub cores: Vec<CoreEndpoint>,
     /// Whether the node saves no data when it stops. Only Basalt nodes announce this.
     pub is_volatile: bool,
+}
+
+impl Profile {
+    /// Returns the attributes that directives set.
+    pub(super) fn announced(config: &Config) -> Profile {
+        Profile {
+            hostname: config.cluster_announce_hostname.clone(),
+            human_name: config.cluster_announce_human_nodename.clone(),
+            client_ipv4: config.cluster_announce_client_ipv4.clone(),
+            client_ipv6: config.cluster_announce_client_ipv6.clone(),
+            client_port: config.cluster_announce_client_port,
+            client_tls_port: config.cluster_announce_client_tls_port,
+            zone: config.availability_zone.clone(),
+            ..Profile::default()
+        }
+    }
 }
 
 static EMPTY_PROFILE: std::sync::LazyLock<Profile> = std::sync::LazyLock::new(Profile::default);

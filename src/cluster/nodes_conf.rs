@@ -9,6 +9,7 @@ use super::Cluster;
 use super::limits::MAX_EPOCH;
 use super::node::{Direction, Health, Node, NodeId, Profile, Role, clean_name};
 use super::table::{Key, MYSELF, Table};
+use super::views::Views;
 use super::wire::{Address, flag};
 use crate::config::BUS_PORT_OFFSET;
 use crate::slots::SLOTS;
@@ -34,30 +35,7 @@ struct Relations<'a> {
     slots: Vec<&'a str>,
 }
 
-impl Cluster {
-    pub(crate) fn nodes_conf(&self) -> String {
-        let mut text = String::new();
-        let mut vars = format!("vars currentEpoch {} lastVoteEpoch {}", self.current_epoch, self.voter.last_epoch);
-        for (key, node) in self.table.members() {
-            let Profile { hostname, human_name, .. } = node.profile();
-            // The port before the `@` is always the non-TLS port.
-            let (port, tls_port) = (self.port(node, false), self.port(node, true));
-            let mut address =
-                format!("{}:{port}@{},{hostname},tls-port={tls_port}", node.address.ip, node.address.bus_port);
-            if !human_name.is_empty() {
-                // Redis rejects a colon in the node name.
-                address += &format!(",nodename={}", human_name.replace(':', "_"));
-            }
-            address += &format!(",shard-id={}", self.table[self.table.primary_or_self(key)].shard);
-            text += &self.node_line(key, &address);
-            text.push('\n');
-            if let Some(name) = &node.met_as {
-                vars += &format!(" {MET_AS}{} {name}", node.id);
-            }
-        }
-        text + &vars + "\n"
-    }
-
+impl Views<'_> {
     pub(super) fn node_line(&self, key: Key, address: &str) -> String {
         let node = &self.table[key];
         let flags = node.flags() | if key == MYSELF { flag::MYSELF } else { 0 };
@@ -70,19 +48,40 @@ impl Cluster {
             node.ping_sent_ms.unwrap_or(0),
             node.pong_received_ms,
             self.table[self.table.primary_or_self(key)].config_epoch,
-            if key == MYSELF || self.bus.established_link(node.outgoing).is_some() {
-                "connected"
-            } else {
-                "disconnected"
-            },
+            if key == MYSELF || self.is_connected(node) { "connected" } else { "disconnected" },
             node.slots,
         );
         if key == MYSELF {
-            for (slot, (direction, other)) in &self.open_slots {
+            for (slot, (direction, other)) in self.open_slots {
                 line += &format!(" [{slot}{}{other}]", migration_arrow(*direction));
             }
         }
         line
+    }
+}
+
+impl Cluster {
+    pub(crate) fn nodes_conf(&self) -> String {
+        let mut text = String::new();
+        let mut vars = format!("vars currentEpoch {} lastVoteEpoch {}", self.current_epoch, self.voter.last_epoch);
+        for (key, node) in self.table.members() {
+            let Profile { hostname, human_name, .. } = node.profile();
+            // The port before the `@` is always the non-TLS port.
+            let (port, tls_port) = (self.views().port(node, false), self.views().port(node, true));
+            let mut address =
+                format!("{}:{port}@{},{hostname},tls-port={tls_port}", node.address.ip, node.address.bus_port);
+            if !human_name.is_empty() {
+                // Redis rejects a colon in the node name.
+                address += &format!(",nodename={}", human_name.replace(':', "_"));
+            }
+            address += &format!(",shard-id={}", self.table[self.table.primary_or_self(key)].shard);
+            text += &self.views().node_line(key, &address);
+            text.push('\n');
+            if let Some(name) = &node.met_as {
+                vars += &format!(" {MET_AS}{} {name}", node.id);
+            }
+        }
+        text + &vars + "\n"
     }
 
     pub(super) fn load(&mut self, text: &str) -> Result<(), String> {

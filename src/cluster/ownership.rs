@@ -9,10 +9,10 @@ use tracing::{info, warn};
 use super::bus::SMALL_CLUSTER_NODES;
 use super::limits::MAX_EPOCH;
 use super::node::{Direction, Node, NodeId, Role};
-use super::ranges::Ranges;
 use super::table::{Key, MYSELF};
 use super::wire::{Body, Dialect, Header, Heartbeat};
 use super::{Action, Cluster, LinkId};
+use crate::slots::Ranges;
 use crate::slots::SlotSet;
 
 /// How long a primary must be without replicas before another primary's replica migrates to it. The delay is needed

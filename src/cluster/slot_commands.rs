@@ -4,12 +4,12 @@ use tracing::{debug, info};
 
 use super::commands::error_with_argument;
 use super::node::Direction;
-use super::ranges::Ranges;
 use super::table::{Key, MYSELF};
 use super::{Cluster, Request};
 use crate::commands::options::slot as parse_slot;
 use crate::commands::{Error, Outcome};
 use crate::resp::Args;
+use crate::slots::Ranges;
 use crate::types::numbers::parse_i64;
 
 const INVALID_ACTION: Error =
@@ -65,7 +65,7 @@ impl Cluster {
             (b"migrating", Some(node)) => self.open_slot(slot, Direction::Migrating, node)?,
             (b"importing", Some(node)) => self.open_slot(slot, Direction::Importing, node)?,
             (b"node", Some(node)) => {
-                let owner = self.require_primary(self.find_named_node(node)?)?;
+                let owner = self.require_primary(self.table.find_named(node)?)?;
                 if is_mine && owner != MYSELF && request.has_keys {
                     return Err(Error::with(format!(
                         "ERR Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     fn open_slot(&mut self, slot: u16, direction: Direction, node: &[u8]) -> Outcome {
-        let key = self.find_named_node(node).map_err(|_| error_with_argument("ERR I don't know about node ", node))?;
+        let key = self.table.find_named(node).map_err(|_| error_with_argument("ERR I don't know about node ", node))?;
         let other = &self.table[self.require_primary(key)?];
         debug!("{direction:?} slot {slot}, with node {other}");
         self.open_slots.insert(slot, (direction, other.id));

@@ -15,7 +15,7 @@ use slab::Slab;
 
 use super::limits::MAX_NODES;
 use super::node::{Health, Node, NodeId, Role};
-use super::ranges::Ranges;
+use crate::slots::Ranges;
 use crate::slots::SLOTS;
 use crate::types::rng::Rng;
 
@@ -127,6 +127,15 @@ impl Table {
 
     pub(super) fn assign(&mut self, slots: &Ranges, owner: Option<Key>) {
         slots.iter().for_each(|slot| self.set_owner(slot, owner));
+    }
+
+    /// Gives a primary without slots some that have no owner. The cost hardly depends on their number.
+    pub(super) fn assign_first(&mut self, slots: &Ranges, owner: Key) {
+        debug_assert!(self[owner].slots.is_empty() && !slots.is_empty());
+        slots.pairs().iter().for_each(|&(first, last)| self.owners[first.into()..=last.into()].fill(owner));
+        self.voters.insert((self[owner].id, owner));
+        self.assigned_slots += slots.len();
+        self[owner].slots.clone_from(slots);
     }
 
     pub(super) fn set_owner(&mut self, slot: u16, owner: Option<Key>) {

@@ -6,13 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use super::node::{Direction, Node, NodeId};
-use super::ranges::Ranges;
-use super::table::{Key, MYSELF};
+use super::bus::{Bus, Stats};
+use super::node::{Direction, Node, NodeId, OpenSlots};
+use super::table::{Key, MYSELF, Table};
 use super::wire::kind;
-use super::{Cluster, LinkId, Viewer};
-use crate::config::EndpointType;
+use super::{Cluster, LinkId, Request, Viewer};
+use crate::commands::Error;
+use crate::config::{Config, EndpointType};
 use crate::resp::Writer;
+use crate::slots::Ranges;
 use crate::slots::{Endpoint, NodeIndex, Topology};
 
 /// A node, or one of its per-shard endpoints.
@@ -51,8 +53,88 @@ fn text_field_unless_empty(text: &str) -> Option<Field<'_>> {
     (!text.is_empty()).then_some(Field::Text(text))
 }
 
+/// A node table, and what else its views show.
+pub(super) struct Views<'a> {
+    pub table: &'a Table,
+    pub config: &'a Config,
+    pub open_slots: &'a OpenSlots,
+    /// `None` in a cluster of groups.
+    pub bus: Option<&'a Bus>,
+    pub stats: &'a Stats,
+    pub is_ok: bool,
+    pub current_epoch: u64,
+    pub migration_fields: &'a [(&'static str, u64)],
+}
+
 impl Cluster {
+    pub(super) fn views(&self) -> Views<'_> {
+        let Cluster { table, config, open_slots, bus, migration_fields, .. } = self;
+        let (is_ok, current_epoch) = (self.state.is_ok, self.current_epoch);
+        Views { table, config, open_slots, bus: Some(bus), stats: &bus.stats, is_ok, current_epoch, migration_fields }
+    }
+
     pub(crate) fn topology(&self) -> Topology {
+        let mut topology = self.views().topology();
+        for node in topology.nodes.iter_mut().filter(|node| node.secret.is_none()) {
+            node.secret.clone_from(&self.assumed_secret);
+        }
+        topology
+    }
+
+    pub(super) fn write_links(&self, unsent_bytes: &dyn Fn(LinkId) -> usize, out: &mut Writer<'_>) {
+        let ends =
+            self.table.iter().flat_map(|(_, node)| [("to", node.id, node.outgoing), ("from", node.id, node.incoming)]);
+        let links: Vec<_> = ends
+            .filter_map(|(direction, node, link)| Some((direction, node.to_string(), self.bus.established_link(link)?)))
+            .collect();
+        out.array(links.len());
+        for (direction, node, (id, link)) in links {
+            let unsent = unsent_bytes(id) as u64;
+            let fields = [
+                ("direction", Field::Text(direction)),
+                ("node", Field::Text(&node)),
+                ("create-time", Field::Number(link.created_ms)),
+                ("events", Field::Text(if unsent > 0 { "rw" } else { "r" })),
+                ("send-buffer-allocated", Field::Number(unsent)),
+                ("send-buffer-used", Field::Number(unsent)),
+            ];
+            write_fields(&fields.map(|(name, field)| (name, Some(field))), out);
+        }
+    }
+}
+
+impl Views<'_> {
+    /// Answers a subcommand that only reads the table. Returns false for any other.
+    pub(super) fn answer(&self, request: &Request<'_>, out: &mut Writer<'_>) -> Result<bool, Error> {
+        let Request { args, viewer, .. } = request;
+        match (request.name, args.len()) {
+            ("info", 2) => out.verbatim(&self.info_text()),
+            ("myid", 2) => out.bulk(self.table[MYSELF].id.as_bytes()),
+            ("myshardid", 2) => out.bulk(self.table[MYSELF].shard.as_bytes()),
+            ("nodes", 2) => out.verbatim(
+                &self.table.iter().map(|(key, _)| self.format_nodes_line(key, viewer) + "\n").collect::<String>(),
+            ),
+            ("slots", 2) => self.write_slots(viewer, out),
+            ("shards", 2) => self.write_shards(viewer, out),
+            ("replicas" | "slaves", 3) => {
+                let node = &self.table[self.table.find_named(args.get(2))?];
+                if node.is_replica() {
+                    return Err(Error::text("ERR The specified node is not a master"));
+                }
+                out.array(node.replicas.len());
+                node.replicas.iter().for_each(|key| out.bulk_str(&self.format_nodes_line(*key, viewer)));
+            }
+
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    pub(super) fn is_connected(&self, node: &Node) -> bool {
+        self.bus.map_or(node.is_healthy(), |bus| bus.established_link(node.outgoing).is_some())
+    }
+
+    pub(super) fn topology(&self) -> Topology {
         let keys: Vec<Key> = self.table.members().map(|(key, _)| key).collect();
         let index = |key| keys.binary_search(&key).ok().map(|index| index as NodeIndex);
         let open = |wanted| {
@@ -61,10 +143,10 @@ impl Cluster {
         };
         let mut topology = Topology {
             nodes: keys.iter().map(|key| self.endpoint(&self.table[*key])).collect(),
-            primary: self.myself().primary().and_then(index),
+            primary: self.table[MYSELF].primary().and_then(index),
             migrating: open(Direction::Migrating),
             importing: open(Direction::Importing),
-            is_down: !self.state.is_ok,
+            is_down: !self.is_ok,
             ..Topology::default()
         };
         for (key, index) in keys.iter().zip(0..) {
@@ -90,7 +172,7 @@ impl Cluster {
             client_tls_port: profile.client_tls_port,
             core_endpoints: profile.cores,
             core_endpoints_use_tls: self.shard_endpoints_use_tls(node),
-            secret: node.secret.clone().or_else(|| self.assumed_secret.clone()),
+            secret: node.secret.clone(),
         }
     }
 
@@ -144,7 +226,7 @@ impl Cluster {
     }
 
     /// Formats one line of CLUSTER NODES.
-    pub(super) fn format_nodes_line(&self, key: Key, viewer: &Viewer) -> String {
+    fn format_nodes_line(&self, key: Key, viewer: &Viewer) -> String {
         let node = &self.table[key];
         let (ip, port) = (self.client_ip(key, viewer), self.client_port(Target::node(key), viewer.uses_tls));
         let address =
@@ -169,7 +251,7 @@ impl Cluster {
         targets.filter(|(_, slots)| !slots.is_empty()).collect()
     }
 
-    pub(super) fn write_slots(&self, viewer: &Viewer, out: &mut Writer<'_>) {
+    fn write_slots(&self, viewer: &Viewer, out: &mut Writer<'_>) {
         let mut ranges = BTreeMap::new();
         for (target, slots) in self.table.voters().flat_map(|key| self.targets(key, viewer)) {
             ranges.extend(slots.pairs().iter().map(|range| (*range, target)));
@@ -208,7 +290,7 @@ impl Cluster {
         write_fields(&fields, out);
     }
 
-    pub(super) fn write_shards(&self, viewer: &Viewer, out: &mut Writer<'_>) {
+    fn write_shards(&self, viewer: &Viewer, out: &mut Writer<'_>) {
         // Each primary with slots starts an entry of the reply. A primary without slots, such as one that was replaced,
         // is listed in the entry with the same shard ID.
         let mut heads: BTreeMap<NodeId, Key> = self.table.voters().map(|key| (self.table[key].shard, key)).collect();
@@ -261,35 +343,14 @@ impl Cluster {
         write_fields(&fields, out);
     }
 
-    pub(super) fn write_links(&self, unsent_bytes: &dyn Fn(LinkId) -> usize, out: &mut Writer<'_>) {
-        let ends =
-            self.table.iter().flat_map(|(_, node)| [("to", node.id, node.outgoing), ("from", node.id, node.incoming)]);
-        let links: Vec<_> = ends
-            .filter_map(|(direction, node, link)| Some((direction, node.to_string(), self.bus.established_link(link)?)))
-            .collect();
-        out.array(links.len());
-        for (direction, node, (id, link)) in links {
-            let unsent = unsent_bytes(id) as u64;
-            let fields = [
-                ("direction", Field::Text(direction)),
-                ("node", Field::Text(&node)),
-                ("create-time", Field::Number(link.created_ms)),
-                ("events", Field::Text(if unsent > 0 { "rw" } else { "r" })),
-                ("send-buffer-allocated", Field::Number(unsent)),
-                ("send-buffer-used", Field::Number(unsent)),
-            ];
-            write_fields(&fields.map(|(name, field)| (name, Some(field))), out);
-        }
-    }
-
-    pub(super) fn info_text(&self) -> String {
-        let (table, stats) = (&self.table, &self.bus.stats);
+    fn info_text(&self) -> String {
+        let (table, stats) = (self.table, self.stats);
         let unreachable = [table.suspected(), table.failed()];
         let [slots_pfail, slots_fail] =
             unreachable.map(|nodes| nodes.iter().map(|key| table[*key].slots.len()).sum::<usize>());
         let [voters_pfail, voters_fail] =
             unreachable.map(|nodes| nodes.iter().filter(|key| table[**key].is_voter()).count());
-        let mut text = format!("cluster_state:{}\r\n", if self.state.is_ok { "ok" } else { "fail" });
+        let mut text = format!("cluster_state:{}\r\n", if self.is_ok { "ok" } else { "fail" });
         let mut field = |name: &str, value: u64| text += &format!("cluster_{name}:{value}\r\n");
         for (name, count) in [
             ("slots_assigned", table.assigned_slots()),

@@ -105,6 +105,11 @@ impl Config {
         self.group_replicate_acl && self.group.is_some()
     }
 
+    /// Whether the node belongs to a cluster whose shards are groups.
+    pub(crate) fn is_in_group_cluster(&self) -> bool {
+        self.cluster_enabled && self.group.is_some()
+    }
+
     /// Returns the path of the PID file, if there is one. `in_background` is set if the process has daemonized.
     pub fn pidfile_path(&self, in_background: bool) -> Option<PathBuf> {
         match (self.pidfile.is_empty(), in_background) {

@@ -11,7 +11,7 @@
 //! - `roles` queues role changes.
 //! - [`replication`] has the links to replicas and to a primary.
 //! - [`persistence`] saves and loads `dump.rdb` and the append-only file.
-//! - [`cluster`] has the bus and slot migration.
+//! - [`cluster`] has the bus, slot migration, and the links between the groups of a cluster.
 //! - `group` has the links to the other members, and lets the group choose the role.
 //! - `shutdown` ends the process.
 //!
@@ -50,7 +50,7 @@ use crate::shard::mesh::tasks::Answer;
 use crate::shard::orders::Order;
 use crate::shard::{HandoverPeer, Message, ShardIo, Shared};
 use barriers::Barriers;
-use cluster::{ClusterSide, Migrations};
+use cluster::{ClusterSide, GroupClusterSide, Migrations};
 use collector::{Collector, Demand};
 use group::GroupSide;
 use group::verify::Verifier;
@@ -87,6 +87,7 @@ pub(crate) struct Opened {
     pub found: StartupFiles,
     pub cluster: Option<Box<ClusterSide>>,
     pub group: Option<Box<GroupSide>>,
+    pub group_cluster: Option<Box<GroupClusterSide>>,
 }
 
 pub(crate) struct ControlExecutor {
@@ -105,6 +106,8 @@ pub(crate) struct ControlExecutor {
     cluster: Option<Box<ClusterSide>>,
     migrations: Migrations,
     group: Option<Box<GroupSide>>,
+    /// Takes the place of `cluster` if the node has a group too.
+    group_cluster: Option<Box<GroupClusterSide>>,
     verifier: Verifier,
     shutdown: ShutdownState,
     signals: Signals,
@@ -124,7 +127,8 @@ impl ControlExecutor {
         commands: Arc<Commands>,
         hash_seed: u64,
     ) -> ControlExecutor {
-        let Opened { signals, found, cluster, group } = opened;
+        let Opened { signals, found, cluster, group, group_cluster } = opened;
+        group_cluster.iter().for_each(|cluster| cluster.start(io));
         group.iter().for_each(|group| group.start(io));
         io.watch(SIGNALS_TOKEN, signals.fd());
         let mut primary = PrimarySide::new(&config, shared.replication.initial_id.clone());
@@ -146,6 +150,7 @@ impl ControlExecutor {
             migrations: Migrations::new(cluster.is_some()),
             cluster,
             group,
+            group_cluster,
             verifier: Verifier::default(),
             shutdown: ShutdownState::default(),
             signals,
@@ -173,6 +178,7 @@ impl ControlExecutor {
             cluster.configure(&config);
         }
         self.group.iter_mut().for_each(|group| group.configure(&config));
+        self.group_cluster.iter_mut().for_each(|cluster| cluster.configure(&config));
         self.env.config = config;
         self.replica.configure(&self.env.config);
         self.configure_files(io);
@@ -232,6 +238,7 @@ impl ControlExecutor {
             cluster.on_timer(io);
         }
         self.on_group_timer(io);
+        self.group_cluster.iter_mut().for_each(|cluster| cluster.on_timer(io));
     }
 
     fn timer_slack(&self) -> Duration {
@@ -259,9 +266,12 @@ impl Service for ControlExecutor {
             None => Some(event),
         };
         let Some(event) = event.and_then(|event| self.migrations.on_event(io, event)) else { return };
-        let event = match self.updated_cluster() {
-            Some(cluster) => cluster.on_event(io, event),
-            None => Some(event),
+        let event = if let Some(cluster) = self.updated_cluster() {
+            cluster.on_event(io, event)
+        } else if let Some(cluster) = &mut self.group_cluster {
+            cluster.on_event(io, event)
+        } else {
+            Some(event)
         };
         match event {
             Some(Event::Readable { token: REPLICA_SPOOLS_TOKEN }) => self.on_replica_spools(io),
@@ -293,6 +303,7 @@ impl Service for ControlExecutor {
                     self.migrations.accept_import(io, &self.env, *handover);
                 }
                 HandoverPeer::SlotTarget => self.migrations.accept_caller(io, *handover),
+                HandoverPeer::Node => self.accept_node(io, *handover),
                 HandoverPeer::Member => {
                     if let Some(group) = &mut self.group {
                         group.accept_link(io, &self.env, *handover);
@@ -354,6 +365,7 @@ impl Service for ControlExecutor {
         self.replica.dispatcher.end_tick(io);
         self.pump_aof(io);
         self.end_group_tick(io);
+        self.end_group_cluster_tick(io);
         self.flush_primary(io);
         self.watch_waves(io);
         self.late_reads.release(io);

@@ -114,6 +114,8 @@ impl ControlExecutor {
                 self.replica.set_slot_map(&slots);
                 if let Some(cluster) = &mut self.cluster {
                     cluster.announce_shard_endpoints(&self.env.config, &slots);
+                } else if let Some(cluster) = &mut self.group_cluster {
+                    cluster.announce_shard_endpoints(&self.env.config, &slots);
                 }
                 answer.send(io, ());
             }

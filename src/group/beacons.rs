@@ -90,6 +90,8 @@ impl Group {
             cuts_over: self.requests.cuts_over,
             change: self.requests.change(),
             health: self.health(),
+            profile: self.settings.is_in_cluster.then(|| self.profile.clone()),
+            request: self.requested_assignment().cloned(),
         }
     }
 

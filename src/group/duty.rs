@@ -53,7 +53,8 @@ impl Group {
         {
             return duty.1;
         }
-        let is_member = record.member(self.id).is_some_and(|own| own.standing != Standing::Leaving);
+        let is_member =
+            record.member(self.id).is_some_and(|own| own.standing != Standing::Leaving) && self.beacon.fits(record);
         let Some(primary) = self.appointed().filter(|primary| primary.id != self.id && is_member) else {
             return Duty::Idle;
         };

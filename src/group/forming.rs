@@ -140,6 +140,8 @@ impl Group {
             Err(format!("{address} lists other members: {}. All nodes need the same list.", other.listed.join(" ")))
         } else if other.is_async != self.settings.is_async {
             Err(format!("{address} has another 'durability'. All nodes need the same."))
+        } else if other.profile.is_some() != self.settings.is_in_cluster {
+            Err(format!("{address} has another 'cluster-enabled'. All nodes need the same."))
         } else {
             Ok(())
         }
@@ -152,6 +154,8 @@ impl Group {
             "This node has data that does not come from the group, and joining would overwrite it. Move its data \
              files away and restart it."
                 .into()
+        } else if !self.beacon.fits(record) {
+            "The group is a shard of a cluster. Restart this node with 'cluster-enabled yes'.".into()
         } else if record.members.iter().any(|member| member.address == *address) {
             "This node has no group state, and waits for a majority of the members to admit it.".into()
         } else {
@@ -198,6 +202,7 @@ fn first_record(founders: &[&Beacon]) -> Committed {
         floor: founders.iter().filter_map(|beacon| beacon.position).max().unwrap_or_default(),
         members: founders.iter().map(voter).collect(),
         revision: 0,
+        assignment: founders.iter().all(|beacon| beacon.profile.is_some()).then(Default::default),
     };
     Committed { position: LogPosition::ZERO, config: record.raft_config(), record }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Settings {
     pub min_replicas: usize,
     pub replicates_users: bool,
     pub is_async: bool,
+    /// Whether `cluster-enabled` is set.
+    pub is_in_cluster: bool,
     pub priority: u64,
     pub sentinel_port: u16,
     /// Whether `appendfsync always` is in effect.

@@ -26,7 +26,7 @@ impl Group {
         let next = match record.primary {
             Some(_) => {
                 self.leadership.has_reports_since_ms = None;
-                self.end_epoch(&record)
+                self.end_epoch(&record).or_else(|| self.change_assignment(&record))
             }
             None => self.elect(&record),
         };
@@ -40,9 +40,10 @@ impl Group {
         }
     }
 
-    /// Whether this member, if it were Raft's leader, would end the epoch or appoint a primary.
+    /// Whether this member, if it were Raft's leader, would end the epoch, appoint a primary or change the assignment.
     pub(super) fn sees_decision(&self) -> bool {
-        self.record().filter(|_| self.serving_primary().is_none()).is_some_and(|record| match record.primary {
+        self.record().is_some_and(|record| match record.primary {
+            Some(_) if self.serving_primary().is_some() => self.change_assignment(record).is_some(),
             Some(_) => self.end_epoch(record).is_some(),
             None => self.best_report(record).is_some(),
         })
@@ -100,7 +101,7 @@ impl Group {
             let preference = (beacon.cuts_over, stays, priority > 0, Reverse(priority), Reverse(place));
             let is_refused = up().any(|(_, other)| other.health.refused_by.contains(&beacon.address));
             let order = (counts(beacon), is_healthy(beacon), !is_refused, position, preference);
-            (beacon.has_majority && !beacon.is_exiting).then_some((order, beacon))
+            (beacon.has_majority && !beacon.is_exiting && beacon.fits(record)).then_some((order, beacon))
         });
         let ((.., position, _), best) = candidates.max_by_key(|(order, _)| *order)?;
         let is_late = |beacon: &Beacon| !beacon.reports && counts(beacon);
@@ -121,7 +122,9 @@ impl Group {
             let members = record.members.iter().filter(|member| !has_left(member)).cloned().collect();
             return Some(Record { members, ..record.clone() });
         }
-        let may_join = |beacon: &&Beacon| beacon.known.is_none() && has_foreign_data(beacon, record) == Some(false);
+        let may_join = |beacon: &&Beacon| {
+            beacon.known.is_none() && beacon.fits(record) && has_foreign_data(beacon, record) == Some(false)
+        };
         let mut newcomers = self.peers.all_up().filter(may_join);
         let admitted = newcomers.find_map(|beacon| record.with_newcomer(beacon.id, &beacon.address));
         // A request counts only if it is based on the latest record. An older one may have been carried out and undone.

@@ -37,11 +37,11 @@ pub(super) struct Leadership {
     pub has_reports_since_ms: Option<u64>,
 }
 
-/// A decision about the primary that this member could make, and that Raft's leader has not made.
+/// A decision that this member could make, and that Raft's leader has not made.
 #[derive(Clone, Copy, Debug)]
 struct Neglect {
-    /// The epoch, and whether it is sealed.
-    subject: (u64, bool),
+    /// The epoch, whether it is sealed, and the serial number of the next assignment.
+    subject: (u64, bool, u64),
     campaign_at_ms: u64,
     campaigns: u32,
 }
@@ -156,7 +156,10 @@ impl Group {
     /// majority and still miss the reports, the suspicions or the resignation that this member sees.
     fn is_decision_overdue(&mut self) -> bool {
         let can_decide = self.sees_decision() && self.is_raft_majority(|member| self.beacon_of(member).is_some());
-        let subject = self.record().filter(|_| can_decide).map(|record| (record.epoch, record.primary.is_none()));
+        let subject = self
+            .record()
+            .filter(|_| can_decide)
+            .map(|record| (record.epoch, record.primary.is_none(), record.next_serial()));
         let known = self.leadership.neglect.take().filter(|neglect| Some(neglect.subject) == subject);
         let Some(subject) = subject else { return false };
         if known.is_some_and(|neglect| self.now_ms < neglect.campaign_at_ms || !self.is_raft_saved()) {

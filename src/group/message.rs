@@ -1,10 +1,12 @@
 //! The messages between members. Each is one line of text.
 
-use super::Trouble;
+use std::sync::Arc;
+
 use super::consensus::RaftMessage;
 use super::position::{History, Position};
 use super::record::{Appointment, Change, Committed, Generation, MemberId, Record};
-use super::wire::{Wire, wire_enum, wire_struct};
+use super::wire::{Text, Wire, wire_enum, wire_struct};
+use super::{Assignment, Trouble};
 
 /// Room for a beacon of three members.
 const USUAL_LINE_BYTES: usize = 1024;
@@ -99,6 +101,10 @@ pub(crate) struct Beacon {
     /// The change that an operator has requested from the sender.
     pub change: Option<Change>,
     pub health: Health,
+    /// How cluster clients reach the sender. `None` without `cluster-enabled`.
+    pub profile: Option<Text>,
+    /// On the primary: the assignment that it wants recorded next.
+    pub request: Option<Arc<Assignment>>,
 }
 wire_struct!(Beacon {
     name,
@@ -125,7 +131,9 @@ wire_struct!(Beacon {
     is_importing,
     cuts_over,
     change;
-    health
+    health,
+    profile,
+    request
 });
 
 /// A member's statements about its health. A member of an earlier version makes none, which gives the default.

@@ -14,6 +14,7 @@
 //!
 //! Knows nothing about sockets, files, the clock or keys.
 
+mod assignment;
 mod beacons;
 pub(crate) mod catalog;
 mod check;
@@ -40,12 +41,13 @@ mod saved;
 mod start;
 mod status;
 mod trouble;
-mod wire;
+pub(crate) mod wire;
 
 use std::collections::BTreeSet;
 
 use tracing::{info, warn};
 
+pub(crate) use assignment::{Assignment, GroupId, MemberOutline, Outline, Transfer, TransferStage};
 pub use check::CHECK_INTERVAL_MS;
 pub(crate) use commit::Commits;
 pub use hand_over::HAND_OVER_MS;
@@ -54,7 +56,7 @@ pub(crate) use losses::{CommitMark, Losses};
 pub(crate) use message::Message;
 pub(crate) use position::{EpochId, History};
 pub use record::MAX_MEMBERS;
-pub(crate) use record::{Change, MemberId};
+pub(crate) use record::{Change, Generation, MemberId};
 pub(crate) use risks::{digest_directives, short_digest};
 pub(crate) use saved::Saved;
 pub(crate) use start::{Bounds, Start, StateMark};
@@ -93,6 +95,8 @@ pub(crate) struct Group {
     run: u64,
     /// This member's address. Empty until it is known.
     address: String,
+    /// In a cluster: how clients reach this member.
+    profile: wire::Text,
     rng: Rng,
     now_ms: u64,
     peers: Peers,
@@ -146,6 +150,7 @@ impl Group {
             id: saved.id,
             run: random_id(&mut rng),
             address: saved.address.clone(),
+            profile: wire::Text::default(),
             rng,
             now_ms,
             peers,
@@ -390,7 +395,7 @@ impl Group {
 }
 
 /// Returns a random number that fits the wire format and is not [`record::VACANT`].
-fn random_id(rng: &mut Rng) -> u64 {
+pub(crate) fn random_id(rng: &mut Rng) -> u64 {
     rng.next_u64() % wire::MAX_NUMBER + 1
 }
 

@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use tracing::{info, warn};
 
 use super::hand_over::HandOver;
 use super::message::{Beacon, Echo, Leading};
 use super::record::{Appointment, Member, MemberId, Record};
-use super::{Duty, Epoch, Group, LEASE_MS, Rule, Trouble};
+use super::{Assignment, Duty, Epoch, Group, LEASE_MS, Rule, Trouble};
 
 /// How long an appointed member waits for its state file, before it leaves the role to a member with a working disk.
 const SAVE_PATIENCE_MS: u64 = 5000;
@@ -42,6 +43,8 @@ pub(super) struct Tenure {
     /// The earliest time for a hand-over that nobody has requested, and for one to a preferred member.
     pub next_hand_over_ms: u64,
     pub next_preferred_ms: Option<u64>,
+    /// The assignment that this primary has last requested.
+    pub request: Option<Arc<Assignment>>,
 }
 
 impl Tenure {
@@ -140,6 +143,7 @@ impl Group {
             paused_ms: None,
             next_hand_over_ms: 0,
             next_preferred_ms: None,
+            request: None,
         });
         if let Some(tenure) = self.tenure.as_mut().filter(|tenure| tenure.appointment.run != self.run) {
             tenure.resign(None, self.now_ms);

@@ -5,10 +5,13 @@
 //! - Two consecutive sets of voters differ by one member, so their majorities overlap.
 //! - The record names every member of Raft's own configuration: members enter it first and leave it last.
 
+use std::sync::Arc;
+
 use noraft::{ClusterConfig, LogPosition};
 
+use super::assignment::Assignment;
 use super::position::Position;
-use super::wire::{wire_enum, wire_struct};
+use super::wire::{Wire, Words, wire_enum, wire_struct};
 
 /// Identifies a member for as long as it keeps its state file.
 pub(crate) type MemberId = u64;
@@ -93,8 +96,42 @@ pub(crate) struct Record {
     pub members: Vec<Member>,
     /// The number of changes to the set of voters.
     pub revision: u64,
+    /// The group's slots in a cluster.
+    pub assignment: Option<Arc<Assignment>>,
 }
-wire_struct!(Record { generation, epoch, primary, floor, members, revision });
+/// The word that introduces an assignment. A record without one has the form that earlier versions read.
+pub(super) const ASSIGNMENT: &str = "assignment";
+
+impl Wire for Record {
+    fn write(&self, out: &mut String) {
+        let Record { generation, epoch, primary, floor, members, revision, assignment } = self;
+        generation.write(out);
+        epoch.write(out);
+        primary.write(out);
+        floor.write(out);
+        members.write(out);
+        revision.write(out);
+        if let Some(assignment) = assignment {
+            out.extend([ASSIGNMENT, " "]);
+            assignment.write(out);
+        }
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<Record> {
+        Some(Record {
+            generation: Wire::read(words)?,
+            epoch: Wire::read(words)?,
+            primary: Wire::read(words)?,
+            floor: Wire::read(words)?,
+            members: Wire::read(words)?,
+            revision: Wire::read(words)?,
+            assignment: match words.clone().next() {
+                Some(ASSIGNMENT) => Some(words.next().and_then(|_| Wire::read(words))?),
+                _ => None,
+            },
+        })
+    }
+}
 
 /// A committed record. It doubles as Raft's snapshot, so any member may pass it to any other.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,6 +161,17 @@ wire_enum!(Change { "add" => Add { address }, "remove" => Remove { address }, "r
 impl Record {
     pub(crate) fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Returns one member per address. A member that has lost its state appears under its new ID.
+    pub(super) fn latest_members(&self) -> impl Iterator<Item = &Member> {
+        let is_last = |member: &&Member| self.members.iter().rfind(|m| m.address == member.address) == Some(member);
+        self.members.iter().filter(is_last)
+    }
+
+    /// Returns the serial number of the assignment that may follow the current one.
+    pub(super) fn next_serial(&self) -> u64 {
+        self.assignment.as_ref().map_or(0, |assignment| assignment.serial) + 1
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
@@ -262,6 +310,7 @@ pub(super) mod tests {
             floor: Position::default(),
             members: [(1, "a"), (2, "b"), (3, "c")].map(voter).into(),
             revision: 0,
+            assignment: None,
         };
         Committed { position: LogPosition::ZERO, config: record.raft_config(), record }
     }

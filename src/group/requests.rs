@@ -195,7 +195,8 @@ impl Group {
         // If this member restarts without its data before the others have copied it, it must not overwrite theirs.
         let position = |history: &History| history.position_at(history.offset, generation.tag, 0);
         let floor = self.data.history.as_ref().map(position).unwrap_or_default();
-        Record { generation, primary: None, floor, members, revision: 0, ..record.clone() }
+        let assignment = self.recovered_assignment(recoveries);
+        Record { generation, epoch: record.epoch, primary: None, floor, members, revision: 0, assignment }
     }
 
     /// Announces that the process is about to exit. If `hands_over` is true and this is the primary, it first hands

@@ -4,12 +4,14 @@
 
 use super::consensus::RaftState;
 use super::position::Position;
-use super::record::MemberId;
+use super::record::{ASSIGNMENT, MemberId};
 use super::wire::{Wire, wire_struct};
 
 const FORMAT: &str = "basalt-group-state";
 /// A later version must put its number into the checksum, or this one takes its file for a damaged one.
 const VERSION: &str = "1";
+/// The version of a file in which a record has an assignment.
+const CLUSTER_VERSION: &str = "2";
 const SERIAL: &str = "serial";
 
 /// Why a file cannot be read. Each text completes the sentence "The file ...".
@@ -43,6 +45,11 @@ impl Saved {
         Saved { files_cover: self.files_cover.filter(|_| !self.relies_on_log), relies_on_log: false, ..self }
     }
 
+    /// Whether the member can run only with `cluster-enabled`.
+    pub(crate) fn has_assignment(&self) -> bool {
+        self.raft.as_ref().is_some_and(|raft| raft.known.record.assignment.is_some())
+    }
+
     pub(crate) fn encode(&self) -> String {
         self.encode_with("")
     }
@@ -56,7 +63,7 @@ impl Saved {
         self.write(&mut line);
         line.push_str(last_words);
         let line = line.trim_end();
-        format!("{FORMAT} {VERSION}\n{line}\n{}\n", checksum(line))
+        format!("{FORMAT} {}\n{line}\n{}\n", version_of(line), checksum(line))
     }
 
     /// Reads the file's text. The error completes the sentence "The file ...".
@@ -78,7 +85,8 @@ impl Saved {
             Ok((saved, words.next().filter(|word| *word == SERIAL).and_then(|_| u64::read(&mut words))))
         });
         let content = match format {
-            Some((FORMAT, VERSION)) => content,
+            Some((FORMAT, VERSION | CLUSTER_VERSION)) if line.is_none() => content,
+            Some((FORMAT, version)) if Some(version) == line.map(version_of) => content,
             // The checksum does not cover the version, but a later version would not have this one's content.
             Some((FORMAT, _)) if matches!(content, Ok((_, Some(_)))) => Err("is damaged in its first line"),
             Some((FORMAT, version)) if version.parse::<u64>().is_ok() => {
@@ -91,8 +99,15 @@ impl Saved {
     }
 }
 
+fn version_of(line: &str) -> &'static str {
+    if line.split(' ').any(|word| word == ASSIGNMENT) { CLUSTER_VERSION } else { VERSION }
+}
+
 fn checksum(line: &str) -> String {
     let mut digest = crc64fast::Digest::new();
+    if version_of(line) != VERSION {
+        digest.write(version_of(line).as_bytes());
+    }
     digest.write(line.as_bytes());
     format!("{:016x}", digest.sum64())
 }
@@ -137,7 +152,7 @@ mod tests {
         for (text, cause) in [
             (String::new(), "is empty"),
             ("REDIS0011".into(), "is not a group's state file"),
-            (saved().encode().replace("state 1", "state 2"), "format version 2"),
+            (saved().encode().replace("state 1", "state 3"), "format version 3"),
             (saved().encode().replace("'g", "'h"), "checksum"),
             (format!("{FORMAT} {VERSION}\n'g\n{}\n", checksum("'g")), "fields"),
         ] {

@@ -24,7 +24,10 @@ impl Group {
             Some(Leading::Resigned { .. }) | None => 0,
         };
         let own_offset = self.data.history.as_ref().map_or(0, |history| history.offset);
-        let members = self.record().map_or_else(|| self.listed_nodes(), |record| self.member_statuses(record));
+        let members = match self.record() {
+            Some(record) => record.latest_members().map(|member| self.member_status(member)).collect(),
+            None => self.listed_nodes(),
+        };
         let (state, problem) = self.diagnose();
         GroupStatus {
             name: self.settings.name.clone(),
@@ -57,12 +60,6 @@ impl Group {
             self.member_status(&Member { id, address: address.clone(), standing: Standing::Learner, replaces: None })
         };
         self.settings.listed.iter().map(node).collect()
-    }
-
-    /// Describes each address once. A member that has lost its state is shown under its new ID.
-    fn member_statuses(&self, record: &Record) -> Vec<MemberStatus> {
-        let is_last = |member: &&Member| record.members.iter().rfind(|m| m.address == member.address) == Some(member);
-        record.members.iter().filter(is_last).map(|member| self.member_status(member)).collect()
     }
 
     fn member_status(&self, member: &Member) -> MemberStatus {
@@ -171,6 +168,7 @@ impl Group {
         let what = match group {
             Some(group) if group != record.generation.group => "belongs to another group of the same name",
             None if has_foreign_data(beacon, record) == Some(true) => "has data that does not come from this group",
+            _ if !beacon.fits(record) => "needs 'cluster-enabled yes'",
             _ if member.id == VACANT => return None,
             _ if beacon.id != member.id => "has lost its group state",
             _ if beacon.health.trouble.is_some() => beacon.health.trouble?.describe(),

@@ -7,34 +7,37 @@
 
 use std::collections::BTreeSet;
 use std::str::SplitAsciiWhitespace;
+use std::sync::Arc;
 
 use noraft::{ClusterConfig, LogIndex, LogPosition, NodeId, Term};
 
-pub(super) const MAX_NUMBER: u64 = 1 << 62;
-/// The longest list. Members and uncommitted Raft entries are far fewer.
+use crate::slots::Ranges;
+
+pub(crate) const MAX_NUMBER: u64 = 1 << 62;
+/// The longest list. Members, uncommitted Raft entries and the groups of a cluster are fewer.
 const MAX_ITEMS: u64 = 1024;
 
-pub(super) type Words<'a> = SplitAsciiWhitespace<'a>;
+pub(crate) type Words<'a> = SplitAsciiWhitespace<'a>;
 
-pub(super) trait Wire: Sized {
+pub(crate) trait Wire: Sized {
     fn write(&self, out: &mut String);
     fn read(words: &mut Words<'_>) -> Option<Self>;
 }
 
 /// Implements [`Wire`] for a struct. A field after a semicolon gets its default if an earlier version has left it out.
 macro_rules! wire_struct {
-    ($name:ident { $($field:ident),* $(,)? $(; $later:ident)? }) => {
+    ($name:ident { $($field:ident),* $(,)? $(; $($later:ident),*)? }) => {
         impl $crate::group::wire::Wire for $name {
             fn write(&self, out: &mut String) {
-                let $name { $($field,)* $($later)? } = self;
+                let $name { $($field,)* $($($later),*)? } = self;
                 $($crate::group::wire::Wire::write($field, out);)*
-                $($crate::group::wire::Wire::write($later, out);)?
+                $($($crate::group::wire::Wire::write($later, out);)*)?
             }
 
             fn read(words: &mut $crate::group::wire::Words<'_>) -> Option<Self> {
                 Some($name {
                     $($field: $crate::group::wire::Wire::read(words)?,)*
-                    $($later: $crate::group::wire::Wire::read(words).unwrap_or_default())?
+                    $($($later: $crate::group::wire::Wire::read(words).unwrap_or_default()),*)?
                 })
             }
         }
@@ -64,7 +67,7 @@ macro_rules! wire_enum {
     };
 }
 
-pub(super) use {wire_enum, wire_struct};
+pub(crate) use {wire_enum, wire_struct};
 
 impl Wire for u64 {
     fn write(&self, out: &mut String) {
@@ -128,6 +131,64 @@ impl<T: Wire> Wire for Box<T> {
 
     fn read(words: &mut Words<'_>) -> Option<Box<T>> {
         T::read(words).map(Box::new)
+    }
+}
+
+impl<T: Wire> Wire for Arc<T> {
+    fn write(&self, out: &mut String) {
+        T::write(self, out);
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<Arc<T>> {
+        T::read(words).map(Arc::new)
+    }
+}
+
+impl<A: Wire, B: Wire> Wire for (A, B) {
+    fn write(&self, out: &mut String) {
+        self.0.write(out);
+        self.1.write(out);
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<(A, B)> {
+        Some((A::read(words)?, B::read(words)?))
+    }
+}
+
+/// Forced changes can leave a group with any set of slots, so the number of ranges is limited only by the slots.
+impl Wire for Ranges {
+    fn write(&self, out: &mut String) {
+        (self.pairs().len() as u16).write(out);
+        self.pairs().iter().for_each(|pair| pair.write(out));
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<Ranges> {
+        Ranges::from_valid_pairs((0..u16::read(words)?).map(|_| Wire::read(words)).collect::<Option<_>>()?)
+    }
+}
+
+/// Printable ASCII with spaces. It is written as one word, with `~` for a space.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Text(String);
+
+impl Text {
+    /// Replaces the characters that would not survive the encoding.
+    pub(crate) fn new(text: &str) -> Text {
+        Text(text.replace(|c: char| !(' '..'~').contains(&c), "?"))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Wire for Text {
+    fn write(&self, out: &mut String) {
+        self.0.replace(' ', "~").write(out);
+    }
+
+    fn read(words: &mut Words<'_>) -> Option<Text> {
+        String::read(words).map(|word| Text(word.replace('~', " ")))
     }
 }
 

@@ -58,8 +58,7 @@ fn check(review: &Review) -> (Vec<String>, Vec<String>) {
     errors.extend(sentinel::driver::check(config));
     if config.group.is_some() {
         errors.extend(group::check_config(config).err().map(|error| at(&["group"], &error)));
-    }
-    if config.cluster_enabled {
+    } else if config.cluster_enabled {
         errors.extend(cluster::check_config(config).err().map(|error| at(&["cluster-enabled"], &error)));
     }
     (errors, warnings)

@@ -25,7 +25,7 @@ use crate::commands::Flags;
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
 use crate::config::{Balance, Config, IoDriver};
-use crate::control::cluster::{ClusterSide, MAX_BUS_LINKS};
+use crate::control::cluster::{ClusterSide, GroupClusterSide, MAX_BUS_LINKS};
 use crate::control::group::GroupSide;
 use crate::control::persistence::{self as data, StartupFiles};
 use crate::control::{ControlExecutor, Opened};
@@ -152,6 +152,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let users = Arc::new(of_group.map_or(declared, |list| users_of_group(list, &config, &commands)));
     let ports = OpenPorts::open(&config)?;
     let cluster = ClusterSide::open(&mut config, shards)?;
+    let group_cluster = GroupClusterSide::open(&mut config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
     let id = random_hex();
     let found = if watcher.is_none() { data::find(&config, &id)? } else { StartupFiles::default() };
@@ -169,7 +170,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let commands = Arc::new(commands);
     // All executor threads share this list, and each shard removes its own listeners from it.
     let listeners = Arc::new(Mutex::new(listeners));
-    let control_state = Arc::new(Mutex::new(Some((watcher, Opened { signals, found, cluster, group }))));
+    let control_state = Arc::new(Mutex::new(Some((watcher, Opened { signals, found, cluster, group, group_cluster }))));
     let seed = random_u64();
     let serve = {
         let (shared, config, commands) = (shared.clone(), config.clone(), commands.clone());

@@ -125,7 +125,7 @@ fn role(is_primary: bool) -> Value {
 }
 
 /// Removes commas and equals signs, at which clients such as redis-py split an INFO value into a list or a map.
-fn without_separators(sentences: &str) -> String {
+pub(super) fn without_separators(sentences: &str) -> String {
     sentences.replace(", ", " ").replace([',', '='], " ")
 }
 

@@ -421,6 +421,7 @@ fn format_percentile(percent: f64) -> String {
 fn cluster(text: &mut String, node: &NodeInfo) {
     text.push_str("# Cluster\r\n");
     lines!(text, "cluster_enabled": "{}", u8::from(node.server.mode == Mode::Cluster););
+    node.replication.status.cluster.iter().for_each(|cluster| cluster.write_info(text));
 }
 
 fn keyspace(text: &mut String, node: &NodeInfo) {

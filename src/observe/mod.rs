@@ -7,6 +7,7 @@
 //! The statistics modules know about counters, samples and reply writers, but not about connections, sockets, clocks or
 //! other shards. Time is passed in as an argument.
 
+pub(crate) mod cluster_groups;
 pub(crate) mod cluster_view;
 pub(crate) mod commandlog;
 #[expect(unsafe_code)]

@@ -40,6 +40,8 @@ pub(crate) struct Status {
     pub shutdown_in: Option<Duration>,
     /// The state of the group, if this node has a `group` directive.
     pub group: Option<super::group::GroupStatus>,
+    /// The state of the cluster, if its shards are groups.
+    pub cluster: Option<super::cluster_groups::ClusterStatus>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

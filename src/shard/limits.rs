@@ -227,6 +227,8 @@ pub const TENTATIVE_REPLY_BYTES: usize = 1 << 20;
 /// Maximum messages from a shard that the control executor has not received yet. Beyond it, commands that may publish
 /// to other nodes wait.
 pub const MAX_BUS_MESSAGES_IN_FLIGHT: usize = 64;
+/// Maximum bytes of one shard's messages for other nodes that wait for the group's commit. Beyond it, publishers wait.
+pub const WITHHELD_BUS_BYTES: usize = 4 << 20;
 /// Maximum bytes of messages from other nodes that wait for the shards. Further messages are dropped.
 pub const UNDELIVERED_BUS_BYTES: usize = 256 << 20;
 

@@ -253,6 +253,7 @@ impl Service for Shard {
         self.flush_clients(io);
         // Post publications first, so that they reach subscribers before the publisher's later commands run.
         self.post_publications(io);
+        self.cluster.post_committed(&self.env, &mut self.clients, io);
         self.pubsub.exchange.fill_inboxes(&self.env);
         let polling = self.poll_interval();
         self.batches.post_all(&mut self.metrics.stats.counters, io, polling);

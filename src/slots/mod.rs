@@ -9,13 +9,15 @@
 
 mod implicit_tags;
 mod map;
+mod ranges;
 mod set;
 mod topology;
 
 pub(crate) use implicit_tags::{ImplicitTags, implicit_slot_of, implicit_slots};
 pub use map::{SlotHandover, SlotMap};
+pub(crate) use ranges::Ranges;
 pub use set::SlotSet;
-pub use topology::{CoreEndpoint, Endpoint, NodeIndex, Topology};
+pub use topology::{CoreEndpoint, Endpoint, GroupRouting, NodeIndex, Topology};
 
 pub const SLOTS: u16 = 1 << SLOT_BITS;
 pub const SLOT_BITS: u32 = 14;

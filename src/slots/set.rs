@@ -27,6 +27,14 @@ impl SlotSet {
         self.0[usize::from(slot / 64)] |= 1 << (slot % 64);
     }
 
+    /// Inserts the slots from `first` to `last`.
+    pub(crate) fn insert_range(&mut self, first: u16, last: u16) {
+        for word in first / 64..=last / 64 {
+            let (low, high) = (first.max(word * 64) % 64, last.min(word * 64 + 63) % 64);
+            self.0[usize::from(word)] |= u64::MAX << low & u64::MAX >> (63 - high);
+        }
+    }
+
     pub fn remove(&mut self, slot: u16) {
         self.0[usize::from(slot / 64)] &= !(1 << (slot % 64));
     }
@@ -75,14 +83,14 @@ impl SlotSet {
 
     /// Returns the maximal runs of consecutive slots, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> {
-        let mut slots = self.iter().peekable();
+        let mut next = 0;
         std::iter::from_fn(move || {
-            let first = slots.next()?;
-            let mut last = first;
-            while let Some(next) = slots.next_if_eq(&(last + 1)) {
-                last = next;
+            while next < SLOTS && !self.contains(next) {
+                next += ((self.0[usize::from(next / 64)] >> (next % 64)).trailing_zeros() as u16).min(64 - next % 64);
             }
-            Some(first..=last)
+            let first = next;
+            next = self.end_of_run(first);
+            (first < SLOTS).then(|| first..=next - 1)
         })
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::SLOTS;
+use super::{SLOTS, SlotSet};
 
 /// An index into [`Topology::nodes`].
 pub type NodeIndex = u16;
@@ -23,6 +23,19 @@ pub struct Topology {
     pub importing: BTreeMap<u16, NodeIndex>,
     /// Whether the cluster is down (`cluster_state:fail`).
     pub is_down: bool,
+    /// Set in a cluster of groups.
+    pub group: Option<GroupRouting>,
+}
+
+/// What a member's own group withholds from clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupRouting {
+    /// Whether the group has no serving primary. Other groups' slots are not affected.
+    pub is_down: bool,
+    /// New commands on these slots wait for the next topology.
+    pub held: SlotSet,
+    /// No command may begin on these slots.
+    pub closed: SlotSet,
 }
 
 impl Topology {
@@ -32,6 +45,18 @@ impl Topology {
     #[inline]
     pub fn owner(&self, slot: u16) -> Option<NodeIndex> {
         Some(self.owners[usize::from(slot)]).filter(|owner| *owner != Topology::UNASSIGNED)
+    }
+
+    pub(crate) fn slots_of(&self, node: NodeIndex) -> SlotSet {
+        let mut slots = SlotSet::default();
+        for (owners, first) in self.owners.chunks(64).zip((0..).step_by(64)) {
+            if owners[1..] != owners[..63] {
+                slots.extend((first..first + 64).filter(|slot| self.owners[usize::from(*slot)] == node));
+            } else if owners[0] == node {
+                slots.insert_range(first, first + 63);
+            }
+        }
+        slots
     }
 }
 
@@ -45,6 +70,7 @@ impl Default for Topology {
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             is_down: true,
+            group: None,
         }
     }
 }

@@ -9,6 +9,7 @@ mod families;
 #[allow(dead_code)]
 mod generator;
 
+mod cluster;
 mod faults;
 mod monitoring;
 mod operation;

@@ -252,6 +252,16 @@ impl Feed {
         }
     }
 
+    /// Whether the output has included any key.
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.used.is_empty()
+    }
+
+    /// Returns the number of slots that the snapshot has passed.
+    pub(crate) fn copied_slots(&self) -> usize {
+        self.slots.iter().take_while(|slot| self.has_cursor_passed_slot(*slot)).count()
+    }
+
     pub(crate) fn needs_pause(&self) -> bool {
         self.futile_repairs >= MAX_REPAIRS_WITHOUT_PROGRESS
     }

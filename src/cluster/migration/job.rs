@@ -138,6 +138,8 @@ pub(crate) enum Input<'a> {
     Interrupted(&'a Interruption),
     Fail(String),
     Cancel,
+    /// Between groups: their records have decided the transfer.
+    Decided(Result<(), String>),
 }
 
 /// A one-time action for the driver. Lasting state, such as the write pause, follows from the phase.
@@ -281,6 +283,11 @@ impl Job {
         self.phase
     }
 
+    /// Returns why the job has failed.
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
     pub(crate) fn peer_role(&self) -> &'static str {
         if self.direction == Direction::Export { "target" } else { "source" }
     }
@@ -343,9 +350,11 @@ impl Job {
             }
             Input::SteppingDown => {}
             Input::Interrupted(interruption) => self.interrupt(interruption),
-            Input::Fail(message) => self.fail(&message),
+            Input::Fail(message) | Input::Decided(Err(message)) => self.fail(&message),
             Input::Cancel if self.can_be_cancelled() => self.end(End::Cancelled, ""),
             Input::Cancel => {}
+            Input::Decided(Ok(())) if self.can_fail() => self.end(End::Success, ""),
+            Input::Decided(Ok(())) => {}
         }
         if before != std::mem::discriminant(&self.phase) {
             self.updated_ms = now_ms;

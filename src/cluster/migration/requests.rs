@@ -2,7 +2,7 @@
 //!
 //! Error texts match the server that defines each command.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use crate::commands::options::{int, slot};
 use crate::commands::{Error, Outcome, clipped};
@@ -93,7 +93,7 @@ pub(crate) fn import(args: &Args<'_>, topology: &Topology, importing: &SlotSet) 
     if args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|migration"));
     }
-    let slots = parse_trailing_ranges(args, 3)?;
+    let slots = parse_slot_pairs(args, 3..args.len())?;
     let peer = owner_for_import(&slots, topology, importing)?.filter(|source| *source != Topology::MYSELF);
     Ok(Move { slots, peer: peer.ok_or(Error::text("ERR this node is already the owner of the slot range"))? })
 }
@@ -119,7 +119,7 @@ pub(crate) fn sync(args: &Args<'_>, topology: &Topology, peer: NodeIndex) -> Res
     if args.len() < 6 || !args.len().is_multiple_of(2) {
         return Err(Error::arity("cluster|syncslots"));
     }
-    let (name, slots) = (args.get(3), parse_trailing_ranges(args, 4)?);
+    let (name, slots) = (args.get(3), parse_slot_pairs(args, 4..args.len())?);
     let target = &topology.nodes[usize::from(peer)];
     if name.len() != NAME_BYTES || !name.iter().all(u8::is_ascii_alphanumeric) {
         Err(Error::text("ERR Invalid task id"))
@@ -170,7 +170,7 @@ pub(crate) fn trim_slots(args: &Args<'_>) -> Result<SlotSet, Error> {
     if count.checked_mul(2) != Some(args.len() as i64 - 3) {
         return Err(Error::text("ERR invalid number of ranges"));
     }
-    parse_trailing_ranges(args, 3)
+    parse_slot_pairs(args, 3..args.len())
 }
 
 /// Parses the selector of CLUSTER MIGRATION STATUS and CANCEL: `ID id`, or `ALL`, which returns `None`.
@@ -244,10 +244,10 @@ fn parse_ranges_of_one_owner(args: &Args<'_>, at: &mut usize, topology: &Topolog
     })
 }
 
-/// Parses Redis's range syntax: pairs of slots from the argument at `from` to the end.
-fn parse_trailing_ranges(args: &Args<'_>, from: usize) -> Result<SlotSet, Error> {
+/// Parses Redis's range syntax: pairs of slots in the arguments at `places`.
+pub(crate) fn parse_slot_pairs(args: &Args<'_>, places: Range<usize>) -> Result<SlotSet, Error> {
     let mut slots = SlotSet::default();
-    for at in (from + 1..args.len()).step_by(2) {
+    for at in places.skip(1).step_by(2) {
         let (first, last) = (slot(args.get(at - 1))?, slot(args.get(at))?);
         if first > last {
             return Err(Error::with(format!("ERR start slot number {first} is greater than end slot number {last}")));

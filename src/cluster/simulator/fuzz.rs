@@ -8,12 +8,12 @@ use super::env_number;
 use super::world::{World, command};
 use crate::cluster::limits::MAX_EPOCH;
 use crate::cluster::node::{Direction, NodeId, Profile};
-use crate::cluster::ranges::Ranges;
 use crate::cluster::wire::{
     self, Address, Body, Dialect, Gossip, Header, Heartbeat, Mark, Packet, Payload, flag, option,
 };
 use crate::cluster::{Cluster, Event, LinkId};
 use crate::config::Config;
+use crate::slots::Ranges;
 use crate::slots::{CoreEndpoint, SLOTS};
 use crate::types::rng::Rng;
 

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 
 use crate::cluster::node::NodeId;
-use crate::cluster::ranges::Ranges;
 use crate::cluster::{Action, Cluster, Event, LinkId, LossReason, ReplicationState, Request, Viewer};
 use crate::config::Config;
 use crate::resp::{OwnedArgs, Proto, written};
+use crate::slots::Ranges;
 use crate::slots::{SLOTS, SlotSet};
 use crate::types::rng::Rng;
 

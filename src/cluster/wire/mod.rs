@@ -25,8 +25,8 @@ pub(super) use decode::{decode, frame_length};
 pub(super) use encode::{encode, encode_light, encode_short_heartbeat};
 
 use super::node::{NodeId, OpenSlots, Profile};
-use super::ranges::Ranges;
 use crate::config::Secret;
+use crate::slots::Ranges;
 
 const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;

@@ -9,6 +9,7 @@
 //! - The bus starts after the node's files are loaded.
 
 mod bus;
+pub mod groups;
 mod migration;
 mod nodes_file;
 
@@ -40,6 +41,7 @@ use crate::shard::{Message, ShardIo, Shared, WritePauseReason};
 use crate::slots::{CoreEndpoint, SlotMap, SlotSet, Topology};
 use bus::Bus;
 pub use bus::MAX_LINKS as MAX_BUS_LINKS;
+pub(crate) use groups::GroupClusterSide;
 pub(crate) use migration::Migrations;
 use nodes_file::NodesFile;
 
@@ -107,15 +109,17 @@ impl ClusterSide {
     /// Reads `nodes.conf`, binds the bus port, and adjusts `config` for cluster mode. The error is a message for the
     /// operator.
     pub(crate) fn open(config: &mut Config, shards: usize) -> Result<Option<Box<ClusterSide>>, String> {
-        if !config.cluster_enabled {
+        if !config.cluster_enabled || config.group.is_some() {
             return Ok(None);
         }
         check_config(config)?;
-        let (file, saved) = NodesFile::open(&config.cluster_config_file)?;
+        let (file, saved) = NodesFile::open(&config.cluster_config_file, "This node does not vote until it can")?;
         let path = file.path.display();
+        let saved = String::from_utf8(saved)
+            .map_err(|error| format!("The cluster config file {path} cannot be used: {error}"))?;
         let bus = Bus::open(config)?;
         let started = (Instant::now(), clock::unix_ms());
-        let machine = Cluster::new(config, saved.as_deref(), random_u64(), started.1).map_err(|error| {
+        let machine = Cluster::new(config, Some(&saved), random_u64(), started.1).map_err(|error| {
             format!("Unrecoverable error: corrupted cluster config file {path}: {error}. Repair it, or remove it to start as a new node.")
         })?;
         config::replace(&file.path, machine.nodes_conf().as_bytes())
@@ -175,9 +179,7 @@ impl ClusterSide {
 
     pub(super) fn announce_shard_endpoints(&mut self, config: &Config, slots: &SlotMap) {
         if config.core_endpoints {
-            let endpoint =
-                |shard| Some(CoreEndpoint { port: config.core_port(shard as u32)?, slots: slots.range_of(shard) });
-            self.send_event(Event::Cores((0..slots.shard_count()).filter_map(endpoint).collect()));
+            self.send_event(Event::Cores(shard_endpoints(config, slots)));
         }
     }
 
@@ -393,6 +395,12 @@ impl ClusterSide {
     }
 }
 
+/// Returns the ports and slots of this node's shards, if `core-endpoints` is on.
+fn shard_endpoints(config: &Config, slots: &SlotMap) -> Vec<CoreEndpoint> {
+    let endpoint = |shard| Some(CoreEndpoint { port: config.core_port(shard as u32)?, slots: slots.range_of(shard) });
+    (0..slots.shard_count()).filter(|_| config.core_endpoints).filter_map(endpoint).collect()
+}
+
 /// Checks that the other directives are compatible with cluster mode.
 pub(crate) fn check_config(config: &Config) -> Result<(), &'static str> {
     if config.sentinel.is_some() {
@@ -431,6 +439,9 @@ impl ControlExecutor {
     }
 
     pub(super) fn on_cluster_control(&mut self, io: &mut ShardIo, mut control: ClusterControl) {
+        if self.group_cluster.is_some() {
+            return self.on_group_cluster_control(io, control);
+        }
         if let ClusterControl::UsedSlots(slots) = &mut control {
             // Do not count the slots of a former primary's unfinished imports as used, because their keys are about to
             // be removed.
@@ -501,10 +512,8 @@ impl ControlExecutor {
                 }
             }
         }
-        if !publications.is_empty()
-            && let Some(messages) = self.cluster.as_mut().and_then(|cluster| cluster.deliveries.admit(publications))
-        {
-            io.post(0, Message::order(Order::BusMessages(messages)));
+        if let Some(cluster) = &mut self.cluster {
+            cluster.deliveries.deliver(io, publications);
         }
     }
 }

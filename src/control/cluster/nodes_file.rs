@@ -1,5 +1,5 @@
-//! Writes `nodes.conf` on a dedicated thread, so that a slow disk does not stall the bus. `cluster/nodes_conf.rs` has
-//! the format.
+//! Writes `nodes.conf` or `group.routes` on a dedicated thread, so that a slow disk does not stall the links.
+//! `cluster/nodes_conf.rs` and `cluster/groups/directory.rs` have the formats.
 //!
 //! Invariants
 //! - The file is replaced atomically. After a crash it is either the old or the new version.
@@ -31,25 +31,39 @@ pub(super) struct NodesFile {
     is_stale: bool,
     /// Why the last write failed, and when.
     failure: Option<(io::Error, u64)>,
+    /// What a failed write means, for the log.
+    if_unsaved: &'static str,
     _lock: Lock,
 }
 
 impl NodesFile {
-    /// Locks the file and returns its text, unless it is missing or empty. The error is a message for the operator.
-    pub(super) fn open(name: &OsStr) -> Result<(NodesFile, Option<String>), String> {
+    /// Locks the file and returns its content, which is empty if it is missing. The error is a message for the operator.
+    pub(super) fn open(name: &OsStr, if_unsaved: &'static str) -> Result<(NodesFile, Vec<u8>), String> {
         let unusable = |error: io::Error| format!("The cluster config file {} cannot be used: {error}", name.display());
         let path = path::absolute(name).map_err(unusable)?;
         let lock = Lock::take(&path)
             .map_err(|error| format!("{error} (Each node needs a writable 'cluster-config-file' of its own.)"))?;
-        let text = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            text => Some(text.map_err(unusable)?).filter(|text| !text.is_empty()),
+        let text = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            text => text.map_err(unusable)?,
         };
         let signal = Arc::new(Signal::new().map_err(unusable)?);
         let target = path.clone();
         let write = move |text: String| config::replace(&target, text.as_bytes());
         let writer = Some(Worker::start("nodes-conf", None, signal.clone(), write).map_err(unusable)?);
-        Ok((NodesFile { path, signal, writer, is_writing: false, is_stale: false, failure: None, _lock: lock }, text))
+        Ok((
+            NodesFile {
+                path,
+                signal,
+                writer,
+                is_writing: false,
+                is_stale: false,
+                failure: None,
+                if_unsaved,
+                _lock: lock,
+            },
+            text,
+        ))
     }
 
     /// Registers `token` for the event that signals a finished write.
@@ -86,7 +100,7 @@ impl NodesFile {
         let result = self.writer.as_ref()?.done().pop()?;
         let path = self.path.display();
         match (&result, &self.failure) {
-            (Err(error), None) => warn!("Could not save {path}: {error}. This node does not vote until it can."),
+            (Err(error), None) => warn!("Could not save {path}: {error}. {}.", self.if_unsaved),
             (Ok(()), Some(_)) => info!("{path} can be saved again."),
             _ => {}
         }

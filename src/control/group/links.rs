@@ -80,7 +80,8 @@ pub(super) struct MemberLinks {
     notes: Vec<Note>,
 }
 
-fn target(config: &Config, address: PrimaryAddress) -> Target {
+/// Returns the options of a link to a member of any group.
+pub(crate) fn member_target(config: &Config, address: PrimaryAddress) -> Target {
     Target {
         host: address.host,
         port: address.port,
@@ -93,7 +94,7 @@ fn target(config: &Config, address: PrimaryAddress) -> Target {
 
 /// Connects to a member and greets it. Returns the socket, and the number of replies to expect.
 fn dial(links: &mut Links, io: &mut ShardIo, config: &Config, address: &str) -> Option<(SocketId, usize)> {
-    let socket = links.open(io, target(config, PrimaryAddress::of_member(address)?));
+    let socket = links.open(io, member_target(config, PrimaryAddress::of_member(address)?));
     let (greeting, replies) = greeting(config, "group-link", "to", address);
     links.send(io, socket, &greeting);
     Some((socket, replies))
@@ -193,7 +194,7 @@ impl MemberLinks {
         let word = |index| handover.request.args().get(index).escape_ascii().to_string();
         let (name, address) = (word(2), word(4));
         let verdict = machine.check_greeting(&name, &address);
-        let socket = self.links.adopt(io, handover.connection, target(config, PrimaryAddress::unknown()));
+        let socket = self.links.adopt(io, handover.connection, member_target(config, PrimaryAddress::unknown()));
         let reply = verdict.as_ref().map_or_else(|reason| format!("-ERR {reason}\r\n"), |()| "+OK\r\n".to_owned());
         self.links.send(io, socket, reply.as_bytes());
         io.start_receiving(socket);

@@ -45,7 +45,7 @@ use catalog::CatalogSide;
 use data_plane::DataPlane;
 use health::HealthWatch;
 use links::MemberLinks;
-pub(crate) use links::{describe_refusal, greeting};
+pub(crate) use links::{describe_refusal, greeting, member_target};
 use loss_keeper::LossKeeper;
 use ports::PortFeed;
 use state_file::StateFile;
@@ -164,6 +164,16 @@ impl GroupSide {
         }
     }
 
+    /// Lends the state machine to the cluster, which calls [`GroupSide::step_soon`] after a request.
+    pub(super) fn machine(&mut self) -> &mut Group {
+        &mut self.machine
+    }
+
+    pub(super) fn step_soon(&mut self, io: &mut ShardIo) {
+        self.needs_step = true;
+        io.tick_again();
+    }
+
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.is_closed).then(|| self.next_step.min(self.next_send.unwrap_or(self.next_step)))
     }
@@ -261,10 +271,13 @@ impl GroupSide {
 
 /// Checks that the other directives allow the node to be a member of a group.
 pub(crate) fn check_config(config: &Config) -> Result<(), &'static str> {
-    if config.cluster_enabled || config.sentinel.is_some() {
-        return Err("The 'group' directive is not allowed in cluster or Sentinel mode.");
+    if config.sentinel.is_some() {
+        Err("The 'group' directive is not allowed in Sentinel mode.")
+    } else if config.cluster_enabled && config.durability == Durability::Async {
+        Err("A group in a cluster needs 'durability quorum', or a failover could undo a move of slots.")
+    } else {
+        Ok(())
     }
-    Ok(())
 }
 
 fn settings(config: &Config, line: &GroupLine) -> Settings {
@@ -277,6 +290,7 @@ fn settings(config: &Config, line: &GroupLine) -> Settings {
         min_replicas: if config.min_replicas_max_lag > 0 { config.min_replicas_to_write as usize } else { 0 },
         replicates_users: config.replicates_users(),
         is_async: config.durability == Durability::Async,
+        is_in_cluster: config.cluster_enabled,
         priority: config.replica_priority.into(),
         sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
         syncs_always: config.syncs_always(),
@@ -311,6 +325,7 @@ impl ControlExecutor {
         let GroupSide { machine, links, file, plane, .. } = group;
         links.maintain(io, &self.env.config, machine, now_ms);
         machine.step(data, now_ms);
+        self.group_cluster.iter_mut().for_each(|cluster| cluster.needs_step = true);
         group.loss_keeper.step(&self.env.config, &mut self.files, machine.losses(), now_ms);
         let orders = machine.orders();
         plane.update_shards(io, &self.env, orders);

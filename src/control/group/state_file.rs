@@ -183,6 +183,8 @@ fn check(saved: &Saved, settings: &Settings) -> Result<(), String> {
         Ok(())
     } else if saved.name != settings.name {
         Err(format!("belongs to group '{}', but the 'group' directive names '{}'", saved.name, settings.name))
+    } else if saved.has_assignment() && !settings.is_in_cluster {
+        Err("belongs to a shard of a cluster, which needs 'cluster-enabled yes'".into())
     } else if !settings.listed.contains(&saved.address) {
         Err(format!("belongs to member {}, which the 'group' directive does not list", saved.address))
     } else {

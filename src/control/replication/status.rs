@@ -60,9 +60,11 @@ impl ControlExecutor {
         let mut status = self.raw_status();
         if let Some(cluster) = &self.cluster {
             cluster.describe(&mut status);
-            status.slot_import_bytes = self.migrations.received_bytes();
-            status.slot_export_bytes = self.migrations.buffered_bytes();
+        } else if let Some(cluster) = &self.group_cluster {
+            cluster.describe(&mut status, self.migrations.copied_slots());
         }
+        status.slot_import_bytes = self.migrations.received_bytes();
+        status.slot_export_bytes = self.migrations.buffered_bytes();
         status.group = self.group.as_ref().map(|group| group.status());
         if status.group.as_ref().is_some_and(|group| group.is_handing_over) {
             status.failover = Failover::WaitingForSync;
@@ -91,6 +93,7 @@ impl ControlExecutor {
         if let Some(cluster) = &mut self.cluster {
             cluster.machine.reset_stats();
         }
+        self.group_cluster.iter_mut().for_each(|cluster| cluster.reset_stats());
     }
 }
 

@@ -34,7 +34,8 @@ pub(super) fn finish(env: &Env, io: &mut ShardIo, connection: Connection) -> Opt
         peer: match handler {
             Some(Handler::Server(Server::SlotMigration)) => HandoverPeer::SlotSource,
             Some(Handler::Server(Server::Auth)) => HandoverPeer::SlotTarget,
-            Some(Handler::Server(Server::ReplConf)) => HandoverPeer::Member,
+            Some(Handler::Server(Server::ReplConf)) if request.args().is(1, "group-link") => HandoverPeer::Member,
+            Some(Handler::Server(Server::ReplConf)) => HandoverPeer::Node,
             _ => HandoverPeer::Replica,
         },
         connection,

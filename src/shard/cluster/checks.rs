@@ -28,6 +28,7 @@ use crate::shard::role::Role;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::slots::{SlotSet, slot_of};
 use crate::transaction::checkout::for_each_claim;
+use crate::transaction::locks::Mode;
 
 const OTHER_SLOT: Error = Error::text("ERR Script attempted to access keys that do not hash to the same slot");
 const SLOT_LOST: Error = Error::text("ERR This node lost a slot while the script was writing to it");
@@ -90,6 +91,9 @@ impl Shard {
         let slot = demand.ok().and_then(|demand| demand.slot);
         if !slot.is_some_and(|slot| self.cluster.view.serves_all(slot)) {
             let (traits, view) = (request.traits(&self.dispatch, &mut self.scripts, client), &self.cluster.view);
+            if view.holds(slot, traits.flags().has(Flags::WRITE)) && !client.session.modes.in_block {
+                return Some(self.cluster.hold(client));
+            }
             if let Err(redirect) =
                 demand.and_then(|demand| view.check_route(demand.with(traits), client.routing, &self.env.config))
             {
@@ -98,11 +102,12 @@ impl Shard {
             }
         }
         if matches!(self.env.role, Role::Replica { .. }) && slot.is_some_and(|slot| self.cluster.view.is_mine(slot)) {
-            client.paused_by.add(PauseReason::PAUSE);
-            self.cluster.awaiting_role.push(client.socket);
-            return Some(Step::Wait);
+            return Some(self.cluster.hold(client));
         }
         let may_publish = command.flags.has(Flags::MAY_REPLICATE) || id == self.dispatch.exec_id;
+        if may_publish && self.cluster.outgoing.is_full() {
+            return Some(self.cluster.hold(client));
+        }
         if may_publish && is_bus_behind(self.gates, io) {
             self.clients.throttle(client);
             return Some(Step::Wait);
@@ -112,6 +117,13 @@ impl Shard {
 }
 
 impl ClusterPart {
+    /// Makes a client wait until [`ClusterPart::release_held`].
+    fn hold(&mut self, client: &mut Client) -> Step {
+        client.paused_by.add(PauseReason::PAUSE);
+        self.held.push(client.socket);
+        Step::Wait
+    }
+
     #[inline]
     fn is_replica_read(&self, env: &Env, id: CommandId, slot: u16, routing: Routing) -> bool {
         self.view.serves_reads(slot, routing) && !env.commands.get(id).flags.has(Flags::WRITE)
@@ -198,7 +210,11 @@ impl ClusterPart {
             let demand = RoutingRequirements::of(env.commands.get(blocked.command), &blocked.args.args());
             demand.and_then(|demand| view.check_route(demand, client.routing, &env.config))
         };
-        served.map(drop).map_err(|redirect| self.redirection(env, redirect, client.routing))
+        match served {
+            // The client is redirected once the slot has its new owner.
+            Ok(_) | Err(Redirect::Closed) => Ok(()),
+            Err(redirect) => Err(self.redirection(env, redirect, client.routing)),
+        }
     }
 
     // Scripts
@@ -331,6 +347,22 @@ fn find_present_keys<'a>(
 }
 
 impl tasks::TaskCall {
+    /// Locks all keys for a command that deletes keys of any slot. That fails while two groups may both have the keys of
+    /// a slot, because the wrong copy could survive.
+    pub(crate) async fn lock_for_flush(&self) -> Result<Option<usize>, Error> {
+        let lock = self.lock_all(Mode::Exclusive).await?;
+        let is_closed = |shard: &mut Shard, _: &mut ShardIo| {
+            shard.cluster.topology().group.as_ref().is_some_and(|group| !group.closed.is_empty())
+        };
+        if !self.applied && self.here(is_closed) {
+            self.unlock(lock);
+            return Err(Error::text(
+                "ERR Keys cannot be flushed while the owner of a slot is undecided. See INFO cluster.",
+            ));
+        }
+        Ok(lock)
+    }
+
     /// Returns the cluster redirection error for this command if one applies, and otherwise `refusal`. A node that has
     /// just become a replica thus answers MOVED, not READONLY.
     pub(crate) fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {

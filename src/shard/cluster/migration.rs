@@ -151,7 +151,7 @@ impl Shard {
 
     pub(in crate::shard) fn migration_command(&mut self, client: &mut Client, id: CommandId, args: &Args<'_>) {
         let name = self.env.commands.get(id).name;
-        if name != "syncslots" || !self.env.config.cluster_enabled {
+        if name != "syncslots" || !self.env.config.cluster_enabled || self.env.config.group.is_some() {
             return self.start_call(client, id, args, move |call| command(call, name));
         }
         let error = match Subcommand::parse(args.get(2)) {

@@ -38,8 +38,8 @@ pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster
 pub(super) struct ClusterPart {
     /// The current topology, shared with the scripts that started under it.
     view: Rc<route::View>,
-    /// Clients of slots that this node has won, paused until its role changes to primary.
-    awaiting_role: Vec<SocketId>,
+    /// Clients whose next command waits for another role or topology, or for published messages to leave.
+    held: Vec<SocketId>,
     pub removal: removal::Removal,
     outgoing: pubsub::Outgoing,
 }
@@ -55,10 +55,9 @@ impl ClusterPart {
         !env.config.cluster_enabled || self.view.is_owned_by_self_or_primary(slot)
     }
 
-    /// Resumes the clients that waited for this node's replication role to agree with the cluster topology. Called when
-    /// either changes.
-    pub(super) fn release_awaiting_role(&mut self, env: &Env, clients: &mut ClientTable) {
-        for socket in std::mem::take(&mut self.awaiting_role) {
+    /// Lets the held clients try again.
+    pub(super) fn release_held(&mut self, env: &Env, clients: &mut ClientTable) {
+        for socket in std::mem::take(&mut self.held) {
             clients.resume_socket(&env.commands, socket, PauseReason::PAUSE);
         }
     }
@@ -68,7 +67,7 @@ impl Shard {
     pub(crate) fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
         self.lock_for_removal();
-        self.cluster.release_awaiting_role(&self.env, &mut self.clients);
+        self.cluster.release_held(&self.env, &mut self.clients);
         if !before.has_same_slots(&self.cluster.view) {
             self.metrics.slots.reset_where(|slot| {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)

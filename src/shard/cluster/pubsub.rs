@@ -7,7 +7,10 @@
 //! while more than [`MAX_BUS_MESSAGES_IN_FLIGHT`] of this shard's batches are in flight. Incoming messages have no
 //! backpressure, because a node that stops reading the bus looks failed. Beyond [`UNDELIVERED_BUS_BYTES`] they are
 //! dropped.
+//!
+//! On a group's primary, messages first wait at the reply gate for the writes that precede them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -19,10 +22,15 @@ use super::route::View;
 use crate::cluster::Publication;
 use crate::pubsub::Kind;
 use crate::runtime::CONTROL;
+use crate::session::hold::{Hold, Release};
+use crate::session::table::ClientTable;
 use crate::shard::control::{ClusterControl, ControlRequest};
-use crate::shard::limits::{BATCH_BYTES, BATCH_COMMANDS, MAX_BUS_MESSAGES_IN_FLIGHT, UNDELIVERED_BUS_BYTES};
+use crate::shard::limits::{
+    BATCH_BYTES, BATCH_COMMANDS, MAX_BUS_MESSAGES_IN_FLIGHT, UNDELIVERED_BUS_BYTES, WITHHELD_BUS_BYTES,
+};
+use crate::shard::orders::Order;
 use crate::shard::pipeline::admission::Gates;
-use crate::shard::{Notice, Shard, ShardIo, send_to_control};
+use crate::shard::{Env, Message, Notice, Shard, ShardIo, send_to_control};
 use crate::slots::slot_of;
 
 /// The messages published in this tick.
@@ -30,6 +38,16 @@ use crate::slots::slot_of;
 pub(super) struct Outgoing {
     messages: Vec<Publication>,
     bytes: usize,
+    /// On a group's primary: the messages of earlier ticks that wait for a commit, with their sizes.
+    withheld: VecDeque<(Release, Vec<Publication>, usize)>,
+    withheld_bytes: usize,
+}
+
+impl Outgoing {
+    /// Whether publishers must wait for a commit.
+    pub(super) fn is_full(&self) -> bool {
+        self.withheld_bytes > WITHHELD_BUS_BYTES
+    }
 }
 
 /// The control executor's accounting of messages from other nodes that it has passed to the shards.
@@ -48,9 +66,18 @@ pub(crate) struct BusMessages {
 }
 
 impl BusDeliveries {
+    /// Passes messages from other nodes to the first shard, unless too many are waiting.
+    pub(crate) fn deliver(&mut self, io: &mut ShardIo, messages: Vec<Publication>) {
+        if !messages.is_empty()
+            && let Some(messages) = self.admit(messages)
+        {
+            io.post(0, Message::order(Order::BusMessages(messages)));
+        }
+    }
+
     /// Accepts messages for delivery. Once the undelivered bytes exceed the limit, drops messages and returns `None`
     /// until those bytes have fallen to half the limit.
-    pub(crate) fn admit(&mut self, messages: Vec<Publication>) -> Option<Arc<BusMessages>> {
+    fn admit(&mut self, messages: Vec<Publication>) -> Option<Arc<BusMessages>> {
         let limit = if self.dropped == 0 { UNDELIVERED_BUS_BYTES } else { UNDELIVERED_BUS_BYTES / 2 };
         if self.undelivered_bytes.load(Ordering::Relaxed) > limit {
             if self.dropped == 0 {
@@ -76,23 +103,55 @@ impl Drop for BusMessages {
 
 impl ClusterPart {
     /// Queues a message for the other nodes.
-    pub(crate) fn publish_on_bus(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], message: Bytes) {
+    pub(crate) fn publish_on_bus(&mut self, env: &Env, io: &mut ShardIo, kind: Kind, channel: &[u8], message: Bytes) {
         let outgoing = &mut self.outgoing;
         outgoing.bytes += channel.len() + message.len();
         let channel = Bytes::copy_from_slice(channel);
         outgoing.messages.push(Publication { is_sharded: kind == Kind::ShardChannel, channel, message });
         if outgoing.messages.len() >= BATCH_COMMANDS || outgoing.bytes >= BATCH_BYTES {
-            self.post_to_bus(io);
+            self.post_to_bus(env, io);
         }
     }
 
-    /// Sends the queued messages to the control executor.
+    /// Sends the queued messages to the control executor, unless they must pass the reply gate.
     #[inline]
-    pub(crate) fn post_to_bus(&mut self, io: &mut ShardIo) {
-        if !self.outgoing.messages.is_empty() {
+    pub(crate) fn post_to_bus(&mut self, env: &Env, io: &mut ShardIo) {
+        if !self.outgoing.messages.is_empty() && !env.leads_group() {
             let messages = std::mem::take(&mut self.outgoing).messages;
             send_to_control(io, ControlRequest::Cluster(ClusterControl::Publish(messages)));
         }
+    }
+
+    /// Sends the messages that the reply gate lets pass. Call it at the end of a tick, when the log batch is closed.
+    #[inline]
+    pub(crate) fn post_committed(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
+        if !self.outgoing.messages.is_empty() | !self.outgoing.withheld.is_empty() {
+            self.pass_gate(env, clients, io);
+        }
+    }
+
+    fn pass_gate(&mut self, env: &Env, clients: &mut ClientTable, io: &mut ShardIo) {
+        let (was_full, Outgoing { messages, bytes, withheld, withheld_bytes }) =
+            (self.outgoing.is_full(), &mut self.outgoing);
+        if !messages.is_empty() {
+            let bytes = std::mem::take(bytes) + messages.len() * size_of::<Publication>();
+            withheld.push_back((env.release_for(Hold::PUSH), std::mem::take(messages), bytes));
+            *withheld_bytes += bytes;
+        }
+        while withheld.front_mut().is_some_and(|(release, ..)| env.reaches_or_awaits(release))
+            && let Some((_, messages, bytes)) = withheld.pop_front()
+        {
+            *withheld_bytes -= bytes;
+            send_to_control(io, ControlRequest::Cluster(ClusterControl::Publish(messages)));
+        }
+        if was_full && !self.outgoing.is_full() {
+            self.release_held(env, clients);
+        }
+    }
+
+    /// Drops the messages of a primary that no longer serves. The writes before them may never commit.
+    pub(crate) fn drop_uncommitted(&mut self) {
+        self.outgoing = Outgoing::default();
     }
 
     /// Returns the shard channels whose slot this node has lost. A failover to its own replica or primary loses none.

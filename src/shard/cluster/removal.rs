@@ -110,8 +110,8 @@ impl Removal {
     }
 
     /// Returns the slots that are still being emptied but that clients may already write to.
-    fn writable_pending_slots(&self, view: &View) -> impl Iterator<Item = u16> {
-        self.pending.iter().filter(|slot| view.accepts_writes(*slot))
+    fn writable_pending_slots(&self, view: &View) -> SlotSet {
+        self.pending.intersection(&view.writable)
     }
 
     /// Removes and logs a bounded number of keys, first from the slots that clients may write to. The caller holds
@@ -121,7 +121,8 @@ impl Removal {
         // removal ends.
         let own = self.pending.intersection(data.keyspace().slots());
         self.pending = if data.key_count() > 0 { own } else { SlotSet::default() };
-        let next = self.writable_pending_slots(view).chain(self.pending.iter());
+        let writable = self.writable_pending_slots(view);
+        let next = writable.iter().chain(self.pending.iter());
         let mut budget = KEYS_REMOVED_PER_STEP;
         for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
             let keys = data.remove_from_slot(slot, budget, env.now_ms);
@@ -196,7 +197,7 @@ pub(crate) async fn flush_slot(call: Rc<TaskCall>) -> Result<Out, Error> {
 /// A node with implicit tags gets here through the stream or file of a cluster node. The slot of such a tag holds keys
 /// of any of Redis's slots, so it is searched too, in one step.
 pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error> {
-    let lock = call.lock_all(Mode::Exclusive).await?;
+    let lock = call.lock_for_flush().await?;
     let author = call.sender;
     let mixed = implicit_slots();
     let mut slots = wanted.union(&mixed);
@@ -244,7 +245,7 @@ pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error
 impl ClusterPart {
     /// Returns whether clients may write to a slot that is still being removed.
     fn has_writable_pending_slots(&self) -> bool {
-        self.removal.writable_pending_slots(&self.view).next().is_some()
+        !self.removal.writable_pending_slots(&self.view).is_empty()
     }
 }
 
@@ -289,7 +290,8 @@ impl Shard {
     /// Advances the background removal. Called once per tick.
     #[cold]
     pub(in crate::shard) fn advance_removal(&mut self, io: &mut ShardIo) {
-        if matches!(self.env.role, Role::Replica { .. }) && self.cluster.topology().primary.is_some() {
+        let stays_replica = self.cluster.topology().primary.is_some() || self.env.config.group.is_some();
+        if matches!(self.env.role, Role::Replica { .. }) && stays_replica {
             self.cluster.removal.pending = SlotSet::default();
         }
         self.cluster.removal.announce_pending(&self.env, &self.pauses, &mut self.data);

@@ -9,7 +9,7 @@ use crate::commands::{Command, Error, Flags, keys};
 use crate::config::{Config, EndpointType};
 use crate::resp::Args;
 use crate::session::Routing;
-use crate::slots::{Endpoint, NodeIndex, SLOTS, SlotSet, Topology, slot_of};
+use crate::slots::{Endpoint, NodeIndex, SlotSet, Topology, slot_of};
 
 /// Why a command does not run on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub(super) enum Redirect {
     Moved(u16, NodeIndex),
     Ask(u16, NodeIndex),
     TryAgain,
+    /// The slot is about to belong to another group.
+    Closed,
     CrossSlot,
     Unassigned,
     Down,
@@ -113,6 +115,8 @@ pub(super) struct View {
     pub topology: Arc<Topology>,
     /// The slots of this node or its primary that are neither migrating nor importing. Empty while the cluster is down.
     stable: SlotSet,
+    /// The slots that this node owns, or imports key by key as a primary.
+    pub writable: SlotSet,
     is_replica: bool,
 }
 
@@ -126,11 +130,20 @@ impl Default for View {
 
 impl View {
     pub(super) fn new(topology: Arc<Topology>) -> View {
-        let mut view = View { is_replica: topology.primary.is_some(), topology, stable: SlotSet::default() };
+        let (is_replica, mut writable) = (topology.primary.is_some(), topology.slots_of(Topology::MYSELF));
+        writable.extend(topology.importing.keys().copied().filter(|_| !is_replica));
+        let mut view = View { is_replica, writable, topology, stable: SlotSet::default() };
         let Topology { migrating, importing, is_down, .. } = &*view.topology;
         if !is_down {
-            view.stable = (0..SLOTS).filter(|slot| view.is_owned_by_self_or_primary(*slot)).collect();
+            view.stable = view.topology.slots_of(view.topology.primary.unwrap_or(Topology::MYSELF));
             migrating.keys().chain(importing.keys()).for_each(|slot| view.stable.remove(*slot));
+        }
+        if let Some(group) = &view.topology.group {
+            view.stable = match (view.is_replica, group.is_down) {
+                (true, _) => view.stable.difference(&group.closed),
+                (false, false) => view.stable.difference(&group.closed).difference(&group.held),
+                (false, true) => SlotSet::default(),
+            };
         }
         view
     }
@@ -147,6 +160,14 @@ impl View {
         routing.has(Routing::READ_ONLY) && self.stable.contains(slot)
     }
 
+    /// Whether a new command must wait for the next topology. A write without keys may concern any slot.
+    pub(super) fn holds(&self, slot: Option<u16>, writes: bool) -> bool {
+        self.topology.group.as_ref().is_some_and(|group| match slot {
+            Some(slot) => group.held.contains(slot),
+            None => writes && !group.held.is_empty(),
+        })
+    }
+
     pub(super) fn is_mine(&self, slot: u16) -> bool {
         self.topology.owner(slot) == Some(Topology::MYSELF)
     }
@@ -159,7 +180,7 @@ impl View {
     /// Whether this node owns the slot or is a primary importing it, so that clients may write to it while the cluster
     /// is up.
     pub(super) fn accepts_writes(&self, slot: u16) -> bool {
-        self.is_mine(slot) || !self.is_replica && self.topology.importing.contains_key(&slot)
+        self.writable.contains(slot)
     }
 
     /// Whether both views serve the same slots.
@@ -192,7 +213,17 @@ impl View {
                 return Err(Redirect::DownForWrites);
             }
         }
-        if self.is_replica && (demand.writes() || !(is_pubsub || routing.has(Routing::READ_ONLY))) {
+        let mut needs_primary = demand.writes() || !(is_pubsub || routing.has(Routing::READ_ONLY));
+        if let Some(group) = topology.group.as_ref().filter(|_| self.is_owned_by_self_or_primary(slot)) {
+            needs_primary |= group.closed.contains(slot) || !self.is_replica;
+            if needs_primary && group.is_down {
+                return Err(Redirect::Down);
+            }
+            if !self.is_replica && group.closed.contains(slot) {
+                return Err(Redirect::Closed);
+            }
+        }
+        if self.is_replica && needs_primary {
             return Err(Redirect::Moved(slot, owner));
         }
         if self.is_owned_by_self_or_primary(slot) {
@@ -220,6 +251,7 @@ impl View {
             Redirect::Moved(slot, node) => to("MOVED", slot, node),
             Redirect::Ask(slot, node) => to("ASK", slot, node),
             Redirect::TryAgain => Error::text("TRYAGAIN Multiple keys request during rehashing of slot"),
+            Redirect::Closed => Error::text("TRYAGAIN The slot is moving to another group"),
             Redirect::CrossSlot => Error::text("CROSSSLOT Keys in request don't hash to the same slot"),
             Redirect::Unassigned => Error::text("CLUSTERDOWN Hash slot not served"),
             Redirect::Down => Error::text("CLUSTERDOWN The cluster is down"),
@@ -237,7 +269,7 @@ impl Redirect {
             Redirect::Moved(..) | Redirect::Ask(..) => {
                 Error::text("ERR Script attempted to access a non local key in a cluster node")
             }
-            Redirect::TryAgain => Error::with(format!(
+            Redirect::TryAgain | Redirect::Closed => Error::with(format!(
                 "ERR Unable to execute command '{command}' in script because undeclared keys were accessed during rehashing of the slot"
             )),
             Redirect::CrossSlot => Error::with(format!(

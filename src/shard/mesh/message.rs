@@ -188,6 +188,8 @@ pub(crate) enum HandoverPeer {
     SlotTarget,
     /// A member of the group.
     Member,
+    /// A node of a cluster of groups, for gossip or for the keys of a transfer.
+    Node,
 }
 
 /// A connection in transit from a shard to the control executor. It has no receive or send in flight.

@@ -48,7 +48,7 @@ impl Shard {
 
     /// Posts the messages published in this tick to the cluster bus and the other shards.
     pub(super) fn post_publications(&mut self, io: &mut ShardIo) {
-        self.cluster.post_to_bus(io);
+        self.cluster.post_to_bus(&self.env, io);
         self.pubsub.exchange.notify(io);
     }
 

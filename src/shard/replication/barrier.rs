@@ -43,6 +43,10 @@ pub(crate) enum BarrierWork {
         marker: Option<String>,
     },
     TurnLogOff,
+    /// Report that all earlier commands have run, and if `finds_keys` is true, which slots have keys.
+    Drain {
+        finds_keys: bool,
+    },
     /// Set whether a slot migration needs the write log.
     LogForExport(bool),
     /// Pause or resume writing clients.

@@ -73,6 +73,7 @@ impl Shard {
         let sockets = closed.map(|client| client.socket).collect();
         self.close_after_released_output(io, sockets);
         self.data.reply_gate_mut().forget_waiting_clients();
+        self.cluster.drop_uncommitted();
     }
 
     /// Makes this shard a primary. `logs` is true if writes must be logged from now on, for a replication backlog and
@@ -123,7 +124,7 @@ impl Shard {
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         self.set_gates();
         self.lock_for_removal();
-        self.cluster.release_awaiting_role(&self.env, &mut self.clients);
+        self.cluster.release_held(&self.env, &mut self.clients);
         self.data.update_miss_ratio(&self.env);
         // A replica may hold more than its own `maxmemory`, which applies from here on.
         self.evictor().enforce_maxmemory();

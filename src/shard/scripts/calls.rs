@@ -278,8 +278,8 @@ fn publish_later(
         footprint.enter_log(data, call.replicates);
         data.log_command(database, &call.args);
         footprint.leave_log(data);
-        footprint.hold |= Hold::PUSH;
     }
+    footprint.hold |= Hold::PUSH;
     let receivers = pubsub.receivers(kind, channel);
     footprint.has_receivers |= receivers > 0;
     Writer::new(call.reply, call.proto).int(receivers);

@@ -27,9 +27,12 @@ pub(super) const REPLICAOF_IN_GROUP: Error = Error::text(
 );
 
 /// Whether the command is `REPLCONF group-link NAME to ADDRESS`, which turns the connection into a link between
-/// members. It belongs to REPLCONF so that a user with the rights of a replica needs no others.
+/// members, or one of the two requests with which the groups of a cluster open their links. They belong to REPLCONF so
+/// that a user with the rights of a replica needs no others.
 pub(super) fn is_link_request(config: &Config, client: &Client, args: &Args<'_>) -> bool {
-    may_change_purpose(config, client) && args.len() == 5 && args.is(1, "group-link") && args.is(3, "to")
+    let is = |option, preposition| args.len() == 5 && args.is(1, option) && args.is(3, preposition);
+    let is_for_cluster = config.cluster_enabled && (is("cluster-link", "to") || is("cluster-copy", "for"));
+    may_change_purpose(config, client) && (is("group-link", "to") || is_for_cluster)
 }
 
 /// Checks that the caller could also replicate from this node, so that it learns of a missing right before a failover.

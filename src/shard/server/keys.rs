@@ -124,7 +124,7 @@ fn freeing(call: &TaskCall) -> Result<FlushMode, Error> {
 pub(super) async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
     let databases = call.here(|shard, _| shard.env.config.databases as usize);
-    let lock = call.lock_all(Mode::Exclusive).await?;
+    let lock = call.lock_for_flush().await?;
     let changes = flush(&call, 0..databases).await;
     // Send this under the lock, so that any snapshot containing later writes counts as newer than the empty snapshot
     // that FLUSHALL saves.
@@ -142,7 +142,7 @@ pub(super) async fn flush_all(call: Rc<TaskCall>) -> Result<Out, Error> {
 
 pub(super) async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     let freeing = freeing(&call)?;
-    let lock = call.lock_all(Mode::Exclusive).await?;
+    let lock = call.lock_for_flush().await?;
     flush(&call, call.database..call.database + 1).await;
     call.unlock(lock);
     await_freeing(&call, freeing).await;

@@ -54,6 +54,7 @@ use crate::base::random::random_u64;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Handler};
 use crate::commands::{Outcome, Server, introspect, modules};
+use crate::config::Config;
 use crate::observe::lolwut;
 use crate::observe::stats::CallResult;
 use crate::pubsub::Kind;
@@ -84,7 +85,7 @@ impl Shard {
         }
         if self.gates.cluster
             && !client.session.modes.from_primary
-            && let Some(error) = refusal_in_cluster(server)
+            && let Some(error) = refusal_in_cluster(&self.env.config, server)
         {
             return self.answer(client, id, args, |_, _, _| Err(error));
         }
@@ -239,8 +240,9 @@ impl Shard {
     }
 }
 
-fn refusal_in_cluster(server: Server) -> Option<Error> {
+fn refusal_in_cluster(config: &Config, server: Server) -> Option<Error> {
     match server {
+        Server::ReplicaOf | Server::Failover if config.group.is_some() => None,
         Server::ReplicaOf => Some(Error::text("ERR REPLICAOF not allowed in cluster mode.")),
         Server::Failover => {
             Some(Error::text("ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead."))
@@ -256,7 +258,7 @@ pub(super) async fn run_task(call: Rc<TaskCall>, id: CommandId) -> Option<Result
         return Some(sort::sort(call, id).await);
     };
     if call.here(|shard, _| shard.gates.cluster)
-        && let Some(error) = refusal_in_cluster(server)
+        && let Some(error) = call.here(|shard, _| refusal_in_cluster(&shard.env.config, server))
     {
         return Some(Err(error));
     }

@@ -117,12 +117,12 @@ impl Shard {
     ) {
         let started = clock::ticks();
         let channel = args.get(1);
+        client.output.hold |= Hold::PUSH;
         if !self.gates.cluster {
             self.data.log_command(client.session.database, args);
-            client.output.hold |= Hold::PUSH;
         } else if !client.session.modes.from_primary {
             let message = args.separate(2).cloned().unwrap_or_else(|| Bytes::copy_from_slice(args.get(2)));
-            self.cluster.publish_on_bus(io, kind, channel, message);
+            self.cluster.publish_on_bus(&self.env, io, kind, channel, message);
         }
         if client.session.modes.in_block {
             let receivers = self.publisher().publish_now(io, kind, channel, args.get(2));

@@ -190,7 +190,7 @@ pub(in crate::shard) fn with_users(current: &Config, users: &Users) -> Config {
     config.rewritten_users = Some(acl::file::directives_for_rewrite(users, &config));
     // A cluster or a group records the primary itself, so leave `replicaof` out of the configuration file.
     let is_member = |primary: &PrimaryAddress| config.group.is_some() && config.imports_from.as_ref() != Some(primary);
-    config.replicaof.take_if(|primary| config.cluster_enabled || is_member(primary));
+    config.replicaof.take_if(|primary| config.cluster_enabled && config.group.is_none() || is_member(primary));
     config
 }
 

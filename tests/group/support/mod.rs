@@ -16,10 +16,13 @@
 //! unless the test says otherwise. A failing test prints each member's INFO and log.
 #![allow(dead_code)] // a general harness, of which the tests use a part
 
+mod cluster;
 mod impairments;
 mod member;
 mod network;
 
+#[allow(unused_imports)]
+pub(crate) use cluster::{Cluster, Router, key_in};
 pub(crate) use impairments::HungThreads;
 #[allow(unused_imports)]
 pub(crate) use member::{Member, STATE_FILE, faketime_library};
@@ -40,6 +43,9 @@ pub(crate) const DURABLE: [(&str, &str); 2] = [("appendonly", "yes"), ("appendfs
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(crate) struct Group {
+    pub name: String,
+    /// The number by which the `Network` knows member 0.
+    first_node: usize,
     /// All members that the test has created, also retired ones.
     members: Vec<Member>,
     /// The members that the group should have now.
@@ -63,17 +69,24 @@ impl Group {
 
     /// Creates the members without starting them, so that the test can configure each one.
     pub(crate) fn prepare(size: usize, directives: &[(&str, &str)]) -> Group {
-        Group::new(size, directives, None)
+        Group::new(GROUP_NAME, 0, size, directives, None)
     }
 
     /// Creates the members and their `Network`, without starting them.
     pub(crate) fn prepare_proxied(size: usize, directives: &[(&str, &str)]) -> Group {
-        Group::new(size, directives, Some(Arc::new(Network::new())))
+        Group::new(GROUP_NAME, 0, size, directives, Some(Arc::new(Network::new())))
     }
 
-    fn new(size: usize, directives: &[(&str, &str)], network: Option<Arc<Network>>) -> Group {
+    fn new(
+        name: &str,
+        first_node: usize,
+        size: usize,
+        directives: &[(&str, &str)],
+        network: Option<Arc<Network>>,
+    ) -> Group {
         let directives = directives.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let mut group = Group { members: Vec::new(), current: Vec::new(), directives, network };
+        let mut group =
+            Group { name: name.to_owned(), first_node, members: Vec::new(), current: Vec::new(), directives, network };
         for _ in 0..size {
             group.add_member();
         }
@@ -93,7 +106,7 @@ impl Group {
     /// Creates a further member and returns its index. The test starts it, and sends GROUP ADD or GROUP REPLACE.
     pub(crate) fn add_member(&mut self) -> usize {
         let index = self.members.len();
-        let mut member = Member::new(index, self.network.clone());
+        let mut member = Member::new(self.node(index), self.network.clone());
         self.directives.iter().for_each(|(name, value)| member.configure(name, value));
         self.members.push(member);
         self.current.push(index);
@@ -115,7 +128,7 @@ impl Group {
             let mut listed: Vec<usize> = self.others(member).into_iter().take(len - 1).chain([member]).collect();
             listed.sort_unstable();
             let addresses: Vec<&str> = listed.iter().map(|&other| self[other].address.as_str()).collect();
-            let line = format!("{GROUP_NAME} {}", addresses.join(" "));
+            let line = format!("{} {}", self.name, addresses.join(" "));
             self[member].configure("group", &line);
         }
     }
@@ -123,6 +136,16 @@ impl Group {
     /// Returns the members that the group should have now, whether they run or not.
     pub(crate) fn current(&self) -> Vec<usize> {
         self.current.clone()
+    }
+
+    /// Returns the number by which the `Network` knows a member. Outside a cluster that is its index.
+    pub(crate) fn node(&self, member: usize) -> usize {
+        self.first_node + member
+    }
+
+    /// Returns the `Network`'s numbers of the current members.
+    pub(crate) fn nodes(&self) -> Vec<usize> {
+        self.current.iter().map(|&member| self.node(member)).collect()
     }
 
     /// Returns the current members except one.
@@ -138,7 +161,7 @@ impl Group {
     /// Blackholes both directions between a member and all others, until `network().heal()`.
     #[track_caller]
     pub(crate) fn isolate(&self, member: usize) {
-        self.network().set_between(&[member], &self.current, Route::Blackholed);
+        self.network().set_between(&[self.node(member)], &self.nodes(), Route::Blackholed);
     }
 
     /// Waits until a member serves as the primary, and returns it. An isolated primary still counts until it times out.

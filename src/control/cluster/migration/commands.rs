@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::control::Env;
 use crate::control::cluster::ClusterSide;
 use crate::resp::{Args, Out, Proto, Writer, write_command};
+use crate::runtime::SocketId;
 use crate::shard::{Handover, ShardIo};
 use crate::slots::{SlotSet, Topology};
 
@@ -68,6 +69,7 @@ impl Migrations {
     ) -> Outcome {
         match name {
             "migration" => return self.redis_migration_command(io, env, args, out),
+            "groups" => return Err(Error::text("ERR This node has no 'group' directive.")),
             "getslotmigrations" => {
                 out.array(self.jobs().count());
                 self.jobs().for_each(|(job, unsent_bytes)| status::write_migration(out, job, unsent_bytes));
@@ -176,12 +178,7 @@ impl Migrations {
         let socket = io.attach(handover.connection);
         let mut job = match self.find_or_create_import_job(io, &env.config, &handover.request.args()) {
             Ok(job) => job,
-            Err(error) => {
-                let mut out = Out::default();
-                Writer::new(&mut out, Proto::Resp2).error(error.message());
-                io.send(socket, out);
-                return self.refused.push(socket);
-            }
+            Err(error) => return self.refuse(io, socket, &error),
         };
         job.handle(Input::Established, self.now_ms());
         let mut import = Import::new(env, &job, io.shards());
@@ -189,6 +186,14 @@ impl Migrations {
         import.receive(&handover.rest);
         self.add(job, Link::accepted(socket), Side::Import(import));
         self.hidden_is_outdated = true;
+    }
+
+    /// Answers a source with an error, and closes its connection once that is sent.
+    pub(super) fn refuse(&mut self, io: &mut ShardIo, socket: SocketId, error: &Error) {
+        let mut out = Out::default();
+        Writer::new(&mut out, Proto::Resp2).error(error.message());
+        io.send(socket, out);
+        self.refused.push(socket);
     }
 
     /// Returns the import job that asked this source node to connect. Creates a new job if there is none.

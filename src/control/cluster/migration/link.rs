@@ -7,7 +7,7 @@ use super::framing::Outgoing;
 use super::task::{Side, Task};
 use crate::base::transit::Transit;
 use crate::cluster::migration::{Input, Phase, Protocol, Subcommand};
-use crate::config::Config;
+use crate::config::{Config, PrimaryAddress};
 use crate::control::replication::frames::ACCEPTED;
 use crate::net::{Links, Target};
 use crate::resp::reply::{self, Reply};
@@ -40,15 +40,35 @@ impl Link {
     }
 
     pub(super) fn connect(links: &mut Links, io: &mut ShardIo, node: &Endpoint, config: &Config) -> Link {
-        let tls = config.replication_tls();
+        let port = if config.replication_tls().is_some() { node.tls_port } else { node.port };
+        Link::dial(links, io, PrimaryAddress { host: node.ip.clone(), port }, config)
+    }
+
+    /// Connects to a member of another group. `greeting` has the commands to send, and their number.
+    pub(super) fn to_member(
+        links: &mut Links,
+        io: &mut ShardIo,
+        address: PrimaryAddress,
+        config: &Config,
+        greeting: (Vec<u8>, usize),
+    ) -> Link {
+        Link { unsent: greeting.0, owed_replies: greeting.1, ..Link::dial(links, io, address, config) }
+    }
+
+    fn dial(
+        links: &mut Links,
+        io: &mut ShardIo,
+        PrimaryAddress { host, port }: PrimaryAddress,
+        config: &Config,
+    ) -> Link {
         let target = Target {
-            host: node.ip.clone(),
-            port: if tls.is_some() { node.tls_port } else { node.port },
+            host,
+            port,
             from: config.bind_source_addr.parse().ok(),
             keepalive: Duration::from_secs(config.repl_timeout.into()),
             // `Links` needs no limit, because outgoing data waits in `unsent`, whose size the migration task limits.
             max_unsent_bytes: usize::MAX,
-            tls,
+            tls: config.replication_tls(),
         };
         Link { socket: Some(links.open(io, target)), is_outgoing: true, ..Link::default() }
     }
@@ -143,6 +163,7 @@ impl Task {
                 self.job.last_received_ms = now_ms;
                 match &mut self.side {
                     Side::Import(import) => import.receive(data),
+                    Side::Copied => {}
                     Side::Export(_) | Side::Invitation => self.read_replies(data, now_ms),
                 }
             }

@@ -12,6 +12,7 @@
 mod callers;
 mod commands;
 mod framing;
+mod groups;
 mod inherited;
 mod link;
 mod redis;
@@ -34,6 +35,7 @@ use crate::control::barriers::Barriers;
 use crate::journal::log::LogBatch;
 use crate::net::Links;
 use crate::observe::replication::Counters;
+use crate::resp::Args;
 use crate::runtime::{Event, SocketId};
 use crate::shard::barrier::BarrierWork;
 use crate::shard::mesh::tasks::build_reply;
@@ -51,6 +53,8 @@ const INHERITED_PURGE_TASK_ID: u64 = 0;
 const FAILOVER_DRAIN_TASK_ID: u64 = u64::MAX;
 /// The reserved task ID that reports the end of a removal of lost slots.
 const TRIM_TASK_ID: u64 = u64::MAX - 1;
+/// The reserved task ID of a purge that a group's record calls for.
+const GROUP_PURGE_TASK_ID: u64 = u64::MAX - 2;
 /// How often the state of a running job is logged again, for Redis replicas that have connected since.
 const ANNOUNCE_INTERVAL_MS: u64 = 1000;
 
@@ -84,6 +88,7 @@ pub(crate) struct Migrations {
     counters: Counters,
     callers: Vec<callers::Caller>,
     trims: trims::Trims,
+    copy: groups::Copy,
     /// Connections to close once their error reply has been sent.
     refused: Vec<SocketId>,
     /// The imports that were cancelled before their source node connected. Each entry has the slots and the time until
@@ -119,6 +124,7 @@ impl Migrations {
             counters: Counters::default(),
             callers: Vec::new(),
             trims: trims::Trims::default(),
+            copy: groups::Copy::default(),
             refused: Vec::new(),
             withdrawn: Vec::new(),
             topology: Arc::default(),
@@ -164,7 +170,7 @@ impl Migrations {
     pub(crate) fn received_bytes(&self) -> usize {
         let received = |task: &Task| match &task.side {
             Side::Import(import) => import.stream.pending_bytes() + import.channels.backlog_bytes(),
-            Side::Export(_) | Side::Invitation => 0,
+            Side::Export(_) | Side::Invitation | Side::Copied => 0,
         };
         self.tasks.iter().map(received).sum()
     }
@@ -220,7 +226,7 @@ impl Migrations {
         let cluster_is_down = !cluster.is_some_and(|cluster| self.update_topology(cluster)) || self.topology.is_down;
         let now_ms = self.now_ms();
         self.links.check_timeouts(io, Instant::now());
-        for task in &mut self.tasks {
+        for task in self.tasks.iter_mut().filter(|task| !matches!(task.side, Side::Copied)) {
             task.job.timeouts = Timeouts::with(task.job.protocol, config);
             task.job.handle(Input::Tick { cluster_is_down }, now_ms);
         }
@@ -323,7 +329,7 @@ impl Migrations {
     }
 
     fn hide_importing_slots(&mut self, io: &mut ShardIo) {
-        let Migrations { tasks, topology, inherited, purging, hidden, hidden_is_outdated, .. } = self;
+        let Migrations { tasks, topology, inherited, purging, hidden_is_outdated, .. } = self;
         if !mem::take(hidden_is_outdated) {
             return;
         }
@@ -331,9 +337,14 @@ impl Migrations {
         let slots = own.chain(purging.as_ref()).flat_map(SlotSet::iter).chain(inherited.slots());
         let owner = topology.primary.unwrap_or(Topology::MYSELF);
         let slots: SlotSet = slots.filter(|slot| topology.owner(*slot) != Some(owner)).collect();
-        if slots != *hidden {
+        self.hide(io, slots);
+    }
+
+    /// Sets the slots whose keys the shards hide from clients.
+    pub(super) fn hide(&mut self, io: &mut ShardIo, slots: SlotSet) {
+        if slots != self.hidden {
             (0..io.shards()).for_each(|shard| send_migration_order(io, shard, MigrationOrder::Hide(slots.clone())));
-            *hidden = slots;
+            self.hidden = slots;
         }
     }
 
@@ -351,6 +362,11 @@ impl ControlExecutor {
     pub(in crate::control) fn on_migration_report(&mut self, io: &mut ShardIo, report: Report) {
         let (now_ms, migrations) = (self.migrations.now_ms(), &mut self.migrations);
         match report {
+            Report::Command { name, args, answer, .. }
+                if self.group_cluster.is_some() && moves_slots(name, &args.args()) =>
+            {
+                self.begin_operation(io, name, &args.args(), answer);
+            }
             Report::Command { name, args, proto, answer } => {
                 self.drive_migrations(io);
                 let cluster = self.cluster.as_deref_mut();
@@ -363,6 +379,9 @@ impl ControlExecutor {
             }
             Report::Purged { task: FAILOVER_DRAIN_TASK_ID } => migrations.removals = Removals::Finished,
             Report::Purged { task: TRIM_TASK_ID } => migrations.trims.finish(self.roles.is_replica(&self.replica)),
+            Report::Purged { task: GROUP_PURGE_TASK_ID } => {
+                self.group_cluster.iter_mut().for_each(|side| side.chores.on_purged())
+            }
             Report::Purged { task } => migrations.on_done(io, task),
             Report::Read { task, part } => {
                 if let Some(Side::Export(export)) = migrations.side(task) {
@@ -408,6 +427,11 @@ impl ControlExecutor {
             self.migrations.drain_for_failover(io, cluster);
         }
     }
+}
+
+/// Whether a subcommand starts or stops a move of slots. In a cluster of groups, only the records may do that.
+fn moves_slots(name: &str, args: &Args<'_>) -> bool {
+    !(matches!(name, "getslotmigrations" | "slotmigration") || name == "migration" && args.is(2, "status"))
 }
 
 fn send_migration_order(io: &mut ShardIo, shard: usize, order: MigrationOrder) {

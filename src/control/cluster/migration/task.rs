@@ -45,6 +45,8 @@ pub(super) enum Side {
     /// An import whose source node has not connected yet. The task's link carries the CLUSTER MIGRATESLOTS request to
     /// that node.
     Invitation,
+    /// Between groups: the last write has been sent or run.
+    Copied,
 }
 
 pub(super) struct Export {
@@ -88,7 +90,7 @@ impl Task {
     }
 
     /// Starts sending on both links. Returns whether a send has begun.
-    fn flush(&mut self, migrations: &mut Migrations, io: &mut ShardIo, config: &Config) -> bool {
+    pub(super) fn flush(&mut self, migrations: &mut Migrations, io: &mut ShardIo, config: &Config) -> bool {
         self.link.flush_framed(migrations, io, config.repl_compression)
             | self.snapshot_link.flush(&mut migrations.links, io)
     }
@@ -146,7 +148,7 @@ impl Migrations {
         }
     }
 
-    fn send_export(
+    pub(super) fn send_export(
         &self,
         io: &mut ShardIo,
         config: &Config,
@@ -204,7 +206,7 @@ impl Migrations {
     }
 
     /// Passes received commands to the shards. `is_current` is the result of [`Self::jobs_have_current_topology`].
-    fn run_import(
+    pub(super) fn run_import(
         &mut self,
         io: &mut ShardIo,
         config: &Config,

@@ -23,6 +23,12 @@ impl Shared {
         self.progress.committed.store(below, Ordering::SeqCst);
     }
 
+    /// Returns the number of the first batch that a majority of the group may lack.
+    #[inline]
+    pub(crate) fn committed(&self) -> u64 {
+        self.progress.committed.load(Ordering::SeqCst)
+    }
+
     /// Sets the end of the lease. A lease that is given up ends at this moment, so other members must learn of that
     /// only afterwards.
     pub(crate) fn set_lease(&self, until_ms: u64) {
@@ -42,7 +48,7 @@ impl Env {
     #[inline]
     pub(super) fn durable_below(&self) -> u64 {
         let on_disk = self.shared.progress.on_disk.load(Ordering::SeqCst);
-        if self.leads_group() { on_disk.min(self.shared.progress.committed.load(Ordering::SeqCst)) } else { on_disk }
+        if self.leads_group() { on_disk.min(self.shared.committed()) } else { on_disk }
     }
 
     /// Returns the serial number of a new unlogged write. The first is 1.
@@ -56,7 +62,7 @@ impl Env {
 
     /// Returns the release for output that has been produced by now. This shard's log batch must be closed.
     #[inline]
-    pub(super) fn release_for(&self, hold: Hold) -> Release {
+    pub(in crate::shard) fn release_for(&self, hold: Hold) -> Release {
         let (shared, leads) = (&self.shared, self.leads_group());
         let awaits_unlogged = hold.has(Hold::UNLOGGED) || leads && hold.has(Hold::PUSH);
         Release {
@@ -83,7 +89,7 @@ impl Env {
     }
 
     /// Returns whether `release` is reached. If not, this shard will be notified of the next progress.
-    pub(super) fn reaches_or_awaits(&self, release: &mut Release) -> bool {
+    pub(in crate::shard) fn reaches_or_awaits(&self, release: &mut Release) -> bool {
         self.reaches(release) || {
             self.shared.of(self.id).has_withheld_replies.store(true, Ordering::SeqCst);
             self.reaches(release)

@@ -122,12 +122,17 @@ impl Env {
     fn check_group(&self, writes: bool, reads: bool) -> Outcome {
         match self.shared.group_access() {
             _ if !writes && !reads => Ok(()),
-            Access::NoQuorum => Err(NO_QUORUM),
-            Access::NoQuorumForWrites if writes => Err(NO_QUORUM),
+            Access::NoQuorum => Err(self.no_quorum()),
+            Access::NoQuorumForWrites if writes => Err(self.no_quorum()),
             Access::NotCaughtUp => Err(if writes { READ_ONLY } else { NOT_CAUGHT_UP }),
             Access::Open if writes && self.role.is_replica() => Err(READ_ONLY),
             Access::Open | Access::NoQuorumForWrites => Ok(()),
         }
+    }
+
+    /// Returns the error for a group without a quorum, with a code that the node's clients know.
+    fn no_quorum(&self) -> Error {
+        if self.config.cluster_enabled { Error::text("CLUSTERDOWN The cluster is down") } else { NO_QUORUM }
     }
 
     /// Returns whether this is a replica in a group that it has not caught up with.
@@ -137,7 +142,11 @@ impl Env {
 
     /// Fails with NOQUORUM on a group's primary that has lost its quorum.
     pub(crate) fn check_quorum(&self) -> Outcome {
-        if self.leads_group() && self.shared.group_access() == Access::NoQuorum { Err(NO_QUORUM) } else { Ok(()) }
+        if self.leads_group() && self.shared.group_access() == Access::NoQuorum {
+            Err(self.no_quorum())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns whether this is a disconnected replica that must not serve stale data.

@@ -382,7 +382,7 @@ impl Shard {
                 Effect::Publish { kind, channel, payload } => {
                     self.publisher().publish_now(io, kind, &channel, &payload);
                     if footprint.slots.is_some() {
-                        self.cluster.publish_on_bus(io, kind, &channel, payload.into());
+                        self.cluster.publish_on_bus(&self.env, io, kind, &channel, payload.into());
                     }
                 }
                 Effect::MonitorLine(line) => {

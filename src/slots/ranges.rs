@@ -3,23 +3,27 @@
 //! Invariant: the ranges are sorted, lie below [`SLOTS`], and neither overlap nor touch. Equal sets are therefore equal
 //! lists.
 
-use crate::slots::SLOTS;
+use super::{SLOTS, SlotSet};
 
-pub(super) const BITMAP_BYTES: usize = SLOTS as usize / 8;
+const BITMAP_BYTES: usize = SLOTS as usize / 8;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Ranges(Vec<(u16, u16)>);
+pub(crate) struct Ranges(Vec<(u16, u16)>);
 
 impl Ranges {
+    pub(crate) fn all() -> Ranges {
+        Ranges(vec![(0, SLOTS - 1)])
+    }
+
     /// Builds a set from pairs of first and last slot. Returns `None` unless the ranges are sorted, lie below
     /// [`SLOTS`], and neither overlap nor touch.
-    pub(super) fn from_valid_pairs(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
+    pub(crate) fn from_valid_pairs(pairs: Vec<(u16, u16)>) -> Option<Ranges> {
         let is_valid = pairs.iter().all(|&(first, last)| first <= last && last < SLOTS)
             && pairs.windows(2).all(|two| two[0].1 + 1 < two[1].0);
         is_valid.then_some(Ranges(pairs))
     }
 
-    pub(super) fn from_bitmap(bitmap: &[u8; BITMAP_BYTES]) -> Ranges {
+    pub(crate) fn from_bitmap(bitmap: &[u8; BITMAP_BYTES]) -> Ranges {
         let mut pairs = Vec::new();
         let mut open = None;
         for (word, base) in bitmap.as_chunks::<8>().0.iter().zip((0..SLOTS).step_by(64)) {
@@ -39,7 +43,7 @@ impl Ranges {
         Ranges(pairs)
     }
 
-    pub(super) fn bitmap(&self) -> [u8; BITMAP_BYTES] {
+    pub(crate) fn bitmap(&self) -> [u8; BITMAP_BYTES] {
         let mut bitmap = [0; BITMAP_BYTES];
         for &(first, last) in &self.0 {
             let (from, to) = (usize::from(first / 8), usize::from(last / 8));
@@ -56,19 +60,19 @@ impl Ranges {
     }
 
     /// Returns the first and last slot of each range.
-    pub(super) fn pairs(&self) -> &[(u16, u16)] {
+    pub(crate) fn pairs(&self) -> &[(u16, u16)] {
         &self.0
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = u16> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         self.0.iter().flat_map(|&(first, last)| first..last + 1)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.iter().map(|(first, last)| usize::from(last - first) + 1).sum()
     }
 
@@ -78,11 +82,11 @@ impl Ranges {
         if self.0.get(at).is_some_and(|range| range.0 <= slot) { Ok(at) } else { Err(at) }
     }
 
-    pub(super) fn contains(&self, slot: u16) -> bool {
+    pub(crate) fn contains(&self, slot: u16) -> bool {
         self.search(slot).is_ok()
     }
 
-    pub(super) fn insert(&mut self, slot: u16) {
+    pub(crate) fn insert(&mut self, slot: u16) {
         debug_assert!(slot < SLOTS);
         let Err(at) = self.search(slot) else { return };
         let joins_previous = at > 0 && self.0[at - 1].1 + 1 == slot;
@@ -95,7 +99,7 @@ impl Ranges {
         }
     }
 
-    pub(super) fn remove(&mut self, slot: u16) {
+    pub(crate) fn remove(&mut self, slot: u16) {
         let Ok(at) = self.search(slot) else { return };
         let (first, last) = self.0[at];
         match (first == slot, last == slot) {
@@ -109,13 +113,13 @@ impl Ranges {
         }
     }
 
-    pub(super) fn within(&self, bounds: &std::ops::Range<u16>) -> Ranges {
+    pub(crate) fn within(&self, bounds: &std::ops::Range<u16>) -> Ranges {
         let cut = self.0.iter().map(|&(first, last)| first.max(bounds.start)..(last + 1).min(bounds.end));
         Ranges(cut.filter(|range| !range.is_empty()).map(|range| (range.start, range.end - 1)).collect())
     }
 
     /// Returns the slots that are not in `other`. The cost depends on the number of ranges, not of slots.
-    pub(super) fn without(&self, other: &Ranges) -> Ranges {
+    pub(crate) fn without(&self, other: &Ranges) -> Ranges {
         let mut rest = Vec::new();
         for &(mut first, last) in &self.0 {
             let (Ok(at) | Err(at)) = other.search(first);
@@ -130,6 +134,28 @@ impl Ranges {
             }
         }
         Ranges(rest)
+    }
+
+    pub(crate) fn intersection(&self, other: &Ranges) -> Ranges {
+        self.without(&self.without(other))
+    }
+
+    pub(crate) fn union(&self, other: &Ranges) -> Ranges {
+        Ranges::all().without(&Ranges::all().without(self).without(other))
+    }
+}
+
+impl From<&SlotSet> for Ranges {
+    fn from(slots: &SlotSet) -> Ranges {
+        Ranges(slots.ranges().map(|range| range.into_inner()).collect())
+    }
+}
+
+impl From<&Ranges> for SlotSet {
+    fn from(ranges: &Ranges) -> SlotSet {
+        let mut slots = SlotSet::default();
+        ranges.0.iter().for_each(|&(first, last)| slots.insert_range(first, last));
+        slots
     }
 }
 

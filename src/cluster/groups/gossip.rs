@@ -1,0 +1,144 @@
+//! Spreads the groups' summaries.
+//!
+//! A primary sends its summary to every node when it changes, and a heartbeat once per second. A replica sends
+//! heartbeats only within its group. A node whose directory differs from a heartbeat's digest exchanges the later
+//! summaries with the sender. That repairs lost messages, and carries news around a broken link.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::GroupCluster;
+use super::message::{Body, Message, Stamp, Summary};
+use crate::group::Group;
+
+/// The longest interval between heartbeats. Up to a fifth is taken off at random, so that their order varies.
+pub(super) const HEARTBEAT_MS: u64 = 1000;
+/// The least time between two exchanges that a node starts.
+const EXCHANGE_INTERVAL_MS: u64 = 100;
+
+#[derive(Default)]
+pub(super) struct Gossip {
+    /// The summary that this node has last published.
+    published: Option<Arc<Summary>>,
+    next_heartbeat_ms: u64,
+    next_exchange_ms: u64,
+}
+
+impl Gossip {
+    /// Makes the next heartbeat due, for a node that has entered another cluster.
+    pub(super) fn restart(&mut self) {
+        (self.next_heartbeat_ms, self.next_exchange_ms) = (0, 0);
+    }
+}
+
+impl GroupCluster {
+    /// Handles a message from a node that has logged in. A call of `step` must follow.
+    pub(crate) fn on_message(&mut self, Message { cluster, from, body }: Message) {
+        match body {
+            Body::Apply { group, name } => self.on_application(&from, group, &name),
+            Body::Verdict { refusal } => self.on_verdict(cluster, refusal),
+            _ if cluster != self.cluster_id() || self.outline.is_none() => {}
+            Body::HandOver { epoch } => self.on_hand_over_request(from, epoch),
+            _ if cluster == 0 => {}
+            Body::Heartbeat { group, digest, offsets } => {
+                offsets.into_iter().for_each(|offsets| self.directory.on_heartbeat(group, &from, digest, offsets));
+                if digest != self.directory.digest() {
+                    self.begin_exchange(&from);
+                }
+            }
+            Body::Summary { summary } => self.on_summary(summary),
+            Body::Have { stamps, is_reply } => self.on_stamps(&from, &stamps, is_reply),
+        }
+    }
+
+    fn on_summary(&mut self, summary: Arc<Summary>) {
+        let is_new_group = self.directory.get(summary.group()).is_none();
+        if !self.directory.learn(summary.clone()) {
+            return;
+        }
+        self.has_news = true;
+        // The nodes of that group have missed the last publication, and the own members may not know them yet.
+        if let Some(own) = self.gossip.published.clone().filter(|_| is_new_group && self.leads()) {
+            summary.addresses().for_each(|to| self.send(to, Body::Summary { summary: own.clone() }));
+            own.addresses().for_each(|to| self.send(to, Body::Summary { summary: summary.clone() }));
+        }
+    }
+
+    pub(super) fn begin_exchange(&mut self, with: &str) {
+        if self.now_ms >= self.gossip.next_exchange_ms {
+            self.gossip.next_exchange_ms = self.now_ms + EXCHANGE_INTERVAL_MS;
+            self.send_stamps(with, false);
+        }
+    }
+
+    fn send_stamps(&mut self, to: &str, is_reply: bool) {
+        self.send(to, Body::Have { stamps: self.directory.summaries().map(|it| it.stamp).collect(), is_reply });
+    }
+
+    fn on_stamps(&mut self, from: &str, stamps: &[Stamp], is_reply: bool) {
+        let theirs: BTreeMap<_, _> = stamps.iter().map(|stamp| (stamp.generation.group, stamp)).collect();
+        let is_later = |summary: &&Arc<Summary>| Some(&&summary.stamp) > theirs.get(&summary.group());
+        for summary in self.directory.summaries().filter(is_later).cloned().collect::<Vec<_>>() {
+            self.send(from, Body::Summary { summary });
+        }
+        if !is_reply && stamps.iter().any(|stamp| self.directory.is_news(*stamp)) {
+            self.send_stamps(from, true);
+        }
+    }
+
+    pub(super) fn step_gossip(&mut self, group: &Group) {
+        if self.assignment().cluster == 0 {
+            return;
+        }
+        if self.has_news && self.leads() {
+            self.publish();
+        }
+        if self.now_ms >= self.gossip.next_heartbeat_ms {
+            self.gossip.next_heartbeat_ms = self.now_ms + HEARTBEAT_MS - self.rng.next_u64() % (HEARTBEAT_MS / 5);
+            let (digest, offsets) = (self.directory.digest(), self.leads().then(|| group.member_offsets()));
+            self.broadcast(self.leads(), &Body::Heartbeat { group: self.group_id(), digest, offsets });
+        }
+    }
+
+    /// Sends the own group's summary to all nodes, if it has changed.
+    fn publish(&mut self) {
+        let number = self.gossip.published.as_ref().map_or(0, |last| last.stamp.number);
+        let summary = self.own_summary(&self.address, number);
+        if let Some(mut summary) = summary.filter(|summary| self.gossip.published.as_deref() != Some(summary)) {
+            summary.stamp.number += 1;
+            let summary = self.gossip.published.insert(Arc::new(summary)).clone();
+            self.directory.learn(summary.clone());
+            self.broadcast(true, &Body::Summary { summary });
+        }
+    }
+
+    /// Describes the own group as this member sees it.
+    pub(super) fn own_summary(&self, primary: &str, number: u64) -> Option<Summary> {
+        let outline = self.outline.as_ref()?;
+        Some(Summary {
+            stamp: Stamp { generation: outline.generation, epoch: outline.epoch, number },
+            name: self.settings.name.clone(),
+            primary: primary.to_owned(),
+            members: outline.members.clone(),
+            assignment: self.assignment(),
+        })
+    }
+
+    /// Returns the addresses of the other members, and with `everywhere` those of all other groups too.
+    pub(crate) fn audience(&self, everywhere: bool) -> BTreeSet<&String> {
+        let own = self.outline.iter().flat_map(|outline| &outline.members).map(|member| &member.address);
+        let others = self.others().take_while(|_| everywhere).flat_map(|entry| entry.summary.addresses());
+        own.chain(others).filter(|address| **address != self.address).collect()
+    }
+
+    fn broadcast(&mut self, everywhere: bool, body: &Body) {
+        let addresses: Vec<String> = self.audience(everywhere).into_iter().cloned().collect();
+        addresses.iter().for_each(|to| self.send(to, body.clone()));
+    }
+
+    pub(super) fn send(&mut self, to: &str, body: Body) {
+        if to != self.address {
+            self.outbox.push((to.to_owned(), Message { cluster: self.cluster_id(), from: self.address.clone(), body }));
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Repairs the slots after an operator has accepted a loss: GROUP RECOVER FORCE, and CLUSTER GROUPS FORGET.
+//!
+//! A forced recovery may continue from an old record, with slots that the group has since given away or without slots
+//! that it has received. Such a group serves nothing until it has compared its assignment with those of all others.
+
+use tracing::warn;
+
+use super::GroupCluster;
+use super::directory::Entry;
+use super::gossip::HEARTBEAT_MS;
+use super::requests::BUSY;
+use super::transfer::undecided;
+use crate::group::wire::Text;
+use crate::group::{Assignment, GroupId, Transfer, TransferStage};
+use crate::slots::Ranges;
+
+/// How long a recovered primary waits for the heartbeats of groups that its directory lacks.
+const LISTEN_MS: u64 = 3 * HEARTBEAT_MS;
+/// The most forgotten groups that an assignment names. An older one is listed again, without slots.
+const MAX_FORGOTTEN: usize = 32;
+
+fn has_transfer_with(entry: &Entry, group: GroupId) -> bool {
+    undecided(&entry.summary.assignment).is_some_and(|transfer| transfer.peer == group)
+}
+
+impl GroupCluster {
+    /// Whether the primaries of all other groups have the same summaries as this node.
+    pub(super) fn all_agree(&self) -> bool {
+        self.others().all(|entry| self.directory.agrees_with(entry))
+    }
+
+    /// Returns a group for which the verification waits. Recovered groups take turns, or two could take the same slot.
+    pub(super) fn awaited_group(&self) -> Option<&Entry> {
+        self.others().find(|entry| match entry.summary.assignment.is_unverified {
+            _ if !self.directory.agrees_with(entry) => true,
+            true => entry.summary.group() < self.group_id(),
+            false => has_transfer_with(entry, self.group_id()),
+        })
+    }
+
+    /// Gives up the slots that another group has taken, and takes those that no group claims.
+    pub(super) fn verify(&self, own: &Assignment) -> Option<Assignment> {
+        if self.now_ms < self.round.began_ms + LISTEN_MS || self.awaited_group().is_some() {
+            return None;
+        }
+        let unclaimed = self.others().fold(Ranges::all(), |rest, entry| rest.without(&entry.summary.assignment.slots));
+        let next = self.claim(own, &unclaimed);
+        let copied = own.transfer.as_ref().filter(|transfer| !transfer.keeps_keys);
+        let slots = copied.map_or(own.slots.clone(), |transfer| transfer.slots.union(&own.slots)).without(&next.slots);
+        warn!("Cluster: after its recovery this group continues with {} slots.", next.slots.len());
+        let (stage, serial, epoch) = (TransferStage::Purging, own.serial + 1, self.epoch());
+        let purge = Transfer { stage, slots, peer: 0, serial, peer_serial: 0, epoch, keeps_keys: false };
+        let failure = if undecided(own).is_some() { "The group has been recovered by force" } else { "" };
+        Some(Assignment { transfer: Some(purge), failure: Text::new(failure), is_unverified: false, ..next })
+    }
+
+    /// Returns the assignment that declares a group lost and takes its slots. The error is the reply.
+    pub(super) fn forget(&self, own: &Assignment, name: &str, is_forced: bool) -> Result<Assignment, String> {
+        let lost = self.find_group(name)?;
+        let (group, mut up) = (lost.summary.group(), self.others().filter(|entry| !entry.is_down));
+        if !lost.is_down {
+            return Err(format!("ERR Group '{name}' is up. Move its slots away, and send it CLUSTER GROUPS LEAVE."));
+        }
+        if let Some(partner) = self.others().find(|entry| !entry.is_down && has_transfer_with(entry, group)) {
+            let partner = &partner.summary.name;
+            return Err(format!("ERR Group '{partner}' has some of the keys of '{name}'. Send this command there."));
+        }
+        let is_stuck =
+            |it: &Transfer| it.peer == group && matches!(it.stage, TransferStage::Prepared | TransferStage::Given);
+        if !own.is_unverified && !own.transfer.as_ref().is_none_or(is_stuck)
+            || !up.all(|it| self.directory.agrees_with(it))
+        {
+            return Err(BUSY.into());
+        }
+        let slots = self.routing.owners.get(&group).cloned().unwrap_or_default();
+        if !is_forced && (!slots.is_empty() || own.transfer.is_some()) {
+            return Err(format!(
+                "ERR Group '{name}' has {} slots, whose keys would be lost. Make sure that all its members are stopped, \
+                 and add FORCE.",
+                slots.len()
+            ));
+        }
+        warn!("Cluster: group '{name}' is forgotten, and this group takes its {} slots.", slots.len());
+        // An unverified assignment must not get a higher version. Its verification takes the slots.
+        let mut next = if own.is_unverified { own.clone() } else { self.claim(own, &slots) };
+        next.forgotten.push(group);
+        next.forgotten.drain(..next.forgotten.len().saturating_sub(MAX_FORGOTTEN));
+        Ok(next)
+    }
+}

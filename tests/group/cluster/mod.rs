@@ -1,0 +1,3 @@
+//! Tests of a cluster whose shards are groups.
+
+mod transfers;
