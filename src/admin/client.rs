@@ -14,6 +14,8 @@ use crate::net::tls;
 use crate::resp::reply::{self, Reply};
 use crate::resp::{auth_command, write_command};
 
+/// The port of an address that names none.
+pub(super) const NODE_PORT: u16 = 6379;
 const RETRY_PERIOD: Duration = Duration::from_millis(200);
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum number of bytes that the client discards to skip an oversized reply. A longer reply causes an I/O error.
@@ -48,6 +50,39 @@ impl Client {
         write_command(&mut request, words.len(), words.iter().map(AsRef::as_ref));
         self.stream.write_all(&request)?;
         self.read()
+    }
+
+    /// Sends a command whose words are separated by spaces. An error reply is returned as an error.
+    pub(super) fn run(&mut self, line: &str) -> io::Result<Reply> {
+        self.send(&[line])?;
+        accepted(self.read()?)
+    }
+
+    /// Sends several commands with short replies at once. Error replies are returned as `Ok`.
+    pub(super) fn pipeline(&mut self, lines: &[String]) -> io::Result<Vec<Reply>> {
+        self.send(lines)?;
+        lines.iter().map(|_| self.read()).collect()
+    }
+
+    /// Runs a command whose reply is one string, which may exceed the limits of [`reply`].
+    pub(super) fn fetch(&mut self, line: &str) -> io::Result<Vec<u8>> {
+        self.send(&[line])?;
+        let (mut stream, mut head, mut value) = (BufReader::new(&mut self.stream), String::new(), Vec::new());
+        stream.by_ref().take(READ_BUFFER_BYTES as u64).read_line(&mut head)?;
+        if let Some(text) = head.trim_end().strip_prefix('-') {
+            accepted(Reply::Error(text.replace(char::is_control, "?")))?;
+        }
+        let len = head.trim_end().strip_prefix('$').and_then(|len| len.parse::<u32>().ok());
+        stream.by_ref().take(len.ok_or(io::Error::other("the reply is not a text"))?.into()).read_to_end(&mut value)?;
+        stream.read_exact(&mut [0; 2]).map(|()| value)
+    }
+
+    fn send(&mut self, lines: &[impl AsRef<str>]) -> io::Result<()> {
+        let mut request = Vec::new();
+        for words in lines.iter().map(|line| line.as_ref().split(' ')) {
+            write_command(&mut request, words.clone().count(), words.map(str::as_bytes));
+        }
+        self.stream.write_all(&request)
     }
 
     fn read(&mut self) -> io::Result<Reply> {
@@ -108,6 +143,33 @@ pub(crate) fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
 }
 
+/// Turns an error reply into an error.
+pub(super) fn accepted(reply: Reply) -> io::Result<Reply> {
+    match reply {
+        Reply::Error(text) if text.starts_with("NOAUTH") => {
+            Err(io::Error::new(ErrorKind::PermissionDenied, "it wants a password: use --pass-file or REDISCLI_AUTH"))
+        }
+        Reply::Error(text) if text.starts_with("NOPERM") => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
+        Reply::Error(text) => Err(io::Error::other(text)),
+        reply => Ok(reply),
+    }
+}
+
+/// Returns an error that waiting does not cure.
+pub(super) fn refusal(reason: impl Into<String>) -> io::Error {
+    io::Error::new(ErrorKind::Unsupported, reason.into())
+}
+
+/// Whether `error` is a [`refusal`] or a rejected login.
+pub(super) fn is_final(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported)
+}
+
+/// Names the node in an error, and keeps the error's kind.
+pub(super) fn at(address: impl fmt::Display, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{address}: {error}"))
+}
+
 /// Returns the elements of an array reply, or an empty slice for any other type.
 pub(crate) fn items(reply: &Reply) -> &[Reply] {
     if let Reply::Array(items) = reply { items } else { &[] }
@@ -159,6 +221,11 @@ impl Address {
         };
         let port = port.ok_or_else(|| io::Error::other(format!("'{text}' has no valid port")))?;
         Ok(Address { host: host.trim_matches(['[', ']']).to_ascii_lowercase(), port })
+    }
+
+    /// Returns the text that [`Address::parse`] reads, with brackets around an IPv6 address.
+    pub(super) fn with_brackets(&self) -> String {
+        if self.host.contains(':') { format!("[{}]:{}", self.host, self.port) } else { self.to_string() }
     }
 }
 
@@ -251,6 +318,12 @@ impl Options {
         Ok(client)
     }
 
+    /// Connects to another node and logs in. Every error names the node.
+    pub(super) fn connect_to(&self, address: &Address) -> io::Result<Client> {
+        let named = |error: io::Error| if error.kind() == ErrorKind::Other { error } else { at(address, error) };
+        self.at(address).connect().map_err(named)
+    }
+
     /// Connects without logging in.
     pub(crate) fn connect_anonymously(&self) -> io::Result<Client> {
         self.open().map_err(|error| with_context(&self.address(), error))
@@ -277,7 +350,6 @@ impl Options {
 /// on `PermissionDenied` and `Unsupported`, which waiting does not cure.
 pub(super) fn retry<T>(wait: Duration, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let (start, mut reason) = (Instant::now(), String::new());
-    let is_final = |error: &io::Error| matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::Unsupported);
     loop {
         let error = match attempt() {
             Err(error) if start.elapsed() < wait && !is_final(&error) => error.to_string(),

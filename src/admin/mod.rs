@@ -6,6 +6,7 @@
 pub(crate) mod client;
 mod console;
 mod create_cluster;
+mod group_cluster;
 mod healthcheck;
 pub(crate) mod http;
 mod metrics;
@@ -24,6 +25,9 @@ pub(crate) fn main(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode>
         "--hand-over" => (sentinel_tools::hand_over_command(), sentinel_tools::hand_over),
         "--healthcheck" => (healthcheck::command(), healthcheck::run),
         "create-cluster" => (create_cluster::command(), create_cluster::run),
+        "add-group" => (group_cluster::add_command(), group_cluster::add),
+        "remove-group" => (group_cluster::remove_command(), group_cluster::remove),
+        "rebalance" => (group_cluster::rebalance_command(), group_cluster::rebalance),
         "top" => (top::command(), top::run),
         _ => return None,
     };

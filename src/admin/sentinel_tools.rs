@@ -14,11 +14,10 @@ use std::{env, process};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::client::{Address, Client, Options, entry, items, retry};
+use super::client::{Address, Client, NODE_PORT, Options, entry, items, retry};
 use crate::base::sys;
 use crate::resp::reply::Reply;
 
-const NODE_PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
 
 pub(crate) fn join_command() -> Command {

@@ -180,7 +180,10 @@ Examples:
   basalt --join --help                          how to start a node in the role that Sentinels assign
   basalt --hand-over --help                     how to fail over a primary before stopping it
   basalt --healthcheck ready -p 7777            exits with 0 if that node is ready
-  basalt create-cluster --help                  how to join empty nodes into a cluster
+  basalt create-cluster --help                  how to join empty nodes or groups into a cluster
+  basalt add-group --help                       how to add a group to a cluster of groups
+  basalt remove-group --help                    how to drain a group and take it out
+  basalt rebalance --help                       how to divide the slots evenly among the groups
   basalt top -p 7777                            shows what that node is doing
   basalt check-config /etc/redis/redis.conf     lists errors and directives without effect, and starts nothing
   basalt check-rdb dump.rdb                     checks a snapshot, as redis-check-rdb does

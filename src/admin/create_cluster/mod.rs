@@ -1,25 +1,24 @@
 //! `basalt create-cluster`: joins empty nodes into a cluster, or finishes a creation that was interrupted.
 //!
 //! The tool keeps no state. Each round reads all nodes, sends the steps that `plan.rs` finds missing, and checks the
-//! result. It succeeds only in a round that has nothing left to do.
+//! result. It succeeds only in a round that has nothing left to do. Members of groups are left to `group_cluster`.
 
 mod plan;
 
-use std::io::{self, ErrorKind, Write};
-use std::time::Duration;
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use super::client::{Address, Client, Info, Options, retry};
+use super::client::{Address, Client, Info, NODE_PORT, Options, at, refusal, retry};
+use super::group_cluster;
 use crate::base::sys;
-use crate::resp::reply::Reply;
 use crate::slots::SLOTS;
 use plan::{Entry, Node, Shape};
 
 /// With fewer primaries, those that survive a failure are no majority.
 const MIN_PRIMARIES_FOR_FAILOVER: usize = 3;
-
-const NODE_PORT: u16 = 6379;
 
 pub(super) fn command() -> Command {
     let number = |name: &'static str| Arg::new(name).long(name).value_parser(value_parser!(u16));
@@ -27,13 +26,25 @@ pub(super) fn command() -> Command {
         .bin_name("basalt create-cluster")
         .about(
             "Joins empty nodes into a cluster. Run it again to finish an interrupted creation; it does not change a \
-             formed cluster. Exits with 0 once all slots are served and all replicas are synchronised.",
+             formed cluster. Exits with 0 once all slots are served and all replicas are synchronised. Nodes \
+             with a group line become a cluster of groups: one group may have data, and new groups are added.",
         )
         .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
         .args([
             Arg::new("nodes").value_name("HOST[:PORT]").required(true).num_args(1..).help("All nodes"),
-            number("replicas").value_name("N").default_value("1").help("The number of replicas of each primary"),
-            number("wait").value_name("SECONDS").default_value("300").help("Fail after this time"),
+            number("replicas")
+                .value_name("N")
+                .default_value("1")
+                .help("The number of replicas of each primary. Groups need no such option"),
+            number("wait")
+                .value_name("SECONDS")
+                .default_value("300")
+                .help("Fail after this time; with groups, without progress"),
+            Arg::new("keep-keys")
+                .long("keep-keys")
+                .action(ArgAction::SetTrue)
+                .help("Give each slot to the group that has its keys"),
+            group_cluster::dry_run_flag(),
         ])
 }
 
@@ -46,23 +57,38 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let addresses = addresses.map(|text| Address::parse(text, NODE_PORT)).collect::<io::Result<Vec<_>>>()?;
     let (count, replicas) = (addresses.len(), usize::from(number("replicas")));
     let shape = Shape { primaries: count / (replicas + 1), replicas };
-    if !count.is_multiple_of(replicas + 1) || shape.primaries > SLOTS.into() {
+    let is_divisible = count.is_multiple_of(replicas + 1) && shape.primaries <= SLOTS.into();
+    let given_replicas = (matches.value_source("replicas") == Some(ValueSource::CommandLine)).then_some(replicas);
+    let (start, wait) = (Instant::now(), Duration::from_secs(number("wait").into()));
+    if (is_divisible || given_replicas.is_none()) && retry(wait, || has_group_member(&options, &addresses))? {
+        return group_cluster::create(matches, &addresses, given_replicas);
+    }
+    if !is_divisible {
         return Err(io::Error::other(format!("{count} nodes cannot be divided evenly with --replicas {replicas}")));
+    }
+    if let Some(flag) = ["keep-keys", "dry-run"].into_iter().find(|flag| matches.get_flag(flag)) {
+        return Err(io::Error::other(format!("--{flag} needs nodes with a 'group' line")));
     }
     if shape.primaries < MIN_PRIMARIES_FOR_FAILOVER && replicas > 0 {
         writeln!(io::stderr(), "Warning: automatic failover needs at least {MIN_PRIMARIES_FOR_FAILOVER} primaries")?;
     }
-    retry(Duration::from_secs(number("wait").into()), || round(&options, &addresses, shape))?;
+    retry(wait.saturating_sub(start.elapsed()), || round(&options, &addresses, shape))?;
     writeln!(io::stdout(), "The cluster is complete: {count} nodes serve all {SLOTS} slots")
+}
+
+/// Whether any node that answers has a `group` line. The first node must answer.
+fn has_group_member(options: &Options, addresses: &[Address]) -> io::Result<bool> {
+    let mut answers = addresses.iter().map(|address| -> io::Result<bool> {
+        let info = options.connect_to(address)?.run("INFO group").and_then(Info::of);
+        Ok(info.map_err(|error| at(address, error))?.get("group_name").is_some())
+    });
+    Ok(answers.next().unwrap_or(Ok(false))? || answers.map_while(Result::ok).any(|is_member| is_member))
 }
 
 fn round(options: &Options, addresses: &[Address], shape: Shape) -> io::Result<()> {
     let (mut clients, mut nodes) = (Vec::new(), Vec::new());
     for address in addresses {
-        let mut client = options.at(address).connect().map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => at(address, error),
-            _ => error,
-        })?;
+        let mut client = options.connect_to(address)?;
         nodes.push(read_node(&mut client, address).map_err(|error| at(address, error))?);
         clients.push(client);
     }
@@ -73,7 +99,7 @@ fn round(options: &Options, addresses: &[Address], shape: Shape) -> io::Result<(
     let steps = plan::next_steps(&nodes, shape);
     for (index, step) in &steps {
         let address = &addresses[*index];
-        request(&mut clients[*index], step).map_err(|error| at(address, error))?;
+        clients[*index].run(step).map_err(|error| at(address, error))?;
         writeln!(io::stdout(), "{address}: {step}")?;
     }
     let outcome =
@@ -82,11 +108,13 @@ fn round(options: &Options, addresses: &[Address], shape: Shape) -> io::Result<(
 }
 
 fn read_node<'a>(client: &mut Client, address: &'a Address) -> io::Result<Node<'a>> {
-    let info = Info::of(request(client, "INFO server replication keyspace cluster")?)?;
+    let info = Info::of(client.run("INFO server replication keyspace cluster group")?)?;
     if info.get("cluster_enabled") != Some("1") {
-        return Err(io::Error::new(ErrorKind::Unsupported, "start it with cluster-enabled yes"));
+        return Err(refusal("start it with cluster-enabled yes"));
+    } else if info.get("group_name").is_some() {
+        return Err(refusal("it has a 'group' line, which other listed nodes lack"));
     }
-    let table = request(client, "CLUSTER NODES")?;
+    let table = client.run("CLUSTER NODES")?;
     let (myself, others) = table.text().and_then(parse_table).ok_or(io::Error::other("CLUSTER NODES is malformed"))?;
     Ok(Node {
         address,
@@ -95,7 +123,7 @@ fn read_node<'a>(client: &mut Client, address: &'a Address) -> io::Result<Node<'
         others,
         has_keys: info.fields().any(|(_, value)| value.starts_with("keys=")),
         is_synchronised: info.get("master_link_status") == Some("up"),
-        is_up: Info::of(request(client, "CLUSTER INFO")?)?.get("cluster_state") == Some("ok"),
+        is_up: Info::of(client.run("CLUSTER INFO")?)?.get("cluster_state") == Some("ok"),
     })
 }
 
@@ -119,20 +147,4 @@ fn parse_table(text: &str) -> Option<(Entry, Vec<Entry>)> {
         }
     }
     Some((myself?, others))
-}
-
-/// Sends a command whose words are separated by spaces. An error reply is returned as an error.
-fn request(client: &mut Client, line: &str) -> io::Result<Reply> {
-    match client.request(&line.split(' ').collect::<Vec<_>>())? {
-        Reply::Error(text) if text.starts_with("NOAUTH") => {
-            Err(io::Error::new(ErrorKind::PermissionDenied, "it wants a password: use --pass-file or REDISCLI_AUTH"))
-        }
-        Reply::Error(text) if text.starts_with("NOPERM") => Err(io::Error::new(ErrorKind::PermissionDenied, text)),
-        Reply::Error(text) => Err(io::Error::other(text)),
-        reply => Ok(reply),
-    }
-}
-
-fn at(address: &Address, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{address}: {error}"))
 }

@@ -1,0 +1,226 @@
+//! The tools for a cluster of groups: `create-cluster`, `add-group`, `remove-group` and `rebalance`.
+//!
+//! Invariants
+//! - A tool keeps no state. It plans from what the groups' primaries report, so a second run finishes the first.
+//! - A tool checks all groups and prints its plan before it changes anything.
+//! - The groups decide what is safe. A stale plan can only be refused.
+
+mod admission;
+mod nodes;
+mod plan;
+mod progress;
+mod transfers;
+mod view;
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+
+use super::client::{Address, NODE_PORT, Options, refusal, retry};
+use crate::base::sys;
+use crate::slots::SLOTS;
+use admission::Admission;
+use nodes::Nodes;
+use plan::{Layout, Move};
+use view::View;
+
+pub(super) fn dry_run_flag() -> Arg {
+    Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue).help("Check the groups, print the plan, and stop")
+}
+
+fn command(name: &'static str, about: &str, subject: Option<Arg>) -> Command {
+    let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u16));
+    Command::new(name)
+        .bin_name(format!("basalt {name}"))
+        .about(format!("{about} Run it again after an interruption."))
+        .after_help("The user, password and TLS options apply to all nodes. -h, -p and -s do not apply.")
+        .args(subject.map(|subject| subject.required(true)))
+        .arg(Arg::new("node").value_name("CLUSTER-NODE").required(true).help("HOST[:PORT] of any node of the cluster"))
+        .args([dry_run_flag(), wait.default_value("300").help("Fail after this time without progress")])
+}
+
+pub(super) fn add_command() -> Command {
+    let member = Arg::new("member").value_name("NEW-MEMBER").help("HOST[:PORT] of any member of the new group");
+    command(
+        "add-group",
+        "Adds an empty group to a cluster of groups, and gives it its share of the slots.",
+        Some(member),
+    )
+}
+
+pub(super) fn remove_command() -> Command {
+    let name = Arg::new("name").value_name("NAME").help("The group's name, or its ID in INFO cluster");
+    command("remove-group", "Moves a group's slots to the other groups, and takes it out of the cluster.", Some(name))
+}
+
+pub(super) fn rebalance_command() -> Command {
+    command("rebalance", "Gives all groups of a cluster the same number of slots.", None)
+}
+
+/// `basalt create-cluster` for members of groups. `replicas` is `None` unless the operator has given it.
+pub(super) fn create(matches: &ArgMatches, addresses: &[Address], replicas: Option<usize>) -> io::Result<()> {
+    let (mut tool, keeps_keys) = (Tool::of(matches)?, matches.get_flag("keep-keys"));
+    let mut listed = tool.retry(|nodes| admission::listed_groups(nodes, addresses, replicas))?;
+    // A deployment runs this tool at every start, which must not undo `remove-group`.
+    let clusters: Vec<String> = listed.iter().filter(|it| it.is_in_cluster()).map(|it| it.cluster_id.clone()).collect();
+    for View { name, .. } in listed.extract_if(.., |it| it.standing == "left" && clusters.contains(&it.cluster_id)) {
+        writeln!(io::stdout(), "Group '{name}' has left the cluster. 'basalt add-group' brings it back")?;
+    }
+    let mut groups = tool.retry(|nodes| nodes.survey(&listed))?;
+    let is_listed = |index: usize| index < listed.len();
+    if keeps_keys || Layout::of(&groups).is_growing(is_listed) {
+        groups = tool.await_transfers(&groups)?;
+    }
+    let admission = tool.retry(|nodes| Admission::check(nodes, &groups, keeps_keys))?;
+    let mut layout = admission.layout(&groups);
+    let mut moves = Vec::new();
+    if keeps_keys {
+        let used = tool.retry(|nodes| groups.iter().map(|it| nodes.used_slots(it)).collect::<io::Result<Vec<_>>>())?;
+        moves = layout.follow_keys(&used).map_err(refusal)?;
+    }
+    if layout.is_growing(is_listed) {
+        moves.extend(layout.fill(is_listed));
+    }
+    tool.carry_out(&groups, &admission, &moves)?;
+    let advice = if layout.is_even() { "" } else { ". Their shares differ: 'basalt rebalance' evens them out" };
+    tool.conclude(&format!("The cluster is complete: {} groups serve all {SLOTS} slots{advice}", groups.len()))
+}
+
+pub(super) fn add(matches: &ArgMatches) -> io::Result<()> {
+    let mut tool = Tool::of(matches)?;
+    let (seed, member) = (tool.cluster_node(matches)?, address(matches, "member")?);
+    let new = tool.retry(|nodes| nodes.view(&member))?;
+    let groups = tool.await_transfers(&[new, seed])?;
+    let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
+    let mut layout = admission.layout(&groups);
+    tool.carry_out(&groups, &admission, &layout.fill(|index| index == 0))?;
+    tool.conclude(&format!("Group '{}' is in the cluster and has its share of the slots", groups[0].name))
+}
+
+pub(super) fn rebalance(matches: &ArgMatches) -> io::Result<()> {
+    let mut tool = Tool::of(matches)?;
+    let seed = tool.cluster_node(matches)?;
+    let groups = tool.await_transfers(&[seed])?;
+    let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
+    tool.carry_out(&groups, &admission, &Layout::of(&groups).fill(|_| true))?;
+    tool.conclude(&format!("The slots are divided evenly among {} groups", groups.len()))
+}
+
+pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
+    let mut tool = Tool::of(matches)?;
+    let (seed, name) = (tool.cluster_node(matches)?, matches.get_one::<String>("name").map_or("", String::as_str));
+    let leaver = tool.retry(|nodes| find_leaver(nodes, &seed, name))?;
+    let groups = tool.await_transfers(&[leaver])?;
+    let [leaver, others @ ..] = &groups[..] else { return Ok(()) };
+    if others.is_empty() {
+        return Err(refusal(format!("Group '{name}' is the only group of its cluster")));
+    }
+    let admission = tool.retry(|nodes| Admission::check(nodes, &groups, false))?;
+    writeln!(io::stdout(), "Plan: drain and remove group '{name}'")?;
+    tool.carry_out(&groups, &admission, &Layout::of(&groups).drain(0))?;
+    if !tool.is_dry_run {
+        tool.retry(|nodes| match nodes.refresh(leaver)? {
+            primary if primary.is_in_cluster() => nodes.change(&primary, "CLUSTER GROUPS LEAVE"),
+            _ => Ok(()),
+        })?;
+        transfers::await_agreement(&mut tool.nodes, others, tool.wait)?;
+    }
+    tool.conclude(&format!("Group '{name}' has left the cluster. Its members can be stopped"))
+}
+
+/// Returns the view of the primary of the group with this name or ID.
+fn find_leaver(nodes: &mut Nodes, seed: &View, name: &str) -> io::Result<View> {
+    let rows = nodes.view(&seed.address).or_else(|_| nodes.refresh(seed))?.rows;
+    match rows.iter().filter(|row| row.name == name || row.id == name).collect::<Vec<_>>()[..] {
+        [row] => nodes.primary_of(row).map_err(|error| match row.is_down {
+            true => refusal(format!(
+                "{error}\nOnly a group that serves can be drained. Start its members, or see GROUP RECOVER. If it is \
+                 lost for good, make sure that all its members are stopped, and send another group's primary \
+                 'CLUSTER GROUPS FORGET {name} FORCE'. That gives up the keys of its {} slots. Then run \
+                 'basalt rebalance'.",
+                row.slots.len()
+            )),
+            false => error,
+        }),
+        // This is an error, because after a mistyped name a script would stop a group that still has slots.
+        [] => {
+            let names = rows.iter().map(|row| &*row.name).collect::<Vec<_>>().join(", ");
+            Err(refusal(format!("The cluster has no group '{name}', or it has already left. Its groups are {names}")))
+        }
+        _ => Err(refusal(format!("Two groups are named '{name}'. Use the ID from INFO cluster"))),
+    }
+}
+
+fn address(matches: &ArgMatches, name: &str) -> io::Result<String> {
+    let text = matches.get_one::<String>(name).cloned().unwrap_or_default();
+    Address::parse(&text, NODE_PORT).map(|_| text)
+}
+
+/// The steps that all tools share.
+struct Tool {
+    nodes: Nodes,
+    /// How long a step may make no progress.
+    wait: Duration,
+    is_dry_run: bool,
+}
+
+impl Tool {
+    fn of(matches: &ArgMatches) -> io::Result<Tool> {
+        // PID 1 in a container receives only the signals for which it has a handler.
+        [libc::SIGTERM, libc::SIGINT].into_iter().for_each(sys::exit_on_signal);
+        Ok(Tool {
+            nodes: Nodes::new(Options::of(matches)?),
+            wait: Duration::from_secs(matches.get_one::<u16>("wait").copied().unwrap_or_default().into()),
+            is_dry_run: matches.get_flag("dry-run"),
+        })
+    }
+
+    fn retry<T>(&mut self, mut attempt: impl FnMut(&mut Nodes) -> io::Result<T>) -> io::Result<T> {
+        retry(self.wait, || attempt(&mut self.nodes))
+    }
+
+    fn cluster_node(&mut self, matches: &ArgMatches) -> io::Result<View> {
+        let address = address(matches, "node")?;
+        let view = self.retry(|nodes| nodes.view(&address))?;
+        if view.is_in_cluster() {
+            return Ok(view);
+        }
+        Err(refusal(format!(
+            "{address} is not in a cluster: the state of its group '{}' is '{}'. Name a node of the cluster, or run \
+             'basalt create-cluster'",
+            view.name, view.standing
+        )))
+    }
+
+    /// Returns [`Nodes::survey`] once the running transfers have ended. A dry run does not wait.
+    fn await_transfers(&mut self, known: &[View]) -> io::Result<Vec<View>> {
+        if !self.is_dry_run {
+            return transfers::await_calm(&mut self.nodes, known, self.wait);
+        }
+        let groups = self.retry(|nodes| nodes.survey(known))?;
+        if groups.iter().any(View::is_busy) {
+            writeln!(io::stdout(), "A transfer is running. The plan will differ once it has ended")?;
+        }
+        Ok(groups)
+    }
+
+    /// Prints the plan, and carries it out unless this is a dry run.
+    fn carry_out(&mut self, groups: &[View], admission: &Admission, moves: &[Move]) -> io::Result<()> {
+        let mut steps = admission.describe(groups);
+        steps.extend(moves.iter().map(|it| format!("move {}", it.describe(groups))));
+        steps.iter().try_for_each(|step| writeln!(io::stdout(), "Plan: {step}"))?;
+        if self.is_dry_run || steps.is_empty() {
+            return Ok(());
+        }
+        self.retry(|nodes| admission.carry_out(nodes, groups))?;
+        for stage in moves.chunk_by(|a, b| a.keeps_keys == b.keeps_keys) {
+            transfers::run(&mut self.nodes, groups, stage, self.wait)?;
+        }
+        transfers::await_agreement(&mut self.nodes, groups, self.wait)
+    }
+
+    fn conclude(&self, result: &str) -> io::Result<()> {
+        writeln!(io::stdout(), "{}", if self.is_dry_run { "Dry run: nothing has changed" } else { result })
+    }
+}

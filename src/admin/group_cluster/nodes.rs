@@ -1,0 +1,122 @@
+//! The tools' connections. Finds each group's current primary, and sends it commands.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use super::view::{INFO_COMMAND, Row, View};
+use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, accepted, at, refusal};
+use crate::cluster::groups::REQUEST_TIMEOUT_MS;
+use crate::resp::reply::Reply;
+use crate::slots::{Ranges, SLOTS};
+
+/// Few enough that the requests and their replies fit into the sockets' buffers.
+const SLOTS_PER_PIPELINE: u16 = 256;
+
+pub(super) struct Nodes {
+    options: Options,
+    clients: HashMap<String, Client>,
+    /// The last known primary of each group name. Asking it first avoids timeouts on dead members.
+    primaries: HashMap<String, String>,
+}
+
+impl Nodes {
+    pub(super) fn new(options: Options) -> Nodes {
+        Nodes { options, clients: HashMap::new(), primaries: HashMap::new() }
+    }
+
+    /// Runs `work` on the connection to a node, which is dropped after an error.
+    pub(super) fn with<T>(&mut self, address: &str, work: impl FnOnce(&mut Client) -> io::Result<T>) -> io::Result<T> {
+        let connect = || self.options.connect_to(&Address::parse(address, NODE_PORT)?);
+        let mut client = self.clients.remove(address).map_or_else(connect, Ok)?;
+        let result = work(&mut client).map_err(|error| at(address, error))?;
+        self.clients.insert(address.to_owned(), client);
+        Ok(result)
+    }
+
+    pub(super) fn view(&mut self, address: &str) -> io::Result<View> {
+        self.with(address, |client| View::of(&Info::of(client.run(INFO_COMMAND)?)?))
+    }
+
+    /// Returns the view of the current primary of a node's group.
+    pub(super) fn refresh(&mut self, node: &View) -> io::Result<View> {
+        self.find_primary(&node.name, node.members.iter().map(|member| &member.address).collect())
+    }
+
+    pub(super) fn primary_of(&mut self, row: &Row) -> io::Result<View> {
+        let primary = self.find_primary(&row.name, row.addresses.iter().collect())?;
+        if primary.own.id == row.id && primary.is_in_cluster() {
+            return Ok(primary);
+        }
+        Err(io::Error::other(format!("{} no longer belongs to the cluster's group '{}'", primary.address, row.name)))
+    }
+
+    fn find_primary(&mut self, name: &str, mut members: Vec<&String>) -> io::Result<View> {
+        members.sort_by_key(|address| self.primaries.get(name) != Some(address));
+        let mut reason = String::new();
+        for address in members {
+            let view = self.view(address).and_then(|view| match &*view.primary {
+                primary if primary.is_empty() || primary == view.address => Ok(view),
+                primary => self.view(primary),
+            });
+            match view {
+                Ok(view) if view.name == name && view.primary == view.address => {
+                    self.primaries.insert(view.name.clone(), view.address.clone());
+                    return Ok(view);
+                }
+                Ok(view) => reason = view.problem,
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
+                Err(error) if reason.is_empty() => reason = error.to_string(),
+                Err(_) => {}
+            }
+        }
+        Err(io::Error::other(format!("Group '{name}' has no primary that answers. {reason}")))
+    }
+
+    /// Returns the views of the primaries of the `known` groups, and then of the other groups of their cluster.
+    pub(super) fn survey(&mut self, known: &[View]) -> io::Result<Vec<View>> {
+        let mut groups: Vec<View> = Vec::new();
+        for node in known {
+            if !groups.iter().any(|group| group.is_same_group(node)) {
+                groups.push(self.refresh(node)?);
+            }
+        }
+        let members = || groups.iter().filter(|group| group.is_in_cluster());
+        if let Some((a, b)) = members().zip(members().skip(1)).find(|(a, b)| a.cluster_id != b.cluster_id) {
+            return Err(refusal(format!("Groups '{}' and '{}' are in different clusters", a.name, b.name)));
+        }
+        for row in members().flat_map(|group| group.rows.clone()).collect::<Vec<_>>() {
+            if groups.iter().all(|group| group.own.id != row.id) {
+                groups.push(self.primary_of(&row)?);
+            }
+        }
+        match groups.iter().find(|group| group.standing == "recovering") {
+            Some(group) => Err(io::Error::other(format!("Group '{}' is recovering", group.name))),
+            None => Ok(groups),
+        }
+    }
+
+    /// Sends a primary a `CLUSTER GROUPS` command. The error is a [`refusal`] if the group has rejected it for good.
+    pub(super) fn change(&self, primary: &View, line: &str) -> io::Result<()> {
+        let mut options = self.options.clone();
+        options.timeout += Duration::from_millis(REQUEST_TIMEOUT_MS);
+        let mut client = options.connect_to(&Address::parse(&primary.address, NODE_PORT)?)?;
+        client.run(line).map(drop).map_err(|error| match error.to_string().strip_prefix("ERR ") {
+            Some(reason) if !reason.contains("not confirmed") => at(&primary.address, refusal(reason)),
+            _ => at(&primary.address, error),
+        })
+    }
+
+    /// Returns the slots in which a group has keys, whether or not it owns them.
+    pub(super) fn used_slots(&mut self, group: &View) -> io::Result<Ranges> {
+        let (primary, mut used) = (self.refresh(group)?, Ranges::default());
+        for first in (0..SLOTS).step_by(SLOTS_PER_PIPELINE.into()).filter(|_| primary.has_keys) {
+            let slots = first..first + SLOTS_PER_PIPELINE;
+            let lines: Vec<String> = slots.clone().map(|slot| format!("CLUSTER COUNTKEYSINSLOT {slot}")).collect();
+            let counts: Vec<Reply> =
+                self.with(&primary.address, |client| client.pipeline(&lines)?.into_iter().map(accepted).collect())?;
+            slots.zip(counts).filter(|(_, count)| *count != Reply::Int(0)).for_each(|(slot, _)| used.insert(slot));
+        }
+        Ok(used)
+    }
+}
