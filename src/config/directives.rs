@@ -660,7 +660,7 @@ directives! {
     /// SET changes a TLS directive.
     tls_auto_reload_interval: u32 = ("tls-auto-reload-interval", [], INT, "0", Runtime, Tls),
 
-    /// Whether this node is part of a cluster.
+    /// Whether this node is part of a cluster. With a `group` line, its group is one shard of a cluster of groups.
     cluster_enabled: bool = ("cluster-enabled", [], Kind::YesNo, "no", Start, Cluster),
     /// File in which the node stores the cluster state, relative to `dir`. Each node needs its own file.
     cluster_config_file: OsString = ("cluster-config-file", [], Kind::Text, "nodes.conf", Start, Cluster),
