@@ -60,6 +60,10 @@ check_simulators() {
     unit_step "simulators: group files" BASALT_GROUP_HISTORIES 2000 group::simulator::damage::random
     unit_step "simulators: group model" BASALT_GROUP_MODEL 4,1,1 group::model::every_state
     unit_step "simulators: group input" BASALT_FUZZ_ITERATIONS 100000 group::simulator::fuzz
+    unit_step "simulators: transfers" BASALT_TRANSFER_HISTORIES 1000 groups::simulator::random_histories
+    unit_step "simulators: transfer model" BASALT_TRANSFER_MODEL 2,2 groups::model::every_state
+    unit_step "simulators: gossip input" BASALT_FUZZ_ITERATIONS 300000 groups::simulator::fuzz
+    unit_step "simulators: 100 groups" BASALT_CLUSTER_GROUPS 100 groups::simulator::scale --nocapture
     unit_step "simulators: append-only" BASALT_FILE_HISTORIES 300000 append_only
     unit_step "simulators: damaged input" BASALT_FUZZ_ITERATIONS 1000000 rdb:: resp:: replication::frames::
 }

@@ -8,10 +8,10 @@
 
 use std::sync::Arc;
 
-use super::Group;
 use super::message::{Beacon, Leading};
 use super::record::{Generation, Member, Record, Standing};
 use super::wire::{Text, wire_enum, wire_struct};
+use super::{Group, Rule};
 use crate::slots::Ranges;
 
 /// Identifies a group for as long as any member keeps its state file.
@@ -33,7 +33,7 @@ pub(crate) struct Assignment {
     pub failure: Text,
     /// The groups that an operator has declared lost, oldest first.
     pub forgotten: Vec<GroupId>,
-    /// Whether a forced recovery may have undone changes, or lost the keys of a transfer.
+    /// Whether a forced recovery may have undone changes, even a join, or lost the keys of a transfer.
     pub is_unverified: bool,
 }
 
@@ -125,10 +125,9 @@ impl Group {
         let record = self.record().filter(|_| self.is_listed_in_record())?;
         let describe = |member: &Member| {
             let up = self.beacon_of(member);
-            let last = up.or_else(|| self.peers.get(&member.address)?.beacon.as_deref());
             MemberOutline {
                 address: member.address.clone(),
-                profile: last.and_then(|beacon| beacon.profile.clone()),
+                profile: self.last_beacon_of(member).and_then(|beacon| beacon.profile.clone()),
                 is_up: up.is_some(),
                 has_data: up.is_some_and(|beacon| beacon.is_intact && beacon.position.is_some_and(|at| at.epoch > 0)),
             }
@@ -178,8 +177,30 @@ impl Group {
     pub(super) fn change_assignment(&self, record: &Record) -> Option<Record> {
         let leads =
             |beacon: &&Beacon| beacon.agrees_with(record) && matches!(beacon.leading, Some(Leading::Active { .. }));
-        let request = self.beacon_of(self.appointed()?).filter(leads)?.request.as_ref()?;
-        (request.serial == record.next_serial()).then(|| Record { assignment: Some(request.clone()), ..record.clone() })
+        let senders: Vec<&Beacon> = match self.omits_epoch_condition() {
+            false => vec![self.beacon_of(self.appointed()?).filter(leads)?],
+            true => record.members.iter().filter_map(|member| self.last_beacon_of(member)).collect(),
+        };
+        let request = senders.iter().flat_map(|beacon| &beacon.request).find(|it| it.serial == record.next_serial())?;
+        Some(Record { assignment: Some(request.clone()), ..record.clone() })
+    }
+
+    /// Whether a test has taken out the epoch condition of the transfer's next step.
+    pub(crate) fn omits_epoch_condition(&self) -> bool {
+        let stage = self.record().and_then(|record| Some(record.assignment.as_ref()?.transfer.as_ref()?.stage));
+        self.omits(Rule::PreparedEpoch) && stage == Some(TransferStage::Importing)
+            || self.omits(Rule::GivenEpoch) && stage == Some(TransferStage::Exporting)
+    }
+
+    fn last_beacon_of(&self, member: &Member) -> Option<&Beacon> {
+        self.beacon_of(member).or_else(|| self.peers.get(&member.address)?.beacon.as_deref())
+    }
+
+    /// Returns a lower bound for [`Generation::recoveries`]. Other groups may remember a recovery that this member has
+    /// missed, and would ignore one that does not supersede it.
+    pub(super) fn least_recoveries(&self, record: &Record) -> u64 {
+        let origin_ms = self.data.clock_origin_ms.filter(|_| record.assignment.is_some());
+        origin_ms.map_or(0, |origin_ms| (origin_ms + self.now_ms) / 1000)
     }
 
     /// Returns the assignment with which a forced recovery continues.
@@ -190,9 +211,9 @@ impl Group {
         };
         let is_latest = self.is_raft_majority(|member| self.beacon_of(member).is_some_and(has_nothing_later));
         let mut next = Assignment::clone(known.record.assignment.as_ref()?);
-        next.is_unverified |= next.cluster != 0 && !next.has_left && (!is_latest || next.transfer.is_some());
+        next.is_unverified |= !is_latest || next.transfer.is_some();
         // Other groups may have seen serial numbers that this member has not.
-        next.serial = (next.serial + 1).max(recoveries << 32).min(super::wire::MAX_NUMBER);
+        next.serial = (next.serial + 1).max(recoveries << 20).min(super::wire::MAX_NUMBER);
         Some(Arc::new(next))
     }
 }

@@ -73,6 +73,10 @@ pub(crate) enum Rule {
     LostWrites,
     /// A member that may have lost acknowledged writes does not report.
     EmptyRestart,
+    /// In a cluster, a group records `Prepared` only in the epoch in which it began the import.
+    PreparedEpoch,
+    /// In a cluster, a group records `Given` only in the epoch in which it began the export.
+    GivenEpoch,
 }
 
 #[cfg(any(test, feature = "omit-rules"))]

@@ -414,4 +414,4 @@ fn log_changes(old: &Record, new: &Record) {
 #[cfg(test)]
 mod model;
 #[cfg(test)]
-mod simulator;
+pub(crate) mod simulator;

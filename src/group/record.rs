@@ -78,6 +78,7 @@ wire_struct!(Appointment { member, run, position, is_planned });
 pub(crate) struct Generation {
     /// The identity of the group, which tells it from another group of the same name.
     pub group: u64,
+    /// Grows with each recovery. In a cluster it is at least the Unix time of the last one, in seconds.
     pub recoveries: u64,
     /// The start of the replication IDs of this generation's primaries.
     pub tag: u64,
@@ -333,6 +334,26 @@ pub(super) mod tests {
 
     fn voters(record: &Record) -> Vec<MemberId> {
         record.voters().map(|member| member.id).collect()
+    }
+
+    #[test]
+    fn a_record_without_an_assignment_has_the_form_of_earlier_versions() {
+        struct Earlier {
+            generation: Generation,
+            epoch: u64,
+            primary: Option<Appointment>,
+            floor: Position,
+            members: Vec<Member>,
+            revision: u64,
+        }
+        wire_struct!(Earlier { generation, epoch, primary, floor, members, revision });
+        let record = Record { epoch: 3, revision: 5, ..committed().record };
+        let Record { generation, epoch, primary, floor, members, revision, .. } = record.clone();
+        let (mut earlier, mut current) = (String::new(), String::new());
+        Earlier { generation, epoch, primary, floor, members, revision }.write(&mut earlier);
+        record.write(&mut current);
+        assert_eq!(current, earlier);
+        assert_eq!(Wire::read(&mut (earlier + "9").split_ascii_whitespace()), Some((record, 9u64)));
     }
 
     #[test]

@@ -190,7 +190,7 @@ impl Group {
         let standing = |id| if id == self.id { Standing::Voter } else { Standing::Learner };
         let restart = |member: &Member| Member { standing: standing(member.id), replaces: None, ..member.clone() };
         let members = record.members.iter().filter(stays).map(restart).collect();
-        let recoveries = record.generation.recoveries + 1;
+        let recoveries = (record.generation.recoveries + 1).max(self.least_recoveries(record));
         let generation = Generation { recoveries, tag: random_id(&mut self.rng), ..record.generation };
         // If this member restarts without its data before the others have copied it, it must not overwrite theirs.
         let position = |history: &History| history.position_at(history.offset, generation.tag, 0);

@@ -125,6 +125,20 @@ mod tests {
         Saved { address: "a".into(), data_epoch: 3, raft: Some(consensus.state()), ..Group::first_state("g", 1) }
     }
 
+    fn saved_in_cluster() -> Saved {
+        let mut saved = saved();
+        saved.raft.as_mut().expect("a member").known.record.assignment = Some(Default::default());
+        saved
+    }
+
+    #[test]
+    fn only_a_file_with_an_assignment_has_version_2() {
+        for (saved, version) in [(Saved { name: ASSIGNMENT.into(), ..saved() }, 1), (saved_in_cluster(), 2)] {
+            assert!(saved.encode().starts_with(&format!("{FORMAT} {version}\n")));
+            assert_eq!(Saved::decode_numbered(&saved.encode_numbered(7)).ok(), Some((saved, Some(7))));
+        }
+    }
+
     #[test]
     fn the_file_survives_an_editor_and_an_overwrite_in_place() {
         let text = saved().encode();
@@ -135,7 +149,11 @@ mod tests {
 
     #[test]
     fn damage_at_any_byte_is_noticed() {
-        let (saved, text) = (saved(), saved().encode_numbered(7));
+        [saved(), saved_in_cluster()].iter().for_each(assert_damage_is_noticed);
+    }
+
+    fn assert_damage_is_noticed(saved: &Saved) {
+        let text = saved.encode_numbered(7);
         // Nothing depends on the last line end.
         for at in 0..text.len() - 1 {
             let (head, byte, tail) = (&text.as_bytes()[..at], text.as_bytes()[at], &text.as_bytes()[at + 1..]);

@@ -167,3 +167,33 @@ impl std::fmt::Display for Ranges {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::Topology;
+    use crate::types::rng::Rng;
+
+    /// Returns a set whose ranges begin and end around the bounds of words, in both forms.
+    fn random_set(rng: &mut Rng) -> (Ranges, SlotSet) {
+        const BOUNDS: [u16; 11] = [0, 1, 63, 64, 65, 127, 128, 320, SLOTS - 64, SLOTS - 1, SLOTS];
+        let set: SlotSet = BOUNDS.windows(2).filter(|_| rng.below(2) == 0).flat_map(|two| two[0]..two[1]).collect();
+        let mut ranges = Ranges::default();
+        set.iter().for_each(|slot| ranges.insert(slot));
+        (ranges, set)
+    }
+
+    #[test]
+    fn ranges_bitmaps_and_topologies_agree() {
+        let mut rng = Rng::new(1);
+        for _ in 0..200 {
+            let ((a, a_set), (b, b_set)) = (random_set(&mut rng), random_set(&mut rng));
+            assert_eq!((&Ranges::from(&a_set), &SlotSet::from(&a), a.len()), (&a, &a_set, a_set.len()));
+            assert_eq!(a.union(&b), Ranges::from(&a_set.union(&b_set)));
+            assert_eq!(a.intersection(&b), Ranges::from(&a_set.intersection(&b_set)));
+            assert_eq!(a.without(&b), Ranges::from(&a_set.difference(&b_set)));
+            let owners = (0..SLOTS).map(|slot| u16::from(a_set.contains(slot))).collect();
+            assert_eq!(Topology { owners, ..Topology::default() }.slots_of(1), a_set);
+        }
+    }
+}

@@ -17,7 +17,7 @@ use crate::group::wire::{MAX_NUMBER, Wire};
 pub const MAX_GROUPS: usize = 256;
 /// The most entries. A group that has left keeps its entry, so that an older summary does not bring it back. Beyond the
 /// limit, the one that left first is dropped.
-const MAX_ENTRIES: usize = 2 * MAX_GROUPS;
+pub(super) const MAX_ENTRIES: usize = 2 * MAX_GROUPS;
 /// A group counts as down when its primary has been silent for this long.
 pub const SILENCE_MS: u64 = 4000;
 const FORMAT: &str = "basalt-group-routes 1 ";

@@ -15,6 +15,8 @@ use crate::group::Group;
 pub(super) const HEARTBEAT_MS: u64 = 1000;
 /// The least time between two exchanges that a node starts.
 const EXCHANGE_INTERVAL_MS: u64 = 100;
+/// How many primaries a starting node asks for news. A forgotten group should learn that before it elects a primary.
+const FIRST_CONTACTS: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Gossip {
@@ -92,6 +94,10 @@ impl GroupCluster {
         }
         if self.has_news && self.leads() {
             self.publish();
+        }
+        if self.gossip.next_heartbeat_ms == 0 {
+            let contacts: Vec<_> = self.others().take(FIRST_CONTACTS).map(|it| it.summary.primary.clone()).collect();
+            contacts.iter().for_each(|to| self.send_stamps(to, false));
         }
         if self.now_ms >= self.gossip.next_heartbeat_ms {
             self.gossip.next_heartbeat_ms = self.now_ms + HEARTBEAT_MS - self.rng.next_u64() % (HEARTBEAT_MS / 5);

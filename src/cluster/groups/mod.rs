@@ -98,7 +98,7 @@ impl GroupCluster {
         self.read_group(group, now_ms);
         self.step_gossip(group);
         let may_change = self.leads() && self.outline.as_ref().is_some_and(|outline| !outline.is_changing);
-        let next = self.step_requests(may_change).or_else(|| may_change.then(|| self.next_assignment())?);
+        let next = self.step_requests(may_change).or_else(|| may_change.then(|| self.next_assignment(group))?);
         let has_request = next.map(|next| group.request_assignment(next)).is_some();
         self.step_routing();
         has_request | self.step_hand_over(group)
@@ -124,12 +124,12 @@ impl GroupCluster {
         self.renew_round();
     }
 
-    fn next_assignment(&mut self) -> Option<Assignment> {
+    fn next_assignment(&mut self, group: &Group) -> Option<Assignment> {
         let own = self.assignment();
         match &own.transfer {
             _ if !self.is_in_cluster() => None,
             _ if own.is_unverified => self.verify(&own),
-            Some(transfer) => self.advance_transfer(&own, transfer),
+            Some(transfer) => self.advance_transfer(group, &own, transfer),
             None => self.accept_offer(&own),
         }
     }
@@ -186,3 +186,8 @@ impl GroupCluster {
         self.directory.active().filter(|entry| entry.summary.group() != self.group_id())
     }
 }
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod simulator;

@@ -17,7 +17,7 @@ use crate::slots::Ranges;
 /// How long a recovered primary waits for the heartbeats of groups that its directory lacks.
 const LISTEN_MS: u64 = 3 * HEARTBEAT_MS;
 /// The most forgotten groups that an assignment names. An older one is listed again, without slots.
-const MAX_FORGOTTEN: usize = 32;
+pub(super) const MAX_FORGOTTEN: usize = 32;
 
 fn has_transfer_with(entry: &Entry, group: GroupId) -> bool {
     undecided(&entry.summary.assignment).is_some_and(|transfer| transfer.peer == group)
@@ -38,9 +38,15 @@ impl GroupCluster {
         })
     }
 
+    /// Whether `own` shows that there are other groups, and the directory has none.
+    pub(super) fn lacks_routes(&self, own: &Assignment) -> bool {
+        (own.slots != Ranges::all() || undecided(own).is_some())
+            && self.directory.summaries().all(|summary| summary.group() == self.group_id())
+    }
+
     /// Gives up the slots that another group has taken, and takes those that no group claims.
     pub(super) fn verify(&self, own: &Assignment) -> Option<Assignment> {
-        if self.now_ms < self.round.began_ms + LISTEN_MS || self.awaited_group().is_some() {
+        if self.now_ms < self.round.began_ms + LISTEN_MS || self.lacks_routes(own) || self.awaited_group().is_some() {
             return None;
         }
         let unclaimed = self.others().fold(Ranges::all(), |rest, entry| rest.without(&entry.summary.assignment.slots));

@@ -269,7 +269,12 @@ impl GroupCluster {
                 if self.freeze_for(&Ranges::all(), Chore::Inspect)?.is_empty() || keeps_keys {
                     self.wait_for(Wait::Summaries { contact, cluster });
                     let forgotten = if own.cluster == cluster { own.forgotten.clone() } else { Vec::new() };
-                    return Some(Assignment { cluster, forgotten, ..Assignment::default() });
+                    return Some(Assignment {
+                        cluster,
+                        forgotten,
+                        is_unverified: own.is_unverified,
+                        ..Assignment::default()
+                    });
                 }
                 self.finish(Err("ERR This group has keys. Only the first group of a cluster may have any.".into()));
             }

@@ -21,11 +21,11 @@ use tracing::{info, warn};
 
 use super::{Chore, CopyOrder, CopyProgress, GroupCluster, SILENCE_MS};
 use crate::group::wire::Text;
-use crate::group::{Assignment, Generation, Transfer, TransferStage};
+use crate::group::{Assignment, Generation, Group, Transfer, TransferStage};
 use crate::slots::Ranges;
 
 /// How long a source waits for its target to record the import.
-const ACCEPT_TIMEOUT_MS: u64 = 2 * SILENCE_MS;
+pub(super) const ACCEPT_TIMEOUT_MS: u64 = 2 * SILENCE_MS;
 /// The longest reason for a failure. Every beacon carries it.
 const MAX_FAILURE_CHARS: usize = 200;
 
@@ -172,7 +172,9 @@ impl GroupCluster {
         }
         let Some(theirs) = self.peer_assignment(transfer) else { return Counterpart::Unknown };
         let identity = (self.group_id(), transfer.peer_serial, transfer.serial);
-        match undecided(theirs).filter(|it| (it.peer, it.serial, it.peer_serial) == identity).map(|it| it.stage) {
+        let stage = undecided(theirs).filter(|it| (it.peer, it.serial, it.peer_serial) == identity).map(|it| it.stage);
+        // Two offers that have crossed name each other's serial numbers too.
+        match stage.filter(|stage| *stage != transfer.stage) {
             Some(stage) if stage == TransferStage::Given || !theirs.is_unverified => Counterpart::At(stage),
             _ if theirs.is_unverified => Counterpart::Over("The other group has been recovered by force".into()),
             _ if theirs.failure.as_str().is_empty() => Counterpart::Over("The other group was busy".into()),
@@ -201,9 +203,14 @@ impl GroupCluster {
         Some(Assignment { transfer: Some(transfer), failure: Text::default(), ..own.clone() })
     }
 
-    pub(super) fn advance_transfer(&mut self, own: &Assignment, transfer: &Transfer) -> Option<Assignment> {
+    pub(super) fn advance_transfer(
+        &mut self,
+        group: &Group,
+        own: &Assignment,
+        transfer: &Transfer,
+    ) -> Option<Assignment> {
         use TransferStage::{Exporting, Given, Importing, Prepared, Purging};
-        if let Some(reason) = self.reason_to_abort(transfer) {
+        if let Some(reason) = self.reason_to_abort(group, transfer) {
             return Some(self.abort(own, transfer, &reason));
         }
         let at = |stage| Assignment { transfer: Some(Transfer { stage, ..transfer.clone() }), ..own.clone() };
@@ -227,14 +234,14 @@ impl GroupCluster {
         }
     }
 
-    fn reason_to_abort(&self, transfer: &Transfer) -> Option<String> {
+    fn reason_to_abort(&self, group: &Group, transfer: &Transfer) -> Option<String> {
         let Round { began_ms, freeze, copy, .. } = &self.round;
         let is_overdue = |freeze: &Freeze| self.now_ms >= freeze.since_ms + self.settings.pause_timeout_ms;
         let reason = match (transfer.stage, self.counterpart(transfer), copy) {
             (TransferStage::Given | TransferStage::Purging, ..) => return None,
             (_, Counterpart::Over(reason), _) => return Some(reason),
             (TransferStage::Prepared, ..) => return None,
-            _ if transfer.epoch != self.epoch() => "The primary has changed",
+            _ if transfer.epoch != self.epoch() && !group.omits_epoch_condition() => "The primary has changed",
             (.., CopyProgress::Failed(reason)) => reason,
             _ if self.directory.get(transfer.peer).is_none_or(|peer| peer.is_down) => "The other group is down",
             (_, Counterpart::Unknown, _) if self.now_ms >= began_ms + ACCEPT_TIMEOUT_MS => "The target does not answer",

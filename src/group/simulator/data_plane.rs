@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::disk::{Disk, Persistence};
 use super::oracle::Mark;
 use super::world::Env;
-use super::{Dice, host_at};
+use super::{Dice, Stream, host_at};
 use crate::group::{Access, Commits, Data, Duty, Epoch, EpochId, History, MemberId, Orders, Trouble};
 
 /// How many entries a primary keeps for partial resyncs.
@@ -45,6 +45,10 @@ impl Dataset {
 
     pub(super) fn push(&mut self, write: u64) {
         self.log.push((write, self.mark().1.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) ^ write));
+    }
+
+    pub(super) fn writes(&self) -> impl Iterator<Item = u64> {
+        self.log.iter().map(|(write, _)| *write)
     }
 
     pub(super) fn cut(&mut self, offset: u64) {
@@ -223,8 +227,23 @@ impl DataPlane {
         }
     }
 
+    pub(super) fn stream(&self, orders: &Orders, clock_ms: u64) -> Option<Stream> {
+        let Leading { epoch, commits, .. } = self.leading.as_ref()?;
+        let may_answer = orders.access == Access::Open && clock_ms < orders.lease_until_ms;
+        Some(Stream { epoch: *epoch, end: self.offset(), committed: commits.committed().unwrap_or(0), may_answer })
+    }
+
+    pub(super) fn admits_write(&self, orders: &Orders, now_ms: u64) -> bool {
+        self.leading.as_ref().is_some_and(|leading| orders.room(&leading.commits, self.offset(), WINDOW) != Some(0))
+            && orders.access == Access::Open
+            && !self.hung_shards.contains(&now_ms)
+            && !self.has_log_failed
+            && self.paused_ms.is_none_or(|paused_ms| now_ms < paused_ms)
+    }
+
     /// Lets clients write and read, and releases replies. The shards do that even while the control executor stalls.
     pub(super) fn serve(&mut self, env: &mut Env, orders: &Orders, clock_ms: u64) {
+        let admits_write = self.admits_write(orders, env.now_ms);
         let (Some(leading), Some(data)) = (&mut self.leading, &mut self.data) else { return };
         if orders.access != Access::Open {
             return leading.replies.clear();
@@ -232,11 +251,7 @@ impl DataPlane {
         if self.hung_shards.contains(&env.now_ms) {
             return;
         }
-        if env.dice.percent(env.write_percent)
-            && !self.has_log_failed
-            && orders.room(&leading.commits, data.offset(), WINDOW) != Some(0)
-            && self.paused_ms.is_none_or(|paused_ms| env.now_ms < paused_ms)
-        {
+        if env.dice.percent(env.write_percent) && admits_write {
             data.push(env.dice.next());
             leading.replies.push_back((data.offset(), clock_ms, env.now_ms));
             let leads = matches!(orders.duty, Duty::Lead(_)) && !env.oracle.is_async;

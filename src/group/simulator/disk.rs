@@ -5,7 +5,7 @@ use super::data_plane::Dataset;
 use crate::group::{Bounds, Saved, Settings, Start, StateMark};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Persistence {
+pub(crate) enum Persistence {
     #[default]
     Nothing,
     /// A snapshot at an orderly exit, and on request.

@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    fn disturb_network(&mut self, host: usize, other: usize, members: &[usize]) {
+    pub(crate) fn disturb_network(&mut self, host: usize, other: usize, members: &[usize]) {
         match self.env.dice.between(0, 5) {
             0..2 => {
                 self.env.network.rejecting = Some(host).filter(|_| self.env.dice.percent(50));
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    fn disturb_host(&mut self, host: usize) {
+    pub(crate) fn disturb_host(&mut self, host: usize) {
         let (dice, now_ms) = (&mut self.env.dice, self.env.now_ms);
         let Host { disk, process, .. } = &mut self.hosts[host];
         let event = match (dice.between(0, 7), process) {

@@ -7,9 +7,9 @@ use super::{Dice, number_from_environment};
 use crate::group::wire::MAX_NUMBER;
 use crate::group::{Change, Group, Message};
 
-/// Returns the message with a few numbers changed, if it still decodes.
-fn damage(message: &Message, dice: &mut Dice) -> Option<Message> {
-    let mut words: Vec<String> = message.encode().split_ascii_whitespace().map(str::to_owned).collect();
+/// Returns a message's line with a few numbers changed.
+pub(crate) fn damage_line(line: &str, dice: &mut Dice) -> String {
+    let mut words: Vec<String> = line.split_ascii_whitespace().map(str::to_owned).collect();
     for _ in 0..dice.between(1, 3) {
         let mut place = || dice.between(0, words.len() as u64 - 1) as usize;
         let (at, other) = (place(), place());
@@ -21,7 +21,7 @@ fn damage(message: &Message, dice: &mut Dice) -> Option<Message> {
             words.drain(at + 1..words.len().min(at + 1 + number.min(5) as usize));
         }
     }
-    Message::decode(&words.join(" "))
+    words.join(" ")
 }
 
 /// Returns the members' states during a formation, a change of the members and a failover. Each comes with the messages
@@ -77,7 +77,8 @@ fn no_input_makes_a_member_panic() {
                 let (other, _) = &samples[dice.between(0, samples.len() as u64 - 1) as usize];
                 disturb(&mut machine, other, &mut dice);
             }
-            let changed = if dice.percent(50) { damage(message, &mut dice) } else { None };
+            let changed =
+                if dice.percent(50) { Message::decode(&damage_line(&message.encode(), &mut dice)) } else { None };
             damaged += u64::from(changed.is_some());
             machine.on_message(changed.unwrap_or_else(|| message.clone()), machine.now_ms);
             machine.step(machine.data.clone(), machine.now_ms + dice.pick(&[0, 5, 300]));

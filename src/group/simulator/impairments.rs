@@ -156,7 +156,10 @@ fn a_beacon_without_health_is_that_of_a_healthy_member() {
     state.health = Default::default();
     let message = Message::Beacon { sent_ms: 1, echo: None, state };
     let line = message.encode();
-    assert_eq!(Message::decode(line.strip_suffix("0 0 0 0 0 0 0 ' \n").expect("an empty health")), Some(message));
+    // Earlier versions end before the profile and the request, or before the health.
+    for later_fields in ["0 0 \n", "0 0 0 0 0 0 0 ' 0 0 \n"] {
+        assert_eq!(Message::decode(line.strip_suffix(later_fields).expect("empty fields")).as_ref(), Some(&message));
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod disk;
 mod faults;
 mod fuzz;
 mod impairments;
+mod in_cluster;
 mod network;
 mod oracle;
 mod process;
@@ -24,7 +25,10 @@ mod world;
 
 use super::Rule;
 use crate::types::rng::Rng;
-use world::World;
+pub(crate) use disk::Persistence;
+pub(crate) use fuzz::damage_line;
+pub(crate) use in_cluster::{Backup, Member, Stream};
+pub(crate) use world::{TICK_MS, World};
 
 /// Five members and two spare hosts.
 const HOSTS: usize = 7;
@@ -35,35 +39,39 @@ fn address(host: usize) -> &'static str {
 }
 
 fn host_at(address: &str) -> usize {
-    usize::from(address.as_bytes()[2] - b'0')
+    usize::from(address.as_bytes()[address.len() - 1] - b'0')
 }
 
-struct Dice(Rng);
+pub(crate) struct Dice(Rng);
 
 impl Dice {
-    fn new(seed: u64) -> Dice {
+    pub(crate) fn new(seed: u64) -> Dice {
         Dice(Rng::new(seed))
     }
 
-    fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0.next_u64()
     }
 
     /// Returns a number from `low` to `high`, both included.
-    fn between(&mut self, low: u64, high: u64) -> u64 {
+    pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low + 1)
     }
 
-    fn percent(&mut self, chance: u64) -> bool {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        self.0.below(end)
+    }
+
+    pub(crate) fn percent(&mut self, chance: u64) -> bool {
         self.next() % 100 < chance
     }
 
-    fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.0.below(items.len())]
     }
 }
 
-fn number_from_environment(name: &str) -> Option<u64> {
+pub(crate) fn number_from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|value| value.parse().expect("a number"))
 }
 

@@ -2,11 +2,12 @@
 
 use super::data_plane::DataPlane;
 use super::disk::{Disk, Persistence};
+use super::host_at;
 use super::network::Link;
 use super::world::Env;
-use super::{address, host_at};
 use crate::group::{Data, Group, Message, Saved, Settings};
 
+const START_UNIX_MS: u64 = 1_800_000_000_000;
 const RETRY_MS: u64 = 100;
 /// How long a link may be silent before it is dialled again.
 const PATIENCE_MS: u64 = 1000;
@@ -20,10 +21,11 @@ pub(super) struct Clock {
 
 pub(super) struct Process {
     host: usize,
-    clock: Clock,
+    pub clock: Clock,
     pub machine: Group,
     pub plane: DataPlane,
     pub needs_step: bool,
+    pub has_stepped: bool,
     /// Until when the control executor does not run.
     pub stalled_until_ms: u64,
     pub is_exiting: bool,
@@ -38,13 +40,23 @@ impl Process {
         let saved = disk.open(&settings, &mut env.dice);
         let settings = Settings { syncs_always: disk.persistence == Persistence::Always, ..settings };
         let mut machine = Group::new(settings, saved, env.dice.next(), clock.read(env));
-        machine.set_dialled_as([address(host)].into_iter());
+        machine.set_dialled_as([&*env.addresses[host]].into_iter());
         machine.losses().committed = disk.bounds.as_ref().and_then(|bounds| bounds.committed);
         env.runs[host] = Some(machine.run);
         (0..env.hosts).for_each(|to| env.network.path(host, to).link = Link::Waiting { until_ms: 0 });
         let plane = DataPlane::start(env, host, disk);
-        let (needs_step, is_exiting) = (true, false);
-        Process { host, clock, machine, plane, needs_step, stalled_until_ms: 0, is_exiting, dials: 0, saving: None }
+        Process {
+            host,
+            clock,
+            machine,
+            plane,
+            needs_step: true,
+            has_stepped: false,
+            stalled_until_ms: 0,
+            is_exiting: false,
+            dials: 0,
+            saving: None,
+        }
     }
 
     pub(super) fn tick(&mut self, env: &mut Env, disk: &mut Disk) {
@@ -75,10 +87,13 @@ impl Process {
     }
 
     fn step(&mut self, env: &mut Env, disk: &Disk, clock_ms: u64) {
-        self.machine.set_dialled_as([address(self.host)].into_iter());
+        self.machine.set_dialled_as([&*env.addresses[self.host]].into_iter());
         let wait = self.plane.longest_wait(env.now_ms);
         let longest_wait = wait.map(|(since_ms, trouble)| (self.clock.at(since_ms), trouble));
-        self.machine.step(Data { longest_wait, ..self.plane.describe(env.now_ms) }, clock_ms);
+        let clock_origin_ms =
+            Some(START_UNIX_MS + env.now_ms - clock_ms).filter(|_| self.machine.settings.is_in_cluster);
+        self.machine.step(Data { longest_wait, clock_origin_ms, ..self.plane.describe(env.now_ms) }, clock_ms);
+        self.has_stepped = true;
         self.plane.obey(env, self.machine.orders());
         self.needs_step = self.plane.advance(env, self.machine.orders());
         self.dials = self.machine.addresses().into_iter().fold(0, |bits, address| bits | 1 << host_at(address));
@@ -122,7 +137,7 @@ impl Process {
             Link::Waiting { .. } => self.dial(env, to),
             Link::Open { run, .. } if env.is_reset(self.host, to, run) => self.dial(env, to),
             Link::Open { worked_ms, .. } if now_ms < worked_ms + PATIENCE_MS => return,
-            Link::Open { run, .. } if self.machine.is_up(address(to)) => Link::Open { run, worked_ms: now_ms },
+            Link::Open { run, .. } if self.machine.is_up(&env.addresses[to]) => Link::Open { run, worked_ms: now_ms },
             Link::Open { .. } => self.dial(env, to),
         };
         env.network.path(self.host, to).link = link;
@@ -136,7 +151,7 @@ impl Process {
         }
         self.needs_step = true;
         let run = env.runs[to].filter(|_| !is_rejected && !env.refuses_links[to]);
-        self.machine.on_dialled(address(to), run.map(|_| ()).ok_or("Connection refused".into()));
+        self.machine.on_dialled(&env.addresses[to], run.map(|_| ()).ok_or("Connection refused".into()));
         let refused = Link::Waiting { until_ms: env.now_ms + RETRY_MS };
         run.map_or(refused, |run| Link::Open { run, worked_ms: env.now_ms })
     }
@@ -149,7 +164,7 @@ impl Process {
             (false, _) => env.runs[to].filter(|_| matches!(env.network.path(to, self.host).link, Link::Open { .. })),
         };
         let Some(run) = run else { return };
-        if env.dice.percent(2) {
+        if env.dice.percent(env.wire_percent) {
             let line = message.encode();
             assert_eq!(Message::decode(&line).as_ref(), Some(&message), "{line}");
         }
@@ -195,7 +210,7 @@ impl Process {
 }
 
 impl Clock {
-    fn read(self, env: &Env) -> u64 {
+    pub(super) fn read(self, env: &Env) -> u64 {
         self.at(env.now_ms)
     }
 

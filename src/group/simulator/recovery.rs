@@ -102,7 +102,7 @@ impl World {
     }
 
     /// Whether the group has a primary, and all members are voters that have caught up.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         let Some(record) = self.record() else { return false };
         let is_ready = |machine: &Group| {
             let is_informed = machine.record() == Some(record) && machine.serving_primary().is_some();

@@ -7,11 +7,11 @@ use super::disk::{Disk, Persistence};
 use super::network::Network;
 use super::oracle::Oracle;
 use super::process::{Clock, Process};
-use super::{Dice, HOSTS, address, host_at};
+use super::{ADDRESSES, Dice, HOSTS, address, host_at};
 use crate::group::record::Record;
 use crate::group::{Group, Message, Rule, Settings};
 
-const TICK_MS: u64 = 5;
+pub(crate) const TICK_MS: u64 = 5;
 
 /// Everything that a process can reach, apart from its disk.
 pub(super) struct Env {
@@ -20,6 +20,7 @@ pub(super) struct Env {
     pub network: Network,
     pub oracle: Oracle,
     pub hosts: usize,
+    pub addresses: [String; HOSTS],
     /// The run of each host's process, if it has one.
     pub runs: [Option<u64>; HOSTS],
     /// Whether a host has no power, and so does not even refuse connections.
@@ -28,6 +29,8 @@ pub(super) struct Env {
     pub refuses_links: [bool; HOSTS],
     /// The chance that a primary gets a write in a tick.
     pub write_percent: u64,
+    /// The share of the messages that are encoded and decoded.
+    pub wire_percent: u64,
     /// The longest time that loading data takes. Role changes and pauses take a part of it.
     pub max_work_ms: u64,
     /// Whether a full sync drops the old data before it loads the new.
@@ -60,9 +63,9 @@ pub(super) struct Host {
     clock: Clock,
 }
 
-pub(super) struct World {
-    pub env: Env,
-    pub hosts: Vec<Host>,
+pub(crate) struct World {
+    pub(super) env: Env,
+    pub(super) hosts: Vec<Host>,
     /// What has happened, for the report of a failure.
     trace: String,
 }
@@ -93,10 +96,12 @@ impl World {
             network: Network::new(),
             oracle: Oracle::default(),
             hosts: hosts.len(),
+            addresses: ADDRESSES.map(str::to_owned),
             runs: [None; HOSTS],
             is_off: [false; HOSTS],
             refuses_links: [false; HOSTS],
             write_percent: 20,
+            wire_percent: 2,
             max_work_ms: 20,
             drops_data: true,
             repairs: seed % 2 == 1,
@@ -125,6 +130,10 @@ impl World {
         writeln!(self.trace, "{:6} {}", self.env.now_ms, event.as_ref()).expect("a string");
     }
 
+    pub(crate) fn take_trace(&mut self) -> String {
+        std::mem::take(&mut self.trace)
+    }
+
     /// Returns the trace and the state of each member.
     pub(super) fn report(&self) -> String {
         let mut report = format!("{}{:6} end\n{:?}\n", self.trace, self.env.now_ms, self.record());
@@ -140,7 +149,7 @@ impl World {
 
     // Time
 
-    pub(super) fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.env.now_ms += TICK_MS;
         for host in 0..self.hosts.len() {
             let Host { disk, process: Some(process), .. } = &mut self.hosts[host] else { continue };
@@ -203,7 +212,7 @@ impl World {
     }
 
     /// Returns the host that the latest record appoints.
-    pub(super) fn primary(&self) -> Option<usize> {
+    pub(crate) fn primary(&self) -> Option<usize> {
         Some(host_at(&self.best_informed()?.appointed()?.address))
     }
 
@@ -220,7 +229,7 @@ impl World {
         *process = Some(Process::start(&mut self.env, host, *clock, settings.clone(), disk));
     }
 
-    pub(super) fn kill(&mut self, host: usize) {
+    pub(crate) fn kill(&mut self, host: usize) {
         let Host { disk, process, .. } = &mut self.hosts[host];
         let Some(process) = process.take() else { return };
         if self.env.dice.percent(50) {
@@ -230,13 +239,13 @@ impl World {
         self.note(format!("kill {host}"));
     }
 
-    pub(super) fn cut_power(&mut self, host: usize) {
+    pub(crate) fn cut_power(&mut self, host: usize) {
         self.note(format!("{host} loses power"));
         (self.hosts[host].process, self.env.runs[host], self.env.is_off[host]) = (None, None, true);
     }
 
     /// Kills the process, and deletes its data files, and also its state file if `with_state`.
-    pub(super) fn wipe(&mut self, host: usize, with_state: bool) {
+    pub(crate) fn wipe(&mut self, host: usize, with_state: bool) {
         self.kill(host);
         self.note(format!("{host} loses its data{}", if with_state { " and its state" } else { "" }));
         self.hosts[host].disk.lose_data();
@@ -267,7 +276,7 @@ impl World {
     }
 
     /// Sends GROUP RECOVER FORCE.
-    pub(super) fn recover(&mut self, host: usize) -> Result<(), String> {
+    pub(crate) fn recover(&mut self, host: usize) -> Result<(), String> {
         self.command(host, "RECOVER FORCE", |machine| machine.recover(true))?;
         let process = self.hosts[host].process.as_ref().expect("a running host");
         let tag = process.machine.record().expect("a member").generation.tag;

@@ -1,0 +1,122 @@
+//! Directed histories of GROUP RECOVER FORCE and CLUSTER GROUPS FORGET.
+
+use super::cluster::Cluster;
+use super::operator::{forget, join, move_to};
+use super::transfers::{KEY, SOURCE, STAGES, TARGET};
+use super::{name, slots_of};
+use crate::cluster::groups::{Operation, SILENCE_MS};
+use crate::group::simulator::Persistence;
+
+/// Long enough for a group to count as down, or to verify its slots.
+const A_WHILE_MS: u64 = SILENCE_MS + 1500;
+
+#[test]
+fn a_group_recovers_from_any_earlier_record_at_any_stage() {
+    // A group's record changes at every second step.
+    for (group, saved_steps) in [(SOURCE, [0, 2, 4, 6]), (TARGET, [0, 2, 3, 5])] {
+        for (saved, lost) in saved_steps.into_iter().flat_map(|saved| (saved.max(1)..=7).map(move |it| (saved, it))) {
+            let mut cluster = Cluster::of_three(lost as u64, None);
+            let mut backup = cluster.back_up(group);
+            cluster.move_until(STAGES[0]);
+            for (stages, step) in STAGES[..lost].iter().zip(1..) {
+                cluster.wait_for("the stage", |it| [SOURCE, TARGET].map(|group| it.stage(group)) == *stages);
+                if step == saved {
+                    cluster.run_for(10);
+                    backup = cluster.back_up(group);
+                }
+            }
+            cluster.recover_from(group, &backup);
+            cluster.settle();
+        }
+    }
+}
+
+#[test]
+fn two_recovered_groups_do_not_both_take_an_unclaimed_slot() {
+    let mut cluster = Cluster::of_three(1, None);
+    let before = cluster.back_up(TARGET);
+    cluster.move_until(STAGES[6]);
+    cluster.recover_from(TARGET, &before);
+    cluster.recover_from(SOURCE, &cluster.back_up(SOURCE));
+    cluster.settle();
+}
+
+#[test]
+fn a_recovered_group_without_routes_waits_for_the_others() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.isolate(2);
+    cluster.recover_from(2, &(cluster.back_up(2).0, String::new()));
+    cluster.run_for(A_WHILE_MS);
+    cluster.check("it waits", cluster.records[2].is_unverified);
+    cluster.mend();
+    cluster.settle();
+}
+
+#[test]
+fn a_group_that_is_recovered_from_before_its_join_gets_its_slots_back() {
+    let mut cluster = Cluster::apart(1, 2, Persistence::Always, None);
+    let backup = cluster.back_up(1);
+    cluster.unite(2);
+    cluster.recover_from(1, &backup);
+    cluster.carry_out(1, join((0, 0)));
+    assert_eq!(cluster.server(1), Some(1));
+}
+
+#[test]
+fn a_group_recovers_from_one_record_again_and_again() {
+    let mut cluster = Cluster::of_three(1, None);
+    let backup = cluster.back_up(TARGET);
+    for is_isolated in [false, true, false, true] {
+        if is_isolated {
+            cluster.isolate(TARGET);
+        }
+        cluster.recover_from(TARGET, &backup);
+        cluster.run_for(1000);
+        cluster.mend();
+        cluster.settle();
+    }
+}
+
+#[test]
+fn a_group_is_forgotten_at_any_stage() {
+    for (stages, lost) in STAGES.into_iter().flat_map(|stages| [(stages, SOURCE), (stages, TARGET)]) {
+        let (mut cluster, partner) = (Cluster::of_three(1, None), SOURCE + TARGET - lost);
+        cluster.move_until(stages);
+        cluster.lose(lost);
+        cluster.run_for(A_WHILE_MS);
+        if cluster.stage(partner).is_some() {
+            cluster.check_refusal(2, forget(lost), "Send this command there");
+        }
+        cluster.carry_out(partner, forget(lost));
+        assert_eq!(cluster.server(KEY), Some(partner));
+    }
+}
+
+#[test]
+fn a_forgotten_group_that_returns_stops_serving() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.check_refusal(0, forget(2), "is up");
+    cluster.lose(2);
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(0, Operation::Forget { name: name(2), is_forced: false }, "add FORCE");
+    cluster.carry_out(0, forget(2));
+    cluster.mend();
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(2, move_to(1, slots_of(2)), "has forgotten this group");
+    assert_eq!(cluster.server(2), Some(0));
+}
+
+#[test]
+fn of_two_groups_that_forget_a_third_at_once_one_keeps_its_slots() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.lose(2);
+    cluster.run_for(A_WHILE_MS);
+    // The README names this limit: both serve until one has the other's summary.
+    cluster.env.oracle.ignored = Some(2);
+    let begun = [0, 1].map(|group| cluster.submit(group, forget(2)).expect("a group that is down"));
+    assert_eq!(begun.map(|place| cluster.reply(place)), [Ok(()), Ok(())]);
+    cluster.run_for(100);
+    cluster.env.oracle.ignored = None;
+    cluster.run_for(A_WHILE_MS);
+    cluster.check("one owner", cluster.server(2).is_some());
+}
