@@ -93,6 +93,20 @@ fn a_group_is_forgotten_at_any_stage() {
 }
 
 #[test]
+fn a_recovery_that_undoes_forget_waits_until_it_is_repeated() {
+    let mut cluster = Cluster::of_three(1, None);
+    let backup = cluster.back_up(1);
+    cluster.lose(2);
+    cluster.run_for(A_WHILE_MS);
+    cluster.carry_out(1, forget(2));
+    cluster.recover_from(1, &backup);
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(1, move_to(0, slots_of(1)), "It waits for 'g2'");
+    cluster.carry_out(1, forget(2));
+    assert_eq!(cluster.server(2), Some(1));
+}
+
+#[test]
 fn a_forgotten_group_that_returns_stops_serving() {
     let mut cluster = Cluster::of_three(1, None);
     cluster.check_refusal(0, forget(2), "is up");
