@@ -231,8 +231,8 @@ impl ControlExecutor {
             closes: self.files.is_exiting && self.shutdown.has_last_writes(self.primary.machine.stream()),
             awaits_data: self.replica.awaits_data(),
             is_replica: self.roles.is_replica(&self.replica),
-            cluster_waits: cluster
-                .is_some_and(|cluster| cluster.machine.awaits_disk() || self.migrations.awaits_disk()),
+            cluster_waits: cluster.is_some_and(|cluster| cluster.machine.awaits_disk())
+                || self.migrations.awaits_disk(),
         };
         if self.files.pump(io, &self.env, &mut self.primary, demands) {
             self.end_process(io);

@@ -227,6 +227,7 @@ impl ControlExecutor {
                 group.step_soon(io);
             }
         }
+        self.drive_disk_wait(io);
     }
 
     /// Takes over a connection that has sent `REPLCONF cluster-link` or `REPLCONF cluster-copy`.

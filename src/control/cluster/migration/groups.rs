@@ -6,6 +6,8 @@
 //! Invariants
 //! - A transfer has at most one copy, and a node runs one copy at a time.
 //! - Nothing is sent or run after the last write. The job then only waits for the transfer's outcome.
+//! - The slots close only when the target's append-only file has the snapshot on disk, whatever `appendfsync` says.
+//!   A power loss can then cost recent writes, but not the old keys that the source has deleted.
 
 use super::link::Link;
 use super::task::{Export, Import, Side, Task};
@@ -14,14 +16,14 @@ use crate::cluster::groups::{CopyOrder, CopyProgress, GroupCluster};
 use crate::cluster::migration::{Direction, Input, Job, Phase, Step, Timeouts};
 use crate::commands::Error;
 use crate::config::PrimaryAddress;
-use crate::control::Env;
-
 use crate::control::cluster::GroupClusterSide;
 use crate::control::group::greeting;
 use crate::control::replication::frames::ACCEPTED;
+use crate::control::replication::primary::io::WaitRequester;
 use crate::control::replication::replica::io::ReplicaSide;
+use crate::control::{ControlExecutor, Env};
 use crate::group::TransferStage;
-
+use crate::shard::control::{Durability, WaitFor};
 use crate::shard::migration::MigrationOrder;
 use crate::shard::{Handover, ShardIo};
 use crate::slots::SlotSet;
@@ -32,6 +34,14 @@ pub(super) struct Copy {
     serial: u64,
     /// On the target: the first journal batch after the snapshot, while that is not committed.
     uncommitted_below: Option<u64>,
+    pub(super) disk: Option<DiskWait>,
+}
+
+/// The target's wait for its append-only file.
+#[derive(Clone, Copy)]
+pub(super) enum DiskWait {
+    Due,
+    Begun { id: u64 },
 }
 
 impl Migrations {
@@ -55,7 +65,7 @@ impl Migrations {
     }
 
     fn new_copy(&mut self, env: &Env, side: &mut GroupClusterSide, order: &CopyOrder, direction: Direction) -> Job {
-        self.copy = Copy { serial: order.transfer.serial, uncommitted_below: None };
+        self.copy = Copy { serial: order.transfer.serial, ..Copy::default() };
         side.needs_step |= side.machine.on_copy_progress(self.copy.serial, CopyProgress::Running);
         let [own, peer] = side.machine.node_ids(&order.peer_name, &order.peer_address);
         let nodes = if direction == Direction::Export { [&*own, &*peer] } else { [&*peer, &*own] };
@@ -108,7 +118,6 @@ impl Migrations {
         io: &mut ShardIo,
         env: &Env,
         replica: &ReplicaSide,
-
         side: &mut GroupClusterSide,
     ) {
         let (order, now_ms) = (side.machine.copy_order(), self.now_ms());
@@ -137,7 +146,7 @@ impl Migrations {
             return;
         }
         let committed = env.shared.committed();
-        if self.copy.uncommitted_below.take_if(|below| committed >= *below).is_some() {
+        if self.copy.disk.is_none() && self.copy.uncommitted_below.take_if(|below| committed >= *below).is_some() {
             task.job.handle(Input::Done, now_ms);
         }
         self.run_copy_steps(io, env, replica, task);
@@ -167,8 +176,11 @@ impl Migrations {
                 Step::Send(word) => word.write(&mut task.link.unsent),
                 Step::Accept => task.link.unsent.extend(ACCEPTED.bytes().chain(*b"\r\n")),
                 Step::Purge => task.job.handle(Input::Done, self.now_ms()),
-                Step::Replicate { .. } => self.copy.uncommitted_below = Some(env.shared.sequencer.next()),
-                Step::Claim => {}
+                Step::Replicate { .. } if task.job.phase() == Phase::ReplicatingSnapshot => {
+                    self.copy.uncommitted_below = Some(env.shared.sequencer.next());
+                    self.copy.disk = env.config.appendonly.then_some(DiskWait::Due);
+                }
+                Step::Replicate { .. } | Step::Claim => {}
             }
             io.tick_again();
         }
@@ -187,6 +199,29 @@ impl Migrations {
             _ if task.pauses_writes() => CopyProgress::CaughtUp,
             _ => CopyProgress::Running,
         }
+    }
+}
+
+impl ControlExecutor {
+    /// Begins or ends the copy's wait for the append-only file.
+    pub(in crate::control::cluster) fn drive_disk_wait(&mut self, io: &mut ShardIo) {
+        let task = self.migrations.tasks.first().map(|task| task.id);
+        self.migrations.copy.disk = match (self.migrations.copy.disk, task) {
+            (None, _) => return,
+            (Some(DiskWait::Due), None) => None,
+            (Some(DiskWait::Due), Some(task)) => {
+                let (place, all) =
+                    (Durability::Disk { local: true }, WaitFor::Number(self.env.shared.sequencer.next()));
+                Some(DiskWait::Begun { id: self.wait_for(io, Some(0), place, all, 0, WaitRequester::Migration(task)) })
+            }
+            (Some(DiskWait::Begun { id }), Some(_)) if self.primary.is_waiting(id) => return,
+            (Some(DiskWait::Begun { id }), _) => {
+                self.cancel_wait(io, id);
+                self.migrations.done.clear();
+                None
+            }
+        };
+        io.tick_again();
     }
 }
 

@@ -157,7 +157,7 @@ impl Migrations {
     /// Whether a slot import is waiting for its data to be durable, so that the append-only file must be synced
     /// immediately, regardless of `appendfsync`.
     pub(crate) fn awaits_disk(&self) -> bool {
-        self.tasks.iter().any(Task::awaits_replicas_or_aof)
+        self.copy.disk.is_some() || self.tasks.iter().any(Task::awaits_replicas_or_aof)
     }
 
     /// Returns the number of bytes that migrations have buffered for sending. These bytes must not cause eviction,
