@@ -8,6 +8,7 @@
 #   sizes       The tests that tests/run.sh runs at a smaller size.
 #   concurrency The models of the lock-free code, with a deeper search.
 #   group       Groups of real processes under random faults until 500 failovers, impaired, damaged, and under load.
+#   transfers   A cluster of groups under random faults, until 300 failovers and 300 transfers of slots.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
 #   asan        AddressSanitizer: the unsafe leaf modules, and a server under the differential and atomicity suites.
@@ -18,7 +19,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(simulators properties sizes concurrency group clients epoll asan miri)
+all_checks=(simulators properties sizes concurrency group transfers clients epoll asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -96,6 +97,11 @@ check_group() {
     step "group: overload" "${load[@]}" overload
     step "group: damaged files" env "BASALT_GROUP_DAMAGE=${BASALT_GROUP_DAMAGE:-all}" \
         cargo test --test group -- damage::any_file
+}
+
+check_transfers() {
+    step "transfers: random faults" env "BASALT_CLUSTER_FAILOVERS=${BASALT_CLUSTER_FAILOVERS:-300}" \
+        cargo test --test group -- --nocapture faults::cluster
 }
 
 check_clients() {

@@ -1,3 +1,5 @@
 //! Tests of a cluster whose shards are groups.
 
+mod losses;
+mod scene;
 mod transfers;

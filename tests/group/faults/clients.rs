@@ -2,8 +2,10 @@
 
 use super::history::History;
 use super::model::{Action, Kind, NIL, Object, TRIPLE_KEYS};
-use super::requests::{Outcome, Session};
+use super::requests::{Layout, Outcome, Session};
 use crate::common::Rng;
+use crate::support::Group;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
@@ -33,10 +35,12 @@ impl Habit {
     }
 }
 
-/// What the clients of one group share.
+/// What the clients of one group or cluster share.
 pub(super) struct Workload {
     pub history: History,
-    ports: Mutex<Vec<u16>>,
+    layout: Layout,
+    /// The members' ports, by the name of their group.
+    ports: Mutex<BTreeMap<String, Vec<u16>>>,
     /// The objects in use, one of each kind.
     objects: Mutex<[Object; Kind::ALL.len()]>,
     /// Every written value is unique, so a read names the write that it has seen.
@@ -45,9 +49,10 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn new() -> Workload {
+    pub(super) fn new(layout: Layout) -> Workload {
         Workload {
             history: History::new(),
+            layout,
             ports: Mutex::default(),
             objects: Mutex::new(Kind::ALL.map(|kind| Object { kind, number: 0 })),
             next_value: AtomicI64::new(NIL + 1),
@@ -55,31 +60,43 @@ impl Workload {
         }
     }
 
-    /// Sets the ports on which clients look for a primary.
-    pub(super) fn set_ports(&self, ports: Vec<u16>) {
-        *self.ports.lock().unwrap() = ports;
+    /// Sets the members of a group among which clients look for a primary.
+    pub(super) fn set_members(&self, group: &Group, members: &[usize]) {
+        let ports = members.iter().map(|&member| group[member].port).collect();
+        self.ports.lock().unwrap().insert(group.name.clone(), ports);
     }
 
-    pub(super) fn stop(&self) {
-        self.is_stopped.store(true, Ordering::Relaxed);
+    pub(super) fn random_port(&self, rng: &mut Rng) -> u16 {
+        rng.pick(&self.ports.lock().unwrap().values().flatten().copied().collect::<Vec<_>>())
     }
 
-    /// Runs one client until `stop`.
-    pub(super) fn run_client(&self, habit: Habit, mut rng: Rng) {
+    pub(super) fn stop_on_drop(&self) -> StopOnDrop<'_> {
+        StopOnDrop(self)
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
+    }
+
+    /// Runs one client on objects of these kinds, until the workload stops.
+    pub(super) fn run_client(&self, habit: Habit, kinds: &[Kind], mut rng: Rng) {
         let mut session: Option<Session> = None;
         let mut last_port = None;
         let mut register_value = NIL;
-        while !self.is_stopped.load(Ordering::Relaxed) {
+        while !self.is_stopped() {
             thread::sleep(Duration::from_millis(rng.between(0, MAX_THINK_MS) as u64));
             let Some(open) = &mut session else {
-                let port = last_port.take().unwrap_or_else(|| rng.pick(&self.ports.lock().unwrap()));
-                session = Session::open(port, ROLE_TIMEOUT).inspect(|open| open.set_timeout(habit.reply_timeout()));
+                let port = last_port.take().unwrap_or_else(|| self.random_port(&mut rng));
+                session = Session::open(self.layout, port, ROLE_TIMEOUT)
+                    .inspect(|open| open.set_timeout(habit.reply_timeout()));
                 continue;
             };
             last_port = (habit != Habit::Roaming).then_some(open.port);
-            let object = self.pick_object(&mut rng);
+            let object = self.current_object(rng.pick(kinds));
             let action = if habit == Habit::LoyalReader || rng.chance(3) {
                 random_read(object.kind, &mut rng)
+            } else if rng.chance(10) {
+                Action::Delete
             } else {
                 random_write(object.kind, self.next_value.fetch_add(1, Ordering::Relaxed), register_value, &mut rng)
             };
@@ -88,18 +105,28 @@ impl Workload {
                     register_value = output.first().copied().unwrap_or(register_value);
                 }
                 Outcome::Done(_) => {}
+                Outcome::Refused if open.moved_to.is_some() => (last_port, session) = (open.moved_to, None),
                 Outcome::Refused if habit != Habit::Roaming => {}
                 Outcome::Refused | Outcome::Unknown => session = None,
             }
         }
     }
 
-    fn pick_object(&self, rng: &mut Rng) -> Object {
-        let object = &mut self.objects.lock().unwrap()[rng.below(Kind::ALL.len())];
+    fn current_object(&self, kind: Kind) -> Object {
+        let object = &mut self.objects.lock().unwrap()[kind as usize];
         if self.history.is_full(*object) {
             object.number += 1;
         }
         *object
+    }
+}
+
+/// Stops the workload, also after a panic.
+pub(super) struct StopOnDrop<'a>(&'a Workload);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.is_stopped.store(true, Ordering::Relaxed);
     }
 }
 

@@ -4,10 +4,13 @@
 //! operations, where it has no effect. A refused operation and a read without a reply are left out.
 
 use super::model::{Action, Object, Specification, Step};
-use super::requests::{Outcome, Session};
+use super::requests::{Layout, Outcome, Session};
+use crate::common::WAIT_TIMEOUT;
+use crate::support::{Group, poll};
 use porcupine_rs::{CheckResult, Operation, check_operations_info_timeout, check_operations_timeout};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::AddAssign;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -27,6 +30,15 @@ pub(super) struct Counts {
     pub writes: u64,
     pub unknown: u64,
     pub refused: u64,
+}
+
+impl AddAssign for Counts {
+    fn add_assign(&mut self, other: Counts) {
+        self.reads += other.reads;
+        self.writes += other.writes;
+        self.unknown += other.unknown;
+        self.refused += other.refused;
+    }
 }
 
 #[derive(Default)]
@@ -82,8 +94,23 @@ impl History {
         })
     }
 
-    pub(super) fn objects(&self) -> Vec<Object> {
-        self.records().objects.keys().copied().collect()
+    /// Reads every object once more, which reveals lost writes to objects that the clients have left.
+    pub(super) fn read_all_objects(&self, layout: Layout, group: &Group) {
+        let mut unread: Vec<Object> = self.records().objects.keys().copied().collect();
+        let mut moved_to = None;
+        let finished = poll(WAIT_TIMEOUT, || {
+            let port = moved_to.take().unwrap_or_else(|| group[group.primary()].port);
+            let mut session = Session::open(layout, port, WAIT_TIMEOUT)?;
+            while let Some(&object) = unread.last() {
+                let Outcome::Done(_) = self.run(&mut session, object, object.kind.full_read()) else {
+                    moved_to = session.moved_to;
+                    return None;
+                };
+                unread.pop();
+            }
+            Some(())
+        });
+        assert!(finished.is_some(), "gave up reading {unread:?}");
     }
 
     pub(super) fn counts(&self) -> Counts {

@@ -12,7 +12,7 @@ pub(super) enum Kind {
     Register,
     Counter,
     Queue,
-    /// Three registers in different slots, which transactions and scripts use together.
+    /// Three registers, which transactions and scripts use together.
     Triple,
 }
 
@@ -67,6 +67,8 @@ pub(super) enum Action {
     },
     ScriptRead,
     Mget,
+    /// Deletes all keys of the object.
+    Delete,
 }
 
 impl Action {
@@ -107,6 +109,11 @@ impl Action {
             }
             Action::ScriptShift { value } => std::mem::replace(keys, [keys[1], keys[2], value]).to_vec(),
             Action::MultiRead | Action::ScriptRead | Action::Mget => keys.to_vec(),
+            Action::Delete => {
+                let found = keys.iter().chain(queue.first()).filter(|value| **value != NIL).count();
+                (*keys, *queue) = Default::default();
+                vec![found as i64]
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Applies random faults to a group, and heals them.
+//! Applies random faults to a group, and heals them. In a cluster, each group has its own nemesis.
 //!
 //! Invariants
 //! - At most a minority of the members is without data: a fault that can cost data begins in a settled group.
-//! - After each fault, all current members run and all routes are open. The group may still be recovering.
+//! - After each fault, all current members run and the fault's routes are open. The group may still be recovering.
 
 use super::clients::Workload;
 use crate::common::{Reply, Rng, WAIT_TIMEOUT, skip_part};
@@ -43,6 +43,8 @@ pub(super) enum Fault {
     /// Each direction of each pair gets a random route.
     RandomRoutes,
     ResetLinks,
+    /// A minority or the whole group loses one or both directions to other groups.
+    CutOff,
     PlannedFailover,
     Add,
     Remove,
@@ -50,7 +52,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    const ALL: [Fault; 17] = [
+    const ALL: [Fault; 18] = [
         Fault::Kill,
         Fault::KillAll,
         Fault::Terminate,
@@ -64,6 +66,7 @@ impl Fault {
         Fault::BridgedPartition,
         Fault::RandomRoutes,
         Fault::ResetLinks,
+        Fault::CutOff,
         Fault::PlannedFailover,
         Fault::Add,
         Fault::Remove,
@@ -74,7 +77,9 @@ impl Fault {
     fn may_overlap(self) -> bool {
         use Fault::*;
         match self {
-            Pause | ClockJump | Partition | OneWayPartition | BridgedPartition | RandomRoutes | ResetLinks => true,
+            Pause | ClockJump | Partition | OneWayPartition | BridgedPartition | RandomRoutes | ResetLinks | CutOff => {
+                true
+            }
             Kill | KillAll | Terminate | LoseData | Wipe | Impair | PlannedFailover | Add | Remove | Replace => false,
         }
     }
@@ -95,6 +100,8 @@ pub(super) struct Abilities {
     pub is_durable: bool,
     /// The library with which members run, if their clocks are faked.
     pub faketime: Option<PathBuf>,
+    /// The `Network`'s numbers of each other group in the cluster.
+    pub other_groups: Vec<Vec<usize>>,
 }
 
 pub(super) struct Nemesis<'a> {
@@ -105,6 +112,8 @@ pub(super) struct Nemesis<'a> {
     rng: Rng,
     /// The faults to come. Drawing without replacement gives short runs many kinds.
     deck: Vec<Fault>,
+    /// The routes that the current fault has set, by the `Network`'s numbers.
+    routes: Vec<(usize, usize)>,
     /// The last primary that was seen, and its epoch.
     primary: usize,
     epoch: i64,
@@ -120,7 +129,7 @@ impl<'a> Nemesis<'a> {
     ) -> Nemesis<'a> {
         let primary = group.primary();
         let epoch = group[primary].info().number("group_epoch");
-        Nemesis { group, workload, tally, abilities, rng, deck: Vec::new(), primary, epoch }
+        Nemesis { group, workload, tally, abilities, rng, deck: Vec::new(), routes: Vec::new(), primary, epoch }
     }
 
     pub(super) fn failovers(&self) -> u64 {
@@ -146,12 +155,20 @@ impl<'a> Nemesis<'a> {
             Fault::Partition | Fault::OneWayPartition | Fault::BridgedPartition => self.partition(fault),
             Fault::RandomRoutes => self.randomise_routes(),
             Fault::ResetLinks => self.reset_links(),
+            Fault::CutOff => {
+                let members = if self.rng.chance(2) { self.group.current() } else { self.split().0 };
+                self.cut_off(&members);
+                // The longer time makes the groups consider each other down.
+                let longest = self.rng.pick(&[1200, 1200, 6000]);
+                self.wait_ms(longest / 2, longest);
+            }
             Fault::PlannedFailover => self.plan_failover(),
             Fault::Add | Fault::Remove | Fault::Replace => self.change_members(fault),
         }
         self.observe();
         self.log("healed");
-        self.group.network().heal();
+        self.heal();
+        self.routes.clear();
     }
 
     /// Waits until the group has settled and has acknowledged new writes.
@@ -183,6 +200,7 @@ impl<'a> Nemesis<'a> {
             match self.deck.swap_remove(self.rng.below(self.deck.len())) {
                 Fault::KillAll if !self.abilities.is_durable => {}
                 Fault::ClockJump if self.abilities.faketime.is_none() => {}
+                Fault::CutOff if self.abilities.other_groups.is_empty() => {}
                 Fault::Add if size == MAX_MEMBERS => {}
                 Fault::Remove if size == MIN_MEMBERS => {}
                 fault => return fault,
@@ -195,7 +213,7 @@ impl<'a> Nemesis<'a> {
         let replica = self.rng.pick(&self.group.others(self.primary));
         let route = self.rng.pick(&[Route::Blackholed, Route::Delayed(Duration::from_millis(100))]);
         self.log(&format!("from {} to {replica}: {route:?}", self.primary));
-        self.group.network().set(self.primary, replica, route);
+        self.set_routes(&[self.primary], &[replica], route);
         self.wait_ms(50, 150);
     }
 
@@ -278,14 +296,47 @@ impl<'a> Nemesis<'a> {
         }
         let route = self.rng.pick(&[Route::Blackholed, Route::Blackholed, Route::Refused]);
         self.log(&format!("from {senders:?} to {receivers:?}: {route:?}"));
-        if fault == Fault::OneWayPartition {
-            for &from in &senders {
-                receivers.iter().for_each(|&to| self.group.network().set(from, to, route));
-            }
-        } else {
-            self.group.network().set_between(&senders, &receivers, route);
+        self.set_routes(&senders, &receivers, route);
+        if fault != Fault::OneWayPartition {
+            self.set_routes(&receivers, &senders, route);
+        }
+        if self.rng.chance(2) {
+            self.cut_off(&senders);
         }
         self.wait_ms(300, 1200);
+    }
+
+    /// Disturbs the routes between these members and each other group.
+    fn cut_off(&mut self, members: &[usize]) {
+        let own = self.nodes(members);
+        for other in self.abilities.other_groups.clone() {
+            let delayed = Route::Delayed(Duration::from_millis(200));
+            let choices = [Route::Open, delayed, Route::Blackholed, Route::Blackholed, Route::Refused];
+            let (out, back) = (self.rng.pick(&choices), self.rng.pick(&choices));
+            self.log(&format!("from {members:?} to the group of node {}: {out:?}, and back: {back:?}", other[0]));
+            self.set_node_routes(&own, &other, out);
+            self.set_node_routes(&other, &own, back);
+        }
+    }
+
+    fn nodes(&self, members: &[usize]) -> Vec<usize> {
+        members.iter().map(|&member| self.group.node(member)).collect()
+    }
+
+    fn set_routes(&mut self, senders: &[usize], receivers: &[usize], route: Route) {
+        self.set_node_routes(&self.nodes(senders), &self.nodes(receivers), route);
+    }
+
+    fn set_node_routes(&mut self, senders: &[usize], receivers: &[usize], route: Route) {
+        for (&from, &to) in senders.iter().flat_map(|from| receivers.iter().map(move |to| (from, to))) {
+            self.group.network().set(from, to, route);
+            self.routes.push((from, to));
+        }
+    }
+
+    /// Opens the routes of the current fault. The faults of other groups continue.
+    fn heal(&self) {
+        self.routes.iter().for_each(|&(from, to)| self.group.network().set(from, to, Route::Open));
     }
 
     fn randomise_routes(&mut self) {
@@ -294,7 +345,7 @@ impl<'a> Nemesis<'a> {
             for to in self.group.others(from) {
                 let delayed = Route::Delayed(Duration::from_millis(self.rng.between(10, 400) as u64));
                 let route = self.rng.pick(&[Route::Open, Route::Open, delayed, Route::Blackholed, Route::Refused]);
-                self.group.network().set(from, to, route);
+                self.set_routes(&[from], &[to], route);
                 routes.push((from, to, route));
             }
         }
@@ -306,7 +357,7 @@ impl<'a> Nemesis<'a> {
         for _ in 0..3 {
             let victim = self.victim();
             self.log(&format!("resetting the links of {victim}"));
-            self.group.network().reset(victim);
+            self.group.network().reset(self.group.node(victim));
             self.wait_ms(0, 150);
         }
     }
@@ -332,12 +383,12 @@ impl<'a> Nemesis<'a> {
             self.group[new].start();
         }
         let involved: Vec<usize> = self.group.current().into_iter().chain(old).collect();
-        self.workload.set_ports(involved.iter().map(|&member| self.group[member].port).collect());
+        self.workload.set_members(self.group, &involved);
         self.request_change(fault, old, new, &staying);
         if self.rng.chance(2) {
             self.partition(Fault::Partition);
             self.observe();
-            self.group.network().heal();
+            self.heal();
         }
         self.await_recovery();
         old.into_iter().for_each(|old| self.group[old].kill());
@@ -354,7 +405,7 @@ impl<'a> Nemesis<'a> {
         };
         let recorded = poll(WAIT_TIMEOUT, || {
             let is_ok = self.send(asked, &command).is_some_and(|reply| !reply.is_error());
-            self.group.network().heal();
+            self.heal();
             (is_ok || new.map_or_else(|| !old.is_some_and(is_listed), is_listed)).then_some(())
         });
         assert!(recorded.is_some(), "gave up repeating {command}");
@@ -401,7 +452,7 @@ impl<'a> Nemesis<'a> {
 
     /// Writes a line to the test's output and to each member's log, with the time on the history's clock.
     fn log(&self, text: &str) {
-        let line = format!("{:.4} {text}", self.workload.history.now().as_secs_f64());
+        let line = format!("{:.4} {}: {text}", self.workload.history.now().as_secs_f64(), self.group.name);
         println!("{line}");
         self.group.current().into_iter().for_each(|member| self.group[member].note(&line));
     }

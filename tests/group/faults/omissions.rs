@@ -5,8 +5,7 @@
 
 use super::history::History;
 use super::model::{Action, Kind, Object};
-use super::random::read_all_objects;
-use super::requests::{Outcome, Session};
+use super::requests::{Layout, Outcome, Session};
 use crate::common::{WAIT_TIMEOUT, skip};
 use crate::support::{Group, Route, TIMEOUT_MS, poll};
 use std::time::Duration;
@@ -81,7 +80,7 @@ fn compare(weakness: Weakness, schedule: fn(&mut Run)) {
 
     let mut intact = Run::start(None);
     schedule(&mut intact);
-    read_all_objects(&intact.group, &intact.history);
+    intact.history.read_all_objects(Layout::Group, &intact.group);
     if let Some(violation) = intact.history.find_violation() {
         panic!("{violation}");
     }
@@ -91,7 +90,7 @@ fn compare(weakness: Weakness, schedule: fn(&mut Run)) {
     schedule(&mut weakened);
     // A weakened group need not recover from its violation.
     let violation = weakened.history.find_violation().or_else(|| {
-        read_all_objects(&weakened.group, &weakened.history);
+        weakened.history.read_all_objects(Layout::Group, &weakened.group);
         weakened.history.find_violation()
     });
     println!("{}", violation.unwrap_or_else(|| panic!("the checker finds no violation with {weakness:?}")));
@@ -149,7 +148,7 @@ impl Run {
     /// Repeats an action until a member has answered it as a primary. Returns false after `timeout`.
     fn repeat(&self, member: usize, action: Action, timeout: Duration) -> bool {
         let answered = poll(timeout, || {
-            let mut session = Session::open(self.group[member].port, timeout)?;
+            let mut session = Session::open(Layout::Group, self.group[member].port, timeout)?;
             matches!(self.history.run(&mut session, REGISTER, action), Outcome::Done(_)).then_some(())
         });
         answered.is_some()

@@ -4,17 +4,18 @@
 //! but not the timing of the processes. `--nocapture` shows the faults and the totals.
 
 use super::clients::{Habit, Workload};
-use super::history::{Counts, History};
+use super::history::Counts;
+use super::model::Kind;
 use super::nemesis::{Abilities, Nemesis, RELAXED_TIMEOUT_MS, Tally};
-use super::requests::{Outcome, Session};
-use crate::common::{Rng, WAIT_TIMEOUT, seed, skip_part};
-use crate::support::{DURABLE, Group, TIMEOUT_MS, faketime_library, poll};
+use super::requests::Layout;
+use crate::common::{Rng, seed, skip_part};
+use crate::support::{DURABLE, Group, TIMEOUT_MS, faketime_library};
 use std::thread;
 
 const DEFAULT_FAILOVERS: u64 = 4;
 /// A round has one group and one history. The upper limit lets a long run try many configurations, and fail early.
 const MIN_FAULTS_PER_ROUND: usize = 6;
-const MAX_FAULTS_PER_ROUND: usize = 32;
+pub(super) const MAX_FAULTS_PER_ROUND: usize = 32;
 const CLIENTS: [Habit; 6] =
     [Habit::Roaming, Habit::Roaming, Habit::Roaming, Habit::Loyal, Habit::LoyalReader, Habit::LoyalReader];
 
@@ -41,25 +42,22 @@ fn run(shards: u64) {
         let before = tally.failovers;
         let counts = run_round(shards, failovers, &mut tally, Rng::new(rng.next()));
         assert!(tally.failovers > before, "no fault of a whole round has caused a failover");
-        total.reads += counts.reads;
-        total.writes += counts.writes;
-        total.unknown += counts.unknown;
-        total.refused += counts.refused;
+        total += counts;
         println!("shards {shards}, so far: {tally:?}; operations: {total:?}");
     }
 }
 
 /// Runs a new group until the tally has `failovers` or the round is over, and checks its history.
 fn run_round(shards: u64, failovers: u64, tally: &mut Tally, mut rng: Rng) -> Counts {
-    let abilities = Abilities { is_durable: rng.chance(2), faketime: faketime_library() };
+    let abilities = Abilities { is_durable: rng.chance(2), faketime: faketime_library(), other_groups: Vec::new() };
     let mut group = start_group(rng.pick(&[3, 3, 5]), shards, &abilities);
-    let workload = &Workload::new();
-    workload.set_ports(group.current().into_iter().map(|member| group[member].port).collect());
+    let workload = &Workload::new(Layout::Group);
+    workload.set_members(&group, &group.current());
     thread::scope(|scope| {
-        let _stop = StopOnDrop(workload);
+        let _stop = workload.stop_on_drop();
         let clients = CLIENTS.map(|habit| {
             let rng = Rng::new(rng.next());
-            scope.spawn(move || workload.run_client(habit, rng))
+            scope.spawn(move || workload.run_client(habit, &Kind::ALL, rng))
         });
         let mut nemesis = Nemesis::new(&mut group, workload, tally, abilities, rng);
         for faults in 1..=MAX_FAULTS_PER_ROUND {
@@ -71,7 +69,7 @@ fn run_round(shards: u64, failovers: u64, tally: &mut Tally, mut rng: Rng) -> Co
         }
         nemesis.await_recovery();
     });
-    read_all_objects(&group, &workload.history);
+    workload.history.read_all_objects(Layout::Group, &group);
     if let Some(violation) = workload.history.find_violation() {
         panic!("{violation}");
     }
@@ -92,30 +90,11 @@ fn start_group(size: usize, shards: u64, abilities: &Abilities) -> Group {
     // A busy machine may need the longer timeout to form the group.
     (0..size).for_each(|member| group[member].configure("group-timeout", RELAXED_TIMEOUT_MS));
     let mut group = group.started();
-    (0..size).for_each(|member| group[member].configure("group-timeout", TIMEOUT_MS));
-    group.set_on_all("group-timeout", TIMEOUT_MS);
+    shorten_timeout(&mut group);
     group
 }
 
-/// Ends the clients also when the nemesis panics.
-struct StopOnDrop<'a>(&'a Workload);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
-}
-
-/// Reads every object once more, which reveals lost writes to objects that the clients have left.
-pub(super) fn read_all_objects(group: &Group, history: &History) {
-    let mut unread = history.objects();
-    let finished = poll(WAIT_TIMEOUT, || {
-        let mut session = Session::open(group[group.primary()].port, WAIT_TIMEOUT)?;
-        while let Some(&object) = unread.last() {
-            let Outcome::Done(_) = history.run(&mut session, object, object.kind.full_read()) else { return None };
-            unread.pop();
-        }
-        Some(())
-    });
-    assert!(finished.is_some(), "gave up reading {unread:?}");
+pub(super) fn shorten_timeout(group: &mut Group) {
+    group.current().into_iter().for_each(|member| group[member].configure("group-timeout", TIMEOUT_MS));
+    group.set_on_all("group-timeout", TIMEOUT_MS);
 }

@@ -10,13 +10,27 @@ const COMPARE_AND_SET: &str = "local found = redis.call('GET', KEYS[1]) or '0'
     if found == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2]) end
     return found";
 const SHIFT: &str = "local old = {}
-    for i = 1, 3 do old[i] = redis.call('GET', KEYS[i]) or '0' end
-    for i = 1, 3 do redis.call('SET', KEYS[i], old[i + 1] or ARGV[1]) end
+    for i = 1, 3 do old[i] = redis.call('GETDEL', KEYS[i]) or '0' end
+    for i = 1, 3 do if old[i + 1] ~= '0' then redis.call('SET', KEYS[i], old[i + 1] or ARGV[1]) end end
     return old";
 const READ: &str = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2]), redis.call('GET', KEYS[3])}";
 
-/// The errors that promise that a command did not run.
-const REFUSALS: [&str; 5] = ["NOQUORUM", "READONLY", "MISCONF", "MASTERDOWN", "LOADING"];
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    Group,
+    /// A cluster of groups, in which all objects of one kind share a slot.
+    Cluster,
+}
+
+impl Layout {
+    /// Returns the errors that promise that a command did not run.
+    fn refusals(self) -> [&'static str; 5] {
+        match self {
+            Layout::Group => ["NOQUORUM", "READONLY", "MASTERDOWN", "MISCONF", "LOADING"],
+            Layout::Cluster => ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "MISCONF", "LOADING"],
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -27,21 +41,29 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-/// A connection on which a member has answered ROLE with `master`. The member must close it at its demotion, so every
-/// reply on it is a primary's.
+/// A connection on which only a primary runs commands. Outside a cluster, the member has answered ROLE with `master`,
+/// and must close the connection at its demotion.
 pub(super) struct Session {
     pub port: u16,
+    /// The port in the last action's MOVED.
+    pub moved_to: Option<u16>,
+    layout: Layout,
     conn: Conn,
 }
 
 impl Session {
-    /// Returns a session if the member says within `timeout` that it is a primary.
-    pub(super) fn open(port: u16, timeout: Duration) -> Option<Session> {
+    /// Returns a session if the member answers within `timeout`: outside a cluster, as a primary.
+    pub(super) fn open(layout: Layout, port: u16, timeout: Duration) -> Option<Session> {
         let mut conn = Conn::try_open(&format!("127.0.0.1:{port}")).ok()?;
         conn.set_timeout(timeout);
         conn.send(&["ROLE"]).ok()?;
         let Reply::Array(role) = conn.read().ok()? else { return None };
-        (role[0].text() == "master").then_some(Session { port, conn })
+        (layout == Layout::Cluster || role[0].text() == "master").then_some(Session {
+            port,
+            moved_to: None,
+            layout,
+            conn,
+        })
     }
 
     pub(super) fn set_timeout(&self, timeout: Duration) {
@@ -50,14 +72,15 @@ impl Session {
 
     /// Runs an action. Panics on an error reply that is not a refusal.
     pub(super) fn run(&mut self, object: Object, action: Action) -> Outcome {
-        let commands = commands(object, action);
+        let commands = commands(&keys(self.layout, object), action);
         let replies = match self.exchange(&commands) {
             Ok(replies) => replies,
             Err(e) if e.kind() == ErrorKind::InvalidData => panic!("port {}: {e}", self.port),
             Err(_) => return Outcome::Unknown,
         };
         let last = replies.last().expect("an action has a command");
-        if last.is_error() && replies.iter().any(is_refusal) {
+        self.moved_to = replies.iter().rev().find_map(moved_to);
+        if last.is_error() && replies.iter().any(|reply| is_refusal(self.layout, reply)) {
             return Outcome::Refused;
         }
         let output = numbers(last).filter(|_| !replies.iter().any(Reply::is_error));
@@ -72,8 +95,7 @@ impl Session {
     }
 }
 
-fn commands(object: Object, action: Action) -> Vec<Vec<String>> {
-    let keys = keys(object);
+fn commands(keys: &[String], action: Action) -> Vec<Vec<String>> {
     let (first, all) = (&keys[0], keys.join(" "));
     let words = |line: String| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let single = |line: String| vec![words(line)];
@@ -97,12 +119,21 @@ fn commands(object: Object, action: Action) -> Vec<Vec<String>> {
         Action::ScriptShift { value } => script(SHIFT, format!("{TRIPLE_KEYS} {all} {value}")),
         Action::ScriptRead => script(READ, format!("{TRIPLE_KEYS} {all}")),
         Action::Mget => single(format!("MGET {all}")),
+        Action::Delete => single(format!("DEL {all}")),
     }
 }
 
-/// Returns an object's keys. On a node with three shards, each shard has one key of a triple.
-fn keys(Object { kind, number }: Object) -> Vec<String> {
-    if kind != Kind::Triple {
+/// Returns the hash tag of a kind's keys in a cluster.
+pub(super) fn hash_tag(kind: Kind) -> String {
+    format!("{{{kind:?}}}")
+}
+
+/// Returns an object's keys. Outside a cluster, each of three shards has one key of a triple.
+fn keys(layout: Layout, Object { kind, number }: Object) -> Vec<String> {
+    if layout == Layout::Cluster {
+        let count = if kind == Kind::Triple { TRIPLE_KEYS } else { 1 };
+        return (0..count).map(|key| format!("{}:{number}:{key}", hash_tag(kind))).collect();
+    } else if kind != Kind::Triple {
         return vec![format!("{kind:?}:{number}")];
     }
     let key_on = |shard| {
@@ -112,10 +143,15 @@ fn keys(Object { kind, number }: Object) -> Vec<String> {
     (0..TRIPLE_KEYS).map(key_on).collect()
 }
 
-fn is_refusal(reply: &Reply) -> bool {
+/// Returns the port to which a reply redirects.
+pub(super) fn moved_to(reply: &Reply) -> Option<u16> {
+    reply.is_error().then(|| reply.text())?.strip_prefix("MOVED ")?.rsplit(':').next()?.parse().ok()
+}
+
+fn is_refusal(layout: Layout, reply: &Reply) -> bool {
     let Reply::Error(text) = reply else { return false };
     let text = text.strip_prefix(b"EXECABORT Transaction discarded because of: ").unwrap_or(text);
-    REFUSALS.iter().any(|code| text.starts_with(code.as_bytes()))
+    layout.refusals().iter().any(|code| text.starts_with(code.as_bytes()))
 }
 
 /// Returns the numbers in a reply, or `None` if it contains an error or something else that no action expects.

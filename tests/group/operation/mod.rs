@@ -65,7 +65,7 @@ fn on_primary(group: &Group, line: &str) -> Reply {
 
 /// Hands the primary's role to `member`, unless it has it.
 #[track_caller]
-fn make_primary(group: &Group, member: usize) {
+pub(crate) fn make_primary(group: &Group, member: usize) {
     if group.settle() != member {
         on_primary(group, &format!("FAILOVER TO {}", group[member].address.replace(':', " ")));
         group.primary_among(&[member]);
@@ -88,7 +88,7 @@ fn assert_refused(member: &Member, line: &str, text: &str) {
 
 /// Kills the primary, restarts it once another has taken over, and returns that one.
 #[track_caller]
-fn crash_primary(group: &mut Group) -> usize {
+pub(crate) fn crash_primary(group: &mut Group) -> usize {
     let old = group.settle();
     group[old].kill();
     group.primary();

@@ -28,12 +28,17 @@ impl Cluster {
     /// Starts a cluster whose nodes all dial each other through one `Network`.
     #[track_caller]
     pub(crate) fn start_proxied(count: usize, directives: &[(&str, &str)]) -> Cluster {
-        Cluster::new(count, directives, Some(Arc::new(Network::new()))).started().joined()
+        Cluster::prepare_proxied(count, directives).started().joined()
     }
 
     /// Creates the groups without starting them.
     pub(crate) fn prepare(count: usize, directives: &[(&str, &str)]) -> Cluster {
         Cluster::new(count, directives, None)
+    }
+
+    /// Creates the groups and their `Network`, without starting them.
+    pub(crate) fn prepare_proxied(count: usize, directives: &[(&str, &str)]) -> Cluster {
+        Cluster::new(count, directives, Some(Arc::new(Network::new())))
     }
 
     fn new(count: usize, directives: &[(&str, &str)], network: Option<Arc<Network>>) -> Cluster {
@@ -76,6 +81,11 @@ impl Cluster {
     pub(crate) fn share(&self, group: usize) -> RangeInclusive<u16> {
         let bound = |group: usize| (usize::from(SLOTS) * group / self.groups.len()) as u16;
         bound(group)..=bound(group + 1) - 1
+    }
+
+    /// Returns the `Network`'s numbers of a group's present and future members.
+    pub(crate) fn all_nodes(&self, group: usize) -> Vec<usize> {
+        (0..NODES_PER_GROUP).map(|member| self[group].node(member)).collect()
     }
 
     /// Connects to a group's primary.

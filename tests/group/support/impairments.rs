@@ -28,7 +28,8 @@ impl Member {
         self.hang_threads(&["basalt-0"])
     }
 
-    fn hang_threads(&self, prefixes: &[&str]) -> io::Result<HungThreads> {
+    /// Stops the threads whose names begin with one of `prefixes`. Fails if ptrace is forbidden.
+    pub(crate) fn hang_threads(&self, prefixes: &[&str]) -> io::Result<HungThreads> {
         self.note(&format!("the threads {prefixes:?} hang"));
         let mut hung = HungThreads(Vec::new());
         for task in proc::tasks(self.server().pid()) {

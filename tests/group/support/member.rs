@@ -295,7 +295,10 @@ impl Member {
     /// Prints the member's view of the group, the group's events in its log, and the end of its log.
     pub(super) fn print_diagnosis(&self) {
         eprintln!("--- member {}, port {}, address {}", self.index, self.port, self.address);
-        match self.impatient_conn().and_then(|mut conn| conn.send(&["INFO", "group"]).and_then(|()| conn.read())) {
+        match self
+            .impatient_conn()
+            .and_then(|mut conn| conn.send(&["INFO", "group", "cluster"]).and_then(|()| conn.read()))
+        {
             Ok(info) => eprintln!("{}", info.text().replace('\r', "").trim_end()),
             Err(e) => eprintln!("no INFO: {e}"),
         }

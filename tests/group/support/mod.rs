@@ -20,6 +20,7 @@ mod cluster;
 mod impairments;
 mod member;
 mod network;
+mod ownership;
 
 #[allow(unused_imports)]
 pub(crate) use cluster::{Cluster, Router, key_in};

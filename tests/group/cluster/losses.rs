@@ -1,0 +1,127 @@
+//! A cluster after the loss of a majority, of data, of a whole group, or of the saved routes.
+
+use super::scene::{MOVING, Scene, Stage};
+use crate::common::{slot_of, wait_until};
+use crate::support::{DURABLE, Group, Member, Route};
+use std::fs;
+
+/// Forces a recovery on the first running member that accepts it.
+#[track_caller]
+fn recover(group: &Group) {
+    wait_until("a member recovers the group", || {
+        let mut running = group.current().into_iter().filter(|&member| group[member].is_up());
+        running.any(|member| !group[member].conn().cmd("GROUP RECOVER FORCE").is_error())
+    });
+}
+
+#[test]
+fn a_group_without_a_majority_takes_down_only_its_slots() {
+    let mut scene = Scene::start(&DURABLE);
+    scene.reach(Stage::Closed);
+    let survivor = scene.cluster[1].primary();
+    let others = scene.cluster[1].others(survivor);
+    others.iter().for_each(|&member| scene.cluster[1][member].kill());
+    scene.cluster[1].wait_for_field(survivor, "group_state", "no-quorum");
+    let reply = scene.cluster[1][survivor].conn().cmd(&format!("INCR {}", scene.staying_key(1)));
+    assert!(reply.text().starts_with("CLUSTERDOWN"), "{reply:?}");
+    scene.wait_for(0, "none");
+    scene.ok(0, &format!("INCR {}", scene.staying_key(0)));
+    scene.ok(0, &format!("GET {}", scene.moving_key()));
+    others.iter().for_each(|&member| scene.cluster[1][member].start());
+    assert!(!scene.finish());
+}
+
+#[test]
+fn a_source_that_is_recovered_from_before_given_does_not_take_its_slots_back() {
+    let mut scene = Scene::start(&DURABLE);
+    scene.reach(Stage::Copy);
+    let stale = scene.cluster[0].others(scene.cluster[0].primary())[0];
+    let mut conn = scene.cluster.conn(0);
+    conn.ok(&format!("INCR {}", scene.staying_key(0)));
+    conn.ok("WAITAOF 1 2 0");
+    scene.cluster[0][stale].kill();
+    scene.release();
+    scene.wait_for(0, "none");
+    let key = scene.moving_key();
+    assert_eq!(scene.ok(1, &format!("DEL {key}")).int(), 1);
+    scene.expect_empty(|slot| slot == slot_of(key.as_bytes()));
+
+    scene.set_routes_from(1, Route::Blackholed);
+    let group = &mut scene.cluster[0];
+    for member in group.others(stale) {
+        group[member].kill();
+        group[member].wipe();
+    }
+    group[stale].start();
+    recover(group);
+    group.others(stale).into_iter().for_each(|member| group[member].start());
+    group.settle();
+    scene.assert_refused(0, &format!("GET {key}"), "CLUSTERDOWN");
+    assert!(scene.finish());
+}
+
+#[test]
+fn all_groups_are_recovered_after_a_power_loss_without_data_files() {
+    let mut scene = Scene::start(&[]);
+    scene.reach(Stage::Given);
+    scene.kill_all();
+    scene.cluster[0].network().heal();
+    scene.on_members(&[0, 1], Member::start);
+    scene.cluster.groups.iter().for_each(recover);
+    scene.expect_empty(|_| true);
+    scene.finish();
+    scene.reach(Stage::Copy);
+    assert!(scene.finish());
+}
+
+/// Loses a group after Given. The other one has all keys of the moving slots, and keeps them.
+fn forget(lost: usize) {
+    let mut scene = Scene::start(&DURABLE);
+    let (kept, command) = (1 - lost, format!("CLUSTER GROUPS FORGET g{lost}"));
+    scene.assert_refused(kept, &format!("{command} FORCE"), "is up");
+    scene.reach(Stage::Given);
+    let (slots, key) = (scene.cluster.share(lost), scene.staying_key(lost));
+    scene.on_members(&[lost], Member::kill);
+    wait_until("the group is down", || scene.cluster.info(kept).number("cluster_groups_down") == 1);
+    scene.assert_refused(kept, &command, "add FORCE");
+    scene.cluster.ask_until_ok(kept, &format!("{command} FORCE"));
+    scene.expect_empty(|slot| slots.contains(&slot) && !MOVING.contains(&slot));
+    let group = scene.cluster.groups.remove(lost);
+    scene.release();
+    scene.check();
+
+    let group = group.started();
+    group.wait_for_field(group.primary(), "cluster_groups_state", "forgotten");
+    assert!(group[group.primary()].conn().cmd(&format!("INCR {key}")).is_error());
+    scene.check();
+}
+
+#[test]
+fn a_target_keeps_the_prepared_keys_of_a_forgotten_source() {
+    forget(0);
+}
+
+#[test]
+fn a_source_keeps_the_keys_that_it_gave_to_a_forgotten_target() {
+    forget(1);
+}
+
+#[test]
+fn a_transfer_continues_without_the_saved_routes() {
+    let mut scene = Scene::start(&DURABLE);
+    for losers in [&[1][..], &[0, 1]] {
+        scene.reach(Stage::Given);
+        scene.on_members(&[0, 1], |member| {
+            let routes = || fs::read_to_string(member.dir().join("group.routes")).unwrap_or_default();
+            wait_until("the routes are saved", || routes().contains("g0") && routes().contains("g1"));
+        });
+        scene.kill_all();
+        scene.on_members(losers, |member| fs::remove_file(member.dir().join("group.routes")).unwrap());
+        scene.cluster[0].network().heal();
+        scene.on_members(&[0, 1], Member::start);
+        if losers.len() == 2 {
+            scene.cluster.ask_until_ok(1, &format!("CLUSTER GROUPS JOIN {}", scene.primary(0).address));
+        }
+        assert!(scene.finish());
+    }
+}
