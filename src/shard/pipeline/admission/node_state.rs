@@ -124,6 +124,8 @@ impl Env {
             _ if !writes && !reads => Ok(()),
             Access::NoQuorum => Err(self.no_quorum()),
             Access::NoQuorumForWrites if writes => Err(self.no_quorum()),
+            // A deposed primary gets here until its shards have the topology that redirects.
+            Access::NotCaughtUp if self.config.cluster_enabled => Err(self.no_quorum()),
             Access::NotCaughtUp => Err(if writes { READ_ONLY } else { NOT_CAUGHT_UP }),
             Access::Open if writes && self.role.is_replica() => Err(READ_ONLY),
             Access::Open | Access::NoQuorumForWrites => Ok(()),
