@@ -17,7 +17,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} uses over 90 % of core {{ $labels.core }}"}
       - alert: BasaltSlowCommands
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|latency.*|slowlog.*"}[5m]))) > 0.01
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(basalt_command_duration_seconds_bucket{cmd!~"info|cluster.info|latency.*|slowlog.*"}[5m]))) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} takes over 10 ms for 1 % of its commands"}
@@ -72,8 +72,9 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} could not fail over {{ $labels.master_name }}"}
+      # alerts-group.yml covers a cluster of groups.
       - alert: BasaltClusterDown
-        expr: redis_cluster_state == 0
+        expr: (redis_cluster_state unless on (job, instance) basalt_cluster_info) == 0
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} sees the cluster down"}

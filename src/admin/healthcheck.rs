@@ -6,12 +6,13 @@ use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::client::{Client, Info, Options};
-use super::sample::group_headline;
+use super::sample::headlines;
 use crate::resp::reply::Reply;
 
 const LEVELS_HELP: &str = "alive: the node responds, even if with an error.
 ready: its data is loaded, no script blocks it, its cluster is up, and if it is a replica it is in sync.
   A member of a group also needs a quorum, and must have caught up and got its vote.
+  In a cluster of groups only its own group counts, which needs no slots.
 primary: it is ready and is not a replica.
 redundant: it is ready, and its group would keep serving after the loss of any one member.";
 
@@ -78,7 +79,7 @@ fn are_pods_missing(service: &str, pods: usize) -> bool {
 
 /// Returns the lines that follow the verdict on a member of a group. Each starts with a line break.
 fn describe_group(info: &Info) -> String {
-    let lines = group_headline(info).into_iter().flat_map(|headline| [headline.text, headline.problem]);
+    let lines = headlines(info).into_iter().flat_map(|headline| [headline.text, headline.problem]);
     lines.filter(|line| !line.is_empty()).flat_map(|line| ["\n".to_owned(), line]).collect()
 }
 
@@ -112,11 +113,22 @@ fn check_ready(client: &mut Client, info: &Info) -> io::Result<()> {
     require(info.get("master_link_status") != Some("down"), "it is not synchronised with its primary")?;
     let is_busy = matches!(client.request(&["PING"])?, Reply::Error(text) if text.starts_with("BUSY"));
     require(!is_busy, "it is busy running a script")?;
-    if info.get("cluster_enabled") == Some("1") {
+    if let Some(state) = info.get("cluster_groups_state") {
+        check_place_in_cluster(state)?;
+    } else if info.get("cluster_enabled") == Some("1") {
         let cluster = Info::of(client.request(&["CLUSTER", "INFO"])?)?;
         require(cluster.get("cluster_state") == Some("ok"), "its cluster is down")?;
     }
     Ok(())
+}
+
+/// Checks that a cluster of groups lets the node's group serve.
+///
+/// A group without slots passes, so that a deployment can wait for its nodes before it creates the cluster. Other
+/// groups are ignored, because their outage would otherwise take all nodes out of service.
+fn check_place_in_cluster(state: &str) -> io::Result<()> {
+    require(state != "recovering", "the other groups have not confirmed its group's slots")?;
+    require(state != "forgotten", "the cluster has forgotten its group")
 }
 
 /// Checks that a member of a group has a quorum, has caught up and votes. Any other node passes.
@@ -170,6 +182,13 @@ mod tests {
     fn a_member_that_has_caught_up_is_not_ready_until_it_votes() {
         let joining = check_member(&info(&GroupStatus { address: "d:1".into(), ..degraded() }));
         assert_eq!(joining.unwrap_err().to_string(), "it does not vote in its group yet");
+    }
+
+    #[test]
+    fn a_group_that_its_cluster_bars_is_not_ready() {
+        let mut states = vec!["alone", "new", "member", "recovering", "left", "forgotten"];
+        states.retain(|state| check_place_in_cluster(state).is_err());
+        assert_eq!(states, ["recovering", "forgotten"]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::group::without_separators;
-use crate::slots::Ranges;
+use crate::slots::{Ranges, SLOTS};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterStatus {
@@ -74,6 +74,11 @@ impl Count {
     }
 }
 
+/// Whether a node with this [`ClusterStatus::state`] has a current view of the other groups.
+pub(crate) fn receives_gossip(state: &str) -> bool {
+    matches!(state, "member" | "recovering")
+}
+
 fn ranges_text(slots: &Ranges) -> String {
     slots.pairs().iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(";")
 }
@@ -88,6 +93,8 @@ impl ClusterStatus {
         field("groups_problem", &without_separators(&self.problem));
         field("groups", &self.groups.len());
         field("groups_down", &self.groups.iter().filter(|group| group.state != "ok").count());
+        let owned: usize = self.groups.iter().map(|group| group.slots.len()).sum();
+        field("unowned_slots", &usize::from(SLOTS).saturating_sub(owned));
         field("transfers_completed", &self.transfers.completed);
         field("transfers_failed", &self.transfers.failed);
         field("transfer_copied_slots", &self.copied_slots);
@@ -115,5 +122,48 @@ impl GroupRow {
             moving.len(),
             ranges_text(moving)
         )
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod examples {
+    use super::*;
+
+    /// Group `a` moves slots to `b`, `c` went down in an earlier transfer, and the last slots have no owner.
+    pub(crate) fn troubled() -> ClusterStatus {
+        let ranges = |pair| Ranges::from_valid_pairs(vec![pair]).unwrap();
+        let transfer = |stage, peer: &str| Some(TransferRow { stage, peer: peer.into(), slots: ranges((0, 99)) });
+        let group = |name: &str, state, slots, transfer| GroupRow {
+            name: name.into(),
+            id: 1,
+            state,
+            primary: format!("{name}:1"),
+            epoch: 2,
+            serial: 5,
+            addresses: (1..=3).map(|port| format!("{name}:{port}")).collect(),
+            members_up: 3,
+            slots: ranges(slots),
+            transfer,
+        };
+        ClusterStatus {
+            id: 0xab,
+            state: "member",
+            problem: "c is down.".into(),
+            groups: vec![
+                group("a", "ok", (0, 7999), transfer("exporting", "b")),
+                group("b", "ok", (8000, 11999), transfer("importing", "a")),
+                group("c", "down", (12000, 15999), transfer("importing", "b")),
+            ],
+            transfers: TransferStats { completed: 2, failed: 1, last_pause_ms: 12 },
+            copied_slots: 25,
+            ..ClusterStatus::default()
+        }
+    }
+
+    /// Returns INFO as the primary of `a` writes it.
+    pub(crate) fn info_text(status: &ClusterStatus) -> String {
+        let mut text = "group_name:a\r\ngroup_role:primary\r\n".to_owned();
+        status.write_info(&mut text);
+        text
     }
 }

@@ -95,3 +95,81 @@ tests:
         exp_samples:
           - {labels: '{alertname="BasaltGroupImpaired", instance="a"}', value: 1}
           - {labels: '{alertname="BasaltGroupNotRedundant", instance="b"}', value: 1}
+
+  - name: a lost group raises one alert, and a node that is cut off raises none for the cluster
+    interval: 1m
+    input_series:
+      - {series: 'basalt_cluster_group_down{instance="a", cluster_id="x", group_name="lost"}', values: 1x9}
+      - {series: 'basalt_cluster_group_down{instance="a", cluster_id="x", group_name="fine"}', values: 0x9}
+      - {series: 'basalt_cluster_has_problem{instance="a", cluster_id="x"}', values: 1x9}
+      - {series: 'basalt_group_has_quorum{instance="a"}', values: 1x9}
+      - {series: 'basalt_cluster_group_down{instance="cut-off", cluster_id="x", group_name="lost"}', values: 1x9}
+      - {series: 'basalt_cluster_group_down{instance="cut-off", cluster_id="x", group_name="fine"}', values: 1x9}
+      - {series: 'basalt_cluster_unowned_slots{instance="cut-off", cluster_id="x"}', values: 100x9}
+      - {series: 'basalt_group_has_quorum{instance="cut-off"}', values: 0x9}
+    promql_expr_test:
+      - expr: &cluster count by (alertname, cluster_id, group_name, instance) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="BasaltClusterGroupDown", cluster_id="x", group_name="lost"}', value: 1}
+
+  - name: a recovering group, slots without an owner, and other problems
+    interval: 1m
+    input_series:
+      - {series: 'basalt_cluster_group_recovering{instance="a", cluster_id="x", group_name="g"}', values: 1x9}
+      - {series: 'basalt_cluster_unowned_slots{instance="b", cluster_id="y"}', values: 100x9}
+      - {series: 'basalt_cluster_has_problem{instance="b", cluster_id="y"}', values: 1x9}
+      - {series: 'basalt_group_has_quorum{instance="b"}', values: 1x9}
+      - {series: 'basalt_cluster_has_problem{instance="c", cluster_id="z"}', values: 1x9}
+      - {series: 'basalt_group_has_quorum{instance="c"}', values: 1x9}
+    promql_expr_test:
+      - expr: *cluster
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="BasaltClusterGroupRecovering", cluster_id="x", group_name="g"}', value: 1}
+          - {labels: '{alertname="BasaltClusterSlotsUnowned", cluster_id="y"}', value: 1}
+          - {labels: '{alertname="BasaltClusterProblem", cluster_id="z"}', value: 1}
+
+  - name: a group that waits to be added is not a cluster that is down
+    interval: 1m
+    input_series:
+      - {series: 'redis_cluster_state{instance="ordinary"}', values: 0x40}
+      - {series: 'redis_cluster_state{instance="a"}', values: 0x40}
+      - {series: 'basalt_cluster_info{instance="a", group_name="spare", state="new"}', values: 1x40}
+      - {series: 'basalt_cluster_info{instance="b", group_name="first", state="alone"}', values: 1x40}
+    promql_expr_test:
+      - expr: *cluster
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="BasaltClusterDown", instance="ordinary"}', value: 1}
+          - {labels: '{alertname="BasaltClusterGroupOutside", group_name="spare"}', value: 1}
+
+  - name: transfers fire only without progress, or after three failures
+    interval: 1m
+    input_series:
+      - {series: 'basalt_cluster_group_transfer_slots{instance="stuck", group_name="g", stage="exporting"}', values: 100x9}
+      - {series: 'basalt_cluster_group_serial{instance="stuck", group_name="g"}', values: 4x9}
+      - {series: 'basalt_cluster_transfer_copied_slots{instance="stuck", group_name="g"}', values: 7x9}
+      - {series: 'basalt_group_is_primary{instance="stuck", group_name="g"}', values: 1x9}
+      - {series: 'basalt_cluster_group_transfer_slots{instance="copying", group_name="g", stage="exporting"}', values: 100x9}
+      - {series: 'basalt_cluster_group_serial{instance="copying", group_name="g"}', values: 4x9}
+      - {series: 'basalt_cluster_transfer_copied_slots{instance="copying", group_name="g"}', values: 0+1x9}
+      - {series: 'basalt_group_is_primary{instance="copying", group_name="g"}', values: 1x9}
+      - {series: 'basalt_cluster_group_transfer_slots{instance="many-short", group_name="g", stage="exporting"}', values: 100x9}
+      - {series: 'basalt_cluster_group_serial{instance="many-short", group_name="g"}', values: 4+4x9}
+      - {series: 'basalt_cluster_transfer_copied_slots{instance="many-short", group_name="g"}', values: 0x9}
+      - {series: 'basalt_group_is_primary{instance="many-short", group_name="g"}', values: 1x9}
+      - {series: 'basalt_cluster_group_transfer_slots{instance="target", group_name="g", stage="importing"}', values: 100x9}
+      - {series: 'basalt_cluster_group_serial{instance="target", group_name="g"}', values: 4x9}
+      - {series: 'basalt_cluster_transfer_copied_slots{instance="target", group_name="g"}', values: 0x9}
+      - {series: 'basalt_group_is_primary{instance="target", group_name="g"}', values: 1x9}
+      - {series: 'basalt_cluster_group_transfer_slots{instance="target", group_name="source", stage="exporting"}', values: 100x9}
+      - {series: 'basalt_cluster_group_serial{instance="target", group_name="source"}', values: 4x9}
+      - {series: 'basalt_cluster_transfers_failed_total{instance="a", group_name="twice"}', values: 0+1x2 2x6}
+      - {series: 'basalt_cluster_transfers_failed_total{instance="b", group_name="thrice"}', values: 0+1x3 3x5}
+    promql_expr_test:
+      - expr: *cluster
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="BasaltClusterTransferStuck", instance="stuck", group_name="g"}', value: 1}
+          - {labels: '{alertname="BasaltClusterTransfersFail", group_name="thrice"}', value: 1}

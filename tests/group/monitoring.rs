@@ -15,12 +15,20 @@ pub(crate) fn tool(member: &Member, words: &str) -> Result<String, String> {
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-fn get(member: &Member, path: &str) -> String {
+/// Has each member serve HTTP on its spare port from its next start.
+pub(crate) fn open_http_ports(group: &mut Group) {
+    for member in group.current() {
+        let port = group[member].spare_port.to_string();
+        group[member].configure("metrics-port", &port);
+    }
+}
+
+pub(crate) fn get(member: &Member, path: &str) -> String {
     String::from_utf8(exchange(member.spare_port, format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes())).expect("UTF-8")
 }
 
 #[track_caller]
-fn assert_shows(text: &str, parts: &[&str]) {
+pub(crate) fn assert_shows(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "no {part} in\n{text}");
     }
@@ -29,10 +37,7 @@ fn assert_shows(text: &str, parts: &[&str]) {
 #[test]
 fn the_tools_follow_a_group_through_the_loss_of_its_quorum() {
     let mut group = Group::prepare(3, &[("group-timeout", "1000"), ("metrics-console", "yes")]);
-    for member in group.current() {
-        let port = group[member].spare_port.to_string();
-        group[member].configure("metrics-port", &port);
-    }
+    open_http_ports(&mut group);
     let mut group = group.started();
     let primary = group.primary();
     let replicas = group.others(primary);

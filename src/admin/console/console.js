@@ -117,22 +117,26 @@ function setText(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
 
-function drawGroup(group) {
-  find("#group").hidden = !group;
-  find("#group").className = group?.alarming ? "alarming" : "";
-  setText(find("#group h2"), group?.text ?? "");
-  setText(find("#group p"), group?.problem ?? "");
-  // The node may have restarted outside its group.
-  if (!group) find("#members")?.remove();
+function drawHeadline(id, headline) {
+  find(id).hidden = !headline;
+  find(id).classList.toggle("alarming", headline?.alarming ?? false);
+  setText(find(`${id} h2`), headline?.text ?? "");
+  setText(find(`${id} p`), headline?.problem ?? "");
 }
 
 function draw() {
   find("#facts").textContent = frame.facts.join(" · ");
   find("main").hidden = !frame.panels.length;
-  drawGroup(frame.group);
+  drawHeadline("#cluster", frame.cluster);
+  drawHeadline("#group", frame.group);
   find("#figures").replaceChildren(...frame.figures.map(figure));
+  const panels = frame.panels.map(panel);
+  // The node may have left its group or cluster.
+  for (const old of [...find("#panels").children]) {
+    if (!panels.some((fresh) => fresh.id === old.id)) old.remove();
+  }
   // Keep an unchanged panel in the DOM, so that a text selection in it survives.
-  for (const fresh of frame.panels.map(panel)) {
+  for (const fresh of panels) {
     const old = document.getElementById(fresh.id);
     if (!old) find("#panels").append(fresh);
     else if (!old.isEqualNode(fresh)) old.replaceWith(fresh);

@@ -67,10 +67,11 @@ fn to_json(frame: &Frame) -> Value {
         let rows: Value = panel.rows.iter().map(row).collect();
         json!({"title": topic.title(), "columns": topic.columns(), "note": panel.note, "rows": rows})
     };
-    let group = |group: &Headline| json!({"text": group.text, "problem": group.problem, "alarming": group.is_alarming});
+    let headline = |line: &Headline| json!({"text": line.text, "problem": line.problem, "alarming": line.is_alarming});
     json!({
         "facts": frame.summary,
-        "group": frame.group.as_ref().map(group),
+        "group": frame.group.as_ref().map(headline),
+        "cluster": frame.cluster.as_ref().map(headline),
         "figures": frame.stats.iter().map(figure).collect::<Value>(),
         "history": frame.history.iter().map(point).collect::<Value>(),
         "latencyProblem": frame.latency_problem,

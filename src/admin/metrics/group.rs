@@ -34,7 +34,7 @@ fn flag(out: &mut Exposition, name: &str, help: &str, labels: &Labels<'_>, is_se
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::observe::group::tests::{degraded, info_text};
 
@@ -73,13 +73,17 @@ mod tests {
 
     #[test]
     fn the_alerts_and_the_dashboard_use_only_metrics_that_exist() {
-        let text = metrics(&info_text(&degraded()));
+        assert_alerts_and_dashboard_use_only(&metrics(&info_text(&degraded())), "basalt_group_");
+    }
+
+    /// Checks that `text` has all metrics with this prefix that the files for groups use.
+    pub(crate) fn assert_alerts_and_dashboard_use_only(text: &str, prefix: &str) {
         for file in [
             include_str!("../../../deploy/monitoring/alerts-group.yml"),
             include_str!("../../../deploy/monitoring/dashboard-group.json"),
         ] {
             let words = file.split(|c: char| !c.is_ascii_lowercase() && c != '_');
-            let names: Vec<&str> = words.filter(|word| word.starts_with("basalt_group_")).collect();
+            let names: Vec<&str> = words.filter(|word| word.starts_with(prefix)).collect();
             assert!(!names.is_empty());
             for name in names {
                 assert!(text.contains(&format!("\n{name}{{")), "{name}");

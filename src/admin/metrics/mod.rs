@@ -4,6 +4,7 @@
 //! - a command that is denied or renamed loses only its own metrics, and `basalt_scrape_command_success` names it
 //! - no metric contains a key, a value or a secret
 
+mod cluster_groups;
 mod group;
 mod table;
 mod text;
@@ -33,6 +34,7 @@ pub(super) fn scrape(client: &mut Client) -> io::Result<String> {
     let fields: Fields<'_> = info.fields().collect();
     scrape.info(&fields);
     group::add_metrics(&mut scrape.out, &fields);
+    cluster_groups::add_metrics(&mut scrape.out, &fields);
     for (name, line) in info.fields().filter(|(_, line)| line.contains('=')) {
         scrape.add_info_line_metrics(name, line, &fields);
     }

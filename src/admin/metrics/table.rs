@@ -408,6 +408,21 @@ pub(super) const GROUP_MEMBER_METRICS: &[Metric] = &[
     gauge("priority", "basalt_group_member_priority"),
 ];
 
+/// Plain fields of `INFO cluster` in a cluster of groups.
+pub(super) const GROUP_CLUSTER_METRICS: &[Metric] = &[
+    gauge("cluster_groups", "basalt_cluster_groups"),
+    gauge("cluster_groups_down", "basalt_cluster_groups_down"),
+    gauge("cluster_unowned_slots", "basalt_cluster_unowned_slots"),
+    counter("cluster_transfers_completed", "basalt_cluster_transfers_completed_total"),
+    counter("cluster_transfers_failed", "basalt_cluster_transfers_failed_total"),
+    gauge("cluster_transfer_copied_slots", "basalt_cluster_transfer_copied_slots"),
+    gauge("cluster_transfer_last_pause_ms", "basalt_cluster_transfer_last_pause_seconds").in_millis(),
+];
+
+/// Fields of the `cluster_group*` lines of INFO. They are few, because every node reports every group.
+pub(super) const CLUSTER_GROUP_LINE_METRICS: &[Metric] =
+    &[gauge("slots", "basalt_cluster_group_slots"), gauge("serial", "basalt_cluster_group_serial")];
+
 /// CLUSTER INFO fields with special metric names. Any other `cluster_*` field becomes the gauge `redis_cluster_*`.
 pub(super) const CLUSTER_METRICS: &[Metric] = &[
     counter("cluster_stats_messages_sent", "redis_cluster_messages_sent_total"),

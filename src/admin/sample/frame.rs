@@ -12,6 +12,8 @@ pub(crate) struct Frame {
     pub summary: Vec<String>,
     /// The state of the group, if the node is a member.
     pub group: Option<Headline>,
+    /// The state of the cluster, if its shards are groups.
+    pub cluster: Option<Headline>,
     pub stats: Vec<Stat>,
     /// The chart points, oldest first.
     pub history: Vec<Point>,
@@ -46,6 +48,8 @@ pub(crate) struct Point {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Topic {
+    Groups,
+    Transfers,
     Members,
     Shards,
     Replication,
@@ -59,6 +63,8 @@ pub(crate) enum Topic {
 impl Topic {
     pub(crate) fn title(self) -> &'static str {
         match self {
+            Topic::Groups => "Groups",
+            Topic::Transfers => "Transfers",
             Topic::Members => "Members",
             Topic::Shards => "Cores",
             Topic::Replication => "Replication",
@@ -73,6 +79,8 @@ impl Topic {
     /// Returns the column headings. The first column holds a name of any length; the others are short.
     pub(crate) fn columns(self) -> &'static [&'static str] {
         match self {
+            Topic::Groups => &["Group", "Primary", "Ranges", "Up", "Slots", "State"],
+            Topic::Transfers => &["Group", "Ranges", "Copied", "Slots", "Peer", "Stage"],
             Topic::Members => &["Member", "Vote", "Epoch", "Lag", "Role", "State"],
             Topic::Shards => &["Core", "Clients", "Keys", "Ops/s", "CPU"],
             Topic::Replication => &["Node", "State", "Unacked", "Last seen"],

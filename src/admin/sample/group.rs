@@ -5,7 +5,7 @@ use super::frame::{Headline, Panel, Row, bytes, microseconds, printable, printab
 use super::node::{InfoSnapshot, format_or_dash};
 
 /// The length at which `group_problem` is truncated. It has a clause for each fault of each member.
-const MAX_PROBLEM_BYTES: usize = 1000;
+pub(super) const MAX_PROBLEM_BYTES: usize = 1000;
 
 fn is_member(now: &InfoSnapshot) -> bool {
     !now.text("group_state").is_empty()
@@ -69,7 +69,7 @@ pub(super) fn members(now: &InfoSnapshot) -> Option<Panel> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::node::replication;
     use super::*;
     use crate::admin::client::Info;
@@ -77,7 +77,7 @@ mod tests {
     use crate::observe::group::{GroupState, GroupStatus};
     use crate::resp::reply::Reply;
 
-    fn snapshot(text: &str) -> InfoSnapshot {
+    pub(in crate::admin::sample) fn snapshot(text: &str) -> InfoSnapshot {
         InfoSnapshot::of(&Info::of(Reply::Bulk(text.as_bytes().into())).unwrap())
     }
 

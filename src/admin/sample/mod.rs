@@ -7,6 +7,7 @@
 //! - All text from the node passes through [`frame::printable`].
 
 mod clients;
+mod cluster_groups;
 pub(super) mod frame;
 mod group;
 mod hot;
@@ -36,12 +37,13 @@ const MAX_MISSED_SAMPLES: u32 = 15;
 const SAMPLES_PER_PANEL_REFRESH: u64 = 5;
 /// Reads more entries than [`MAX_ROWS`], because the sampler's own are left out.
 const SLOWLOG_COMMAND: [&str; 3] = ["SLOWLOG", "GET", "64"];
-const INFO_COMMAND: [&str; 9] =
-    ["INFO", "server", "clients", "memory", "stats", "replication", "group", "keyspace", "shards"];
+const INFO_COMMAND: [&str; 10] =
+    ["INFO", "server", "clients", "memory", "stats", "replication", "group", "cluster", "keyspace", "shards"];
 
-/// Summarises the `group` section of `info`, if it has one.
-pub(super) fn group_headline(info: &Info) -> Option<Headline> {
-    group::headline(&InfoSnapshot::of(info))
+/// Summarises the node's group and its cluster of groups, as far as it has them.
+pub(super) fn headlines(info: &Info) -> Vec<Headline> {
+    let now = InfoSnapshot::of(info);
+    group::headline(&now).into_iter().chain(cluster_groups::headline(&now)).collect()
 }
 
 #[derive(Default)]
@@ -113,9 +115,11 @@ impl Sampler {
         }
         frame.summary = node::summary(&now);
         frame.group = group::headline(&now);
+        frame.cluster = cluster_groups::headline(&now);
         frame.stats = node::stats(&now, before, latency_us);
         frame.stats.extend(node::miss_ratios(&now));
-        frame.panels = group::members(&now).map(|members| (Topic::Members, members)).into_iter().collect();
+        frame.panels = cluster_groups::panels(&now);
+        frame.panels.extend(group::members(&now).map(|members| (Topic::Members, members)));
         frame.panels.extend([
             (Topic::Shards, node::shards(&now, before)),
             (Topic::Replication, node::replication(&now)),

@@ -58,7 +58,7 @@ impl Line {
 /// The space available to the tables.
 #[derive(Clone, Copy)]
 struct Layout {
-    /// The maximum number of rows in the member, shard and replication tables.
+    /// The maximum number of rows in the tables of groups, transfers, members, shards and replicas.
     nodes: usize,
     /// The maximum number of rows in the other tables.
     ranks: usize,
@@ -67,11 +67,11 @@ struct Layout {
 }
 
 /// Renders a frame as at most `height` lines of `width` columns. If it does not fit, the ranked tables (hot keys,
-/// clients and so on) shrink first, then the member, shard and replication tables.
+/// clients and so on) shrink first, then the others.
 pub(super) fn draw(frame: &Frame, status: Line, width: usize, height: usize) -> Vec<Line> {
     let is_compact = height < MIN_HEIGHT_FOR_FULL_LAYOUT;
     let mut lines = vec![Line::of(Style::Bold, "Basalt  ").and(Style::Plain, frame.summary.join(" · ")), status];
-    lines.extend(frame.group.iter().flat_map(|group| headline(group, width)));
+    lines.extend(frame.group.iter().chain(&frame.cluster).flat_map(|each| headline(each, width)));
     lines.extend(stats(&frame.stats, width));
     lines.extend((!is_compact).then(Line::default));
     for row in CHARTS.chunks(panels_per_row(width)) {
@@ -163,7 +163,8 @@ fn table(topic: Topic, panel: &Panel, width: usize, layout: Layout) -> Vec<Line>
         let parts = note.chunks(width.max(1)).map(|part| Line::of(Style::Faint, String::from_iter(part)));
         return [title].into_iter().chain(parts).collect();
     }
-    let lists_nodes = matches!(topic, Topic::Members | Topic::Shards | Topic::Replication);
+    let lists_nodes =
+        matches!(topic, Topic::Groups | Topic::Transfers | Topic::Members | Topic::Shards | Topic::Replication);
     let max_rows = if lists_nodes { layout.nodes } else { layout.ranks };
     let rows = &panel.rows[..panel.rows.len().min(max_rows)];
     let hidden =
