@@ -1,7 +1,8 @@
 """Clients that write to a group and count the writes it has lost, for the Compose and Kubernetes tests.
 
-Run as `group_writers.py sentinel|primary HOST:PORT...`, it is one writer. It appends 1, 2, 3 and so on to a list, sends
+Run as `group_writers.py ROUTE HOST:PORT...`, it is one writer. It appends 1, 2, 3 and so on to a list, sends
 each number once, and prints the outcome. The password is in REDISCLI_AUTH. It ends when its standard input closes.
+ROUTE is `sentinel`, `primary` or `cluster{TAG}`, and is also the key of the list.
 """
 
 import itertools
@@ -78,6 +79,14 @@ def connect_to_primary(route: str, address: str) -> Connection:
     connection = Connection(host, int(port), password)
     if route == "primary":
         return connection
+    if route.startswith("cluster"):
+        try:
+            connection.call("LLEN", route)
+        except ErrorReply as error:
+            if not str(error).startswith("MOVED"):
+                raise
+            return connect_to_primary("primary", str(error).split()[2])
+        return connection
     primary = connection.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "group")
     if primary is None:
         raise ConnectionError("no primary")
@@ -133,7 +142,7 @@ class Writer:
 
     def wait_for_writes(self) -> None:
         goal = len(self.acknowledged) + 100
-        wait(f"writes through the {self.route} port succeed", lambda: len(self.acknowledged) >= goal)
+        wait(f"writes by the route {self.route} succeed", lambda: len(self.acknowledged) >= goal)
 
     def verify(self, primary: Callable[[], Connection], replicas: list[Callable[[], Connection]]) -> None:
         """Checks that writes continue, and that every member has each acknowledged write once and in order."""
@@ -147,7 +156,7 @@ class Writer:
         lost = sorted(acknowledged.difference(numbers))
         errors = ", ".join(f"{count} {code}" for code, count in self.errors.items()) or "none"
         print(
-            f"  {self.route} port: {len(acknowledged)} acknowledged so far, {len(lost)} lost; "
+            f"  {self.route}: {len(acknowledged)} acknowledged so far, {len(lost)} lost; "
             f"longest pause {self.longest_pause:.2f} s; error replies: {errors}",
             flush=True,
         )

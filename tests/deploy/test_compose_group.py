@@ -38,8 +38,8 @@ def status(group, member):
     return connect(group, member).info("group")
 
 
-def primary(group):
-    for member in MEMBERS:
+def primary(group, members=MEMBERS):
+    for member in members:
         if status(group, member)["group_role"] == "primary":
             return member
     raise ConnectionError("no member is the primary")

@@ -2,7 +2,7 @@
 """Builds both images with a real engine and without a registry, and runs them under Docker Compose.
 
 Needs root, a local Docker Engine whose containers this machine can reach, Compose 2.20 or newer, Python 3.11,
-debootstrap, Rust from rustup, the ports 6379 and 7379 to 7381 of 127.0.0.1, and the subnet 172.30.33.0/24.
+debootstrap, redis-cli, Rust from rustup, the ports 6379 and 7379 to 7381 of 127.0.0.1, and the subnet 172.30.33.0/24.
 
   COMPOSE         the Compose command, by default `docker compose`
   REDIS8_SERVER   the redis-server of Redis 8.8, as for tests/peers.sh
@@ -24,6 +24,7 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 import images
 import test_compose_group
+import test_compose_group_cluster
 import test_compose_topologies
 import test_drop_in
 import test_images
@@ -37,6 +38,7 @@ def all_tests():
         for name in test_compose_topologies.STEPS:
             tests[f"topology/{name}/{seccomp}"] = partial(test_compose_topologies.test, name, seccomp)
         tests[f"topology/group/{seccomp}"] = partial(test_compose_group.test, seccomp)
+        tests[f"topology/group-cluster/{seccomp}"] = partial(test_compose_group_cluster.test, seccomp)
     return tests
 
 

@@ -96,13 +96,15 @@ class Pods:
 
     def __init__(self, space, name, password, port=6379):
         self.space, self.name, self.password, self.port = space, name, password, port
-        self.names = [f"{name}-{index}" for index in range(space.get(f"statefulset/{name}")["spec"]["replicas"])]
+        spec = space.get(f"statefulset/{name}")["spec"]
+        self.names = [f"{name}-{index}" for index in range(spec["replicas"])]
+        self.selector = ",".join(map("=".join, spec["selector"]["matchLabels"].items()))
 
     def connect(self, pod):
         return Connection(f"{pod}.{self.name}.{self.space.name}.svc", self.port, self.password)
 
     def uids(self):
-        pods = [pod["metadata"] for pod in self.space.get(f"pods -l app={self.name}")["items"]]
+        pods = [pod["metadata"] for pod in self.space.get(f"pods -l {self.selector}")["items"]]
         return {pod["uid"] for pod in pods if "deletionTimestamp" not in pod}
 
     def wait_until_settled(self):
@@ -200,7 +202,7 @@ class Client:
                 pass
 
     @contextmanager
-    def writing(self, space, what):
+    def writing(self, space, what, has_elections=False):
         stop, errors, before = threading.Event(), Counter(), sum(map(len, self.acknowledged.values()))
         writer = threading.Thread(target=self.write, args=(stop, errors))
         writer.start()
@@ -210,7 +212,8 @@ class Client:
             stop.set()
             writer.join()
         assert sum(map(len, self.acknowledged.values())) > before and all(self.acknowledged.values())
-        assert not errors["CLUSTERDOWN"], errors
+        # A cluster of groups answers CLUSTERDOWN where a plain group answers NOQUORUM.
+        assert has_elections or not errors["CLUSTERDOWN"], errors
         self.verify(space, f"{what} under a writer (error replies: {dict(errors) or 'none'})")
 
     def verify(self, space, what):
@@ -232,8 +235,9 @@ def scrape(pods):
     """Does what the ServiceMonitor asks of Prometheus."""
     spec = pods.space.get("servicemonitor/basalt")["spec"]
     [endpoint] = spec["endpoints"]
-    [service] = pods.space.get(f"service -l app={spec['selector']['matchLabels']['app']}")["items"]
-    [port] = [port["port"] for port in service["spec"]["ports"] if port["name"] == endpoint["port"]]
+    services = pods.space.get(f"service -l app={spec['selector']['matchLabels']['app']}")["items"]
+    ports = [(service, port) for service in services for port in service["spec"]["ports"]]
+    [(service, port)] = [(service, port["port"]) for service, port in ports if port["name"] == endpoint["port"]]
     login = ":".join(pods.space.secret(**endpoint["basicAuth"][part]) for part in ["username", "password"])
     connection = http.client.HTTPConnection(f"{service['metadata']['name']}.{pods.space.name}.svc", port, timeout=30)
     connection.request("GET", endpoint["path"], headers={"Authorization": b"Basic " + base64.b64encode(login.encode())})
@@ -242,7 +246,7 @@ def scrape(pods):
 
 def chart(space):
     """Needs no pods."""
-    for mode in ["single", "group", "cluster"]:
+    for mode in ["single", "group", "cluster", "group-cluster"]:
         run("helm", "lint", "--strict", CHART, "--set", f"mode={mode},metrics.serviceMonitor.enabled=true")
     os.mkdir("rendered")
     run(str(DEPLOY / "helm/render.sh"), "rendered")
@@ -253,6 +257,7 @@ def chart(space):
         ("/mode", {"mode": "sentinel"}),
         ("persistance", {"persistance": {}}),
         ("needs persistence", {"mode": "cluster", "persistence": {"enabled": False}}),
+        ("needs persistence", {"mode": "group-cluster", "persistence": {"enabled": False}}),
         ("not both", {"auth": {"password": "a", "existingSecret": "b"}}),
         ("Set that limit", {"resources": {"limits": None}}),
     ]:
@@ -359,6 +364,44 @@ def cluster(space):
     space.uninstall(volumes=6)
 
 
+def groups(space: Namespace) -> None:
+    """A cluster of groups grows from one group to two, and shrinks again."""
+    values = {"mode": "group-cluster", "metrics": {"serviceMonitor": {"enabled": True}}}
+    # On a busy machine a primary would lose its lease, and answer CLUSTERDOWN.
+    values["config"] = "group-timeout 5000"
+    one, two = ({**values, "groupCluster": {"groups": count}} for count in [1, 2])
+    space.helm("install --wait --wait-for-jobs", **one)
+    first = Pods(space, "basalt-g0", space.secret("basalt-auth", "node-password"))
+    scrape(first)
+    fails("cannot be changed", space.helm, "upgrade", mode="group")
+    fails("cannot be changed", space.helm, "upgrade", **one, group={"members": 5})
+    client, before = client_of(first, "basalt-g0"), first.uids()
+    with client.writing(space, "a group added"):
+        space.helm("upgrade --wait --wait-for-jobs", **two)
+    assert first.uids() == before
+    assert ",slots=8192," in first.connect("basalt-g0-0").info("cluster")["cluster_group1"]
+    assert [budget["status"]["expectedPods"] for budget in space.get("pdb")["items"]] == [3, 3]
+
+    second = Pods(space, "basalt-g1", first.password)
+    before = second.uids()
+    fails("would drop the group g1", space.helm, "upgrade", **one)
+    run("helm", "-n", space.name, "rollback", "basalt", "--wait", "--wait-for-jobs")
+    assert second.uids() == before
+    client.verify(space, "a lower count is refused, and a rollback keeps the group")
+    with client.writing(space, "both groups upgraded", has_elections=True):
+        one["config"] = two["config"] = f"{values['config']}\ntimeout 900"
+        space.helm("upgrade", **two)
+        for pods in [first, second]:
+            pods.wait_until_settled()
+            assert_config(pods, "timeout", "900")
+    with client.writing(space, "a group removed"):
+        space.kubectl("exec basalt-g0-0 -- basalt remove-group g1 basalt-g0")
+        space.kubectl("delete statefulset,service,pdb,pvc -l app=basalt,group=g1")
+        space.helm("upgrade --wait --wait-for-jobs", **one)
+    space.kubectl("delete statefulset,service,pdb -l app=basalt")
+    space.uninstall(volumes=3)
+
+
 def sentinels(space):
     password = space.make_secrets()
     space.apply("group.yaml")
@@ -414,7 +457,7 @@ def parallel(space):
         pods.wait_until_settled()
 
 
-SCENARIOS = {each.__name__: each for each in [cluster, sentinels, group, single, parallel, chart]}
+SCENARIOS = {each.__name__: each for each in [cluster, groups, sentinels, group, single, parallel, chart]}
 
 
 def passes(name):

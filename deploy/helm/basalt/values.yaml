@@ -1,13 +1,17 @@
-# single, group or cluster. It cannot be changed later.
+# single, group, cluster or group-cluster. It cannot be changed later.
 mode: single
 
 group:
-  # 3 or 5. It cannot be changed later.
+  # 3 or 5, also for each group of a group-cluster. It cannot be changed later.
   members: 3
 
 cluster:
   primaries: 3
   replicasPerPrimary: 1
+
+groupCluster:
+  # Raising it adds groups and gives them slots. To lower it, first drain and delete the last groups: see README.md.
+  groups: 3
 
 image:
   # The image that you have built from deploy/container and pushed.
@@ -27,7 +31,7 @@ auth:
   existingSecretKey: password
 
 persistence:
-  # A volume and an append-only file for each pod. A cluster needs them. These values cannot be changed later.
+  # A volume and an append-only file for each pod. Both kinds of cluster need them. They cannot be changed later.
   # Without them, a group stops until GROUP RECOVER FORCE if most of its pods are replaced at once, and starts empty if
   # all are.
   enabled: true
@@ -54,7 +58,7 @@ metrics:
     interval: 15s
     labels: {}
 
-# For a group or a cluster: an eviction takes one pod at a time.
+# For a group or a cluster: an eviction takes one pod at a time, in a group-cluster one of each group.
 podDisruptionBudget:
   enabled: true
 # For a group or a cluster: how long all pods must have been ready before the next one is created or updated.

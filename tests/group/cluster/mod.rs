@@ -1,5 +1,6 @@
 //! Tests of a cluster whose shards are groups.
 
+mod deployed;
 mod losses;
 mod monitoring;
 mod scene;

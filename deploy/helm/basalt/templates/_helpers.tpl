@@ -1,4 +1,4 @@
-{{/* The name of the StatefulSet. It leaves room for the suffixes of the Job and of the pods' labels. */}}
+{{/* The name of the objects. It leaves room for the suffixes of the Job, of a group and of the pods' labels. */}}
 {{- define "basalt.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-basalt" .Release.Name) (contains "basalt" .Release.Name) -}}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,46}$" $name) -}}
@@ -7,9 +7,32 @@
 {{- $name -}}
 {{- end -}}
 
+{{/*
+The StatefulSets, as a list with these fields. A cluster of groups has one per group, and the other modes have one.
+  name    also that of its headless Service and its disruption budget
+  group   the name in the group line
+  labels  what selects its pods
+*/}}
+{{- define "basalt.sets" -}}
+{{- $name := include "basalt.name" . -}}
+{{- if eq .Values.mode "group-cluster" -}}
+{{- range until (int .Values.groupCluster.groups) }}
+- {name: {{ $name }}-g{{ . }}, group: g{{ . }}, labels: "app: {{ $name }}, group: g{{ . }}"}
+{{- end }}
+{{- else -}}
+- {name: {{ $name }}, group: group, labels: "app: {{ $name }}"}
+{{- end -}}
+{{- end -}}
+
+{{/* Annotations for the objects of a group that may have slots. checks.yaml sees neither a rollback nor Argo CD. */}}
+{{- define "basalt.keep" -}}
+{helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: Prune=false}
+{{- end -}}
+
+{{/* The number of pods in each StatefulSet. */}}
 {{- define "basalt.pods" -}}
 {{- $cluster := mul .Values.cluster.primaries (add1 .Values.cluster.replicasPerPrimary) -}}
-{{- get (dict "single" 1 "group" .Values.group.members "cluster" $cluster) .Values.mode | int -}}
+{{- get (dict "single" 1 "cluster" $cluster) .Values.mode | default .Values.group.members | int -}}
 {{- end -}}
 
 {{- define "basalt.image" -}}
@@ -77,11 +100,16 @@ metrics-port 9121
 shards {{ int .Values.shards }}
 # A full node refuses writes. For a cache, add: maxmemory-policy allkeys-adaptive
 maxmemory {{ ternary .Values.maxmemory (int64 .Values.maxmemory) (kindIs "string" .Values.maxmemory) }}
-{{- if eq .Values.mode "group" }}
+{{- if hasPrefix "group" .Values.mode }}
 # A group in which two members crash at once stops until GROUP RECOVER FORCE. To avoid that, let every write
 # wait for the volumes with: appendfsync always
+{{- if eq .Values.mode "group" }}
 group-primary-port 7379
 group-sentinel-port 26379
+{{- else }}
+cluster-enabled yes
+group-sentinel-port 0
+{{- end }}
 group-replicate-acl yes
 {{- else if eq .Values.mode "cluster" }}
 cluster-enabled yes

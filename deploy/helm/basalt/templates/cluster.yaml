@@ -1,5 +1,4 @@
 {{- define "basalt.job" -}}
-{{- $name := include "basalt.name" . -}}
 # Each attempt waits for five minutes, and the pods start one after the other.
 backoffLimit: 20
 template:
@@ -13,18 +12,22 @@ template:
           - {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {{ include "basalt.password" . }}}}
         args:
           - create-cluster
+          {{- if eq .Values.mode "cluster" }}
           - --replicas
           - "{{ int .Values.cluster.replicasPerPrimary }}"
-          {{- range until (include "basalt.pods" . | int) }}
-          - {{ $name }}-{{ . }}.{{ $name }}
+          {{- end }}
+          {{- range $set := include "basalt.sets" . | fromYamlArray }}
+          {{- range until (include "basalt.pods" $ | int) }}
+          - {{ $set.name }}-{{ . }}.{{ $set.name }}
+          {{- end }}
           {{- end }}
         resources:
           requests: {cpu: 10m, memory: 64Mi}
           limits: {memory: 64Mi}
 {{- end -}}
 
-{{- if eq .Values.mode "cluster" -}}
 {{- $name := include "basalt.name" . -}}
+{{- if eq .Values.mode "cluster" -}}
 # The cluster bus has no password: only the nodes may reach it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -39,8 +42,14 @@ spec:
       from:
         - podSelector:
             matchLabels: {app: {{ $name }}}
+{{- end }}
+{{- if hasSuffix "cluster" .Values.mode }}
 ---
+{{- if eq .Values.mode "cluster" }}
 # Assigns slots and replicas, or finishes that. It does not change a formed cluster.
+{{- else }}
+# Joins the groups that are not in the cluster yet, and gives them their share of the slots.
+{{- end }}
 {{- /* Not a hook: with --wait, Helm runs a hook only once the pods are ready, and they need this Job for that. */}}
 apiVersion: batch/v1
 kind: Job

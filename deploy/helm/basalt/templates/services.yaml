@@ -1,5 +1,6 @@
 {{- $name := include "basalt.name" . -}}
-# Gives each pod its host name.
+{{- $hasGroups := eq .Values.mode "group-cluster" -}}
+# {{ ternary "Lists the pods of all groups, for metrics." "Gives each pod its host name." $hasGroups }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -15,7 +16,24 @@ spec:
     {{- if .Values.metrics.enabled }}
     - {name: metrics, port: 9121}
     {{- end }}
-{{- if ne .Values.mode "cluster" }}
+{{- if $hasGroups }}
+{{- range include "basalt.sets" . | fromYamlArray }}
+---
+# Gives the pods of one group their host names. It has no port for metrics, so that a pod is scraped only once.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .name }}
+  labels: { {{- .labels }}}
+  annotations: {{ include "basalt.keep" $ }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { {{- .labels }}}
+  ports:
+    - {name: redis, port: 6379}
+{{- end }}
+{{- else if ne .Values.mode "cluster" }}
 ---
 # For any client: every ready pod leads its connections to the primary.
 apiVersion: v1

@@ -1,11 +1,17 @@
-{{- $name := include "basalt.name" . -}}
 {{- $mode := .Values.mode -}}
 {{- $pods := include "basalt.pods" . | int -}}
+{{- range $set := include "basalt.sets" . | fromYamlArray }}
+{{- $name := $set.name }}
+{{- with $ }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: {app: {{ $name }}, app.kubernetes.io/name: basalt, app.kubernetes.io/component: {{ $mode }}}
+  labels: { {{- $set.labels }}, app.kubernetes.io/name: basalt, app.kubernetes.io/component: {{ $mode }}}
+  {{- if eq $mode "group-cluster" }}
+  annotations: {{ include "basalt.keep" . }}
+  {{- end }}
 spec:
   serviceName: {{ $name }}
   {{- if eq $mode "single" }}
@@ -21,10 +27,10 @@ spec:
   minReadySeconds: {{ int .Values.minReadySeconds }}
   {{- end }}
   selector:
-    matchLabels: {app: {{ $name }}}
+    matchLabels: { {{- $set.labels }}}
   template:
     metadata:
-      labels: {app: {{ $name }}}
+      labels: { {{- $set.labels }}}
       annotations:
         # A change of this value restarts the pods.
         checksum/config: {{ print (include "basalt.conf" .) .Values.auth.password | sha256sum | trunc 12 | quote }}
@@ -41,7 +47,7 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: {{ .Values.whenUnsatisfiable }}
           labelSelector:
-            matchLabels: {app: {{ $name }}}
+            matchLabels: { {{- $set.labels }}}
       {{- end }}
       containers:
         - name: basalt
@@ -62,9 +68,9 @@ spec:
             - --masterauth-env
             - REDISCLI_AUTH
             {{- end }}
-            {{- if eq $mode "group" }}
+            {{- if hasPrefix "group" $mode }}
             - --group
-            - group
+            - {{ $set.group }}
             {{- range until $pods }}
             - {{ $name }}-{{ . }}.{{ $name }}.$(NAMESPACE).svc:6379
             {{- end }}
@@ -111,7 +117,7 @@ spec:
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: data, mountPath: /data}
       volumes:
-        - {name: config, configMap: {name: {{ $name }}}}
+        - {name: config, configMap: {name: {{ include "basalt.name" . }}}}
         - {name: secrets, secret: {secretName: {{ include "basalt.filesSecret" . | quote }}}}
   {{- if not .Values.persistence.enabled }}
         - {name: data, emptyDir: {}}
@@ -127,3 +133,5 @@ spec:
         resources:
           requests: {storage: {{ .Values.persistence.size }}}
   {{- end }}
+{{- end }}
+{{- end }}
