@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -146,6 +147,9 @@ def shipped(name: str, seccomp: str) -> Iterator[Project]:
         with opened(f"{name}.yaml") as project:
             project.override(image=MINIMAL_IMAGE)
             yield project
+            lines = project.compose("logs", "--no-color").splitlines()
+            denied = [line for line in lines if re.search(r"\(os error (1|38)\)", line) and "io_uring" not in line]
+            assert not denied, f"a system call is denied: {denied[0]}"
             for service in project.services:
                 limits = project.inspect(service)["HostConfig"]
                 assert (limits["NanoCpus"], limits["Memory"]) == (CPUS * 1e9, MEMORY_BYTES), service
