@@ -55,6 +55,11 @@ wire_enum!(Body {
 });
 
 impl Message {
+    /// Whether the message opens a join. Its recipient's address then comes from an operator, and may be an alias.
+    pub(crate) fn is_application(&self) -> bool {
+        matches!(self.body, Body::Apply { .. })
+    }
+
     /// Returns the message as a line, with its line end.
     pub(crate) fn encode(&self) -> String {
         let mut line = String::new();

@@ -147,6 +147,11 @@ impl GroupCluster {
         self.directory.encode()
     }
 
+    /// Returns this member's address, or an empty string until it is known.
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
     /// Returns the ID of the cluster, or 0.
     pub(crate) fn cluster_id(&self) -> u64 {
         self.directory.cluster()

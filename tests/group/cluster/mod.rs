@@ -1,6 +1,7 @@
 //! Tests of a cluster whose shards are groups.
 
 mod deployed;
+mod links;
 mod losses;
 mod monitoring;
 mod scene;

@@ -6,6 +6,7 @@
 //!
 //! Invariants
 //! - Messages count only on a link on which the sender has logged in.
+//! - A node refuses a link that is meant for another. A cached name can lead to the next holder of an IP address.
 //! - Messages are dropped while a link is down or full. Heartbeats repair the gossip.
 //! - A line that this version does not know is skipped.
 
@@ -40,6 +41,8 @@ const CONFIRM_TIMEOUT_MS: u64 = SILENCE_MS - 1000;
 const IDLE_MS: u64 = 60_000;
 /// The least time between two attempts to connect.
 const REDIAL_MS: u64 = 100;
+/// The recipient in a greeting that every node accepts.
+const ANY_NODE: &str = "*";
 
 #[derive(Default)]
 struct Outgoing {
@@ -115,7 +118,8 @@ impl NodeLinks {
     pub(super) fn send(&mut self, io: &mut ShardIo, config: &Config, address: &str, message: &Message) {
         let line = message.encode();
         self.traffic[0].gossip.add(line.len());
-        self.write(io, config, address, line.as_bytes());
+        let recipient = if message.is_application() { ANY_NODE } else { address };
+        self.write(io, config, address, recipient, line.as_bytes());
     }
 
     /// Sends sharded messages to the other members, and all others to every node.
@@ -129,12 +133,12 @@ impl NodeLinks {
             }
             self.traffic[0].publications.messages += (run.len() * audience.len()) as u64;
             self.traffic[0].publications.bytes += (bytes.len() * audience.len()) as u64;
-            audience.iter().for_each(|address| self.write(io, config, address, &bytes));
+            audience.iter().for_each(|address| self.write(io, config, address, address, &bytes));
         }
         self.buffers.set(self.usage().1);
     }
 
-    fn write(&mut self, io: &mut ShardIo, config: &Config, address: &str, bytes: &[u8]) {
+    fn write(&mut self, io: &mut ShardIo, config: &Config, address: &str, recipient: &str, bytes: &[u8]) {
         let now_ms = clock::lease_ms();
         if self.outgoing.len() >= MAX_BUS_LINKS / 2 && !self.outgoing.contains_key(address) {
             return;
@@ -146,7 +150,7 @@ impl NodeLinks {
             && let Some(node) = PrimaryAddress::of_member(address)
         {
             let socket = self.links.open(io, target(config, node));
-            let (greeting, replies) = greeting(config, "cluster-link", "to", address);
+            let (greeting, replies) = greeting(config, "cluster-link", "to", recipient);
             self.links.send(io, socket, &greeting);
             (link.socket, link.replies, link.dial_at_ms) = (Some(socket), replies, now_ms + REDIAL_MS);
             self.connections.insert(socket, Connection { dialled: Some(address.to_owned()), ..Connection::default() });
@@ -167,15 +171,19 @@ impl NodeLinks {
     }
 
     /// Takes over a connection that has sent its greeting. At the limit it displaces the one that is silent longest.
-    pub(super) fn accept(&mut self, io: &mut ShardIo, config: &Config, handover: Handover) {
+    pub(super) fn accept(&mut self, io: &mut ShardIo, config: &Config, own_address: &str, handover: Handover) {
         let incoming = self.connections.iter().filter(|(_, connection)| connection.dialled.is_none());
         if self.connections.len() >= MAX_BUS_LINKS
             && let Some((&oldest, _)) = incoming.min_by_key(|(_, connection)| connection.heard_ms)
         {
             self.close(io, oldest);
         }
+        let reply = match handover.request.args().get(4) {
+            recipient if [own_address, ANY_NODE].map(str::as_bytes).contains(&recipient) => "+OK\r\n".to_owned(),
+            recipient => format!("-ERR this node is not known as {}\r\n", recipient.escape_ascii()),
+        };
         let socket = self.links.adopt(io, handover.connection, member_target(config, PrimaryAddress::unknown()));
-        self.links.send(io, socket, b"+OK\r\n");
+        self.links.send(io, socket, reply.as_bytes());
         io.start_receiving(socket);
         self.connections.insert(socket, Connection { heard_ms: clock::lease_ms(), ..Connection::default() });
     }

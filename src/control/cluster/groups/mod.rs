@@ -234,7 +234,7 @@ impl ControlExecutor {
     pub(in crate::control) fn accept_node(&mut self, io: &mut ShardIo, handover: Handover) {
         let Some(side) = self.group_cluster.as_deref_mut() else { return };
         if handover.request.args().is(1, "cluster-link") {
-            side.links.accept(io, &self.env.config, handover);
+            side.links.accept(io, &self.env.config, side.machine.address(), handover);
         } else {
             self.migrations.accept_copy(io, &self.env, side, handover);
         }
