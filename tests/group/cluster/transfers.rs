@@ -179,10 +179,18 @@ fn a_target_at_maxmemory_gets_all_keys_or_none() {
         fill(&scene, 1, &scene.staying_key(1), own);
         scene.primary(1).set("maxmemory-policy", policy);
         scene.primary(1).set("maxmemory", &(empty + (own as u64 + 20) * 100_000).to_string());
-        scene.cluster.begin_move(0, 1, MOVING);
         if moves {
+            // Otherwise the target could evict these keys once it owns them.
+            scene.cluster.conn(0).argv(&[
+                "EVAL",
+                "for n = 0, 59 do redis.call('PERSIST', KEYS[1] .. n) end",
+                "1",
+                "{b}",
+            ]);
+            scene.cluster.begin_move(0, 1, MOVING);
             assert!(scene.finish());
         } else {
+            scene.cluster.begin_move(0, 1, MOVING);
             scene.assert_aborted("OOM");
         }
         assert_eq!(scene.ok(scene.source, &count).int(), 60);
@@ -209,16 +217,22 @@ fn a_full_disk_loses_nothing() {
     }
 }
 
-/// Otherwise a power loss of the target would cost old keys, not only the writes of the last second.
+/// Otherwise a power loss would cost or revive old keys, not only undo the writes of the last second.
 #[test]
-fn the_source_keeps_its_keys_until_the_append_only_file_of_the_target_has_them() {
+fn the_copy_and_the_purge_wait_for_the_append_only_file() {
     let mut scene = Scene::start(&[("appendonly", "yes"), ("appendfsync", "no")]);
     scene.write();
-    let Ok(hung) = scene.primary(1).hang_threads(&["append-only"]) else { return skip("hung threads need ptrace") };
+    let [Ok(source), Ok(target)] = [0, 1].map(|group| scene.primary(group).hang_threads(&["append-only"])) else {
+        return skip("hung threads need ptrace");
+    };
+    scene.on_members(&[0, 1], |member| member.set("group-stall-timeout", "60000"));
     scene.cluster.begin_move(0, 1, MOVING);
-    let has_ended = || (scene.cluster.field(0, "transfer") != "exporting").then_some(());
-    assert_eq!(poll(Duration::from_secs(1), has_ended), None);
-    drop(hung);
+    for (stage, hung) in [("exporting", target), ("purging", source)] {
+        scene.wait_for(0, stage);
+        let next = || Some(scene.cluster.field(0, "transfer")).filter(|now| now != stage);
+        assert_eq!(poll(Duration::from_secs(1), next), None);
+        drop(hung);
+    }
     assert!(scene.finish());
 }
 

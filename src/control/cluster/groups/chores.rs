@@ -3,6 +3,7 @@
 //! Invariants
 //! - The shards work on one chore at a time. One that is no longer due ends when they have reported.
 //! - Every shard reports at the barrier, so its earlier reports, such as that of a flush, have arrived too.
+//! - A purge ends only when the append-only file has its deletions on disk, as the record that follows will be.
 
 use super::GroupClusterSide;
 use crate::cluster::groups::Chore;
@@ -48,8 +49,12 @@ impl Chores {
     }
 
     fn drain(&mut self, io: &mut ShardIo, barriers: &mut Barriers, finds_keys: bool) {
+        let has_purged = self.stage == Stage::Purged;
         (self.stage, self.unreported, self.used) = (Stage::Draining, io.shards(), SlotSet::default());
-        let after = |executor: &mut ControlExecutor, _: &mut ShardIo, number| {
+        let after = move |executor: &mut ControlExecutor, _: &mut ShardIo, number| {
+            if has_purged {
+                executor.migrations.await_disk(&executor.env);
+            }
             if let Some(side) = &mut executor.group_cluster {
                 (side.chores.stage, side.chores.drained_below) = (Stage::Drained, number);
             }
@@ -67,7 +72,7 @@ impl GroupClusterSide {
         barriers: &mut Barriers,
     ) {
         let (Some((ticket, chore)), chores) = (self.machine.chore(), &mut self.chores) else { return };
-        let is_committed = env.shared.committed() >= chores.drained_below;
+        let is_committed = env.shared.committed() >= chores.drained_below && !migrations.awaits_disk();
         match (chores.stage, chore) {
             (Stage::Purging | Stage::Draining, _) => {}
             (Stage::Drained, _) if chores.unreported > 0 => {}

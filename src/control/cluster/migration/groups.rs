@@ -37,7 +37,7 @@ pub(super) struct Copy {
     pub(super) disk: Option<DiskWait>,
 }
 
-/// The target's wait for its append-only file.
+/// A wait for the append-only file, after the copy's snapshot or a purge.
 #[derive(Clone, Copy)]
 pub(super) enum DiskWait {
     Due,
@@ -62,6 +62,11 @@ impl Migrations {
 
     pub(in crate::control::cluster) fn purge_for_group(&self, io: &mut ShardIo, slots: SlotSet) {
         send_migration_order(io, 0, MigrationOrder::Purge { task: GROUP_PURGE_TASK_ID, slots });
+    }
+
+    /// Makes [`Migrations::awaits_disk`] true until the append-only file, if any, has all writes so far on disk.
+    pub(in crate::control::cluster) fn await_disk(&mut self, env: &Env) {
+        self.copy.disk = env.config.appendonly.then_some(DiskWait::Due);
     }
 
     fn new_copy(&mut self, env: &Env, side: &mut GroupClusterSide, order: &CopyOrder, direction: Direction) -> Job {
@@ -178,7 +183,7 @@ impl Migrations {
                 Step::Purge => task.job.handle(Input::Done, self.now_ms()),
                 Step::Replicate { .. } if task.job.phase() == Phase::ReplicatingSnapshot => {
                     self.copy.uncommitted_below = Some(env.shared.sequencer.next());
-                    self.copy.disk = env.config.appendonly.then_some(DiskWait::Due);
+                    self.await_disk(env);
                 }
                 Step::Replicate { .. } | Step::Claim => {}
             }
@@ -203,9 +208,10 @@ impl Migrations {
 }
 
 impl ControlExecutor {
-    /// Begins or ends the copy's wait for the append-only file.
+    /// Begins or ends the wait for the append-only file.
     pub(in crate::control::cluster) fn drive_disk_wait(&mut self, io: &mut ShardIo) {
-        let task = self.migrations.tasks.first().map(|task| task.id);
+        let has_chore = self.group_cluster.as_ref().is_some_and(|side| side.machine.chore().is_some());
+        let task = self.migrations.tasks.first().map(|task| task.id).or(has_chore.then_some(GROUP_PURGE_TASK_ID));
         self.migrations.copy.disk = match (self.migrations.copy.disk, task) {
             (None, _) => return,
             (Some(DiskWait::Due), None) => None,
