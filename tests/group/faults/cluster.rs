@@ -10,7 +10,7 @@ use super::nemesis::{Abilities, Nemesis, RELAXED_TIMEOUT_MS, Tally};
 use super::random::{MAX_FAULTS_PER_ROUND, shorten_timeout};
 use super::requests::Layout;
 use crate::common::{Rng, seed};
-use crate::support::{Cluster, DURABLE};
+use crate::support::{Cluster, DURABLE, poll};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
@@ -82,7 +82,9 @@ fn run_round(progress: &Progress, tallies: &mut [Tally], rng: &mut Rng) -> Count
     if let Some(violation) = workload.history.find_violation() {
         panic!("{violation}");
     }
-    workload.history.counts()
+    let counts = workload.history.counts();
+    assert!(counts.reads > 0 && counts.writes > 0, "{counts:?}");
+    counts
 }
 
 fn apply_faults(mut nemesis: Nemesis<'_>, progress: &Progress, has_client_failed: impl Fn() -> bool) {
@@ -91,6 +93,13 @@ fn apply_faults(mut nemesis: Nemesis<'_>, progress: &Progress, has_client_failed
         nemesis.strike();
         progress.failovers.fetch_add(nemesis.failovers() - before, Relaxed);
         assert!(!has_client_failed(), "a client has failed");
+        // A transfer needs two healthy groups, so all faults wait while the transfers are behind.
+        while let [failovers, transfers] = progress.counts()
+            && transfers < failovers
+        {
+            let has_moved = || (progress.transfers.load(Relaxed) > transfers).then_some(());
+            nemesis.await_patiently("a slot moves", |_, timeout| poll(timeout, has_moved).is_some());
+        }
     }
     nemesis.await_recovery();
 }

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_THINK_MS: i64 = 150;
+const MAX_THINK_MS: i64 = 80;
 
 pub(super) struct Mover<'a> {
     pub kind: Kind,

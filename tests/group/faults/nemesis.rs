@@ -173,11 +173,16 @@ impl<'a> Nemesis<'a> {
 
     /// Waits until the group has settled and has acknowledged new writes.
     pub(super) fn await_recovery(&mut self) {
-        if !self.recovers_within(USUAL_RECOVERY) {
+        self.await_patiently("the group settles and accepts writes", Self::recovers_within);
+    }
+
+    /// Waits for progress that a busy machine may not make under the short `group-timeout`.
+    pub(super) fn await_patiently(&mut self, what: &str, happens_within: impl Fn(&Self, Duration) -> bool) {
+        if !happens_within(self, USUAL_RECOVERY) {
             self.log("the recovery is slow, so group-timeout is raised until its end");
             self.tally.slow_recoveries += 1;
             self.group.set_on_all("group-timeout", RELAXED_TIMEOUT_MS);
-            assert!(self.recovers_within(WAIT_TIMEOUT), "gave up waiting until the group settles and accepts writes");
+            assert!(happens_within(self, WAIT_TIMEOUT), "gave up waiting until {what}");
             self.group.set_on_all("group-timeout", TIMEOUT_MS);
         }
         self.observe();
@@ -187,7 +192,8 @@ impl<'a> Nemesis<'a> {
         let writes = || self.workload.history.counts().writes;
         poll(timeout, || self.group.settled_primary()).is_some_and(|_| {
             let goal = writes() + WRITES_AFTER_RECOVERY;
-            poll(timeout, || (writes() >= goal).then_some(())).is_some()
+            // In a cluster, the clients' slots may all be in groups that have faults.
+            !self.abilities.other_groups.is_empty() || poll(timeout, || (writes() >= goal).then_some(())).is_some()
         })
     }
 

@@ -3,6 +3,7 @@
 use super::model::{Action, Kind, NIL, Object, TRIPLE_KEYS};
 use crate::common::conn::encode_into;
 use crate::common::{Conn, Reply, shard_of};
+use crate::support::port_behind_proxy;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -143,9 +144,17 @@ fn keys(layout: Layout, Object { kind, number }: Object) -> Vec<String> {
     (0..TRIPLE_KEYS).map(key_on).collect()
 }
 
-/// Returns the port to which a reply redirects.
+/// Returns the client port of the member to whose proxy a reply redirects.
 pub(super) fn moved_to(reply: &Reply) -> Option<u16> {
-    reply.is_error().then(|| reply.text())?.strip_prefix("MOVED ")?.rsplit(':').next()?.parse().ok()
+    reply
+        .is_error()
+        .then(|| reply.text())?
+        .strip_prefix("MOVED ")?
+        .rsplit(':')
+        .next()?
+        .parse()
+        .ok()
+        .map(port_behind_proxy)
 }
 
 fn is_refusal(layout: Layout, reply: &Reply) -> bool {

@@ -321,3 +321,7 @@ impl Drop for Member {
 fn proxy_port(port: u16) -> u16 {
     port + 1
 }
+
+pub(crate) fn port_behind_proxy(proxy_port: u16) -> u16 {
+    proxy_port - 1
+}

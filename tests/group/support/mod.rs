@@ -26,7 +26,7 @@ mod ownership;
 pub(crate) use cluster::{Cluster, Router, key_in};
 pub(crate) use impairments::HungThreads;
 #[allow(unused_imports)]
-pub(crate) use member::{Member, STATE_FILE, faketime_library};
+pub(crate) use member::{Member, STATE_FILE, faketime_library, port_behind_proxy};
 pub(crate) use network::{Network, Route};
 
 use crate::common::node::Info;

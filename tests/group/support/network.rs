@@ -109,7 +109,11 @@ impl Network {
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut lock(&self.state));
+        let mut guard = lock(&self.state);
+        let state = &mut *guard;
+        change(state);
+        state.connections.iter_mut().for_each(|it| it.routes = state.routes.of(it.dialler, it.target));
+        drop(guard);
         (&self.waker).write_all(&[0]).expect("the proxy's thread runs");
     }
 }
@@ -186,7 +190,7 @@ impl State {
             interest.add(&listener.socket, libc::POLLIN);
         }
         for connection in &self.connections {
-            for (side, route) in self.routes.of(connection.dialler, connection.target).into_iter().enumerate() {
+            for (side, route) in connection.routes.into_iter().enumerate() {
                 if route != Route::Blackholed {
                     connection.pipes[side].register(&connection.sockets[side], &connection.sockets[1 - side], interest);
                 }
@@ -198,8 +202,8 @@ impl State {
         for listener in self.listeners.iter().filter(|listener| ready.contains(&listener.socket.as_raw_fd())) {
             self.connections.extend(listener.accept(&self.routes));
         }
-        for Connection { dialler, target, sockets, pipes } in &mut self.connections {
-            for (side, route) in self.routes.of(*dialler, *target).into_iter().enumerate() {
+        for Connection { routes, sockets, pipes, .. } in &mut self.connections {
+            for (side, route) in routes.iter().copied().enumerate() {
                 let delay = match route {
                     Route::Blackholed => continue,
                     Route::Delayed(delay) => delay,
@@ -236,7 +240,8 @@ impl Listener {
         let (incoming, source) = self.socket.accept().ok()?;
         let dialler = member_at(source.ip());
         let target = SocketAddr::from((Ipv4Addr::LOCALHOST, self.target_port));
-        let is_refused = routes.of(dialler, self.member)[0] == Route::Refused;
+        let routes = routes.of(dialler, self.member);
+        let is_refused = routes[0] == Route::Refused;
         let outgoing = if is_refused { None } else { TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).ok() };
         let Some(outgoing) = outgoing else {
             reset_on_close(&incoming);
@@ -246,13 +251,15 @@ impl Listener {
         for socket in &sockets {
             socket.set_nonblocking(true).and_then(|()| socket.set_nodelay(true)).ok()?;
         }
-        Some(Connection { dialler, target: self.member, sockets, pipes: Default::default() })
+        Some(Connection { dialler, target: self.member, routes, sockets, pipes: Default::default() })
     }
 }
 
 struct Connection {
     dialler: Option<usize>,
     target: usize,
+    /// From the dialler, and back.
+    routes: [Route; 2],
     /// The dialler's side, then the target's.
     sockets: [TcpStream; 2],
     /// `pipes[n]` carries what `sockets[n]` has received.
