@@ -83,10 +83,11 @@ pub(super) const COMMANDS: &[Command] = &[
             migration("getslotmigrations", 2)
                 .about("9.0.0", COMPLEXITY_BY_JOBS, "Lists running and recent slot migrations.")
                 .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
-            migration("groups", -3).flags(Flags::NO_MULTI)
-.about("8.8.0", COMPLEXITY_BY_SLOTS, "Changes the groups of a cluster of groups, or moves slots between them.")
-.syntax("<CREATE | JOIN host:port [KEEPKEYS] | MOVE group start-slot end-slot [KEEPKEYS] | CANCEL | LEAVE | FORGET group [FORCE]>"),
-cluster("info", 2)
+            migration("groups", -3)
+                .flags(Flags::NO_MULTI)
+                .about("8.8.0", COMPLEXITY_BY_SLOTS, "Changes the groups of a cluster of groups, or moves slots between them.")
+                .syntax("<CREATE | JOIN host:port [KEEPKEYS] | MOVE group start-slot end-slot [KEEPKEYS] | CANCEL | LEAVE | FORGET group [FORCE]>"),
+            cluster("info", 2)
                 .flags(Flags::LOADING)
                 .about("3.0.0", COMPLEXITY_O1, "Describes the state of the cluster.")
                 .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),

@@ -54,6 +54,7 @@ const NEWER: &[&str] = &[
     "cluster|cancelslotmigrations",
     "cluster|flushslot",
     "cluster|getslotmigrations",
+    "cluster|groups",
     "cluster|migrateslots",
     "cluster|migration",
     "cluster|myshardid",
