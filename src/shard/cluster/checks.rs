@@ -8,6 +8,9 @@
 //! A MULTI block or a script is checked when it begins. After that only the loss of its slot stops it. A script is then
 //! rolled back and checked again. A MULTI block, or a script that has locked the whole node, cannot be rolled back: its
 //! further writes are refused and an error replaces its reply.
+//!
+//! In a cluster of groups nothing stops them once they hold a key. A transfer waits for their locks. After a failover
+//! their writes may still commit, so they must be complete, and the reply gate withholds the reply.
 
 use std::rc::Rc;
 
@@ -165,7 +168,8 @@ impl ClusterPart {
     }
 
     fn redirect_if_slot_lost(&self, slot: u16) -> Option<Redirect> {
-        let owner = (!self.view.accepts_writes(slot)).then(|| self.topology().owner(slot))?;
+        let is_lost = !self.view.accepts_writes(slot) && self.topology().group.is_none();
+        let owner = is_lost.then(|| self.topology().owner(slot))?;
         Some(owner.map_or(Redirect::Unassigned, |owner| Redirect::Moved(slot, owner)))
     }
 
@@ -244,6 +248,13 @@ impl ClusterPart {
         }
     }
 
+    /// Gives a suspended script the current topology if it has used no key, because a transfer has not waited for it.
+    pub(crate) fn update_keyless_script(&self, script: &mut ScriptSlots) {
+        if script.slot.is_none() && self.topology().group.is_some() {
+            script.view = self.view.clone();
+        }
+    }
+
     /// Checks a command called by a script, on the shard that holds its keys.
     pub(crate) fn check_script_call(
         &self,
@@ -254,7 +265,10 @@ impl ClusterPart {
     ) -> Outcome {
         let command = env.commands.get(used.0);
         let slot = RoutingRequirements::of(command, &used.1).and_then(|demand| {
-            check_route_and_keys(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
+            // The script's own slot has been checked, perhaps with its MULTI block under an earlier topology.
+            if demand.slot != script.slot || self.topology().group.is_none() {
+                check_route_and_keys(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
+            }
             if command.flags.has(Flags::WRITE) {
                 self.check_not_lost(demand)?;
                 if let Some(slot) = demand.slot.filter(|slot| *script.written.get_or_insert(*slot) != *slot) {
@@ -264,7 +278,7 @@ impl ClusterPart {
             Ok(demand.slot)
         });
         match slot.map_err(|redirect| redirect.to_script_error(env.commands.full_name(used.0)))? {
-            Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
+            Some(slot) if *script.slot.get_or_insert(slot) != slot && !script.may_cross => Err(OTHER_SLOT),
             Some(_) | None => Ok(()),
         }
     }
@@ -347,8 +361,8 @@ fn find_present_keys<'a>(
 }
 
 impl tasks::TaskCall {
-    /// Locks all keys for a command that deletes keys of any slot. That fails while two groups may both have the keys of
-    /// a slot, because the wrong copy could survive.
+    /// Locks all keys for a command that deletes keys of any slot. That fails while two groups may both have the keys
+    /// of a slot, because the wrong copy could survive.
     pub(crate) async fn lock_for_flush(&self) -> Result<Option<usize>, Error> {
         let lock = self.lock_all(Mode::Exclusive).await?;
         let is_closed = |shard: &mut Shard, _: &mut ShardIo| {

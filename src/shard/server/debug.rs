@@ -14,13 +14,13 @@ use crate::commands::traits::CombinedFlags;
 use crate::keyspace::{Expiry, ExpiryMode, Keyspace, NewStr, Next};
 use crate::observe::digest::{self, Digest};
 use crate::resp::{Args, Out, OwnedArgs, Proto};
-use crate::shard::Env;
 use crate::shard::control::ControlRequest;
 use crate::shard::data::Data;
 use crate::shard::mesh::tasks::{SHUTTING_DOWN, TaskCall, ask, ask_control, build_reply};
 use crate::shard::rebalance::coordinator::slot_moves::{MoveUrgency, move_slots};
 use crate::shard::send_to_control;
 use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
+use crate::shard::{Env, Shard};
 use crate::slots::{self, SlotMap};
 use crate::transaction::locks::{Claims, Mode};
 use crate::types::numbers::parse_f64;
@@ -285,8 +285,7 @@ async fn populate(call: &TaskCall) -> Result<Out, Error> {
     let step = (POPULATE_BYTES_PER_TURN / key_bytes).clamp(1, POPULATE_KEYS_PER_TURN);
     for from in (0..count).step_by(step) {
         let (numbers, prefix) = (from..count.min(from + step), prefix.clone());
-        call.on_all(move |shard, _| create_keys(&shard.env, &mut shard.data, database, numbers.clone(), &prefix, size))
-            .await;
+        call.on_all(move |shard, _| create_keys(shard, database, numbers.clone(), &prefix, size)).await;
         call.core.tasks.turn().await;
     }
     call.unlock(lock);
@@ -364,9 +363,14 @@ async fn set_active_expire(call: &TaskCall) -> Result<Out, Error> {
     call.ok()
 }
 
-/// Creates the keys that belong to this shard and do not exist yet.
-fn create_keys(env: &Env, data: &mut Data, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
-    let slots = data.keyspace().slots().clone();
+/// Creates the keys that belong to this shard and do not exist yet. A group leaves out the slots that are changing
+/// their owner.
+fn create_keys(shard: &mut Shard, database: usize, numbers: Range<usize>, prefix: &[u8], size: usize) {
+    let Shard { env, data, cluster, .. } = shard;
+    let mut slots = data.keyspace().slots().clone();
+    if let Some(group) = &cluster.topology().group {
+        slots = slots.difference(&group.closed).iter().filter(|slot| !data.importing().contains(*slot)).collect();
+    }
     for number in numbers {
         let mut view = data.view(database, env.now_ms, false);
         let digits = number.to_string();
