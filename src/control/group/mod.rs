@@ -352,7 +352,11 @@ impl ControlExecutor {
         {
             answer.send(io, outcome);
         }
-        if self.shutdown.is_pending() && machine.may_exit() && self.shutdown.end_hand_over() {
+        if self.shutdown.is_pending()
+            && machine.may_exit()
+            && self.group_cluster.as_mut().is_none_or(|cluster| cluster.may_exit(now_ms))
+            && self.shutdown.end_hand_over()
+        {
             self.stop_writers(io);
         }
     }

@@ -3,7 +3,7 @@
 //! `route.rs` holds the redirection rules and `checks.rs` applies them.
 //!
 //! Invariants
-//! - No write runs in a slot that this shard knows to belong to another node.
+//! - No write runs in a slot that this shard knows to belong to another node, except as `checks.rs` says.
 //! - Commands from the primary's stream or the node's files are never redirected.
 //! - No client stays blocked on, or subscribed to, a slot that the node has lost.
 //!
@@ -53,6 +53,11 @@ impl ClusterPart {
     /// Whether the slot belongs to this node or its primary. Always true outside cluster mode.
     pub(super) fn serves_slot(&self, env: &Env, slot: u16) -> bool {
         !env.config.cluster_enabled || self.view.is_owned_by_self_or_primary(slot)
+    }
+
+    /// Whether the slots are spread over several primaries, so that clients must follow redirections.
+    pub(super) fn has_several_owners(&self) -> bool {
+        self.topology().owners.windows(2).any(|pair| pair[0] != pair[1])
     }
 
     /// Lets the held clients try again.

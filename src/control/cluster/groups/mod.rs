@@ -2,6 +2,7 @@
 //!
 //! - `links` carries gossip and published messages between nodes.
 //! - `chores` has the shards drain, commit, inspect and purge.
+//! - `purged` keeps a replica from serving slots that its primary is deleting.
 //! - `../migration/groups.rs` copies the keys of a transfer.
 //!
 //! Invariants
@@ -10,6 +11,7 @@
 
 mod chores;
 mod links;
+mod purged;
 
 use std::mem;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use crate::config::Config;
 use crate::control::{ControlExecutor, order_all};
 use crate::group::Group;
 use crate::observe::replication::Status;
-use crate::resp::{Args, Out};
+use crate::resp::{Args, Out, OwnedArgs};
 use crate::runtime::Event;
 use crate::shard::cluster::BusDeliveries;
 use crate::shard::control::{ClusterCommand, ClusterControl};
@@ -37,6 +39,7 @@ use crate::shard::{Handover, ShardIo};
 use crate::slots::{CoreEndpoint, SlotMap, Topology};
 use chores::Chores;
 use links::NodeLinks;
+use purged::Purged;
 
 pub use crate::cluster::groups::{HOLD_MS, MAX_GROUPS, MAX_RANGES, REQUEST_TIMEOUT_MS, SILENCE_MS};
 pub use links::MAX_UNSENT_BYTES;
@@ -44,6 +47,8 @@ pub use links::MAX_UNSENT_BYTES;
 const FILE_NAME: &str = "group.routes";
 /// The delay before a changed directory is saved. Its sync would slow those of a transfer's records.
 const SAVE_DELAY_MS: u64 = 300;
+/// How long a node keeps redirecting clients between its hand-over and its exit.
+const EXIT_DELAY_MS: u64 = 200;
 
 type Reply = Answer<Result<Out, Error>>;
 
@@ -54,10 +59,12 @@ pub(crate) struct GroupClusterSide {
     deliveries: BusDeliveries,
     file: NodesFile,
     save_at_ms: Option<u64>,
+    exit_at_ms: Option<u64>,
     cores: Vec<CoreEndpoint>,
     /// Whether the machine has input that it has not acted on.
     pub(in crate::control) needs_step: bool,
     table: NodeTable,
+    purged: Purged,
     /// The current topology, whether the shards have yet to get it, and how many have not confirmed the last one.
     topology: Arc<Topology>,
     has_new_topology: bool,
@@ -102,8 +109,10 @@ impl GroupClusterSide {
             deliveries: BusDeliveries::default(),
             file,
             save_at_ms: None,
+            exit_at_ms: None,
             cores,
             needs_step: true,
+            purged: Purged::default(),
             topology: Arc::default(),
             has_new_topology: false,
             unconfirmed: 0,
@@ -137,6 +146,12 @@ impl GroupClusterSide {
 
     pub(in crate::control) fn reset_stats(&mut self) {
         self.links.traffic = Default::default();
+    }
+
+    /// Returns whether clients have had time to learn of the successor. Call it once the hand-over has ended.
+    pub(in crate::control) fn may_exit(&mut self, now_ms: u64) -> bool {
+        self.exit_at_ms.get_or_insert(now_ms + EXIT_DELAY_MS);
+        self.exit_at_ms.take_if(|at_ms| now_ms >= *at_ms).is_some()
     }
 
     /// Handles an event if it concerns the cluster, and returns it otherwise.
@@ -177,16 +192,12 @@ impl GroupClusterSide {
             .take_messages()
             .iter()
             .for_each(|(address, message)| self.links.send(io, config, address, message));
-        if self.machine.take_routing_changed() {
+        if self.machine.take_routing_changed() | self.purged.expire(clock::lease_ms()) {
             self.table = self.machine.node_table(config, &group.member_offsets());
-            let topology = self.machine.topology(config, &self.table);
-            if topology != *self.topology {
-                (self.topology, self.has_new_topology) = (Arc::new(topology), true);
-            }
+            self.set_topology(self.machine.topology(config, &self.table));
         }
-        if self.unconfirmed == 0 && mem::take(&mut self.has_new_topology) {
-            order_all(io, || Order::Topology(self.topology.clone()));
-            self.unconfirmed = io.shards();
+        if self.unconfirmed == 0 {
+            self.send_new_topology(io);
         }
         if self.unconfirmed == 0
             && let Some(outcome) = self.machine.take_outcome()
@@ -195,6 +206,29 @@ impl GroupClusterSide {
             answer.send(io, outcome.map_err(Error::with).and_then(|()| ok()));
         }
         has_request
+    }
+
+    /// Acts on the slot notes in the primary's stream. Call it before the shards get the commands that follow them.
+    pub(super) fn read_slot_notes(&mut self, io: &mut ShardIo, notes: &[OwnedArgs]) {
+        if !notes.is_empty() {
+            self.purged.read(notes, clock::lease_ms());
+            self.set_topology(Topology::clone(&self.topology));
+            self.send_new_topology(io);
+        }
+    }
+
+    fn set_topology(&mut self, topology: Topology) {
+        let topology = self.purged.close_in(topology);
+        if topology != *self.topology {
+            (self.topology, self.has_new_topology) = (Arc::new(topology), true);
+        }
+    }
+
+    fn send_new_topology(&mut self, io: &mut ShardIo) {
+        if mem::take(&mut self.has_new_topology) {
+            order_all(io, || Order::Topology(self.topology.clone()));
+            self.unconfirmed += io.shards();
+        }
     }
 }
 

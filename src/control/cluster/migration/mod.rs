@@ -407,6 +407,9 @@ impl ControlExecutor {
 
     /// Advances all migrations. Called at the end of each tick.
     pub(in crate::control) fn drive_migrations(&mut self, io: &mut ShardIo) {
+        if let Some(side) = &mut self.group_cluster {
+            side.read_slot_notes(io, &self.replica.applier.migration_notes);
+        }
         self.migrations.read_slot_notes(&mut self.replica);
         let Some(cluster) = &mut self.cluster else { return };
         self.migrations.update_topology(cluster);

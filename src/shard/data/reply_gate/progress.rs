@@ -88,6 +88,11 @@ impl Env {
             && (release.at_us == 0 || release.at_us < self.shared.progress.lease_until_us.load(Ordering::SeqCst))
     }
 
+    /// Returns whether all writes so far are durable. This shard's log batch must be closed.
+    pub(in crate::shard) fn has_committed_all(&self) -> bool {
+        self.reaches(&mut self.release_for(Hold::PUSH))
+    }
+
     /// Returns whether `release` is reached. If not, this shard will be notified of the next progress.
     pub(in crate::shard) fn reaches_or_awaits(&self, release: &mut Release) -> bool {
         self.reaches(release) || {
