@@ -6,12 +6,16 @@ use super::requests::{hash_tag, moved_to};
 use crate::common::node::Info;
 use crate::common::{Conn, Reply, Rng, slot_of};
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_THINK_MS: i64 = 80;
+
+/// Held during a request. Offers that cross fail each other, so movers that all ask at once can fail for ever.
+static TURN: Mutex<()> = Mutex::new(());
 
 pub(super) struct Mover<'a> {
     pub kind: Kind,
@@ -48,6 +52,7 @@ impl Mover<'_> {
         }
         let target = self.rng.pick(&self.groups.iter().filter(|other| **other != name).collect::<Vec<_>>());
         let slot = slot_of(tag.as_bytes()).to_string();
+        let _turn = TURN.lock().unwrap();
         // Either request may fail, because of a fault or another transfer.
         if !ask(&mut conn, &["CLUSTER", "GROUPS", "MOVE", target, &slot, &slot])?.is_error() && self.rng.chance(8) {
             thread::sleep(Duration::from_millis(self.rng.between(0, 10) as u64));
