@@ -151,7 +151,7 @@ def steady(program: Program, seconds: int) -> list[Row]:
 
 def write_elsewhere(sentinel: str, old: str) -> bool:
     """Does what a Sentinel client does, and returns whether a new primary has accepted a write."""
-    host = ask(sentinel, "sentinel", "get-master-addr-by-name", "g", port=SENTINEL_PORT)
+    host = ask(sentinel, "sentinel", "get-master-addr-by-name", "g1", port=SENTINEL_PORT)
     return host != old and ask(host, "set", "probe", 1) == "OK"
 
 

@@ -41,6 +41,7 @@ from harness.servers import Setup
 from harness.tables import Row, format_table
 from harness.turns import Bench, Options, Turn
 
+import cluster
 import group
 
 QUICK_FOLDER = ROOT / "target/bench/quick"
@@ -184,6 +185,22 @@ def groups(run: Run) -> list[Row]:
     return columns(rows, "load", "servers", "thousand/s", "CPU µs")
 
 
+def cluster_failover(run: Run) -> list[Row]:
+    """the time until a cluster of groups accepts writes again"""
+    return cluster.failover(run.build, run.rounds(30))
+
+
+def cluster_cost(run: Run) -> list[Row]:
+    """CPU time of a group in a cluster, beside a plain group"""
+    return columns(cluster.cost(run.build, run.rounds(15)), "load", "servers", "thousand/s", "CPU µs")
+
+
+def cluster_growth(run: Run) -> list[Row]:
+    """from three groups to four and back, beside Valkey"""
+    run.peers(Kind.VALKEY)
+    return cluster.growth(run.build, run.rounds(5), run.amount("MB", 1000, 200))
+
+
 def latency(run: Run) -> list[Row]:
     """p99 of a light client beside the multi-key loads"""
     setups = [Setup(run.build), Setup(run.build, 2), *run.peers(Kind.REDIS)]
@@ -315,7 +332,7 @@ SECTIONS: dict[str, Callable[[Run], list[Row]]] = {
     section.__name__.replace("_", "-"): section
     for section in (
         *(throughput, loads, memory, failover, groups, latency, shards, serial, apply, visits),
-        *(slow_link, stream_cost, sync, limited_sync, absence),
+        *(slow_link, stream_cost, sync, limited_sync, absence, cluster_failover, cluster_cost, cluster_growth),
         *(evicting, compaction, resident, container, types, compression, module_commands, module_memory, module_waits),
     )
 }

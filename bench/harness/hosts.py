@@ -72,7 +72,7 @@ def servers(program: Program, net: int, count: int) -> Iterator[Servers]:
 def group(program: Program, net: int, *options: str) -> Iterator[Servers]:
     with servers(program, net, 3) as members:
         for host in members.hosts:
-            members.start(host, "--group", "g", *(f"{member}:{PORT}" for member in members.hosts), *options)
+            members.start(host, "--group", f"g{net}", *(f"{member}:{PORT}" for member in members.hosts), *options)
         members.await_group()
         yield members
 
