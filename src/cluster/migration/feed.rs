@@ -33,11 +33,14 @@ use crate::types::value::ValueRef;
 
 /// The amount of unsent output at which the snapshot waits for the target.
 const WINDOW_BYTES: usize = 512 << 10;
-/// Once a snapshot part reaches this size, it ends at the next slot boundary. A shard reads this much in a fraction of
-/// a millisecond.
-const PART_BYTES: usize = 64 << 10;
-/// The size at which a snapshot part ends even inside a slot.
-const MAX_PART_BYTES: usize = 4 * PART_BYTES;
+/// Once a snapshot part has this many bytes or keys, it ends at the next slot boundary. A shard reads this much in a
+/// fraction of a millisecond. Each part costs a round trip to the shard, which on a busy node takes longer than that.
+const PART_BYTES: usize = 512 << 10;
+const PART_KEYS: usize = 1024;
+/// A snapshot part ends inside a slot once it has this much of that slot.
+const MAX_SLOT_BYTES: usize = 256 << 10;
+/// What a large value counts towards those sizes. It is sent in pieces afterwards.
+const LARGE_VALUE_BYTES: usize = 64 << 10;
 /// The maximum number of stale keys (sent, but since outdated on the target) that one request reads again.
 const MAX_KEYS_PER_REPAIR: usize = 1024;
 /// Writes are paused after this many rounds of resending stale keys have failed to reduce their number.
@@ -97,7 +100,7 @@ impl Contents {
     }
 
     fn weight(&self) -> usize {
-        self.commands.bytes.len() + self.large.len() * PART_BYTES
+        self.commands.bytes.len() + self.large.len() * LARGE_VALUE_BYTES
     }
 }
 
@@ -108,19 +111,22 @@ impl Part {
         let mut contents = Contents::default();
         let covered = match wanted {
             PartRequest::Range { from, last_slot } => {
-                let mut previous = from;
+                let (mut previous, mut keys, mut before_slot) = (from, 0, 0);
                 PartCoverage::Through(keyspace.export_range(
                     from,
                     last_slot,
                     |position, db, key, value, expire_at_ms| {
                         let slot = slot_at(position);
-                        if slot != slot_at(previous) && contents.weight() >= PART_BYTES {
-                            return ControlFlow::Break(first_position(slot) - 1);
+                        if slot != slot_at(previous) {
+                            before_slot = contents.weight();
+                            if before_slot >= PART_BYTES || keys >= PART_KEYS {
+                                return ControlFlow::Break(first_position(slot) - 1);
+                            }
                         }
-                        if position != previous && contents.weight() >= MAX_PART_BYTES {
+                        if position != previous && contents.weight() >= before_slot + MAX_SLOT_BYTES {
                             return ControlFlow::Break(previous);
                         }
-                        previous = position;
+                        (previous, keys) = (position, keys + 1);
                         contents.add(db, key, value, expire_at_ms);
                         ControlFlow::Continue(())
                     },
@@ -128,7 +134,7 @@ impl Part {
             }
             PartRequest::Stale { mut keys, .. } => {
                 keys.retain(|key| {
-                    let fits = contents.weight() < MAX_PART_BYTES;
+                    let fits = contents.weight() < MAX_SLOT_BYTES;
                     if fits {
                         keyspace.export_key(key, |db, value, expire_at_ms| contents.add(db, key, value, expire_at_ms));
                     }

@@ -14,7 +14,8 @@ use crate::session::batch::{Batch, Origin};
 use crate::slots::{SlotMap, SlotSet, slot_of};
 
 /// The size of a shard's pending batch at which reading from the link stops.
-const BATCH_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 256 << 10;
+const BATCH_COMMANDS: usize = 1024;
 
 #[derive(Default)]
 struct Lane {
@@ -77,7 +78,7 @@ impl Intake {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.lanes.iter().any(|lane| lane.bytes >= BATCH_BYTES)
+        self.lanes.iter().any(|lane| lane.bytes >= BATCH_BYTES || lane.next.requests.len() >= BATCH_COMMANDS)
     }
 
     pub(crate) fn is_running(&self) -> bool {

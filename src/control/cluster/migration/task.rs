@@ -22,7 +22,7 @@ use crate::shard::migration::MigrationOrder;
 use crate::slots::SlotMap;
 
 /// An import stops reading from its link when this many received bytes are waiting for the shards.
-const MAX_PENDING_INPUT_BYTES: usize = 256 << 10;
+const MAX_PENDING_INPUT_BYTES: usize = 1 << 20;
 
 pub(super) struct Task {
     pub id: u64,
