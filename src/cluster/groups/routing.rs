@@ -67,7 +67,8 @@ impl GroupCluster {
             let transfer = own.transfer.as_ref().filter(|transfer| stages.contains(&transfer.stage));
             transfer.map(|transfer| transfer.slots.clone()).unwrap_or_default()
         };
-        let mut closed = routed.without(&own.slots).union(&moving(&[TransferStage::Prepared, TransferStage::Given]));
+        let served = own.slots.without(&moving(&[TransferStage::Given]));
+        let mut closed = routed.without(&served).union(&moving(&[TransferStage::Prepared]));
         let mut wanted = if self.is_appointed() { closed.clone() } else { Ranges::default() };
         if let Some(freeze) = &self.round.freeze {
             wanted = wanted.union(&freeze.slots);

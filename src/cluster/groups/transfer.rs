@@ -153,7 +153,9 @@ impl GroupCluster {
 
     /// Stops all commands on `slots`, and then does `chore`. Returns its result once it is done.
     pub(super) fn freeze_for(&mut self, slots: &Ranges, chore: Chore) -> Option<Ranges> {
-        let new = || Freeze { slots: slots.clone(), is_closed: false, since_ms: self.now_ms };
+        // No command is in flight for slots that this group does not have.
+        let is_closed = slots.intersection(&self.assignment().slots).is_empty();
+        let new = || Freeze { slots: slots.clone(), is_closed, since_ms: self.now_ms };
         if !self.round.freeze.get_or_insert_with(new).is_closed {
             self.result_of(Chore::Drain)?;
             self.round.freeze.as_mut()?.is_closed = true;
