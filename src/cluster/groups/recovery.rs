@@ -67,9 +67,17 @@ impl GroupCluster {
         if !lost.is_down {
             return Err(format!("ERR Group '{name}' is up. Move its slots away, and send it CLUSTER GROUPS LEAVE."));
         }
-        if let Some(partner) = self.others().find(|entry| !entry.is_down && has_transfer_with(entry, group)) {
+        // A target may have taken the slots since it was last heard, and would delete its keys on its return.
+        let is_target = |entry: &Entry| {
+            undecided(&entry.summary.assignment)
+                .is_some_and(|it| matches!(it.stage, TransferStage::Importing | TransferStage::Prepared))
+        };
+        let mut partners = self.others().filter(|entry| has_transfer_with(entry, group));
+        if let Some(partner) = partners.find(|entry| !entry.is_down || is_target(entry) && !is_target(lost)) {
             let partner = &partner.summary.name;
-            return Err(format!("ERR Group '{partner}' has some of the keys of '{name}'. Send this command there."));
+            return Err(format!(
+                "ERR Group '{partner}' has some of the keys of '{name}'. Send this command there, or forget it first."
+            ));
         }
         let is_stuck =
             |it: &Transfer| it.peer == group && matches!(it.stage, TransferStage::Prepared | TransferStage::Given);

@@ -197,7 +197,8 @@ impl GroupCluster {
         let used = if offer.keeps_keys { Ranges::default() } else { self.result_of(Chore::Inspect)? };
         if let Some(slot) = used.union(&own.slots).intersection(&offer.slots).iter().next() {
             let name = &self.settings.name;
-            let reason = format!("Group '{name}' already has keys in slot {slot}. Use KEEPKEYS or TRIMSLOTS");
+            let reason =
+                format!("Group '{name}' already has keys in slot {slot}. If they are leftovers then use TRIMSLOTS");
             return Some(Assignment { failure: Text::new(&reason), ..own.clone() });
         }
         let (serial, peer_serial, epoch) = (offer.peer_serial, offer.serial, self.epoch());

@@ -93,6 +93,17 @@ fn a_group_is_forgotten_at_any_stage() {
 }
 
 #[test]
+fn a_source_is_not_forgotten_before_its_lost_target() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.move_until(STAGES[3]);
+    [SOURCE, TARGET].into_iter().for_each(|group| cluster.lose(group));
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(2, forget(SOURCE), "forget it first");
+    [TARGET, SOURCE].into_iter().for_each(|group| cluster.carry_out(2, forget(group)));
+    assert_eq!(cluster.server(KEY), Some(2));
+}
+
+#[test]
 fn a_recovery_that_undoes_forget_waits_until_it_is_repeated() {
     let mut cluster = Cluster::of_three(1, None);
     let backup = cluster.back_up(1);
