@@ -55,6 +55,7 @@ pub(crate) fn of_a_node() -> String {
         ("Commands and scripts", commands_and_scripts()),
         ("Replication and persistence", replication_and_persistence()),
         ("Groups", groups()),
+        ("A cluster of groups", group_cluster()),
         ("The cluster bus", cluster_bus()),
         ("Users and logs", users_and_logs()),
     ];
@@ -470,6 +471,44 @@ fn groups() -> Table {
             "primary port: relayed bytes that one side has not read",
             bytes(ports::RELAY_PAUSE_BYTES),
             "The other side is not read, so TCP holds it back.",
+        )
+}
+
+fn group_cluster() -> Table {
+    use basalt::control::cluster::groups as cluster;
+    Table::new()
+        .row("groups", cluster::MAX_GROUPS, "A further group cannot join.")
+        .row("slot ranges of a group or a transfer", cluster::MAX_RANGES, "The move is refused.")
+        .row("transfers of a group at once", 1, "`TRYAGAIN`.")
+        .row(
+            "time that commands wait for an election or for moving slots",
+            format!("{} ms", cluster::HOLD_MS),
+            "They get `CLUSTERDOWN` or `TRYAGAIN`, and have not run.",
+        )
+        .row(
+            "time that slots are closed before the source decides",
+            directive("cluster-manual-failover-timeout"),
+            "The transfer is aborted, and the source serves again.",
+        )
+        .row(
+            "silence of a group's primary",
+            format!("{} s", cluster::SILENCE_MS / 1000),
+            "The group is shown as down, and a transfer that is still copying is aborted.",
+        )
+        .row(
+            "time of `CLUSTER GROUPS`",
+            format!("{} s", cluster::REQUEST_TIMEOUT_MS / 1000),
+            "An error. The change may still take effect.",
+        )
+        .row(
+            "a shard's published messages that wait for a commit",
+            bytes(shard::WITHHELD_BUS_BYTES),
+            "Publishers wait.",
+        )
+        .row(
+            "unsent bytes for one node",
+            format!("`cluster-link-sendbuf-limit`, or {}", bytes(cluster::MAX_UNSENT_BYTES)),
+            "The link is closed, and its published messages are lost.",
         )
 }
 

@@ -9,8 +9,8 @@ use crate::{released, sample};
 
 for_each_version!(a_group_resumes_from_its_state_files_and_snapshots);
 
-/// The addresses that `record.py` leaves in the state files, and the last epoch.
-const RECORDED_ADDRESSES: [&str; 3] = ["127.0.0.1:45101", "127.0.0.1:45102", "127.0.0.1:45103"];
+/// The first port that `record.py` leaves in the state files, and the last epoch.
+const RECORDED_PORT: u16 = 45101;
 const RECORDED_EPOCH: i64 = 2;
 
 fn checksum(line: &str) -> String {
@@ -20,12 +20,18 @@ fn checksum(line: &str) -> String {
 }
 
 /// Puts unused addresses into a state file, so that a member reaches no other server.
-pub(crate) fn with_addresses(state: &str, addresses: &[String; 3]) -> String {
+pub(crate) fn with_addresses(state: &str, addresses: &[String]) -> String {
     let [format, line, sum] = state.lines().collect::<Vec<_>>()[..] else { panic!("three lines: {state}") };
-    assert_eq!(checksum(line), sum);
-    let line =
-        RECORDED_ADDRESSES.iter().zip(addresses).fold(line.to_owned(), |line, (old, new)| line.replace(old, new));
-    format!("{format}\n{line}\n{}\n", checksum(&line))
+    let covered = if format.ends_with('2') { "2" } else { "" };
+    assert_eq!(checksum(&format!("{covered}{line}")), sum);
+    let line = replace_addresses(line, addresses);
+    format!("{format}\n{line}\n{}\n", checksum(&format!("{covered}{line}")))
+}
+
+pub(crate) fn replace_addresses(line: &str, addresses: &[String]) -> String {
+    (RECORDED_PORT..)
+        .zip(addresses)
+        .fold(line.to_owned(), |line, (port, new)| line.replace(&format!("127.0.0.1:{port}"), new))
 }
 
 fn a_group_resumes_from_its_state_files_and_snapshots(version: &str) {

@@ -8,6 +8,7 @@
 //! | `v2` | 2 | 7163354 |
 //! | `v3` | 3, only the files that differ from 2 | the one that added the folder |
 //! | `v4` | 4, only the framed link, with a string in pieces | the one that added the folder |
+//! | `v5` | 5, only `group.state` and `group.routes` in a cluster of groups | the one that added the folder |
 //!
 //! `record.py` writes such a folder. Its JSON files hold commands with the replies of the build that wrote the samples.
 //! `released.sh` builds the released commits and runs the tests that need their binaries.
@@ -41,6 +42,7 @@ macro_rules! for_each_version {
 
 mod files;
 mod group;
+mod group_cluster;
 mod library_paths;
 mod modules;
 mod proofs;

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Records one sample of every stored format: record.py BASALT_BINARY NEW_FOLDER [PART ...]
 
-The parts are data, frames, config, cluster, sentinels, group, proofs, catalog and modules. The default is all of them.
-Run it with the first build of a new format version. The folders of earlier versions never change.
+The parts are data, frames, config, cluster, sentinels, group, proofs, catalog, transfer and modules. The default is
+all of them. Run it with the first build of a new format version. The folders of earlier versions never change.
 """
 
 import json
@@ -333,6 +333,33 @@ def record_catalog(stack: ExitStack, out: Path) -> None:
         shutil.copy(members[0].folder / f"group.{name}", out / "catalog")
 
 
+def record_transfer(stack: ExitStack, out: Path) -> None:
+    """Records two members each of two groups that were shut down while the slot of `foo` was being copied."""
+    primaries, recorded = [], []
+    for first, name in (0, "source"), (3, "target"):
+        addresses = " ".join(f"127.0.0.1:{FIRST_PORT + first + number}" for number in range(3))
+        config = f"group {name} {addresses}\ngroup-sentinel-port 0\ncluster-enabled yes\nenable-debug-command yes"
+        members = [Node(stack, first + number, config) for number in range(3)]
+        for member in members:
+            member.wait_for("INFO group", "group_voters_up:3")
+        primaries += [member for member in members if "group_role:primary" in str(member.call("INFO", "group"))]
+        recorded += members[:2]
+    source, target = primaries
+    source.run("CLUSTER GROUPS CREATE\nSET foo stays\nSET bar moved")
+    target.run(f"CLUSTER GROUPS JOIN 127.0.0.1:{source.port}")
+    source.wait_for("INFO cluster", "name=target")
+    source.run("CLUSTER GROUPS MOVE target 0 8191")
+    wait_until(lambda: str(source.call("INFO", "cluster")).count("transfer=none") == 2)
+    source.run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1\nCLUSTER GROUPS MOVE target 12182 12182")
+    source.wait_for("CLUSTER GETSLOTMIGRATIONS", "waiting-to-pause")
+    for member in recorded:
+        member.send("SHUTDOWN", "SAVE", "NOW")
+    for member in recorded:
+        member.process.wait(30)
+        for name in ("group.state", "group.routes", "dump.rdb"):
+            shutil.copy(member.folder / name, out / f"member-{member.port - FIRST_PORT}.{name}")
+
+
 def record_modules(stack: ExitStack, out: Path) -> None:
     """Records a snapshot with JSON documents and Bloom filters."""
     node = Node(stack, 0, "shards 2\nshards-active 2\nenable-debug-command yes")
@@ -365,6 +392,7 @@ def main() -> None:
         "group": record_group,
         "proofs": record_proofs,
         "catalog": record_catalog,
+        "transfer": record_transfer,
         "modules": record_modules,
     }
     if len(sys.argv) < 3 or not set(sys.argv[3:]) <= set(parts):
