@@ -8,6 +8,7 @@
 //! - Messages count only on a link on which the sender has logged in.
 //! - A node refuses a link that is meant for another. A cached name can lead to the next holder of an IP address.
 //! - Messages are dropped while a link is down or full. Heartbeats repair the gossip.
+//! - Published messages have links of their own, so that they cannot delay a transfer or a heartbeat.
 //! - A line that this version does not know is skipped.
 
 use std::collections::HashMap;
@@ -20,7 +21,7 @@ use tracing::warn;
 use crate::base::clock;
 use crate::base::transit::{self, Transit};
 use crate::cluster::Publication;
-use crate::cluster::groups::{GroupCluster, Message, SILENCE_MS};
+use crate::cluster::groups::{GroupCluster, MAX_GROUPS, Message, SILENCE_MS};
 use crate::config::{Config, PrimaryAddress};
 use crate::control::cluster::MAX_BUS_LINKS;
 use crate::control::group::{MAX_BUFFER_BYTES, describe_refusal, greeting, member_target};
@@ -33,6 +34,8 @@ use crate::shard::{Handover, ShardIo};
 const DNS_RESOLVED_TOKEN: u32 = 19;
 /// A link with more unsent bytes is closed, unless `cluster-link-sendbuf-limit` sets another limit.
 pub const MAX_UNSENT_BYTES: usize = 64 << 20;
+/// Two links to each node of the largest cluster with groups of five. Messages for further nodes are dropped.
+const MAX_OUTGOING: usize = 2 * 5 * MAX_GROUPS;
 /// The longest delay of a confirmation.
 const CONFIRM_MS: u64 = 1200;
 /// A link is closed when data has been unconfirmed for this long. TCP alone can take minutes after a partition.
@@ -43,6 +46,13 @@ const IDLE_MS: u64 = 60_000;
 const REDIAL_MS: u64 = 100;
 /// The recipient in a greeting that every node accepts.
 const ANY_NODE: &str = "*";
+
+/// The far end of a link that this node dials.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Destination {
+    address: String,
+    is_for_publications: bool,
+}
 
 #[derive(Default)]
 struct Outgoing {
@@ -59,8 +69,8 @@ struct Outgoing {
 
 #[derive(Default)]
 struct Connection {
-    /// The address that this node has dialled, or `None` for a link from another node.
-    dialled: Option<String>,
+    /// `None` for a link from another node.
+    dialled: Option<Destination>,
     input: Vec<u8>,
     heard_ms: u64,
     confirm_at_ms: Option<u64>,
@@ -68,7 +78,7 @@ struct Connection {
 
 pub(super) struct NodeLinks {
     links: Links,
-    outgoing: HashMap<String, Outgoing>,
+    outgoing: HashMap<Destination, Outgoing>,
     connections: HashMap<SocketId, Connection>,
     publications: Vec<Publication>,
     buffers: Transit,
@@ -107,7 +117,7 @@ impl NodeLinks {
     /// Returns a sentence about a node that is up but refuses this node's link, or an empty string.
     pub(super) fn problem(&self) -> String {
         let recent = self.outgoing.iter().filter(|(_, link)| clock::lease_ms() < link.used_ms + SILENCE_MS);
-        let refused = recent.filter_map(|(address, link)| Some((address, link.refusal.as_ref()?))).min();
+        let refused = recent.filter_map(|(to, link)| Some((&to.address, link.refusal.as_ref()?))).min();
         refused.map(|(address, refusal)| format!("{address} refuses this node: {refusal}.")).unwrap_or_default()
     }
 
@@ -119,7 +129,8 @@ impl NodeLinks {
         let line = message.encode();
         self.traffic[0].gossip.add(line.len());
         let recipient = if message.is_application() { ANY_NODE } else { address };
-        self.write(io, config, address, recipient, line.as_bytes());
+        let to = Destination { address: address.to_owned(), is_for_publications: false };
+        self.write(io, config, &to, recipient, line.as_bytes());
     }
 
     /// Sends sharded messages to the other members, and all others to every node.
@@ -133,17 +144,20 @@ impl NodeLinks {
             }
             self.traffic[0].publications.messages += (run.len() * audience.len()) as u64;
             self.traffic[0].publications.bytes += (bytes.len() * audience.len()) as u64;
-            audience.iter().for_each(|address| self.write(io, config, address, address, &bytes));
+            for address in audience {
+                let to = Destination { address: address.clone(), is_for_publications: true };
+                self.write(io, config, &to, address, &bytes);
+            }
         }
         self.buffers.set(self.usage().1);
     }
 
-    fn write(&mut self, io: &mut ShardIo, config: &Config, address: &str, recipient: &str, bytes: &[u8]) {
-        let now_ms = clock::lease_ms();
-        if self.outgoing.len() >= MAX_BUS_LINKS / 2 && !self.outgoing.contains_key(address) {
+    fn write(&mut self, io: &mut ShardIo, config: &Config, to: &Destination, recipient: &str, bytes: &[u8]) {
+        let (address, now_ms) = (&to.address, clock::lease_ms());
+        if self.outgoing.len() >= MAX_OUTGOING && !self.outgoing.contains_key(to) {
             return;
         }
-        let link = self.outgoing.entry(address.to_owned()).or_default();
+        let link = self.outgoing.entry(to.clone()).or_default();
         link.used_ms = now_ms;
         if link.socket.is_none()
             && now_ms >= link.dial_at_ms
@@ -153,7 +167,7 @@ impl NodeLinks {
             let (greeting, replies) = greeting(config, "cluster-link", "to", recipient);
             self.links.send(io, socket, &greeting);
             (link.socket, link.replies, link.dial_at_ms) = (Some(socket), replies, now_ms + REDIAL_MS);
-            self.connections.insert(socket, Connection { dialled: Some(address.to_owned()), ..Connection::default() });
+            self.connections.insert(socket, Connection { dialled: Some(to.clone()), ..Connection::default() });
         }
         let Some(socket) = link.socket else { return };
         link.unconfirmed_since_ms.get_or_insert(now_ms);
@@ -198,7 +212,7 @@ impl NodeLinks {
             }
             ended.extend((now_ms >= connection.heard_ms + 2 * IDLE_MS).then_some(*socket));
         }
-        self.outgoing.retain(|address, link| {
+        self.outgoing.retain(|Destination { address, .. }, link| {
             let is_idle = now_ms >= link.used_ms + IDLE_MS;
             let is_stuck = link.unconfirmed_since_ms.is_some_and(|since_ms| now_ms >= since_ms + CONFIRM_TIMEOUT_MS);
             if is_stuck {
@@ -249,9 +263,9 @@ impl NodeLinks {
         while let Some((frame, length)) = Frame::parse(rest)? {
             rest = &rest[length..];
             match (frame, &connection.dialled) {
-                (Frame::Line(line), Some(address)) => {
-                    if let Some(link) = self.outgoing.get_mut(address) {
-                        self.links.send(io, socket, &link.on_reply(address, line)?);
+                (Frame::Line(line), Some(to)) => {
+                    if let Some(link) = self.outgoing.get_mut(to) {
+                        self.links.send(io, socket, &link.on_reply(&to.address, line)?);
                     }
                 }
                 (Frame::Publication(..), Some(_)) => return Err("it sends messages on the wrong link".into()),
@@ -265,6 +279,9 @@ impl NodeLinks {
                 }
             }
         }
+        if rest.len() > MAX_BUFFER_BYTES && (connection.dialled.is_some() || !transit::may_queue(rest.len())) {
+            return Err("it sends a message that is too large".into());
+        }
         if rest.len() < connection.input.len() {
             connection.input = rest.to_vec();
         }
@@ -274,10 +291,10 @@ impl NodeLinks {
     /// Closes a link. Returns its address if this node has dialled it.
     fn close(&mut self, io: &mut ShardIo, socket: SocketId) -> Option<String> {
         self.links.close(io, socket);
-        let address = self.connections.remove(&socket)?.dialled?;
-        let link = self.outgoing.get_mut(&address)?;
+        let to = self.connections.remove(&socket)?.dialled?;
+        let link = self.outgoing.get_mut(&to)?;
         (link.socket, link.waiting, link.unconfirmed_since_ms) = (None, Vec::new(), None);
-        Some(address)
+        Some(to.address)
     }
 }
 
