@@ -5,9 +5,8 @@ include: [files.yaml]
 x-member: &member
   extends: {file: base.yaml, service: node}
   # The members share a machine, so they can all crash at once. They resume after that only with appendfsync always.
-  # With the endpoint type "ip", clients get the addresses of the group lines, which are host names here.
   entrypoint: >-
-    basalt /node.conf --cluster-enabled yes --cluster-preferred-endpoint-type ip
+    basalt /node.conf --cluster-enabled yes
     --group-sentinel-port 0 --group-replicate-acl yes --appendfsync always
   networks:
     # One name for all running nodes.

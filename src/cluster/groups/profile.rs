@@ -2,7 +2,7 @@
 
 use crate::cluster::node::{Profile, clean_name};
 use crate::cluster::wire::Address;
-use crate::config::{Config, PrimaryAddress};
+use crate::config::{Config, EndpointType, PrimaryAddress};
 use crate::group::wire::{Text, Wire, Words, wire_struct};
 use crate::slots::{CoreEndpoint, SLOTS};
 
@@ -60,7 +60,7 @@ pub(super) fn decode_profile(config: &Config, address: &str, text: Option<&Text>
     let own_port = if config.tls_replication { config.tls_port } else { config.port };
     let member = PrimaryAddress::of_member(address).unwrap_or(PrimaryAddress { host: String::new(), port: own_port });
     let read = text.and_then(|text| Announced::read(&mut text.as_str().split_ascii_whitespace()));
-    let Announced { host, port, tls_port, profile } = read.unwrap_or_else(|| Announced {
+    let Announced { host, port, tls_port, mut profile } = read.unwrap_or_else(|| Announced {
         host: None,
         port: config.tls_replication.then_some(0),
         tls_port: (!config.tls_replication).then_some(0),
@@ -68,7 +68,26 @@ pub(super) fn decode_profile(config: &Config, address: &str, text: Option<&Text>
     });
     let (plain, tls) = (port.unwrap_or(member.port), tls_port.unwrap_or(member.port));
     let (port, second_port) = if config.tls_cluster { (tls, plain) } else { (plain, tls) };
+    if profile.hostname.is_empty() && config.cluster_preferred_endpoint_type == EndpointType::Hostname {
+        profile.hostname.clone_from(&member.host);
+    }
     // There is no bus. Nodes reach each other on the port of their address.
     let ip = clean_name(host.unwrap_or(member.host).as_bytes());
     (Address { ip, port, second_port, bus_port: member.port }, profile)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_member_address_gives_the_host_name_unless_one_is_announced() {
+        for (announced, shown) in [("", "node-1"), ("outside", "outside")] {
+            let mut config = Config::default();
+            config.cluster_preferred_endpoint_type = EndpointType::Hostname;
+            config.cluster_announce_hostname = announced.into();
+            let text = encode_profile(&config, Vec::new());
+            assert_eq!(decode_profile(&config, "node-1:6379", Some(&text)).1.hostname, shown);
+        }
+    }
 }
