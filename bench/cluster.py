@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 
 from harness.clusters import GroupCluster, Router, ValkeyCluster
 from harness.hosts import ask, group
@@ -19,6 +20,9 @@ from harness.tables import Row
 from group import Contender, compare, memtier
 
 VALUE_BYTES = 1000
+CONNECTIONS = 4
+# Per second and shard. The higher rate saturates two CPUs.
+WRITE_RATES = 400, 4000
 # Enough keys that each transfer moves several.
 COUNTERS = [f"counter:{number}" for number in range(100)]
 
@@ -87,7 +91,7 @@ def measure(cluster: GroupCluster | ValkeyCluster, load: list[str], change: Call
 
     before, keys = total(), cluster.key_count()
     with (
-        running([*load, "-c", "4", "--rate-limiting=1000", "--test-time=3600"], CPUS) as writers,
+        running([*load, "-c", str(CONNECTIONS), "--test-time=3600"], CPUS) as writers,
         forked(count) as counter,
     ):
         time.sleep(1)
@@ -104,7 +108,7 @@ def measure(cluster: GroupCluster | ValkeyCluster, load: list[str], change: Call
 
 def growth(program: Program, rounds: int, megabytes: int) -> list[Row]:
     keys = megabytes * 10**6 // VALUE_BYTES
-    results: dict[tuple[str, str], list[Change]] = {}
+    results: dict[tuple[int, str, str], list[Change]] = {}
     with ExitStack() as stack:
         clusters: dict[str, GroupCluster | ValkeyCluster] = {
             "Basalt": GroupCluster(stack, program, 3, spares=1),
@@ -120,12 +124,14 @@ def growth(program: Program, rounds: int, megabytes: int) -> list[Row]:
             while cluster.key_count() < keys:
                 fill = ["-c", "1", "--pipeline=64", "--key-pattern=S:S", "-n", str(keys * 11 // 10)]
                 subprocess.run([*loads[name], *fill], check=True, capture_output=True)
-        for turn in range(rounds):
+        for turn, rate in product(range(rounds), WRITE_RATES):
             for name, cluster in list(clusters.items())[:: -1 if turn % 2 else 1]:
+                load = [*loads[name], f"--rate-limiting={rate // CONNECTIONS}"]
                 for title, change in ("3 to 4", cluster.grow), ("4 to 3", cluster.shrink):
-                    results.setdefault((title, name), []).append(measure(cluster, loads[name], change))
+                    results.setdefault((rate, title, name), []).append(measure(cluster, load, change))
     return [
         {
+            "writes/s": str(rate),
             "shards": title,
             "server": name,
             "seconds": f"{statistics.median(change.seconds for change in changes):.2f}",
@@ -134,5 +140,5 @@ def growth(program: Program, rounds: int, megabytes: int) -> list[Row]:
             "in any round": f"{max(change.longest_wait_ms for change in changes):.0f}",
             "lost": str(sum(change.lost for change in changes)),
         }
-        for (title, name), changes in sorted(results.items())
+        for (rate, title, name), changes in sorted(results.items())
     ]

@@ -198,7 +198,7 @@ def cluster_cost(run: Run) -> list[Row]:
 def cluster_growth(run: Run) -> list[Row]:
     """from three groups to four and back, beside Valkey"""
     run.peers(Kind.VALKEY)
-    return cluster.growth(run.build, run.rounds(5), run.amount("MB", 1000, 200))
+    return cluster.growth(run.build, run.rounds(3), run.amount("MB", 1000, 200))
 
 
 def latency(run: Run) -> list[Row]:
