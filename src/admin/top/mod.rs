@@ -29,7 +29,7 @@ const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[0m\x1b[?7h\x1b[?25h\x1b[?1049l";
 const QUIT_KEYS: &[u8] = b"qQ\x03\x04";
 
 enum Event {
-    Sampled(Frame),
+    Sampled(Box<Frame>),
     Lost(io::Error),
     Quit,
 }
@@ -106,7 +106,7 @@ fn keep_sampling(options: &Options, client: Client, mut sampler: Sampler, events
             kept = Some(client);
             Ok(frame)
         });
-        if events.send(sampled.map_or_else(Event::Lost, Event::Sampled)).is_err() {
+        if events.send(sampled.map(Box::new).map_or_else(Event::Lost, Event::Sampled)).is_err() {
             return;
         }
         thread::sleep(sampler.interval());
@@ -119,7 +119,7 @@ fn keep_drawing(events: &mpsc::Receiver<Event>, signals: &SignalFd) -> io::Resul
         let event = events.recv_timeout(POLL_INTERVAL).ok();
         let size @ (width, height) = sys::terminal_size().unwrap_or(DEFAULT_SIZE);
         match event {
-            Some(Event::Sampled(new)) => (frame, status) = (new, Line::of(Style::Faint, "live, q to quit")),
+            Some(Event::Sampled(new)) => (frame, status) = (*new, Line::of(Style::Faint, "live, q to quit")),
             Some(Event::Lost(error)) => {
                 status = Line::of(Style::Alarm, format!("Node lost, reconnecting: {}", printable(error.to_string())));
             }
