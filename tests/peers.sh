@@ -8,8 +8,17 @@
 #
 # REDISBLOOM_MODULE and REJSON_MODULE name the files of those two modules for Redis 8.8. Without them, the tests that
 # compare with the modules report that they are skipped.
+#
+# Without arguments it then runs real clients against a cluster of groups, which needs:
+#   pip install redis valkey-glide-sync
 set -eu
 cd "$(dirname "$0")/.."
 : "${REDIS8_SERVER:?must name the redis-server of Redis 8.8}" "${VALKEY_SERVER:?must name the valkey-server of Valkey 9.1}"
 
-exec cargo test --no-fail-fast --test cluster --test differential --test replication --test server -- --ignored peers:: "$@"
+status=0
+cargo test --no-fail-fast --test cluster --test differential --test replication --test server -- --ignored peers:: "$@" ||
+    status=1
+if [ $# -eq 0 ]; then
+    tests/group/test_cluster_clients.py "${BASALT_TEST_SERVER:-${CARGO_TARGET_DIR:-target}/debug/basalt}" || status=1
+fi
+exit "$status"

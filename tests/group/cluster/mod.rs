@@ -1,5 +1,6 @@
 //! Tests of a cluster whose shards are groups.
 
+mod behaviour;
 mod deployed;
 mod links;
 mod losses;

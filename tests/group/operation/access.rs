@@ -63,7 +63,7 @@ fn members_that_cannot_replicate_say_so() {
 }
 
 /// Creates the authority `NAME-ca.crt`, and `NAME.crt` with `NAME.key`.
-fn issue(folder: &Path, name: &str) {
+pub(crate) fn issue(folder: &Path, name: &str) {
     let authority = format!("-subj /CN={name}-ca -keyout ca.key -out {name}-ca.crt");
     let leaf = format!(
         "-subj /CN=node -CA {name}-ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -keyout {name}.key -out {name}.crt"

@@ -1,6 +1,6 @@
 //! A group as its operator sees it: forming, settings, restarts, changes of the members, and moving in and out.
 
-mod access;
+pub(crate) mod access;
 mod crowding;
 mod damage;
 mod divergence;

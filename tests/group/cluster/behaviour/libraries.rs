@@ -1,0 +1,63 @@
+//! redis-rs's cluster client, with its default settings. `tests/group/test_cluster_clients.py` runs other clients.
+
+use super::{SLOT_B, fail_over, members, start};
+use crate::common::wait_until;
+use redis::cluster::ClusterClient;
+use std::collections::BTreeSet;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+#[test]
+fn redis_rs_works_through_transfers_and_failovers() {
+    let mut cluster = start(&[("shards", "2"), ("group-replicate-acl", "yes")]);
+    let client = ClusterClient::new(cluster.addresses().iter().map(|address| format!("redis://{address}"))).unwrap();
+    let mut conn = client.get_connection().unwrap();
+    // The client sends these two commands to all nodes.
+    let script = "return redis.call('RPUSH', KEYS[1], ARGV[1])";
+    let sha: String = redis::cmd("SCRIPT").arg("LOAD").arg(script).query(&mut conn).unwrap();
+    redis::cmd("ACL").arg(&["SETUSER", "shop", "on", ">secret"]).exec(&mut conn).unwrap();
+    for member in members(&cluster) {
+        wait_until("the member has the user", || !member.conn().cmd("AUTH shop secret").is_error());
+    }
+
+    let (sender, results) = mpsc::channel();
+    let writer = thread::spawn(move || {
+        for number in 0_u64.. {
+            let result = redis::cmd("EVALSHA").arg(&sha).arg(1).arg("b").arg(number).exec(&mut conn);
+            if sender.send(result.map(|()| number)).is_err() {
+                break;
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
+    });
+    let (mut acknowledged, mut errors) = (BTreeSet::new(), Vec::new());
+    let mut await_progress = || {
+        let mut goal = None;
+        wait_until("the client writes", || {
+            for result in results.try_iter() {
+                acknowledged.extend(result.map_err(|error| errors.push(error)));
+            }
+            acknowledged.len() >= *goal.get_or_insert(acknowledged.len() + 10)
+        });
+        errors.len()
+    };
+    await_progress();
+    cluster.move_slots(0, 1, SLOT_B);
+    assert_eq!(await_progress(), 0);
+    fail_over(&cluster[1]);
+    await_progress();
+    for signal in [libc::SIGTERM, libc::SIGKILL] {
+        let old = cluster[1].settle();
+        cluster[1][old].server().signal(signal);
+        cluster[1][old].wait_for_end();
+        await_progress();
+        cluster[1][old].start();
+    }
+    drop(results);
+    writer.join().unwrap();
+    let list = cluster.conn(1).ok("LRANGE b 0 -1").items();
+    let stored: BTreeSet<u64> = list.iter().map(|item| item.text().parse().unwrap()).collect();
+    println!("{} acknowledged, {} sent twice, errors: {errors:?}", acknowledged.len(), list.len() - stored.len());
+    assert_eq!(acknowledged.difference(&stored).count(), 0);
+}

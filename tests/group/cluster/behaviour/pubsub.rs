@@ -1,0 +1,92 @@
+//! Published messages between the nodes.
+
+use super::{SLOT_B, after, assert_silent, members, moved_to, primary, replica, send, start, wait_for_blocked};
+use crate::common::conn::encode;
+use crate::common::{Conn, wait_until};
+use crate::support::Member;
+use basalt::control::cluster::groups::MAX_UNSENT_BYTES;
+use basalt::shard::limits::WITHHELD_BUS_BYTES;
+use std::thread;
+
+/// Ways to publish the message `TEXT`.
+const WAYS: [&str; 5] = [
+    "PUBLISH b TEXT",
+    "MULTI; PUBLISH b TEXT; EXEC",
+    "MULTI; PUBLISH b TEXT; DBSIZE; EXEC",
+    "EVAL redis.call('PUBLISH','b','TEXT') 0",
+    "EVAL redis.call('PUBLISH','b','TEXT');redis.call('DBSIZE') 0",
+];
+
+fn subscribe(members: &[&Member], line: &str) -> Vec<Conn> {
+    members.iter().map(|member| after(member, line)).collect()
+}
+
+#[track_caller]
+fn assert_next(subscribers: &mut [Conn], text: &str) {
+    subscribers.iter_mut().for_each(|conn| assert_eq!(conn.read().unwrap().items()[2].text(), text));
+}
+
+#[test]
+fn each_message_arrives_once_and_after_the_commit_of_the_writes_before_it() {
+    let mut cluster = start(&[("shards", "2")]);
+    let all = members(&cluster);
+    let (mut everywhere, mut in_shard) = (subscribe(&all, "SUBSCRIBE b"), subscribe(&all[..3], "SSUBSCRIBE b"));
+    for member in [primary(&cluster[0]), replica(&cluster[0])] {
+        for (index, way) in WAYS.iter().enumerate() {
+            let lines = way.replace("TEXT", &index.to_string());
+            after(member, &lines);
+            assert_next(&mut everywhere, &index.to_string());
+            after(member, &lines.replace("PUBLISH", "SPUBLISH"));
+            assert_next(&mut in_shard, &index.to_string());
+        }
+    }
+    assert_eq!(cluster.conn(1).cmd("SPUBLISH b 1"), moved_to(&cluster[0]));
+
+    let followers = cluster[0].others(cluster[0].primary());
+    let mut publishers = WAYS.map(|_| cluster.conn(0));
+    followers.iter().for_each(|member| cluster[0][*member].pause());
+    publishers.iter_mut().zip(WAYS).for_each(|(conn, way)| send(conn, &format!("INCR b; {way}")));
+    assert_silent(&mut everywhere);
+    followers.iter().for_each(|member| cluster[0][*member].resume());
+    WAYS.iter().for_each(|_| assert_next(&mut everywhere, "TEXT"));
+
+    cluster.move_slots(0, 1, SLOT_B);
+    for conn in &mut in_shard {
+        assert_eq!(conn.read().unwrap().items()[0].text(), "sunsubscribe");
+        assert_eq!(conn.cmd("SSUBSCRIBE b"), moved_to(&cluster[1]));
+    }
+    assert_silent(&mut everywhere);
+}
+
+#[test]
+fn publishers_wait_for_their_own_group_and_not_for_a_stuck_node() {
+    let mut cluster = start(&[]);
+    let text = "x".repeat(1 << 20);
+    let (leader, mut subscriber) = (cluster[0].primary(), [after(primary(&cluster[1]), "SUBSCRIBE b")]);
+    let (followers, mut publisher) = (cluster[0].others(leader), cluster.conn(0));
+    followers.iter().for_each(|member| cluster[0][*member].pause());
+    send(&mut publisher, "SET b 1");
+    let count = 3 * WITHHELD_BUS_BYTES / text.len();
+    let (mut writer, flood) = (publisher.writer(), encode(&["PUBLISH", "b", &text]).repeat(count));
+    let flooding = thread::spawn(move || writer.write_all(&flood).unwrap());
+    wait_for_blocked(&cluster[0][leader], 1);
+    followers.iter().for_each(|member| cluster[0][*member].resume());
+    (0..count).for_each(|_| assert_next(&mut subscriber, &text));
+    flooding.join().unwrap();
+
+    let (stuck, mut publisher) = (followers[0], cluster.conn(0));
+    let mut healthy = [after(&cluster[0][followers[1]], "SSUBSCRIBE b")];
+    cluster[0][stuck].pause();
+    for _ in 0..3 * MAX_UNSENT_BYTES / 2 / text.len() {
+        assert_eq!(publisher.argv(&["SPUBLISH", "b", &text]).int(), 0);
+        assert_next(&mut healthy, &text);
+        let queued = cluster[0][leader].info().number("mem_cluster_links") as usize;
+        assert!(queued < MAX_UNSENT_BYTES + 4 * text.len(), "{queued}");
+    }
+    cluster[0][stuck].resume();
+    let mut late = after(&cluster[0][stuck], "SSUBSCRIBE c");
+    wait_until("the node gets messages again", || {
+        publisher.ok("SPUBLISH c 1");
+        late.try_read().unwrap().is_some()
+    });
+}
