@@ -21,6 +21,8 @@ use crate::shard::pipeline::admission::node_state::READ_ONLY;
 use crate::shard::rebalance::coordinator::with_config_lock;
 use crate::shard::{Env, Shard, send_to_control};
 
+/// Cluster clients send ACL commands to all nodes, and take READONLY for a failover. redis-rs then panics.
+const ASK_THE_PRIMARY: Error = Error::text("ERR This replica gets its users from its primary. Change them there.");
 const PROTECTED_MODE_LOCKS_OUT: Error = Error::text(
     "ERR The change would lock the members out of each other, because protected mode needs a password for the default \
      user.",
@@ -38,7 +40,8 @@ pub(super) async fn publish(core: &Rc<Core<Shard>>, change: &Change) -> Result<O
         new.apply(change);
         let list = list::describe(&new);
         if !shard.env.leads_group() {
-            return if list == list::describe(old) { Ok(None) } else { Err(READ_ONLY) };
+            let refusal = if config.cluster_enabled { ASK_THE_PRIMARY } else { READ_ONLY };
+            return if list == list::describe(old) { Ok(None) } else { Err(refusal) };
         }
         let drops_password = new.default_user().takes_any_password() && !old.default_user().takes_any_password();
         if drops_password && config.protected_mode && has_remote_members(config) {

@@ -16,7 +16,10 @@ fn redis_rs_works_through_transfers_and_failovers() {
     // The client sends these two commands to all nodes.
     let script = "return redis.call('RPUSH', KEYS[1], ARGV[1])";
     let sha: String = redis::cmd("SCRIPT").arg("LOAD").arg(script).query(&mut conn).unwrap();
-    redis::cmd("ACL").arg(&["SETUSER", "shop", "on", ">secret"]).exec(&mut conn).unwrap();
+    // A replica refuses the change if it is asked before its primary.
+    if let Err(error) = redis::cmd("ACL").arg(&["SETUSER", "shop", "on", ">secret"]).exec(&mut conn) {
+        assert!(error.to_string().contains("users from its primary"), "{error}");
+    }
     for member in members(&cluster) {
         wait_until("the member has the user", || !member.conn().cmd("AUTH shop secret").is_error());
     }
