@@ -37,8 +37,8 @@ impl GroupCluster {
     /// Handles a message from a node that has logged in. A call of `step` must follow.
     pub(crate) fn on_message(&mut self, Message { cluster, from, body }: Message) {
         match body {
-            Body::Apply { group, name } => self.on_application(&from, group, &name),
-            Body::Verdict { refusal } => self.on_verdict(cluster, refusal),
+            Body::Apply { group, name, contact } => self.on_application(&from, group, &name, contact),
+            Body::Verdict { contact, refusal } => self.on_verdict(cluster, &contact, refusal),
             _ if cluster != self.cluster_id() || self.outline.is_none() => {}
             Body::HandOver { epoch } => self.on_hand_over_request(from, epoch),
             _ if cluster == 0 => {}

@@ -35,8 +35,11 @@ pub(super) enum Body {
     Apply {
         group: GroupId,
         name: String,
+        /// The address that the operator has named. The verdict repeats it.
+        contact: String,
     },
     Verdict {
+        contact: String,
         refusal: Option<Text>,
     },
     /// Asks the own primary to hand over to the sender.
@@ -49,8 +52,8 @@ wire_enum!(Body {
     "heartbeat" => Heartbeat { group, digest, offsets },
     "summary" => Summary { summary },
     "have" => Have { stamps, is_reply },
-    "apply" => Apply { group, name },
-    "verdict" => Verdict { refusal },
+    "apply" => Apply { group, name, contact },
+    "verdict" => Verdict { contact, refusal },
     "hand-over" => HandOver { epoch },
 });
 

@@ -190,7 +190,7 @@ impl GroupCluster {
         true
     }
 
-    pub(super) fn on_application(&mut self, from: &str, group: GroupId, name: &str) {
+    pub(super) fn on_application(&mut self, from: &str, group: GroupId, name: &str, contact: String) {
         let others = || self.others().map(|entry| &entry.summary).filter(|summary| summary.group() != group);
         let refusal = if group == self.group_id() {
             Some("it is a member of this group".into())
@@ -203,12 +203,14 @@ impl GroupCluster {
         } else {
             (others().count() + 1 >= MAX_GROUPS).then(|| format!("a cluster has at most {MAX_GROUPS} groups"))
         };
-        self.send(from, Body::Verdict { refusal: refusal.as_deref().map(Text::new) });
+        self.send(from, Body::Verdict { contact, refusal: refusal.as_deref().map(Text::new) });
     }
 
-    pub(super) fn on_verdict(&mut self, cluster: u64, refusal: Option<Text>) {
+    pub(super) fn on_verdict(&mut self, cluster: u64, asked: &str, refusal: Option<Text>) {
         let Some(Wait::Verdict { contact, keeps_keys, .. }) = self.wait() else { return };
         match refusal {
+            // An application is repeated, so an earlier request may still get verdicts.
+            _ if asked != contact => {}
             Some(refusal) => self.on_unreachable(&contact, refusal.as_str()),
             None if !self.is_in_cluster() => self.wait_for(Wait::Inspection { contact, keeps_keys, cluster }),
             None if cluster == self.cluster_id() => self.wait_for(Wait::Summaries { contact, cluster }),
@@ -262,7 +264,8 @@ impl GroupCluster {
                 self.finish(Ok(()))
             }
             Wait::Verdict { contact, keeps_keys, repeat_ms } if self.now_ms >= repeat_ms => {
-                self.send(&contact, Body::Apply { group: self.group_id(), name: self.settings.name.clone() });
+                let (group, name) = (self.group_id(), self.settings.name.clone());
+                self.send(&contact, Body::Apply { group, name, contact: contact.clone() });
                 self.wait_for(Wait::Verdict { contact, keeps_keys, repeat_ms: self.now_ms + APPLY_INTERVAL_MS });
             }
             Wait::Inspection { contact, keeps_keys, cluster } if may_change => {

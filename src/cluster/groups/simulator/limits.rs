@@ -49,9 +49,9 @@ fn a_full_cluster_refuses_a_further_group() {
     let machine = primary(&mut cluster);
     for groups in 2..=MAX_GROUPS {
         machine.directory.learn(phantom(machine, groups, false));
-        machine.on_application("new:1", 1, "new");
+        machine.on_application("new:1", 1, "new", String::new());
         let (_, verdict) = machine.take_messages().pop().expect("a verdict");
-        assert_eq!(verdict.body == Body::Verdict { refusal: None }, groups < MAX_GROUPS);
+        assert_eq!(verdict.body == Body::Verdict { contact: String::new(), refusal: None }, groups < MAX_GROUPS);
     }
 }
 
