@@ -133,7 +133,8 @@ pub(super) fn remove(matches: &ArgMatches) -> io::Result<()> {
 fn find_leaver(nodes: &mut Nodes, seed: &View, name: &str) -> io::Result<View> {
     let rows = nodes.view(&seed.address).or_else(|_| nodes.refresh(seed))?.rows;
     match rows.iter().filter(|row| row.name == name || row.id == name).collect::<Vec<_>>()[..] {
-        [row] => nodes.primary_of(row).map_err(|error| match row.is_down {
+        // A node shows its own group as down during every election.
+        [row] => nodes.primary_of(row).map_err(|error| match row.is_down && row.id != seed.own.id {
             true => refusal(format!(
                 "{error}\nOnly a group that serves can be drained. Start its members, or see GROUP RECOVER. If it is \
                  lost for good, make sure that all its members are stopped, and send another group's primary \

@@ -48,7 +48,10 @@ impl Nodes {
         if primary.own.id == row.id && primary.is_in_cluster() {
             return Ok(primary);
         }
-        Err(io::Error::other(format!("{} no longer belongs to the cluster's group '{}'", primary.address, row.name)))
+        Err(io::Error::other(format!(
+            "{} no longer belongs to the cluster's group '{}'. If that group is lost, see CLUSTER GROUPS FORGET",
+            primary.address, row.name
+        )))
     }
 
     fn find_primary(&mut self, name: &str, mut members: Vec<&String>) -> io::Result<View> {

@@ -177,3 +177,68 @@ impl Layout {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ranges(pairs: &[(u16, u16)]) -> Ranges {
+        Ranges::from_valid_pairs(pairs.to_vec()).unwrap()
+    }
+
+    fn founded(groups: usize) -> Layout {
+        let names = (0..groups).map(|group| format!("g{group:03}")).collect();
+        Layout { names, slots: vec![Ranges::default(); groups] }.founded_by(0)
+    }
+
+    fn even_and_one_new(groups: usize) -> Layout {
+        let mut layout = founded(groups + 1);
+        layout.fill(|group| group < groups);
+        layout
+    }
+
+    #[test]
+    fn a_new_cluster_has_one_range_per_group() {
+        for groups in [1, 2, 3, 5, 7, 100] {
+            let mut layout = founded(groups);
+            assert_eq!(layout.fill(|_| true).len(), groups - 1);
+            assert!(layout.is_even() && layout.unowned() == 0 && !layout.is_growing(|_| true));
+            assert!(layout.slots.iter().all(|slots| slots.pairs().len() == 1));
+            assert!(layout.fill(|_| true).is_empty());
+        }
+    }
+
+    #[test]
+    fn growing_moves_one_share_and_shrinking_restores_the_ranges() {
+        for groups in 1..12 {
+            let mut layout = even_and_one_new(groups);
+            let before = layout.slots.clone();
+            let moves = layout.fill(|group| group == groups);
+            assert_eq!(moves.iter().map(|it| it.slots.len()).sum::<usize>(), ALL_SLOTS / (groups + 1));
+            assert!(layout.is_even());
+            layout.drain(groups);
+            assert_eq!(layout.slots, before);
+        }
+    }
+
+    #[test]
+    fn an_interrupted_growth_differs_from_chosen_shares() {
+        let mut layout = even_and_one_new(3);
+        for piece in even_and_one_new(3).fill(|_| true) {
+            assert!(layout.is_growing(|_| true) && !layout.is_growing(|group| group < 3));
+            layout.apply(&mut Vec::new(), piece);
+        }
+        let slots = [(0, 8191), (8192, 12287), (12288, 16383)].map(|pair| ranges(&[pair])).to_vec();
+        assert!(!Layout { slots, ..founded(3) }.is_growing(|_| true));
+    }
+
+    #[test]
+    fn slots_follow_their_keys() {
+        let (mut layout, used) = (founded(2), [ranges(&[(100, 100), (900, 900)]), ranges(&[(5, 7), (200, 200)])]);
+        assert_eq!(layout.follow_keys(&used).unwrap().len(), 1);
+        assert_eq!(layout.slots[1], ranges(&[(0, 99), (200, 899)]));
+        assert!(layout.follow_keys(&used).unwrap().is_empty());
+        let alternate = |first: u16| ranges(&(first..SLOTS).step_by(2).map(|slot| (slot, slot)).collect::<Vec<_>>());
+        assert!(founded(2).follow_keys(&[alternate(0), alternate(1)]).is_err_and(|why| why.contains("scattered")));
+    }
+}
