@@ -66,6 +66,11 @@ impl ControlExecutor {
         status.slot_import_bytes = self.migrations.received_bytes();
         status.slot_export_bytes = self.migrations.buffered_bytes();
         status.group = self.group.as_ref().map(|group| group.status());
+        if let Some((group, obstacle)) = status.group.as_mut().zip(self.replica.obstacle.as_ref())
+            && !group.is_caught_up
+        {
+            group.problem = format!("{obstacle} {}", group.problem).trim_end().to_owned();
+        }
         if status.group.as_ref().is_some_and(|group| group.is_handing_over) {
             status.failover = Failover::WaitingForSync;
         }

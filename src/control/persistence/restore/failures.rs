@@ -24,7 +24,8 @@ use crate::persistence::check::source::Source;
 use crate::rdb::{self, Reason};
 use crate::shard::replay::may_depend_on_data;
 
-const ADVICE_RAISE_DATABASES: &str = "Raise 'databases' (in a cluster, 'cluster-databases') and start again.";
+const ADVICE_RAISE_DATABASES: &str = "Raise 'databases' (in a cluster, 'cluster-databases') and start again. \
+    If 'cluster-enabled' is new, you can also start without it, empty all databases but 0, and save or rewrite the file.";
 const ADVICE_USE_ORIGINAL_SERVER: &str =
     "Load it with the server that wrote it, and remove or convert those data there.";
 

@@ -84,6 +84,8 @@ pub(crate) struct ReplicaSide {
     pub(in crate::control) group_member: Option<String>,
     /// Whether the node has got any keys or functions from its files or from a full sync.
     pub(in crate::control) has_loaded_data: bool,
+    /// Why this member of a group has stopped copying its primary, as sentences for the operator.
+    pub(in crate::control) obstacle: Option<String>,
     /// Whether shard 0 has been asked if Sentinels are connected, and has not answered yet.
     pub(super) looks_for_sentinels: bool,
     /// Whether commands from the primary are buffered because the shards cannot take them yet.
@@ -129,6 +131,7 @@ impl ReplicaSide {
             is_in_cluster,
             group_member: None,
             has_loaded_data: false,
+            obstacle: None,
             looks_for_sentinels: false,
             has_pending_units: false,
             holds: 0,

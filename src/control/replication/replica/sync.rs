@@ -16,7 +16,7 @@
 use tracing::{info, warn};
 
 use super::io::ReplicaSide;
-use super::link::{Event, Position};
+use super::link::{Event, Link, Position};
 use super::load::{Loader, Summary};
 use super::position_state::PositionState;
 use super::progress::Progress;
@@ -461,8 +461,22 @@ impl ReplicaSide {
 impl ControlExecutor {
     /// If `step` of the full sync has failed, reports that to the link, which disconnects and aborts the sync.
     pub(in crate::control) fn end_sync_if_failed(&mut self, io: &mut ShardIo, step: SyncStep) {
-        if let Err(end) = step {
-            self.drive_link(io, end);
+        let Err(end) = step else { return };
+        let missing = self
+            .replica
+            .sync
+            .as_ref()
+            .and_then(|sync| sync.checker.as_deref().unwrap_or(&sync.loader).missing_database);
+        self.drive_link(io, end);
+        // Every further snapshot would fail too, and a member asks for one every few seconds.
+        if let Some(database) = missing.filter(|_| self.env.config.is_in_group_cluster()) {
+            let obstacle = format!(
+                "This member has stopped copying its primary. The primary has keys in database {database} beyond \
+                 'cluster-databases'. Restart this member without 'cluster-enabled' or after that database is emptied."
+            );
+            warn!("Group: {obstacle}");
+            self.replica.obstacle = Some(obstacle);
+            self.replica.link.iter_mut().for_each(Link::never_connect);
         }
     }
 
@@ -583,6 +597,7 @@ impl ControlExecutor {
         self.drive_primary(io, PrimaryEvent::NewHistory { id, offset });
         self.replica.reset_stream_to(&self.env.config, offset, database);
         (self.replica.sync, self.replica.has_loaded_data) = (None, true);
+        self.replica.obstacle = None;
         self.replica.take_early_stream();
         self.replica.note_in_sync();
         self.drive_link(io, Event::Installed);

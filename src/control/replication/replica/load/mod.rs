@@ -119,6 +119,10 @@ pub(crate) struct Loader {
     verify: bool,
     databases: u16,
     database: u16,
+    /// The database that has made the load fail, because this node does not have it.
+    pub missing_database: Option<u64>,
+    /// Whether the stream after the snapshot continues in a database that this node does not have.
+    lacks_stream_database: bool,
     slots: SlotMap,
     runs: Vec<BufferedRecords>,
     /// Function libraries, which are sent together at the end.
@@ -160,6 +164,8 @@ impl Loader {
             verify,
             databases,
             database: 0,
+            missing_database: None,
+            lacks_stream_database: false,
             runs: (0..slots.shard_count()).map(|_| BufferedRecords::default()).collect(),
             slots,
             libraries: Vec::new(),
@@ -214,9 +220,11 @@ impl Loader {
         estimate_size(self.taken, self.summary.keys, self.announced_keys)
     }
 
-    /// Returns the snapshot's stream position, if the file records one.
+    /// Returns the snapshot's stream position, if the file records one that this node can continue from. A partial
+    /// resync repeats no SELECT, so the writes to a missing database would go to another one.
     pub(crate) fn position(&self) -> Option<SnapshotPosition> {
-        let (id, offset) = self.replication_id.clone().zip(self.replication_offset)?;
+        let (id, offset) =
+            self.replication_id.clone().zip(self.replication_offset).filter(|_| !self.lacks_stream_database)?;
         Some(SnapshotPosition { id, offset, db: self.summary.stream_database })
     }
 
@@ -370,7 +378,10 @@ impl Loader {
                 self.database = known;
                 Ok(())
             }
-            _ => Err(LoadError::NoSuchDatabase { database, offset }),
+            _ => {
+                self.missing_database = Some(database);
+                Err(LoadError::NoSuchDatabase { database, offset })
+            }
         }
     }
 
@@ -379,6 +390,8 @@ impl Loader {
         let text = String::from_utf8_lossy(value);
         match key {
             b"repl-stream-db" => {
+                self.lacks_stream_database =
+                    text.parse::<u64>().is_ok_and(|database| database >= self.databases.into());
                 let database = text.parse().ok().filter(|database| *database < self.databases);
                 self.summary.stream_database = database.unwrap_or(0);
             }
