@@ -6,4 +6,5 @@ mod links;
 mod losses;
 mod monitoring;
 mod scene;
+mod tools;
 mod transfers;

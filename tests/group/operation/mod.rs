@@ -20,7 +20,7 @@ mod settings;
 mod state_file;
 mod users;
 mod verify;
-mod writers;
+pub(crate) mod writers;
 
 use crate::common::{Reply, wait_until};
 use crate::support::{Group, Member};

@@ -20,7 +20,7 @@ struct Shared {
     is_over: AtomicBool,
 }
 
-pub(super) struct Writers {
+pub(crate) struct Writers {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -28,13 +28,13 @@ pub(super) struct Writers {
 impl Writers {
     /// Starts writers that try the current members in turn.
     #[track_caller]
-    pub(super) fn on(group: &Group) -> Writers {
+    pub(crate) fn on(group: &Group) -> Writers {
         Writers::on_ports(group.current().into_iter().map(|member| group[member].port).collect())
     }
 
     /// Starts writers that move to the next port after each error, and waits for their first writes.
     #[track_caller]
-    pub(super) fn on_ports(ports: Vec<u16>) -> Writers {
+    pub(crate) fn on_ports(ports: Vec<u16>) -> Writers {
         let shared = Arc::new(Shared::default());
         let spawn = |writer| {
             let (shared, ports) = (Arc::clone(&shared), ports.clone());
@@ -47,25 +47,25 @@ impl Writers {
 
     /// Waits until writes that begin after this call are acknowledged.
     #[track_caller]
-    pub(super) fn wait_for_progress(&self) {
+    pub(crate) fn wait_for_progress(&self) {
         let count = || self.shared.acknowledged.lock().unwrap().len();
         let before = count();
         wait_until("further writes are acknowledged", || count() > before + 2 * WRITERS);
     }
 
     /// Returns the longest time between two acknowledgements so far.
-    pub(super) fn longest_gap(&self) -> Duration {
+    pub(crate) fn longest_gap(&self) -> Duration {
         self.shared.acknowledged.lock().unwrap().windows(2).map(|pair| pair[1].1 - pair[0].1).max().unwrap_or_default()
     }
 
     /// Checks that writes still succeed, and that the group's primary has all that were acknowledged.
     #[track_caller]
-    pub(super) fn assert_nothing_lost(self, group: &Group) {
+    pub(crate) fn assert_nothing_lost(self, group: &Group) {
         self.assert_all_on(|| group[group.primary()].conn());
     }
 
     #[track_caller]
-    pub(super) fn assert_all_on(mut self, connect: impl FnOnce() -> Conn) {
+    pub(crate) fn assert_all_on(mut self, connect: impl FnOnce() -> Conn) {
         self.wait_for_progress();
         self.shared.is_over.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| thread.join().unwrap());
