@@ -60,11 +60,18 @@ pub(super) fn run(matches: &ArgMatches) -> io::Result<()> {
     let is_divisible = count.is_multiple_of(replicas + 1) && shape.primaries <= SLOTS.into();
     let given_replicas = (matches.value_source("replicas") == Some(ValueSource::CommandLine)).then_some(replicas);
     let (start, wait) = (Instant::now(), Duration::from_secs(number("wait").into()));
-    if (is_divisible || given_replicas.is_none()) && retry(wait, || has_group_member(&options, &addresses))? {
+    let uneven = format!("{count} nodes cannot be divided evenly with --replicas {replicas}");
+    let explain = |error: io::Error| match is_divisible {
+        true => error,
+        false => io::Error::new(error.kind(), format!("{error}. Unless they are members of groups, {uneven}")),
+    };
+    if (is_divisible || given_replicas.is_none())
+        && retry(wait, || has_group_member(&options, &addresses).map_err(explain))?
+    {
         return group_cluster::create(matches, &addresses, given_replicas);
     }
     if !is_divisible {
-        return Err(io::Error::other(format!("{count} nodes cannot be divided evenly with --replicas {replicas}")));
+        return Err(io::Error::other(uneven));
     }
     if let Some(flag) = ["keep-keys", "dry-run"].into_iter().find(|flag| matches.get_flag(flag)) {
         return Err(io::Error::other(format!("--{flag} needs nodes with a 'group' line")));

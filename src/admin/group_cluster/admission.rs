@@ -60,7 +60,7 @@ impl Admission {
         if groups.len() > MAX_GROUPS {
             return Err(refusal(format!("A cluster has at most {MAX_GROUPS} groups")));
         }
-        let rank = |it: &View| (!it.is_in_cluster(), !it.has_keys && !it.is_in_cluster(), it.own.slots.is_empty());
+        let rank = |it: &View| (!it.is_in_cluster(), !it.has_keys() && !it.is_in_cluster(), it.own.slots.is_empty());
         let first = (0..groups.len()).min_by_key(|index| rank(&groups[*index])).unwrap_or(0);
         let mut admission = Admission { first, joiners: Vec::new(), functions: None, keeps_keys };
         for (index, group) in groups.iter().enumerate() {
@@ -83,13 +83,13 @@ impl Admission {
     fn check_data(&mut self, nodes: &mut Nodes, group: &View, first: &View) -> io::Result<()> {
         let (name, first_name) = (&group.name, &first.name);
         let is_new = !group.is_in_cluster();
-        if group.has_keys && !self.keeps_keys && (is_new || group.own.slots.is_empty() && !group.is_busy()) {
+        if group.has_keys() && !self.keeps_keys && (is_new || group.own.slots.is_empty() && !group.is_busy()) {
             let fault = match first.is_in_cluster() {
                 true => format!("Group '{name}' has keys, but no slots in the cluster"),
                 false => format!("Groups '{first_name}' and '{name}' both have keys"),
             };
             // INFO does not read the keys and the slots at one moment, so a purge may have ended in between.
-            if nodes.refresh(group)?.has_keys {
+            if nodes.refresh(group)?.has_keys() {
                 return Err(refusal(format!(
                     "{fault}. Only the first group may bring data. For the shards of an ordinary cluster, use \
                      'basalt create-cluster --keep-keys'"

@@ -113,7 +113,7 @@ impl Nodes {
     /// Returns the slots in which a group has keys, whether or not it owns them.
     pub(super) fn used_slots(&mut self, group: &View) -> io::Result<Ranges> {
         let (primary, mut used) = (self.refresh(group)?, Ranges::default());
-        for first in (0..SLOTS).step_by(SLOTS_PER_PIPELINE.into()).filter(|_| primary.has_keys) {
+        for first in (0..SLOTS).step_by(SLOTS_PER_PIPELINE.into()).filter(|_| primary.has_keys()) {
             let slots = first..first + SLOTS_PER_PIPELINE;
             let lines: Vec<String> = slots.clone().map(|slot| format!("CLUSTER COUNTKEYSINSLOT {slot}")).collect();
             let counts: Vec<Reply> =

@@ -1,5 +1,6 @@
 //! Starts the transfers of a plan, each as soon as both of its groups are free, and waits for their end.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
@@ -28,9 +29,14 @@ struct Task<'a> {
     epochs: [u64; 2],
 }
 
-/// Changes with every step of a transfer.
+/// Changes with every step of a transfer, and while keys arrive or are purged.
 fn mark(groups: &[View]) -> u64 {
-    groups.iter().fold(0, |sum, it| sum.wrapping_add(it.own.serial << 16).wrapping_add(it.copied_slots as u64))
+    let mut hasher = DefaultHasher::new();
+    for group in groups {
+        let keys = matches!(group.own.transfer.as_deref(), Some("importing" | "purging")).then_some(group.keys);
+        (group.own.serial, group.copied_slots, keys).hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 fn check_idle(group: &View) -> io::Result<()> {
@@ -107,7 +113,9 @@ impl Task<'_> {
         self.failures = if epochs == self.epochs { self.failures + 1 } else { 1 };
         (self.epochs, self.stage) = (epochs, Stage::Due(Instant::now() + RETRY_DELAY));
         let what = format!("The transfer from '{}' to '{}' has failed", source.name, target.name);
-        if self.failures < MAX_FAILURES {
+        if reason.contains("operator has cancelled") {
+            return Err(refusal(format!("{what}: {reason}")));
+        } else if self.failures < MAX_FAILURES {
             return progress.report(&format!("{what}, and will be repeated: {reason}"));
         }
         Err(refusal(format!("{what} {MAX_FAILURES} times: {reason}\nRemove the cause, and run this command again.")))

@@ -17,7 +17,7 @@ pub(super) struct View {
     pub primary: String,
     pub problem: String,
     pub members: Vec<Member>,
-    pub has_keys: bool,
+    pub keys: u64,
     pub cluster_id: String,
     /// The value of `cluster_groups_state`.
     pub standing: String,
@@ -102,7 +102,7 @@ impl View {
         Ok(View {
             own: rows.iter().find(is_own).cloned().unwrap_or_default(),
             primary: text("group_primary"),
-            has_keys: lines("db").next().is_some(),
+            keys: lines("db").filter_map(|line| part(line, "keys")?.parse::<u64>().ok()).fold(0, u64::saturating_add),
             cluster_id: text("cluster_groups_id"),
             standing: text("cluster_groups_state"),
             copied_slots: text("cluster_transfer_copied_slots").parse().unwrap_or(0),
@@ -117,6 +117,10 @@ impl View {
 
     pub(super) fn is_in_cluster(&self) -> bool {
         matches!(&*self.standing, "member" | "recovering")
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        self.keys > 0
     }
 
     pub(super) fn is_busy(&self) -> bool {

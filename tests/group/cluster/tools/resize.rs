@@ -87,10 +87,17 @@ fn disjoint_pairs_move_slots_at_the_same_time() {
 }
 
 #[test]
-fn a_full_target_and_a_dead_group_are_explained() {
+fn a_cancellation_a_full_target_and_a_dead_group_are_explained() {
     let mut cluster = Cluster::start(2, &[PATIENT, ("maxmemory-policy", "noeviction")]);
     count_to(&cluster, 1);
     let remove = format!("remove-group g1 {}", cluster[0][0].address);
+    hold(&cluster, 1, true);
+    let tool = Tool::start(&remove);
+    wait_for_export(&cluster, 1);
+    cluster.ask_until_ok(1, "CLUSTER GROUPS CANCEL");
+    assert_says(&tool.finish(1), "has cancelled");
+    hold(&cluster, 1, false);
+
     cluster[0].set_on_all("maxmemory", "1");
     let output = Tool::start(&remove).finish(1);
     assert_says(output.split_once("has failed 3 times").expect(&output).1, "OOM");
