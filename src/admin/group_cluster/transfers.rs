@@ -16,8 +16,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 enum Stage {
     Due(Instant),
-    /// The source has accepted the move, on top of the assignment with this serial number.
-    Running(u64),
+    /// The source has accepted the move, on top of its own and the target's assignments with these serial numbers.
+    Running([u64; 2]),
     Done,
 }
 
@@ -85,20 +85,32 @@ impl Task<'_> {
             return progress.report(&format!("Moved {}", self.planned.describe(groups)));
         }
         check_idle(source).and(check_idle(target))?;
+        let serials = [source.own.serial, target.own.serial];
         match self.stage {
-            Stage::Running(serial) if source.own.serial > serial => self.fail(&source.last_error, groups, progress)?,
+            Stage::Running(before) if serials[0] > before[0] => {
+                // One side knows the cause, and the other may have seen only a closed link.
+                let mut reasons = vec![source.last_error.trim_end_matches('.')];
+                reasons.extend(
+                    Some(target.last_error.trim_end_matches('.')).filter(|it| serials[1] > before[1] && !it.is_empty()),
+                );
+                reasons.dedup();
+                self.fail(&reasons.join(". "), groups, progress)?
+            }
             Stage::Due(at) if at <= Instant::now() && source.knows(target) => {
                 match nodes.change(source, &self.command(target)) {
-                    Ok(()) => self.stage = Stage::Running(source.own.serial),
+                    Ok(()) => self.stage = Stage::Running(serials),
                     Err(error) if error.kind() == ErrorKind::Unsupported => {
-                        self.fail(&error.to_string(), groups, progress)?
+                        match nodes.refresh(source)?.own.serial > serials[0] {
+                            true => self.stage = Stage::Running(serials),
+                            false => self.fail(&error.to_string(), groups, progress)?,
+                        }
                     }
                     Err(error) => return Err(error),
                 }
             }
             Stage::Due(_) | Stage::Running(_) | Stage::Done => {}
         }
-        Err(io::Error::other(format!("group '{}' has yet to reach '{}'", source.name, target.name)))
+        Err(io::Error::other(format!("the transfer from '{}' to '{}' has not begun", source.name, target.name)))
     }
 
     fn command(&self, target: &View) -> String {
