@@ -43,6 +43,9 @@ pub(crate) struct ScriptSlots {
     routing: Routing,
     /// The slot of the declared keys, or else of the first key accessed.
     slot: Option<u16>,
+    /// In a cluster of groups: the slot of the first key that the script has locked. Until it has one, a transfer does
+    /// not wait for it, so it follows the current topology.
+    locked: Option<u16>,
     /// The slot of the first write. `also_written` holds the other slots written to.
     written: Option<u16>,
     also_written: Option<Box<SlotSet>>,
@@ -242,16 +245,10 @@ impl ClusterPart {
             view: self.view.clone(),
             routing,
             slot: first_key.map(slot_of),
+            locked: first_key.filter(|_| self.topology().group.is_some()).map(slot_of),
             written: None,
             also_written: None,
             may_cross: false,
-        }
-    }
-
-    /// Gives a suspended script the current topology if it has used no key, because a transfer has not waited for it.
-    pub(crate) fn update_keyless_script(&self, script: &mut ScriptSlots) {
-        if script.slot.is_none() && self.topology().group.is_some() {
-            script.view = self.view.clone();
         }
     }
 
@@ -265,9 +262,16 @@ impl ClusterPart {
     ) -> Outcome {
         let command = env.commands.get(used.0);
         let slot = RoutingRequirements::of(command, &used.1).and_then(|demand| {
-            // The script's own slot has been checked, perhaps with its MULTI block under an earlier topology.
-            if demand.slot != script.slot || self.topology().group.is_none() {
+            let holds_nothing = script.locked.is_none() && self.topology().group.is_some();
+            if holds_nothing {
+                script.view = self.view.clone();
+            }
+            // The locked slot has been checked, perhaps with the script's MULTI block under an earlier topology.
+            if demand.slot != script.locked {
                 check_route_and_keys(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
+            }
+            if holds_nothing && command.flags.has(Flags::WRITE) | command.flags.has(Flags::READONLY) {
+                script.locked = demand.slot;
             }
             if command.flags.has(Flags::WRITE) {
                 self.check_not_lost(demand)?;
@@ -278,7 +282,7 @@ impl ClusterPart {
             Ok(demand.slot)
         });
         match slot.map_err(|redirect| redirect.to_script_error(env.commands.full_name(used.0)))? {
-            Some(slot) if *script.slot.get_or_insert(slot) != slot && !script.may_cross => Err(OTHER_SLOT),
+            Some(slot) if !script.may_cross && *script.slot.get_or_insert(slot) != slot => Err(OTHER_SLOT),
             Some(_) | None => Ok(()),
         }
     }

@@ -210,12 +210,7 @@ impl Shard {
             attempt.run.kill();
             attempt.is_calling = false;
         }
-        let footprint = &mut attempt.footprint;
-        if footprint.can_roll_back()
-            && let Some(slots) = &mut footprint.slots
-        {
-            self.cluster.update_keyless_script(slots);
-        }
+        let footprint = &attempt.footprint;
         let loss = footprint.slots.as_ref().and_then(|slots| self.cluster.check_script_writes(&self.env, slots).err());
         if loss.is_some() && footprint.can_roll_back() {
             return self.restart_with_whole_node(io, attempt);

@@ -93,8 +93,13 @@ fn nothing_writes_to_a_slot_after_its_last_keys_are_copied() {
     source.conn().ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
     target.conn().ok("DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
     cluster.begin_move(0, 1, SLOT_B);
-    // A script without keys holds no lock that the transfer could wait for.
-    let mut script = begin_script(source, &format!("{SPIN} return redis.call('INCR', 'b')"), &[], "1500");
+    // A script without keys holds no lock that the transfer could wait for. A channel has a slot, but no lock.
+    let mut script = begin_script(
+        source,
+        &format!("redis.call('SPUBLISH', 'b', 1) {SPIN} return redis.call('INCR', 'b')"),
+        &[],
+        "1500",
+    );
     source.conn().ok("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
     let expected = if script.read().unwrap().is_error() { "1" } else { "2" };
     wait_until("the slot is closed", || source.conn().cmd("GET b").text().starts_with("TRYAGAIN"));
