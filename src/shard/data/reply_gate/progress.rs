@@ -88,9 +88,9 @@ impl Env {
             && (release.at_us == 0 || release.at_us < self.shared.progress.lease_until_us.load(Ordering::SeqCst))
     }
 
-    /// Returns whether all writes so far are durable. This shard's log batch must be closed.
+    /// Returns whether all numbered batches are durable. At a barrier they have every write that output can reveal.
     pub(in crate::shard) fn has_committed_all(&self) -> bool {
-        self.reaches(&mut self.release_for(Hold::PUSH))
+        self.shared.sequencer.next() <= self.durable_below()
     }
 
     /// Returns whether `release` is reached. If not, this shard will be notified of the next progress.
