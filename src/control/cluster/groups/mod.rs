@@ -192,7 +192,9 @@ impl GroupClusterSide {
             .take_messages()
             .iter()
             .for_each(|(address, message)| self.links.send(io, config, address, message));
-        if self.machine.take_routing_changed() | self.purged.expire(clock::lease_ms()) {
+        // Without its primary, a replica cannot know whether its record is current.
+        let has_reopened = !self.machine.routing().is_group_down && self.purged.expire(clock::lease_ms());
+        if self.machine.take_routing_changed() || has_reopened {
             self.table = self.machine.node_table(config, &group.member_offsets());
             self.set_topology(self.machine.topology(config, &self.table));
         }
