@@ -307,7 +307,13 @@ impl Keyspace {
 
     /// Returns whether any database has a key in the slot.
     pub fn has_keys_in(&self, slot: u16) -> bool {
-        (0..self.databases()).any(|db| !self.is_empty(db) && self.entries_in(db, slot..=slot).next().is_some())
+        self.any_used_slot(slot..=slot).is_some()
+    }
+
+    /// Returns one of these slots in which any database has a key.
+    pub(crate) fn any_used_slot(&self, slots: RangeInclusive<u16>) -> Option<u16> {
+        let mut used = (0..self.databases()).filter(|db| !self.is_empty(*db));
+        used.find_map(|db| self.entries_in(db, slots.clone()).next()).map(|entry| slot_of(entry.key()))
     }
 
     fn entries_in(&self, db: usize, slots: RangeInclusive<u16>) -> impl Iterator<Item = &Entry> {

@@ -42,8 +42,8 @@ pub(crate) enum Chore {
     Drain,
     /// Drain, and wait until the group has committed all writes so far.
     Commit,
-    /// Commit, and report which slots have keys.
-    Inspect,
+    /// Commit, and report at least one of these slots that has keys, if there is one.
+    Inspect(Ranges),
     /// Delete the keys of these slots once no copy is running, and commit.
     Purge(Ranges),
 }

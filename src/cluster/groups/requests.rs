@@ -269,7 +269,7 @@ impl GroupCluster {
                 self.wait_for(Wait::Verdict { contact, keeps_keys, repeat_ms: self.now_ms + APPLY_INTERVAL_MS });
             }
             Wait::Inspection { contact, keeps_keys, cluster } if may_change => {
-                if self.freeze_for(&Ranges::all(), Chore::Inspect)?.is_empty() || keeps_keys {
+                if self.freeze_for(&Ranges::all(), Chore::Inspect(Ranges::all()))?.is_empty() || keeps_keys {
                     self.wait_for(Wait::Summaries { contact, cluster });
                     let forgotten = if own.cluster == cluster { own.forgotten.clone() } else { Vec::new() };
                     return Some(Assignment {

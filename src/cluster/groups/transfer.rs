@@ -194,7 +194,8 @@ impl GroupCluster {
             self.round.thaw();
             return None;
         };
-        let used = if offer.keeps_keys { Ranges::default() } else { self.result_of(Chore::Inspect)? };
+        let used =
+            if offer.keeps_keys { Ranges::default() } else { self.result_of(Chore::Inspect(offer.slots.clone()))? };
         if let Some(slot) = used.union(&own.slots).intersection(&offer.slots).iter().next() {
             let name = &self.settings.name;
             let reason =

@@ -6,7 +6,7 @@ use super::Data;
 use super::own_expiries::MovedExpiries;
 use crate::keyspace::MovedKeys;
 
-use crate::slots::{SlotSet, cluster_slot_of};
+use crate::slots::{Ranges, SlotSet, cluster_slot_of};
 
 /// Keys with their databases.
 pub(super) type Keys = Vec<(usize, Vec<u8>)>;
@@ -21,6 +21,11 @@ impl Data {
     /// Returns the slots that have keys.
     pub(crate) fn used_slots(&self) -> SlotSet {
         self.keyspace.slots().iter().filter(|slot| self.keyspace.has_keys_in(*slot)).collect()
+    }
+
+    /// Returns a slot with keys for each of the `ranges` that has any. The cost does not depend on the other keys.
+    pub(crate) fn sample_used_slots(&self, ranges: &Ranges) -> SlotSet {
+        ranges.pairs().iter().filter_map(|&(first, last)| self.keyspace.any_used_slot(first..=last)).collect()
     }
 
     /// Returns the cost of moving all of this shard's slots to another shard, as a number of transfers. A hash table

@@ -19,6 +19,7 @@ use crate::shard::mesh::tasks::on_all;
 use crate::shard::orders::CutStats;
 use crate::shard::role::Loading;
 use crate::shard::{Env, Shard, ShardIo, WritePauseReason, send_to_control};
+use crate::slots::Ranges;
 use crate::snapshot::SnapshotFormat;
 use crate::transaction::locks::Mode;
 
@@ -43,9 +44,9 @@ pub(crate) enum BarrierWork {
         marker: Option<String>,
     },
     TurnLogOff,
-    /// Report that all earlier commands have run, and if `finds_keys` is true, which slots have keys.
+    /// Report that all earlier commands have run, and a slot with keys for each range of `inspected` that has any.
     Drain {
-        finds_keys: bool,
+        inspected: Ranges,
     },
     /// Set whether a slot migration needs the write log.
     LogForExport(bool),

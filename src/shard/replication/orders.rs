@@ -204,8 +204,8 @@ impl Shard {
                 self.data.begin_snapshot(&self.env, &mut self.metrics.stats.counters, id, None)
             }
             BarrierWork::LogForExport(on) => self.data.log_for_export(on && !self.env.role.is_replica()),
-            BarrierWork::Drain { finds_keys } => {
-                let used = if finds_keys { self.data.used_slots() } else { SlotSet::default() };
+            BarrierWork::Drain { ref inspected } => {
+                let used = self.data.sample_used_slots(inspected);
                 send_to_control(io, ControlRequest::Cluster(ClusterControl::UsedSlots(used)));
             }
             BarrierWork::TurnLogOff => self.data.log_for_stream(false),

@@ -48,7 +48,8 @@ impl Chores {
         (self.unreported, self.used) = (self.unreported.saturating_sub(1), self.used.union(used));
     }
 
-    fn drain(&mut self, io: &mut ShardIo, barriers: &mut Barriers, finds_keys: bool) {
+    fn drain(&mut self, io: &mut ShardIo, barriers: &mut Barriers, chore: &Chore) {
+        let inspected = if let Chore::Inspect(slots) = chore { slots.clone() } else { Default::default() };
         let has_purged = self.stage == Stage::Purged;
         (self.stage, self.unreported, self.used) = (Stage::Draining, io.shards(), SlotSet::default());
         let after = move |executor: &mut ControlExecutor, _: &mut ShardIo, number| {
@@ -59,7 +60,7 @@ impl Chores {
                 (side.chores.stage, side.chores.drained_below) = (Stage::Drained, number);
             }
         };
-        barriers.request(io, BarrierWork::Drain { finds_keys }, Box::new(after));
+        barriers.request(io, BarrierWork::Drain { inspected }, Box::new(after));
     }
 }
 
@@ -82,16 +83,16 @@ impl GroupClusterSide {
                     self.machine.on_chore_done(chores.ticket, (&chores.used).into());
                 }
             }
-            (Stage::Purged, _) if chores.ticket == *ticket => chores.drain(io, barriers, false),
+            (Stage::Purged, _) if chores.ticket == *ticket => chores.drain(io, barriers, chore),
             _ if self.needs_step || self.unconfirmed > 0 => {}
             (_, Chore::Purge(_)) if migrations.is_importing() => {}
             (_, Chore::Purge(slots)) => {
                 (chores.ticket, chores.stage) = (*ticket, Stage::Purging);
                 migrations.purge_for_group(io, slots.into());
             }
-            (_, Chore::Drain | Chore::Commit | Chore::Inspect) => {
+            (_, Chore::Drain | Chore::Commit | Chore::Inspect(_)) => {
                 chores.ticket = *ticket;
-                chores.drain(io, barriers, *chore == Chore::Inspect);
+                chores.drain(io, barriers, chore);
             }
         }
     }
