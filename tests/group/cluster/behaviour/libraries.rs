@@ -54,8 +54,10 @@ fn redis_rs_works_through_transfers_and_failovers() {
         let old = cluster[1].settle();
         cluster[1][old].server().signal(signal);
         cluster[1][old].wait_for_end();
-        await_progress();
+        cluster[1].primary_among(&cluster[1].others(old));
+        // The blocking client reads the slots again only after a redirection, so it needs its last node to answer.
         cluster[1][old].start();
+        await_progress();
     }
     drop(results);
     writer.join().unwrap();
