@@ -99,7 +99,8 @@ fn a_source_is_not_forgotten_before_its_lost_target() {
     [SOURCE, TARGET].into_iter().for_each(|group| cluster.lose(group));
     cluster.run_for(A_WHILE_MS);
     cluster.check_refusal(2, forget(SOURCE), "forget it first");
-    [TARGET, SOURCE].into_iter().for_each(|group| cluster.carry_out(2, forget(group)));
+    assert_eq!(cluster.ask(2, forget(TARGET)), Ok(()));
+    cluster.carry_out(2, forget(SOURCE));
     assert_eq!(cluster.server(KEY), Some(2));
 }
 

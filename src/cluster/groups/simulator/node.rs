@@ -9,7 +9,7 @@ use super::copy::Job;
 use super::network::Payload;
 use super::oracle::ABSENT;
 use super::shards::Shards;
-use super::{KEYS, Place, keys_in, name, place_at, slot_of, slots_of};
+use super::{KEYS, Place, keys_in, name, place_at, slot_of};
 use crate::cluster::groups::{Chore, GroupCluster, Message, Routing, Settings};
 use crate::group::TransferStage;
 use crate::group::simulator::Member;
@@ -134,7 +134,8 @@ impl Node {
             let is_doomed = |key: &usize| matches!(chore, Chore::Purge(slots) if slots.contains(slot_of(*key)));
             let doomed = shards.used_keys().find(is_doomed);
             if doomed.is_none() {
-                let used = shards.used_keys().fold(Ranges::default(), |used, key| used.union(&slots_of(key)));
+                let mut used = Ranges::default();
+                shards.used_keys().for_each(|key| used.insert(slot_of(key)));
                 self.barrier = (*ticket, stream.end, used);
             } else if member.may_write() {
                 shards.write(member, doomed, ABSENT);
