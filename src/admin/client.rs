@@ -206,6 +206,11 @@ impl Info {
     }
 }
 
+/// Splits the value of an INFO field such as `db0`.
+pub(super) fn parse_name_value_pairs(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split(',').filter_map(|part| part.split_once('='))
+}
+
 #[derive(PartialEq)]
 pub(super) struct Address {
     pub host: String,

@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use super::{Ctx, Error};
+use crate::config::PrimaryAddress;
 use crate::keyspace::Expiry;
 use crate::resp::Args;
 use crate::slots::SLOTS;
@@ -26,6 +27,12 @@ pub(crate) fn int(arg: &[u8]) -> Result<i64, Error> {
 pub(crate) fn slot(arg: &[u8]) -> Result<u16, Error> {
     let slot = parse_i64(arg).and_then(|slot| u16::try_from(slot).ok());
     slot.filter(|slot| *slot < SLOTS).ok_or(Error::text("ERR Invalid or out of range slot"))
+}
+
+/// Parses the address of a group's member, and returns the spelling that members compare.
+pub(crate) fn member_address(arg: &[u8]) -> Result<String, Error> {
+    let address = str::from_utf8(arg).ok().and_then(PrimaryAddress::of_member);
+    address.map(|address| address.to_member()).ok_or(Error::text("ERR A member's address is HOST:PORT or [IPV6]:PORT."))
 }
 
 /// Parses a database index, which must be below `databases`.

@@ -192,7 +192,7 @@ impl Group {
             || self.omits(Rule::GivenEpoch) && stage == Some(TransferStage::Exporting)
     }
 
-    fn last_beacon_of(&self, member: &Member) -> Option<&Beacon> {
+    pub(super) fn last_beacon_of(&self, member: &Member) -> Option<&Beacon> {
         self.beacon_of(member).or_else(|| self.peers.get(&member.address)?.beacon.as_deref())
     }
 

@@ -64,8 +64,7 @@ impl Group {
 
     fn member_status(&self, member: &Member) -> MemberStatus {
         let up = self.beacon_of(member);
-        let peer = self.peers.get(&member.address);
-        let last = up.or(peer.and_then(|peer| peer.beacon.as_deref()));
+        let last = self.last_beacon_of(member);
         // Raft's configuration follows the record, and until then the group depends on all earlier voters.
         let id = NodeId::from(member.id);
         let is_in_raft = self.consensus.as_ref().is_some_and(|c| c.known().config.voters.contains(&id));

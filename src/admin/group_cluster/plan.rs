@@ -56,8 +56,8 @@ impl Layout {
         self.slots.iter().all(|slots| is_share(slots.len(), self.slots.len()))
     }
 
-    /// Whether a listed group has no slots, or has its part from only some groups of a cluster that was even without it.
-    /// Any other uneven layout may be the operator's choice.
+    /// Whether a listed group has no slots, or has its part from only some groups of a cluster that was even without
+    /// it. Any other uneven layout may be the operator's choice.
     pub(super) fn is_growing(&self, is_listed: impl Fn(usize) -> bool) -> bool {
         let (counts, groups) = (self.counts(), self.slots.len());
         let with_share = |among: usize| counts.iter().filter(|count| is_share(**count, among)).count();

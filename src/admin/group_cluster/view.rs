@@ -2,7 +2,8 @@
 
 use std::io;
 
-use crate::admin::client::{Info, refusal};
+use crate::admin::client::{Info, parse_name_value_pairs, refusal};
+use crate::observe::cluster_groups::receives_gossip;
 use crate::slots::Ranges;
 
 pub(super) const INFO_COMMAND: &str = "INFO group cluster keyspace";
@@ -50,7 +51,7 @@ pub(super) struct Row {
 }
 
 fn part<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    line.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    parse_name_value_pairs(line).find_map(|(key, value)| (key == name).then_some(value))
 }
 
 impl Row {
@@ -116,7 +117,7 @@ impl View {
     }
 
     pub(super) fn is_in_cluster(&self) -> bool {
-        matches!(&*self.standing, "member" | "recovering")
+        receives_gossip(&self.standing)
     }
 
     pub(super) fn has_keys(&self) -> bool {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::time::Instant;
 
-use super::client::{Client, Info, items, pairs};
+use super::client::{Client, Info, items, pairs, parse_name_value_pairs};
 use crate::observe::histogram;
 use crate::resp::reply::Reply;
 use table::{Key, LabelFields, Metric};
@@ -262,10 +262,6 @@ fn number(fields: &Fields<'_>, field: &str) -> Option<f64> {
 
 fn labels<'a>(wanted: LabelFields, fields: &Fields<'a>) -> Vec<(&'a str, &'a str)> {
     wanted.iter().map(|(label, field)| (*label, fields.get(field).copied().unwrap_or_default())).collect()
-}
-
-fn parse_name_value_pairs(line: &str) -> impl Iterator<Item = (&str, &str)> {
-    line.split(',').filter_map(|part| part.split_once('='))
 }
 
 fn integer(reply: &Reply) -> Option<f64> {

@@ -2,8 +2,8 @@
 
 use super::{GroupCluster, Operation};
 use crate::cluster::migration::requests::{migrate_slots, parse_slot_pairs};
+use crate::commands::options::member_address;
 use crate::commands::{Error, clipped};
-use crate::config::PrimaryAddress;
 use crate::resp::Args;
 use crate::slots::{SlotSet, Topology};
 
@@ -52,11 +52,7 @@ fn parse_groups(args: &Args<'_>) -> Result<Operation, Error> {
         ("leave", 3) => Operation::Leave,
         ("cancel", 3) => Operation::Cancel,
         ("forget", 4) => Operation::Forget { name: word(3), is_forced: has_option },
-        ("join", 4) => {
-            let contact = str::from_utf8(args.get(3)).ok().and_then(PrimaryAddress::of_member);
-            let contact = contact.ok_or(Error::text("ERR A member's address is HOST:PORT or [IPV6]:PORT."))?;
-            Operation::Join { contact: contact.to_member(), keeps_keys: has_option }
-        }
+        ("join", 4) => Operation::Join { contact: member_address(args.get(3))?, keeps_keys: has_option },
         ("move", end @ 6..) if end.is_multiple_of(2) => Operation::Move {
             target: word(3),
             slots: (&parse_slot_pairs(args, 4..end)?).into(),

@@ -265,8 +265,8 @@ impl GroupCluster {
         Assignment { transfer, failure, ..own.clone() }
     }
 
-    /// Drops the claim to the given slots once another group has them. If the target is forgotten, or has been recovered
-    /// without them, the source keeps them.
+    /// Drops the claim to the given slots once another group has them. If the target is forgotten, or has been
+    /// recovered without them, the source keeps them.
     fn release(&self, own: &Assignment, transfer: &Transfer) -> Option<Assignment> {
         let taken = self.outbid(own).intersection(&transfer.slots);
         let is_abandoned = self.directory.is_forgotten(transfer.peer)

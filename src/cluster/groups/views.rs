@@ -51,7 +51,7 @@ impl GroupCluster {
 
     fn add_group(&self, table: &mut Table, config: &Config, summary: &Summary, offsets: &[u64], is_down: bool) {
         let mut members: Vec<_> =
-            summary.members.iter().zip(offsets.iter().copied().chain([0].into_iter().cycle())).collect();
+            summary.members.iter().zip(offsets.iter().copied().chain(std::iter::repeat(0))).collect();
         members.sort_by_key(|(member, _)| member.address != summary.primary);
         let mut primary = None;
         for (member, offset) in members {

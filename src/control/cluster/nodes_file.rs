@@ -37,7 +37,8 @@ pub(super) struct NodesFile {
 }
 
 impl NodesFile {
-    /// Locks the file and returns its content, which is empty if it is missing. The error is a message for the operator.
+    /// Locks the file and returns its content, which is empty if it is missing. The error is a message for the
+    /// operator.
     pub(super) fn open(name: &OsStr, if_unsaved: &'static str) -> Result<(NodesFile, Vec<u8>), String> {
         let unusable = |error: io::Error| format!("The cluster config file {} cannot be used: {error}", name.display());
         let path = path::absolute(name).map_err(unusable)?;

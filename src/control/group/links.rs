@@ -237,20 +237,8 @@ impl MemberLinks {
 
     /// Handles an event for which [`MemberLinks::owns`] is true. Returns whether `machine` has got new input.
     pub(super) fn on_event(&mut self, io: &mut ShardIo, machine: &mut Group, event: Event<'_>, now_ms: u64) -> bool {
-        let (socket, result) = match self.links.on_event(io, event) {
-            Some(Event::Connected { socket, error: None }) => {
-                io.start_receiving(socket);
-                return false;
-            }
-            Some(Event::Received { socket, data }) => (socket, self.on_received(machine, socket, data, now_ms)),
-            Some(Event::Ended { socket, error: None }) => (socket, Err("it has closed the connection".to_owned())),
-            Some(
-                Event::Connected { socket, error: Some(error) }
-                | Event::Ended { socket, error: Some(error) }
-                | Event::SendFailed { socket, error },
-            ) => (socket, Err(error.to_string())),
-            _ => return false,
-        };
+        let Some((socket, input)) = self.links.receive(io, event) else { return false };
+        let result = input.and_then(|data| self.on_received(machine, socket, data, now_ms));
         if let Some((address, _)) = self.probes.get(&socket).filter(|(_, replies)| *replies == 0 || result.is_err()) {
             machine.on_probed(address, result);
             self.close(io, socket);

@@ -215,6 +215,27 @@ impl Links {
         Some(event)
     }
 
+    /// Like [`Links::on_event`], for links that receive as soon as they are connected. Returns the bytes that have
+    /// arrived on a link, or the reason why it is lost.
+    pub(crate) fn receive<'a, M>(
+        &mut self,
+        io: &mut Io<M>,
+        event: Event<'a>,
+    ) -> Option<(SocketId, Result<&'a [u8], String>)> {
+        match self.on_event(io, event)? {
+            Event::Connected { socket, error: None } => {
+                io.start_receiving(socket);
+                None
+            }
+            Event::Received { socket, data } => Some((socket, Ok(data))),
+            Event::Ended { socket, error: None } => Some((socket, Err("it has closed the connection".to_owned()))),
+            Event::Connected { socket, error: Some(error) }
+            | Event::Ended { socket, error: Some(error) }
+            | Event::SendFailed { socket, error } => Some((socket, Err(error.to_string()))),
+            _ => None,
+        }
+    }
+
     /// Fails the links whose name resolution has timed out. Call this periodically.
     pub(crate) fn check_timeouts<M>(&mut self, io: &mut Io<M>, now: Instant) {
         for (id, link) in &mut self.links {

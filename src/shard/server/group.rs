@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::acl::member;
 use crate::commands::lookup::CommandId;
-use crate::commands::options::int;
+use crate::commands::options::{int, member_address};
 use crate::commands::{Error, Outcome};
-use crate::config::{Config, PrimaryAddress};
+use crate::config::Config;
 use crate::group::Change;
 use crate::resp::{Args, Out};
 use crate::runtime::Core;
@@ -135,12 +135,7 @@ pub(super) async fn ask(call: &TaskCall, request: GroupRequest) -> Result<Out, E
 
 /// Parses a subcommand. Returns `None` for STATUS.
 fn parse(name: &str, args: &Args<'_>) -> Result<Option<GroupRequest>, Error> {
-    let address = |index: usize| {
-        let address = std::str::from_utf8(args.get(index)).ok().and_then(PrimaryAddress::of_member);
-        address
-            .map(|address| address.to_member())
-            .ok_or(Error::text("ERR A member's address is HOST:PORT or [IPV6]:PORT."))
-    };
+    let address = |index| member_address(args.get(index));
     Ok(Some(match name {
         "add" => GroupRequest::Change(Change::Add { address: address(2)? }),
         "remove" => GroupRequest::Change(Change::Remove { address: address(2)? }),

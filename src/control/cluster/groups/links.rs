@@ -228,20 +228,8 @@ impl NodeLinks {
     /// Handles an event for which [`NodeLinks::owns`] is true. Returns whether `machine` has got new input.
     pub(super) fn on_event(&mut self, io: &mut ShardIo, machine: &mut GroupCluster, event: Event<'_>) -> bool {
         let messages = self.traffic[1].gossip.messages;
-        let (socket, result) = match self.links.on_event(io, event) {
-            Some(Event::Connected { socket, error: None }) => {
-                io.start_receiving(socket);
-                return false;
-            }
-            Some(Event::Received { socket, data }) => (socket, self.on_received(io, machine, socket, data)),
-            Some(Event::Ended { socket, error: None }) => (socket, Err("it has closed the connection".to_owned())),
-            Some(
-                Event::Connected { socket, error: Some(error) }
-                | Event::Ended { socket, error: Some(error) }
-                | Event::SendFailed { socket, error },
-            ) => (socket, Err(error.to_string())),
-            _ => return false,
-        };
+        let Some((socket, input)) = self.links.receive(io, event) else { return false };
+        let result = input.and_then(|data| self.on_received(io, machine, socket, data));
         let Err(reason) = result else { return self.traffic[1].gossip.messages != messages };
         self.close(io, socket).inspect(|address| machine.on_unreachable(address, &reason));
         true

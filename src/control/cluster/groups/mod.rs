@@ -251,7 +251,7 @@ impl ControlExecutor {
         if !side.needs_step && !self.migrations.is_copying() && side.machine.chore().is_none() {
             return;
         }
-        // The copy comes first: the machine must learn that a flush has spoiled it before a chore lets it go on.
+        // A flush makes a copy invalid. Report that first, because a finished chore can advance the transfer.
         self.migrations.drive_copy(io, &self.env, &self.replica, side);
         side.advance_chore(io, &self.env, &self.migrations, &mut self.barriers);
         if mem::take(&mut side.needs_step) {

@@ -117,23 +117,17 @@ impl Inquiries {
 
     /// Handles an event for which [`Inquiries::owns`] is true. Returns the result of an inquiry that has ended.
     pub(crate) fn on_event(&mut self, io: &mut ShardIo, event: SocketEvent<'_>) -> Option<Event<'static>> {
-        let event = self.links.on_event(io, event)?;
-        let socket = event.socket()?;
+        let (socket, input) = self.links.receive(io, event)?;
         let inquiry = self.open.get_mut(&socket)?;
-        let commands = match event {
-            SocketEvent::Connected { error: None, .. } => {
-                io.start_receiving(socket);
-                return None;
-            }
-            SocketEvent::Received { data, .. } => {
+        let commands = match input {
+            Ok(data) => {
                 inquiry.input.extend_from_slice(data);
                 let mut request = Vec::new();
                 let answer = inquiry.advance(&mut request);
                 self.links.send(io, socket, &request);
                 answer.transpose()?.ok()
             }
-            SocketEvent::Connected { .. } | SocketEvent::Ended { .. } | SocketEvent::SendFailed { .. } => None,
-            _ => return None,
+            Err(_) => None,
         };
         let link = inquiry.link;
         let answer = commands.zip(inquiry.info.take()).map(|(commands, info)| Box::new(Answer { commands, info }));
