@@ -41,6 +41,7 @@ pub(super) struct Directory {
     digest: u64,
     now_ms: u64,
     is_unsaved: bool,
+    has_new_addresses: bool,
 }
 
 fn hash(stamp: Stamp) -> u64 {
@@ -97,7 +98,9 @@ impl Directory {
         if summary.assignment.cluster != self.cluster || !self.is_news(summary.stamp) {
             return false;
         }
-        let offsets = self.remove(summary.group()).map(|old| old.offsets).unwrap_or_default();
+        let old = self.remove(summary.group());
+        self.has_new_addresses |= old.as_ref().is_none_or(|old| old.summary.addresses().ne(summary.addresses()));
+        let offsets = old.map(|old| old.offsets).unwrap_or_default();
         self.digest ^= hash(summary.stamp);
         let entry = Entry { summary, is_down: false, alive_ms: self.now_ms, digest: None, offsets };
         self.entries.insert(entry.summary.group(), entry);
@@ -138,6 +141,10 @@ impl Directory {
 
     pub(super) fn take_unsaved(&mut self) -> bool {
         std::mem::take(&mut self.is_unsaved)
+    }
+
+    pub(super) fn take_new_addresses(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_addresses)
     }
 
     pub(super) fn encode(&self) -> String {

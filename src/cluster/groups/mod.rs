@@ -138,9 +138,15 @@ impl GroupCluster {
         std::mem::take(&mut self.outbox)
     }
 
-    /// Whether [`GroupCluster::directory_text`] has changed. Nothing waits for it to be saved.
+    /// Whether [`GroupCluster::directory_text`] has changed.
     pub(crate) fn take_unsaved(&mut self) -> bool {
         self.directory.take_unsaved()
+    }
+
+    /// Whether the directory has a new group or member. Gossip repairs any other change after a restart, but only
+    /// between nodes that can find each other.
+    pub(crate) fn take_new_addresses(&mut self) -> bool {
+        self.directory.take_new_addresses()
     }
 
     pub(crate) fn directory_text(&self) -> String {

@@ -107,6 +107,14 @@ fn a_source_keeps_the_keys_that_it_gave_to_a_forgotten_target() {
 }
 
 #[test]
+fn groups_find_each_other_after_a_power_loss_right_after_their_first_transfer() {
+    let mut scene = Scene::start(&DURABLE);
+    scene.kill_all();
+    scene.on_members(&[0, 1], Member::start);
+    scene.finish();
+}
+
+#[test]
 fn a_transfer_continues_without_the_saved_routes() {
     let mut scene = Scene::start(&DURABLE);
     for losers in [&[1][..], &[0, 1]] {

@@ -72,6 +72,7 @@ impl GroupClusterSide {
         migrations: &Migrations,
         barriers: &mut Barriers,
     ) {
+        let may_begin = !self.needs_step && self.is_settled();
         let (Some((ticket, chore)), chores) = (self.machine.chore(), &mut self.chores) else { return };
         let is_committed = env.shared.committed() >= chores.drained_below && !migrations.awaits_disk();
         match (chores.stage, chore) {
@@ -84,7 +85,7 @@ impl GroupClusterSide {
                 }
             }
             (Stage::Purged, _) if chores.ticket == *ticket => chores.drain(io, barriers, chore),
-            _ if self.needs_step || self.unconfirmed > 0 => {}
+            _ if !may_begin => {}
             (_, Chore::Purge(_)) if migrations.is_importing() => {}
             (_, Chore::Purge(slots)) => {
                 (chores.ticket, chores.stage) = (*ticket, Stage::Purging);

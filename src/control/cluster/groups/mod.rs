@@ -7,7 +7,8 @@
 //!
 //! Invariants
 //! - The machine steps after every step of the group, in the same tick.
-//! - A chore begins, and a request is answered, only when all shards have the current topology.
+//! - A chore begins, and a request is answered, only when all shards have the current topology, and the other groups'
+//!   addresses have been written. So the two groups of a transfer find each other after any restart.
 
 mod chores;
 mod links;
@@ -45,7 +46,7 @@ pub use crate::cluster::groups::{HOLD_MS, MAX_GROUPS, MAX_RANGES, REQUEST_TIMEOU
 pub use links::MAX_UNSENT_BYTES;
 
 const FILE_NAME: &str = "group.routes";
-/// The delay before a changed directory is saved. Its sync would slow those of a transfer's records.
+/// The delay before a directory without new addresses is saved. Its sync would slow those of a transfer's records.
 const SAVE_DELAY_MS: u64 = 300;
 /// How long a node keeps redirecting clients between its hand-over and its exit.
 const EXIT_DELAY_MS: u64 = 200;
@@ -59,6 +60,7 @@ pub(crate) struct GroupClusterSide {
     deliveries: BusDeliveries,
     file: NodesFile,
     save_at_ms: Option<u64>,
+    has_unsaved_addresses: bool,
     exit_at_ms: Option<u64>,
     cores: Vec<CoreEndpoint>,
     /// Whether the machine has input that it has not acted on.
@@ -109,6 +111,7 @@ impl GroupClusterSide {
             deliveries: BusDeliveries::default(),
             file,
             save_at_ms: None,
+            has_unsaved_addresses: false,
             exit_at_ms: None,
             cores,
             needs_step: true,
@@ -157,7 +160,9 @@ impl GroupClusterSide {
     /// Handles an event if it concerns the cluster, and returns it otherwise.
     pub(in crate::control) fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
         if matches!(event, Event::Readable { token: NODES_FILE_SAVED_TOKEN }) {
-            self.file.take_result(clock::lease_ms());
+            // A failure is logged and retried. It does not stop the operator from moving slots off a full disk.
+            self.has_unsaved_addresses &= self.file.take_result(clock::lease_ms()).is_none();
+            self.needs_step = true;
         } else if self.links.owns(&event) {
             self.needs_step |= self.links.on_event(io, &mut self.machine, event);
             self.deliveries.deliver(io, self.links.take_publications());
@@ -192,6 +197,11 @@ impl GroupClusterSide {
             .take_messages()
             .iter()
             .for_each(|(address, message)| self.links.send(io, config, address, message));
+        if self.machine.take_new_addresses() {
+            self.has_unsaved_addresses = true;
+            self.file.mark_stale();
+        }
+        self.file.write(clock::lease_ms(), || self.machine.directory_text());
         // Without its primary, a replica cannot know whether its record is current.
         let has_reopened = !self.machine.routing().is_group_down && self.purged.expire(clock::lease_ms());
         if self.machine.take_routing_changed() || has_reopened {
@@ -201,13 +211,17 @@ impl GroupClusterSide {
         if self.unconfirmed == 0 {
             self.send_new_topology(io);
         }
-        if self.unconfirmed == 0
+        if self.is_settled()
             && let Some(outcome) = self.machine.take_outcome()
             && let Some(answer) = self.answer.take()
         {
             answer.send(io, outcome.map_err(Error::with).and_then(|()| ok()));
         }
         has_request
+    }
+
+    fn is_settled(&self) -> bool {
+        self.unconfirmed == 0 && !self.has_unsaved_addresses
     }
 
     /// Acts on the slot notes in the primary's stream. Call it before the shards get the commands that follow them.
