@@ -8,6 +8,7 @@ use tracing::warn;
 use super::GroupCluster;
 use super::directory::Entry;
 use super::gossip::HEARTBEAT_MS;
+use super::message::Summary;
 use super::requests::BUSY;
 use super::transfer::undecided;
 use crate::group::wire::Text;
@@ -60,7 +61,16 @@ impl GroupCluster {
         Some(Assignment { transfer: Some(purge), failure: Text::new(failure), is_unverified: false, ..next })
     }
 
+    /// Returns the first group by name among those that are up, unless that is this one.
+    fn earlier_group(&self) -> Option<&Summary> {
+        let up = self.others().filter(|entry| !entry.is_down).map(|entry| &*entry.summary);
+        up.min_by_key(|it| (&it.name, it.group()))
+            .filter(|it| (&it.name, it.group()) < (&self.settings.name, self.group_id()))
+    }
+
     /// Returns the assignment that declares a group lost and takes its slots. The error is the reply.
+    ///
+    /// Only one group accepts, or two could serve the slots: the lost group's partner in a transfer, or else the first.
     pub(super) fn forget(&self, own: &Assignment, name: &str, is_forced: bool) -> Result<Assignment, String> {
         let lost = self.find_group(name)?;
         let (group, mut up) = (lost.summary.group(), self.others().filter(|entry| !entry.is_down));
@@ -85,6 +95,10 @@ impl GroupCluster {
             || !up.all(|it| self.directory.agrees_with(it))
         {
             return Err(BUSY.into());
+        }
+        if let Some(first) = self.earlier_group().filter(|_| !own.transfer.as_ref().is_some_and(is_stuck)) {
+            let Summary { name: first, primary, .. } = first;
+            return Err(format!("ERR Group '{first}' takes the slots of '{name}'. Send this command to {primary}."));
         }
         let slots = self.routing.owners.get(&group).cloned().unwrap_or_default();
         if !is_forced && (!slots.is_empty() || own.transfer.is_some()) {

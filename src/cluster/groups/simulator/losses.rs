@@ -107,15 +107,15 @@ fn a_source_is_not_forgotten_before_its_lost_target() {
 #[test]
 fn a_recovery_that_undoes_forget_waits_until_it_is_repeated() {
     let mut cluster = Cluster::of_three(1, None);
-    let backup = cluster.back_up(1);
+    let backup = cluster.back_up(0);
     cluster.lose(2);
     cluster.run_for(A_WHILE_MS);
-    cluster.carry_out(1, forget(2));
-    cluster.recover_from(1, &backup);
+    cluster.carry_out(0, forget(2));
+    cluster.recover_from(0, &backup);
     cluster.run_for(A_WHILE_MS);
-    cluster.check_refusal(1, move_to(0, slots_of(1)), "It waits for 'g2'");
-    cluster.carry_out(1, forget(2));
-    assert_eq!(cluster.server(2), Some(1));
+    cluster.check_refusal(0, move_to(1, slots_of(0)), "It waits for 'g2'");
+    cluster.carry_out(0, forget(2));
+    assert_eq!(cluster.server(2), Some(0));
 }
 
 #[test]
@@ -133,16 +133,13 @@ fn a_forgotten_group_that_returns_stops_serving() {
 }
 
 #[test]
-fn of_two_groups_that_forget_a_third_at_once_one_keeps_its_slots() {
+fn only_one_group_takes_the_slots_of_a_lost_one() {
     let mut cluster = Cluster::of_three(1, None);
     cluster.lose(2);
     cluster.run_for(A_WHILE_MS);
-    // The README names this limit: both serve until one has the other's summary.
-    cluster.env.oracle.ignored = Some(2);
-    let begun = [0, 1].map(|group| cluster.submit(group, forget(2)).expect("a group that is down"));
-    assert_eq!(begun.map(|place| cluster.reply(place)), [Ok(()), Ok(())]);
-    cluster.run_for(100);
-    cluster.env.oracle.ignored = None;
-    cluster.run_for(A_WHILE_MS);
-    cluster.check("one owner", cluster.server(2).is_some());
+    let [first, second] = [0, 1].map(|group| cluster.submit(group, forget(2)));
+    assert!(second.is_err_and(|error| error.contains("Group 'g0' takes the slots")));
+    assert_eq!(first.and_then(|place| cluster.reply(place)), Ok(()));
+    cluster.settle();
+    assert_eq!(cluster.server(2), Some(0));
 }

@@ -18,15 +18,13 @@ struct Key {
 pub(super) struct Oracle {
     keys: [Key; KEYS],
     writes: u32,
-    /// A key whose reads are not checked.
-    pub ignored: Option<usize>,
     pub violation: Option<String>,
 }
 
 impl Oracle {
     pub(super) fn new() -> Oracle {
         let key = |_| Key { writes: vec![(0, ABSENT)], read: None, is_given_up: false };
-        Oracle { keys: std::array::from_fn(key), writes: 0, ignored: None, violation: None }
+        Oracle { keys: std::array::from_fn(key), writes: 0, violation: None }
     }
 
     /// Notes a write that may or may not be committed. Returns its number.
@@ -42,9 +40,6 @@ impl Oracle {
 
     /// Checks a read. `value` is `None` if the reply has to wait for a commit.
     pub(super) fn on_read(&mut self, now_ms: u64, group: usize, key: usize, value: Option<u32>) {
-        if self.ignored == Some(key) {
-            return;
-        }
         let Key { writes, read, is_given_up } = &mut self.keys[key];
         if let Some((_, other)) = read.replace((now_ms, group)).filter(|last| last.0 == now_ms && last.1 != group) {
             self.violation.get_or_insert(format!("two owners: g{other} and g{group} serve key {key}"));
