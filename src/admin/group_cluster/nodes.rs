@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::view::{INFO_COMMAND, Row, View};
 use crate::admin::client::{Address, Client, Info, NODE_PORT, Options, accepted, at, refusal};
-use crate::cluster::groups::REQUEST_TIMEOUT_MS;
+use crate::cluster::groups::{REQUEST_TIMEOUT_MS, UNCONFIRMED};
 use crate::resp::reply::Reply;
 use crate::slots::{Ranges, SLOTS};
 
@@ -105,7 +105,7 @@ impl Nodes {
         options.timeout += Duration::from_millis(REQUEST_TIMEOUT_MS);
         let mut client = options.connect_to(&Address::parse(&primary.address, NODE_PORT)?)?;
         client.run(line).map(drop).map_err(|error| match error.to_string().strip_prefix("ERR ") {
-            Some(reason) if !reason.contains("not confirmed") => at(&primary.address, refusal(reason)),
+            Some(reason) if error.to_string() != UNCONFIRMED => at(&primary.address, refusal(reason)),
             _ => at(&primary.address, error),
         })
     }

@@ -9,6 +9,7 @@ use super::plan::Move;
 use super::progress::Progress;
 use super::view::View;
 use crate::admin::client::{is_final, refusal};
+use crate::cluster::groups::CANCELLED;
 
 /// How often a transfer may fail without a failover in between. Each attempt may copy all keys again.
 const MAX_FAILURES: u32 = 3;
@@ -125,7 +126,7 @@ impl Task<'_> {
         self.failures = if epochs == self.epochs { self.failures + 1 } else { 1 };
         (self.epochs, self.stage) = (epochs, Stage::Due(Instant::now() + RETRY_DELAY));
         let what = format!("The transfer from '{}' to '{}' has failed", source.name, target.name);
-        if reason.contains("operator has cancelled") {
+        if reason.contains(CANCELLED) {
             return Err(refusal(format!("{what}: {reason}")));
         } else if self.failures < MAX_FAILURES {
             return progress.report(&format!("{what}, and will be repeated: {reason}"));

@@ -18,6 +18,9 @@ pub const MAX_RANGES: usize = 1024;
 /// The interval at which a joining group repeats its application.
 const APPLY_INTERVAL_MS: u64 = 200;
 
+/// The reply after which the tools repeat a request, and the reason for which they do not repeat a transfer.
+pub(crate) const UNCONFIRMED: &str = "ERR The change was not confirmed. It may still take effect; see INFO cluster.";
+pub(crate) const CANCELLED: &str = "An operator has cancelled the transfer";
 pub(super) const BUSY: &str = "TRYAGAIN Another change of the slots is in progress.";
 const NO_PRIMARY: &str = "CLUSTERDOWN This group has no serving primary. GROUP STATUS says why.";
 
@@ -131,7 +134,7 @@ impl GroupCluster {
         if matches!(transfer.stage, TransferStage::Prepared | TransferStage::Given) {
             return Err("ERR The transfer can no longer be cancelled here.".into());
         }
-        Ok(self.abort(own, transfer, "An operator has cancelled the transfer"))
+        Ok(self.abort(own, transfer, CANCELLED))
     }
 
     /// Finds another group by its name, or by its ID in hexadecimal.
@@ -252,9 +255,7 @@ impl GroupCluster {
                 self.on_unreachable(&contact, "no other group answers there; it must be able to log in here too");
             }
             _ if is_late || epoch != self.epoch() || !self.is_appointed() => {
-                self.finish(
-                    Err("ERR The change was not confirmed. It may still take effect; see INFO cluster.".into()),
-                );
+                self.finish(Err(UNCONFIRMED.into()));
             }
             Wait::Record if own.serial > serial => self.finish(Ok(())),
             Wait::Copy if own.serial > serial + 1 => {

@@ -29,7 +29,7 @@ use crate::shard::{Handover, ShardIo};
 use crate::slots::SlotSet;
 
 #[derive(Default)]
-pub(super) struct Copy {
+pub(super) struct GroupCopy {
     /// The serial number of the transfer that the task belongs to.
     serial: u64,
     /// On the target: the first journal batch after the snapshot, while that is not committed.
@@ -70,7 +70,7 @@ impl Migrations {
     }
 
     fn new_copy(&mut self, env: &Env, side: &mut GroupClusterSide, order: &CopyOrder, direction: Direction) -> Job {
-        self.copy = Copy { serial: order.transfer.serial, ..Copy::default() };
+        self.copy = GroupCopy { serial: order.transfer.serial, ..GroupCopy::default() };
         side.needs_step |= side.machine.on_copy_progress(self.copy.serial, CopyProgress::Running);
         let [own, peer] = side.machine.node_ids(&order.peer_name, &order.peer_address);
         let nodes = if direction == Direction::Export { [&*own, &*peer] } else { [&*peer, &*own] };

@@ -88,7 +88,7 @@ pub(crate) struct Migrations {
     counters: Counters,
     callers: Vec<callers::Caller>,
     trims: trims::Trims,
-    copy: groups::Copy,
+    copy: groups::GroupCopy,
     /// Connections to close once their error reply has been sent.
     refused: Vec<SocketId>,
     /// The imports that were cancelled before their source node connected. Each entry has the slots and the time until
@@ -124,7 +124,7 @@ impl Migrations {
             counters: Counters::default(),
             callers: Vec::new(),
             trims: trims::Trims::default(),
-            copy: groups::Copy::default(),
+            copy: groups::GroupCopy::default(),
             refused: Vec::new(),
             withdrawn: Vec::new(),
             topology: Arc::default(),
