@@ -384,7 +384,11 @@ impl tasks::TaskCall {
     /// Returns the cluster redirection error for this command if one applies, and otherwise `refusal`. A node that has
     /// just become a replica thus answers MOVED, not READONLY.
     pub(crate) fn redirection_or(&self, id: CommandId, refusal: Error) -> Error {
-        let check = |shard: &mut Shard| shard.cluster.check_in_block(&shard.env, id, &self.args(), self.routing).err();
+        let check = |Shard { cluster, env, .. }: &mut Shard| {
+            let demand = RoutingRequirements::of(env.commands.get(id), &self.args());
+            let redirect = demand.and_then(|demand| cluster.view.check_route(demand, self.routing, &env.config)).err();
+            redirect.map(|redirect| cluster.redirection(env, redirect, self.routing))
+        };
         self.here(|shard, _| if shard.gates.cluster { check(shard) } else { None }).unwrap_or(refusal)
     }
 
