@@ -2,7 +2,8 @@
 //! timers, storage and the records' content.
 //!
 //! Invariants
-//! - No Raft message leaves, and no commit counts, before the state that it depends on is saved.
+//! - No Raft message leaves, and no commit counts, before the state that it depends on is saved. The leader's own copy of
+//!   a proposal matters only for the commit.
 //! - The log holds only entries after the latest known commit. A member that lacks earlier ones gets the [`Committed`]
 //!   record from a beacon, as its snapshot.
 //! - The leader has at most one proposal in flight, so each proposal is based on the committed record.
@@ -211,8 +212,20 @@ impl Consensus {
         Some(Committed { position, config: config.clone(), record: record.clone() })
     }
 
-    /// Takes the pending messages with their recipients. The state must be saved. Until then `noraft` merges the
-    /// messages, so at most two per member wait.
+    /// Whether the pending messages may leave while the state file has `saved`.
+    ///
+    /// A leader sends a proposal while it saves it, so that a commit takes the time of one save. `noraft` counts the
+    /// leader's copy at once, so everything that follows from the commit must wait again.
+    pub(super) fn may_send(&self, saved: &RaftState) -> bool {
+        let known = self.known.position.index;
+        let is_proposing = self.is_leader() && self.node.commit_index() <= known && known < self.last_position().index;
+        let is_term_saved =
+            (saved.term, saved.known.record.generation) == (self.node.current_term(), self.known.record.generation);
+        (is_proposing && is_term_saved) || *saved == self.state()
+    }
+
+    /// Takes the pending messages with their recipients, once [`Consensus::may_send`] is true. Until then `noraft` merges
+    /// the messages, so at most two per member wait.
     pub(super) fn take_messages(&mut self) -> Vec<(MemberId, RaftMessage)> {
         let mut messages = Vec::new();
         while let Some(action) = self.node.actions_mut().next() {
@@ -311,6 +324,27 @@ mod tests {
         assert!(member.is_leader());
         (0..2).for_each(|_| _ = member.on_message(3, append(5, at(2, 2))));
         assert_eq!(member.last_position(), at(5, 3));
+    }
+
+    #[test]
+    fn a_leader_sends_an_unsaved_proposal_but_not_its_commit() {
+        let (mut member, term) = (Consensus::join(1, committed()), Term::new(1));
+        let before_campaign = member.state();
+        member.on_timeout();
+        let saved = member.state();
+        member.on_message(2, RaftMessage::Vote { term, is_granted: true });
+        assert!(member.may_send(&saved) && !member.may_send(&before_campaign));
+        member.on_message(2, RaftMessage::Appended { term, last: member.last_position() });
+        assert!(!member.may_send(&saved) && member.may_send(&member.state()));
+    }
+
+    #[test]
+    fn a_follower_confirms_only_saved_entries() {
+        let mut follower = Consensus::join(1, committed());
+        follower.on_message(2, append(1, at(0, 0)));
+        let saved = follower.state();
+        follower.on_message(2, append(1, at(1, 1)));
+        assert!(!follower.may_send(&saved));
     }
 
     /// Returns a member whose committed record the leader of term 2 has contradicted.

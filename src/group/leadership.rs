@@ -196,8 +196,8 @@ impl Group {
     }
 
     pub(super) fn send_raft_messages(&mut self) {
-        let is_saved = self.is_raft_saved();
-        let Some(consensus) = self.consensus.as_mut().filter(|_| is_saved) else { return };
+        let Some(saved) = &self.saved.raft else { return };
+        let Some(consensus) = self.consensus.as_mut().filter(|it| it.may_send(saved)) else { return };
         let messages = consensus.take_messages();
         let record = &consensus.known().record;
         for (to, message) in messages {
