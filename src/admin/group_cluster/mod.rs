@@ -137,7 +137,7 @@ fn find_leaver(nodes: &mut Nodes, seed: &View, name: &str) -> io::Result<View> {
         [row] => nodes.primary_of(row).map_err(|error| match row.is_down && row.id != seed.own.id {
             true => refusal(format!(
                 "{error}\nOnly a group that serves can be drained. Start its members, or see GROUP RECOVER. If it is \
-                 lost for good, make sure that all its members are stopped, and send another group's primary \
+                 lost for good, make sure that all its members are stopped, and send the first other group's primary \
                  'CLUSTER GROUPS FORGET {name} FORCE'. That gives up the keys of its {} slots. Then run \
                  'basalt rebalance'.",
                 row.slots.len()

@@ -89,14 +89,19 @@ impl GroupCluster {
                 "ERR Group '{partner}' has some of the keys of '{name}'. Send this command there, or forget it first."
             ));
         }
-        let is_stuck =
-            |it: &Transfer| it.peer == group && matches!(it.stage, TransferStage::Prepared | TransferStage::Given);
-        if !own.is_unverified && !own.transfer.as_ref().is_none_or(is_stuck)
-            || !up.all(|it| self.directory.agrees_with(it))
-        {
+        let is_partner = undecided(own).is_some_and(|transfer| transfer.peer == group);
+        if let Some(transfer) = own.transfer.as_ref().filter(|_| !own.is_unverified) {
+            let is_stuck = matches!(transfer.stage, TransferStage::Prepared | TransferStage::Given);
+            let peer = self.directory.get(transfer.peer).filter(|peer| is_stuck && peer.is_down).ok_or(BUSY)?;
+            if !is_partner {
+                let peer = &peer.summary.name;
+                return Err(format!("ERR This group has a transfer with '{peer}'. Start or forget that group first."));
+            }
+        }
+        if !up.all(|it| self.directory.agrees_with(it)) {
             return Err(BUSY.into());
         }
-        if let Some(first) = self.earlier_group().filter(|_| !own.transfer.as_ref().is_some_and(is_stuck)) {
+        if let Some(first) = self.earlier_group().filter(|_| !is_partner) {
             let Summary { name: first, primary, .. } = first;
             return Err(format!("ERR Group '{first}' takes the slots of '{name}'. Send this command to {primary}."));
         }

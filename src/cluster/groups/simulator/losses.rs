@@ -119,6 +119,30 @@ fn a_recovery_that_undoes_forget_waits_until_it_is_repeated() {
 }
 
 #[test]
+fn a_recovered_partner_forgets_the_other_side_of_its_transfer() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.lose(2);
+    cluster.submit(1, move_to(2, slots_of(1))).expect("a target that still counts as up");
+    cluster.run_for(500);
+    cluster.recover_from(1, &cluster.back_up(1));
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(0, forget(2), "Send this command there");
+    cluster.carry_out(1, forget(2));
+    assert_eq!([cluster.server(1), cluster.server(2)], [Some(1); 2]);
+}
+
+#[test]
+fn a_group_forgets_its_lost_partner_before_any_other() {
+    let mut cluster = Cluster::of_three(1, None);
+    cluster.move_until(STAGES[3]);
+    [TARGET, 2].into_iter().for_each(|group| cluster.lose(group));
+    cluster.run_for(A_WHILE_MS);
+    cluster.check_refusal(SOURCE, forget(2), "a transfer with 'g1'");
+    assert_eq!(cluster.ask(SOURCE, forget(TARGET)), Ok(()));
+    cluster.carry_out(SOURCE, forget(2));
+}
+
+#[test]
 fn a_forgotten_group_that_returns_stops_serving() {
     let mut cluster = Cluster::of_three(1, None);
     cluster.check_refusal(0, forget(2), "is up");
