@@ -89,8 +89,6 @@ pub(crate) struct Outline {
     /// The address of the appointed member, and whether it answers clients.
     pub primary: Option<String>,
     pub is_serving: bool,
-    /// Whether enough members are up for the group to serve soon.
-    pub may_serve: bool,
     /// Whether this member's data is fit for reads.
     pub has_caught_up: bool,
 }
@@ -140,7 +138,7 @@ impl Group {
             members: self.outlined_members().map(describe).collect(),
             primary: self.appointed().map(|primary| primary.address.clone()),
             is_serving: self.serving_primary().is_some(),
-            may_serve: self.may_get_primary(),
+
             has_caught_up: self.holdings.has_caught_up,
         })
     }

@@ -83,7 +83,7 @@ impl GroupCluster {
             closed = closed.union(&routed);
         }
         if is_electing {
-            wanted = if outline.may_serve { routed } else { Ranges::default() };
+            wanted = routed;
         }
         let is_member = |address: &String| outline.members.iter().any(|member| member.address == *address);
         let last = Some(self.routing.primary.clone());

@@ -108,6 +108,18 @@ fn an_offer_without_an_answer_times_out() {
 }
 
 #[test]
+fn a_restarted_member_holds_commands_while_it_looks_for_its_group() {
+    let mut cluster = one_group();
+    cluster.worlds[0].kill(1);
+    cluster.run_for(50);
+    cluster.mend();
+    cluster.worlds[0].isolate(1);
+    let holds = |it: &Cluster| it.nodes.get(&(0, 1)).is_some_and(|node| !node.machine.routing().held.is_empty());
+    cluster.wait_for("commands wait", |cluster| holds(cluster));
+    check_takes(&mut cluster, HOLD_MS, |cluster| !holds(cluster));
+}
+
+#[test]
 fn a_source_stops_waiting_but_a_prepared_target_does_not() {
     let mut cluster = Cluster::of_three(1, None);
     cluster.move_until(STAGES[1]);
