@@ -496,6 +496,11 @@ fn group_cluster() -> Table {
             "The group is shown as down, and a transfer that is still copying is aborted.",
         )
         .row(
+            "time that a change waits for new addresses in `group.routes`",
+            format!("{} s", cluster::SAVE_WAIT_MS / 1000),
+            "It continues, and the log warns.",
+        )
+        .row(
             "time of `CLUSTER GROUPS`",
             format!("{} s", cluster::REQUEST_TIMEOUT_MS / 1000),
             "An error. The change may still take effect.",

@@ -1,8 +1,8 @@
 //! A cluster after the loss of a majority, of data, of a whole group, or of the saved routes.
 
 use super::scene::{MOVING, Scene, Stage};
-use crate::common::{slot_of, wait_until};
-use crate::support::{DURABLE, Group, Member, Route};
+use crate::common::{skip, slot_of, wait_until};
+use crate::support::{Cluster, DURABLE, Group, Member, Route};
 use std::fs;
 
 /// Forces a recovery on the first running member that accepts it.
@@ -112,6 +112,17 @@ fn groups_find_each_other_after_a_power_loss_right_after_their_first_transfer() 
     scene.kill_all();
     scene.on_members(&[0, 1], Member::start);
     scene.finish();
+}
+
+#[test]
+fn a_hung_write_of_the_routes_only_delays_a_change() {
+    let cluster = Cluster::prepare(2, &[]).started();
+    let primary = cluster[1].primary();
+    let Ok(hung) = cluster[1][primary].hang_threads(&["nodes-conf"]) else { return skip("hung threads need ptrace") };
+    let cluster = cluster.joined();
+    drop(hung);
+    cluster.assert_ownership();
+    wait_until("the log warns", || cluster[1][primary].log().contains("group.routes is still being written"));
 }
 
 #[test]

@@ -7,8 +7,8 @@
 //!
 //! Invariants
 //! - The machine steps after every step of the group, in the same tick.
-//! - A chore begins, and a request is answered, only when all shards have the current topology, and the other groups'
-//!   addresses have been written. So the two groups of a transfer find each other after any restart.
+//! - A chore begins, and a request is answered, only when all shards have the current topology, and this node has
+//!   tried to save the other groups' addresses. The two groups of a transfer need them after a restart.
 
 mod chores;
 mod links;
@@ -48,6 +48,8 @@ pub use links::MAX_UNSENT_BYTES;
 const FILE_NAME: &str = "group.routes";
 /// The delay before a directory without new addresses is saved. Its sync would slow those of a transfer's records.
 const SAVE_DELAY_MS: u64 = 300;
+/// How long requests and transfers wait for the save of new addresses. A hung disk must not block them.
+pub const SAVE_WAIT_MS: u64 = 2000;
 /// How long a node keeps redirecting clients between its hand-over and its exit.
 const EXIT_DELAY_MS: u64 = 200;
 
@@ -60,7 +62,8 @@ pub(crate) struct GroupClusterSide {
     deliveries: BusDeliveries,
     file: NodesFile,
     save_at_ms: Option<u64>,
-    has_unsaved_addresses: bool,
+    /// When to stop waiting for the save of new addresses.
+    save_deadline_ms: Option<u64>,
     exit_at_ms: Option<u64>,
     cores: Vec<CoreEndpoint>,
     /// Whether the machine has input that it has not acted on.
@@ -111,7 +114,7 @@ impl GroupClusterSide {
             deliveries: BusDeliveries::default(),
             file,
             save_at_ms: None,
-            has_unsaved_addresses: false,
+            save_deadline_ms: None,
             exit_at_ms: None,
             cores,
             needs_step: true,
@@ -161,7 +164,9 @@ impl GroupClusterSide {
     pub(in crate::control) fn on_event<'a>(&mut self, io: &mut ShardIo, event: Event<'a>) -> Option<Event<'a>> {
         if matches!(event, Event::Readable { token: NODES_FILE_SAVED_TOKEN }) {
             // A failure is logged and retried. It does not stop the operator from moving slots off a full disk.
-            self.has_unsaved_addresses &= self.file.take_result(clock::lease_ms()).is_none();
+            if self.file.take_result(clock::lease_ms()).is_some() {
+                self.save_deadline_ms = None;
+            }
             self.needs_step = true;
         } else if self.links.owns(&event) {
             self.needs_step |= self.links.on_event(io, &mut self.machine, event);
@@ -183,6 +188,11 @@ impl GroupClusterSide {
             self.file.mark_stale();
         }
         self.file.write(now_ms, || self.machine.directory_text());
+        if self.save_deadline_ms.take_if(|at_ms| now_ms >= *at_ms).is_some() {
+            warn!(
+                "Cluster: {FILE_NAME} is still being written after {SAVE_WAIT_MS} ms. This node continues without it."
+            );
+        }
         let problem = self.machine.problem();
         if problem != self.logged_problem && !problem.is_empty() {
             warn!("Cluster: {problem}");
@@ -198,7 +208,7 @@ impl GroupClusterSide {
             .iter()
             .for_each(|(address, message)| self.links.send(io, config, address, message));
         if self.machine.take_new_addresses() {
-            self.has_unsaved_addresses = true;
+            self.save_deadline_ms.get_or_insert(clock::lease_ms() + SAVE_WAIT_MS);
             self.file.mark_stale();
         }
         self.file.write(clock::lease_ms(), || self.machine.directory_text());
@@ -221,7 +231,7 @@ impl GroupClusterSide {
     }
 
     fn is_settled(&self) -> bool {
-        self.unconfirmed == 0 && !self.has_unsaved_addresses
+        self.unconfirmed == 0 && self.save_deadline_ms.is_none()
     }
 
     /// Acts on the slot notes in the primary's stream. Call it before the shards get the commands that follow them.
