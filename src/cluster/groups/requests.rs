@@ -18,8 +18,9 @@ pub const MAX_RANGES: usize = 1024;
 /// The interval at which a joining group repeats its application.
 const APPLY_INTERVAL_MS: u64 = 200;
 
-/// The reply after which the tools repeat a request, and the reason for which they do not repeat a transfer.
+/// The reply after which the tools repeat a request.
 pub(crate) const UNCONFIRMED: &str = "ERR The change was not confirmed. It may still take effect; see INFO cluster.";
+/// The failure after which the tools do not repeat a transfer.
 pub(crate) const CANCELLED: &str = "An operator has cancelled the transfer";
 pub(super) const BUSY: &str = "TRYAGAIN Another change of the slots is in progress.";
 const NO_PRIMARY: &str = "CLUSTERDOWN This group has no serving primary. GROUP STATUS says why.";

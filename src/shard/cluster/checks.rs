@@ -270,7 +270,7 @@ impl ClusterPart {
             if demand.slot != script.locked {
                 check_route_and_keys(env, data, &script.view, demand, script.routing, std::iter::once(used))?;
             }
-            if holds_nothing && command.flags.has(Flags::WRITE) | command.flags.has(Flags::READONLY) {
+            if holds_nothing && (command.flags.has(Flags::WRITE) || command.flags.has(Flags::READONLY)) {
                 script.locked = demand.slot;
             }
             if command.flags.has(Flags::WRITE) {
