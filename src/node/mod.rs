@@ -154,6 +154,7 @@ fn serve(mut config: Config, launcher: &mut Option<ParentPipe>) -> Result<(), St
     let cluster = ClusterSide::open(&mut config, shards)?;
     let group_cluster = GroupClusterSide::open(&mut config, shards)?;
     let topology = cluster.as_ref().map(|cluster| Arc::new(cluster.machine.topology()));
+    let topology = topology.or_else(|| Some(group_cluster.as_ref()?.topology()));
     let id = random_hex();
     let found = if watcher.is_none() { data::find(&config, &id)? } else { StartupFiles::default() };
     // A node with data to load reports readiness only after loading.

@@ -1,9 +1,10 @@
 //! A cluster after the loss of a majority, of data, of a whole group, or of the saved routes.
 
 use super::scene::{MOVING, Scene, Stage};
-use crate::common::{skip, slot_of, wait_until};
+use crate::common::{Conn, WAIT_TIMEOUT, skip, slot_of, wait_until};
 use crate::support::{Cluster, DURABLE, Group, Member, Route};
-use std::fs;
+use std::time::Instant;
+use std::{fs, iter, thread};
 
 /// Forces a recovery on the first running member that accepts it.
 #[track_caller]
@@ -112,6 +113,26 @@ fn groups_find_each_other_after_a_power_loss_right_after_their_first_transfer() 
     scene.kill_all();
     scene.on_members(&[0, 1], Member::start);
     scene.finish();
+}
+
+#[test]
+fn a_restarted_member_knows_its_slots_from_the_first_command() {
+    let mut cluster = Cluster::start(1, &[]);
+    let replica = cluster[0].others(cluster[0].primary())[0];
+    let member = &mut cluster[0][replica];
+    for _ in 0..3 {
+        member.stop();
+        let address = member.address.clone();
+        let ask = move || {
+            Conn::try_open(&address).and_then(|mut conn| conn.send_raw(b"GET a\r\n").and_then(|()| conn.read())).ok()
+        };
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let first =
+            thread::spawn(move || iter::repeat_with(ask).take_while(|_| Instant::now() < deadline).flatten().next());
+        member.start();
+        let reply = first.join().unwrap().expect("a reply");
+        assert!(!reply.is_error() || !reply.text().contains("not served"), "{reply:?}");
+    }
 }
 
 #[test]

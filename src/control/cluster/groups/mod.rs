@@ -37,7 +37,7 @@ use crate::shard::control::{ClusterCommand, ClusterControl};
 use crate::shard::mesh::tasks::{Answer, build_reply};
 use crate::shard::orders::Order;
 use crate::shard::{Handover, ShardIo};
-use crate::slots::{CoreEndpoint, SlotMap, Topology};
+use crate::slots::{CoreEndpoint, GroupRouting, Ranges, SlotMap, SlotSet, Topology};
 use chores::Chores;
 use links::NodeLinks;
 use purged::Purged;
@@ -106,6 +106,7 @@ impl GroupClusterSide {
             random_u64(),
             clock::lease_ms(),
         );
+        let waiting = GroupRouting { is_down: true, held: (&Ranges::all()).into(), closed: SlotSet::default() };
         Ok(Some(Box::new(GroupClusterSide {
             table: machine.node_table(config, &[]),
             machine,
@@ -119,12 +120,17 @@ impl GroupClusterSide {
             cores,
             needs_step: true,
             purged: Purged::default(),
-            topology: Arc::default(),
+            topology: Arc::new(Topology { group: Some(waiting), ..Topology::default() }),
             has_new_topology: false,
             unconfirmed: 0,
             answer: None,
             logged_problem: String::new(),
         })))
+    }
+
+    /// Returns the current topology. Until the first step it makes all commands on keys wait.
+    pub(crate) fn topology(&self) -> Arc<Topology> {
+        self.topology.clone()
     }
 
     pub(in crate::control) fn start(&self, io: &mut ShardIo) {
