@@ -7,7 +7,7 @@
 //!
 //! Invariants
 //! - Memory exceeds the limit by at most [`OVERSHOOT_BYTES`] plus the work in flight when that was detected: large
-//!   arguments and, per shard, [`RECOUNT_BYTES`], one command and remote commands worth another `OVERSHOOT_BYTES`.
+//!   arguments, remote commands worth another `OVERSHOOT_BYTES` and, per shard, [`RECOUNT_BYTES`] and two commands.
 //!   Sequenced writes that have been gathered run too, each with its own evictions.
 //! - Beyond that, commands that may allocate wait until memory drops, or are refused if nothing is evictable.
 //! - An excess that lasts is found by the next housekeeping, even if no command arrives.
@@ -119,8 +119,8 @@ pub(crate) struct Eviction {
     /// When this shard last published its count of evictable keys (`Report::evictable`). 0 while the published count
     /// is only a guess.
     published_ms: u64,
-    /// This thread's memory use when it found the node's memory full.
-    bytes_when_full: i64,
+    /// This thread's lowest memory use since it found the node's memory full.
+    lowest_bytes_while_full: i64,
     /// Clients waiting for eviction. The task runs while there are any.
     waiting: Vec<SocketId>,
     /// Times of the first and the latest consecutive samples that found memory above the limit.
@@ -285,7 +285,7 @@ impl Evictor<'_> {
         }
         // The rest is evicted in the background, and later commands may have to wait for that.
         if !std::mem::replace(&mut self.gates.full, true) {
-            self.data.eviction.bytes_when_full = memory::thread_data_bytes();
+            self.data.eviction.lowest_bytes_while_full = memory::thread_data_bytes();
         }
         self.start_evicting();
         true
@@ -324,11 +324,13 @@ impl Evictor<'_> {
     }
 
     /// Returns whether the next command from another shard must wait for eviction, because such commands have allocated
-    /// too much since this shard found memory full.
+    /// this shard's share of [`OVERSHOOT_BYTES`] since it found memory full.
     #[cold]
     pub(crate) fn must_delay_remote_command(&mut self, next: CommandId) -> bool {
-        let grown = memory::thread_data_bytes() - self.data.eviction.bytes_when_full;
-        let waits = grown > OVERSHOOT_BYTES as i64
+        let (own, lowest) = (memory::thread_data_bytes(), &mut self.data.eviction.lowest_bytes_while_full);
+        // Evictions earn this shard no allowance, because other shards may have used that room already.
+        *lowest = own.min(*lowest);
+        let waits = own - *lowest > (OVERSHOOT_BYTES / self.env.shards()) as i64
             && self.env.commands.get(next).flags.has(Flags::DENYOOM)
             && is_memory_full(self.env, self.gates);
         if waits {

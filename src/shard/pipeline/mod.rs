@@ -83,6 +83,7 @@ pub(in crate::shard) struct Dispatch {
     cheap: Vec<bool>,
     pub multi_id: CommandId,
     pub exec_id: CommandId,
+    pub setrange_id: Option<CommandId>,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
     pub max_reply_bytes: usize,
     /// Reusable buffer for commands parsed ahead.
@@ -100,6 +101,7 @@ impl Dispatch {
             cheap: (0..commands.count()).map(|id| is_cheap(commands.get(CommandId(id as u16)))).collect(),
             multi_id: commands.find(b"multi").unwrap_or(CommandId(0)),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
+            setrange_id: commands.find(b"setrange"),
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
             borrowing: Default::default(),

@@ -21,6 +21,15 @@ use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::summary::Refusal;
 
+/// The largest offset of a sequenced SETRANGE under `maxmemory`. A placed bundle cannot wait for eviction.
+const MAX_PADDING_BYTES: u64 = 64 << 10;
+
+/// Returns whether a SETRANGE may store much more than it carries.
+#[cold]
+fn may_pad_much(args: &Args<'_>) -> bool {
+    str::from_utf8(args.get(2)).is_ok_and(|offset| offset.parse().is_ok_and(|bytes: u64| bytes > MAX_PADDING_BYTES))
+}
+
 impl Shard {
     /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
     /// or sequenced.
@@ -34,6 +43,7 @@ impl Shard {
     ) -> bool {
         match (self.dispatch.route(call.id), call.hash) {
             _ if !self.sequenced.has_room() => false,
+            _ if self.gates.memory_limit && Some(call.id) == self.dispatch.setrange_id && may_pad_much(args) => false,
             (Route::Blocking, _) if !is_short_stream_read(self.env.commands.get(call.id), args) => false,
             (Route::One(_), Some(hash)) if !call.applied => self.sequence_one_key(io, client, call, args, hash),
             _ => self.sequence_by_draft(io, client, call, args),
