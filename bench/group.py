@@ -71,14 +71,19 @@ def compare(title: str, kind: str, contenders: list[Contender], rounds: int) -> 
             # memtier's own rate is unusable here: it averages its clients' clocks with an error of up to a second.
             rates[contender.name].append(totals["Count"] / TURN_SECONDS)
             costs[contender.name].append((contender.nodes.cpu_seconds() - before) / totals["Count"] * 1e6)
-    first = rates[contenders[0].name]
+
+    def first_to(name: str, figures: dict[str, list[float]]) -> str:
+        pairs = zip(figures[contenders[0].name], figures[name], strict=True)
+        return f"{statistics.median(first / own for first, own in pairs):.2f}"
+
     return [
         {
             "load": title,
             "servers": name,
             "thousand/s": f"{statistics.median(own) / 1000:.0f}",
             "CPU µs": f"{statistics.median(costs[name]):.2f}",
-            "the first's rate to this": f"{statistics.median(a / b for a, b in zip(first, own, strict=True)):.2f}",
+            "the first's rate to this": first_to(name, rates),
+            "the first's CPU to this": first_to(name, costs),
         }
         for name, own in rates.items()
     ]

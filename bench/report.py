@@ -192,7 +192,8 @@ def cluster_failover(run: Run) -> list[Row]:
 
 def cluster_cost(run: Run) -> list[Row]:
     """CPU time of a group in a cluster, beside a plain group"""
-    return columns(cluster.cost(run.build, run.rounds(15)), "load", "servers", "thousand/s", "CPU µs")
+    rows = cluster.cost(run.build, run.rounds(15))
+    return columns(rows, "load", "servers", "thousand/s", "CPU µs", "the first's CPU to this")
 
 
 def cluster_growth(run: Run) -> list[Row]:
