@@ -276,11 +276,11 @@ def start_empty(setup: Setup, cpus: Sequence[int], *options: str, port: int = 0,
 
 
 @contextmanager
-def start(setup: Setup, cpus: Sequence[int]) -> Iterator[Server]:
+def start(setup: Setup, cpus: Sequence[int], preload: Callable[[Server], None] = Server.preload) -> Iterator[Server]:
     """Runs a server that holds all keys, with its replica in sync."""
     with ExitStack() as stack:
         server = stack.enter_context(start_empty(setup, cpus))
-        server.preload()
+        preload(server)
         if setup.has_replica:
             replica = stack.enter_context(start_empty(setup, cpus, "--replicaof", HOST, str(server.port)))
             until("the replica is in sync", lambda: "link_status:up" in replica.connection.ask("INFO")[0])

@@ -13,12 +13,12 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from statistics import median
 
 from .loads import CHANNEL, Load
-from .programs import BenchError, Kind, Placement, Program, running
+from .programs import BenchError, Kind, Placement, Program, ReplyError, running
 from .servers import FIRST_KEY, KEY_PREFIX, KEYS, Connection, Server, Setup, Usage, start, until
 
 # The part of a turn's length for which the load runs unmeasured first, to refill the CPU's caches.
@@ -127,7 +127,9 @@ class LoadedServer:
             time.sleep(PROBE_PAUSE_SECONDS)
             key = f"{KEY_PREFIX}{FIRST_KEY + random.randrange(KEYS)}"
             began = time.perf_counter()
-            self.server.connection.ask("GET", key)
+            # A full cache may lack the key. The turn's counters show errors and unexpected misses.
+            with suppress(ReplyError):
+                self.server.connection.ask("GET", key)
             yield time.perf_counter() - began
 
 

@@ -95,13 +95,7 @@ def capacity(build: Program, options: Namespace, documents: list[str]) -> list[R
 
 
 def hot_reads(build: Program, options: Namespace, documents: list[str]) -> list[Row]:
-    class HotLoad(Load):
-        def arguments(self, port: int) -> list[str]:
-            arguments = super().arguments(port)
-            arguments[arguments.index("-r") + 1] = str(HOT_KEYS)
-            return arguments
-
-    load = HotLoad("GET of hot keys", ("get", "doc:__rand_int__"), ("get",), reads=1)
+    load = Load("GET of hot keys", ("get", "doc:__rand_int__"), ("get",), reads=1, overrides=("-r", str(HOT_KEYS)))
     load.generator.require()
     compressing = replace(build, options=(*build.options, "--value-compression", "lz4"))
     setups = [Setup(program, options.shards or 1) for program in (build, compressing)]
