@@ -670,27 +670,18 @@ fn a_forbidden_io_uring() {
 
 #[test]
 fn too_few_open_files_are_named() {
-    let launch = Launch::basalt().args(&["--shards", "2"]).prepare(|| limit(libc::RLIMIT_NOFILE, 40));
-    if is_basalt(&launch) && !can_raise_limits() {
+    const CAP_SYS_RESOURCE: libc::c_ulong = 24;
+    let launch = Launch::basalt().args(&["--shards", "2"]).prepare(|| {
+        // With this capability, root's node would raise the limit. The call fails for other users, who lack it anyway.
+        // SAFETY: the call takes no pointer.
+        unsafe { libc::prctl(libc::PR_CAPBSET_DROP, CAP_SYS_RESOURCE, 0, 0, 0) };
+        limit(libc::RLIMIT_NOFILE, 40)
+    });
+    if is_basalt(&launch) {
         let (status, said) = launch.run();
         assert_eq!(status.code(), Some(1), "{said}");
         assert!(said.contains("open files is 40") && said.contains("ulimit -n"), "{said}");
     }
-}
-
-/// Returns whether this process may raise its hard limits, as a privileged node does when it needs to.
-fn can_raise_limits() -> bool {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: fills and reads a live local; the soft limit stays what it is.
-    let raised = unsafe {
-        libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit);
-        limit.rlim_max += 1;
-        libc::setrlimit(libc::RLIMIT_NOFILE, &limit) == 0
-    };
-    if raised {
-        crate::common::skip("this process may raise its own limits");
-    }
-    raised
 }
 
 /// A stopped node must not keep its successor from binding the port, whatever its clients were doing.
