@@ -1,14 +1,12 @@
 //! The set of commands that an ACL selector allows: one bit per command, plus the rules that produced the set.
 
+use super::absent::is_absent;
 use super::rules::{RuleError, SYNTAX_ERROR, has_whitespace_or_nul};
 use crate::commands::Acl;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::resp::Args;
 
 const UNKNOWN_NAME_ERROR: RuleError = "Unknown command or category name in ACL";
-
-/// Redis and Valkey commands that Basalt lacks but accepts in rules, so that existing ACLs load unchanged.
-const IGNORED_COMMANDS: &[&[u8]] = &[b"client|import-source"];
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Sign {
@@ -49,11 +47,13 @@ impl CommandSet {
 
     /// Applies a rule. `name` is in lower case: `@category`, `command`, `command|subcommand` or `command|argument`.
     pub(super) fn apply(&mut self, sign: Sign, name: &[u8], commands: &Commands) -> Result<(), RuleError> {
-        if let Some(category) = name.strip_prefix(b"@") {
+        if is_absent(name) {
+            // The rule is only recorded.
+        } else if let Some(category) = name.strip_prefix(b"@") {
             commands.in_category(Acl::by_name(category).ok_or(UNKNOWN_NAME_ERROR)?).for_each(|id| self.set(id, sign));
         } else if let Some(id) = commands.find_original(name) {
             commands.subcommands(id).chain([id]).for_each(|id| self.set(id, sign));
-        } else if !IGNORED_COMMANDS.contains(&name) {
+        } else {
             self.allow_first_argument(sign, name, commands)?;
         }
         self.rules.retain(|(_, old)| !matches!(old.strip_prefix(name), Some([] | [b'|', ..])));
@@ -91,6 +91,14 @@ impl CommandSet {
             self.exceptions[word] |= bit;
         }
         self.first_arguments.retain(|(of, _)| *of != id);
+    }
+
+    pub(super) fn absent_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.rules.iter().map(|(_, name)| &name[..]).filter(|name| is_absent(name))
+    }
+
+    pub(super) fn remove_absent_rules(&mut self) {
+        self.rules.retain(|(_, name)| !is_absent(name));
     }
 
     pub(super) fn rule_count(&self) -> usize {

@@ -6,8 +6,9 @@ use tracing::warn;
 
 use super::{Change, Compiler, DEFAULT_USER, User, Users};
 
+/// Omits the rules for commands that Basalt lacks, because a member of an earlier release would disable their users.
 pub(crate) fn describe(users: &Users) -> Vec<u8> {
-    users.iter().flat_map(|user| user.describe().into_iter().chain([b'\n'])).collect()
+    users.iter().flat_map(|user| user.without_absent_rules().describe().into_iter().chain([b'\n'])).collect()
 }
 
 /// Returns the change that turns `users` into those of `list`. A user whose rules this node cannot compile is disabled.

@@ -13,6 +13,7 @@
 //! Depends on the command table and the configuration, and knows nothing about connections or shards.
 //! `shard/pipeline/admission/acl.rs` runs the checks, and `shard/server/acl.rs` implements the commands.
 
+pub(crate) mod absent;
 mod check;
 mod command_set;
 pub(crate) mod file;

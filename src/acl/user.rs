@@ -138,6 +138,13 @@ impl User {
         Ok(())
     }
 
+    /// Returns a copy with the same permissions, but without the rules for commands that Basalt lacks.
+    pub(super) fn without_absent_rules(&self) -> User {
+        let mut user = self.clone();
+        user.others.iter_mut().chain([&mut user.root]).for_each(|selector| selector.commands.remove_absent_rules());
+        user
+    }
+
     pub(super) fn rule_count(&self) -> usize {
         self.passwords.len() + self.selectors().map(Selector::rule_count).sum::<usize>()
     }

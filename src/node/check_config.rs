@@ -51,6 +51,7 @@ fn check(review: &Review) -> (Vec<String>, Vec<String>) {
         .extend(renames.iter().map(|(index, error)| with_place(review.places_of("rename-command").nth(*index), error)));
     let users = acl::file::load_valid(Compiler { commands: &commands, config }, &mut errors);
     warnings.extend(password_warnings(config, &users).iter().map(|text| at(&["requirepass", "protected-mode"], text)));
+    warnings.extend(acl::absent::warning(users.values()).map(|text| at(&["aclfile"], &text)));
 
     let tls_switches = ["tls-port", "tls-replication", "tls-cluster", "metrics-tls"];
     errors.extend(load_tls(config).err().map(|error| at(&tls_switches, &error)));

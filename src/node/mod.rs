@@ -350,6 +350,7 @@ fn declared_users(config: &Config, commands: &Commands) -> Result<Change, String
     let users = acl::file::load(Compiler { commands, config })
         .map_err(|error| format!("Aborting startup because of ACL errors: {error}"))?;
     password_warnings(config, &users).iter().for_each(|warning| warn!("{warning}"));
+    acl::absent::warning(users.values()).iter().for_each(|warning| warn!("{warning}"));
     Ok(Change { set: users.into_values().collect(), ..Change::default() })
 }
 

@@ -207,6 +207,38 @@ fn users_survive_a_restart() {
 }
 
 #[test]
+fn rules_for_absent_commands_warn_and_grant_nothing() {
+    const RULES: &str = "+ping +arcount -vadd +@array +ft.config|get";
+    let line = format!("user u on >secret ~* {RULES} (+@search)\n");
+    for (directives, save, file) in [(&*line, "CONFIG REWRITE", "node.conf"), ("aclfile acl\n", "ACL SAVE", "acl")] {
+        let launch = Launch::basalt().config("node.conf", directives);
+        fs::write(launch.dir().join("acl"), &line).unwrap();
+        let server = launch.start();
+        let (mut admin, mut conn) = (server.conn(), log_in(&server));
+        let warnings = || server.log().matches("no effect: @array, @search, arcount, ft.config|get, vadd").count();
+        wait_until("the start warns", || warnings() == 1);
+        admin.ok(save);
+        assert!(fs::read_to_string(server.dir().join(file)).unwrap().contains(RULES));
+        admin.ok(if file == "acl" { "ACL LOAD" } else { "ACL SETUSER u +ARCOUNT" });
+        wait_until("the change warns", || warnings() == 2);
+        conn.ok("PING");
+        assert!(conn.cmd("GET k").text().starts_with("NOPERM"));
+    }
+}
+
+#[test]
+fn rules_may_name_every_command_of_redis_and_valkey_but_no_typo() {
+    let (_server, mut admin) = node("");
+    for line in include_str!("../docs/commands.txt").lines().skip(1) {
+        let name = line.split(' ').nth(1).unwrap();
+        admin.ok(&format!("ACL SETUSER u reset +{name} -{name}"));
+    }
+    for typo in ["+arcont", "-@arrays", "+@array|x", "+vadd|", "+ft.", "+ft.a\nuser", "-json.gett", "-client|kil"] {
+        assert!(admin.argv(&["ACL", "SETUSER", "u", typo]).is_error(), "{typo}");
+    }
+}
+
+#[test]
 fn a_file_is_loaded_as_a_whole_or_not_at_all() {
     let launch = Launch::basalt().args(&["--aclfile", "users.acl"]);
     let file = launch.dir().join("users.acl");

@@ -11,7 +11,7 @@ use tracing::warn;
 use super::group_users;
 use super::sentinel::is_sentinel;
 use crate::acl::limits::{MAX_GENERATED_BITS, MAX_USERS};
-use crate::acl::{Change, Compiler, DEFAULT_USER, User, Users, file};
+use crate::acl::{Change, Compiler, DEFAULT_USER, User, Users, absent, file};
 use crate::base::clock;
 use crate::base::random::random_hex_digits;
 use crate::commands::lookup::CommandId;
@@ -112,6 +112,7 @@ async fn change(call: &TaskCall, plan: Plan) -> Result<usize, Error> {
         })?;
         let removed = change.removed.clone();
         let receipt = group_users::publish(&core, &change).await?;
+        absent::warning(&change.set).iter().for_each(|warning| warn!("{warning}"));
         apply(&core, change, Some(asking)).await;
         // A Sentinel rewrites its own file from the control executor's copy of the configuration.
         let for_sentinel = core.with(|shard, _| {

@@ -59,6 +59,19 @@ fn changes_reach_all_members_and_survive_crashes_and_damage() {
     assert_eq!(on_primary(&group, "ACL LIST"), list);
 }
 
+/// A member of an earlier release would disable a user with such a rule.
+#[test]
+fn rules_for_absent_commands_are_not_replicated() {
+    let group = start(&[SHARES, ("user", "declared on >pw -vadd")]);
+    let replica = group.others(group.settle())[0];
+    on_primary(&group, "ACL SETUSER monitor on >pw +info +arcount (+ping -@array)");
+    assert_eq!((accepting(&group, "monitor pw"), accepting(&group, "declared pw")), (3, 3));
+    let saved = || fs::read_to_string(group[replica].dir().join("group.users")).unwrap_or_default();
+    wait_until("the user is saved", || saved().contains("monitor"));
+    assert!(["vadd", "arcount", "@array"].iter().all(|name| !saved().contains(name)), "{}", saved());
+    wait_until("the members agree", || on_primary(&group, "ACL LIST") == group[replica].conn().ok("ACL LIST"));
+}
+
 #[test]
 fn a_frozen_member_or_a_failing_disk_does_not_block_a_change() {
     let mut group = prepare(&[SHARES, ("aclfile", "users.acl")]);
