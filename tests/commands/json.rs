@@ -131,8 +131,46 @@ fn a_regular_expression_is_charged_for_the_work_that_it_needs() {
     set(&mut conn, "k", &format!(r#"["{}"]"#, "ab".repeat(500_000)));
     assert_eq!(conn.ok("JSON.GET k $[?@=~'([ab]{1,20}){1,20}c']").text(), "[]");
     // Word boundaries outside ASCII advance every state for every byte.
-    set(&mut conn, "k", &format!(r#"["é{}"]"#, "ab".repeat(150_000)));
+    set(&mut conn, "k", &format!(r#"["é{}"]"#, "ab".repeat(750_000)));
     assert!(conn.argv(&["JSON.GET", "k", r"$[?@=~'(\\B\\w?){60}c']"]).text().contains("too much work"));
+}
+
+fn array(len: usize, element: impl Fn(usize) -> String) -> String {
+    format!("[{}]", (0..len).map(element).collect::<Vec<_>>().join(","))
+}
+
+#[test]
+fn costly_but_ordinary_filters_are_read_written_and_replayed() {
+    let (mut node, [_]) = start(&[("appendonly", "yes")]);
+    let text = "the café order was late ".repeat(9);
+    let notes = array(5000, |n| format!(r#"{{"id":{n},"text":"{text}{}"}}"#, if n == 7 { "refund" } else { "" }));
+    let rules = array(1500, |n| format!(r#"{{"id":{n},"pattern":"^\\w+_{n}@\\w+$"}}"#));
+    let floats = array(2500, |n| format!(r#"{{"id":{n},"x":{}}}"#, n as f64 / 2503.0));
+    let wanted = array(2500, |n| ((if n == 0 { 7.0 } else { -(n as f64) }) / 2503.0).to_string());
+    let mut conn = node.conn();
+    set(&mut conn, "rules", &format!(r#"{{"name":"user_7@x","all":{rules}}}"#));
+    assert_eq!(conn.ok("JSON.GET rules $.all[?($.name=~@.pattern)].id").text(), "[7]");
+    set(&mut conn, "floats", &format!(r#"{{"wanted":{wanted},"all":{floats}}}"#));
+    assert_eq!(conn.ok("JSON.GET floats $.all[?(@.x==$.wanted[*])].id").text(), "[7]");
+    set(&mut conn, "notes", &notes);
+    let words = r#"$[?(@.text=~"(?i)\\b(refund|chargeback|complaint|lawsuit)\\b")].id"#;
+    assert_eq!(conn.argv(&["JSON.NUMMULTBY", "notes", words, "-1"]).text(), "[-7]");
+    node.stop();
+    node.restart();
+    wait_until("the write is replayed", || node.conn().cmd("JSON.GET notes $[7].id").text() == "[-7]");
+}
+
+#[test]
+fn a_long_right_side_is_not_searched_again_for_each_value_on_the_left() {
+    let (node, [_]) = start(&[]);
+    let (mut conn, pad) = (node.conn(), "x".repeat(7000));
+    let (left, row) = (array(40, |n| (n + 1).to_string()), format!(r#"{{"n":0,"pad":"{pad}"}}"#));
+    set(&mut conn, "k", &format!(r#"{{"left":[{left}],"right":[{row},{{"n":-1}}]}}"#));
+    let right = format!("$.right[{}1].n", "0,".repeat(16_500));
+    for (last, operator, matches) in [(1, "==", "[1]"), (3, "!=", "[]"), (40, "==", "[1]"), (41, "==", "[]")] {
+        conn.ok(&format!("JSON.SET k $.right[1].n {last}"));
+        assert_eq!(conn.cmd(&format!("JSON.GET k $.left[?@[*]{operator}{right}][0]")).text(), matches, "{last}");
+    }
 }
 
 #[test]

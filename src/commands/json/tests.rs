@@ -99,11 +99,11 @@ fn lookups_and_repeated_keys_count_towards_the_work_limit() {
     ask(&mut node, &format!("json.set k $ [{}]", vec![forward; 200].join(",")));
     ask(&mut node, &format!("json.arrappend k $ {backward}"));
     assert_eq!(ask(&mut node, &format!("json.arrindex k . {backward}")), ":0~");
-    assert_eq!(ask(&mut node, &format!("json.get k $[?@!=$[-1]{}]", "||@!=$[-1]".repeat(40))), TOO_MUCH);
-    let patch = object(&mut (100..900)).replace(":0", ":null");
+    assert_eq!(ask(&mut node, &format!("json.get k $[?@!=$[-1]{}]", "||@!=$[-1]".repeat(80))), TOO_MUCH);
+    let patch = object(&mut (100..1700)).replace(":0", ":null");
     assert_eq!(ask(&mut node, &format!("json.merge k $[*] {patch}")), TOO_MUCH);
     assert_eq!(ask(&mut node, &format!("json.merge k $[0] {patch}")), "+OK~");
-    assert_eq!(ask(&mut node, &format!("json.mget{} $[*].x", " k".repeat(800))), TOO_MUCH);
+    assert_eq!(ask(&mut node, &format!("json.mget{} $[*].x", " k".repeat(2400))), TOO_MUCH);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::types::json::{Json, Location, Type};
 /// The deepest recursion. A path needs one level for each level of the document, and so does each filter in it.
 const MAX_RECURSION: usize = 768;
 
-/// The values of a comparison's right side that are kept. If it has more, they are found again for each on the left.
+/// The values of one side of a comparison that are kept in memory.
 const MAX_KEPT_VALUES: usize = 16 << 10;
 
 /// Why a search ends early.
@@ -213,10 +213,13 @@ impl<'a> Search<'a, '_> {
                     kept.push(b);
                     Ok(kept.len() == MAX_KEPT_VALUES)
                 })?;
+                if has_more {
+                    drop(kept);
+                    return Ok(
+                        self.holds_in_batches(left, *operator, right, value)? != (*operator == Operator::NotEqual)
+                    );
+                }
                 let holds = self.any(left, value, |search, a| {
-                    if has_more {
-                        return search.any(right, value, |search, b| search.holds(a, *operator, b));
-                    }
                     for b in &kept {
                         if search.holds(a, *operator, *b)? {
                             return Ok(true);
@@ -227,6 +230,38 @@ impl<'a> Search<'a, '_> {
                 Ok(holds != (*operator == Operator::NotEqual))
             }
         }
+    }
+
+    /// Compares with a right side that is too large to keep, and finds it again for each batch of the left side. The
+    /// batches double, so that an early match stays cheap.
+    #[cold]
+    fn holds_in_batches(
+        &mut self,
+        left: &Operand<'_>,
+        operator: Operator,
+        right: &Operand<'_>,
+        current: Json<'a>,
+    ) -> Result<bool, Overrun> {
+        let holds_for = |search: &mut Search<'a, '_>, batch: &[Json<'_>]| {
+            search.any(right, current, |search, b| {
+                for a in batch {
+                    if search.holds(*a, operator, b)? {
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            })
+        };
+        let (mut batch, mut batch_len) = (Vec::new(), 1);
+        let holds = self.any(left, current, |search, a| {
+            batch.push(a);
+            if batch.len() < batch_len {
+                return Ok(false);
+            }
+            batch_len = MAX_KEPT_VALUES.min(2 * batch_len);
+            holds_for(search, &std::mem::take(&mut batch))
+        })?;
+        Ok(holds || !batch.is_empty() && holds_for(self, &batch)?)
     }
 
     /// Returns whether `accepts` is true for any value of an operand in the test of `current`.
