@@ -152,23 +152,37 @@ pub(super) async fn flush_db(call: Rc<TaskCall>) -> Result<Out, Error> {
 /// Empties databases at once and returns the node's change count afterwards. The caller has locked all keys.
 async fn flush(call: &TaskCall, databases: Range<usize>) -> u64 {
     let live = call.live();
+    let changes = replace_databases(call, move |shard, io| {
+        shard.flush(databases.clone());
+        shard.data.importing().fail_all(io);
+        shard.data.changes()
+    });
+    changes.await.iter().sum::<u64>() + call.here(|shard, _| changes_of_dormant(&shard.env, &live))
+}
+
+/// Runs `replace` on every live shard, logs the command, and invalidates all keys for tracking clients. The caller has
+/// locked all keys.
+pub(in crate::shard) async fn replace_databases<R: Send + 'static>(
+    call: &TaskCall,
+    replace: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + Sync + 'static,
+) -> Vec<R> {
+    let live = call.live();
     let id = call.here(|shard, _| shard.tracking.begin_flush(&shard.env, live.len()));
     let _unlogged = call.begin_unlogged_write();
     let shards = live.clone();
     let parts = call
         .on_each(&live, move |shard, io| {
-            shard.flush(databases.clone());
-            shard.data.importing().fail_all(io);
+            let result = replace(shard, io);
             shard.invalidator().announce_flush(io, id, &shards);
-            (shard.data.changes(), shard.tracking.client_count() > 0)
+            (result, shard.tracking.client_count() > 0)
         })
         .await;
     call.here(|shard, _| shard.data.log_call(&mut shard.clients, call));
-    // Tracking clients must get their invalidation before the flush is answered, and so before anything that the
-    // flushing client does next.
+    // Tracking clients must get their invalidation before the command is answered, and so before anything that its
+    // client does next.
     let is_tracked = parts.iter().any(|(_, is_tracked)| *is_tracked);
     while is_tracked && call.on_each(&live, move |shard, _| shard.tracking.awaits_flush(id)).await.contains(&true) {}
-    parts.iter().map(|(changes, _)| changes).sum::<u64>() + call.here(|shard, _| changes_of_dormant(&shard.env, &live))
+    parts.into_iter().map(|(result, _)| result).collect()
 }
 
 /// For SYNC, waits until the flushed keys have been freed in the background.

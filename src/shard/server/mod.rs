@@ -15,7 +15,7 @@ mod group;
 pub(super) mod group_users;
 mod hotkeys;
 mod info;
-mod keys;
+pub(super) mod keys;
 mod logs;
 mod migrate;
 mod pubsub;

@@ -8,6 +8,7 @@ use crate::commands::lookup::CommandId;
 use crate::resp::{Args, Out, Writer};
 use crate::session::client::{Client, Connection};
 use crate::shard::mesh::tasks::TaskCall;
+use crate::shard::server::keys::replace_databases;
 use crate::shard::{Notice, Shard, ShardIo};
 use crate::slots::{SlotMap, slot_of};
 use crate::transaction::checkout::lock_key;
@@ -187,13 +188,12 @@ pub(crate) async fn swap_db(call: Rc<TaskCall>) -> Result<Out, Error> {
     }
     let (a, b) = (first as usize, second as usize);
     let lock = call.lock_all(Mode::Exclusive).await?;
-    if a != b {
-        call.on_live(move |shard, io| shard.swap_databases(io, a, b)).await;
+    call.here(|shard, _| shard.data.add_changes(1));
+    if a == b {
+        call.here(|shard, _| shard.data.log_call(&mut shard.clients, &call));
+    } else {
+        replace_databases(&call, move |shard, io| shard.swap_databases(io, a, b)).await;
     }
-    call.here(|shard, _| {
-        shard.data.add_changes(1);
-        shard.data.log_call(&mut shard.clients, &call);
-    });
     call.unlock(lock);
     call.ok()
 }

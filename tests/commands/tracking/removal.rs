@@ -2,7 +2,7 @@
 
 use super::harness::{Client, KEYS, flush_message, key, keys, launch, marker_keys, on_all_servers};
 use crate::common::conn::Reply;
-use crate::common::{Launch, data_bytes, info_number, wait_until, wait_until_data_fits};
+use crate::common::{Kind, Launch, Node, data_bytes, info_number, wait_until, wait_until_data_fits};
 use crate::prepare_within_ttl;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -40,6 +40,35 @@ fn a_flush_is_reported_once() {
         assert_eq!(client.push(), flush_message());
         client.assert_no_invalidation(&mut other, shards);
     });
+}
+
+#[test]
+fn replacing_a_database_invalidates_all_keys() {
+    for shards in [1, 3] {
+        let [primary, replica] = [shards, 2].map(|shards| Node::start(Kind::Basalt(shards), &[]));
+        let track = |node: &Node| ["", "BCAST"].map(|how| Client::tracking(node.server(), how));
+        let flushes = |client: &mut Client| {
+            client.read_all();
+            client.pushes.drain(..).map(|push| assert_eq!(push, flush_message())).count()
+        };
+        let (mut near, mut far, mut other) = (track(&primary), track(&replica), primary.conn());
+        replica.replicate(primary.port);
+        wait_until("the full sync has ended", || replica.info().link_up());
+        far.iter_mut().for_each(|client| assert!(flushes(client) > 0));
+        for (lines, expected) in [
+            ("SWAPDB 0 1", 1),
+            ("MULTI; SWAPDB 1 0; EXEC", 1),
+            ("EVAL redis.call('SWAPDB',0,1) 0", 1),
+            ("SWAPDB 0 0", 0),
+        ] {
+            lines.split("; ").for_each(|line| drop(other.ok(line)));
+            near.iter_mut().for_each(|client| assert_eq!(flushes(client), expected, "{lines}"));
+            other.ok("WAIT 1 0");
+            far.iter_mut().for_each(|client| assert_eq!(flushes(client), expected, "replica: {lines}"));
+        }
+        other.ok("DEBUG RELOAD");
+        near.iter_mut().for_each(|client| assert!(flushes(client) > 0));
+    }
 }
 
 #[test]

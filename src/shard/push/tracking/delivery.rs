@@ -25,7 +25,7 @@ impl Invalidator<'_> {
         }
     }
 
-    /// Clears the tracking table and announces that this shard has completed its part of a FLUSHALL or FLUSHDB. Earlier
+    /// Clears the tracking table and announces that this shard has completed its part of a flush. Earlier
     /// replies have already been posted, so the notice reaches each shard after them.
     pub(crate) fn announce_flush(&mut self, io: &mut ShardIo, flush: FlushId, shards: &[usize]) {
         self.tracking.table.clear();
@@ -45,7 +45,7 @@ impl Invalidator<'_> {
         self.announce_flush(io, FlushId { coordinator: CONTROL, number: moment, shards: shards.len() }, &shards);
     }
 
-    /// Counts one more shard as having completed a FLUSHALL or FLUSHDB. After the last one, notifies every tracking
+    /// Counts one more shard as having completed a flush. After the last one, notifies every tracking
     /// client.
     pub(crate) fn on_flush(&mut self, flush: FlushId) {
         let flushes = &mut self.tracking.flushes;

@@ -9,7 +9,7 @@
 //!   half written, can precede it.
 //! - As in Redis, the invalidation for a client's own write follows that command's reply, and `BCAST` reports the keys
 //!   of a tick at the end of that tick.
-//! - A FLUSHALL or FLUSHDB is reported once, after every live shard has completed its part.
+//! - A flush (FLUSHALL, FLUSHDB, SWAPDB or a load) is reported once, after every live shard has completed its part.
 //! - Other clients' writes add at most `OUTPUT_PAUSE_BYTES` to the output of a client that does not read.
 //!
 //! Without tracking, a command pays only for one branch on the shard's feature flags (gates).
@@ -38,7 +38,7 @@ use crate::tracking::{
 };
 use crate::types::rng::Rng;
 
-/// Identifies a FLUSHALL or FLUSHDB.
+/// Identifies a flush: a FLUSHALL, FLUSHDB, SWAPDB or load.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FlushId {
     coordinator: usize,
@@ -227,7 +227,7 @@ impl Tracking {
         keys.iter().for_each(|key| self.table.remember(key, reader));
     }
 
-    /// Allocates the id of a FLUSHALL or FLUSHDB that this shard is about to coordinate on `shards` shards.
+    /// Allocates the id of a flush that this shard is about to coordinate on `shards` shards.
     pub(crate) fn begin_flush(&mut self, env: &Env, shards: usize) -> FlushId {
         self.flushes_begun += 1;
         FlushId { coordinator: env.id, number: self.flushes_begun, shards }
@@ -238,7 +238,7 @@ impl Tracking {
         self.has_outgoing = true;
     }
 
-    /// Returns whether a FLUSHALL or FLUSHDB that this shard has completed still awaits notices from other shards.
+    /// Returns whether a flush that this shard has completed still awaits notices from other shards.
     pub(crate) fn awaits_flush(&self, flush: FlushId) -> bool {
         self.flushes.iter().any(|(known, _)| *known == flush)
     }
