@@ -2,7 +2,7 @@
 
 use crate::common::{Conn, Kind, Reply, info_number, slot_of, wait_until};
 use crate::failover::wait_for_promotion;
-use crate::migration::{await_state, restart, tagged_keys};
+use crate::migration::{await_state, restart, stored_keys, tagged_keys};
 use crate::support::{Cluster, cluster_info, line_of, start_node};
 
 /// More keys than one removal step handles.
@@ -27,7 +27,8 @@ fn a_lost_slots_keys_are_removed_but_not_those_written_after_its_return() {
     let (mut conn, mut tracker) = (cluster.nodes[0].conn(), cluster.nodes[0].conn());
     let wait_for_keys = |keys: usize| {
         for node in [&cluster.nodes[0], &cluster.nodes[2]] {
-            wait_until("a node has the expected number of keys", || node.conn().ok("DBSIZE").int() == keys as i64);
+            let counts = || [stored_keys(&node.conn().ok("INFO keyspace")), node.conn().ok("DBSIZE").int()];
+            wait_until("a node has the expected number of keys", || counts() == [keys as i64; 2]);
         }
     };
     conn.ok("SET f stays");
@@ -120,6 +121,44 @@ fn wait_for_removal_note(cluster: &Cluster) {
 }
 
 const NO_PINGS: (&str, &str) = ("repl-ping-replica-period", "50");
+
+#[track_caller]
+fn assert_lists_only_f(conn: &mut Conn) {
+    let key = Reply::Bulk(b"f".to_vec());
+    let keys = Reply::Array(vec![key.clone()]);
+    for (line, expected) in [
+        ("DBSIZE", Reply::Int(1)),
+        ("SCAN 0 COUNT 100000", Reply::Array(vec![Reply::Bulk(b"0".to_vec()), keys.clone()])),
+        ("KEYS *", keys),
+        ("RANDOMKEY", key),
+        ("CLUSTER COUNTKEYSINSLOT 3300", Reply::Int(0)),
+        ("CLUSTER GETKEYSINSLOT 3300 1", Reply::Array(Vec::new())),
+    ] {
+        assert_eq!(conn.ok(line), expected, "{line}");
+        assert_eq!(conn.ok(&format!("EVAL_RO return(redis.call(unpack(ARGV))) 0 {line}")), expected, "script: {line}");
+        let [.., replies] = ["MULTI", line, "EXEC"].map(|line| conn.ok(line));
+        assert_eq!(replies.items(), [expected], "block: {line}");
+    }
+}
+
+#[test]
+fn a_lost_slots_keys_are_hidden_before_their_removal() {
+    let mut cluster = Cluster::start(&[Kind::Basalt(3), Kind::Basalt(1)], &[Kind::Basalt(1)], &[NO_PINGS]);
+    cluster.nodes[0].conn().ok("SET f stays");
+    lose_slot_during_pause(&cluster);
+    let mut on_each_shard = [(); 3].map(|()| cluster.nodes[0].conn());
+    on_each_shard.iter_mut().for_each(assert_lists_only_f);
+    for restarts in [false, true] {
+        if restarts {
+            cluster.nodes[2].stop();
+            restart(&mut cluster.nodes[2]);
+        }
+        let replica = &cluster.nodes[2];
+        wait_until("the replica hides the keys", || replica.conn().cmd("DBSIZE") == Reply::Int(1));
+        assert_lists_only_f(&mut replica.conn());
+        assert_eq!(tagged_keys(replica), KEYS as i64);
+    }
+}
 
 #[test]
 fn a_promoted_replica_removes_the_keys_of_lost_slots_but_not_imported_ones() {
@@ -329,7 +368,7 @@ fn writes_that_are_running_when_their_slot_is_lost_are_not_acknowledged() {
             (reply, _) => assert!(reply.is_err() && expected.is_none(), "{before:?}"),
         }
         // The script's locks outlast its reply for a moment, and commands get BUSY meanwhile.
-        wait_until("the keys are gone", || loser.conn().argv(&["CLUSTER", "COUNTKEYSINSLOT", "3300"]) == Reply::Int(0));
+        wait_until("the keys are gone", || !loser.conn().cmd("DBSIZE").is_error() && tagged_keys(loser) == 0);
         seize(&cluster, 0);
     }
 }

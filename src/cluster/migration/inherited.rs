@@ -70,6 +70,8 @@ pub(crate) struct Inherited {
     by_name: BTreeMap<Vec<u8>, SlotSet>,
     /// The slots whose keys the primary has begun, but not finished, removing.
     removing: SlotSet,
+    /// Whether `removing` has gained slots since [`Inherited::take_grown_removals`].
+    has_new_removals: bool,
 }
 
 impl Inherited {
@@ -86,7 +88,10 @@ impl Inherited {
                     self.forget_imports();
                     self.set(b"", slots);
                 }
-                Note::Removing => self.removing = self.removing.union(&slots),
+                Note::Removing => {
+                    self.has_new_removals |= !slots.difference(&self.removing).is_empty();
+                    self.removing = self.removing.union(&slots);
+                }
                 Note::Removed => self.removing = self.removing.difference(&slots),
             }
         } else if let Some(name) = words_after("name").next() {
@@ -114,6 +119,11 @@ impl Inherited {
 
     pub(crate) fn forget_imports(&mut self) {
         self.by_name.clear();
+    }
+
+    /// Returns the slots whose keys the primary is removing, if any is new since the last call.
+    pub(crate) fn take_grown_removals(&mut self) -> Option<&SlotSet> {
+        std::mem::take(&mut self.has_new_removals).then_some(&self.removing)
     }
 
     /// Returns the slots whose keys the primary had not finished removing, and forgets them.

@@ -1,6 +1,6 @@
 //! A shard's part in atomic slot migration (see [`crate::cluster::migration`]).
 //!
-//! The shard reads the parts of an export and runs the commands of an import. `data/importing.rs` hides the imported
+//! The shard reads the parts of an export and runs the commands of an import. `data/hidden.rs` hides the imported
 //! keys.
 
 use std::rc::Rc;
@@ -41,6 +41,8 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) enum MigrationOrder {
     /// Replaces the set of slots being imported, whose keys are hidden from clients.
     Hide(SlotSet),
+    /// Hides the keys of slots that the primary is emptying. A replica that has just started has not seen them move.
+    HideRemoved(SlotSet),
     /// Logs the state of a job for Redis replicas. Sent to the first shard.
     Announce(String),
     /// Removes the keys of these slots on all shards. Sent to the first shard.
@@ -189,6 +191,7 @@ impl Shard {
         };
         match order {
             MigrationOrder::Hide(slots) => self.data.set_importing(&self.env, &self.pauses, slots),
+            MigrationOrder::HideRemoved(slots) => self.hide_foreign_slots(&slots),
             MigrationOrder::Announce(task) => self.data.log_task_note(&self.env, &self.pauses, &task),
             MigrationOrder::Purge { task, slots } => tasks.spawn(async move {
                 drop_slots(&core, slots).await;

@@ -6,6 +6,7 @@
 //! - No write runs in a slot that this shard knows to belong to another node, except as `checks.rs` says.
 //! - Commands from the primary's stream or the node's files are never redirected.
 //! - No client stays blocked on, or subscribed to, a slot that the node has lost.
+//! - A shard hides the keys of a lost slot in the step in which it begins to redirect them (`data/hidden.rs`).
 //!
 //! Knows the cluster only as a [`Topology`]. Shards apply a new topology without a barrier: a command has one slot, and
 //! the shard that runs it decides.
@@ -30,7 +31,7 @@ use crate::pubsub::Kind;
 use crate::runtime::SocketId;
 use crate::session::client::PauseReason;
 use crate::session::table::ClientTable;
-use crate::slots::Topology;
+use crate::slots::{SlotSet, Topology};
 
 pub(super) const NOT_ENABLED: Error = Error::text("ERR This instance has cluster support disabled");
 
@@ -69,11 +70,17 @@ impl ClusterPart {
 }
 
 impl Shard {
+    /// Hides the keys of those `slots` that belong to another node, and shows those of slots that no longer do.
+    fn hide_foreign_slots(&mut self, slots: &SlotSet) {
+        self.data.lose_slots(slots, &self.cluster.view.foreign_slots());
+    }
+
     pub(crate) fn take_topology(&mut self, io: &mut ShardIo, topology: Arc<Topology>) {
         let before = std::mem::replace(&mut self.cluster.view, Rc::new(route::View::new(topology)));
         self.lock_for_removal();
         self.cluster.release_held(&self.env, &mut self.clients);
         if !before.has_same_slots(&self.cluster.view) {
+            self.hide_foreign_slots(&before.slots_of_self_or_primary());
             self.metrics.slots.reset_where(|slot| {
                 before.is_owned_by_self_or_primary(slot) != self.cluster.view.is_owned_by_self_or_primary(slot)
             });

@@ -9,7 +9,7 @@ use crate::commands::{Command, Error, Flags, keys};
 use crate::config::{Config, EndpointType};
 use crate::resp::Args;
 use crate::session::Routing;
-use crate::slots::{Endpoint, NodeIndex, SlotSet, Topology, slot_of};
+use crate::slots::{Endpoint, NodeIndex, SLOTS, SlotSet, Topology, slot_of};
 
 /// Why a command does not run on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl View {
         let mut view = View { is_replica, writable, topology, stable: SlotSet::default() };
         let Topology { migrating, importing, is_down, .. } = &*view.topology;
         if !is_down {
-            view.stable = view.topology.slots_of(view.topology.primary.unwrap_or(Topology::MYSELF));
+            view.stable = view.slots_of_self_or_primary();
             migrating.keys().chain(importing.keys()).for_each(|slot| view.stable.remove(*slot));
         }
         if let Some(group) = &view.topology.group {
@@ -175,6 +175,18 @@ impl View {
     /// Whether the slot belongs to this node or its primary.
     pub(super) fn is_owned_by_self_or_primary(&self, slot: u16) -> bool {
         self.topology.owner(slot) == Some(self.topology.primary.unwrap_or(Topology::MYSELF))
+    }
+
+    pub(super) fn slots_of_self_or_primary(&self) -> SlotSet {
+        self.topology.slots_of(self.topology.primary.unwrap_or(Topology::MYSELF))
+    }
+
+    /// Returns the slots for which every command is redirected to another primary.
+    pub(super) fn foreign_slots(&self) -> SlotSet {
+        let mut slots = SlotSet::default();
+        slots.insert_range(0, SLOTS - 1);
+        self.topology.importing.keys().for_each(|slot| slots.remove(*slot));
+        slots.difference(&self.slots_of_self_or_primary()).difference(&self.topology.slots_of(Topology::UNASSIGNED))
     }
 
     /// Whether this node owns the slot or is a primary importing it, so that clients may write to it while the cluster

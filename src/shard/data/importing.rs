@@ -27,10 +27,6 @@ impl Importing {
         self.slots.as_ref().is_some_and(|slots| slots.contains(slot))
     }
 
-    pub(crate) fn hides(&self, key: &[u8]) -> bool {
-        self.slots.is_some() && self.contains(crate::slots::slot_of(key))
-    }
-
     /// Fails all imports, after a command has emptied a database or an importing slot.
     pub(crate) fn fail_all(&self, io: &mut ShardIo) {
         if self.slots.is_some() {
@@ -66,31 +62,5 @@ impl Data {
             self.log
                 .enter(1, |batch| batch.words(0, &[b"CLUSTER", b"SYNCSLOTS", b"CONF", b"ASM-TASK", task.as_bytes()]));
         }
-    }
-
-    /// Returns the number of keys in a database, excluding those being imported.
-    pub(crate) fn visible_keys(&self, db: usize) -> usize {
-        let keyspace = &self.keyspace;
-        let hidden = self.importing.slots.iter().flat_map(SlotSet::ranges);
-        keyspace.len(db) - hidden.map(|slots| keyspace.count_in_slots(db, slots)).sum::<usize>()
-    }
-
-    /// Picks a key for RANDOMKEY. If the first pick is hidden by an import, picks a random visible slot and takes a key
-    /// from that slot or a later one.
-    pub(crate) fn random_visible_key(&mut self, db: usize, now_ms: u64) -> Option<Vec<u8>> {
-        let key = self.keyspace.random_key(db, now_ms)?.to_vec();
-        if !self.importing.hides(&key) {
-            return Some(key);
-        }
-        let keyspace = &self.keyspace;
-        let visible = keyspace.slots().difference(self.importing.slots.as_ref()?);
-        let start = visible.iter().nth(crate::base::random::random_u64() as usize % visible.len().max(1))?;
-        let from_start = visible
-            .ranges()
-            .filter(|slots| *slots.end() >= start)
-            .map(|slots| start.max(*slots.start())..=*slots.end());
-        from_start
-            .chain(visible.ranges())
-            .find_map(|slots| keyspace.live_key_in_slots(db, slots, now_ms).map(<[u8]>::to_vec))
     }
 }

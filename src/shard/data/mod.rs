@@ -12,6 +12,7 @@ pub(super) mod coldness;
 pub(super) mod compaction;
 mod compression;
 pub(super) mod eviction;
+mod hidden;
 mod importing;
 pub(super) mod key_changes;
 pub(crate) mod loading;
@@ -26,6 +27,7 @@ use std::ops::Range;
 
 use tracing::error;
 
+use hidden::Lost;
 use importing::Importing;
 pub(super) use slots::MovedData;
 
@@ -54,6 +56,7 @@ pub(super) struct Data {
     logs_for_stream: bool,
     logs_for_export: bool,
     importing: Importing,
+    lost: Lost,
     /// Number of changes to the data, for INFO's `rdb_changes_since_last_save`.
     changes: u64,
     /// The commands to propagate instead of the running command, if it rewrites itself.
@@ -93,6 +96,7 @@ impl Data {
             logs_for_stream: false,
             logs_for_export: false,
             importing: Importing::default(),
+            lost: Lost::default(),
             changes: 0,
             in_script: false,
             is_unlogged: false,
@@ -333,6 +337,7 @@ impl Data {
             logs_for_export: self.logs_for_export,
             aborted_snapshot: self.snapshots.aborted,
             importing: self.importing.slots.clone(),
+            lost: self.lost.clone(),
             active_expiry_disabled: self.upkeep.active_expiry_disabled,
         }
     }
@@ -342,6 +347,7 @@ impl Data {
         self.log_for_export(settings.logs_for_export);
         self.snapshots.aborted = settings.aborted_snapshot;
         self.importing.slots = settings.importing;
+        self.lost = settings.lost;
         self.upkeep.active_expiry_disabled = settings.active_expiry_disabled;
     }
 }
@@ -425,6 +431,7 @@ pub(super) struct Settings {
     logs_for_export: bool,
     aborted_snapshot: Option<u64>,
     importing: Option<SlotSet>,
+    lost: Lost,
     active_expiry_disabled: bool,
 }
 

@@ -135,13 +135,19 @@ async fn keys_in_slot(call: &TaskCall) -> Result<Out, Error> {
     })
 }
 
-/// Runs `look` on the shard that owns a slot, while none of its keys is lent to another shard.
-async fn with_slot_locked<R: Send + 'static>(
+/// Runs `look` on the shard that owns a slot, while none of its keys is lent to another shard. A lost slot
+/// gives the empty result.
+async fn with_slot_locked<R: Default + Send + 'static>(
     call: &TaskCall,
     slot: u16,
     look: impl FnOnce(&Keyspace) -> R + Send + 'static,
 ) -> Result<R, Error> {
-    call.on_locked(call.slots().shard_of(slot), Claims::all(Mode::Shared), |shard, _| look(shard.data.keyspace())).await
+    call.on_locked(call.slots().shard_of(slot), Claims::all(Mode::Shared), move |shard, _| {
+        // A group hides both ends of a transfer as imports. Other imports are counted, as in Valkey.
+        let is_transferred = shard.env.config.group.is_some() && shard.data.importing().contains(slot);
+        if is_transferred || shard.data.has_lost(slot) { R::default() } else { look(shard.data.keyspace()) }
+    })
+    .await
 }
 
 fn parse_slot(args: &Args<'_>) -> Result<u16, Error> {

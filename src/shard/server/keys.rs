@@ -233,7 +233,7 @@ fn matching_keys(data: &mut Data, now_ms: u64, database: usize, pattern: &[u8]) 
         let next =
             data.keyspace().scan(database, cursor, KEYS_PER_STEP, now_ms, |ScannedKey { key, is_due, .. }| {
                 if !is_due
-                    && !data.importing().hides(key)
+                    && !data.hides(key)
                     && (pattern == b"*" || glob::matches(pattern, key, glob::Case::Sensitive))
                 {
                     found.push(Some(key));

@@ -204,7 +204,7 @@ fn scan_part(
     data.keyspace_mut().sort_for_scan(database, cursor, count);
     let next = data.keyspace().scan_below(database, cursor, end, count, now_ms, |met| {
         examined += 1;
-        if options.wants(&met) && !data.importing().hides(met.key) {
+        if options.wants(&met) && !data.hides(met.key) {
             if met.is_due { due.push(met.key.to_vec()) } else { emit(met.key) }
         }
     });

@@ -48,7 +48,7 @@ impl HeldDatabase<'_> {
         let mut examined = 0;
         let emit = |met: ScannedKey<'_>| {
             examined += 1;
-            if !met.is_due && options.wants(&met) && !self.data.importing().hides(met.key) {
+            if !met.is_due && options.wants(&met) && !self.data.hides(met.key) {
                 found(met.key);
             }
         };

@@ -55,6 +55,22 @@ fn a_full_sync_keeps_the_prepared_keys_and_hides_them() {
 }
 
 #[test]
+fn a_source_hides_the_keys_once_it_redirects() {
+    let mut scene = Scene::start(&SHARDS);
+    scene.reach(Stage::Purging);
+    let key = scene.moving_key();
+    for member in 0..3 {
+        let mut conn = scene.cluster[scene.source][member].conn();
+        conn.ok("READONLY");
+        let target = &scene.primary(scene.target).address;
+        wait_until("the member redirects", || conn.cmd(&format!("GET {key}")).text().ends_with(target));
+        assert_eq!(conn.ok(&format!("KEYS {key}")).items(), []);
+        assert_eq!(conn.ok(&format!("CLUSTER COUNTKEYSINSLOT {}", slot_of(key.as_bytes()))).int(), 0);
+    }
+    assert!(scene.finish());
+}
+
+#[test]
 fn the_cluster_resumes_after_all_nodes_are_killed_at_any_stage() {
     let mut scene = Scene::start(&DURABLE);
     for stage in Stage::ALL {

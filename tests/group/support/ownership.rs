@@ -26,6 +26,10 @@ impl Cluster {
             let mut keys: Vec<String> = primary.ok("KEYS *").items().iter().map(Reply::text).collect();
             keys.retain(|key| !slots.contains(&slot_of(key.as_bytes())));
             assert!(keys.is_empty(), "{} has keys of foreign slots: {keys:?}", group.name);
+            let [.., counts] = ["MULTI", "DBSIZE", "INFO keyspace", "EXEC"].map(|line| primary.ok(line));
+            let (visible, info) = (counts.items()[0].text(), counts.items()[1].text());
+            let stored = info.split_once("db0:keys=").and_then(|(_, rest)| rest.split(',').next());
+            assert_eq!(stored.unwrap_or("0"), visible, "{} has hidden keys", group.name);
             for mut member in group.current().into_iter().map(|member| group[member].conn()) {
                 wait_until("all members have the same keys", || {
                     member.cmd("DEBUG DIGEST") == primary.ok("DEBUG DIGEST")

@@ -333,6 +333,9 @@ impl Migrations {
         if !mem::take(hidden_is_outdated) {
             return;
         }
+        if let Some(slots) = inherited.take_grown_removals() {
+            (0..io.shards()).for_each(|to| send_migration_order(io, to, MigrationOrder::HideRemoved(slots.clone())));
+        }
         let own = tasks.iter().filter(|task| task.job.hides_keys()).map(|task| &task.job.slots);
         let slots = own.chain(purging.as_ref()).flat_map(SlotSet::iter).chain(inherited.slots());
         let owner = topology.primary.unwrap_or(Topology::MYSELF);
