@@ -25,7 +25,7 @@ pub(super) fn write_repeated(
     fill: impl FnOnce(&mut Pool),
 ) {
     let (start, mut left) = (out.mark(), count);
-    while left > 0 && out.mark() - start < MAX_DIRECTLY_WRITTEN_BYTES {
+    while left > 0 && out.bytes_since(start) < MAX_DIRECTLY_WRITTEN_BYTES {
         if out.room().is_none() {
             return;
         }

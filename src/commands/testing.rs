@@ -115,11 +115,12 @@ impl Node {
         let encodings = &self.encodings;
         let mut ctx = Ctx::new(keys, Writer::new(&mut out, self.proto), self.max_bulk_bytes, encodings);
         ctx.propagation = self.propagation.begin(self.log_is_on);
+        let start = ctx.out.mark();
         let outcome = call(&mut ctx, &args);
         self.dirty += ctx.dirty;
         if let Err(error) = outcome {
             assert_eq!(ctx.dirty, 0, "{error:?} after a change");
-            assert!(ctx.out.out().is_empty(), "{error:?} after a part of a reply");
+            assert_eq!(ctx.out.mark(), start, "{error:?} after a part of a reply");
             ctx.out.error(error.message());
         }
         out

@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::writer::{Out, Proto, Writer};
+use super::output::Out;
+use super::writer::{Proto, Writer};
 use crate::base::transit::{Transit, capacity_of};
 use crate::types::rng::Rng;
 
@@ -141,6 +142,11 @@ impl RandomDraws {
             "a pool must be non-empty and have no attachments"
         );
         RandomDraws { pool: Arc::new(pool), rng, left: count, rest: 0..0, piece: Vec::new() }
+    }
+
+    /// Returns one element of the pool, and the number of elements that remain to be drawn.
+    pub(super) fn sample(&self) -> (&[u8], u64) {
+        (&self.pool.written.buf[self.pool.element(0)], self.left)
     }
 
     fn next_piece(&mut self) {

@@ -10,8 +10,10 @@
 mod args;
 mod attachment;
 mod double;
+mod output;
 pub mod parser;
 pub(crate) mod reply;
+mod verify;
 mod writer;
 
 pub(crate) use args::LargeArgs;
@@ -21,7 +23,9 @@ pub(crate) use attachment::MAX_REPLY_BYTES;
 pub(crate) use attachment::PIECE_BYTES;
 pub use attachment::{Attachment, POOL_BYTES, Pool, RandomDraws};
 pub use double::DoubleText;
+pub(crate) use output::{BLOCK_BYTES, Overflow};
+pub use output::{Mark, Out};
 #[cfg(test)]
 pub use writer::written;
-pub use writer::{ATTACH_MIN_BYTES, Mark, Out, Proto, Writer, write_command};
-pub(crate) use writer::{BLOCK_BYTES, Overflow, auth_command, write_bulk};
+pub use writer::{ATTACH_MIN_BYTES, Position, Proto, Writer, write_command};
+pub(crate) use writer::{auth_command, write_bulk};

@@ -4,7 +4,7 @@ use super::context::{Buffers, Context, LOOP_ITERATION_COST, charge, may_recurse}
 use super::libs::truncate;
 use super::lua::*;
 use crate::commands::c_string;
-use crate::resp::{DoubleText, Proto, Span, Writer};
+use crate::resp::{DoubleText, Mark, Overflow, Position, Proto, Span, Writer};
 use crate::types::numbers::{as_integer, parse_i64};
 
 pub(super) const REPLY_TOO_LARGE_ERROR: &[u8] = b"ERR The reply of the script is too large";
@@ -240,14 +240,16 @@ pub(super) unsafe fn write_result(l: State, context: &Context) {
     let reply = unsafe { &mut (*context.buffers.get()).reply };
     reply.clear();
     let max_bytes = context.settings.max_reply_bytes.min(context.vm.heap.limit());
-    let mut encoder =
-        Encoder { l, context, out: Writer::new(reply, context.settings.client_proto).with_limit(max_bytes) };
-    // SAFETY: the result is on top, and the encoder has no destructor.
-    if unsafe { encoder.value() }.is_none() {
+    let proto = context.settings.client_proto;
+    let written = reply.write_reply(proto, max_bytes, |out| {
+        // SAFETY: the result is on top, and the encoder has no destructor.
+        unsafe { Encoder { l, context, start: out.mark(), out }.value() }.ok_or(())
+    });
+    if written != Ok(Overflow::None) {
         context.settings.failed_in_call.set(false);
-        encoder.out.out().clear();
-        encoder.out.error(REPLY_TOO_LARGE_ERROR);
+        Writer::new(reply, proto).error(REPLY_TOO_LARGE_ERROR);
     }
+    reply.debug_assert_values(Mark::default(), 1..=1);
 }
 
 /// Writes Lua values as RESP. Its methods return `None` if the reply becomes too large.
@@ -255,6 +257,7 @@ struct Encoder<'a> {
     l: State,
     context: &'a Context,
     out: Writer<'a>,
+    start: Position,
 }
 
 impl<'a> Encoder<'a> {
@@ -341,18 +344,18 @@ impl<'a> Encoder<'a> {
                 self.context
                     .settings
                     .failed_in_call
-                    .set(self.out.out().is_empty() && is_counted_in_error_stats(l, table));
+                    .set(self.out.mark() == self.start && is_counted_in_error_stats(l, table));
                 self.out.error(text);
             } else if Slot::Ok.field(l, table, LUA_TSTRING) {
-                self.line(b"+", c_string(self.text(-1)?));
+                self.out.line(b"+", c_string(self.text(-1)?));
             } else if Slot::Double.field(l, table, LUA_TNUMBER) {
                 self.out.double(lua_tonumber(l, -1));
             } else if Slot::BigNumber.field(l, table, LUA_TSTRING) {
                 let text = self.text(-1)?;
                 if !resp3 {
-                    self.line(b"$", itoa::Buffer::new().format(text.len()).as_bytes());
+                    self.out.line(b"$", itoa::Buffer::new().format(text.len()).as_bytes());
                 }
-                self.line(if resp3 { b"(" } else { b"" }, text);
+                self.out.line(if resp3 { b"(" } else { b"" }, text);
             } else if Slot::Verbatim.field(l, table, LUA_TTABLE)
                 && Slot::Format.field(l, table + 1, LUA_TSTRING)
                 && Slot::String.field(l, table + 1, LUA_TSTRING)
@@ -361,7 +364,7 @@ impl<'a> Encoder<'a> {
                 if resp3 {
                     let mut format = *b"   :";
                     format[..3].iter_mut().zip(c_string(self.text(-2)?)).for_each(|(place, byte)| *place = *byte);
-                    self.line(b"=", itoa::Buffer::new().format(format.len() + text.len()).as_bytes());
+                    self.out.line(b"=", itoa::Buffer::new().format(format.len() + text.len()).as_bytes());
                     [&format, text, b"\r\n"].iter().for_each(|part| self.out.raw(part));
                 } else {
                     self.out.bulk(text);
@@ -403,11 +406,5 @@ impl<'a> Encoder<'a> {
             }
         }
         Some(())
-    }
-
-    fn line(&mut self, prefix: &[u8], text: &[u8]) {
-        self.out.raw(prefix);
-        self.out.out().buf.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
-        self.out.raw(b"\r\n");
     }
 }

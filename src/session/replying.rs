@@ -29,6 +29,7 @@ impl ClientTable {
                 Writer::new(out, proto).error(error.message());
                 failure = Some(error);
             }
+            out.debug_assert_values(start, ..=1);
         };
         self.write(client, run);
         if let Some(error) = &failure {

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::common::conn::{Conn, encode};
+use crate::common::conn::{Conn, Reply, encode, is_gone};
 use crate::common::server::TempDir;
-use crate::common::{Launch, Server, config, free_port, info_number, skip, wait_until};
+use crate::common::{Launch, Server, config, free_port, info_number, pong, skip, wait_until};
 
 const MIB: u64 = 1 << 20;
 const WARNING: &str = "The kernel kills the node";
@@ -111,6 +111,31 @@ fn a_client_that_outgrows_the_headroom_is_closed_and_logged() {
     }
     assert!((0..1000).all(|_| small.read().unwrap().bytes().len() == 10_000));
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
+}
+
+#[test]
+fn an_oversized_reply_leaves_the_other_replies_of_its_bundle_whole() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let (server, mut conn) = full_cache(&container);
+    conn.argv(&["SET", "k", &"v".repeat(16_000)]);
+    let (value, keys) = (conn.cmd("GET k"), ["k", "a", "b", "k"]);
+    let oversized = format!("MGET a b {}\r\n", "k ".repeat(1900));
+    for _ in 0..10 {
+        let mut clients: Vec<Conn> = (0..7).map(|_| server.conn()).collect();
+        // Small replies let the node put many keys into one bundle.
+        (0..700).for_each(|turn| _ = clients[turn % 7].cmd("MGET a b c d"));
+        server.signal(libc::SIGSTOP);
+        clients[0].send_raw(oversized.as_bytes()).unwrap();
+        let pipeline = keys.map(|key| format!("GET {key}\r\n")).concat() + "PING\r\n";
+        clients[1..].iter_mut().for_each(|client| client.send_raw(pipeline.as_bytes()).unwrap());
+        server.signal(libc::SIGCONT);
+        assert!(clients[0].read().is_err_and(|error| is_gone(&error)));
+        for client in &mut clients[1..] {
+            for expected in [&value, &Reply::NilBulk, &Reply::NilBulk, &value, &pong()] {
+                assert_eq!(&client.read().unwrap(), expected);
+            }
+        }
+    }
 }
 
 #[test]

@@ -158,3 +158,24 @@ fn a_light_client_is_served_within_the_pipeline_of_a_heavy_one() {
         });
     }
 }
+
+/// These commands write their header last, here at the start of a buffer whose earlier replies wait in blocks.
+#[test]
+fn a_late_header_stays_after_the_replies_that_wait() {
+    let server = Server::basalt(&["--shards", "1"]);
+    let (mut conn, mut other) = (server.conn(), server.conn());
+    let set_up =
+        ["SETRANGE large 20000000 x", "SETRANGE small 9000 x", "XADD s 1 f v", "XGROUP CREATE s g 0", "BF.ADD b x"];
+    set_up.iter().for_each(|line| _ = conn.ok(line));
+    for command in ["XRANGE s - +", "XREAD STREAMS s 0", "XAUTOCLAIM s g c 0 0", "BF.MADD b x", "SUNION none"] {
+        let parts = [vec!["GET large"], vec!["GET small"; 10], vec![command]];
+        for part in &parts {
+            conn.send_raw(format!("{}\r\nSET ran 1\r\n", part.join("\r\n")).as_bytes()).unwrap();
+            wait_until("the commands have run", || other.cmd("DEL ran").int() == 1);
+        }
+        for part in parts {
+            part.iter().for_each(|line| assert_eq!(conn.read().unwrap(), other.cmd(line), "{line} before {command}"));
+            assert_eq!(conn.read().unwrap(), ok());
+        }
+    }
+}

@@ -340,12 +340,10 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         mark_consumer_active(group, owner, now_ms);
     }
     out.array_from(mark, taken);
-    // The cursor is known only now but comes first in the reply, so append it and rotate it in front of the claimed
-    // entries.
-    let claimed = out.mark() - mark;
-    out.array(3);
-    write_id(out, following(group, next).unwrap_or(Id::MIN));
-    out.out().buf[mark..].rotate_left(claimed);
+    out.insert(mark, |out| {
+        out.array(3);
+        write_id(out, following(group, next).unwrap_or(Id::MIN));
+    });
     out.array(gone.len());
     gone.iter().for_each(|id| write_id(out, *id));
     if is_new {

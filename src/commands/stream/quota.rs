@@ -3,7 +3,7 @@
 use super::count_to_limit;
 use crate::commands::options::int;
 use crate::commands::{Error, Outcome};
-use crate::resp::Writer;
+use crate::resp::{Position, Writer};
 
 /// The values of the three options. 0 means unlimited.
 #[derive(Clone, Copy, Default)]
@@ -30,15 +30,15 @@ impl Limits {
 /// The room that is left in one reply. The entry that reaches MAXSIZE is the last, so a reply has at least one.
 pub(super) struct Quota {
     limits: Limits,
-    /// The writer's mark at the start of the reply.
-    start: usize,
+    /// The start of the reply.
+    start: Position,
     entries: usize,
     left_in_stream: usize,
     is_full: bool,
 }
 
 impl Quota {
-    pub(super) fn new(limits: Limits, start: usize) -> Quota {
+    pub(super) fn new(limits: Limits, start: Position) -> Quota {
         Quota { limits, start, entries: 0, left_in_stream: 0, is_full: false }
     }
 
@@ -59,7 +59,7 @@ impl Quota {
 
     /// Counts the entry that has just been written to `out`.
     pub(super) fn count_entry(&mut self, out: &mut Writer<'_>) {
-        self.is_full = out.mark().saturating_sub(self.start) >= count_to_limit(self.limits.max_bytes);
+        self.is_full = out.bytes_since(self.start) >= count_to_limit(self.limits.max_bytes);
         self.entries += 1;
         self.left_in_stream -= 1;
     }

@@ -14,7 +14,7 @@ use crate::commands::keys::KeyRange;
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::Kind;
-use crate::resp::{Args, OwnedArgs, Proto, Writer};
+use crate::resp::{Args, OwnedArgs, Position, Proto, Writer};
 use crate::types::stream::{ConsumerId, Entries, Entry, Group, Id, Log, MAX_ID_TEXT, Pending, Stream};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -281,7 +281,7 @@ fn begin_stream(out: &mut Writer<'_>, key: &[u8]) {
 impl Writer<'_> {
     /// Inserts the reply header at position `mark`, before the `streams` streams written since then: a map header in
     /// RESP3, an array header in RESP2.
-    fn map_of_streams(&mut self, mark: usize, streams: usize) {
+    fn map_of_streams(&mut self, mark: Position, streams: usize) {
         match self.proto() {
             Proto::Resp2 => self.array_from(mark, streams),
             Proto::Resp3 => self.map_from(mark, streams),

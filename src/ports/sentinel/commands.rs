@@ -115,7 +115,7 @@ impl Sentinel {
         }
         match name {
             "ping" => ping(args, only_listens, out)?,
-            "hello" => hello(env, session, args, out.out())?,
+            "hello" => hello(env, session, args, out)?,
             "auth" => auth(env, session, args).map(|()| out.ok())?,
             "client|id" => out.int(session.id as i64),
             "client|getname" if session.name.is_empty() => out.null(),
@@ -227,12 +227,13 @@ fn ping(args: &Args<'_>, only_listens: bool, out: &mut Writer<'_>) -> Outcome {
     Ok(())
 }
 
-fn hello(env: &Env, session: &mut Session, args: &Args<'_>, output: &mut Out) -> Outcome {
+fn hello(env: &Env, session: &mut Session, args: &Args<'_>, out: &mut Writer<'_>) -> Outcome {
     let Hello { proto, auth, name } = Hello::parse(args)?;
     auth.map_or(Ok(()), |(user, password)| log_in(env, session, args, user, password))?;
     name.map_or(Ok(()), |name| set_name(session, name))?;
     session.proto = proto.unwrap_or(session.proto);
-    write_hello(&mut Writer::new(output, session.proto), session.id, Mode::Sentinel, "master", "");
+    out.set_proto(session.proto);
+    write_hello(out, session.id, Mode::Sentinel, "master", "");
     Ok(())
 }
 

@@ -69,13 +69,13 @@ impl Shard {
         let refused = if needs_admission { self.admit(call, args) } else { Ok(()) };
         let mut result = if refused.is_err() { CallResult::Rejected } else { CallResult::Ok };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let (outcome, changed) = match refused {
-            Ok(()) => {
-                let route = self.dispatch.route(id);
-                self.data.run(call, route, args, Writer::new(out, proto).with_limit(max_bytes), self.env.now_ms)
-            }
-            Err(error) => (Err(error), false),
-        };
+        let mut changed = false;
+        let outcome = out.write_reply(proto, max_bytes, |out| {
+            refused?;
+            let outcome;
+            (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now_ms);
+            outcome
+        });
         if overrides_expiry_mode {
             if changed && !applied && self.env.role.is_replica() {
                 self.data.note_own_expiries(&self.env, call, args);
@@ -83,20 +83,16 @@ impl Shard {
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         }
         self.data.throttle_for_snapshot(&mut self.gates);
-        if let Err(error) = outcome {
+        let overflow = outcome.unwrap_or_else(|error| {
             if result == CallResult::Ok {
                 result = CallResult::Failed;
             }
-            out.truncate(start);
             Writer::new(out, proto).error(error.message());
             self.metrics.stats.record_error(error.message());
-        }
+            Overflow::of(out.len(), max_bytes)
+        });
+        out.debug_assert_values(start, i128::from(!call.blocks && !overflow.is_some())..=1);
         let reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
-        let overflow = Overflow::of(out.len(), max_bytes);
-        // A replica finds the failures of its primary's commands in their replies.
-        if overflow.is_some() && (result == CallResult::Ok || !applied) {
-            out.truncate(start);
-        }
         if needs_admission {
             out.count();
             memory::settle();

@@ -111,6 +111,14 @@ impl Output {
         self.transit.cover([capacity_of(&self.ends), capacity_of(&self.results)]);
     }
 
+    /// Drops the content of the piece with index `first` and of all later ones.
+    #[cold]
+    pub(super) fn empty_pieces_from(&mut self, first: usize) {
+        let start = self.ends[..first].last().copied().unwrap_or_default();
+        self.replies.truncate(start);
+        self.ends[first..].fill(start);
+    }
+
     /// Empties the output, and frees its buffers if they have grown large.
     pub(super) fn clear(&mut self) {
         if self.replies.buf.capacity().max(self.log.bytes()) > REUSED_BUNDLE_BYTES {

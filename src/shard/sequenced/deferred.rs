@@ -108,6 +108,8 @@ impl Shard {
             handler: |ctx, args| {
                 ctx.keys.expire_fields(args.get(1), std::iter::empty());
                 ctx.keys.touch(args.get(1));
+                // A placeholder, which the joiner skips.
+                ctx.out.null();
                 Ok(())
             },
             ..*call
@@ -188,18 +190,18 @@ impl Shard {
         let is_wanted = client.output.replies.answer_with(read.sequence, &mut client.output.ready, |out| {
             let (start, bytes_before) = (out.end(), out.len());
             let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
-            let outcome = reader.read(read.copy, bundle.now_ms, |keys| {
-                let out = Writer::new(out, call.proto).with_limit(max_bytes);
-                self.data.read_from(keys, &call, &bundle.batch().args(request), out)
+            let outcome = out.write_reply(call.proto, max_bytes, |out| {
+                let args = bundle.batch().args(request);
+                reader.read(read.copy, bundle.now_ms, |keys| self.data.read_from(keys, &call, &args, out))
             });
-            if let Err(error) = outcome {
-                out.truncate(start);
+            response.overflow = outcome.unwrap_or_else(|error| {
                 Writer::new(out, call.proto).error(error.message());
                 self.metrics.stats.record_error(error.message());
                 response.result = CallResult::Failed;
-            }
+                Overflow::None
+            });
+            out.debug_assert_values(start, i128::from(!response.overflow.is_some())..=1);
             response.reply_bytes = u32::try_from(out.len() - bytes_before).unwrap_or(u32::MAX);
-            response.overflow = Overflow::of(out.len(), max_bytes);
         });
         if is_wanted {
             client.output.overflow |= response.overflow;

@@ -131,6 +131,7 @@ impl Joiner {
     #[inline]
     fn join_unit(&mut self, dispatch: &Dispatch, bundle: &Bundle, unit: &Unit, out: &mut Out) {
         self.responses.clear();
+        let start = out.end();
         if unit.kind == UnitKind::Block {
             Writer::new(out, Default::default()).array(unit.commands.len());
         }
@@ -138,6 +139,9 @@ impl Joiner {
             let before = out.len();
             let result = self.join_command(dispatch, bundle, command, out);
             self.responses.push(result.response_in(out, before));
+        }
+        if cfg!(debug_assertions) && !self.responses.iter().any(|response| response.overflow.is_some()) {
+            out.debug_assert_values(start, 1..=1);
         }
     }
 
@@ -271,9 +275,12 @@ impl Shard {
             let Some(client) = &mut client else { continue };
             let output = &mut client.output;
             let write = |out: &mut Out| {
-                let before = out.len();
+                let (start, before) = (out.end(), out.len());
                 reader.copy(piece, out);
                 response = result.response_in(out, before);
+                if !response.overflow.is_some() {
+                    out.debug_assert_values(start, 1..=1);
+                }
             };
             if output.replies.answer_with(sequence, &mut output.ready, write) {
                 output.overflow |= response.overflow;

@@ -1,5 +1,6 @@
 //! The owner's side: catches up with the placed bundles, and runs its fragments of them.
 
+use std::convert::Infallible;
 use std::mem::{replace, take};
 
 use super::Bundle;
@@ -10,7 +11,7 @@ use super::order::{Incoming, Offer, Place};
 use crate::commands::split::{Combine, Split};
 use crate::journal::log::LogBatch;
 use crate::keyspace::{KeyHash, PREFETCH_BATCH};
-use crate::resp::{Args, Overflow, Writer};
+use crate::resp::Args;
 use crate::session::hold::Hold;
 use crate::shard::data::eviction::is_memory_full;
 use crate::shard::limits::FRAGMENT_KEYS;
@@ -76,7 +77,7 @@ impl Shard {
 
     fn run_fragments(&mut self, io: &mut ShardIo, bundle: &Bundle, part: &Part, output: &mut Output) {
         let max_reply_bytes = self.dispatch.max_reply_bytes;
-        let (mut prefetched, mut unit, mut unit_start) = (0, u32::MAX, 0);
+        let (mut prefetched, mut unit, mut first_piece, mut unit_limit) = (0, u32::MAX, 0, 0);
         let (mut budget, turn_bytes) = (Budget::default(), self.client_memory.turn_bytes());
         let mut arguments = &part.arguments[..];
         self.metrics.begin_command();
@@ -109,17 +110,24 @@ impl Shard {
                 result
             } else {
                 if replace(&mut unit, fragment.unit) != fragment.unit {
-                    unit_start = output.replies.len();
+                    // The output limit applies to each unit's reply, and not to the part's.
+                    (first_piece, unit_limit) =
+                        (output.ends.len(), max_reply_bytes.saturating_add(output.replies.len()));
                 }
                 sequence = bundle.units[unit as usize].sequence;
                 let indexes = match bundle.cuts[fragment.command as usize] {
                     Cut::Split { .. } => arguments.split_off(..keys.len()),
                     Cut::Whole { .. } => None,
                 };
-                // The output limit applies to each unit's reply, and not to the part's.
-                self.dispatch.max_reply_bytes = max_reply_bytes.saturating_add(unit_start);
+                self.dispatch.max_reply_bytes = unit_limit;
                 let result = self.run_in_block(bundle, &call, &args, &part.hashes[keys], indexes, output);
                 self.dispatch.max_reply_bytes = max_reply_bytes;
+                // A replica finds the failures of its primary's commands in their replies.
+                if result.overflow.is_some() && !(call.applied && indexes.is_none()) {
+                    // The unit's client will be closed, so its reply leaves the room to other clients.
+                    output.empty_pieces_from(first_piece);
+                    (first_piece, unit_limit) = (output.ends.len(), 0);
+                }
                 result
             };
             output.results.push(FragmentResult { log_end: output.log.end(), ..result });
@@ -184,23 +192,24 @@ impl Shard {
     ) -> FragmentResult {
         let Output { replies, ends, .. } = output;
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
-        let mut count = 0;
-        let out = Writer::new(replies, call.proto).with_limit(self.dispatch.max_reply_bytes);
-        let changed = self.data.run_for_keys(call, out, self.env.now_ms, |ctx| {
-            for (hash, argument) in hashes.iter().zip(arguments) {
-                ctx.keys.hint_hash(args.get(*argument as usize), *hash);
-                count += u32::from((split.run_key)(ctx, args, *argument as usize));
-                if split.combine == Combine::Values {
-                    ends.push(ctx.out.out().end());
+        let (mut count, mut changed) = (0, false);
+        let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
+            changed = self.data.run_for_keys(call, out, self.env.now_ms, |ctx| {
+                for (hash, argument) in hashes.iter().zip(arguments) {
+                    ctx.keys.hint_hash(args.get(*argument as usize), *hash);
+                    count += u32::from((split.run_key)(ctx, args, *argument as usize));
+                    if split.combine == Combine::Values {
+                        ends.push(ctx.out.mark().into());
+                    }
                 }
-            }
+            });
+            Ok(())
         });
         if overrides_expiry_mode {
             self.data.reset_expiry_mode(&self.env, &self.pauses);
         }
         let holds = self.gates.holds_replies && !call.applied;
         let hold = if holds { self.data.hold_for_keys(&self.env, hashes, changed) } else { Hold::NONE };
-        let overflow = Overflow::of(replies.len(), self.dispatch.max_reply_bytes);
         FragmentResult { nanoseconds: self.metrics.lap(), count, changed, overflow, hold, ..FragmentResult::default() }
     }
 

@@ -230,6 +230,8 @@ impl Shard {
             out.clear();
             client.note_overflow(overflow);
         }
+        // CLIENT REPLY OFF has no reply, and UNSUBSCRIBE has one per channel.
+        out.debug_assert_values(Default::default(), ..);
         let nanoseconds = self.metrics.nanoseconds_since(started);
         self.metrics.stats.record_call(id.index(), nanoseconds, result);
         if self.metrics.charge_and_should_observe(nanoseconds) {

@@ -424,7 +424,10 @@ impl Shard {
                 shard.clients.ensure_output_buffer(client);
                 match &outcome {
                     Ok(out) => match shard.dispatch.overflow_of(client, out) {
-                        Overflow::None => client.output.ready.append(out),
+                        Overflow::None => {
+                            out.debug_assert_values(Default::default(), ..);
+                            client.output.ready.append(out)
+                        }
                         overflow => client.note_overflow(overflow),
                     },
                     Err(error) => Writer::new(&mut client.output.ready, client.session.proto).error(error.message()),
