@@ -57,6 +57,7 @@ impl CutRequest {
                 shards: io.shards() as u32,
                 sizes: stats.sizes(),
                 libraries: stats.libraries.get().cloned().unwrap_or_default(),
+                may_have_local_writes: executor.replica.may_have_local_writes,
             };
             then(executor, io, Cut { at, header, changes: stats.changes.load(Ordering::Relaxed) });
         };

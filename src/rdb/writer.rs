@@ -73,6 +73,13 @@ impl StreamWriter {
         out
     }
 
+    /// Appends an auxiliary field, which a server that does not know it skips.
+    pub(crate) fn aux(&mut self, out: &mut Vec<u8>, key: &str, value: &str) {
+        let start = out.len();
+        write_aux(out, key, value);
+        self.update_checksum(&out[start..]);
+    }
+
     /// Appends a function library. Libraries follow the header.
     pub fn library(&mut self, out: &mut Vec<u8>, code: &[u8]) {
         let start = out.len();

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::progress::estimate_size;
-use super::{Chunk, SnapshotFormat, SnapshotHeader};
+use super::{Chunk, LOCAL_WRITES, SnapshotFormat, SnapshotHeader};
 use crate::base::transit;
 use crate::commands::identity::REDIS_VERSION;
 use crate::rdb::frame::{Preamble, Totals, library_frame, names_frame};
@@ -332,6 +332,9 @@ fn rdb_head(
             sizes: &header.sizes,
         },
     );
+    if position.is_some() {
+        writer.aux(&mut head, LOCAL_WRITES, if header.may_have_local_writes { "1" } else { "0" });
+    }
     header.libraries.iter().for_each(|code| writer.library(&mut head, code));
     (writer, head)
 }

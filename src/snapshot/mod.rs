@@ -31,6 +31,9 @@ pub(crate) enum SnapshotFormat {
     FramesWithPieces,
 }
 
+/// The name of [`SnapshotHeader::may_have_local_writes`] as an auxiliary field, and as a word after `+FULLRESYNC`.
+pub(crate) const LOCAL_WRITES: &str = "basalt-local-writes";
+
 /// Metadata about the node at the moment when the snapshot was taken.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotHeader {
@@ -42,6 +45,8 @@ pub(crate) struct SnapshotHeader {
     pub sizes: Vec<(u64, u64)>,
     /// The source code of each function library.
     pub libraries: Vec<Bytes>,
+    /// Whether the data may have changes that the replication stream lacks, which rules out a repair.
+    pub may_have_local_writes: bool,
 }
 
 /// A part of a snapshot from one shard.

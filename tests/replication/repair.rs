@@ -175,6 +175,62 @@ fn a_former_writable_replica_repairs_no_other_node() {
     assert_eq!((old.conn().ok("GET a").text(), syncs(&new)), ("local".into(), (1, 0)));
 }
 
+/// Detaches a replica, lets it write, and attaches it to `primary`.
+fn diverge_and_return(replica: &Node, primary: &Node) {
+    run(replica, "REPLICAOF NO ONE;INCR other");
+    replica.replicate(primary.port);
+    wait_link_up(replica);
+}
+
+#[test]
+fn only_files_without_local_writes_are_repaired() {
+    let saves = ("save", "3600 1");
+    let cases = vec![
+        (Basalt(1), saves, true),
+        (Basalt(1), saves, false),
+        (Basalt(1), LOGS[0], true),
+        (Basalt(1), LOGS[0], false),
+        (Redis, saves, true),
+    ];
+    in_parallel(cases, |&(kind, files, writes)| {
+        let primary = Node::start(Basalt(1), &[]);
+        let mut replica = Node::start(kind, &[files, ("replicaof", &format!("127.0.0.1 {}", primary.port))]);
+        run(&primary, "SET a primary");
+        wait_synced(&primary, &[&replica]);
+        if writes {
+            run(&replica, "CONFIG SET replica-read-only no;SET a local;CONFIG SET replica-read-only yes");
+        }
+        if files != saves {
+            let fields = ["aof_rewrite_scheduled", "aof_rewrite_in_progress"];
+            let is_idle = || fields.iter().all(|field| replica.info().number(field) == 0);
+            wait_until("the first rewrite ends", is_idle);
+            run(&replica, "BGREWRITEAOF");
+            wait_until("the second rewrite ends", is_idle);
+        }
+        for _ in 0..2 {
+            replica.stop();
+            replica.kind = Basalt(1);
+            replica.restart();
+            wait_link_up(&replica);
+        }
+        assert_eq!(syncs(&primary), (1, 0));
+        diverge_and_return(&replica, &primary);
+        assert_eq!(replica.conn().ok("GET a").text(), "primary");
+        diverge_and_return(&replica, &primary);
+        assert_eq!(syncs(&primary), if writes { (2, 1) } else { (1, 2) });
+    });
+}
+
+#[test]
+fn a_copy_of_a_writable_replica_is_not_repaired() {
+    let (primary, writable) = in_sync(&[]);
+    run(&writable, "CONFIG SET replica-read-only no;SET a local");
+    let below = Node::start(Basalt(1), &[]);
+    follow(&below, &writable);
+    diverge_and_return(&below, &primary);
+    assert_eq!(below.conn().ok("GET a").text(), "0");
+}
+
 #[test]
 fn a_cut_off_primary_that_has_outwritten_its_backlog_is_repaired() {
     in_parallel(vec![false, true], |&notices| {

@@ -371,7 +371,13 @@ impl ControlExecutor {
                     self.continue_restore(io);
                 }
             }
-            Some(Stage::Loaded(loader)) if loader.is_drained() => self.files.install_data(io, &mut self.barriers),
+            Some(Stage::Loaded(loader)) if loader.is_drained() => {
+                // Without the field, a writable replica may have saved the file. A member of a group never is one, and
+                // data without a position begins a new history.
+                let is_doubtful = loader.position().is_some() && self.env.config.group.is_none();
+                self.replica.may_have_local_writes |= loader.may_have_local_writes.unwrap_or(is_doubtful);
+                self.files.install_data(io, &mut self.barriers);
+            }
             Some(&Stage::Commands { end }) => self.read_commands(io, end),
             Some(Stage::Loaded(_) | Stage::Waiting) | None => {}
         }

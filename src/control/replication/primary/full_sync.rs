@@ -13,7 +13,7 @@ use crate::base::random::random_hex;
 use crate::journal::stream::CutAt;
 use crate::rdb::StreamPosition;
 use crate::snapshot::assembly::{Delivery, Snapshot, Stage};
-use crate::snapshot::{Chunk, SnapshotHeader};
+use crate::snapshot::{Chunk, LOCAL_WRITES, SnapshotHeader};
 
 impl Primary {
     /// Requests a snapshot if replicas are waiting and there is no reason to delay.
@@ -73,8 +73,12 @@ impl Primary {
         if snapshot.delivery == Delivery::Spool {
             self.actions.push(Action::SpoolOpen { spool: snapshot.id });
         }
+        // A primary's data defines its history, so only a replica's copy can differ from it.
+        let may_differ = self.header.may_have_local_writes && matches!(self.role, Role::Replica { .. });
         for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot) {
-            if !link.uses_sync {
+            if !link.uses_sync && may_differ && link.handshake.capabilities.framed {
+                link.reply(&format!("+FULLRESYNC {history} {offset} {LOCAL_WRITES}\r\n"));
+            } else if !link.uses_sync {
                 link.reply(&format!("+FULLRESYNC {history} {offset}\r\n"));
             }
             if !link.handshake.capabilities.rdb_only {

@@ -76,7 +76,7 @@ pub(crate) struct ReplicaSide {
     pub(super) aborting: usize,
     pub(super) position_state: PositionState,
     pub(super) guard: Guard,
-    /// Whether the node has been a writable or evicting replica since its last full sync.
+    /// Whether the data may have changed on a writable or evicting replica since it was last copied from a primary.
     pub(in crate::control) may_have_local_writes: bool,
     /// Whether the node is in a cluster. The cluster then monitors it, so there is no need to look for Sentinels.
     pub(super) is_in_cluster: bool,

@@ -2,8 +2,9 @@
 //!
 //! Invariants
 //! - The keys load beside the old data. That data, its position and the files are untouched until the installation.
-//! - A node whose data may have changed outside its stream takes part in no repair. As a last check, the replica must end
-//!   up with as many keys as the primary had at the cut.
+//! - A node whose data may have changed outside its stream takes part in no repair. That mark follows the data into
+//!   files, and from a replica to the nodes that copy it.
+//! - As a last check, the replica must end up with as many keys as the primary had at the cut.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -581,6 +581,7 @@ impl ControlExecutor {
     fn on_sync_installed(&mut self, io: &mut ShardIo) {
         let repair = self.replica.sync.as_ref().and_then(|sync| sync.repair.as_ref());
         self.replica.may_have_local_writes &= repair.is_some();
+        self.replica.may_have_local_writes |= self.replica.link.as_ref().is_none_or(|link| link.brings_local_writes);
         if let Some(Err(end)) = repair.map(RepairLoad::check_installed) {
             self.forget_position(io, PositionState::Diverged);
             return self.drive_link(io, end);

@@ -382,6 +382,7 @@ impl Node {
     fn cut(&mut self, snapshot: u64, at: CutAt, world: &mut World) {
         let header = SnapshotHeader {
             libraries: Vec::new(),
+            may_have_local_writes: false,
             unix_s: 1,
             used_memory: 1,
             databases: 16,

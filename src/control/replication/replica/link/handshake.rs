@@ -8,6 +8,7 @@ use crate::acl::member::login_command;
 use crate::commands::replication::{FRAMED_CAPABILITY, PIECES_CAPABILITY, VERIFY_CAPABILITY};
 use crate::resp::parser::UNAUTHENTICATED_MAX_MULTIBULK;
 use crate::resp::{auth_command, write_command};
+use crate::snapshot::LOCAL_WRITES;
 
 /// Length of a replication ID.
 const ID_BYTES: usize = 40;
@@ -135,6 +136,7 @@ impl Link {
         let accepted = match words.next() {
             Some("+FULLRESYNC") => {
                 self.full_resync(words.next(), words.next(), now_ms, actions);
+                self.brings_local_writes = words.next() == Some(LOCAL_WRITES);
                 true
             }
             Some("+CONTINUE") if self.position().is_some() => {

@@ -170,6 +170,8 @@ pub(crate) struct Link {
     pub repair: repair::Repair,
     /// The position of the incoming snapshot.
     incoming: Option<Position>,
+    /// Whether that snapshot comes from a replica that may have changed its data.
+    pub brings_local_writes: bool,
     /// Whether PSYNC carries FAILOVER, which asks the receiving node to take over as primary from this node.
     pub failover: bool,
     /// Whether the failover target has acknowledged every write, as opposed to a forced failover. If so, PSYNC carries
@@ -211,6 +213,7 @@ impl Link {
             resume,
             repair: repair::Repair::default(),
             incoming: None,
+            brings_local_writes: false,
             failover: false,
             is_synced: false,
             group_member: None,

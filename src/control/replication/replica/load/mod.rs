@@ -25,6 +25,7 @@ use crate::shard::limits::MAX_STRING_BYTES;
 use crate::shard::loading::{LIBRARIES_SHARD, Parcel};
 use crate::slots;
 use crate::slots::SlotMap;
+use crate::snapshot::LOCAL_WRITES;
 use crate::snapshot::progress::estimate_size;
 use crate::types::Encodings;
 
@@ -143,6 +144,8 @@ pub(crate) struct Loader {
     /// The replication position from the RDB file's auxiliary fields.
     replication_id: Option<String>,
     replication_offset: Option<u64>,
+    /// The field [`LOCAL_WRITES`], which the files of Redis and of older versions lack.
+    pub may_have_local_writes: Option<bool>,
     /// The slot imports in progress on a Valkey or Redis primary, as the commands that announce them in its stream.
     pub slot_imports: Vec<OwnedArgs>,
     /// A buffer for decoding the frames whose keys belong to several shards.
@@ -178,6 +181,7 @@ impl Loader {
             announced_keys: 0,
             replication_id: None,
             replication_offset: None,
+            may_have_local_writes: None,
             slot_imports: Vec::new(),
             scratch: Vec::new(),
             is_repair: false,
@@ -407,6 +411,7 @@ impl Loader {
                 let bytes: u64 = text.parse().unwrap_or(0);
                 info!("RDB memory usage when created {:.2} Mb", bytes as f64 / (1024.0 * 1024.0));
             }
+            _ if key == LOCAL_WRITES.as_bytes() => self.may_have_local_writes = Some(value != b"0"),
             _ => {}
         }
     }
