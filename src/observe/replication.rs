@@ -170,12 +170,20 @@ pub(crate) struct LinkStatus {
     pub down_since_s: i64,
     /// The replication offset up to which this replica has read the stream, including commands not yet applied.
     pub read_offset: u64,
-    pub applied_offset: u64,
+    /// While a resumed link catches up: the missed bytes that are not applied yet.
+    pub catch_up_bytes: Option<u64>,
     pub client_id: u64,
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
     pub connected_ms: u64,
     pub active_ms: u64,
+}
+
+impl LinkStatus {
+    /// Returns the state for INFO and ROLE, in which a link that catches up is still synchronising.
+    pub(crate) fn reported_state(&self) -> LinkState {
+        if self.catch_up_bytes.is_some() { LinkState::Sync } else { self.state }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

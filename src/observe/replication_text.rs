@@ -92,17 +92,15 @@ const EMPTY_PRIMARY_ADVICE: &str = "the primary restarted without its data; prom
                                     repeat REPLICAOF or CLUSTER REPLICATE to discard them";
 
 fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status, link: &LinkStatus) {
-    let is_up = link.state == LinkState::Connected;
-    // While the link to the primary is down, report the offset that the previous link reached.
-    let applied = link.applied_offset.max(status.offset);
+    let is_up = link.reported_state() == LinkState::Connected;
     lines!(text,
         "master_host": link.host;
         "master_port": link.port;
         "master_link_status": if is_up { "up" } else { "down" };
         "master_last_io_seconds_ago": if is_up { link.last_io_s } else { -1 };
         "master_sync_in_progress": u8::from(link.sync.is_some());
-        "slave_read_repl_offset": link.read_offset.max(applied);
-        "slave_repl_offset": applied;
+        "slave_read_repl_offset": link.read_offset.max(status.offset);
+        "slave_repl_offset": status.offset;
     );
     if let Some((total, read, idle_s)) = link.sync {
         // A snapshot that ends with an EOF marker has only an estimated length.
@@ -117,6 +115,9 @@ fn write_link(text: &mut String, replication: &ReplicationInfo, status: &Status,
     }
     if !is_up {
         lines!(text, "master_link_down_since_seconds": link.down_since_s;);
+    }
+    if let Some(bytes) = link.catch_up_bytes {
+        lines!(text, "master_catch_up_left_bytes": bytes;);
     }
     if link.sync_refusal == Some(SyncRefusal::EmptyPrimary) {
         // A Basalt Sentinel starts a failover when it sees this field in a replica's INFO.
@@ -260,7 +261,7 @@ mod tests {
         ), "{text}");
         if let Some(link) = &mut info.status.link {
             (link.state, link.sync) = (LinkState::Connected, None);
-            (link.read_offset, link.applied_offset) = (9, 7);
+            (link.read_offset, info.status.offset) = (9, 7);
         }
         let text = render_section(&info);
         assert!(text.contains(

@@ -16,6 +16,7 @@ mod deployed;
 mod dialects;
 mod digests;
 mod empty_primary;
+mod equality;
 mod failover;
 mod following;
 mod frames;

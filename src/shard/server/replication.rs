@@ -134,8 +134,8 @@ fn write_role(out: &mut Writer<'_>, status: &Status) {
             out.bulk_str("slave");
             out.bulk_str(&link.host);
             out.int(link.port.into());
-            out.bulk_str(link.state.name());
-            out.int(if link.state == LinkState::Connected { link.applied_offset as i64 } else { -1 });
+            out.bulk_str(link.reported_state().name());
+            out.int(if link.reported_state() == LinkState::Connected { status.offset as i64 } else { -1 });
         }
     }
 }

@@ -131,7 +131,10 @@ impl Primary {
         if self.settings.backlog_grows {
             link.missed_bytes = self.stream.offset() - position;
         }
-        if link.handshake.capabilities.psync2 {
+        if link.handshake.capabilities.framed {
+            // The offset lets a Basalt replica know when it has caught up. Older versions ignore it.
+            link.reply(&format!("+CONTINUE {} {}\r\n", self.stream.history().id(), self.stream.offset()));
+        } else if link.handshake.capabilities.psync2 {
             link.reply(&format!("+CONTINUE {}\r\n", self.stream.history().id()));
         } else {
             link.reply("+CONTINUE\r\n");

@@ -251,7 +251,7 @@ impl ControlExecutor {
     }
 
     /// Sends the acknowledgement that the primary requested, once the stream is applied up to that request. Also
-    /// handles commands from the primary that have failed.
+    /// handles commands from the primary that have failed, and the end of catching up.
     fn acknowledge_if_due(&mut self, io: &mut ShardIo) {
         self.replica.check_propagation_errors(&self.env.config);
         // On a writable replica, local writes can make commands fail and the data differs anyway. As in Redis, the
@@ -264,6 +264,9 @@ impl ControlExecutor {
             // This replica's data no longer matches the primary's, so a full sync is needed.
             self.forget_position(io, PositionState::Diverged);
             self.drive_link(io, Event::Refused(&failure.to_string()));
+        }
+        if self.replica.is_catching_up() {
+            self.note_link_state(io);
         }
         // This comes last, because a closed link acknowledges nothing: WAIT must not count a command that has failed.
         if self.replica.applier.take_acknowledgement() {

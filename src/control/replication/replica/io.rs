@@ -243,6 +243,16 @@ impl ReplicaSide {
         self.link.as_ref().is_some_and(Link::is_streaming)
     }
 
+    /// Whether the stream has resumed, and some of the writes that the replica missed are not applied yet.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.catch_up_offset().is_some())
+    }
+
+    /// Whether clients and further replicas may take the data for current.
+    pub(crate) fn is_link_up(&self) -> bool {
+        self.is_streaming() && !self.is_catching_up()
+    }
+
     /// Whether the node is still waiting for its primary's data set. An append-only file started in this state would be
     /// outdated or empty.
     pub(crate) fn awaits_data(&self) -> bool {
@@ -380,12 +390,17 @@ impl ReplicaSide {
     /// Notifies the shards if the link has gone up or down, and returns whether it is up. Returns `None` if the state
     /// has not changed.
     pub(super) fn publish_link_state(&mut self, io: &mut ShardIo, shared: &Shared) -> Option<bool> {
-        let up = self.is_streaming();
+        let socket = self.connection.as_ref().filter(|_| self.is_streaming()).map(|connection| connection.socket);
+        let fd = socket.and_then(|socket| io.fd(socket)).unwrap_or(-1);
+        // Reads load this cache line, so it is written only for a change.
+        if shared.replication.upstream_fd.load(Ordering::Relaxed) != fd {
+            shared.replication.upstream_fd.store(fd, Ordering::Relaxed);
+        }
+        self.link.iter_mut().for_each(|link| link.note_applied(self.applier.applied_offset()));
+        let up = self.is_link_up();
         if up == std::mem::replace(&mut self.link_was_up, up) {
             return None;
         }
-        let socket = self.connection.as_ref().filter(|_| up).map(|connection| connection.socket);
-        shared.replication.upstream_fd.store(socket.and_then(|socket| io.fd(socket)).unwrap_or(-1), Ordering::Relaxed);
         order_all(io, || Order::LinkIsUp(up));
         Some(up)
     }
@@ -513,7 +528,7 @@ impl ReplicaSide {
         }
     }
 
-    /// Adds the state of the link to the primary to `status`.
+    /// Adds the state of the link to the primary to `status`, which has the offset of the node's own stream.
     pub(crate) fn describe(&self, status: &mut Status) {
         self.framed.describe(status);
         status.counters.input_bytes = self.input_bytes;
@@ -525,6 +540,10 @@ impl ReplicaSide {
         let connection = self.connection.as_ref();
         let ends = connection.and_then(|connection| self.links.endpoints(connection.socket));
         let idle_ms = now_ms.saturating_sub(link.last_io_ms());
+        if !self.applier.is_idle() {
+            // The node's own stream already has the commands that the shards have yet to run.
+            status.offset = status.offset.min(self.applier.applied_offset());
+        }
         status.link = Some(LinkStatus {
             host: target.host.clone(),
             port: target.port,
@@ -534,9 +553,10 @@ impl ReplicaSide {
             last_io_s: if link.is_streaming() { seconds_since(link.last_io_ms()) } else { -1 },
             sync: link.sync_progress().map(|(size, received)| (size, received, seconds_since(link.last_io_ms()))),
             transfer: self.sync.as_ref().map(Sync::transfer).unwrap_or_default(),
-            down_since_s: link.down_since_ms.map_or(-1, seconds_since),
+            catch_up_bytes: link.catch_up_offset().map(|end| end.saturating_sub(status.offset)),
+            // Sentinels do not promote a replica whose link has been down for long, and this one may be the best.
+            down_since_s: if link.is_streaming() { 0 } else { link.down_since_ms.map_or(-1, seconds_since) },
             read_offset: self.position_state.offset_to_report(self.stream.received_offset()),
-            applied_offset: self.position_state.offset_to_report(self.applier.applied_offset()),
             client_id: connection.map_or(0, |connection| connection.client_id),
             peer: ends.and_then(|ends| ends.peer),
             local: ends.and_then(|ends| ends.local),

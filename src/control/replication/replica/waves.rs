@@ -37,7 +37,7 @@ impl ControlExecutor {
     pub(in crate::control) fn watch_waves(&self, io: &mut ShardIo) {
         let replica = &self.replica;
         replica.dispatcher.watch_oldest_wave(io, || {
-            let is_flowing = replica.is_streaming() && !replica.has_pending_units && !replica.is_stream_paused();
+            let is_flowing = replica.is_link_up() && !replica.has_pending_units && !replica.is_stream_paused();
             // CLUSTER FAILOVER waits for an applied offset without a GETACK.
             !is_flowing || replica.applier.awaits_progress() || self.cluster.is_some()
         });

@@ -214,7 +214,7 @@ impl Driver {
             sample.heat.extend(heat);
             sample.transfers += transfers;
         }
-        if self.core.with(|shard, _| shard.env.role) == (Role::Replica { link_up: true }) {
+        if self.core.with(|shard, _| shard.env.shared.replication.upstream_fd.load(Ordering::Relaxed)) >= 0 {
             sample.total.clients += STREAM_WEIGHT_IN_CLIENTS;
         }
         let elapsed = since.map(|since| now - since);

@@ -4,6 +4,8 @@
 //! Invariants
 //! - There is one connection at a time. All input belongs to it, and is ignored after `Action::Close`.
 //! - A partial resync is requested only from the position in `resume`, up to which all bytes are or will be applied.
+//! - A resumed link counts as up only once the writes that it missed are applied. Their end is the fixed offset after
+//!   `+CONTINUE <id>`, so later writes cannot prolong that. Without that offset, as from Redis, the link is up at once.
 //! - A completely received snapshot outlives its connection. The next connection is made after it is installed.
 //! - Input that a call does not consume is presented again, together with the bytes that follow.
 //! - Every state that waits for the primary ends within `repl-timeout` if the primary is silent.
@@ -201,6 +203,8 @@ pub(crate) struct Link {
     /// The delay before the full sync that was scheduled the last time that the primary's stream could not be applied.
     refused_pause_ms: u64,
     stream_since_ms: u64,
+    /// The primary's offset when this stream resumed, until the shards have applied that much.
+    missed_to: Option<u64>,
 }
 
 impl Link {
@@ -229,6 +233,7 @@ impl Link {
             refused: None,
             refused_pause_ms: 0,
             stream_since_ms: now_ms,
+            missed_to: None,
         }
     }
 
@@ -256,6 +261,16 @@ impl Link {
 
     pub(crate) fn is_streaming(&self) -> bool {
         matches!(self.state, State::Stream)
+    }
+
+    /// Returns the offset that a resumed stream has yet to reach before the link counts as up.
+    pub(crate) fn catch_up_offset(&self) -> Option<u64> {
+        self.missed_to.filter(|_| self.is_streaming())
+    }
+
+    /// Ends the catching up if the shards have applied all that the replica has missed.
+    pub(crate) fn note_applied(&mut self, offset: u64) {
+        self.missed_to.take_if(|end| *end <= offset);
     }
 
     pub(crate) fn last_io_ms(&self) -> u64 {
@@ -344,7 +359,7 @@ impl Link {
 
     fn begin_stream(&mut self, now_ms: u64) {
         self.repair.on_in_sync();
-        (self.stream_since_ms, self.snapshot_backoff) = (now_ms, 1);
+        (self.stream_since_ms, self.snapshot_backoff, self.missed_to) = (now_ms, 1, None);
         self.enter(State::Stream, now_ms);
     }
 
