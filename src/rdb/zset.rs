@@ -2,6 +2,7 @@
 //! or binary scores (5), or packed in a ziplist (12) or a listpack (17).
 //!
 //! A compact sorted set is written as type 17, byte-identical to Redis 7.0. A full sorted set is written as type 5.
+//! It becomes compact on loading only if that changes no score, whereas Redis turns -0 into 0.
 
 use super::packed_read::{Listpack, Ziplist};
 use super::packed_write::ListpackWriter;
@@ -101,7 +102,7 @@ fn read_plain(
         let member = string::read_text(input, max_string_bytes)?;
         let score = read_score(input)?;
         add(&mut zset, &member, score)?;
-        fits = fits && limits.admit(zset.len(), &member);
+        fits = fits && limits.admit(zset.len(), &member) && compact::keeps(score);
         Ok(())
     });
     input.keep_if(read, value_of(zset, fits))

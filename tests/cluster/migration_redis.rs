@@ -470,6 +470,15 @@ fn a_migration_keeps_the_active_times_of_consumers() {
 }
 
 #[test]
+fn a_migration_keeps_the_sign_of_a_zero_score() {
+    let cluster = start([Basalt(1); 2], &[], &[]);
+    let [source, target] = &cluster.nodes[..] else { unreachable!() };
+    source.conn().ok(&(1..3000).fold("ZADD b -0 zero".to_owned(), |line, n| format!("{line} {n} {n}")));
+    migrate(source, target);
+    assert_eq!((target.conn().ok("ZSCORE b zero").text(), target.conn().ok("ZCARD b").int()), ("-0".into(), 3000));
+}
+
+#[test]
 fn an_import_asks_again_while_the_source_refuses() {
     let cluster = Cluster::start(&[Basalt(1); 2], &[], &[]);
     let [source, target] = &cluster.nodes[..] else { unreachable!() };

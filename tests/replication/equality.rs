@@ -82,3 +82,21 @@ fn a_read_sees_every_write_up_to_the_reported_offset() {
     });
     assert!(!conn.ok("GET last").is_nil());
 }
+
+#[test]
+fn a_zero_score_keeps_its_sign() {
+    let [primary, replica] = [(); 2].map(|()| Node::start(Basalt(1), &[PATIENT]));
+    let (huge, long) = ("z".repeat(5_000_000), "z".repeat(100));
+    run(&primary, &format!("ZADD parts 1 {huge} -0 m;ZADD shrunk 1 {long} -0 m;ZREM shrunk {long}"));
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    run(
+        &primary,
+        &format!("ZADD long 1 {long};ZUNIONSTORE stored 2 shrunk long WEIGHTS -0 1 AGGREGATE COUNT;WAIT 1 0"),
+    );
+    let scores =
+        |node: &Node| ["parts", "shrunk", "stored"].map(|key| node.conn().ok(&format!("ZSCORE {key} m")).text());
+    assert_eq!([scores(&primary), scores(&replica)], [["-0"; 3]; 2]);
+    run(&primary, "DEBUG RELOAD");
+    assert_eq!(scores(&primary), ["-0"; 3]);
+}

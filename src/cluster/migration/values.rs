@@ -13,9 +13,12 @@ use crate::types::hash::{Hash, compact};
 use crate::types::json::Pieces;
 use crate::types::list::Side;
 use crate::types::value::{Kind, StrRef, ValueRef};
+use crate::types::zset::compact::keeps;
 
 /// The number of elements per command.
 const PIECE_ELEMENTS: usize = 128;
+/// A ZADD with this many elements creates the full encoding at once. The compact one would drop the sign of -0.
+const FULL_ZSET_ELEMENTS: usize = 2048;
 /// The bytes of a Bloom filter per command.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -92,7 +95,10 @@ impl CollectionSnapshot {
             }
             Object::Zset(zset) => {
                 begin(b"ZADD");
-                let end = zset.len().min(*cursor as usize + PIECE_ELEMENTS);
+                let needs_full = *cursor == 0
+                    && zset.ascending(0..zset.len().min(FULL_ZSET_ELEMENTS)).any(|element| !keeps(element.score()));
+                let end =
+                    zset.len().min(*cursor as usize + if needs_full { FULL_ZSET_ELEMENTS } else { PIECE_ELEMENTS });
                 for element in zset.descending(*cursor as usize..end) {
                     command.push(DoubleText::of(element.score()).as_bytes());
                     command.push(element.name());

@@ -125,7 +125,12 @@ pub(super) fn store_full(ctx: &mut Ctx<'_>, key: &[u8], result: Zset, name: &'st
 
 /// Propagates a stored result instead of the command, where a replica could not compute the same result.
 pub(crate) fn propagate_result(ctx: &mut Ctx<'_>, key: &[u8], result: &MemberList) {
-    let words = result.iter().flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
+    // Members that need the full encoding come first, because the compact one would drop the sign of an earlier -0.
+    let max_bytes = ctx.encodings.zset.value;
+    let members = |are_long| result.iter().filter(move |(name, _)| (name.len() > max_bytes) == are_long);
+    let words = members(true)
+        .chain(members(false))
+        .flat_map(|(name, score)| [DoubleText::of(score).as_bytes().to_vec(), name.to_vec()]);
     ctx.propagate_as(&[b"DEL", key]);
     ctx.propagate_in_chunks(&[b"ZADD", key], words);
 }

@@ -71,6 +71,11 @@ pub(crate) fn push(out: &mut Vec<u8>, score: f64, name: &[u8]) {
     push_score(out, score);
 }
 
+/// Returns whether the compact encoding stores `score` exactly, which it does for all but negative zero.
+pub(crate) fn keeps(score: f64) -> bool {
+    score.to_bits() != (-0.0f64).to_bits()
+}
+
 fn push_score(out: &mut Vec<u8>, score: f64) {
     let whole = score as i64;
     // As in Redis, negative zero becomes the integer 0. Only the full encoding keeps its sign.
