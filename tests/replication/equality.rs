@@ -5,6 +5,7 @@ use crate::common::conn::encode;
 use crate::common::link::{Ending, Link};
 use crate::common::node::Info;
 use crate::common::{Node, wait_until};
+use crate::support::fake::{Answer, FakePrimary, SnapshotFraming, full_resync, take_snapshot};
 use crate::support::{Load, Mix, wait_link_up};
 
 /// No timeout ends a stalled link.
@@ -99,4 +100,44 @@ fn a_zero_score_keeps_its_sign() {
     assert_eq!([scores(&primary), scores(&replica)], [["-0"; 3]; 2]);
     run(&primary, "DEBUG RELOAD");
     assert_eq!(scores(&primary), ["-0"; 3]);
+}
+
+#[test]
+fn consumers_have_the_times_of_the_primary_however_late_they_arrive() {
+    let (primary, link, replica) = linked_pair();
+    link.stall(true);
+    run(
+        &primary,
+        "XADD s 1 f v;XADD s 2 f v;XADD s 3 f v;XGROUP CREATE s g 0;XGROUP CREATECONSUMER s g created;
+         XREADGROUP GROUP g reader STREAMS s >;XREADGROUP GROUP g unserved STREAMS s >;
+         XAUTOCLAIM s g automatic 0 0 COUNT 1;XCLAIM s g claimer 0 2;XCLAIM s g backdating 0 3 IDLE 5000;
+         SET delay 1 PX 20",
+    );
+    wait_until("time has passed", || primary.conn().ok("GET delay").is_nil());
+    link.stall(false);
+    run(&primary, "SET last 1;WAIT 1 0");
+    let state = |node: &Node| node.conn().ok("XINFO STREAM s FULL");
+    assert_eq!(state(&replica), state(&primary));
+}
+
+/// Redis propagates these commands as they are. All times have passed long ago on the replica's clock.
+#[test]
+fn replayed_commands_see_what_has_expired_only_on_the_replica() {
+    let lines = "RPUSH list a b;HSET h:a f 2;HSET h:b f 1;HPEXPIREAT h:a 9 FIELDS 1 f;HINCRBY h:a f 1;\
+        SORT list BY h:*->f GET h:*->f STORE fields;SET s:a 4 PXAT 9;INCR s:a;COPY s:a s:c;RENAME s:c s:b;\
+        SORT list BY nosort GET s:* STORE strings;SADD set 6 7;SPEXPIREAT set 9 MEMBERS 1 6;SUNIONSTORE union set;\
+        ZINTERSTORE both 2 set union;SORT both STORE members";
+    let stream: Vec<u8> = lines.split(';').flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect();
+    let empty = take_snapshot(Node::start(Basalt(1), &[]).port).unwrap();
+    for shards in [1, 3] {
+        let bytes = full_resync(0, SnapshotFraming::Length, &empty, &stream);
+        let primary = FakePrimary::start(move |_, _| Answer { bytes: bytes.clone(), hang_up: false });
+        let replica = Node::start(Basalt(shards), &[PATIENT, ("shards-active", &shards.to_string())]);
+        replica.replicate(primary.port);
+        wait_until("the stream is applied", || replica.conn().ok("ROLE").items()[4].int() == stream.len() as i64);
+        let list = |key| replica.conn().ok(&format!("LRANGE {key} 0 -1")).items();
+        let stored: Vec<_> =
+            ["fields", "strings", "members"].into_iter().flat_map(list).map(|item| item.text()).collect();
+        assert_eq!(stored, ["1", "3", "5", "5", "6", "7"]);
+    }
 }

@@ -507,7 +507,7 @@ pub(crate) fn look_up_all<'a>(
 /// Looks up `key`, a name formed from a BY or GET pattern, and appends its string value or its hash `field` to
 /// `values`. Appends `None` if there is no such value.
 fn look_up(keys: &mut KeyView<'_>, key: &[u8], field: Option<&[u8]>, values: &mut StringList) {
-    let now_ms = keys.now_ms();
+    let now_ms = keys.fields_now_ms();
     match field {
         None => match keys.string(key) {
             Ok(Some(value)) => values.push(Some(super::string::bytes_of(value, &mut itoa::Buffer::new()))),

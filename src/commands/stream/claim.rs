@@ -126,6 +126,8 @@ fn write_summary(out: &mut Writer<'_>, group: &Group) {
 /// The options for claiming an entry.
 #[derive(Clone, Copy)]
 struct Claim {
+    /// The time of the command. If it is replayed, this is the time at which it ran on the primary.
+    now_ms: i64,
     min_idle: i64,
     delivered_ms: i64,
     /// The delivery count to set. `None` increments it, except with JUSTID.
@@ -139,9 +141,16 @@ struct Claim {
 impl Claim {
     /// Parses the options of XCLAIM, starting at argument `i`.
     fn parse(args: &Args<'_>, mut i: usize, min_idle: i64, now_ms: i64, is_from_primary: bool) -> Result<Claim, Error> {
-        let claim =
-            Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id: false, last_id: Id::MIN };
-        let mut claim = claim;
+        let claim = Claim {
+            now_ms,
+            min_idle,
+            delivered_ms: now_ms,
+            deliveries: None,
+            force: false,
+            just_id: false,
+            last_id: Id::MIN,
+        };
+        let (mut claim, mut first_time_ms) = (claim, None);
         while i < args.len() {
             let value = args.opt(i + 1);
             i += 1;
@@ -155,6 +164,7 @@ impl Claim {
                 }
                 Some(value) if args.is(i - 1, "time") => {
                     claim.delivered_ms = parse_int_or(value, "ERR Invalid TIME option argument for XCLAIM")?;
+                    first_time_ms.get_or_insert(claim.delivered_ms);
                     i += 1;
                 }
                 Some(value) if args.is(i - 1, "retrycount") => {
@@ -177,6 +187,7 @@ impl Claim {
         if claim.delivered_ms < 0 || claim.delivered_ms > now_ms && !is_from_primary {
             claim.delivered_ms = now_ms;
         }
+        claim.now_ms = first_time_ms.filter(|time_ms| is_from_primary && *time_ms >= 0).unwrap_or(now_ms);
         Ok(claim)
     }
 }
@@ -197,7 +208,6 @@ fn claim_one(
     owner: ConsumerId,
     id: Id,
     claim: Claim,
-    now_ms: i64,
     propagator: &mut GroupPropagator<'_, '_>,
 ) -> ClaimOutcome {
     let found = group.get_pending(id);
@@ -209,7 +219,7 @@ fn claim_one(
         return ClaimOutcome::Gone;
     }
     let before = match found {
-        Some(pending) if claim.min_idle > 0 && !has_idled(&pending, claim.min_idle, now_ms) => {
+        Some(pending) if claim.min_idle > 0 && !has_idled(&pending, claim.min_idle, claim.now_ms) => {
             return ClaimOutcome::Skipped;
         }
         Some(pending) => pending.deliveries,
@@ -245,18 +255,20 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let min_idle = parse_int_or(args.get(4), "ERR Invalid min-idle-time argument for XCLAIM")?;
     let ids = args.iter_from(5).take_while(|id| Id::parse(id, 0).is_some()).count();
     let claim = Claim::parse(args, 5 + ids, min_idle, now_ms, is_from_primary)?;
+    let now_ms = claim.now_ms;
 
-    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member };
+    let mut propagator =
+        GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member, now_ms };
     propagator.suppress_original();
     let mut must_propagate_position = claim.last_id > group.last_id;
     if must_propagate_position {
         group.last_id = claim.last_id;
     }
-    let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), now_ms, &mut propagator);
+    let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), &mut propagator);
     let (mark, mut taken) = (out.mark(), 0);
     for id in args.iter_from(5).take(ids) {
         let id = parse_id(id)?;
-        match claim_one(log, group, owner, id, claim, now_ms, &mut propagator) {
+        match claim_one(log, group, owner, id, claim, &mut propagator) {
             ClaimOutcome::Skipped => continue,
             ClaimOutcome::Gone => {}
             ClaimOutcome::Taken => {
@@ -310,10 +322,12 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(name));
     let (log, group) = parts.ok_or_else(|| no_key_or_group_error(key, name))?;
 
-    let mut propagator = GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member };
+    let mut propagator =
+        GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member, now_ms };
     propagator.suppress_original();
-    let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), now_ms, &mut propagator);
-    let claim = Claim { min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id, last_id: Id::MIN };
+    let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), &mut propagator);
+    let claim =
+        Claim { now_ms, min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id, last_id: Id::MIN };
     let (mark, mut taken) = (out.mark(), 0);
     let mut gone = Vec::new();
     let mut attempts = count * ATTEMPTS_PER_ENTRY;
@@ -325,7 +339,7 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     {
         attempts -= 1;
         next = id.next();
-        match claim_one(log, group, owner, id, claim, now_ms, &mut propagator) {
+        match claim_one(log, group, owner, id, claim, &mut propagator) {
             ClaimOutcome::Skipped => continue,
             ClaimOutcome::Gone => gone.push(id),
             ClaimOutcome::Taken => {

@@ -1,6 +1,6 @@
 //! XGROUP: creates, modifies and deletes consumer groups and their consumers.
 
-use super::{event, no_group_error, now_ms, parse_id, stream_for_write};
+use super::{GroupPropagator, event, no_group_error, now_ms, parse_id, stream_for_write};
 use crate::commands::options::int;
 use crate::commands::{Ctx, Error, Outcome, introspect, table};
 use crate::resp::Args;
@@ -140,7 +140,12 @@ pub(crate) fn xgroup_createconsumer(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outco
     let created = required_group(ctx, args)?.create_consumer(args.get(4), now_ms).is_some();
     ctx.keys.touch_modified(args.get(2));
     if created {
-        event(&mut ctx.keys, args.get(2), "xgroup-createconsumer");
+        let (key, group, is_member) = (args.get(2), args.get(3), ctx.encodings.is_member);
+        let mut propagator =
+            GroupPropagator { propagation: ctx.propagation.as_deref_mut(), key, group, is_member, now_ms };
+        propagator.suppress_original();
+        propagator.consumer(args.get(4));
+        event(&mut ctx.keys, key, "xgroup-createconsumer");
         ctx.changed(1);
     }
     ctx.out.int(created.into());

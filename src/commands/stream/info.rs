@@ -29,7 +29,7 @@ pub(crate) fn xinfo_consumers(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         out.bulk_str("idle");
         out.int(now_ms.saturating_sub(consumer.seen_ms).max(0));
         out.bulk_str("inactive");
-        out.int(if consumer.active_ms == -1 { -1 } else { now_ms.saturating_sub(consumer.active_ms) });
+        out.int(if consumer.active_ms == -1 { -1 } else { now_ms.saturating_sub(consumer.active_ms).max(0) });
     }
     Ok(())
 }

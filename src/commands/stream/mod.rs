@@ -169,7 +169,8 @@ struct Touched {
 }
 
 /// Finds or creates the named consumer and updates its seen time.
-fn touch_consumer(group: &mut Group, name: &[u8], now_ms: i64, propagator: &mut GroupPropagator<'_, '_>) -> Touched {
+fn touch_consumer(group: &mut Group, name: &[u8], propagator: &mut GroupPropagator<'_, '_>) -> Touched {
+    let now_ms = propagator.now_ms;
     if let Some(owner) = group.find_consumer(name) {
         let seen_ms = group.consumer_mut(owner).map_or(now_ms, |known| std::mem::replace(&mut known.seen_ms, now_ms));
         let is_due = propagator.is_member && seen_ms / SEEN_TIME_STEP_MS != now_ms / SEEN_TIME_STEP_MS;
@@ -193,12 +194,16 @@ fn mark_consumer_active(group: &mut Group, owner: ConsumerId, now_ms: i64) {
 }
 
 /// Propagates changes to one consumer group of a stream.
+///
+/// The first TIME of each XCLAIM is the time of the command, which a replica takes for the consumer's seen and active
+/// times. A second TIME follows if the delivery time differs. Redis uses only the last one.
 struct GroupPropagator<'p, 'a> {
     propagation: Option<&'p mut Propagation>,
     key: &'a [u8],
     group: &'a [u8],
     /// Whether the node is a member of a group of nodes.
     is_member: bool,
+    now_ms: i64,
 }
 
 impl GroupPropagator<'_, '_> {
@@ -215,12 +220,15 @@ impl GroupPropagator<'_, '_> {
         if let Some(propagation) = &mut self.propagation {
             propagation.push(&[b"XGROUP", b"CREATECONSUMER", self.key, self.group, name]);
         }
+        self.seen(name);
     }
 
     /// Propagates that a consumer was seen, as a claim of the ID that no entry has.
     fn seen(&mut self, name: &[u8]) {
         if let Some(propagation) = &mut self.propagation {
-            propagation.push(&[b"XCLAIM", self.key, self.group, name, b"0", b"0-0"]);
+            let mut now = itoa::Buffer::new();
+            let now = now.format(self.now_ms).as_bytes();
+            propagation.push(&[b"XCLAIM", self.key, self.group, name, b"0", b"0-0", b"TIME", now]);
         }
     }
 
@@ -229,13 +237,14 @@ impl GroupPropagator<'_, '_> {
         let Some(propagation) = &mut self.propagation else { return };
         let Some(consumer) = group.consumer(pending.owner) else { return };
         let (mut time, mut deliveries) = (itoa::Buffer::new(), itoa::Buffer::new());
-        propagation.push(&[
+        let (mut id_text, mut last_text) = ([0; MAX_ID_TEXT], [0; MAX_ID_TEXT]);
+        let words: [&[u8]; 14] = [
             b"XCLAIM",
             self.key,
             self.group,
             consumer.name(),
             b"0",
-            id.text(&mut [0; MAX_ID_TEXT]),
+            id.text(&mut id_text),
             b"TIME",
             time.format(pending.delivered_ms).as_bytes(),
             b"RETRYCOUNT",
@@ -243,8 +252,13 @@ impl GroupPropagator<'_, '_> {
             b"FORCE",
             b"JUSTID",
             b"LASTID",
-            group.last_id.text(&mut [0; MAX_ID_TEXT]),
-        ]);
+            group.last_id.text(&mut last_text),
+        ];
+        if pending.delivered_ms == self.now_ms {
+            return propagation.push(&words);
+        }
+        let ((head, options), mut now) = (words.split_at(6), itoa::Buffer::new());
+        propagation.push(&[head, &[b"TIME", now.format(self.now_ms).as_bytes()], options].concat());
     }
 
     /// Propagates the removal of a pending entry that was deleted from the stream.

@@ -388,8 +388,8 @@ fn read_for_group(
     let parts = stream_for_write(keys, key)?.and_then(|stream| stream.parts_mut(reader.group));
     let (log, group) = parts.ok_or_else(|| xreadgroup_no_group_error(key, reader.group))?;
     let mut propagator =
-        GroupPropagator { propagation: propagation.as_deref_mut(), key, group: reader.group, is_member };
-    let Touched { owner, is_new, changes } = touch_consumer(group, reader.consumer, now_ms, &mut propagator);
+        GroupPropagator { propagation: propagation.as_deref_mut(), key, group: reader.group, is_member, now_ms };
+    let Touched { owner, is_new, changes } = touch_consumer(group, reader.consumer, &mut propagator);
     let acknowledged = if options.no_ack { AckMode::Immediately } else { AckMode::Later };
     let delivery = Delivery { log, owner, now_ms, acknowledged, claims: options.min_idle_ms.is_some() };
     let room = quota.left_in_stream();

@@ -71,6 +71,7 @@ fn group_reads_are_propagated_as_claims() {
         node.propagated("XREADGROUP GROUP g alice COUNT 2 STREAMS s >"),
         [
             "XGROUP CREATECONSUMER s g alice".to_owned(),
+            format!("XCLAIM s g alice 0 0-0 TIME {NOW}"),
             claim(1, 1),
             claim(2, 2),
             "XGROUP SETID s g 2-0 ENTRIESREAD 2".to_owned()
@@ -78,7 +79,11 @@ fn group_reads_are_propagated_as_claims() {
     );
     assert_eq!(
         node.propagated("XREADGROUP GROUP g bob COUNT 1 NOACK STREAMS s >"),
-        ["XGROUP CREATECONSUMER s g bob", "XGROUP SETID s g 3-0 ENTRIESREAD 3"]
+        [
+            "XGROUP CREATECONSUMER s g bob",
+            &format!("XCLAIM s g bob 0 0-0 TIME {NOW}"),
+            "XGROUP SETID s g 3-0 ENTRIESREAD 3"
+        ]
     );
     assert_eq!(node.propagated("XREADGROUP GROUP g alice STREAMS s 0"), [""; 0], "what was delivered before");
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s 0"), 1);
@@ -95,7 +100,8 @@ fn claims_are_propagated_with_their_delivery_times() {
         node.propagated("XCLAIM s g bob 100 1-0 9-9 IDLE 50"),
         [
             "XGROUP CREATECONSUMER s g bob".to_owned(),
-            format!("XCLAIM s g bob 0 1-0 TIME {} RETRYCOUNT 2 FORCE JUSTID LASTID 3-0", NOW + 450)
+            format!("XCLAIM s g bob 0 0-0 TIME {}", NOW + 500),
+            format!("XCLAIM s g bob 0 1-0 TIME {} TIME {} RETRYCOUNT 2 FORCE JUSTID LASTID 3-0", NOW + 500, NOW + 450)
         ]
     );
     node.run("XDEL s 2-0");

@@ -1,7 +1,7 @@
 //! The facts about a stream: its entries, counters, groups, consumers and pending entries.
 //!
-//! The idle times of consumers and the records of idempotent producers are left out, because each node keeps them by
-//! its own clock.
+//! The idle times of consumers and the records of idempotent producers are left out, because not every read is
+//! replicated, and each node expires the records by its own clock.
 
 use super::values::ELEMENTS_AT_ONCE;
 use super::{Digester, Fact};
