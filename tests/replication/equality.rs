@@ -73,15 +73,21 @@ fn a_reload_does_not_make_stale_data_current() {
 #[test]
 fn a_read_sees_every_write_up_to_the_reported_offset() {
     let (primary, link, replica) = linked_pair();
-    link.stall(true);
-    let offset = write_jobs(&primary);
     let mut conn = replica.conn();
-    link.stall(false);
-    wait_until("the replica reports the offset", || {
-        let (info, role) = (Info::from(&mut conn).unwrap(), conn.ok("ROLE").items());
-        info.number("slave_repl_offset").max(info.number("master_repl_offset")).max(role[4].int()) >= offset
-    });
-    assert!(!conn.ok("GET last").is_nil());
+    for _ in 0..8 {
+        link.stall(true);
+        let offset = write_jobs(&primary);
+        link.stall(false);
+        let mut is_reached = || {
+            let info = Info::from(&mut conn).unwrap();
+            info.number("slave_repl_offset").max(info.number("master_repl_offset")) >= offset
+                || conn.ok("ROLE").items()[4].int() >= offset
+        };
+        // A pause after each question would give the data time to follow.
+        wait_until("the replica reports the offset", || (0..10_000).any(|_| is_reached()));
+        assert!(!conn.ok("GET last").is_nil());
+        run(&primary, "FLUSHALL;WAIT 1 0");
+    }
 }
 
 #[test]
