@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use super::check::{Denial, Reason};
 use super::limits::{GROUPED_ENTRIES, GROUPED_WITHIN_US};
+use crate::base::clock;
 use crate::resp::Writer;
 
 /// The context in which the denied command ran.
@@ -17,6 +18,13 @@ pub(crate) enum Context {
     Script,
 }
 
+/// The time of a denial. The steady clock orders and ages the entries, and the Unix time is only shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Moment {
+    steady_us: u64,
+    unix_ms: u64,
+}
+
 struct Entry {
     id: u64,
     denial: Denial,
@@ -24,8 +32,8 @@ struct Entry {
     count: u64,
     /// The most recently denied client, in CLIENT LIST format.
     client: String,
-    created_us: u64,
-    updated_us: u64,
+    created: Moment,
+    updated: Moment,
     /// The value of `acllog-max-len` when the entry was recorded. Adding the entry truncates the log to this length.
     /// So, as in Redis, a changed `acllog-max-len` takes effect at the next denial.
     max_len: usize,
@@ -42,24 +50,19 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn record(&mut self, denial: Denial, context: Context, client: String, now_us: u64, max_len: usize) {
-        let (created_us, updated_us) = (now_us, now_us);
-        self.add(Entry { id: 0, denial, context, count: 1, client, created_us, updated_us, max_len, source: None });
+    pub(crate) fn record(&mut self, denial: Denial, context: Context, client: String, max_len: usize) {
+        let now = Moment { steady_us: clock::steady_us(), unix_ms: clock::unix_ms() };
+        self.add(Entry { id: 0, denial, context, count: 1, client, created: now, updated: now, max_len, source: None });
     }
 
     fn add(&mut self, mut new: Entry) {
         let like = self.entries.iter().take(GROUPED_ENTRIES).position(|old| {
-            let is_recent = new.created_us.saturating_sub(old.updated_us) <= GROUPED_WITHIN_US;
+            let is_recent = new.created.steady_us.saturating_sub(old.updated.steady_us) <= GROUPED_WITHIN_US;
             let stays_apart = new.source.is_some() && new.source == old.source;
             is_recent && !stays_apart && old.context == new.context && old.denial == new.denial
         });
         if let Some(old) = like.and_then(|index| self.entries.remove(index)) {
-            new = Entry {
-                id: old.id,
-                count: old.count + new.count,
-                created_us: old.created_us.min(new.created_us),
-                ..new
-            };
+            new = Entry { id: old.id, count: old.count + new.count, created: old.created.min(new.created), ..new };
         } else {
             new.id = self.next_id;
             self.next_id += 1;
@@ -77,7 +80,7 @@ impl Log {
         for (index, log) in logs.into_iter().enumerate() {
             entries.extend(log.entries.into_iter().rev().map(|entry| Entry { source: Some(index), ..entry }));
         }
-        entries.sort_by_key(|entry| entry.updated_us);
+        entries.sort_by_key(|entry| entry.updated.steady_us);
         entries.into_iter().for_each(|entry| self.add(entry));
         self.entries.iter_mut().for_each(|entry| entry.source = None);
     }
@@ -87,7 +90,8 @@ impl Log {
     }
 
     /// Writes the reply to ACL LOG.
-    pub(crate) fn write(&self, out: &mut Writer<'_>, count: usize, now_us: u64) {
+    pub(crate) fn write(&self, out: &mut Writer<'_>, count: usize) {
+        let now_us = clock::steady_us();
         out.array(self.entries.len().min(count));
         self.entries.iter().take(count).for_each(|entry| entry.write(out, now_us));
     }
@@ -118,14 +122,14 @@ impl Entry {
         out.bulk_str("username");
         out.bulk(&self.denial.user);
         out.bulk_str("age-seconds");
-        out.double((now_us.saturating_sub(self.updated_us) / 1000) as f64 / 1000.0);
+        out.double((now_us.saturating_sub(self.updated.steady_us) / 1000) as f64 / 1000.0);
         out.bulk_str("client-info");
         out.bulk_str(&self.client);
         out.bulk_str("entry-id");
         out.int(self.id as i64);
         out.bulk_str("timestamp-created");
-        out.int((self.created_us / 1000) as i64);
+        out.int(self.created.unix_ms as i64);
         out.bulk_str("timestamp-last-updated");
-        out.int((self.updated_us / 1000) as i64);
+        out.int(self.updated.unix_ms as i64);
     }
 }

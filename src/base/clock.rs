@@ -1,7 +1,57 @@
-//! Time: a wall clock for expiry, and a cheap tick counter for measuring commands.
+//! The node's clocks.
+//!
+//! | clock | use |
+//! |---|---|
+//! | [`unix_ms`], the time of day, which can jump | expiry, and timestamps that are shown or stored |
+//! | [`steady_ms`], or [`Instant`] | every other deadline, duration or age |
+//! | `lease_ms` | a group's leases and timeouts |
+//! | [`ticks`] | the running time of commands |
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The first reading of the steady clock. It leaves room to subtract any age, and makes 0 mean "long ago". It is decades
+/// away from the Unix time, so code that mixes the two clocks fails in any test, not only after a jump.
+const STEADY_ORIGIN: Duration = Duration::from_secs(1_000_000_020);
+
+/// One moment on both clocks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// The time of day. Use it only for expiry and timestamps.
+    pub unix_ms: u64,
+    /// The time for deadlines, durations and ages.
+    pub steady_ms: u64,
+}
+
+impl Now {
+    #[inline]
+    pub fn read() -> Now {
+        Now { unix_ms: unix_ms(), steady_ms: steady_ms() }
+    }
+
+    /// Returns a moment at which both clocks read `ms`, for tests and benchmarks.
+    #[inline]
+    pub fn simulated(ms: u64) -> Now {
+        Now { unix_ms: ms, steady_ms: ms }
+    }
+
+    /// Converts a Unix time to the steady clock.
+    pub(crate) fn steady_ms_at(self, unix_ms: u64) -> u64 {
+        unix_ms.saturating_add(self.steady_ms).saturating_sub(self.unix_ms)
+    }
+}
+
+/// Milliseconds on a clock that never jumps. A reading means nothing outside this process.
+#[inline]
+pub fn steady_ms() -> u64 {
+    steady_us() / 1000
+}
+
+/// Microseconds on the clock of [`steady_ms`].
+pub(crate) fn steady_us() -> u64 {
+    static START: OnceLock<Instant> = OnceLock::new();
+    (STEADY_ORIGIN + START.get_or_init(Instant::now).elapsed()).as_micros() as u64
+}
 
 /// Unix time in milliseconds.
 #[inline]

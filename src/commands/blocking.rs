@@ -123,7 +123,7 @@ pub struct Block {
     pub kind: Kind,
     /// The wake condition of each key. A key without an entry uses [`WakeCondition::Anything`].
     pub wake_conditions: Vec<WakeCondition>,
-    /// The deadline as Unix time in milliseconds, or `None` to wait forever.
+    /// The deadline on the steady clock, or `None` to wait forever.
     pub until_ms: Option<u64>,
     pub timeout_reply: TimeoutReply,
     /// Index of the argument that names an additional key that the command needs once it wakes, such as the destination

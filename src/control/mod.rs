@@ -222,7 +222,7 @@ impl ControlExecutor {
     /// Runs the periodic work, ten times per second.
     fn on_timer(&mut self, io: &mut ShardIo) {
         let counters = self.raw_status().counters;
-        self.stats.sample(clock::unix_us(), &counters);
+        self.stats.sample(clock::steady_us(), &counters);
         let now_ms = self.primary.now_ms();
         self.primary.machine.review_reservations(memory::data_bytes(), Headroom::now(), now_ms);
         self.drive_primary(io, PrimaryEvent::Tick);

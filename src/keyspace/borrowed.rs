@@ -14,6 +14,7 @@ use super::entry::{Entry, Lent};
 use super::expiry::ExpiryMode;
 use super::hash::{Hasher, KeyHash};
 use super::space::Keyspace;
+use crate::base::clock::Now;
 use crate::slots::SLOTS;
 
 /// The data sent between shards for one borrowed key.
@@ -56,15 +57,15 @@ impl Keyspace {
     /// Checks out a key: hands its entry to another shard for one command or transaction. If `changes` is set, the
     /// entry is removed so that it can be written. Otherwise a read-only alias is returned. The caller holds the key's
     /// lock.
-    pub fn check_out(&mut self, db: usize, hash: KeyHash, key: &[u8], now_ms: u64, changes: bool) -> Borrowed {
+    pub fn check_out(&mut self, db: usize, hash: KeyHash, key: &[u8], now: Now, changes: bool) -> Borrowed {
         let Some(place) = self.tables[db].find(hash, key) else { return Borrowed::None };
         // If this shard does not expire keys itself, the borrowing command decides whether an expired key is visible.
-        if self.expiry_mode == ExpiryMode::Own && self.remove_if_due(db, place, now_ms) {
+        if self.expiry_mode == ExpiryMode::Own && self.remove_if_due(db, place, now.unix_ms) {
             return Borrowed::None;
         }
         let entry = self.tables[db].entry_mut(place);
         if self.compressor.is_on | entry.is_compressed() {
-            self.compressor.on_read(entry, now_ms);
+            self.compressor.on_read(entry, now.steady_ms);
         }
         if changes {
             self.checked_out[db] += 1;
@@ -184,7 +185,7 @@ mod tests {
         let policy = Policy::default();
         set(&mut two, b"foo", b"old", Expiry::None);
         let hash = two.hasher().hash(b"foo");
-        let visit = two.check_out(0, hash, b"foo", NOW_MS, true);
+        let visit = two.check_out(0, hash, b"foo", Now::simulated(NOW_MS), true);
         assert_eq!((two.len(0), two.db_stats(0, NOW_MS).keys), (0, 1));
         borrowed.insert_borrowed(0, hash, visit, true);
         {
@@ -249,7 +250,7 @@ mod tests {
         apply_every_modification(&mut one.view(0, NOW_MS, &policy).with_borrowed(&mut borrowed), b"foo");
         assert!(one.take_had_strays());
         // The first shard borrows two keys for reading: one exists and one does not.
-        borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
+        borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", Now::simulated(NOW_MS), false), false);
         let absent = two.hasher().hash(b"{foo}2");
         borrowed.insert_borrowed(0, absent, Borrowed::None, false);
         for key in [&b"foo"[..], b"{foo}2"] {
@@ -275,7 +276,7 @@ mod tests {
         let policy = Policy { kind: super::super::PolicyKind::AllKeysRandom, ..Policy::default() };
         set(&mut two, b"foo", b"value", Expiry::AtMs(NOW_MS + 1));
         let hash = two.hasher().hash(b"foo");
-        borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", NOW_MS, false), false);
+        borrowed.insert_borrowed(0, hash, two.check_out(0, hash, b"foo", Now::simulated(NOW_MS), false), false);
         let later = NOW_MS + 10;
         assert!(!two.view(0, later, &policy).exists(b"foo"), "the key has expired");
         assert_eq!(two.expire_some(later, 1000, |_| true).expired, 0);

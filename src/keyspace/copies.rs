@@ -2,6 +2,7 @@
 
 use super::entry::Entry;
 use super::{ExpiryMode, KeyHash, KeyView, Keyspace, Policy, Value, ValueRef};
+use crate::base::clock::Now;
 use crate::slots::SLOTS;
 use crate::types::lazy_free;
 
@@ -43,12 +44,12 @@ impl Keyspace {
 
 impl CopyReader {
     /// Calls `read` with a database that contains only the copied key.
-    pub(crate) fn read<R>(&mut self, mut copy: KeyCopy, now_ms: u64, read: impl FnOnce(KeyView<'_>) -> R) -> R {
+    pub(crate) fn read<R>(&mut self, mut copy: KeyCopy, now: Now, read: impl FnOnce(KeyView<'_>) -> R) -> R {
         let keys = &mut *self.0;
         if let Some(entry) = copy.entry.take() {
             keys.insert(0, copy.hash, entry);
         }
-        let result = read(keys.view(0, now_ms, &Policy::default()));
+        let result = read(keys.view_at(0, now, &Policy::default()));
         copy.entry = keys.tables[0].find_hash(&keys.hasher, copy.hash).map(|place| keys.remove(0, place, copy.hash));
         result
     }

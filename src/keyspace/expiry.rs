@@ -235,6 +235,7 @@ pub(super) fn note_expired(changes: &mut Changes, hasher: &Hasher, db: usize, ke
 mod tests {
     use super::super::{Expiry, NewStr, Policy};
     use super::*;
+    use crate::base::clock::Now;
 
     fn filled_keyspace(keys: usize, expiry: impl Fn(usize) -> Expiry) -> Keyspace {
         let mut space = Keyspace::new(0..SLOTS, 16, 7);
@@ -348,7 +349,7 @@ mod tests {
             space.log_removals(true);
             // The key expires after it is borrowed. A view of `space`, which owns all slots, would never look among the
             // borrowed keys, so the test reads `borrowed` directly.
-            borrowed.insert_borrowed(0, hash, other.check_out(0, hash, b"key:0", 0, true), true);
+            borrowed.insert_borrowed(0, hash, other.check_out(0, hash, b"key:0", Now::simulated(0), true), true);
             let _ = space.view(0, 2000, &policy).with_borrowed(&mut borrowed);
             assert_eq!(borrowed.view(0, 2000, &policy).exists(b"key:0"), seen);
             assert_eq!(borrowed.len(0), usize::from(mode != ExpiryMode::Own));
@@ -379,7 +380,7 @@ mod tests {
         assert!(space.random_key(db, 2000).is_some(), "as a last resort");
         let hash = space.hasher().hash(key);
         assert!(space.remove_due_key(db, hash, key, 2000));
-        let visit = space.check_out(db, hash, key, 2000, true);
+        let visit = space.check_out(db, hash, key, Now::simulated(2000), true);
         assert!(matches!(visit, super::super::Borrowed::Moved(_)), "the expired entry must be checked out too");
         space.check_in(db, hash, visit, true);
         space.set_expiry_mode(ExpiryMode::Ignored);

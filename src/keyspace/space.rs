@@ -18,6 +18,7 @@ use super::removals::Removals;
 use super::scan::Next;
 use super::snapshot::Snapshot;
 use super::table::{EntryPlace, Table};
+use crate::base::clock::Now;
 use crate::slots::{SLOTS, SlotSet, slot_of};
 use crate::types::value::{Kind, ValueRef};
 
@@ -123,10 +124,16 @@ impl Keyspace {
         }
     }
 
-    /// Returns a view of one database at the time `now_ms` (Unix milliseconds).
+    /// Returns a view of one database at the [simulated](Now::simulated) time `now_ms`.
     #[inline]
     pub fn view<'a>(&'a mut self, db: usize, now_ms: u64, policy: &'a Policy) -> KeyView<'a> {
-        KeyView::new(self, db, now_ms, policy)
+        self.view_at(db, Now::simulated(now_ms), policy)
+    }
+
+    /// Returns a view of one database at the time `now`.
+    #[inline]
+    pub fn view_at<'a>(&'a mut self, db: usize, now: Now, policy: &'a Policy) -> KeyView<'a> {
+        KeyView::new(self, db, now, policy)
     }
 
     /// Sets whether expired and evicted keys are recorded in `removals`.

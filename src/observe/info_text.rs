@@ -237,7 +237,7 @@ fn persistence(text: &mut String, node: &NodeInfo) {
         );
     }
     if let Some(load) = load {
-        replication_text::loading(text, load, node.server.time_us / 1000);
+        replication_text::loading(text, load, crate::base::clock::steady_ms());
     }
 }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::base::clock::Now;
 use crate::snapshot::progress::Transfer;
 
 /// The node's overall replication status.
@@ -236,7 +237,7 @@ pub(crate) struct ReplicaStatus {
 pub(crate) struct LoadingStatus {
     /// Whether the old data is served during the load.
     pub is_async: bool,
-    pub started_ms: u64,
+    pub started: Now,
     /// The size of the snapshot, or 0 if unknown.
     pub total_bytes: u64,
     pub loaded_bytes: u64,

@@ -139,10 +139,10 @@ fn percent(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 * 100.0 }
 }
 
-/// Appends the fields for a load in progress. `now_ms` is Unix time.
+/// Appends the fields for a load in progress. `now_ms` is on the steady clock.
 pub(super) fn loading(text: &mut String, loading: &LoadingStatus, now_ms: u64) {
     let (total, loaded) = (loading.total_bytes, loading.loaded_bytes);
-    let elapsed_s = (now_ms.saturating_sub(loading.started_ms)) / 1000;
+    let elapsed_s = now_ms.saturating_sub(loading.started.steady_ms) / 1000;
     let eta_s = match elapsed_s {
         // Too early for an estimate.
         0 => 1,
@@ -151,7 +151,7 @@ pub(super) fn loading(text: &mut String, loading: &LoadingStatus, now_ms: u64) {
         _ => elapsed_s.saturating_mul(total.saturating_sub(loaded)) / (loaded + 1),
     };
     lines!(text,
-        "loading_start_time": loading.started_ms / 1000;
+        "loading_start_time": loading.started.unix_ms / 1000;
         "loading_total_bytes": total;
         "loading_rdb_used_mem": 0;
         "loading_loaded_bytes": loaded;
@@ -272,7 +272,12 @@ mod tests {
 
     #[test]
     fn info_shows_the_progress_of_a_load() {
-        let status = LoadingStatus { is_async: false, started_ms: 10_000, total_bytes: 1000, loaded_bytes: 249 };
+        let status = LoadingStatus {
+            is_async: false,
+            started: crate::base::clock::Now::simulated(10_000),
+            total_bytes: 1000,
+            loaded_bytes: 249,
+        };
         let mut text = String::new();
         loading(&mut text, &status, 12_000);
         assert_eq!(

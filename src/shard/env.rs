@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::role::{Loading, Role};
 use super::{Shard, Shared};
 use crate::acl;
-use crate::base::clock;
+use crate::base::clock::Now;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::config::Config;
 use crate::resp::Args;
@@ -28,8 +28,8 @@ pub(crate) struct Env {
     pub live: Arc<[usize]>,
     pub role: Role,
     pub loading: Loading,
-    /// Unix time at the start of the tick, or the frozen time of a running script.
-    pub now_ms: u64,
+    /// The start of the tick. While a script or a bundle runs, the Unix time is frozen at its start.
+    pub now: Now,
     pub(super) core: Weak<Core<Shard>>,
 }
 
@@ -46,7 +46,7 @@ impl Env {
 
     /// Returns the time at which a key must be unexpired to be listed for a client with these flags.
     pub(crate) fn listing_ms(&self, client: Routing) -> u64 {
-        if self.shows_expired_to(client) { 0 } else { self.now_ms }
+        if self.shows_expired_to(client) { 0 } else { self.now.unix_ms }
     }
 
     /// Returns the environment of a primary that is not yet installed on an executor.
@@ -59,7 +59,7 @@ impl Env {
     ) -> Env {
         let (role, loading) = (Role::Primary, Loading::No);
         let live = (0..if config.core_endpoints { slots.shard_count() } else { slots.shards_in_use() }).collect();
-        Env { id, shared, config, commands, slots, live, role, loading, now_ms: clock::unix_ms(), core: Weak::new() }
+        Env { id, shared, config, commands, slots, live, role, loading, now: Now::read(), core: Weak::new() }
     }
 
     /// Returns the environment of a node with one shard and the default configuration.

@@ -166,11 +166,11 @@ impl Service for Shard {
             Event::Received { socket, data } => self.on_received(io, socket, data),
             Event::SentPart { socket, bytes, held } => {
                 self.metrics.stats.counters.net_output_bytes += bytes as u64;
-                output::on_sent_part(&mut self.clients, self.env.now_ms, socket, bytes, held);
+                output::on_sent_part(&mut self.clients, self.env.now.steady_ms, socket, bytes, held);
             }
             Event::Sent { socket, buffer, bytes } => {
                 self.metrics.stats.counters.net_output_bytes += bytes as u64;
-                output::on_sent(&mut self.clients, self.env.now_ms, socket, buffer, bytes);
+                output::on_sent(&mut self.clients, self.env.now.steady_ms, socket, buffer, bytes);
             }
             Event::ReceivedInto { socket, buffer } => self.on_received_into(io, socket, buffer),
             Event::Stopped { socket } => self.serve(io, socket, |_, _, _| ()),
@@ -270,9 +270,11 @@ impl Service for Shard {
         let has_turns = self.clients.has_runnable() || self.is_deferred_read_due();
         if has_turns || self.fairness.has_queued() {
             // A bundle that returns wakes this shard, and so do the keys of a run.
-            let waits =
-                self.client_memory.tick.waits_for_bundles(self.env.now_ms, self.sequenced.expected_reply_bytes())
-                    || !has_turns && self.awaits_heavy_runs();
+            let waits = self
+                .client_memory
+                .tick
+                .waits_for_bundles(self.env.now.steady_ms, self.sequenced.expected_reply_bytes())
+                || !has_turns && self.awaits_heavy_runs();
             if waits || self.client_memory.tick.is_resting() { io.poll_soon() } else { io.tick_again() }
         }
         if self.sequenced.has_ready() {
@@ -398,8 +400,8 @@ impl Shard {
 
     /// Resumes the clients and batches that are scheduled for this tick.
     fn resume_waiting(&mut self, io: &mut ShardIo) {
-        self.fairness.begin_tick(self.env.now_ms, self.fairness.has_heavy_work(&self.batches));
-        self.client_memory.tick.begin_tick(self.env.now_ms, self.sequenced.expected_reply_bytes());
+        self.fairness.begin_tick(self.env.now.steady_ms, self.fairness.has_heavy_work(&self.batches));
+        self.client_memory.tick.begin_tick(self.env.now.steady_ms, self.sequenced.expected_reply_bytes());
         let is_stream_check_due = self.replication.late_reads.suspend_check(&self.env, io);
         // A task may have ended a pause.
         self.resume_after_pause(io);
@@ -473,7 +475,7 @@ impl Shard {
 
     /// Sets the time that the following commands see, and starts timing the tick.
     fn read_clock(&mut self) {
-        self.env.now_ms = clock::unix_ms();
+        self.env.now = clock::Now::read();
         self.metrics.begin_tick();
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod bloom;
 pub(crate) mod conn;
 pub(crate) mod contents;
 pub(crate) mod deployment;
+pub(crate) mod faketime;
 pub(crate) mod json;
 pub(crate) mod link;
 mod modules;

@@ -11,6 +11,7 @@ mod check_config;
 mod churn;
 mod client_memory;
 mod client_tools;
+mod clock_jumps;
 mod command_line;
 mod compaction;
 mod config_files;

@@ -86,7 +86,7 @@ pub(crate) enum PauseMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PauseRequest {
     pub mode: PauseMode,
-    /// The end of the pause in Unix milliseconds. It is 0 for a timeout of 0, which pauses no client.
+    /// The end of the pause on the steady clock. It is 0 for a timeout of 0, which pauses no client.
     pub until_ms: i64,
 }
 

@@ -174,7 +174,7 @@ pub(crate) fn lmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]
 pub(crate) fn blmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let wanted = parse_multi_pop(args, 2)?;
-    let until_ms = deadline_from_seconds(args.get(1), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(1), ctx.keys.steady_ms())?;
     let candidates = ctx.candidates(wanted.keys.clone());
     if !pop_from_first_existing_list(ctx, args, &wanted, candidates)? {
         ctx.block(wanted.keys, Kind::List, until_ms, TimeoutReply::NullArray);
@@ -184,7 +184,7 @@ pub(crate) fn blmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn blocking_pop(ctx: &mut Ctx<'_>, args: &Args<'_>, side: Side) -> Outcome {
     let keys = 1..args.len() - 1;
-    let until_ms = deadline_from_seconds(args.get(keys.end), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(keys.end), ctx.keys.steady_ms())?;
     for at in ctx.candidates(keys.clone()) {
         let key = args.get(at);
         if len_for_write(ctx, key)?.is_none() {

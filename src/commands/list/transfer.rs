@@ -117,7 +117,7 @@ fn block_on_source(ctx: &mut Ctx<'_>, until_ms: Option<u64>) {
 /// BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout
 pub(crate) fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ends = MoveSides::of(args)?;
-    let until_ms = deadline_from_seconds(args.get(5), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(5), ctx.keys.steady_ms())?;
     if transfer(ctx, args, ends)? {
         let (source, destination) = (args.get(SOURCE), args.get(DESTINATION));
         ctx.propagate_as(&[b"LMOVE", source, destination, args.get(3), args.get(4)]);
@@ -129,7 +129,7 @@ pub(crate) fn blmove(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 /// BRPOPLPUSH source destination timeout
 pub(crate) fn brpoplpush(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let until_ms = deadline_from_seconds(args.get(3), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(3), ctx.keys.steady_ms())?;
     if transfer(ctx, args, RIGHT_TO_LEFT)? {
         ctx.propagate_as(&[b"RPOPLPUSH", args.get(SOURCE), args.get(DESTINATION)]);
     } else {

@@ -96,7 +96,7 @@ pub(crate) fn lmovem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// BLMOVEM source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout [<COUNT count | EXACTLY exactly> <OBO | BULK>]
 pub(crate) fn blmovem(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let ends = MoveSides::of(args)?;
-    let until_ms = deadline_from_seconds(args.get(5), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(5), ctx.keys.steady_ms())?;
     let amount = Amount::parse(args, 6)?;
     if !transfer(ctx, args, ends, amount)? {
         let block = Block::on(SOURCE..SOURCE + 1, Kind::List, until_ms, TimeoutReply::NullArray).extra_key(DESTINATION);

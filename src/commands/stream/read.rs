@@ -194,7 +194,7 @@ fn require_xreadgroup(command: Command, option: &str) -> Outcome {
 
 /// XREAD [COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 pub(crate) fn xread(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let options = Options::parse(args, Command::Xread, ctx.keys.now_ms())?;
+    let options = Options::parse(args, Command::Xread, ctx.keys.steady_ms())?;
     let wanted = ctx.candidates(options.keys.clone());
     for at in wanted.clone() {
         after(args.get(options.id_at(at)), stream(&mut ctx.keys, args.get(at))?)?;
@@ -292,7 +292,7 @@ impl Writer<'_> {
 /// XREADGROUP GROUP group consumer [COUNT count] [MAXCOUNT maxcount] [MAXSIZE maxsize] [BLOCK milliseconds]
 /// [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]
 pub(crate) fn xreadgroup(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
-    let mut options = Options::parse(args, Command::Xreadgroup, ctx.keys.now_ms())?;
+    let mut options = Options::parse(args, Command::Xreadgroup, ctx.keys.steady_ms())?;
     let Some(reader) = options.reader else { return Err(Error::Syntax) };
     let wanted = ctx.candidates(options.keys.clone());
     for at in wanted.clone() {

@@ -178,7 +178,7 @@ pub(crate) fn zmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 /// BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]
 pub(crate) fn bzmpop(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     let request = Request::parse(args, 2)?;
-    let until_ms = deadline_from_seconds(args.get(1), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(1), ctx.keys.steady_ms())?;
     for at in ctx.candidates(request.keys.clone()) {
         if request.take(ctx, args.get(at))? {
             return Ok(());
@@ -200,7 +200,7 @@ pub(crate) fn bzpopmax(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
 
 fn pop_or_wait(ctx: &mut Ctx<'_>, args: &Args<'_>, end: End) -> Outcome {
     let keys = 1..args.len() - 1;
-    let until_ms = deadline_from_seconds(args.get(keys.end), ctx.keys.now_ms())?;
+    let until_ms = deadline_from_seconds(args.get(keys.end), ctx.keys.steady_ms())?;
     for at in ctx.candidates(keys.clone()) {
         let key = args.get(at);
         if take(ctx, key, end, 1, PopReply::KeyFirst)?.is_some() {

@@ -100,6 +100,8 @@ pub(crate) struct Files {
     /// Whether a save of `dump.rdb` is scheduled to start as soon as possible.
     is_save_scheduled: bool,
     is_rewrite_scheduled: bool,
+    /// The end of the last successful save.
+    saved_at: Option<Instant>,
     save_retry: Retry,
     rewrite_retry: Retry,
     /// Whether the process exits as soon as all writes are in the files.
@@ -232,7 +234,7 @@ impl Files {
         if self.has_complete_aof() && self.has_aof() || saves_before.is_some_and(|saves| self.stats.saves > saves) {
             return true;
         }
-        if self.saving.is_none() && self.save_retry.is_allowed(crate::base::clock::unix_ms() / 1000) {
+        if self.saving.is_none() && self.save_retry.is_allowed(crate::base::clock::steady_ms() / 1000) {
             (self.is_save_scheduled, *saves_before) = (true, Some(self.stats.saves));
         }
         false

@@ -229,7 +229,7 @@ impl Files {
         result: &Result<(), Failure>,
     ) {
         let took_s = saving.began.elapsed().as_secs();
-        let now_s = clock::unix_ms() / 1000;
+        let now_s = clock::steady_ms() / 1000;
         let is_well = result.is_ok();
         if is_well {
             self.forget_postponed(saving.purpose);
@@ -268,12 +268,13 @@ impl Files {
     /// Records an attempt to write `dump.rdb`. `changes` is the change count that the file includes, or `None` on
     /// failure.
     pub(super) fn record_save(&mut self, io: &mut ShardIo, env: &Env, changes: Option<u64>, took_s: u64) {
-        let now_s = clock::unix_ms() / 1000;
+        let now_s = clock::steady_ms() / 1000;
         self.stats.last_save = Some((changes.is_some(), took_s));
         if let Some(changes) = changes {
             self.stats.saves += 1;
             env.shared.persistence.saved_changes.fetch_max(changes, Ordering::Relaxed);
-            env.shared.persistence.last_save_s.store(now_s, Ordering::Relaxed);
+            env.shared.persistence.last_save_s.store(clock::unix_ms() / 1000, Ordering::Relaxed);
+            self.saved_at = Some(Instant::now());
         } else {
             self.save_retry = Retry::after_save(now_s);
         }

@@ -94,8 +94,8 @@ impl Files {
 
     /// Schedules a save if a save point is due, and a rewrite if the append-only file has grown enough.
     fn schedule_due_saves(&mut self, env: &Env) {
-        let now_s = clock::unix_ms() / 1000;
-        let age_s = now_s.saturating_sub(env.shared.persistence.last_save_s.load(Ordering::Relaxed));
+        let now_s = clock::steady_ms() / 1000;
+        let age_s = self.saved_at.unwrap_or(env.shared.process.started).elapsed().as_millis().div_ceil(1000) as u64;
         if self.save_retry.is_allowed(now_s)
             && let Some(point) = schedule::due_save_point(&env.config.save.0, unsaved_changes(&env.shared), age_s)
         {
@@ -117,7 +117,7 @@ impl Files {
     fn needs_unscheduled_save(&self, config: &Config) -> bool {
         let has_failed = self.stats.last_save.is_some_and(|(is_well, _)| !is_well);
         let is_needed = self.snapshot_is_stale || has_failed && !config.save.0.is_empty();
-        is_needed && self.save_retry.is_allowed(clock::unix_ms() / 1000)
+        is_needed && self.save_retry.is_allowed(clock::steady_ms() / 1000)
     }
 
     /// Records that a full sync is complete, so that `dump.rdb` is out of date. This matters even without save points,
@@ -246,7 +246,7 @@ impl ControlExecutor {
         let files = &mut self.files;
         let begins_log = files.log.as_ref().is_some_and(|log| !log.has_base)
             && !awaits_data
-            && files.rewrite_retry.is_allowed(clock::unix_ms() / 1000);
+            && files.rewrite_retry.is_allowed(clock::steady_ms() / 1000);
         if begins_log || std::mem::take(&mut files.is_rewrite_scheduled) {
             // Ignore an error: it has been logged, and no client waits for this rewrite.
             let _ = self.begin_rewriting(io);

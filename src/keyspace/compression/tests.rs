@@ -1,5 +1,6 @@
 use super::background::{MAX_BYTES_PER_STEP, PASS_INTERVAL_MS};
 use super::*;
+use crate::base::clock::Now;
 use crate::keyspace::entry::compressed::MAX_VALUE_BYTES;
 use crate::keyspace::{Borrowed, Compaction, Expiry, KeyView, Keyspace, NewStr, Policy, Rng, Walk};
 use crate::rdb::{RecordFormat, Records};
@@ -252,7 +253,8 @@ fn a_lent_entry_is_left_as_it_is() {
     cache.set("cold", &text(1, 3000));
     cache.set("queued", &text(2, 200_000));
     let hashes = ["cold", "queued"].map(|key| (key, cache.space.hasher.hash(key.as_bytes())));
-    let lent = hashes.map(|(key, hash)| cache.space.check_out(0, hash, key.as_bytes(), cache.now_ms, false));
+    let lent =
+        hashes.map(|(key, hash)| cache.space.check_out(0, hash, key.as_bytes(), Now::simulated(cache.now_ms), false));
     cache.heat("cold");
     (0..3).for_each(|_| assert!(cache.next_pass() > 0));
     assert!(cache.is_compressed("cold") && !cache.is_compressed("queued"));

@@ -14,6 +14,7 @@
 //! an expiry) do not depend on when they were computed.
 
 use super::adaptive::LogicalTime;
+use crate::base::clock::Now;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::Rng;
 use crate::keyspace::segment::{Segment, capped_expiry};
@@ -208,6 +209,13 @@ pub(super) fn score_of_moment(at_ms: u64) -> u64 {
 }
 
 impl Policy {
+    /// Returns the time to pass to the functions that score and evict keys. Access clocks follow the steady clock,
+    /// and expiries the time of day.
+    #[inline]
+    pub(crate) fn scoring_ms(&self, now: Now) -> u64 {
+        if self.kind.order() == EvictionOrder::Expiry { now.unix_ms } else { now.steady_ms }
+    }
+
     /// Returns the access clock for a new key.
     #[inline]
     pub(in crate::keyspace) fn new_clock(&self, now_ms: u64) -> u32 {

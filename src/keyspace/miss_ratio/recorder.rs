@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::estimator::{Estimator, Overhead, Report, Settings};
 use super::miniature::{Key, Value};
 use super::model::{Access, Event};
+use crate::base::clock::Now;
 use crate::keyspace::Keyspace;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::KeyHash;
@@ -93,8 +94,10 @@ impl Recorder {
 pub(in crate::keyspace) struct Found(Option<Value>);
 
 impl Found {
-    pub(in crate::keyspace) fn of(entry: Option<&Entry>) -> Found {
-        Found(entry.map(|entry| Value::new(entry.heap_bytes() + TABLE_BYTES_PER_KEY, entry.expire_at_ms())))
+    /// The estimate runs on the steady clock, so this converts the key's expiry.
+    pub(in crate::keyspace) fn of(entry: Option<&Entry>, now: Now) -> Found {
+        let expiry = entry.and_then(Entry::expire_at_ms).map(|at_ms| now.steady_ms_at(at_ms));
+        Found(entry.map(|entry| Value::new(entry.heap_bytes() + TABLE_BYTES_PER_KEY, expiry)))
     }
 }
 

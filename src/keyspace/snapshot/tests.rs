@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::super::hash::Rng;
 use super::super::{Borrowed, CollectionMut, Expiry, NewStr, PolicyKind, Value};
 use super::*;
+use crate::base::clock::Now;
 use crate::observe::digest::{Expires, value_digest};
 use crate::rdb::Records;
 use crate::slots::{SLOTS, slot_of};
@@ -201,7 +202,7 @@ impl World {
         let key = self.key(db);
         let hash = self.space.hasher().hash(&key);
         let changes = self.rng.below(2) == 0;
-        let visit = self.space.check_out(db, hash, &key, self.now_ms, changes);
+        let visit = self.space.check_out(db, hash, &key, Now::simulated(self.now_ms), changes);
         match &visit {
             Borrowed::Lent(_) => self.lent.push((db, key)),
             _ if changes => self.away.push((db, key, matches!(visit, Borrowed::Moved(_)))),
@@ -468,7 +469,7 @@ fn stale_marks_are_never_mistaken_for_current_ones() {
     space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
     overwrite(&mut space, 1);
     let hash = space.hasher().hash(b"key:0");
-    let visit = space.check_out(0, hash, b"key:0", 0, false);
+    let visit = space.check_out(0, hash, b"key:0", Now::simulated(0), false);
     assert_eq!(finish(&mut space).len(), 5000);
     assert_eq!(marks(&space), 1);
     space.begin_snapshot(RecordFormat::PLAIN, &Policy::default(), 0);
@@ -661,7 +662,7 @@ fn a_selection_has_its_keys_as_they_were_at_the_cut() {
     space.swap_db(0, 1);
     drop(space.flush(2));
     let hash = space.hasher.hash(b"4");
-    let lent = space.check_out(1, hash, b"4", NOW_MS, false);
+    let lent = space.check_out(1, hash, b"4", Now::simulated(NOW_MS), false);
     let (names, mut selected) = ([&b"1"[..], b"2", b"3", b"4", b"new", b"absent"], crate::keyspace::NameSet::new());
     names.iter().for_each(|name| selected.insert(name).unwrap());
     space.select_keys(selected.blocks());

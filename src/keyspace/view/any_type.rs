@@ -60,7 +60,7 @@ impl KeyView<'_> {
     /// Returns the metadata for OBJECT and MEMORY USAGE. Updates neither statistics nor the access clock.
     pub fn meta(&mut self, key: &[u8]) -> Option<Meta> {
         let place = self.lookup(key)?;
-        let (policy, now_ms) = (self.policy, self.now_ms);
+        let (policy, now_ms) = (self.policy, self.now.steady_ms);
         let entry = self.table().entry(place);
         Some(Meta {
             kind: entry.kind(),
@@ -74,14 +74,14 @@ impl KeyView<'_> {
     /// Sets the key's idle time, for RESTORE's IDLETIME. Does nothing under an LFU or adaptive policy.
     pub fn set_idle_ms(&mut self, key: &[u8], idle_ms: u64) {
         if !self.is_lfu() {
-            self.set_clock(key, Policy::idle_clock(idle_ms, self.now_ms));
+            self.set_clock(key, Policy::idle_clock(idle_ms, self.now.steady_ms));
         }
     }
 
     /// Sets the key's LFU counter, for RESTORE's FREQ. Does nothing unless the policy is LFU or adaptive.
     pub fn set_frequency(&mut self, key: &[u8], frequency: u8) {
         if self.is_lfu() {
-            self.set_clock(key, self.policy.frequency_clock(frequency, self.now_ms));
+            self.set_clock(key, self.policy.frequency_clock(frequency, self.now.steady_ms));
         }
     }
 

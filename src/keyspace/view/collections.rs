@@ -77,7 +77,7 @@ impl KeyView<'_> {
     pub fn expire_fields<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
         // The key may be the shard's own or a borrowed one. Checking both tables for expired fields avoids hashing the
         // key to find out which.
-        let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any_due(self.now_ms);
+        let is_due = |space: &Keyspace| space.tables[self.db].field_expiries.any_due(self.now.unix_ms);
         if is_due(self.space) || self.borrowed.as_deref().is_some_and(is_due) {
             self.expire_fields_of(key, named);
         }
@@ -87,14 +87,14 @@ impl KeyView<'_> {
     fn expire_fields_of<'n>(&mut self, key: &[u8], named: impl Iterator<Item = &'n [u8]>) {
         let hash = self.hash(key);
         let Some(place) = self.lookup(key) else { return };
-        let (db, now_ms) = (self.db, self.now_ms);
+        let (db, now_ms) = (self.db, self.now.unix_ms);
         self.space().expire_fields(db, place, hash, now_ms, MAX_LAZY_EXPIRED_FIELDS, named);
     }
 
     /// Returns the current time for checking field expiry: fields that expire before this time are invisible. Returns 0
     /// for commands from a primary, because the primary deletes expired fields explicitly.
     pub fn fields_now_ms(&self) -> u64 {
-        if self.space.expiry_mode.keeps_expired() { 0 } else { self.now_ms }
+        if self.space.expiry_mode.keeps_expired() { 0 } else { self.now.unix_ms }
     }
 
     /// Updates the index of field expiries after the earliest expiry in an unpacked hash or set has changed. For packed

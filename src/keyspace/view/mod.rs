@@ -17,6 +17,7 @@ use super::expiry::{ExpiryMode, is_due, note_expired};
 use super::hash::{KeyHash, Rng};
 use super::space::Keyspace;
 use super::table::{EntryPlace, Table};
+use crate::base::clock::Now;
 use crate::types::value::{Expiry, Kind, NewStr, ValueRef, WrongType};
 
 /// Caches the hash of the most recently used key. The whole key is stored too, in four 64-bit words, so a different key
@@ -63,7 +64,7 @@ pub struct KeyView<'a> {
     /// redirected to the scratch keyspace.
     is_mixed: bool,
     policy: &'a Policy,
-    now_ms: u64,
+    now: Now,
     db: usize,
     recent: RecentKey,
     /// The address, length and hash of the key passed to [`KeyView::hint_hash`].
@@ -73,7 +74,7 @@ pub struct KeyView<'a> {
 impl<'v> KeyView<'v> {
     /// Panics if there is no such database.
     #[inline]
-    pub(super) fn new(space: &'v mut Keyspace, db: usize, now_ms: u64, policy: &'v Policy) -> Self {
+    pub(super) fn new(space: &'v mut Keyspace, db: usize, now: Now, policy: &'v Policy) -> Self {
         assert!(db < space.tables.len(), "database {db} is out of range 0..{}", space.tables.len());
         Self {
             space,
@@ -81,7 +82,7 @@ impl<'v> KeyView<'v> {
             home: KeyLocation::Here,
             is_mixed: false,
             policy,
-            now_ms,
+            now,
             db,
             recent: RecentKey::NONE,
             known: None,
@@ -109,7 +110,12 @@ impl<'v> KeyView<'v> {
 impl KeyView<'_> {
     /// Returns the Unix time in milliseconds, which is fixed for the whole command.
     pub fn now_ms(&self) -> u64 {
-        self.now_ms
+        self.now.unix_ms
+    }
+
+    /// Returns the time on the steady clock, from which timeouts count.
+    pub fn steady_ms(&self) -> u64 {
+        self.now.steady_ms
     }
 
     /// Returns whether setting the expiry `at_ms` must delete the key immediately.
@@ -117,7 +123,7 @@ impl KeyView<'_> {
     /// Always false for commands from a primary, even if they are applied late. A later command may extend the expiry,
     /// and the primary sends deletions explicitly.
     pub fn is_past(&self, at_ms: u64) -> bool {
-        at_ms <= self.now_ms && !self.space.expiry_mode.keeps_expired()
+        at_ms <= self.now.unix_ms && !self.space.expiry_mode.keeps_expired()
     }
 
     /// Returns whether the commands come from a primary. The primary has validated them, so they may use syntax that is
@@ -145,7 +151,7 @@ impl KeyView<'_> {
     pub fn in_db(&mut self, db: usize) -> KeyView<'_> {
         let (recent, known, is_mixed) = (self.recent, self.known, self.is_mixed);
         let borrowed = self.borrowed.as_deref_mut();
-        KeyView { borrowed, recent, known, is_mixed, ..KeyView::new(self.space, db, self.now_ms, self.policy) }
+        KeyView { borrowed, recent, known, is_mixed, ..KeyView::new(self.space, db, self.now, self.policy) }
     }
 
     /// Supplies the slot of the key that the next calls will use, if the router has already computed it.
@@ -295,7 +301,7 @@ impl KeyView<'_> {
     #[inline]
     fn lookup_hashed(&mut self, hash: KeyHash, key: &[u8]) -> Option<EntryPlace> {
         let place = self.table().find(hash, key)?;
-        let (db, now_ms) = (self.db, self.now_ms);
+        let (db, now_ms) = (self.db, self.now.unix_ms);
         let gone = self.space().remove_if_due(db, place, now_ms);
         (!gone).then_some(place)
     }
@@ -322,7 +328,7 @@ impl KeyView<'_> {
             return;
         }
         let clock = self.table().entry(place).clock();
-        let touched = self.space.clock_after_access(self.policy, clock, self.now_ms);
+        let touched = self.space.clock_after_access(self.policy, clock, self.now.steady_ms);
         // An LRU clock changes at most once per second, so this usually avoids dirtying the entry's cache line.
         if touched != clock {
             self.table().entry_mut(place).set_clock(touched);
@@ -332,7 +338,7 @@ impl KeyView<'_> {
     /// Returns the access clock for a key that the command creates.
     #[inline]
     fn new_clock(&mut self, hash: KeyHash) -> u32 {
-        self.space.clock_of_new_key(self.policy, self.db, hash, self.now_ms)
+        self.space.clock_of_new_key(self.policy, self.db, hash, self.now.steady_ms)
     }
 
     /// Makes the key the most recently modified one under an LRM policy. [`Self::changed`] includes this. Call it alone
@@ -346,7 +352,7 @@ impl KeyView<'_> {
 
     #[inline(never)]
     fn set_modification_time(&mut self, key: &[u8]) {
-        let (hash, clock) = (self.hash(key), self.policy.new_clock(self.now_ms));
+        let (hash, clock) = (self.hash(key), self.policy.new_clock(self.now.steady_ms));
         if let Some(place) = self.table().find(hash, key) {
             self.table().entry_mut(place).set_clock(clock);
         }
@@ -399,7 +405,7 @@ impl KeyView<'_> {
         let Some(place) = self.table().find(hash, key) else { return self.insert(hash, key, value, expiry) };
         let entry = self.table().entry(place);
         let old = entry.expire_at_ms();
-        let due = old.is_some_and(|at_ms| is_due(at_ms, self.now_ms));
+        let due = old.is_some_and(|at_ms| is_due(at_ms, self.now.unix_ms));
         let replaced = !due || self.space().expiry_mode != ExpiryMode::Own;
         let expire_at_ms = match expiry {
             Expiry::None => None,

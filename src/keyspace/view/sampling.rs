@@ -26,16 +26,16 @@ impl KeyView<'_> {
     #[cold]
     #[inline(never)]
     fn record_sampled_read(&mut self, hash: KeyHash, place: Option<EntryPlace>) {
-        let table = &*self.table();
-        let found = Found::of(place.map(|place| table.entry(place)));
-        self.space.record_read(self.db, hash, found, self.now_ms);
+        let (now, table) = (self.now, &*self.table());
+        let found = Found::of(place.map(|place| table.entry(place)), now);
+        self.space.record_read(self.db, hash, found, self.now.steady_ms);
     }
 
     #[cold]
     #[inline(never)]
     fn record_sampled_write(&mut self, hash: KeyHash, key: &[u8]) {
-        let table = &*self.table();
-        let found = Found::of(table.find(hash, key).map(|place| table.entry(place)));
-        self.space.record_write(self.db, hash, found, self.now_ms);
+        let (now, table) = (self.now, &*self.table());
+        let found = Found::of(table.find(hash, key).map(|place| table.entry(place)), now);
+        self.space.record_write(self.db, hash, found, self.now.steady_ms);
     }
 }

@@ -76,7 +76,7 @@ impl KeyView<'_> {
     #[inline]
     fn read_string_entry(&mut self, place: EntryPlace) -> Result<(&Entry, &mut Compressor), WrongType> {
         self.touch_at(place);
-        let (db, now_ms, policy, home) = (self.db, self.now_ms, self.policy, self.home);
+        let (db, now_ms, policy, home) = (self.db, self.now.steady_ms, self.policy, self.home);
         let space = self.space();
         let entry = space.tables[db].entry_mut(place);
         if entry.kind() != Kind::String {

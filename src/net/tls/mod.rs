@@ -225,9 +225,9 @@ pub(crate) fn is_failure(error: &io::Error) -> bool {
 
 /// Logs a TLS failure with a peer. Failures beyond [`MAX_WARNINGS_PER_SECOND`] are logged at level `verbose`.
 pub(crate) fn log_failure(peer: Option<SocketAddr>, reason: impl fmt::Display) {
-    /// The current Unix time in seconds, and the number of TLS failures during that second.
+    /// The current second, and the number of TLS failures during that second.
     static RECENT: Mutex<(u64, u32)> = Mutex::new((0, 0));
-    let second = clock::unix_ms() / 1000;
+    let second = clock::steady_ms() / 1000;
     let failures = {
         let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
         *recent = (second, if recent.0 == second { recent.1 + 1 } else { 1 });

@@ -60,7 +60,7 @@ impl Store {
     }
 
     fn with_deadline(&self, session: &[u8]) -> Vec<u8> {
-        let deadline_ms = clock::unix_ms() + u64::from(self.timeout_s) * 1000;
+        let deadline_ms = clock::steady_ms() + u64::from(self.timeout_s) * 1000;
         [&deadline_ms.to_le_bytes(), session].concat()
     }
 }
@@ -68,7 +68,7 @@ impl Store {
 /// Returns the session from the output of [`Store::with_deadline`], unless it has expired.
 fn session_if_unexpired(stored: &[u8]) -> Option<Vec<u8>> {
     let (deadline_ms, session) = stored.split_first_chunk()?;
-    (clock::unix_ms() < u64::from_le_bytes(*deadline_ms)).then(|| session.to_vec())
+    (clock::steady_ms() < u64::from_le_bytes(*deadline_ms)).then(|| session.to_vec())
 }
 
 impl ProducesTickets for Store {

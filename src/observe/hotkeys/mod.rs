@@ -19,10 +19,11 @@ use crate::resp::{Args, Writer};
 use crate::slots::{self, SLOTS};
 use crate::types::rng::Rng;
 
-/// A reading of the wall clock and of the process's CPU time.
+/// A reading of the clocks and of the process's CPU time.
 #[derive(Clone, Copy)]
 pub struct Times {
     pub unix_ms: u64,
+    pub steady_ms: u64,
     pub cpu: CpuTime,
 }
 
@@ -88,7 +89,7 @@ impl HotKeys {
 
     /// Returns whether key tracking is still active although the DURATION of HOTKEYS START has passed.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
-        self.is_active() && self.options.duration_ms.is_some_and(|duration| now_ms >= self.started.unix_ms + duration)
+        self.is_active() && self.options.duration_ms.is_some_and(|duration| now_ms >= self.started.steady_ms + duration)
     }
 
     pub fn stop(&mut self, now: Times) {
@@ -175,7 +176,7 @@ fn totals(first: &HotKeys, shards: &[HotKeys], now: Times) -> Vec<(&'static str,
         (selects, "net-bytes-all-commands-selected-slots", selected.bytes),
         (true, "net-bytes-all-commands-all-slots", all.bytes),
         (true, "collection-start-time-unix-ms", start.unix_ms),
-        (true, "collection-duration-ms", end.unix_ms.saturating_sub(start.unix_ms)),
+        (true, "collection-duration-ms", end.steady_ms.saturating_sub(start.steady_ms)),
         (options.cpu, "total-cpu-time-user-ms", end.cpu.user_us.saturating_sub(start.cpu.user_us) / 1000),
         (options.cpu, "total-cpu-time-sys-ms", end.cpu.sys_us.saturating_sub(start.cpu.sys_us) / 1000),
         (options.net, "total-net-bytes", sampled.bytes),

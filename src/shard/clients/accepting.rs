@@ -103,7 +103,7 @@ impl Shard {
         let id = self.env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed);
         let unix_path = (listener == LISTENER_UNIX).then(|| self.env.config.unixsocket.display().to_string());
         let session = Session::new(&self.access.users).reserved_if(is_reserved);
-        let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now_ms);
+        let mut client = Client::new(id, socket, ends, unix_path, session, self.env.now.steady_ms);
         client.identity.is_forwarded = listener == LISTENER_FORWARDED;
         client.placement.pinned.set(is_reserved || matches!(listener, LISTENER_SHARD | LISTENER_IN_PROCESS));
         self.client_memory.admit(&mut client);

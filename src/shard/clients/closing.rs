@@ -61,7 +61,7 @@ impl Shard {
     pub(crate) fn sweep_clients(&mut self, io: &mut ShardIo) {
         self.trim_reserve(io);
         let timeout_ms = u64::from(self.env.config.timeout) * 1000;
-        let now_ms = self.env.now_ms;
+        let now_ms = self.env.now.steady_ms;
         let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
         let mut unfinished = Vec::new();
         for Connection { input, client } in self.clients.sweep() {

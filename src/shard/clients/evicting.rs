@@ -93,7 +93,7 @@ struct Survey {
 }
 
 fn survey_clients(env: &Env, clients: &mut ClientTable, registry: &Registry, excess: Excess) -> Survey {
-    let (mut survey, now_ms) = (Survey::default(), env.now_ms);
+    let (mut survey, now_ms) = (Survey::default(), env.now.steady_ms);
     for Connection { input, client } in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
         if (client.paused_by.any() || !client.output.replies.is_empty())
             && client.blocked.is_none()
@@ -203,7 +203,8 @@ impl Shard {
         }
         self.client_memory.charge(&self.env, self.pubsub.registry(), connection);
         let (client, limit) = (&connection.client, self.client_memory.limits.total);
-        let evicts = client.output.charged_bytes > limit && Excess::Total { limit }.may_close(client, self.env.now_ms);
+        let evicts =
+            client.output.charged_bytes > limit && Excess::Total { limit }.may_close(client, self.env.now.steady_ms);
         if evicts {
             self.report_eviction(io, connection, Excess::Total { limit });
         }
@@ -212,7 +213,7 @@ impl Shard {
 
     /// Closes a chosen client, unless it has left or become exempt meanwhile.
     fn evict(&mut self, io: &mut ShardIo, socket: SocketId, excess: Excess) {
-        if self.clients.get(socket).is_some_and(|client| excess.may_close(client, self.env.now_ms)) {
+        if self.clients.get(socket).is_some_and(|client| excess.may_close(client, self.env.now.steady_ms)) {
             self.with_connection(socket, |shard, connection| shard.report_eviction(io, connection, excess));
             self.close(io, socket);
         }

@@ -25,7 +25,7 @@ impl Shard {
         {
             return self.fail_tls(io, socket, "a handshake on a plain port (connect to 'tls-port', or without TLS)");
         }
-        let now_ms = self.env.now_ms;
+        let now_ms = self.env.now.steady_ms;
         self.serve(io, socket, |shard, io, connection| {
             connection.client.traffic.active_ms = now_ms;
             connection.client.traffic.received_bytes += data.len() as u64;
@@ -36,7 +36,7 @@ impl Shard {
 
     /// Handles part of a large value that was received directly into its final buffer.
     pub(in crate::shard) fn on_received_into(&mut self, io: &mut ShardIo, socket: SocketId, buffer: Vec<u8>) {
-        let now_ms = self.env.now_ms;
+        let now_ms = self.env.now.steady_ms;
         self.serve(io, socket, |shard, io, connection| {
             connection.client.traffic.active_ms = now_ms;
             if let Some(large) = connection.input.parser.large() {
@@ -127,7 +127,7 @@ fn regulate_input(
     // Check the output size after each input as well as at the end of the tick, because one tick's input can produce
     // any amount of output.
     let output_bytes = client.output_bytes();
-    memory.follow_headroom(env.now_ms);
+    memory.follow_headroom(env.now.steady_ms);
     memory.postpone_or_resume(env, clients, connection, output_bytes);
     let Connection { input, client } = connection;
     if client.paused_by.has(PauseReason::LEAVING) && !input.ended {

@@ -60,8 +60,8 @@ fn take_output_to_linger_for(env: &Env, data: &mut Data, clients: &mut ClientTab
             return None;
         }
         let out = data.reply_gate_mut().take_last_output(env, clients, client);
-        let has_just_sent =
-            client.traffic.sent_bytes > 0 && env.now_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
+        let has_just_sent = client.traffic.sent_bytes > 0
+            && env.now.steady_ms.saturating_sub(client.output.sent_ms) < LINGER_AFTER_REPLY_MS;
         (!out.is_empty() || client.output.sending_bytes > 0 || has_just_sent).then_some(out)
     })?
 }

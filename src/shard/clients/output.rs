@@ -24,7 +24,7 @@ impl Shard {
     /// Sends the output of every client in the flush list, and closes or hands over those that are finished.
     #[inline]
     pub(in crate::shard) fn flush_clients(&mut self, io: &mut ShardIo) {
-        self.client_memory.follow_headroom(self.env.now_ms);
+        self.client_memory.follow_headroom(self.env.now.steady_ms);
         let to_flush = self.clients.begin_flush();
         for &socket in &to_flush {
             let disposition = self.with_connection(socket, |shard, connection| {
@@ -132,7 +132,7 @@ impl Shard {
             return io.tick_again();
         }
         client.output.sending_bytes = out.len();
-        client.output.sent_ms = self.env.now_ms;
+        client.output.sent_ms = self.env.now.steady_ms;
         self.metrics.stats.counters.writes_processed += 1;
         io.send_quietly(client.socket, out);
         if client.paused_by.has(PauseReason::ENDING) {
@@ -174,7 +174,7 @@ fn wait_for_rest_of_pipeline(env: &Env, fairness: &Fairness, client: &Client) ->
         awaits_keys || fairness.is_next(client.socket)
     };
     let began = output.pipeline_began_ms.filter(|_| is_more_coming && output.ready.len() <= COALESCE_BYTES)?;
-    COALESCE_MS.checked_sub(env.now_ms.abs_diff(began)).filter(|left| *left > 0)
+    COALESCE_MS.checked_sub(env.now.steady_ms.abs_diff(began)).filter(|left| *left > 0)
 }
 
 /// Returns the `client-output-buffer-limit` of a client's class.

@@ -82,7 +82,7 @@ impl ClientMemory {
         } else if client.paused_by.has(PauseReason::OUTPUT) {
             // TCP can hold back a client that still reads.
             let is_stalled =
-                client.output.sending_bytes > 0 && env.now_ms.abs_diff(client.output.sent_ms) >= STALLED_MS;
+                client.output.sending_bytes > 0 && env.now.steady_ms.abs_diff(client.output.sent_ms) >= STALLED_MS;
             is_stalled && !self.headroom.is_exhausted()
         } else {
             return false;
@@ -107,7 +107,7 @@ impl ClientMemory {
         if bytes as u64 >= HEADROOM_STEP_BYTES {
             self.read_headroom();
         }
-        let waited_ms = env.now_ms.abs_diff(client.traffic.active_ms);
+        let waited_ms = env.now.steady_ms.abs_diff(client.traffic.active_ms);
         // By then, the clients that could be closed for it have been.
         let is_overdue = waited_ms > CLOSABLE_AFTER_MS;
         if self.headroom.admits_value(bytes, is_overdue) && transit::may_allocate(bytes) {
@@ -118,7 +118,7 @@ impl ClientMemory {
         if waited_ms >= MAX_VALUE_WAIT_MS || bytes > self.headroom.bytes {
             client.output.overflow = Overflow::Headroom;
         } else {
-            client.output.held_ms = env.now_ms;
+            client.output.held_ms = env.now.steady_ms;
             self.unread.wanted_bytes = self.unread.wanted_bytes.max(bytes);
         }
         false
@@ -131,10 +131,10 @@ impl ClientMemory {
         if unread.sockets.is_empty() {
             return;
         }
-        if u128::from(env.now_ms.abs_diff(unread.polled_ms)) < INPUT_POLL.as_millis() {
+        if u128::from(env.now.steady_ms.abs_diff(unread.polled_ms)) < INPUT_POLL.as_millis() {
             return io.wake_within(INPUT_POLL);
         }
-        (unread.polled_ms, unread.wanted_bytes) = (env.now_ms, 0);
+        (unread.polled_ms, unread.wanted_bytes) = (env.now.steady_ms, 0);
         for socket in unread.sockets.drain(..) {
             if let Some(connection) = clients.get_mut(socket) {
                 connection.client.output.is_polled = false;

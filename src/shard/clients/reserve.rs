@@ -60,7 +60,7 @@ impl Shard {
         }
         while let Some(client) = self.reserve.0.front().and_then(|socket| self.clients.get(*socket))
             && (self.reserve.0.len() > RESERVED_CONNECTIONS
-                || self.env.now_ms.abs_diff(client.identity.connected_ms) > RESERVE_TIMEOUT_MS)
+                || self.env.now.steady_ms.abs_diff(client.identity.connected_ms) > RESERVE_TIMEOUT_MS)
         {
             let socket = client.socket;
             // The error could wait forever after replies that the client does not read.

@@ -354,7 +354,7 @@ fn find_present_keys<'a>(
             presence.several |= *first.get_or_insert(hash.hash) != hash.hash;
             if db != database {
                 presence.crosses_databases = true;
-            } else if space.peek(db, hash, key, env.now_ms).is_some() {
+            } else if space.peek(db, hash, key, env.now.unix_ms).is_some() {
                 presence.any_present = true;
             } else {
                 presence.any_missing = true;

@@ -92,10 +92,10 @@ impl Removal {
             return;
         }
         let own = self.pending.intersection(data.keyspace().slots());
-        let is_due = self.announce_at_ms <= env.now_ms || !own.difference(&self.announced).is_empty();
+        let is_due = self.announce_at_ms <= env.now.steady_ms || !own.difference(&self.announced).is_empty();
         if is_due && !own.is_empty() {
             self.announced = self.announced.union(&own);
-            self.announce_at_ms = env.now_ms + ANNOUNCE_INTERVAL_MS;
+            self.announce_at_ms = env.now.steady_ms + ANNOUNCE_INTERVAL_MS;
             data.log_slot_note(Note::Removing, &own);
         }
     }
@@ -125,7 +125,7 @@ impl Removal {
         let next = writable.iter().chain(self.pending.iter());
         let mut budget = KEYS_REMOVED_PER_STEP;
         for slot in next.take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP).collect::<Vec<_>>() {
-            let keys = data.remove_from_slot(slot, budget, env.now_ms);
+            let keys = data.remove_from_slot(slot, budget, env.now);
             data.log_deletions(&keys);
             self.removed_keys += keys.len();
             env.shared.counters.slot_keys_removed.fetch_add(keys.len() as u64, Ordering::Relaxed);
@@ -210,7 +210,7 @@ pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error
             let others = own.iter().filter(|slot| *slot != first);
             for slot in std::iter::once(first).chain(others).take(KEYS_REMOVED_PER_STEP / KEYS_PER_LOOKUP) {
                 if mixed.contains(slot) {
-                    keys.append(&mut shard.data.remove_by_cluster_slot(slot, &wanted, shard.env.now_ms));
+                    keys.append(&mut shard.data.remove_by_cluster_slot(slot, &wanted, shard.env.now));
                     left.remove(slot);
                     break;
                 }
@@ -218,14 +218,14 @@ pub(super) async fn flush(call: &TaskCall, wanted: SlotSet) -> Result<Out, Error
                     shard.data.importing().fail_all(io);
                 }
                 let budget = KEYS_REMOVED_PER_STEP - keys.len();
-                keys.append(&mut shard.data.remove_from_slot(slot, budget, shard.env.now_ms));
+                keys.append(&mut shard.data.remove_from_slot(slot, budget, shard.env.now));
                 if keys.len() == KEYS_REMOVED_PER_STEP {
                     break;
                 }
                 left.remove(slot);
             }
             for (db, key) in &keys {
-                shard.data.view(*db, shard.env.now_ms, false).event(key, EventClass::Generic, "del");
+                shard.data.view(*db, shard.env.now, false).event(key, EventClass::Generic, "del");
             }
             shard.process_key_changes(io, Some(author));
             (keys, left)
@@ -330,7 +330,7 @@ mod tests {
         let env = Env::for_tests();
         let mut data = Data::new(0..SLOTS, &env.config, 7);
         for key in (0..=KEYS_REMOVED_PER_STEP).map(|n| format!("{{a}}{n}")).chain(["b".to_owned()]) {
-            data.view(0, 0, false).set_string(key.as_bytes(), NewStr::Int(1), Expiry::None);
+            data.view(0, Default::default(), false).set_string(key.as_bytes(), NewStr::Int(1), Expiry::None);
         }
         let mut removal = Removal { pending: [slot_of(b"a")].into_iter().collect(), ..Removal::default() };
         for (keys_left, is_done) in [(2, false), (1, true)] {

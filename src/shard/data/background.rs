@@ -151,9 +151,9 @@ async fn free(core: Rc<Core<Shard>>) {
 
 impl Shard {
     fn housekeep(&mut self, io: &mut ShardIo) {
-        self.env.now_ms = clock::unix_ms();
-        self.metrics.stats.sample_rates(clock::unix_us());
-        self.metrics.stop_overdue_hot_keys(self.env.now_ms);
+        self.env.now = clock::Now::read();
+        self.metrics.stats.sample_rates(clock::steady_us());
+        self.metrics.stop_overdue_hot_keys(self.env.now.steady_ms);
         self.env.shared.of(self.env.id).changes.store(self.data.changes, Ordering::Relaxed);
         self.env.shared.pulse(self.env.id);
         memory::peak_bytes();

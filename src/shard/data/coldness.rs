@@ -17,6 +17,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use crate::base::clock::Now;
 use crate::keyspace::{Policy, Sample};
 
 /// The progress of a shard that has evicted as many keys as it holds.
@@ -149,7 +150,7 @@ pub(super) struct Reports<'a, F> {
     pub shards: usize,
     pub own: usize,
     pub policy: &'a Policy,
-    pub now_ms: u64,
+    pub now: Now,
 }
 
 /// The help that a shard needs from the others.
@@ -165,7 +166,7 @@ pub(super) enum Need {
 impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
     fn others(&self) -> impl Iterator<Item = (usize, &'r Report)> {
         let others = (0..self.shards).filter(|shard| *shard != self.own).map(|shard| (shard, (self.of)(shard)));
-        others.filter(|(_, report)| report.takes_part(self.now_ms))
+        others.filter(|(_, report)| report.takes_part(self.now.steady_ms))
     }
 
     pub(super) fn turn(&self) -> Turn {
@@ -179,7 +180,7 @@ impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
                 Coldness::Cutoff(cutoff) => coldest = coldest.max(cutoff),
             }
         }
-        let bar_of = |cutoff| self.policy.about_as_cold_as(cutoff, self.now_ms);
+        let bar_of = |cutoff| self.policy.about_as_cold_as(cutoff, self.policy.scoring_ms(self.now));
         let min_score = if awaits_report { u64::MAX } else { bar_of(coldest) };
         let bar = bar_of(if let Coldness::Cutoff(cutoff) = own.coldness() { coldest.max(cutoff) } else { coldest });
         let turn = Turn { min_score, bar, slowest: None, min_progress: first.saturating_sub(MAX_LAG) };
@@ -197,7 +198,7 @@ impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
         let slowest = turn.slowest.unwrap_or((self.of)(self.own).progress(&turn));
         let mut wants_help = need != Need::Reports;
         for (shard, report) in self.others() {
-            let (progress, age_ms) = (report.progress(&turn), report.age_ms(self.now_ms));
+            let (progress, age_ms) = (report.progress(&turn), report.age_ms(self.now.steady_ms));
             let is_due = progress <= slowest + MAX_LEAD;
             let is_asked = match report.coldness() {
                 Coldness::Unknown => true,
@@ -239,7 +240,7 @@ mod tests {
 
         fn seen_by<'a>(&'a self, own: usize, now_ms: u64) -> Reports<'a, impl Fn(usize) -> &'a Report> {
             let of = |shard: usize| &self.reports[shard];
-            Reports { of, shards: self.reports.len(), own, policy: &self.policy, now_ms }
+            Reports { of, shards: self.reports.len(), own, policy: &self.policy, now: Now::simulated(now_ms) }
         }
 
         fn sample(&self, shard: usize, cutoff: u64, keys: usize) {

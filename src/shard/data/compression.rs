@@ -66,7 +66,7 @@ impl Data {
         compressor.free_buffers();
         compressor.set_limits(limits);
         compressor.set_loading(env.role == Role::Restoring);
-        if compressor.has_work(env.now_ms)
+        if compressor.has_work(env.now.steady_ms)
             && !self.is_compressing
             && let Some((core, tasks)) = env.executor()
         {
@@ -102,7 +102,7 @@ fn ceiling_bytes(config: &Config) -> usize {
 async fn compress(core: Rc<Core<Shard>>) {
     loop {
         let began = Instant::now();
-        let rest = match core.with(|shard, _| shard.data.keyspace.compress_some(clock::unix_ms())) {
+        let rest = match core.with(|shard, _| shard.data.keyspace.compress_some(clock::steady_ms())) {
             CompressionStep::Compressed => REST_AFTER_COMPRESSING,
             CompressionStep::Searched => REST_AFTER_SEARCHING,
             CompressionStep::Idle => return core.with(|shard, _| shard.data.is_compressing = false),

@@ -370,7 +370,7 @@ impl Evictor<'_> {
             let turn = self.turn();
             let Data { keyspace, policy, importing, .. } = &mut *self.data;
             let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
-            if keyspace.evict_sampled(policy, env.now_ms, turn.min_score, &is_evictable).is_some() {
+            if keyspace.evict_sampled(policy, policy.scoring_ms(env.now), turn.min_score, &is_evictable).is_some() {
                 (evicted, samples) = (evicted + 1, 0);
                 continue;
             }
@@ -379,7 +379,7 @@ impl Evictor<'_> {
                 report.sit_out(&turn);
                 return Stop::OthersFirst;
             }
-            if !turn.may_sample(report, env.now_ms) {
+            if !turn.may_sample(report, env.now.steady_ms) {
                 return Stop::OthersFirst;
             }
             if samples == MAX_SAMPLING_ROUNDS || self.sample(&turn).is_none() {
@@ -394,8 +394,8 @@ impl Evictor<'_> {
     fn sample(&mut self, turn: &Turn) -> Option<u64> {
         let Data { keyspace, policy, importing, .. } = &mut *self.data;
         let is_evictable = |hash| is_evictable(self.transactions, importing, hash);
-        let sample = keyspace.sample_victims(policy, self.env.now_ms, &is_evictable)?;
-        own_report(self.env).note_sample(sample, turn, self.env.now_ms);
+        let sample = keyspace.sample_victims(policy, policy.scoring_ms(self.env.now), &is_evictable)?;
+        own_report(self.env).note_sample(sample, turn, self.env.now.steady_ms);
         Some(sample.cutoff)
     }
 
@@ -431,7 +431,7 @@ impl Evictor<'_> {
         let previous = policy(previous);
         if previous.kind != self.data.policy.kind {
             if self.data.policy.kind.is_adaptive() && !previous.kind.is_adaptive() {
-                self.env.shared.memory.adaptive.take_over_from(&previous, self.env.now_ms);
+                self.env.shared.memory.adaptive.take_over_from(&previous, self.env.now.steady_ms);
             }
             own_report(self.env).set_coldness(Coldness::Unknown);
             self.data.maintain_eviction_policy(self.env);
@@ -477,7 +477,7 @@ impl Evictor<'_> {
 
     /// Publishes this shard's number of evictable keys plus objects awaiting lazy freeing.
     fn publish_evictable(&mut self) {
-        self.data.eviction.published_ms = self.env.now_ms;
+        self.data.eviction.published_ms = self.env.now.steady_ms;
         let keys = if self.may_evict() { self.data.keyspace.evictable(self.data.policy.kind.is_volatile()) } else { 0 };
         own_report(self.env).evictable.store(keys + self.data.upkeep.pending_frees(), Ordering::Relaxed);
     }
@@ -486,7 +486,7 @@ impl Evictor<'_> {
     /// the end of each tick while `maxmemory` is set.
     pub(crate) fn share_eviction(&mut self, io: &mut ShardIo) {
         let wanted = std::mem::take(&mut self.data.eviction.is_wanted);
-        if wanted || self.env.now_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
+        if wanted || self.env.now.steady_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS {
             self.publish_evictable();
             self.sample_time_above_limit();
         }
@@ -509,7 +509,7 @@ impl Evictor<'_> {
             ALL_SHARDS_EXCESS_BYTES.. => Need::AllShards,
         };
         reports(env, &self.data.policy).for_each_to_ask(need, |shard| {
-            if env.shared.of(shard).eviction.ask(env.now_ms) {
+            if env.shared.of(shard).eviction.ask(env.now.steady_ms) {
                 io.post(shard, Message::Notice(Box::new(Notice::Evict)));
             }
         });
@@ -547,7 +547,7 @@ fn own_report(env: &Env) -> &Report {
 
 fn reports<'a>(env: &'a Env, policy: &'a Policy) -> Reports<'a, impl Fn(usize) -> &'a Report> {
     let of = |shard: usize| &env.shared.of(shard).eviction;
-    Reports { of, shards: env.shards(), own: env.id, policy, now_ms: env.now_ms }
+    Reports { of, shards: env.shards(), own: env.id, policy, now: env.now }
 }
 
 /// Returns whether memory is so far above the limit that allocating commands must wait for eviction. False during a

@@ -45,13 +45,13 @@ impl Data {
 
     /// Logs the set of importing slots for replicas and the append-only file, if it is time to do so.
     pub(super) fn log_importing_slots_if_due(&mut self, env: &Env, pauses: &Pauses) {
-        if self.importing.note_at_ms.is_none_or(|at_ms| at_ms > env.now_ms)
+        if self.importing.note_at_ms.is_none_or(|at_ms| at_ms > env.now.steady_ms)
             || pauses.is_paused_except_for(WritePauseReason::Migration)
         {
             return;
         }
         let importing = &mut self.importing;
-        importing.note_at_ms = importing.slots.as_ref().map(|_| env.now_ms + IMPORT_LOG_INTERVAL_MS);
+        importing.note_at_ms = importing.slots.as_ref().map(|_| env.now.steady_ms + IMPORT_LOG_INTERVAL_MS);
         let slots = importing.slots.clone().unwrap_or_default();
         self.log_slot_note(Note::Importing, &slots);
     }

@@ -28,7 +28,7 @@ impl Data {
         if env.id == 0 && settings.is_some() {
             shared.memory.miss_ratio.review();
         }
-        self.keyspace.update_estimator(&shared.memory.miss_ratio, settings, overhead, env.now_ms);
+        self.keyspace.update_estimator(&shared.memory.miss_ratio, settings, overhead, env.now.steady_ms);
     }
 }
 

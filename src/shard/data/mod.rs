@@ -36,6 +36,7 @@ use super::clients::pauses::Pauses;
 use super::limits::MAX_STRING_BYTES;
 use super::pipeline::admission::Gates;
 use super::pipeline::call::{Call, Route};
+use crate::base::clock::Now;
 use crate::commands::blocking::Blocking;
 use crate::commands::propagation::Propagation;
 use crate::commands::{Ctx, Error, Flags, Outcome};
@@ -143,13 +144,13 @@ impl Data {
         route: Route,
         args: &Args<'_>,
         out: Writer<'_>,
-        now_ms: u64,
+        now: Now,
     ) -> (Outcome, bool) {
         self.policy.touches = call.touches;
         let logs = self.log.is_on();
         let (mut outcome, dirty) = {
             let mut ctx = Ctx {
-                keys: self.keyspace.view(call.database, now_ms, &self.policy),
+                keys: self.keyspace.view_at(call.database, now, &self.policy),
                 out,
                 max_bulk_bytes: if call.applied { MAX_STRING_BYTES } else { self.max_bulk_bytes },
                 encodings: &self.encodings,
@@ -188,11 +189,11 @@ impl Data {
         &mut self,
         call: &Call,
         out: Writer<'_>,
-        now_ms: u64,
+        now: Now,
         run: impl FnOnce(&mut Ctx<'_>),
     ) -> bool {
         self.policy.touches = call.touches;
-        let keys = self.keyspace.view(call.database, now_ms, &self.policy);
+        let keys = self.keyspace.view_at(call.database, now, &self.policy);
         let mut ctx = Ctx::new(keys, out, self.max_bulk_bytes, &self.encodings);
         run(&mut ctx);
         let changes = ctx.dirty;
@@ -221,9 +222,9 @@ impl Data {
 
     /// Lets a task change a database as a command's handler would, but without a reply or a log entry. Returns whether
     /// it changed data.
-    pub(super) fn write_unlogged(&mut self, database: usize, now_ms: u64, write: impl FnOnce(&mut Ctx<'_>)) -> bool {
+    pub(super) fn write_unlogged(&mut self, database: usize, now: Now, write: impl FnOnce(&mut Ctx<'_>)) -> bool {
         let mut out = Out::default();
-        let keys = self.keyspace.view(database, now_ms, &self.policy);
+        let keys = self.keyspace.view_at(database, now, &self.policy);
         let mut ctx = Ctx::new(keys, Writer::new(&mut out, Proto::Resp2), self.max_bulk_bytes, &self.encodings);
         write(&mut ctx);
         let changes = ctx.dirty;
@@ -232,8 +233,8 @@ impl Data {
     }
 
     /// Returns a view of a database's keys. If `visiting` is true, it includes the keys borrowed from other shards.
-    pub(super) fn view(&mut self, database: usize, now_ms: u64, visiting: bool) -> KeyView<'_> {
-        let keys = self.keyspace.view(database, now_ms, &self.policy);
+    pub(super) fn view(&mut self, database: usize, now: Now, visiting: bool) -> KeyView<'_> {
+        let keys = self.keyspace.view_at(database, now, &self.policy);
         match &mut self.borrowed {
             Some(borrowed) if visiting => keys.with_borrowed(borrowed),
             _ => keys,

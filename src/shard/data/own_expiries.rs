@@ -100,7 +100,7 @@ impl Data {
                 return;
             }
             let name = KeyId::new(db, self.keyspace.hasher().hash(key));
-            let at_ms = self.view(db, env.now_ms, call.visiting).expire_at_ms(key).flatten();
+            let at_ms = self.view(db, env.now, call.visiting).expire_at_ms(key).flatten();
             self.own_expiries.unsent.push((name, at_ms));
         });
     }

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::Data;
 use super::own_expiries::MovedExpiries;
+use crate::base::clock::Now;
 use crate::keyspace::MovedKeys;
 
 use crate::slots::{Ranges, SlotSet, cluster_slot_of};
@@ -58,16 +59,16 @@ impl Data {
     }
 
     /// Removes up to `limit` keys of a slot, from all databases.
-    pub(crate) fn remove_from_slot(&mut self, slot: u16, limit: usize, now_ms: u64) -> Keys {
+    pub(crate) fn remove_from_slot(&mut self, slot: u16, limit: usize, now: Now) -> Keys {
         let (space, mut keys) = (&self.keyspace, Keys::new());
         for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
             space.keys_in_slot(db, slot, limit - keys.len(), |key| keys.push((db, key.to_vec())));
         }
-        self.discard_keys(keys, now_ms)
+        self.discard_keys(keys, now)
     }
 
     /// Removes and returns all keys in `slot` whose slot in Redis Cluster is in `wanted`.
-    pub(crate) fn remove_by_cluster_slot(&mut self, slot: u16, wanted: &SlotSet, now_ms: u64) -> Keys {
+    pub(crate) fn remove_by_cluster_slot(&mut self, slot: u16, wanted: &SlotSet, now: Now) -> Keys {
         let (space, mut keys) = (&self.keyspace, Keys::new());
         for db in (0..space.databases()).filter(|db| !space.is_empty(*db)) {
             space.keys_in_slot(db, slot, usize::MAX, |key| {
@@ -76,12 +77,12 @@ impl Data {
                 }
             });
         }
-        self.discard_keys(keys, now_ms)
+        self.discard_keys(keys, now)
     }
 
-    fn discard_keys(&mut self, keys: Keys, now_ms: u64) -> Keys {
+    fn discard_keys(&mut self, keys: Keys, now: Now) -> Keys {
         for (db, key) in &keys {
-            self.view(*db, now_ms, false).discard(key);
+            self.view(*db, now, false).discard(key);
         }
         self.changes += keys.len() as u64;
         keys

@@ -226,7 +226,7 @@ impl Data {
             }
             None => (RecordFormat::PLAIN, None),
         };
-        self.keyspace.begin_snapshot(records, &self.policy, env.now_ms);
+        self.keyspace.begin_snapshot(records, &self.policy, env.now.steady_ms);
         let is_repair = format == Some(SnapshotFormat::Selection);
         if is_repair {
             self.keyspace.await_selection();
@@ -245,9 +245,9 @@ impl Data {
             is_mid_record: false,
             max_kept_bytes: max_kept_bytes(Headroom::now(), env.shared.active_shards()),
             unacknowledged: 0,
-            started_ms: env.now_ms,
+            started_ms: env.now.steady_ms,
             keys: self.key_count() as u64,
-            granted_ms: env.now_ms,
+            granted_ms: env.now.steady_ms,
             full_since_ms: None,
             waiting: None,
             counted: SnapshotStats::default(),
@@ -295,7 +295,7 @@ impl Data {
                 (Walk::More, None) if self.keyspace.snapshot_awaits_table() => return Turn::After(MAX_SLEEP),
                 (Walk::More, None) => return self.next_turn(gates),
                 (Walk::Done, None) => {
-                    self.snapshots.last_took_ms = Some(env.now_ms.saturating_sub(sending.started_ms));
+                    self.snapshots.last_took_ms = Some(env.now.steady_ms.saturating_sub(sending.started_ms));
                     post_chunk(io, Chunk { last: true, ..empty_chunk(id, env.id) });
                     self.end_snapshot(env, &mut metrics.stats.counters);
                     return Turn::Over;
@@ -365,8 +365,8 @@ impl Data {
         if kept_bytes < sending.max_kept_bytes {
             return sending.full_since_ms = None;
         }
-        let waited_ms = env.now_ms.abs_diff(*sending.full_since_ms.get_or_insert(env.now_ms));
-        if audience(env).is_awaited(waited_ms, env.now_ms.saturating_sub(sending.granted_ms)) {
+        let waited_ms = env.now.steady_ms.abs_diff(*sending.full_since_ms.get_or_insert(env.now.steady_ms));
+        if audience(env).is_awaited(waited_ms, env.now.steady_ms.saturating_sub(sending.granted_ms)) {
             gates.log_backpressure = true;
             io.wake_within(BOUND_POLL);
         } else {

@@ -5,7 +5,7 @@ use crate::slots::{SLOTS, slot_of};
 fn data_with(keys: &[&str]) -> Data {
     let mut data = Data::new(0..SLOTS, &Config::default(), 7);
     for key in keys {
-        data.view(0, 0, false).set_string(key.as_bytes(), NewStr::Copy(b"value"), Expiry::None);
+        data.view(0, Default::default(), false).set_string(key.as_bytes(), NewStr::Copy(b"value"), Expiry::None);
     }
     data
 }
@@ -16,7 +16,7 @@ fn imported_keys_are_hidden() {
     data.set_importing(&env, &Pauses::default(), [slot_of(b"a")].into_iter().collect());
     assert_eq!((data.key_count(), data.visible_keys(0)), (3, 1));
     for _ in 0..20 {
-        assert_eq!(data.random_visible_key(0, env.now_ms), Some(b"b".to_vec()));
+        assert_eq!(data.random_visible_key(0, env.now.unix_ms), Some(b"b".to_vec()));
     }
     data.set_importing(&env, &Pauses::default(), SlotSet::default());
     assert_eq!(data.visible_keys(0), 3);
@@ -25,7 +25,7 @@ fn imported_keys_are_hidden() {
 #[test]
 fn a_slot_is_emptied_in_bounded_steps() {
     let mut data = data_with(&["{a}1", "{a}2", "{a}3", "b"]);
-    let removed = [(); 3].map(|()| data.remove_from_slot(slot_of(b"a"), 2, 0).len());
+    let removed = [(); 3].map(|()| data.remove_from_slot(slot_of(b"a"), 2, Default::default()).len());
     assert_eq!((removed, data.changes()), ([2, 1, 0], 3));
     assert_eq!(data.used_slots().iter().collect::<Vec<_>>(), [slot_of(b"b")]);
 }

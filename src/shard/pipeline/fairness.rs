@@ -187,7 +187,7 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn awaits_heavy_runs(&self) -> bool {
         self.fairness.runs.min(self.transactions.runs.count()) >= HEAVY_RUNS
-            && self.fairness.has_light_clients(self.env.now_ms)
+            && self.fairness.has_light_clients(self.env.now.steady_ms)
             && clock::ticks() < self.fairness.runs_due
     }
 

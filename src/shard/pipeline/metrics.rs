@@ -259,7 +259,7 @@ impl Metrics {
             return;
         }
         let flags = command.flags;
-        let now_s = env.now_ms / 1000;
+        let now_s = env.now.unix_ms / 1000;
         let (request_bytes, reply_bytes) = (args.request_bytes() as u64, reply_bytes as u64);
         let measured =
             [(Kind::Slow, nanoseconds / 1000), (Kind::LargeRequest, request_bytes), (Kind::LargeReply, reply_bytes)];
@@ -347,7 +347,7 @@ fn first_slot(command: &Command, args: &Args<'_>) -> Option<u16> {
 }
 
 pub(in crate::shard) fn read_times() -> Times {
-    Times { unix_ms: clock::unix_ms(), cpu: CpuTime::of_process() }
+    Times { unix_ms: clock::unix_ms(), steady_ms: clock::steady_ms(), cpu: CpuTime::of_process() }
 }
 
 /// Returns the shortest command duration that a command log or the latency monitor records.

@@ -40,7 +40,7 @@ impl Shard {
         if !data.is_empty() {
             let client = &mut connection.client;
             if !client.paused_by.any() {
-                self.fairness.schedule_input(&self.batches, self.env.now_ms, client);
+                self.fairness.schedule_input(&self.batches, self.env.now.steady_ms, client);
             }
             if !client.is_heavy() {
                 client.output.pipeline_began_ms = None;
@@ -120,7 +120,7 @@ impl Shard {
         let client = &mut connection.client;
         let (began, is_heavy) = (self.metrics.command_began(), client.is_heavy());
         if client.output.replies.is_empty() && client.output.ready.is_empty() {
-            client.output.pipeline_began_ms = Some(self.env.now_ms);
+            client.output.pipeline_began_ms = Some(self.env.now.steady_ms);
         }
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
         let bytes_before = client.buffered_output_bytes();
@@ -135,7 +135,7 @@ impl Shard {
     pub(super) fn charge_turn(&mut self, client: &mut Client, began: u64, bytes_before: usize, is_heavy: bool) {
         let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
         self.client_memory.tick.note_output(output_bytes);
-        self.client_memory.note_replies(output_bytes, self.env.now_ms);
+        self.client_memory.note_replies(output_bytes, self.env.now.steady_ms);
         let nanoseconds = self.metrics.nanoseconds_since(began);
         client.traffic.usage.add(nanoseconds);
         if is_heavy {

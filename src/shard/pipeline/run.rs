@@ -73,7 +73,7 @@ impl Shard {
         let outcome = out.write_reply(proto, max_bytes, |out| {
             refused?;
             let outcome;
-            (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now_ms);
+            (outcome, changed) = self.data.run(call, self.dispatch.route(id), args, out, self.env.now);
             outcome
         });
         if overrides_expiry_mode {

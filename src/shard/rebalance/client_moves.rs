@@ -63,7 +63,7 @@ impl ClientMoves {
         busy: &[f64],
     ) {
         if self.slots.as_ref() != Some(&env.slots) {
-            (self.slots, self.slots_since_ms) = (Some(env.slots.clone()), env.now_ms);
+            (self.slots, self.slots_since_ms) = (Some(env.slots.clone()), env.now.steady_ms);
         }
         if env.id == 0 && busy.len() == 1 {
             return;
@@ -83,7 +83,7 @@ impl ClientMoves {
         if others.is_empty() {
             return;
         }
-        let movable = clients.iter().filter(|connection| may_begin_move(io, connection, env.now_ms));
+        let movable = clients.iter().filter(|connection| may_begin_move(io, connection, env.now.steady_ms));
         for socket in movable.map(|connection| connection.client.socket).collect::<Vec<_>>() {
             self.begin(env, clients, fairness, io, socket, others[random_u64() as usize % others.len()]);
         }
@@ -97,7 +97,7 @@ impl ClientMoves {
         io: &mut ShardIo,
         own: Option<&ShardLoad>,
     ) -> Vec<Candidate<SocketId>> {
-        let now_ms = env.now_ms;
+        let now_ms = env.now.steady_ms;
         let (mut candidates, mut weighed, mut total) = (Vec::new(), 0, 0.0);
         for connection in clients.next_for_load_estimate(CLIENTS_WEIGHED_PER_ROUND) {
             let client = &mut connection.client;
@@ -160,7 +160,7 @@ impl ClientMoves {
         let socket = client.socket;
         client.paused_by.add(PauseReason::MOVING);
         fairness.dequeue(client);
-        client.placement.moved_ms = env.now_ms;
+        client.placement.moved_ms = env.now.steady_ms;
         self.departures.push(Departure { socket, to, began: Instant::now(), stalled_since: None });
         io.stop_receiving(socket);
         io.await_sent(socket);
@@ -323,7 +323,7 @@ impl Shard {
             return self.env.shared.remove_client(self.env.id);
         };
         let socket = io.attach(moved.connection);
-        let fresh = Client::new(id, socket, identity.ends.clone(), None, session, self.env.now_ms);
+        let fresh = Client::new(id, socket, identity.ends.clone(), None, session, self.env.now.steady_ms);
         let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
         client.output.hold = moved.hold;
         self.client_memory.admit(&mut client);

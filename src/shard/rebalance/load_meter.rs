@@ -86,7 +86,7 @@ impl LoadMeter {
 /// from about [`CLIENTS_WEIGHED_PER_ROUND`] clients.
 fn count_clients(env: &Env, clients: &ClientTable, within: Duration) -> (f64, f64) {
     let stride = 1 + env.shared.of(env.id).clients.load(Ordering::Relaxed) / CLIENTS_WEIGHED_PER_ROUND;
-    let since_ms = env.now_ms.saturating_sub(within.as_millis() as u64);
+    let since_ms = env.now.steady_ms.saturating_sub(within.as_millis() as u64);
     let (mut in_use, mut queued) = (0, 0);
     for Connection { client, .. } in clients.sample(stride) {
         let waits = [PauseReason::TURN, PauseReason::SLICE, PauseReason::TRANSACTION]

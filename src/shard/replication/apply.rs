@@ -84,7 +84,7 @@ impl Shard {
                 Endpoints { peer: None, local: None },
                 None,
                 Session::internal(),
-                self.env.now_ms,
+                self.env.now.steady_ms,
             );
             client.session.modes.from_primary = true;
             self.clients.insert(Box::new(Connection { input: Input::default(), client }));

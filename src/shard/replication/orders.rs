@@ -113,7 +113,7 @@ impl CutStats {
     fn add(&self, env: &Env, data: &Data) {
         let keyspace = data.keyspace();
         for (db, (keys, expires)) in self.databases.iter().enumerate().filter(|(db, _)| !keyspace.is_empty(*db)) {
-            let stats = keyspace.db_stats(db, env.now_ms);
+            let stats = keyspace.db_stats(db, env.now.unix_ms);
             keys.fetch_add(stats.keys as u64, Ordering::Relaxed);
             expires.fetch_add(stats.expires as u64, Ordering::Relaxed);
         }
@@ -175,7 +175,7 @@ impl Shard {
             Order::PassBarrier(work) => barrier::start_barrier(&self.env, work),
             Order::AbortSnapshot { id } => self.data.abort_snapshot(&self.env, &mut self.metrics.stats.counters, id),
             Order::SelectKeys { id, names } => self.data.select_keys(id, &names),
-            Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now_ms),
+            Order::GrantSnapshot { id, bytes } => self.data.snapshots_mut().grant(id, bytes, self.env.now.steady_ms),
             Order::LookForSentinels => {
                 self.pubsub.receive_announcements(&self.env);
                 let sentinels = self.pubsub.registry().subscribers(Kind::Channel, SENTINEL_CHANNEL.as_bytes());

@@ -102,7 +102,7 @@ fn portable(args: &Args<'_>) -> OwnedArgs {
 /// For CLIENT PAUSE: waits until running scripts that may write have ended, or until the pause would be over. Fails
 /// with BUSY if a script takes too long.
 pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Outcome {
-    while call.here(|shard, _| shard.env.now_ms) < until_ms {
+    while call.here(|shard, _| shard.env.now.steady_ms) < until_ms {
         let found = call.on_live(|shard, _| {
             shard
                 .scripts

@@ -52,11 +52,11 @@ impl Shard {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        let now_ms = std::mem::replace(&mut self.env.now_ms, attempt.footprint.now_ms);
+        let now_ms = std::mem::replace(&mut self.env.now.unix_ms, attempt.footprint.now_ms);
         self.data.set_in_script(true);
         self.pubsub.receive_announcements(&self.env);
         let result = self.run_events(io, invocation, attempt);
-        self.env.now_ms = now_ms;
+        self.env.now.unix_ms = now_ms;
         self.data.set_in_script(false);
         result
     }
@@ -252,7 +252,7 @@ impl Shard {
         server: Server,
         call: &mut ScriptCall<'_>,
     ) -> u64 {
-        let mut client = self.scripts.client.take().unwrap_or_else(|| new_client(self.env.now_ms));
+        let mut client = self.scripts.client.take().unwrap_or_else(|| new_client(self.env.now.steady_ms));
         (client.session.database, client.session.proto) = (footprint.database, call.proto);
         std::mem::swap(&mut client.output.ready, call.reply);
         self.execute_server(io, &mut client, id, server, &call.args);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use super::Bundle;
 use super::bundle::{FragmentResult, Output};
+use crate::base::clock::Now;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Flags, Group};
 use crate::keyspace::{CopyReader, KeyCopy};
@@ -136,7 +137,7 @@ impl Shard {
         // Replies that wait for this one may be what postpones the client, so they do not count.
         let is_behind = client.paused_by.has(PauseReason::OUTPUT)
             && output.unread_bytes() > self.client_memory.turn_bytes()
-            && self.env.now_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
+            && self.env.now.steady_ms.abs_diff(output.sent_ms) < DEFERRED_READ_WAIT_MS;
         !is_behind && queue.reads.front().is_some_and(|read| output.replies.is_next(read.sequence))
     }
 
@@ -176,7 +177,7 @@ impl Shard {
             bytes += response.reply_bytes as usize;
         }
         self.client_memory.tick.note_output(bytes);
-        self.client_memory.note_replies(bytes, self.env.now_ms);
+        self.client_memory.note_replies(bytes, self.env.now.steady_ms);
     }
 
     fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: DeferredRead) -> Response {
@@ -192,7 +193,8 @@ impl Shard {
             let max_bytes = bytes_before.saturating_add(self.dispatch.max_reply_bytes);
             let outcome = out.write_reply(call.proto, max_bytes, |out| {
                 let args = bundle.batch().args(request);
-                reader.read(read.copy, bundle.now_ms, |keys| self.data.read_from(keys, &call, &args, out))
+                let now = Now { unix_ms: bundle.now_ms, ..self.env.now };
+                reader.read(read.copy, now, |keys| self.data.read_from(keys, &call, &args, out))
             });
             response.overflow = outcome.unwrap_or_else(|error| {
                 Writer::new(out, call.proto).error(error.message());

@@ -193,7 +193,7 @@ impl Sequenced {
         io: &mut ShardIo,
         mut bundle: Bundle,
     ) -> Result<(), Arc<Bundle>> {
-        (bundle.sender, bundle.now_ms) = (env.id, env.now_ms);
+        (bundle.sender, bundle.now_ms) = (env.id, env.now.unix_ms);
         let (bundle, shared) = (Arc::new(bundle), &env.shared);
         Inbox::offer(bundle.participants.iter().map(|owner| &*shared.of(*owner).bundles), &bundle);
         let is_free = self.are_keys_free(&bundle);

@@ -61,10 +61,10 @@ impl Shard {
             self.data.move_log_to(&mut prelude);
             output.prelude = prelude;
         }
-        let now_ms = replace(&mut self.env.now_ms, bundle.now_ms);
+        let now_ms = replace(&mut self.env.now.unix_ms, bundle.now_ms);
         self.run_fragments(io, bundle, part, &mut output);
-        self.env.now_ms = now_ms;
-        output.has_light_clients = self.fairness.has_light_clients(now_ms);
+        self.env.now.unix_ms = now_ms;
+        output.has_light_clients = self.fairness.has_light_clients(self.env.now.steady_ms);
         *part.output() = output;
         if self.gates.memory_limit && bundle.writes {
             // Evict where the keys were written, as for single-key commands. The sender has decided about OOM.
@@ -194,7 +194,7 @@ impl Shard {
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, call);
         let (mut count, mut changed) = (0, false);
         let Ok(overflow) = replies.write_reply::<Infallible>(call.proto, self.dispatch.max_reply_bytes, |out| {
-            changed = self.data.run_for_keys(call, out, self.env.now_ms, |ctx| {
+            changed = self.data.run_for_keys(call, out, self.env.now, |ctx| {
                 for (hash, argument) in hashes.iter().zip(arguments) {
                     ctx.keys.hint_hash(args.get(*argument as usize), *hash);
                     count += u32::from((split.run_key)(ctx, args, *argument as usize));

@@ -125,7 +125,7 @@ impl Shard {
         let call = self.call_of(&steps[0]);
         let Some(split) = self.dispatch.split(call.id) else { unreachable!("only split commands have key steps") };
         let overrides_expiry_mode = self.data.override_expiry_mode(&self.env, &self.gates, &call);
-        self.data.run_for_keys(&call, Writer::new(reply, call.proto), self.env.now_ms, |ctx| {
+        self.data.run_for_keys(&call, Writer::new(reply, call.proto), self.env.now, |ctx| {
             for (step, hash) in steps.iter().zip(hashes) {
                 ctx.keys.hint_hash(args.get(step.key as usize), *hash);
                 (split.run_key)(ctx, args, step.key as usize);

@@ -12,7 +12,6 @@ use super::group_users;
 use super::sentinel::is_sentinel;
 use crate::acl::limits::{MAX_GENERATED_BITS, MAX_USERS};
 use crate::acl::{Change, Compiler, DEFAULT_USER, User, Users, absent, file};
-use crate::base::clock;
 use crate::base::random::random_hex_digits;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
@@ -219,7 +218,7 @@ async fn log(call: Rc<TaskCall>) -> Result<Out, Error> {
             let (log, mut out) = (&mut shard.access.log, Writer::new(&mut out, proto));
             log.merge_from(recent);
             if let Some(count) = count {
-                log.write(&mut out, count as usize, clock::unix_us());
+                log.write(&mut out, count as usize);
             } else {
                 log.clear();
                 out.ok();

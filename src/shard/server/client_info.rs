@@ -46,8 +46,8 @@ pub(crate) fn describe(env: &Env, registry: &Registry, client: &Client, fd: i32,
         laddr: client.local_address(),
         fd,
         name: client.identity.name.clone(),
-        age: env.now_ms.saturating_sub(client.identity.connected_ms) / 1000,
-        idle: env.now_ms.saturating_sub(client.traffic.active_ms) / 1000,
+        age: env.now.steady_ms.saturating_sub(client.identity.connected_ms) / 1000,
+        idle: env.now.steady_ms.saturating_sub(client.traffic.active_ms) / 1000,
         flags,
         follows_redirects: client.identity.follows_redirects,
         db: client.session.database,
@@ -107,7 +107,7 @@ pub(crate) fn describe_connection(
 /// Returns the control executor's replication links as CLIENT LIST entries.
 pub(super) async fn links(call: &TaskCall) -> Result<Vec<ClientInfo>, Error> {
     let status = replication::status(call).await?;
-    let (now_ms, executor) = call.here(|shard, _| (shard.env.now_ms, shard.env.shards()));
+    let (now_ms, executor) = call.here(|shard, _| (shard.env.now.steady_ms, shard.env.shards()));
     let mut links: Vec<ClientInfo> = status.replicas.iter().map(|replica| describe_replica(replica, now_ms)).collect();
     let connected = status.link.as_ref().filter(|link| link.state == LinkState::Connected);
     links.extend(connected.map(|link| describe_primary(link, now_ms)));

@@ -263,7 +263,7 @@ async fn kill_links(call: &TaskCall, links: impl Iterator<Item = ClientInfo>) ->
 }
 
 async fn pause(call: Rc<TaskCall>) -> Result<Out, Error> {
-    let now_ms = call.here(|shard, _| shard.env.now_ms);
+    let now_ms = call.here(|shard, _| shard.env.now.steady_ms);
     let request = PauseRequest::parse(&call.args(), now_ms as i64)?;
     if request.until_ms > 0 {
         let pause = Pause { until_ms: request.until_ms as u64, writes_only: request.mode == PauseMode::Write };

@@ -372,7 +372,7 @@ fn create_keys(shard: &mut Shard, database: usize, numbers: Range<usize>, prefix
         slots = slots.difference(&group.closed).iter().filter(|slot| !data.importing().contains(*slot)).collect();
     }
     for number in numbers {
-        let mut view = data.view(database, env.now_ms, false);
+        let mut view = data.view(database, env.now, false);
         let digits = number.to_string();
         let key = [prefix, b":", digits.as_bytes()].concat();
         if slots.contains(slots::slot_of(&key)) && view.kind(&key).is_none() {
@@ -390,19 +390,19 @@ fn create_keys(shard: &mut Shard, database: usize, numbers: Range<usize>, prefix
 }
 
 fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Option<String> {
-    let meta = data.view(database, env.now_ms, false).meta(key)?;
+    let meta = data.view(database, env.now, false).meta(key)?;
     let idle_s = meta.idle_ms / 1000;
     Some(format!(
         "Value at:{:#x} refcount:1 encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{idle_s}",
         meta.bytes,
         meta.encoding,
         meta.bytes,
-        (env.now_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
+        (env.now.steady_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
     ))
 }
 
 fn value_digest(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> Digest {
-    let mut view = data.view(database, env.now_ms, false);
+    let mut view = data.view(database, env.now, false);
     let expires = view.expire_at_ms(key).flatten().into();
     view.value(key).map_or_else(Digest::default, |value| digest::value_digest(value, expires))
 }
@@ -415,7 +415,7 @@ fn database_digests(env: &Env, keyspace: &Keyspace) -> Vec<(u32, Digest)> {
         let mut any = false;
         let mut cursor = 0;
         loop {
-            let next = keyspace.for_each_from(database, cursor, usize::MAX, env.now_ms, |key, value, expiry| {
+            let next = keyspace.for_each_from(database, cursor, usize::MAX, env.now.unix_ms, |key, value, expiry| {
                 any = true;
                 joined.join(&digest::key_digest(key, value, expiry.into()));
             });

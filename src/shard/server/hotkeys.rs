@@ -81,7 +81,7 @@ async fn reset(core: Rc<Core<Shard>>) -> Outcome {
 }
 
 async fn collect(core: Rc<Core<Shard>>) -> Vec<HotKeys> {
-    let now_ms = clock::unix_ms();
+    let now_ms = clock::steady_ms();
     let per_shard = on_all(&core, move |shard, _| {
         shard.metrics.stop_overdue_hot_keys(now_ms);
         shard.metrics.hot_keys().cloned()
@@ -96,7 +96,7 @@ fn has_foreground_session(core: &Core<Shard>) -> bool {
 
 fn is_active(core: &Core<Shard>) -> bool {
     core.with(|shard, _| {
-        shard.metrics.stop_overdue_hot_keys(clock::unix_ms());
+        shard.metrics.stop_overdue_hot_keys(clock::steady_ms());
         shard.metrics.hot_keys().is_some_and(HotKeys::is_active)
     })
 }

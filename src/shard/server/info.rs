@@ -173,7 +173,7 @@ async fn gather(call: &TaskCall, with_dormant: bool, with_commands: bool) -> Res
 impl Shard {
     /// Collects this shard's statistics from its parts.
     fn report(&mut self, io: &mut ShardIo, with_commands: bool) -> Report {
-        let now_ms = self.env.now_ms;
+        let now_ms = self.env.now.unix_ms;
         let above_limit = self.evictor().sample_time_above_limit();
         let mut stats = if with_commands { self.metrics.stats.clone() } else { self.metrics.stats.without_commands() };
         let keys = self.data.keyspace().stats();
@@ -211,7 +211,7 @@ impl Shard {
             compaction: self.data.running_compaction(),
             changes: self.data.changes(),
             garbage: self.data.upkeep().pending_frees(),
-            snapshot: self.data.snapshot_info(self.env.now_ms),
+            snapshot: self.data.snapshot_info(self.env.now.steady_ms),
             last_snapshot_s: self.data.snapshots().last_duration_seconds(),
             subscribers: self.pubsub.registry().clients(),
             tracking_clients: self.tracking.client_count(),
@@ -375,7 +375,7 @@ fn server_info(env: &Env, driver: DriverKind) -> ServerInfo {
         uptime_seconds: env.shared.process.started.elapsed().as_secs(),
         hz,
         configured_hz: config.hz.into(),
-        lru_clock: (now_us / 1_000_000) as u32 & 0x00ff_ffff,
+        lru_clock: (env.now.steady_ms / 1000) as u32 & 0x00ff_ffff,
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
         availability_zone: config.availability_zone.clone(),
         config_file: config.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),

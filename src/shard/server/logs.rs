@@ -94,7 +94,7 @@ async fn histogram(call: &TaskCall) -> Result<Out, Error> {
 
 fn doctor_input(call: &TaskCall) -> DoctorInput {
     call.here(|shard, _| DoctorInput {
-        unix_time_seconds: shard.env.now_ms / 1000,
+        unix_time_seconds: shard.env.now.unix_ms / 1000,
         slowlog_slower_than_us: shard.env.config.slowlog_log_slower_than,
         hz: shard.env.config.hz.into(),
         anon_huge_pages: memory::huge_page_bytes(),

@@ -219,11 +219,11 @@ pub(in crate::shard) fn check_tls_files(env: &Env, coordinator: &mut Coordinator
     if env.id == 0
         && env.config.tls.is_some()
         && let Some((core, tasks)) = env.executor()
-        && coordinator.begin_tls_check(env.now_ms, interval_ms)
+        && coordinator.begin_tls_check(env.now.steady_ms, interval_ms)
     {
         tasks.spawn(async move {
             reload_tls(&core).await;
-            core.with(|shard, _| shard.coordinator.end_tls_check(shard.env.now_ms));
+            core.with(|shard, _| shard.coordinator.end_tls_check(shard.env.now.steady_ms));
         });
     }
 }

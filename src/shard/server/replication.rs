@@ -236,7 +236,7 @@ pub(super) fn parse_wait_aof(env: &Env, args: &Args<'_>) -> Result<Wait, Error> 
 }
 
 fn parse_timeout_ms(env: &Env, arg: &[u8]) -> Result<u64, Error> {
-    Ok(deadline_from_millis(arg, env.now_ms)?.map_or(0, |until_ms| until_ms - env.now_ms))
+    Ok(deadline_from_millis(arg, env.now.steady_ms)?.map_or(0, |until_ms| until_ms - env.now.steady_ms))
 }
 
 /// Runs WAIT inside a MULTI block or script, where it reports the current count without waiting.

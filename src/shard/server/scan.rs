@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::base::clock::Now;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::int;
 use crate::commands::sort::StringList;
@@ -130,10 +131,10 @@ impl Shard {
         let Some((part, options)) = self.local_page(client, args) else {
             return self.start_call(client, id, args, scan);
         };
-        let now_ms = self.env.listing_ms(client.routing);
+        let now = Now { unix_ms: self.env.listing_ms(client.routing), ..self.env.now };
         self.read_keyspace(io, client, id, args, |data, out| {
             scan_options::reply(out, |found| {
-                let (next, _) = scan_part(data, now_ms, part, &options, |key| found.push(key));
+                let (next, _) = scan_part(data, now, part, &options, |key| found.push(key));
                 part.position_after(next).map_or(0, cursor_of)
             });
         });
@@ -171,8 +172,9 @@ pub(super) async fn scan_range(
     while let Some((owner, part)) = page.next_part(&slots) {
         let options = options.clone();
         let work = move |shard: &mut Shard, _: &mut ShardIo| {
-            let (mut keys, now_ms) = (StringList::default(), shard.env.listing_ms(client));
-            (scan_part(&mut shard.data, now_ms, part, &options, |key| keys.push(Some(key))), keys)
+            let now = Now { unix_ms: shard.env.listing_ms(client), ..shard.env.now };
+            let mut keys = StringList::default();
+            (scan_part(&mut shard.data, now, part, &options, |key| keys.push(Some(key))), keys)
         };
         // Lock the owning shard's keys. Otherwise the scan would miss keys that it has lent to another shard.
         let (scanned, keys) = call.on_locked(owner, Claims::all(Mode::Shared), work).await?;
@@ -195,21 +197,21 @@ pub(super) fn write_page(call: &TaskCall, cursor: &str, keys: &[StringList]) -> 
 /// Passes the matching keys to `emit`. Also returns the number of keys examined, matching or not.
 fn scan_part(
     data: &mut Data,
-    now_ms: u64,
+    now: Now,
     PagePart { database, cursor, end, count }: PagePart,
     options: &ScanOptions,
     mut emit: impl FnMut(&[u8]),
 ) -> (Next, usize) {
     let (mut due, mut examined) = (Vec::new(), 0);
     data.keyspace_mut().sort_for_scan(database, cursor, count);
-    let next = data.keyspace().scan_below(database, cursor, end, count, now_ms, |met| {
+    let next = data.keyspace().scan_below(database, cursor, end, count, now.unix_ms, |met| {
         examined += 1;
         if options.wants(&met) && !data.hides(met.key) {
             if met.is_due { due.push(met.key.to_vec()) } else { emit(met.key) }
         }
     });
     // As with any command, expired keys are removed when they are encountered.
-    let mut view = data.view(database, now_ms, false);
+    let mut view = data.view(database, now, false);
     due.iter().for_each(|key| {
         view.exists(key);
     });

@@ -80,9 +80,8 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
     let check = call.slot_check(id);
     let loaded = call.on(slots.shard_of_key(&key), move |shard, io| {
         check(shard)?;
-        let loaded = shard.run_for_sort_task(io, task, |env, data| {
-            query.load(&mut data.view(task.database, env.now_ms, false), &key)
-        });
+        let loaded = shard
+            .run_for_sort_task(io, task, |env, data| query.load(&mut data.view(task.database, env.now, false), &key));
         loaded.map(|elements| (query, elements))
     });
     let (query, elements) = loaded.await.ok_or(SHUTTING_DOWN)??;
@@ -120,7 +119,7 @@ async fn run(call: &TaskCall, id: CommandId, task: Task, mut query: Query) -> Re
         check(shard)?;
         let mut outcome = Ok(());
         let changed = shard.run_for_sort_task(io, task, |env, data| {
-            data.write_unlogged(task.database, env.now_ms, |ctx| outcome = store(ctx, &destination, &result))
+            data.write_unlogged(task.database, env.now, |ctx| outcome = store(ctx, &destination, &result))
         });
         outcome.map(|()| (changed, destination, result))
     });
@@ -167,7 +166,7 @@ async fn values_of(
         let pattern = pattern.clone();
         let answer = call.on(shard, move |shard, io| {
             shard.run_for_sort_task(io, task, |env, data| {
-                look_up_all(&mut data.view(task.database, env.now_ms, false), &pattern, elements.elements())
+                look_up_all(&mut data.view(task.database, env.now, false), &pattern, elements.elements())
             })
         });
         answers.push(answer.await.ok_or(SHUTTING_DOWN)?);

@@ -25,7 +25,9 @@ fn stalled_reader(world: &mut World) -> Peer {
     let read = format!("HGET {hash} f\n");
     world.send(client, &format!("{}HSET {hash} f new\n{read}", read.repeat(READS)));
     world.leave_unread(client, OUTPUT_PAUSE_BYTES + 1);
-    world.with(0, |shard, _| shard.clients.get_mut(client.socket).unwrap().client.output.sent_ms = shard.env.now_ms);
+    world.with(0, |shard, _| {
+        shard.clients.get_mut(client.socket).unwrap().client.output.sent_ms = shard.env.now.steady_ms
+    });
     world.settle();
     assert!(buffered_bytes(world, client) < OUTPUT_PER_TURN_BYTES + 2 * VALUE_BYTES);
     client

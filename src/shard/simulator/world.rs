@@ -81,7 +81,7 @@ impl World {
     pub(super) fn with<R>(&self, core: usize, f: impl FnOnce(&mut Shard, &mut ShardIo) -> R) -> R {
         let now_ms = self.now_ms;
         self.cores[core].with(|shard, io| {
-            shard.env.now_ms = now_ms;
+            shard.env.now = clock::Now::simulated(now_ms);
             f(shard, io)
         })
     }
@@ -99,7 +99,7 @@ impl World {
                 Endpoints { peer: None, local: None },
                 None,
                 Session::internal(),
-                shard.env.now_ms,
+                shard.env.now.steady_ms,
             );
             // Pretend that a send is always in flight, so that replies stay where the test can read them.
             client.output.sending_bytes = 1;
@@ -120,7 +120,7 @@ impl World {
                 Endpoints { peer: None, local: None },
                 None,
                 Session::internal(),
-                shard.env.now_ms,
+                shard.env.now.steady_ms,
             );
             shard.clients.insert(Box::new(Connection { input: Input::default(), client }));
             Peer { core, socket }

@@ -81,7 +81,7 @@ impl BlockedClients {
         let deadline = self.deadlines.first().map(|(at, _)| *at);
         let end_of_pause = pauses.by_client().map(|pause| pause.until_ms);
         let Some(next) = deadline.into_iter().chain(end_of_pause).min() else { return };
-        let now_ms = clock::unix_ms();
+        let now_ms = clock::steady_ms();
         if next > now_ms + TIMER_HORIZON_MS || self.alarm_ms.is_some_and(|alarm| alarm <= next) {
             return;
         }

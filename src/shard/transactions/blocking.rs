@@ -340,10 +340,10 @@ impl Shard {
     fn time_out(&mut self, io: &mut ShardIo, alarm_ms: u64) {
         self.read_clock();
         self.transactions.blocked.on_alarm(alarm_ms);
-        while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now_ms) {
+        while let Some(socket) = self.transactions.blocked.pop_timed_out(self.env.now.steady_ms) {
             self.with_connection(socket, |shard, connection| shard.abort_wait(io, &mut connection.client, None));
         }
-        if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now_ms) {
+        if self.pauses.by_client().is_some_and(|pause| pause.until_ms <= self.env.now.steady_ms) {
             self.unpause();
         }
         self.transactions.blocked.set_timer(&self.env, &self.pauses);

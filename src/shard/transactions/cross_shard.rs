@@ -226,7 +226,7 @@ impl Shard {
     /// Fills another shard's request to borrow keys with the keys' entries, and with the CLIENT TRACKING clients that
     /// have read them.
     pub(super) fn lend(&mut self, io: &mut ShardIo, checkout: &mut CheckOut) {
-        checkout.collect(self.data.keyspace_mut(), self.env.now_ms);
+        checkout.collect(self.data.keyspace_mut(), self.env.now);
         checkout.has_hooks = self.has_key_change_hooks();
         checkout.has_recent_writes = self.data.may_have_recent_writes(&self.env, &checkout.claims);
         if !self.tracking.table().is_empty() {

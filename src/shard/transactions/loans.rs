@@ -140,7 +140,7 @@ impl Shard {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        (self.data.keyspace_mut().lend_table(db, self.env.now_ms), self.tracking.lend_table())
+        (self.data.keyspace_mut().lend_table(db, self.env.now.unix_ms), self.tracking.lend_table())
     }
 
     fn take_back_tables(&mut self, io: &mut ShardIo, loan: Loan, readers: Box<tracking::Table>) {

@@ -70,7 +70,7 @@ impl Shard {
             return;
         }
         for name in self.transactions.waiters.timed_keys() {
-            let (waiters, hash, now_ms) = (&self.transactions.waiters, name.key_hash(), self.env.now_ms);
+            let (waiters, hash, now_ms) = (&self.transactions.waiters, name.key_hash(), self.env.now.unix_ms);
             let is_due = self.transactions.lock_table().is_free(lock_key(hash), Mode::Shared)
                 && waiters
                     .key(name)
@@ -93,9 +93,9 @@ impl Shard {
             .transactions
             .waiters
             .key(name)
-            .and_then(|key| self.data.keyspace().peek(name.db, name.key_hash(), key, self.env.now_ms));
-        let (kind, value) =
-            value.map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value, self.env.now_ms)));
+            .and_then(|key| self.data.keyspace().peek(name.db, name.key_hash(), key, self.env.now.unix_ms));
+        let (kind, value) = value
+            .map_or((None, ValueView::Other), |(kind, value)| (Some(kind), ValueView::of(value, self.env.now.unix_ms)));
         let Some(turn) = self.transactions.waiters.next_turn(name, kind, &value) else { return self.end_round(name) };
         if turn.waiter.shard == self.env.id {
             return self.take_turn(io, Serving { turn, name, offer: None });

@@ -172,7 +172,9 @@ impl<'a> Rounds<'a> {
 
     /// Returns the type of an awaited key's value.
     fn kind_of(&self, name: KeyId) -> Option<Kind> {
-        self.keyspace.peek(name.db, name.key_hash(), self.waiters.key(name)?, self.env.now_ms).map(|(kind, _)| kind)
+        self.keyspace
+            .peek(name.db, name.key_hash(), self.waiters.key(name)?, self.env.now.unix_ms)
+            .map(|(kind, _)| kind)
     }
 
     fn is_ready(&self, name: KeyId) -> bool {

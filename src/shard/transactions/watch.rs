@@ -72,7 +72,8 @@ impl Shard {
     fn watch_here(&mut self, io: &mut ShardIo, keys: &mut [Watched]) {
         for watched in keys.iter_mut() {
             // Remove an expired key before watching it, or its removal would count as a change.
-            let due = self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
+            let due =
+                self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now.unix_ms);
             watched.expired = due && self.data.keyspace().has_hash(watched.db, watched.hash);
         }
         if !self.data.keyspace().changes.is_empty() {
@@ -93,7 +94,8 @@ impl Shard {
 
     /// Returns whether a local key is unchanged since it was watched. Expiry in the meantime counts as a change.
     pub(super) fn is_unchanged(&mut self, io: &mut ShardIo, watched: &Watched) -> bool {
-        let gone = self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now_ms);
+        let gone =
+            self.data.keyspace_mut().remove_due_key(watched.db, watched.hash, &watched.key, self.env.now.unix_ms);
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
@@ -104,8 +106,8 @@ impl Shard {
         // First remove watched keys that have expired in either database, or the swap would count them as changed.
         // Inside a MULTI block no keys are removed, so in that case expired keys do count as changed.
         for hash in [a, b].into_iter().flat_map(|db| self.transactions.watches.in_database(db)) {
-            self.data.keyspace_mut().remove_due_hash(a, hash, self.env.now_ms);
-            self.data.keyspace_mut().remove_due_hash(b, hash, self.env.now_ms);
+            self.data.keyspace_mut().remove_due_hash(a, hash, self.env.now.unix_ms);
+            self.data.keyspace_mut().remove_due_hash(b, hash, self.env.now.unix_ms);
         }
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);

@@ -9,6 +9,7 @@ use hashbrown::HashMap;
 use super::locks::{Claims, LockKey, LockTable, Mode, Ticket};
 use super::waiters::KeyId;
 use super::watch::Watched;
+use crate::base::clock::Now;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::{Command, Error, Flags, KeyAccess, generic, keys};
 use crate::keyspace::{Borrowed, Changes, Hasher, KeyHash, Keyspace};
@@ -244,12 +245,12 @@ impl CheckOut {
     /// Takes the requested entries from the keyspace, on the shard that owns them. Writable keys are moved out, and are
     /// handled before read-only keys, which are only lent. This order ensures that a key requested both ways is not
     /// moved while it is lent.
-    pub fn collect(&mut self, space: &mut Keyspace, now_ms: u64) {
+    pub fn collect(&mut self, space: &mut Keyspace, now: Now) {
         self.prefetch(space);
         for changes in [true, false] {
             for key in self.keys.iter_mut().filter(|key| key.changes == changes) {
                 let name = &self.bytes[key.start..key.start + key.length];
-                key.visit = space.check_out(key.db, key.hash, name, now_ms, changes);
+                key.visit = space.check_out(key.db, key.hash, name, now, changes);
                 key.was_moved = matches!(key.visit, Borrowed::Moved(_));
                 key.lent = matches!(key.visit, Borrowed::Lent(_));
             }

@@ -5,6 +5,7 @@
 //! [`Keyspace::take_had_strays`].
 
 use super::*;
+use crate::base::clock::Now;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::syntax::{self, Argument, Kind, Repeat};
@@ -187,7 +188,7 @@ impl Shards {
                 checkout.key(db, self.owner.hasher().hash(key), key, changes);
             }
         });
-        checkout.collect(&mut self.owner, NOW_MS);
+        checkout.collect(&mut self.owner, Now::simulated(NOW_MS));
         checkout.visit(&mut self.borrowed);
         let mut out = Out::default();
         let view = self.here.view(0, NOW_MS, &self.policy).with_borrowed(&mut self.borrowed);

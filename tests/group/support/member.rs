@@ -7,7 +7,7 @@ use crate::common::server::TempDir;
 use crate::common::{Conn, Launch, Server, free_port, proc, wait_until};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +26,6 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("repl-diskless-sync-delay", "0"),
     ("group-timeout", super::TIMEOUT_MS),
 ];
-
-/// Returns the path of libfaketime, if it is installed.
-pub(crate) fn faketime_library() -> Option<PathBuf> {
-    let multiarch = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    let folders = [multiarch.as_str(), "/usr/lib", "/usr/lib64", "/usr/local/lib"];
-    folders.iter().map(|folder| Path::new(folder).join("faketime/libfaketimeMT.so.1")).find(|path| path.exists())
-}
 
 pub(crate) struct Member {
     /// The client port, which no proxy disturbs.
@@ -148,10 +141,7 @@ impl Member {
         self.is_paused = false;
         let Some(pid) = self.server.take().map(|server| server.pid()) else { return };
         if self.dir().join(CLOCK_FILE).exists() {
-            // libfaketime removes these only at an orderly exit, in which case they are missing.
-            for name in ["faketime_shm", "sem.faketime_sem"] {
-                drop(fs::remove_file(format!("/dev/shm/{name}_{pid}")));
-            }
+            crate::common::faketime::clean_up_after(pid);
         }
     }
 

@@ -23,10 +23,11 @@ mod network;
 mod ownership;
 
 #[allow(unused_imports)]
+pub(crate) use crate::common::faketime::faketime_library;
+#[allow(unused_imports)]
 pub(crate) use cluster::{Cluster, Router, key_in};
 pub(crate) use impairments::HungThreads;
-#[allow(unused_imports)]
-pub(crate) use member::{Member, STATE_FILE, faketime_library, port_behind_proxy};
+pub(crate) use member::{Member, STATE_FILE, port_behind_proxy};
 pub(crate) use network::{Network, Route};
 
 use crate::common::node::Info;

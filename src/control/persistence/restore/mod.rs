@@ -26,6 +26,7 @@ use tracing::{error, info, warn};
 
 use super::startup::{StartupFiles, position_annotation};
 use super::{Files, Saved, aof_names};
+use crate::base::clock::Now;
 use crate::base::random::random_hex;
 use crate::config::Config;
 use crate::control::barriers::Barriers;
@@ -83,7 +84,7 @@ pub(super) struct Restore {
     total_bytes: u64,
     read_before: u64,
     keys: u64,
-    started_ms: u64,
+    started: Now,
     /// Whether the files record the data's position in a replication stream.
     has_position: bool,
     /// The offset at which to truncate the last file, if it ends with an incomplete command.
@@ -99,7 +100,7 @@ impl Restore {
     pub(super) fn status(&self) -> LoadingStatus {
         LoadingStatus {
             is_async: false,
-            started_ms: self.started_ms,
+            started: self.started,
             total_bytes: self.total_bytes,
             loaded_bytes: self.read_before + self.read,
         }
@@ -145,7 +146,7 @@ impl Files {
             // As in Redis, count expired keys only when a primary loads `dump.rdb`. Do not count them on a replica, or
             // in the base of an append-only file.
             if !restore.is_log && config.replicaof.is_none() {
-                loader.expired_before_ms = restore.started_ms;
+                loader.expired_before_ms = restore.started.unix_ms;
             }
             restore.stage = Stage::Data(Box::new(loader));
         }
@@ -298,7 +299,7 @@ impl ControlExecutor {
             total_bytes,
             read_before: 0,
             keys: 0,
-            started_ms: crate::base::clock::unix_ms(),
+            started: Now::read(),
             has_position: false,
             torn_at: None,
             skipped_commands: 0,

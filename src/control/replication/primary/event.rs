@@ -30,7 +30,7 @@ pub(crate) struct ReplicaHandshake {
     /// The authenticated user.
     pub user: Option<String>,
     pub fd: i32,
-    /// Unix time in milliseconds.
+    /// By [`steady_ms`](crate::base::clock::steady_ms).
     pub connected_ms: u64,
 }
 

@@ -254,7 +254,7 @@ impl PrimarySide {
         status.offset = history.offset();
         status.backlog = machine.backlog_status();
         status.failover = machine.failover_status();
-        status.replicas = machine.replicas(self.now_ms(), clock::unix_ms());
+        status.replicas = machine.replicas(self.now_ms(), clock::steady_ms());
         let counters = machine.counters();
         status.counters.sync_full = counters.sync_full;
         status.counters.sync_partial_ok = counters.sync_partial_ok;

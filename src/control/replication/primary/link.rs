@@ -228,7 +228,7 @@ impl Link {
         self.position.map_or(0, |position| end - position) + in_flight as u64
     }
 
-    pub(super) fn status(&self, end: u64, now_ms: u64, now_unix_ms: u64) -> ReplicaStatus {
+    pub(super) fn status(&self, end: u64, now_ms: u64, steady_ms: u64) -> ReplicaStatus {
         ReplicaStatus {
             client_id: self.id,
             ip: self.ip().unwrap_or_default(),
@@ -247,7 +247,7 @@ impl Link {
             user: self.handshake.user.clone(),
             fd: self.handshake.fd,
             connected_ms: self.handshake.connected_ms,
-            active_ms: now_unix_ms.saturating_sub(now_ms.saturating_sub(self.active_ms)),
+            active_ms: steady_ms.saturating_sub(now_ms.saturating_sub(self.active_ms)),
             output_bytes: self.unsent_stream_bytes(end),
             sent_bytes: self.sent_bytes,
         }

@@ -221,14 +221,14 @@ impl Primary {
         })
     }
 
-    pub(crate) fn replicas(&self, now_ms: u64, now_unix_ms: u64) -> Vec<ReplicaStatus> {
+    pub(crate) fn replicas(&self, now_ms: u64, steady_ms: u64) -> Vec<ReplicaStatus> {
         let end = self.stream.offset();
         self.links
             .values()
             .filter(|link| link.phase != Phase::Leaving)
             .map(|link| ReplicaStatus {
                 transfer: self.transfer_to(link, now_ms),
-                ..link.status(end, now_ms, now_unix_ms)
+                ..link.status(end, now_ms, steady_ms)
             })
             .collect()
     }

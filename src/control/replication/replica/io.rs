@@ -418,7 +418,7 @@ impl ReplicaSide {
         self.connection = Some(Connection {
             socket: self.links.open(io, target),
             client_id: env.shared.clients.next_id.fetch_add(1, Ordering::Relaxed),
-            connected_ms: clock::unix_ms(),
+            connected_ms: clock::steady_ms(),
             receiving: None,
         });
     }
@@ -561,7 +561,7 @@ impl ReplicaSide {
             peer: ends.and_then(|ends| ends.peer),
             local: ends.and_then(|ends| ends.local),
             connected_ms: connection.map_or(0, |connection| connection.connected_ms),
-            active_ms: clock::unix_ms().saturating_sub(idle_ms),
+            active_ms: clock::steady_ms().saturating_sub(idle_ms),
         });
     }
 }

@@ -73,7 +73,7 @@ pub(super) struct Sync {
     summary: Option<Summary>,
     size: Option<u64>,
     progress: Progress,
-    started_ms: u64,
+    started: clock::Now,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,7 @@ impl Sync {
             summary: None,
             size: None,
             progress: Progress::default(),
-            started_ms: 0,
+            started: clock::Now::default(),
         }
     }
 
@@ -175,7 +175,7 @@ impl Sync {
     pub(super) fn status(&self) -> Option<LoadingStatus> {
         self.is_on_shards().then(|| LoadingStatus {
             is_async: self.mode == Loading::Async,
-            started_ms: self.started_ms,
+            started: self.started,
             total_bytes: self.transfer().total_bytes,
             loaded_bytes: self.loader.taken,
         })
@@ -425,7 +425,7 @@ impl ReplicaSide {
         let id = sync.id;
         let database = sync.summary.unwrap_or_default().stream_database;
         self.position_state = PositionState::Replacing { position: sync.position.clone(), database };
-        let took_ms = clock::unix_ms().saturating_sub(sync.started_ms);
+        let took_ms = clock::steady_ms().saturating_sub(sync.started.steady_ms);
         let keys = sync.summary.unwrap_or_default().keys;
         info!("Done loading RDB, keys loaded: {keys}, in {:.3} seconds", took_ms as f64 / 1000.0);
         let work = sync.repair.as_ref().map_or(BarrierWork::FinishLoading { id }, |repair| repair.installation(id));
@@ -539,7 +539,7 @@ impl ControlExecutor {
         let same = sync.position.as_ref().is_some_and(|position| position.id == own_id);
         sync.mode = if swaps && same || sync.repair.is_some() { Loading::Async } else { Loading::Blocking };
         sync.stage = Stage::Beginning;
-        sync.started_ms = clock::unix_ms();
+        sync.started = clock::Now::read();
         let (id, mode) = (sync.id, sync.mode);
         if !swaps {
             info!("MASTER <-> REPLICA sync: Flushing old data");

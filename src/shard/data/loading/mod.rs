@@ -206,7 +206,7 @@ impl Data {
             database,
             offset,
             policy: &self.policy,
-            now_ms: env.now_ms,
+            now_ms: env.now.steady_ms,
             max_string_bytes,
             encodings: &self.encodings,
         };

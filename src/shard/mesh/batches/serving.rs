@@ -33,7 +33,8 @@ impl Shard {
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
             && !self.client_memory.tick.is_resting()
             && !(self.batches.has_held_back() && is_memory_full(&self.env, &mut self.gates));
-        let may_run = is_free && (!batch.is_heavy() || self.fairness.may_run_heavy(&self.batches, self.env.now_ms));
+        let may_run =
+            is_free && (!batch.is_heavy() || self.fairness.may_run_heavy(&self.batches, self.env.now.steady_ms));
         match self.batches.held_back.arrive(from, batch, may_run) {
             Some(batch) if batch.is_heavy() => drop(self.run_in_slice(io, from, batch)),
             Some(batch) => {
@@ -284,7 +285,7 @@ impl Shard {
 
     /// Returns an executed batch to the shard that sent it.
     pub(in crate::shard) fn answer_batch(&mut self, io: &mut ShardIo, from: usize, batch: Box<Batch>) {
-        self.client_memory.note_replies(batch.replies.buf.len(), self.env.now_ms);
+        self.client_memory.note_replies(batch.replies.buf.len(), self.env.now.steady_ms);
         if from == self.env.id {
             self.deliver_replies(io, batch);
         } else {

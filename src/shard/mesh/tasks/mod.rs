@@ -344,10 +344,10 @@ impl Shard {
             return f(self, io);
         }
         self.data.keyspace_mut().set_expiry_mode(ExpiryMode::Hidden);
-        let real_ms = self.env.now_ms;
-        self.env.now_ms = now_ms.unwrap_or(real_ms);
+        let real_ms = self.env.now.unix_ms;
+        self.env.now.unix_ms = now_ms.unwrap_or(real_ms);
         let result = f(self, io);
-        self.env.now_ms = real_ms;
+        self.env.now.unix_ms = real_ms;
         self.data.reset_expiry_mode(&self.env, &self.pauses);
         result
     }

@@ -11,7 +11,6 @@ use std::rc::Rc;
 use crate::acl::limits::LOGGED_NAME_BYTES;
 use crate::acl::log::{Context, Log};
 use crate::acl::{Change, Denial, User, Users};
-use crate::base::clock;
 use crate::commands::clients::ClientInfo;
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags, Handler, Outcome, Server};
@@ -77,7 +76,7 @@ impl Access {
     }
 
     fn log_denial(&mut self, config: &Config, denial: Denial, context: Context, client: String) {
-        self.recent.record(denial, context, client, clock::unix_us(), config.acllog_max_len as usize);
+        self.recent.record(denial, context, client, config.acllog_max_len as usize);
     }
 }
 

@@ -96,7 +96,7 @@ impl Shard {
             Err(error) => {
                 let known = self.env.commands.lookup(args);
                 if known.is_none() && is_http(args) {
-                    self.dispatch.log_http_request(self.env.now_ms, client);
+                    self.dispatch.log_http_request(self.env.now.steady_ms, client);
                     self.clients.end(client);
                     return Step::Done;
                 }

@@ -246,7 +246,7 @@ impl Scripts {
     ) -> Box<Footprint> {
         let mut footprint = self.spare.take().unwrap_or_default();
         let database = usize::from(invocation.origin.database);
-        (footprint.database, footprint.now_ms, footprint.transaction) = (database, env.now_ms, transaction);
+        (footprint.database, footprint.now_ms, footprint.transaction) = (database, env.now.unix_ms, transaction);
         (footprint.wrote, footprint.hold, footprint.was_suspended) = (false, Hold::NONE, false);
         (footprint.time_us, footprint.has_receivers, footprint.is_busy) = (None, false, false);
         footprint.holds_whole_node = scope == Scope::WholeNode;

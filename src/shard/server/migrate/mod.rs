@@ -69,7 +69,7 @@ pub(super) async fn migrate(call: Rc<TaskCall>, id: CommandId) -> Result<Out, Er
 /// deletes keys and none may be deleted during a pause.
 pub(super) async fn await_transfers(call: &TaskCall, until_ms: u64) {
     while call
-        .on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now_ms < until_ms)
+        .on_all(move |shard, _| shard.migrate_pool.transfers > 0 && shard.env.now.steady_ms < until_ms)
         .await
         .contains(&true)
     {
@@ -230,8 +230,8 @@ fn dump_keys(
     dialect: Dialect,
 ) -> Batch {
     let name: &[u8] = if env.config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" };
-    let (compression, now_ms) = (Compression::from_directive(env.config.rdbcompression), env.now_ms);
-    let mut view = data.view(database, now_ms, false);
+    let (compression, now_ms) = (Compression::from_directive(env.config.rdbcompression), env.now.unix_ms);
+    let mut view = data.view(database, env.now, false);
     let mut batch = Batch::default();
     while batch.commands.bytes() < MIGRATE_BATCH_BYTES
         && let Some(key) = keys.next()
@@ -253,7 +253,7 @@ fn dump_keys(
 
 fn delete_migrated(env: &Env, data: &mut Data, database: usize, keys: &[Key]) {
     for key in keys {
-        let mut view = data.view(database, env.now_ms, false);
+        let mut view = data.view(database, env.now, false);
         if view.discard(key) {
             view.event(key, EventClass::Generic, "del");
             data.add_changes(1);
