@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Group, Health};
+use super::{Group, Health, Trouble};
 
 /// The interval between checks. Each costs one synced write, and one connection per member.
 pub const CHECK_INTERVAL_MS: u64 = 10_000;
@@ -78,7 +78,9 @@ impl Group {
             check.refusals.entry(address.clone()).or_insert_with(|| "it does not answer".to_owned());
         }
         let has_saved = !check.wants_save && self.saving.is_none() && self.save_failure.is_none();
-        if has_saved && self.data.longest_wait.is_none_or(|(since_ms, _)| since_ms >= check.began_ms) {
+        // A script's wait is dated by its running time, so its start moves forward while the script is suspended.
+        let is_recent = |(since_ms, trouble)| since_ms >= check.began_ms && trouble != Trouble::ScriptRuns;
+        if has_saved && self.data.longest_wait.is_none_or(is_recent) {
             check.passed = check.requested;
         }
     }

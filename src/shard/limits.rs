@@ -234,10 +234,10 @@ pub const UNDELIVERED_BUS_BYTES: usize = 256 << 20;
 
 /// How long a script runs before it yields to other clients.
 pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);
-/// Once a script has run this long, requests for the whole-node lock wait for it without entering the lock queues.
+/// Once a script is this old, requests for the whole-node lock wait for it without entering the lock queues.
 /// Doing that for shorter scripts would only add messages.
 pub const SCRIPT_LONG_AFTER: Duration = Duration::from_millis(10);
-/// Script age after which SCRIPT KILL applies to it, unless `busy-reply-threshold` is lower.
+/// Running time of a script after which SCRIPT KILL applies to it, unless `busy-reply-threshold` is lower.
 pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
 /// Limits on the keys that a script may touch, its fetches from other shards, and the bytes of messages and events that
 /// it may hold back. Beyond any of them it runs under the whole-node lock, where nothing has to be kept for a rollback.

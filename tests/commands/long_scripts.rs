@@ -1,5 +1,7 @@
-//! Operations that need the whole node wait for a long script without stalling other clients.
+//! Operations that need the whole node wait for a long script without stalling other clients. Only a script's own
+//! running time makes it long.
 
+use crate::common::scripts::{SHORT_SCRIPT, send_burst};
 use crate::common::{Conn, Server, wait_until};
 
 const SHARDS: usize = 3;
@@ -99,5 +101,60 @@ fn scripts_that_wait_to_share_the_keys_of_a_busy_script_are_refused() {
         waiting.retain_mut(|conn| conn.try_read().expect("open").is_none_or(|reply| !reply.text().starts_with("BUSY")));
         waiting.len() == 1
     });
+    conn.ok("SCRIPT KILL");
+}
+
+#[test]
+fn short_scripts_that_wait_for_each_other_are_not_slow() {
+    let server = node();
+    let mut conn = server.conn();
+    conn.ok("CONFIG SET busy-reply-threshold 1000 slowlog-log-slower-than 1000000");
+    for mut runner in send_burst(server.port, 200, SHORT_SCRIPT) {
+        assert_eq!(runner.read().expect("a reply").int(), 1);
+        conn.ok("PING");
+    }
+    assert!(!server.log().contains("Slow script"));
+    assert_eq!(conn.ok("SLOWLOG LEN").int(), 0);
+}
+
+#[test]
+fn slots_move_while_short_scripts_saturate_a_shard() {
+    let server = node();
+    let mut runners = send_burst(server.port, 50, SHORT_SCRIPT);
+    let mut conn = server.conn();
+    for runner in &mut runners {
+        for _ in 0..200 {
+            runner.send(&["EVAL", SHORT_SCRIPT, "0"]).expect("sent");
+        }
+    }
+    runners[0].read().expect("a reply");
+    wait_until("the slots move", || !conn.cmd("DEBUG CORE-SLOTS 16384 0 0").is_error());
+}
+
+#[test]
+fn many_endless_scripts_make_the_node_busy_and_end_with_one_kill() {
+    let server = node();
+    let mut conn = server.conn();
+    conn.ok("CONFIG SET busy-reply-threshold 300");
+    let runners = send_burst(server.port, 200, "while true do end");
+    wait_until("the node is busy", || conn.cmd("PING").is_error());
+    for n in 0..runners.len() {
+        wait_until("the key is refused", || conn.cmd(&format!("GET {{a}}{n}")).is_error());
+    }
+    assert!(conn.cmd("DBSIZE").text().starts_with("BUSY"));
+    conn.ok("SCRIPT KILL");
+    for mut runner in runners {
+        assert!(runner.read().expect("a reply").text().contains("killed"));
+    }
+    conn.ok("PING");
+}
+
+#[test]
+fn commands_that_other_shards_run_for_a_script_count_as_its_time() {
+    let server = node();
+    let mut conn = server.conn();
+    conn.ok("CONFIG SET busy-reply-threshold 100");
+    let _runner = send_burst(server.port, 1, "while true do redis.call('keys', '*') end");
+    wait_until("the node is busy", || conn.cmd("PING").is_error());
     conn.ok("SCRIPT KILL");
 }

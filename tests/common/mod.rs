@@ -23,6 +23,7 @@ pub(crate) mod link;
 mod modules;
 pub(crate) mod node;
 pub(crate) mod proc;
+pub(crate) mod scripts;
 pub(crate) mod sentinels;
 pub(crate) mod server;
 mod skip;

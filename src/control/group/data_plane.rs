@@ -207,7 +207,7 @@ impl ControlExecutor {
             }),
             synced_offset: self.primary.machine.durable_offset(),
             error: health::disk_error(&self.env, &self.files),
-            longest_wait: group.health.longest_wait(&self.env, &self.files),
+            longest_wait: health::longest_wait(&self.env, &self.files),
             clock_origin_ms: clock::unix_ms().checked_sub(clock::lease_ms()),
             users_digest: self.env.shared.replication.users_digest.load(Ordering::Relaxed),
             member_links: self.primary.machine.links_to(&group.machine.orders().voters),

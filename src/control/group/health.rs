@@ -7,26 +7,18 @@ use crate::control::persistence::Files;
 use crate::group::Trouble;
 use crate::shard::pipeline::admission::node_state::DiskTrouble;
 
-#[derive(Default)]
-pub(super) struct HealthWatch {
-    /// When the script began that makes the node busy.
-    script_began_ms: Option<u64>,
-}
-
-impl HealthWatch {
-    /// Returns the start of the longest current wait, and the trouble that it would become.
-    pub(super) fn longest_wait(&mut self, env: &Env, files: &Files) -> Option<(u64, Trouble)> {
-        let now_ms = clock::lease_ms();
-        let began_ms = self.script_began_ms.unwrap_or(now_ms.saturating_sub(env.config.busy_reply_threshold));
-        self.script_began_ms = env.shared.scripting.long.busy_kind().map(|_| began_ms);
-        let log_ms = files.log_wait().map(|wait| now_ms.saturating_sub(wait.as_millis() as u64));
-        let waits = [
-            (env.shared.oldest_pulse_ms(), Trouble::ShardHangs),
-            (log_ms, Trouble::DiskHangs),
-            (self.script_began_ms, Trouble::ScriptRuns),
-        ];
-        waits.into_iter().filter_map(|(since_ms, trouble)| Some((since_ms?, trouble))).min()
-    }
+/// Returns the start of the longest current wait, and the trouble that it would become. Of a script, only its
+/// running time counts.
+pub(super) fn longest_wait(env: &Env, files: &Files) -> Option<(u64, Trouble)> {
+    let now_ms = clock::lease_ms();
+    let script_ms = env.shared.scripting.long.longest_busy_ms().map(|ran_ms| now_ms.saturating_sub(ran_ms));
+    let log_ms = files.log_wait().map(|wait| now_ms.saturating_sub(wait.as_millis() as u64));
+    let waits = [
+        (env.shared.oldest_pulse_ms(), Trouble::ShardHangs),
+        (log_ms, Trouble::DiskHangs),
+        (script_ms, Trouble::ScriptRuns),
+    ];
+    waits.into_iter().filter_map(|(since_ms, trouble)| Some((since_ms?, trouble))).min()
 }
 
 /// Returns the error for which this member would refuse writes as the primary, or could not commit them.

@@ -43,7 +43,6 @@ use crate::shard::orders::Order;
 use crate::shard::{Handover, ShardIo, Shared};
 use catalog::CatalogSide;
 use data_plane::DataPlane;
-use health::HealthWatch;
 use links::MemberLinks;
 pub(crate) use links::{describe_refusal, greeting, member_target};
 use loss_keeper::LossKeeper;
@@ -68,7 +67,6 @@ pub(crate) struct GroupSide {
     file: StateFile,
     loss_keeper: LossKeeper,
     plane: DataPlane,
-    health: HealthWatch,
     ports: Option<PortFeed>,
     catalog: CatalogSide,
     /// The Sentinel port that is open. It does not follow a change of `port`.
@@ -124,7 +122,6 @@ impl GroupSide {
             file,
             loss_keeper,
             plane: DataPlane::default(),
-            health: HealthWatch::default(),
             ports: None,
             sentinel_port: config.sentinel_port_of_group().unwrap_or(0),
             needs_step: true,

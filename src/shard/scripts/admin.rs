@@ -108,10 +108,11 @@ pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Out
                 .scripts
                 .pending
                 .iter()
-                .find(|status| status.may_write && status.running_since.is_some())
-                .map(|status| (status.stage == Stage::Busy, status.kind))
+                .filter(|status| status.may_write && status.running_time.is_some())
+                .map(|status| (status.stage >= Stage::Delayed, status.kind))
+                .max_by_key(|(is_busy, _)| *is_busy)
         });
-        match found.await.into_iter().flatten().next() {
+        match found.await.into_iter().flatten().max_by_key(|(is_busy, _)| *is_busy) {
             None => break,
             Some((true, kind)) => return Err(kind.busy()),
             Some((false, _)) => call.core.tasks.turn().await,

@@ -63,9 +63,7 @@ impl Shard {
 
     fn run_events(&mut self, io: &mut ShardIo, invocation: &Invocation, attempt: &mut Attempt) -> Result<(), Need> {
         let Attempt { run, footprint, is_calling, denials } = attempt;
-        // Scripts that have been suspended before share one time slice per tick, so divide it among them.
-        let sharing = if footprint.was_suspended { self.scripts.waiting_for_turn + 1 } else { 1 };
-        let slice = (SCRIPT_SLICE.as_nanos() as u64).div_ceil(sharing);
+        let slice = SCRIPT_SLICE.as_nanos() as u64;
         let mut nanoseconds = 0;
         while nanoseconds < slice {
             nanoseconds += match if *is_calling { Event::Call } else { run.resume() } {

@@ -9,7 +9,7 @@
 //!
 //! Invariant: the counters change before the shards are notified, and before the script's reply leaves.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::commands::Outcome;
 use crate::pubsub::{Kind, SENTINEL_CHANNEL};
@@ -18,11 +18,14 @@ use crate::shard::transactions::busy::ScriptKind;
 use crate::shard::{Env, Notice, Shard, ShardIo};
 
 /// How a running script affects the rest of the node, depending on how long it has run.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Unnoticed,
-    /// The script holds locks and has run for [`SCRIPT_LONG_AFTER`](crate::shard::limits::SCRIPT_LONG_AFTER).
+    /// The script has held locks for [`SCRIPT_LONG_AFTER`](crate::shard::limits::SCRIPT_LONG_AFTER).
     Blocking,
+    /// The script was still unfinished after `busy-reply-threshold`, while another script made the node busy. It can
+    /// be killed, and commands that wait for its locks are refused, but it does not keep the node busy.
+    Delayed,
     /// The script has run longer than `busy-reply-threshold`.
     Busy,
 }
@@ -33,6 +36,8 @@ pub(crate) struct LongScripts {
     blocking: AtomicUsize,
     busy_evals: AtomicUsize,
     busy_functions: AtomicUsize,
+    /// The longest running time of a busy script. It is reset when one ends, and the others raise it after each slice.
+    longest_busy_ms: AtomicU64,
     /// Whether a Sentinel has been subscribed to its hello channel at any time since a script made the node busy. A
     /// Sentinel reconnects after a failover, so checking only the current subscriptions could miss it.
     is_watched: AtomicBool,
@@ -46,6 +51,11 @@ impl LongScripts {
     /// The kind of a script that has passed `busy-reply-threshold`, if there is one.
     pub(crate) fn busy_kind(&self) -> Option<ScriptKind> {
         [ScriptKind::Eval, ScriptKind::Function].into_iter().find(|kind| self.busy(*kind).load(Ordering::Relaxed) > 0)
+    }
+
+    /// Returns the longest running time of a script that has passed `busy-reply-threshold`, if there is one.
+    pub(crate) fn longest_busy_ms(&self) -> Option<u64> {
+        self.busy_kind().map(|_| self.longest_busy_ms.load(Ordering::Relaxed))
     }
 
     /// Fails with BUSY while any script of the node is past `busy-reply-threshold`.
@@ -70,6 +80,9 @@ impl LongScripts {
         if let Some(counter) = self.counter(before, kind) {
             counter.fetch_sub(1, Ordering::Relaxed);
         }
+        if before == Stage::Busy {
+            self.longest_busy_ms.store(0, Ordering::Relaxed);
+        }
         if before == Stage::Busy && self.busy_kind().is_none() {
             self.is_watched.store(false, Ordering::Relaxed);
         }
@@ -85,7 +98,7 @@ impl LongScripts {
 
     fn counter(&self, stage: Stage, kind: ScriptKind) -> Option<&AtomicUsize> {
         match stage {
-            Stage::Unnoticed => None,
+            Stage::Unnoticed | Stage::Delayed => None,
             Stage::Blocking => Some(&self.blocking),
             Stage::Busy => Some(self.busy(kind)),
         }
@@ -106,6 +119,9 @@ impl Shard {
             long_scripts.is_watched.store(true, Ordering::Relaxed);
         }
         let status = &mut self.scripts.pending[index];
+        if let (Stage::Busy, Some(running)) = (stage, status.running_time) {
+            long_scripts.longest_busy_ms.fetch_max(running.as_millis() as u64, Ordering::Relaxed);
+        }
         if long_scripts.change_stage(status.kind, std::mem::replace(&mut status.stage, stage), stage) {
             self.notify_all(io, || Notice::LongScriptsChanged);
         }

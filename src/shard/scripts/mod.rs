@@ -17,6 +17,7 @@
 //! | `footprint` | an attempt's keys, locks and effects: claim, commit and rollback |
 //! | `expected` | the undeclared keys that a script locks before it starts |
 //! | `suspended`, `pending` | resumes waiting scripts, and tracks their status |
+//! | `turns` | which script gets the next time slice |
 //! | `long` | how the node behaves while a long script runs |
 //! | `admin` | SCRIPT and FUNCTION |
 //!
@@ -35,6 +36,7 @@ mod long;
 mod pending;
 mod rules;
 mod suspended;
+mod turns;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,8 +74,7 @@ pub(super) struct Scripts {
     /// The scripts that are waiting or suspended on this shard.
     pending: pending::PendingScripts,
     expectations: Expectations,
-    /// Number of scripts that resume in the next tick.
-    waiting_for_turn: u64,
+    turns: turns::Turns,
     /// The previous script's `Footprint`, kept to reuse its allocations.
     spare: Option<Box<Footprint>>,
     /// The pseudo-client under which a script's keyless commands run.
@@ -88,7 +89,7 @@ impl Scripts {
             engine: Engine::new(registry),
             pending: Default::default(),
             expectations: Default::default(),
-            waiting_for_turn: 0,
+            turns: Default::default(),
             spare: None,
             client: None,
             may_debug: false,
@@ -133,9 +134,9 @@ impl Scripts {
             .map_err(|error| (error, CallResult::Failed))
     }
 
-    /// Returns whether a script of this shard has been running for `duration`.
-    pub(super) fn has_script_older_than(&self, duration: Duration) -> bool {
-        self.pending.iter().filter_map(|status| status.running_since).any(|start| start.elapsed() >= duration)
+    /// Returns the longest running time among this shard's suspended scripts.
+    pub(super) fn longest_running_time(&self) -> Option<Duration> {
+        self.pending.iter().filter_map(|status| status.running_time).max()
     }
 }
 

@@ -2,7 +2,7 @@
 //! Decides whether a script is UNKILLABLE.
 
 use std::ops::{Index, IndexMut};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use slab::Slab;
 
@@ -24,8 +24,8 @@ pub(super) struct Status {
     pub kind: ScriptKind,
     /// The script's arguments, for FUNCTION STATS. Empty for an EVAL.
     pub args: OwnedArgs,
-    /// When the script was first suspended since its latest start or restart. `None` while it waits to begin.
-    pub running_since: Option<Instant>,
+    /// How long the script has run since its latest start or restart. `None` while it waits to begin.
+    pub running_time: Option<Duration>,
     pub is_from_primary: bool,
     pub may_write: bool,
     pub wrote: bool,
@@ -73,8 +73,8 @@ impl PendingScripts {
     /// excluded, because even a short script can be suspended.
     pub(super) fn long_running(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
         self.0.iter_mut().filter_map(|(_, status)| {
-            let running = status.running_since?.elapsed();
-            (status.stage == Stage::Busy || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
+            let running = status.running_time?;
+            (status.stage >= Stage::Delayed || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
         })
     }
 

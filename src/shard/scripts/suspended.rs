@@ -1,9 +1,12 @@
 //! Suspended scripts: those that wait for locks, for keys of other shards, or for their next time slice. Once a script
 //! runs longer than `busy-reply-threshold`, commands that wait for its locks are refused. SCRIPT KILL is in `admin.rs`.
+//!
+//! A script's *running time* leaves out its waits for locks, keys and time slices. It includes the commands that other
+//! shards run for it, such as KEYS, during which it holds the whole node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tracing::warn;
 
@@ -12,6 +15,7 @@ use super::invocation::{Invocation, declared_keys};
 use super::long::Stage;
 use super::pending::Status;
 use super::{Attempt, Ending, Need, Progress, Scope, Scripts, calls};
+use crate::base::clock;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Handler, Server, clipped};
 use crate::keyspace::Hasher;
@@ -32,8 +36,12 @@ pub(crate) struct Job {
     invocation: Invocation,
     /// The batch that holds the script's request. The same batch carries the reply back.
     batch: Box<Batch>,
-    /// Start time, in clock ticks.
+    /// The start of the current attempt, in clock ticks.
     started: u64,
+    /// The clock ticks that the attempt has spent waiting.
+    waited: u64,
+    /// When the script last stopped running, in clock ticks.
+    stopped: u64,
     /// The script's index in `Scripts::pending`.
     status: usize,
     /// The number of the script's locks that are marked as held past `busy-reply-threshold`.
@@ -53,6 +61,15 @@ enum Awaited {
 }
 
 impl Job {
+    pub(super) fn started(&self) -> u64 {
+        self.started
+    }
+
+    /// Leaves the time since the script stopped out of its running time.
+    pub(super) fn end_wait(&mut self) {
+        self.waited += clock::ticks().saturating_sub(self.stopped);
+    }
+
     /// Returns the command flags that decide whether a client pause postpones the script's transaction. They are empty
     /// for a script that has started, so that it is never postponed.
     pub(crate) fn traits(&self) -> CombinedFlags {
@@ -107,7 +124,7 @@ impl Scripts {
         let status = self.pending.insert(Status {
             kind: if is_function { ScriptKind::Function } else { ScriptKind::Eval },
             args: if is_function { batch.args(&batch.requests[0]).to_owned() } else { OwnedArgs::default() },
-            running_since: None,
+            running_time: None,
             is_from_primary: invocation.origin.from_primary,
             may_write: invocation.traits.may_propagate(),
             wrote: false,
@@ -118,6 +135,8 @@ impl Scripts {
             invocation,
             batch,
             started,
+            waited: 0,
+            stopped: started,
             status,
             busy_locks: 0,
             busy_token: None,
@@ -130,7 +149,7 @@ impl Scripts {
     /// Marks a script as not running after it has finished or been rolled back, and removes it from the count of busy
     /// scripts.
     fn end_attempt(&mut self, env: &Env, job: &mut Job) {
-        self.pending[job.status].running_since = None;
+        self.pending[job.status].running_time = None;
         job.busy_token = None;
         if std::mem::take(&mut job.busy_locks) > 0 {
             env.shared.scripting.busy.fetch_sub(1, Ordering::Relaxed);
@@ -146,6 +165,9 @@ impl Shard {
         mut job: Box<Job>,
         transaction: Result<usize, Error>,
     ) {
+        if job.is_fetching() || transaction.is_err() {
+            job.end_wait();
+        }
         let progress = match (job.awaits.take(), transaction) {
             (Some(Awaited::Locks(scope)), Ok(transaction)) => {
                 self.retry_attempt(io, &mut job, scope, Some(transaction))
@@ -185,7 +207,7 @@ impl Shard {
 
     fn retry_attempt(&mut self, io: &mut ShardIo, job: &mut Job, scope: Scope, transaction: Option<usize>) -> Progress {
         self.metrics.begin_command();
-        job.started = self.metrics.command_began();
+        (job.started, job.waited) = (self.metrics.command_began(), 0);
         let args = job.batch.args(&job.batch.requests[0]);
         // Look the function up again, because it may have been replaced or deleted while the script waited.
         if self.scripts.pending[job.status].kind == ScriptKind::Function {
@@ -205,7 +227,7 @@ impl Shard {
         self.attempt(io, &job.invocation, &args, scope, transaction)
     }
 
-    fn resume_script(&mut self, io: &mut ShardIo, job: &Job, mut attempt: Attempt) -> Progress {
+    pub(super) fn resume_script(&mut self, io: &mut ShardIo, job: &Job, mut attempt: Attempt) -> Progress {
         if self.scripts.pending[job.status].is_killed {
             attempt.run.kill();
             attempt.is_calling = false;
@@ -228,6 +250,7 @@ impl Shard {
 
     /// Arranges the next step of a script that has an entry in `Scripts::pending`.
     pub(super) fn continue_script(&mut self, io: &mut ShardIo, mut job: Box<Job>, progress: Progress) {
+        job.stopped = clock::ticks();
         if !matches!(progress, Progress::Suspended(..)) {
             self.set_script_stage(io, job.status, Stage::Unnoticed);
             self.scripts.end_attempt(&self.env, &mut job);
@@ -250,6 +273,7 @@ impl Shard {
                 let Some((core, tasks)) = self.env.executor() else { return };
                 tasks.spawn(async move {
                     sync_with_live(&core).await;
+                    job.end_wait();
                     core.with(|shard, io| shard.finish_script(io, *job, ending));
                 });
             }
@@ -278,22 +302,22 @@ impl Shard {
             self.begin_transaction(io, fetch.plan, Work::Script(job));
             return;
         }
+        if matches!(need, Need::Turn) {
+            return self.queue_for_turn(job, attempt);
+        }
         let Some((core, tasks)) = self.env.executor() else { return };
-        self.scripts.waiting_for_turn += 1;
         tasks.spawn(async move {
             if let Need::Tables(tables) = &need {
                 core.with(|shard, _| shard.metrics.stats.counters.script_fetches += 1);
                 let Some(()) = attempt.footprint.loans.borrow(&core, tables).await else { return };
             } else {
-                // Yield to the event loop even if the script waits for a multi-shard command, because that command may
-                // finish without ever yielding.
+                // Yield to the event loop, because a multi-shard command may finish without ever yielding.
                 core.tasks.turn().await;
             }
             if let Need::Task(id) = need {
                 calls::run_task(&core, &job.invocation, &mut attempt, id).await;
             }
             core.with(|shard, io| {
-                shard.scripts.waiting_for_turn -= 1;
                 let progress = shard.resume_script(io, &job, attempt);
                 shard.continue_script(io, job, progress);
             });
@@ -301,11 +325,11 @@ impl Shard {
     }
 
     fn finish_script(&mut self, io: &mut ShardIo, job: Job, ending: Ending) {
-        let Job { invocation, mut batch, started, status, .. } = job;
+        let Job { invocation, mut batch, started, waited, status, .. } = job;
         self.scripts.pending.remove(status);
         let log = invocation.take_block_log(&mut self.data);
         let (shard, request) = (invocation.client_shard, batch.requests[0]);
-        let response = self.write_script_reply(io, shard, &request, started, ending, &mut batch.replies);
+        let response = self.write_script_reply(io, shard, &request, started + waited, ending, &mut batch.replies);
         batch.responses.push(response);
         self.answer_batch(io, shard, batch);
         if invocation.in_block {
@@ -325,15 +349,21 @@ impl Shard {
     fn mark_busy_if_overdue(&mut self, io: &mut ShardIo, job: &mut Job, footprint: &mut Footprint) {
         let status = &mut self.scripts.pending[job.status];
         status.wrote = footprint.wrote;
-        let (kind, running) = (status.kind, status.running_since.get_or_insert_with(Instant::now).elapsed());
+        let since = |ticks| Duration::from_nanos(self.metrics.nanoseconds_since(ticks));
+        let (kind, age, running) = (status.kind, since(job.started), since(job.started + job.waited));
+        status.running_time = Some(running);
         let threshold = Duration::from_millis(self.env.config.busy_reply_threshold);
-        if threshold.is_zero() || running < threshold {
-            if running >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything() {
+        let is_busy = running >= threshold;
+        let is_delayed =
+            status.stage == Stage::Delayed || age >= threshold && self.env.shared.scripting.long.busy_kind().is_some();
+        if threshold.is_zero() || !is_busy && !is_delayed {
+            // Locks hold up other clients even while their script waits.
+            if age >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything() {
                 self.set_script_stage(io, job.status, Stage::Blocking);
             }
             return;
         }
-        if !std::mem::replace(&mut footprint.is_busy, true) {
+        if is_busy && !std::mem::replace(&mut footprint.is_busy, true) {
             warn!(
                 "Slow script detected: still in execution after {} milliseconds. You can try killing the script using the {} KILL command. Script name is: {}.",
                 running.as_millis(),
@@ -359,6 +389,6 @@ impl Shard {
         }
         // Change the stage only after the locks are marked busy. The change lets deferred requests for all keys queue
         // for those locks, and they must be refused at once.
-        self.set_script_stage(io, job.status, Stage::Busy);
+        self.set_script_stage(io, job.status, if is_busy { Stage::Busy } else { Stage::Delayed });
     }
 }

@@ -5,6 +5,7 @@
 
 use super::writers::Writers;
 use super::{SAVES, start, wait_for_problem};
+use crate::common::scripts::{SHORT_SCRIPT, send_burst};
 use crate::common::{Conn, sized, skip, wait_until};
 use crate::monitoring::tool;
 use crate::support::{DURABLE, Group, HungThreads, Member};
@@ -197,4 +198,16 @@ fn an_endless_script_loses_nothing() {
 #[test]
 fn a_primary_that_refuses_its_members_loses_nothing() {
     run_cases(Fault::RefusedLinks, &[(Mode::NoFiles, Victim::Primary)], &[Victim::Primary]);
+}
+
+#[test]
+fn a_burst_of_scripts_deposes_a_primary_only_if_they_are_endless() {
+    let group = start(&[("group-stall-timeout", STALL_TIMEOUT_MS), ("busy-reply-threshold", "500")]);
+    let (old, epoch) = group.find_primary(&[group.settle()]).expect("a primary");
+    for mut runner in send_burst(group[old].port, 400, SHORT_SCRIPT) {
+        assert_eq!(runner.read().expect("a reply").int(), 1);
+    }
+    assert_eq!(group.find_primary(&[group.settle()]), Some((old, epoch)));
+    let _runners = send_burst(group[old].port, 100, "while true do end");
+    group.primary_among(&group.others(old));
 }
