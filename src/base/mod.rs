@@ -1,5 +1,5 @@
 //! Low-level utilities for all other modules: the clock, random numbers, secrets, the allocators and their accounting,
-//! prefetching, synchronisation, the host's limits on memory, optional file operations and system calls.
+//! prefetching, synchronisation, the host's limits on memory, optional file operations, system calls and test hooks.
 //!
 //! Knows nothing about Redis, and depends on no other module.
 
@@ -23,6 +23,7 @@ pub(crate) mod secret;
 pub(crate) mod simd;
 #[expect(unsafe_code)]
 pub(crate) mod slab;
+pub(crate) mod swarm;
 pub(crate) mod sync;
 #[expect(unsafe_code)]
 pub(crate) mod sys;

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-use super::cgroup;
 use super::memory::{self, good_size};
 use super::resident::Meter;
+use super::{cgroup, swarm};
 
 /// A buffer up to this size is part of its owner's fixed cost. Most commands then never change a count.
 const MAX_UNCOUNTED_BYTES: usize = 512;
@@ -140,7 +140,8 @@ impl Headroom {
 
     fn of(limit: usize, data: usize, used_bytes: usize) -> Headroom {
         let free = limit.saturating_sub(data + limit / MARGIN_DIVISOR + FIXED_MARGIN_BYTES);
-        Headroom { bytes: free.max(limit / MIN_HEADROOM_DIVISOR), used_bytes, grace_bytes: limit / GRACE_DIVISOR }
+        let bytes = free.max(limit / MIN_HEADROOM_DIVISOR).min(swarm::max_headroom_bytes());
+        Headroom { bytes, used_bytes, grace_bytes: limit / GRACE_DIVISOR }
     }
 
     /// Returns the bytes that are missing for `wanted_bytes` more.
@@ -179,7 +180,7 @@ pub(crate) fn may_queue(bytes: usize) -> bool {
 /// Returns whether a command may allocate `bytes` at once without endangering the node.
 #[inline]
 pub(crate) fn may_allocate(bytes: usize) -> bool {
-    bytes <= SMALL_BYTES || has_room_for(bytes)
+    (bytes <= SMALL_BYTES || has_room_for(bytes)) && !swarm::refuses_memory()
 }
 
 /// In a container, this goes by resident memory, because a large buffer cannot use the gaps that eviction has left.

@@ -7,6 +7,7 @@
 //!
 //! [`POOL_BYTES`]: crate::resp::POOL_BYTES
 
+use crate::base::swarm::threshold;
 use crate::keyspace::Rng;
 use crate::resp::{Pool, RandomDraws, Writer};
 
@@ -25,7 +26,7 @@ pub(super) fn write_repeated(
     fill: impl FnOnce(&mut Pool),
 ) {
     let (start, mut left) = (out.mark(), count);
-    while left > 0 && out.bytes_since(start) < MAX_DIRECTLY_WRITTEN_BYTES {
+    while left > 0 && out.bytes_since(start) < threshold!(MAX_DIRECTLY_WRITTEN_BYTES) {
         if out.room().is_none() {
             return;
         }

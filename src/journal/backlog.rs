@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::base::swarm::{rare_path, threshold};
 use crate::resp::{ATTACH_MIN_BYTES, Out};
 
 /// The smallest size of the memory blocks that hold the backlog. A block is a sixteenth of the backlog size, clamped
@@ -164,6 +165,7 @@ impl Backlog {
     /// Replaces up to [`COPY_STEP_BYTES`] borrowed bytes within the last `size` bytes with copies, newest first.
     #[cold]
     fn copy_borrowed(&mut self) {
+        rare_path!("the backlog copies borrowed values");
         let (from, block_bytes) = (self.end().saturating_sub(self.size), self.block_bytes());
         let (mut after, mut copied) = (self.blocks.len(), 0);
         while after > 0 && copied < COPY_STEP_BYTES && self.blocks[after - 1].end() > from {
@@ -239,7 +241,7 @@ impl Backlog {
         for block in self.blocks.iter().skip(first) {
             let from = (position + taken as u64 - block.start) as usize;
             let len = (block.bytes.len() - from).min(max - taken);
-            if len >= ATTACH_MIN_BYTES {
+            if len >= threshold!(ATTACH_MIN_BYTES) {
                 out.attach(block.bytes.slice(from..from + len));
             } else {
                 out.buf.extend_from_slice(&block.bytes[from..from + len]);

@@ -21,6 +21,7 @@ use super::history::{History, Refusal};
 use super::log::LogBatch;
 use super::merge::Merge;
 use crate::base::random::random_hex;
+use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::resp::write_command;
 
@@ -148,7 +149,7 @@ impl Stream {
             return;
         }
         if let [run] = batch.runs[..]
-            && batch.bytes.len() >= LARGE_BATCH_BYTES
+            && batch.bytes.len() >= threshold!(LARGE_BATCH_BYTES)
         {
             self.select(run.db);
             return self.append_owned(std::mem::take(&mut batch.bytes));

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::output::Out;
 use super::writer::{Proto, Writer};
+use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::types::rng::Rng;
 
@@ -47,7 +48,7 @@ impl Attachment {
     pub fn held_bytes(&self) -> usize {
         match self {
             Attachment::Shared(bytes) => bytes.len(),
-            Attachment::Generated(draws) => PIECE_BYTES + draws.pool.held_bytes(),
+            Attachment::Generated(draws) => threshold!(PIECE_BYTES) + draws.pool.held_bytes(),
             Attachment::Omitted => 2 * MAX_REPLY_BYTES,
         }
     }
@@ -151,7 +152,7 @@ impl RandomDraws {
 
     fn next_piece(&mut self) {
         self.piece.clear();
-        while self.piece.len() < PIECE_BYTES {
+        while self.piece.len() < threshold!(PIECE_BYTES) {
             if self.rest.is_empty() {
                 if self.left == 0 {
                     return;
@@ -159,7 +160,7 @@ impl RandomDraws {
                 self.left -= 1;
                 self.rest = self.pool.element(self.rng.below(self.pool.ends.len()));
             }
-            let taken = self.rest.len().min(PIECE_BYTES - self.piece.len());
+            let taken = self.rest.len().min(threshold!(PIECE_BYTES) - self.piece.len());
             self.piece.extend_from_slice(&self.pool.written.buf[self.rest.start..self.rest.start + taken]);
             self.rest.start += taken;
         }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::attachment::{Attachment, MAX_REPLY_BYTES};
 use super::writer::{Proto, Writer};
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{self, Transit, capacity_of};
 
 /// The size of the blocks in which pushed messages wait. A backlog wastes less than one block.
@@ -149,6 +150,7 @@ impl Out {
         if fits {
             self.grow(bytes);
         } else {
+            rare_path!("a reply finds no memory");
             self.attach(Attachment::Omitted);
         }
         fits
@@ -163,7 +165,7 @@ impl Out {
     /// Begins a new buffer if the current one is large. Output that waits then never doubles a large buffer, and is
     /// freed piece by piece as it is sent. This invalidates every [`Mark`] into the output.
     pub(crate) fn close_block(&mut self) {
-        if self.buf.len() >= 2 * BLOCK_BYTES {
+        if self.buf.len() >= 2 * threshold!(BLOCK_BYTES) {
             self.buf.shrink_to_fit();
             self.attach_buffer();
         }
@@ -173,7 +175,7 @@ impl Out {
     /// invalidates every [`Mark`] into the output.
     #[inline]
     pub(crate) fn append_in_blocks(&mut self, messages: &Out) {
-        if self.buf.len() + messages.buf.len() <= BLOCK_BYTES / 2 {
+        if self.buf.len() + messages.buf.len() <= threshold!(BLOCK_BYTES) / 2 {
             self.append(messages);
         } else {
             self.append_to_backlog(messages);
@@ -181,6 +183,7 @@ impl Out {
     }
 
     fn append_to_backlog(&mut self, messages: &Out) {
+        rare_path!("pushed messages form a backlog");
         let mut from = 0;
         for (offset, part) in &messages.attached {
             self.fill_blocks(&messages.buf[from..*offset]);
@@ -193,10 +196,10 @@ impl Out {
 
     fn fill_blocks(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.buf.len() >= BLOCK_BYTES.max(self.buf.capacity()) {
+            if self.buf.len() >= threshold!(BLOCK_BYTES).max(self.buf.capacity()) {
                 self.attach_buffer();
             }
-            self.buf.reserve_exact(BLOCK_BYTES.saturating_sub(self.buf.len()));
+            self.buf.reserve_exact(threshold!(BLOCK_BYTES).saturating_sub(self.buf.len()));
             let (fitting, rest) = bytes.split_at(bytes.len().min(self.buf.capacity() - self.buf.len()));
             self.buf.extend_from_slice(fitting);
             bytes = rest;
@@ -205,7 +208,8 @@ impl Out {
 
     /// Turns the content of `buf` into attachments, which a send frees one by one.
     fn attach_buffer(&mut self) {
-        let full = std::mem::replace(&mut self.buf, Vec::with_capacity(BLOCK_BYTES));
+        rare_path!("output waits in blocks");
+        let full = std::mem::replace(&mut self.buf, Vec::with_capacity(threshold!(BLOCK_BYTES)));
         let block = transit::share(full.capacity(), full);
         self.attached_bytes += block.len();
         let inside = self.attached.split_off(self.attached.partition_point(|(offset, _)| *offset == 0));
@@ -302,6 +306,7 @@ impl Out {
 
     /// Drops everything before `mark`.
     pub fn drop_front(&mut self, mark: Mark) {
+        rare_path!("the stash of replies is compacted");
         self.buf.drain(..mark.bytes);
         self.detach(0..mark.attached);
         self.attached.iter_mut().for_each(|(offset, _)| *offset -= mark.bytes);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::attachment::{Attachment, RandomDraws};
 use super::double::DoubleText;
 use super::output::{Mark, Out};
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit;
 use crate::types::numbers::as_integer;
 
@@ -194,7 +195,7 @@ impl<'a> Writer<'a> {
 
     /// Writes a bulk string. A large one is referenced from the output buffer instead of copied into it.
     pub fn bulk_shared(&mut self, bytes: &Bytes) {
-        if bytes.len() < ATTACH_MIN_BYTES {
+        if bytes.len() < threshold!(ATTACH_MIN_BYTES) {
             return self.bulk(bytes);
         }
         if self.room().is_none() {
@@ -207,7 +208,7 @@ impl<'a> Writer<'a> {
 
     /// Writes a bulk string that was built for this reply. A large one is not copied again.
     pub(crate) fn bulk_owned(&mut self, bytes: Vec<u8>) {
-        if bytes.len() < ATTACH_MIN_BYTES {
+        if bytes.len() < threshold!(ATTACH_MIN_BYTES) {
             return self.bulk(&bytes);
         }
         self.bulk_shared(&transit::share(bytes.capacity(), bytes));
@@ -322,6 +323,7 @@ impl<'a> Writer<'a> {
     /// Appends random elements that are generated lazily while the reply is sent. The array header must already be
     /// written.
     pub fn draws(&mut self, draws: RandomDraws) {
+        rare_path!("a reply is generated while it is sent");
         self.out.attach(Attachment::Generated(Box::new(draws)));
     }
 

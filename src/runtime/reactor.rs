@@ -15,6 +15,7 @@ use super::limits::MESSAGES_PER_TICK;
 use super::ring::Wait;
 use super::task::Tasks;
 use crate::base::memory;
+use crate::base::swarm::threshold;
 
 /// The application logic that an executor runs.
 pub trait Service: Sized + 'static {
@@ -169,7 +170,7 @@ fn deliver_messages<S: Service>(service: &mut S, io: &mut Io<S::Message>) {
     for from in io.executors() {
         // Messages that arrive during this loop wait for the next tick. The sender may first need feedback from this
         // tick, for example that a client has stopped reading.
-        for _ in 0..io.mailboxes.waiting_from(from).min(MESSAGES_PER_TICK) {
+        for _ in 0..io.mailboxes.waiting_from(from).min(threshold!(MESSAGES_PER_TICK)) {
             let Some(message) = io.mailboxes.take(from) else { break };
             service.on_message(io, from, message);
         }

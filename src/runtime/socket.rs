@@ -17,6 +17,7 @@ use socket2::SockAddr;
 
 use super::limits::{SEALED_BYTES, SEND_BYTES, SEND_PIECES};
 use super::transport::Layer;
+use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::resp::{Attachment, Out};
 
@@ -331,9 +332,9 @@ impl Sending {
     fn next(&mut self) -> Outgoing<'_> {
         if self.out.attached.is_empty() {
             let rest = &self.out.buf[self.sent..];
-            return Outgoing::Bytes(&rest[..rest.len().min(SEND_BYTES)]);
+            return Outgoing::Bytes(&rest[..rest.len().min(threshold!(SEND_BYTES))]);
         }
-        self.gather(SEND_BYTES);
+        self.gather(threshold!(SEND_BYTES));
         self.count();
         self.header.msg_name = ptr::null_mut();
         self.header.msg_iov = self.pieces.as_mut_ptr();
@@ -346,7 +347,7 @@ impl Sending {
         if self.sealed_sent == self.sealed.len() {
             self.sealed.clear();
             self.sealed_sent = 0;
-            self.gather(SEALED_BYTES);
+            self.gather(threshold!(SEALED_BYTES));
             // SAFETY: `pieces` points into `self.out`, which does not change while the slice is used. `iovec` and
             // `IoSlice` have the same layout.
             let pieces: &[IoSlice<'_>] =
@@ -375,7 +376,7 @@ impl Sending {
                 room -= bytes.len();
                 pieces.push(libc::iovec { iov_base: bytes.as_ptr() as *mut _, iov_len: bytes.len() });
             }
-            pieces.len() < SEND_PIECES && room > 0
+            pieces.len() < threshold!(SEND_PIECES) && room > 0
         };
         let (mut from, mut begun) = (self.sent, self.attachment_offset);
         for (offset, part) in &mut self.out.attached[self.attachments_sent..] {

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use super::Routing;
+use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
@@ -215,7 +216,7 @@ impl Batch {
 
     /// Empties the batch for reuse. Returns `None` if it has grown too large to keep.
     pub(crate) fn recycle(mut self: Box<Batch>) -> Option<Box<Batch>> {
-        if self.data.capacity() + self.replies.buf.capacity() > MAX_REUSED_BYTES {
+        if self.data.capacity() + self.replies.buf.capacity() > threshold!(MAX_REUSED_BYTES) {
             return None;
         }
         self.clear();

@@ -14,6 +14,7 @@ use super::reply_queue::Replies;
 use super::usage::Usage;
 use super::{Routing, Session};
 use crate::acl::Users;
+use crate::base::swarm::threshold;
 use crate::commands::blocking::TimeoutReply;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::{CommandId, Commands};
@@ -388,7 +389,7 @@ impl Client {
     /// shards.
     pub(crate) fn pause_if_too_much_in_flight(&mut self) {
         let replies = &mut self.output.replies;
-        if replies.window.is_reached_by(replies.len()) || replies.awaited_bytes() >= MAX_IN_FLIGHT_BYTES {
+        if replies.window.is_reached_by(replies.len()) || replies.awaited_bytes() >= threshold!(MAX_IN_FLIGHT_BYTES) {
             self.paused_by.add(PauseReason::REPLIES);
         }
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::ops::{Deref, Range};
 
 use super::limits::KEEP_BUFFER_BYTES;
+use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
 
 #[derive(Default)]
@@ -19,7 +20,7 @@ impl QueryBuffer {
     pub(crate) fn append(&mut self, data: &[u8]) {
         if !data.is_empty() {
             // Moving a long rest for each small receive would take quadratic time.
-            if self.len() <= self.consumed.max(KEEP_BUFFER_BYTES) {
+            if self.len() <= self.consumed.max(threshold!(KEEP_BUFFER_BYTES)) {
                 self.bytes.drain(..std::mem::take(&mut self.consumed));
             }
             self.bytes.extend_from_slice(data);
@@ -31,7 +32,7 @@ impl QueryBuffer {
     pub(crate) fn remove(&mut self, range: Range<usize>) {
         self.bytes[self.consumed..].copy_within(..range.start, range.len());
         self.consumed += range.len();
-        if self.is_empty() && self.capacity() > KEEP_BUFFER_BYTES {
+        if self.is_empty() && self.capacity() > threshold!(KEEP_BUFFER_BYTES) {
             self.free();
         }
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use super::window::Window;
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Transit;
 use crate::resp::{Mark, Out};
 use crate::runtime::ExecutorId;
@@ -224,6 +225,7 @@ impl Replies {
 
     #[cold]
     fn release_pushes(&mut self, out: &mut Out) {
+        rare_path!("a push waits for a reply");
         for Range { start, end } in self.pushes.remove(&self.head).unwrap_or_default() {
             out.take_range(&mut self.stash, relative_to(start, self.dropped)..relative_to(end, self.dropped));
         }
@@ -242,7 +244,7 @@ impl Replies {
             self.stash.clear();
             self.dropped = Mark::default();
             (self.awaits_key_command, self.sequenced_weight) = (false, 0);
-        } else if self.stash.buf.len() > STASH_COMPACTION_THRESHOLD_BYTES {
+        } else if self.stash.buf.len() > threshold!(STASH_COMPACTION_THRESHOLD_BYTES) {
             self.compact();
         }
     }

@@ -3,6 +3,7 @@
 use super::client::{Client, PauseReason};
 use super::limits::MAX_IN_FLIGHT_BYTES;
 use super::table::ClientTable;
+use crate::base::swarm::threshold;
 use crate::commands::clients::ReplyMode;
 use crate::commands::lookup::Commands;
 use crate::commands::replication::ReplicaCapabilities;
@@ -95,7 +96,7 @@ impl ClientTable {
             self.continue_pipeline(client.socket);
         }
         if client.output.replies.window.has_room_after(client.output.replies.len())
-            && client.output.replies.awaited_bytes() < MAX_IN_FLIGHT_BYTES / 2
+            && client.output.replies.awaited_bytes() < threshold!(MAX_IN_FLIGHT_BYTES) / 2
         {
             self.resume(commands, client, PauseReason::REPLIES);
         }

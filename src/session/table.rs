@@ -8,6 +8,7 @@
 use super::client::{Client, Connection, PauseReason};
 use super::limits::{KEEP_BUFFER_BYTES, SPARE_BUFFERS, SWEEPS_PER_FULL_PASS};
 use crate::acl::Users;
+use crate::base::swarm::threshold;
 use crate::base::transit::capacity_of;
 use crate::resp::Out;
 use crate::runtime::SocketId;
@@ -223,7 +224,7 @@ impl ClientTable {
     #[inline]
     pub(crate) fn recycle(&mut self, mut buffer: Out) {
         let bytes = buffer.buf.capacity().max(capacity_of(&buffer.attached));
-        if self.spare_outputs.len() < SPARE_BUFFERS && bytes <= KEEP_BUFFER_BYTES {
+        if self.spare_outputs.len() < SPARE_BUFFERS && bytes <= threshold!(KEEP_BUFFER_BYTES) {
             buffer.clear();
             self.spare_outputs.push(buffer);
         }

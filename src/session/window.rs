@@ -2,6 +2,7 @@
 //! until they arrive, so the window follows the recent replies. Under `maxmemory` it starts at one reply.
 
 use super::limits::MAX_PENDING_REPLIES;
+use crate::base::swarm::threshold;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Window {
@@ -17,7 +18,7 @@ pub(crate) struct Window {
 
 impl Default for Window {
     fn default() -> Window {
-        Window::of(MAX_PENDING_REPLIES)
+        Window::of(threshold!(MAX_PENDING_REPLIES))
     }
 }
 
@@ -68,7 +69,7 @@ impl Window {
         let fitting = room_bytes.saturating_mul(self.released) / self.released_bytes.max(1);
         let quick = (self.slice_ns.saturating_mul(self.released as u64) / self.nanoseconds.max(1)) as usize;
         let wanted = if self.was_reached { self.replies * Window::GROWTH } else { self.replies };
-        *self = Window::of(wanted.min(fitting).min(quick).clamp(1, MAX_PENDING_REPLIES));
+        *self = Window::of(wanted.min(fitting).min(quick).clamp(1, threshold!(MAX_PENDING_REPLIES)));
     }
 }
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 
 use super::progress::estimate_size;
 use super::{Chunk, LOCAL_WRITES, SnapshotFormat, SnapshotHeader};
+use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::commands::identity::REDIS_VERSION;
 use crate::rdb::frame::{Preamble, Totals, library_frame, names_frame};
@@ -252,7 +253,7 @@ impl Snapshot {
         for piece in self.pieces.iter().skip(first) {
             let start = piece.bytes.len() - (piece.end - from - taken as u64) as usize;
             let len = (piece.bytes.len() - start).min(max - taken);
-            if len >= ATTACH_MIN_BYTES {
+            if len >= threshold!(ATTACH_MIN_BYTES) {
                 out.attach(piece.bytes.slice(start..start + len));
             } else {
                 out.buf.extend_from_slice(&piece.bytes[start..start + len]);

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::Object;
 use super::list::TrimmedNodes;
 use crate::base::memory;
+use crate::base::swarm::threshold;
 
 /// An item in the lazy-free queue.
 enum Pending {
@@ -61,7 +62,7 @@ pub(crate) fn enable() {
 
 /// Frees an unreachable object, immediately if it is small and otherwise incrementally.
 pub(crate) fn free_later(object: Box<Object>) {
-    let is_small = object.len() <= MAX_IMMEDIATE_ELEMENTS && object.heap_bytes() <= MAX_IMMEDIATE_BYTES;
+    let is_small = object.len() <= threshold!(MAX_IMMEDIATE_ELEMENTS) && object.heap_bytes() <= MAX_IMMEDIATE_BYTES;
     if is_small || !is_enabled() {
         return drop(object);
     }
@@ -70,14 +71,14 @@ pub(crate) fn free_later(object: Box<Object>) {
 
 /// Frees a clone, which may or may not still share its nodes. Its size does not count as about to be freed.
 pub(crate) fn free_clone_later(object: Box<Object>) {
-    if object.len() > MAX_IMMEDIATE_ELEMENTS && is_enabled() {
+    if object.len() > threshold!(MAX_IMMEDIATE_ELEMENTS) && is_enabled() {
         enqueue_as(1, Pending::Object(*object));
     }
 }
 
 /// Frees nodes trimmed from a list, incrementally if there are many.
 pub(crate) fn free_trimmed_later(nodes: TrimmedNodes) {
-    if nodes.len() > MAX_IMMEDIATE_ELEMENTS as u64 && is_enabled() {
+    if nodes.len() > threshold!(MAX_IMMEDIATE_ELEMENTS) as u64 && is_enabled() {
         enqueue(Pending::Trimmed(nodes));
     }
 }
@@ -123,7 +124,7 @@ pub(crate) fn all_bytes() -> usize {
 /// block or script, so one that replaces a large value again and again would keep all the old ones.
 pub(crate) fn keep_pace_with(bytes: usize) {
     let goal = BYTES.get().saturating_sub(bytes).max(MAX_BACKLOG_BYTES);
-    while BYTES.get() > goal && free_some(MAX_IMMEDIATE_ELEMENTS) {}
+    while BYTES.get() > goal && free_some(threshold!(MAX_IMMEDIATE_ELEMENTS)) {}
 }
 
 /// Frees about `budget` elements. Returns whether more remain.

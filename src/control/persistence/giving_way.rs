@@ -10,6 +10,7 @@
 use std::time::Instant;
 
 use super::{Files, Purpose};
+use crate::base::swarm::rare_path;
 use crate::control::ControlExecutor;
 use crate::shard::ShardIo;
 
@@ -64,6 +65,7 @@ impl Files {
 
     /// Schedules the running save again if it may give way. Returns whether the caller must cancel it.
     fn postpone_save(&mut self) -> bool {
+        rare_path!("a save gives way to a sync");
         let Some(saving) = self.saving.as_ref().filter(|saving| saving.is_being_produced()) else { return false };
         let (purpose, began, is_preemptible) = (saving.purpose, saving.began, saving.is_preemptible);
         let syncs = if saving.is_cut_promised { MAX_SYNCS_BEFORE_SAVE } else { 0 };

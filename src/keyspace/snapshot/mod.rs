@@ -34,6 +34,7 @@ use super::segment::Segment;
 use super::space::Garbage;
 use super::table::{EntryPlace, Table};
 use super::{Keyspace, SHARED_BYTES, StrRef, ValueRef};
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::Transit;
 use crate::rdb::pieces::StringWriter;
 use crate::rdb::{Compression, LargeWriter, Piece, RecordFormat, approximate_bytes, is_large, write_record_in};
@@ -194,7 +195,7 @@ struct LongString {
 impl LongString {
     /// Whether the string fills the snapshot's queue by itself.
     fn is_huge(&self) -> bool {
-        self.bytes() >= HUGE_BYTES
+        self.bytes() >= threshold!(HUGE_BYTES)
     }
 
     fn bytes(&self) -> usize {
@@ -338,7 +339,7 @@ impl Snapshot {
         let written = chunk.bytes.len() - length;
         self.queued_bytes += written;
         self.stats.bytes += written as u64;
-        if chunk.bytes.len() < CHUNK_BYTES {
+        if chunk.bytes.len() < threshold!(CHUNK_BYTES) {
             return chunk;
         }
         let next = SnapshotChunk::new(chunk.db);
@@ -349,6 +350,7 @@ impl Snapshot {
     /// Captures the current state of a large value, to be written incrementally.
     #[cold]
     fn defer_large_value(&mut self, db: u32, object: &Object, entry: &Entry) {
+        rare_path!("a snapshot writes a value in steps");
         let access = self.writer.policy.saved_access(entry.clock(), self.writer.now_ms);
         let writer = LargeWriter::new(entry.key(), object, entry.expire_at_ms(), access, self.writer.format);
         let writer = ValueWriter::Object(Box::new(writer));
@@ -359,6 +361,7 @@ impl Snapshot {
     /// gain nothing, and all other keys would follow.
     #[cold]
     fn adopt_evicted_value(&mut self, db: u32, key: &[u8]) {
+        rare_path!("a key is evicted during a snapshot");
         let slot = slots::cluster_slot_of(key);
         let size_of_match = |(index, large): (usize, &LargeValue)| match &large.writer {
             ValueWriter::Object(writer) if (large.db, large.slot) == (db, slot) && large.evicted.is_none() => {
@@ -377,6 +380,7 @@ impl Snapshot {
 
     #[cold]
     fn defer_string(&mut self, db: u32, entry: Entry, shared: Option<Bytes>) {
+        rare_path!("a snapshot defers a string");
         let string = LongString { db, _transit: Transit::of(entry.heap_bytes()), entry, shared };
         self.queued_bytes += string.bytes();
         self.long_strings.push(string);
@@ -415,8 +419,8 @@ impl Snapshot {
         let Some(large) = self.large.front_mut() else { return 0 };
         let mut chunk = SnapshotChunk::new(large.db);
         let piece = match &mut large.writer {
-            ValueWriter::Object(writer) => writer.step(&mut chunk.bytes, CHUNK_BYTES),
-            ValueWriter::String(writer) => writer.step(&mut chunk.bytes, CHUNK_BYTES),
+            ValueWriter::Object(writer) => writer.step(&mut chunk.bytes, threshold!(CHUNK_BYTES)),
+            ValueWriter::String(writer) => writer.step(&mut chunk.bytes, threshold!(CHUNK_BYTES)),
         };
         chunk.transit.cover([chunk.bytes.capacity()]);
         let written = chunk.bytes.len();
@@ -499,6 +503,7 @@ impl Snapshot {
     /// Advances the most recently flushed table (FLUSHDB, FLUSHALL), and frees each segment that is written. Returns the
     /// bytes written.
     fn walk_detached(&mut self, hasher: &Hasher) -> usize {
+        rare_path!("a snapshot walks a flushed table");
         let pop = |table: &mut Table| {
             let (cut, segment) = (table.cut?, table.pop_segment()?);
             Some((cut, table.slots_of(hasher, &segment), segment))
@@ -520,14 +525,14 @@ impl Snapshot {
 /// so that it can be written without a copy.
 fn mark_for_writing(segment: &mut Segment, bucket: usize) -> Option<&Entry> {
     let entry = segment.get_mut(bucket).filter(|entry| !entry.is_marked())?;
-    if matches!(entry.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= HUGE_BYTES) {
+    if matches!(entry.value(), ValueRef::Str(StrRef::Inline(text)) if text.len() >= threshold!(HUGE_BYTES)) {
         entry.share();
     }
     segment.mark(bucket)
 }
 
 fn is_written_in_steps(object: &Object) -> bool {
-    is_large(object) || approximate_bytes(object) >= HUGE_BYTES
+    is_large(object) || approximate_bytes(object) >= threshold!(HUGE_BYTES)
 }
 
 fn is_long_string(entry: &Entry) -> bool {
@@ -541,7 +546,7 @@ fn is_long_string(entry: &Entry) -> bool {
 
 impl SnapshotChunk {
     fn new(db: u32) -> Self {
-        Self::with_capacity(db, CHUNK_BYTES + CHUNK_SLACK_BYTES)
+        Self::with_capacity(db, threshold!(CHUNK_BYTES) + CHUNK_SLACK_BYTES)
     }
 
     fn with_capacity(db: u32, capacity: usize) -> Self {
@@ -683,6 +688,7 @@ impl Keyspace {
 
     #[cold]
     fn write_before_change(&mut self, db: usize, place: EntryPlace) {
+        rare_path!("a key changes during a snapshot");
         let table = &mut self.tables[db];
         let (Some(snapshot), Some(cut)) = (&mut self.snapshot, table.cut) else { return };
         let segment = table.segment_mut(place.segment);

@@ -12,6 +12,7 @@
 use super::record::{Access, Record, RecordFormat, write_head};
 use super::string::{self, Compression};
 use super::{Dialect, Reason, hash, length, module, packed_write, set, stream};
+use crate::base::swarm::threshold;
 use crate::types::hash::{Hash, compact as compact_hash};
 use crate::types::json::Json;
 use crate::types::lazy_free;
@@ -90,7 +91,11 @@ pub struct LargeWriter {
 
 /// Returns whether `object` is large enough to be written in pieces.
 pub fn is_large(object: &Object) -> bool {
-    if matches!(object, module_object!()) { module::is_large(object) } else { object.len() >= MIN_LARGE_VALUE_ELEMENTS }
+    if matches!(object, module_object!()) {
+        module::is_large(object)
+    } else {
+        object.len() >= threshold!(MIN_LARGE_VALUE_ELEMENTS)
+    }
 }
 
 /// Returns the rough size of an object's record, without visiting its elements.
@@ -118,7 +123,7 @@ impl LargeWriter {
             head,
             key: key.into(),
             elements_per_step: (STEP_BYTES * object.len() / approximate_bytes(&object).max(1))
-                .clamp(1, MAX_ELEMENTS_PER_STEP),
+                .clamp(1, threshold!(MAX_ELEMENTS_PER_STEP)),
             unwritten: object.len() as u64,
             object: Some(object),
             pieces: format.pieces,

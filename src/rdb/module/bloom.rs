@@ -13,6 +13,7 @@
 //! filter's [`Outline`]. Each later part is an offset and a string of bits. Pages that were never written are left out.
 
 use super::{ItemReader, ItemWriter, ModuleId};
+use crate::base::swarm::threshold;
 use crate::rdb::source::Source;
 use crate::rdb::string::Chunks;
 use crate::rdb::{Compression, Reason};
@@ -33,7 +34,7 @@ const MIN_LARGE_BYTES: usize = 128 << 10;
 const DAMAGED: Reason = Reason::ModuleValue(ID);
 
 pub(super) fn is_large(filter: &Bloom) -> bool {
-    filter.bytes() >= MIN_LARGE_BYTES
+    filter.bytes() >= threshold!(MIN_LARGE_BYTES)
 }
 
 pub(super) fn write(out: &mut ItemWriter<'_>, filter: &Bloom, compression: Compression) {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use super::MAX_OPEN_RECORDS;
 use super::paused::{Outcome, Paused};
+use crate::base::swarm::rare_path;
 use crate::rdb::source::Source;
 use crate::rdb::{Access, Reason, Record, value};
 use crate::types::Encodings;
@@ -53,6 +54,7 @@ impl Joiner {
 }
 
 fn start(first: &Record<'_>, max_string_bytes: u64, encodings: Encodings) -> Result<Paused<Joined>, Reason> {
+    rare_path!("a value is loaded in pieces");
     let Record { expire_at_ms, access, .. } = *first;
     Paused::new(move |input| {
         let [kind] = input.array()?;

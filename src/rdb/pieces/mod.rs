@@ -24,6 +24,7 @@ pub(crate) use string_writer::StringWriter;
 
 use super::large::PART;
 use super::{Compression, Reason, length, string, take, take_array};
+use crate::base::swarm::threshold;
 
 /// The type byte of a piece.
 pub(super) const TYPE: u8 = 0xe0;
@@ -53,7 +54,7 @@ struct PieceWriter {
 impl PieceWriter {
     /// Returns the size of a piece. Each repeats the key, which must not multiply the record's size.
     fn piece_bytes(&self) -> usize {
-        PIECE_BYTES.max(self.key.len())
+        threshold!(PIECE_BYTES).max(self.key.len())
     }
 
     /// Appends the next piece, whose bytes are those of all `slices`.

@@ -7,6 +7,7 @@ use tracing::warn;
 
 use super::Disposition;
 use super::memory::ClientMemory;
+use crate::base::swarm::{rare_path, threshold};
 use crate::commands::clients::ReplyMode;
 use crate::net::tls;
 use crate::observe::stats::Counters;
@@ -88,6 +89,7 @@ impl Shard {
     /// and close without reading the replies.
     #[cold]
     pub(in crate::shard) fn on_broken(&mut self, io: &mut ShardIo, socket: SocketId) {
+        rare_path!("a connection breaks");
         let is_done = |Connection { input, client }: &mut Connection| input.is_empty() || leaves_during_pause(client);
         if self.clients.get_mut(socket).is_none_or(is_done) {
             return self.close(io, socket);
@@ -147,7 +149,7 @@ fn regulate_input(
         clients.mark_for_flush(client);
     }
     let runs = !client.paused_by.any() && input.later.is_empty();
-    let min_missing = if io.is_receiving(client.socket) { DIRECT_RECEIVE_BYTES } else { 0 };
+    let min_missing = if io.is_receiving(client.socket) { threshold!(DIRECT_RECEIVE_BYTES) } else { 0 };
     let fills_value =
         runs && input.parser.large().is_some_and(|large| large.is_filling() && large.missing() >= min_missing);
     if full || fills_value {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use super::postponing::UnreadSockets;
 use super::tick_limit::TickLimit;
 use crate::base::memory;
+use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;
 use crate::config::Config;
 use crate::pubsub::Registry;
@@ -59,8 +60,8 @@ impl ClientLimits {
         let share_of = |all: usize| all.min(headroom.half()).saturating_sub(headroom.used_bytes) / PAUSE_DIVISOR;
         let bytes = match self.maxmemory {
             _ if self.closes_slow_readers => headroom.bytes.saturating_sub(headroom.used_bytes),
-            0 => share_of(usize::MAX).min(OUTPUT_PAUSE_BYTES),
-            maxmemory => share_of(maxmemory / UNREAD_OUTPUT_DIVISOR).min(OUTPUT_PAUSE_BYTES),
+            0 => share_of(usize::MAX).min(threshold!(OUTPUT_PAUSE_BYTES)),
+            maxmemory => share_of(maxmemory / UNREAD_OUTPUT_DIVISOR).min(threshold!(OUTPUT_PAUSE_BYTES)),
         };
         bytes.max(MIN_OUTPUT_PAUSE_BYTES)
     }
@@ -148,7 +149,7 @@ impl ClientMemory {
     /// Returns the output after which a client's turn ends.
     #[inline]
     pub(in crate::shard) fn turn_bytes(&self) -> usize {
-        self.pause_bytes.min(OUTPUT_PER_TURN_BYTES)
+        self.pause_bytes.min(threshold!(OUTPUT_PER_TURN_BYTES))
     }
 
     /// Prepares a client that is new on this shard.

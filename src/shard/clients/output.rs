@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::{Disposition, handover};
+use crate::base::swarm::threshold;
 use crate::commands::Flags;
 use crate::config::{Config, OutputLimit};
 use crate::resp::{Out, Overflow};
@@ -84,7 +85,7 @@ impl Shard {
         if client.output.sending_bytes > 0 && !client.may_drop_reply() {
             client.output.ready.close_block();
         }
-        if client.output.missed_invalidations && pending < OUTPUT_PAUSE_BYTES / 2 {
+        if client.output.missed_invalidations && pending < threshold!(OUTPUT_PAUSE_BYTES) / 2 {
             send_missed_invalidations(&self.env, &mut self.clients, client);
         }
         // Send only after the output limit check above. Output that overflowed the limit is truncated and must not be

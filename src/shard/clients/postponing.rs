@@ -9,6 +9,7 @@
 //! - A client waits for headroom only until `evicting.rs` has closed it or others.
 
 use super::memory::ClientMemory;
+use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::resp::Overflow;
 use crate::runtime::SocketId;
@@ -73,7 +74,7 @@ impl ClientMemory {
     pub(super) fn accepts_input(&mut self, env: &Env, Connection { input, client }: &mut Connection) -> bool {
         let accepts = if !client.paused_by.any() && input.later.is_empty() {
             self.has_room_for_value(env, input, client)
-        } else if input.len() < STALLED_INPUT_BYTES {
+        } else if input.len() < threshold!(STALLED_INPUT_BYTES) {
             true
         } else if is_query_buffer_full(env, input) {
             return false;

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::base::swarm::threshold;
 use crate::base::{clock, memory};
 use crate::keyspace::Garbage;
 use crate::observe::stats::Counters;
@@ -75,12 +76,12 @@ impl Upkeep {
         let before = self.pending_frees();
         if let Some(mut garbage) = self.garbage.pop_front() {
             self.garbage_keys -= garbage.entries();
-            if garbage.drop_some(FREE_PER_TURN) {
+            if garbage.drop_some(threshold!(FREE_PER_TURN)) {
                 self.garbage_keys += garbage.entries();
                 self.garbage.push_front(garbage);
             }
         }
-        self.is_freeing = lazy_free::free_some(FREE_PER_TURN) || !self.garbage.is_empty();
+        self.is_freeing = lazy_free::free_some(threshold!(FREE_PER_TURN)) || !self.garbage.is_empty();
         counters.lazyfreed_objects += (before - self.pending_frees()) as u64;
         self.is_freeing
     }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use super::Data;
 use super::coldness::{Coldness, Need, Report, Reports, Turn};
 use super::importing::Importing;
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::{memory, transit};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Error, Flags};
@@ -267,7 +268,7 @@ impl Evictor<'_> {
             return false;
         }
         self.data.eviction.is_wanted = true;
-        let stop = self.evict(EVICTIONS_PER_COMMAND);
+        let stop = self.evict(threshold!(EVICTIONS_PER_COMMAND));
         self.data.eviction.has_stopped_short = stop != Stop::WithinLimit;
         match stop {
             Stop::WithinLimit => return true,
@@ -312,6 +313,7 @@ impl Evictor<'_> {
     /// called while `Gates::full` is set, that is, after memory was found above the limit.
     #[cold]
     pub(crate) fn waits_for_memory(&mut self, client: &mut Client) -> bool {
+        rare_path!("a client meets full memory");
         if !is_memory_full(self.env, self.gates) {
             return false;
         }
@@ -327,6 +329,7 @@ impl Evictor<'_> {
     /// this shard's share of [`OVERSHOOT_BYTES`] since it found memory full.
     #[cold]
     pub(crate) fn must_delay_remote_command(&mut self, next: CommandId) -> bool {
+        rare_path!("a batch meets full memory");
         let (own, lowest) = (memory::thread_data_bytes(), &mut self.data.eviction.lowest_bytes_while_full);
         // Evictions earn this shard no allowance, because other shards may have used that room already.
         *lowest = own.min(*lowest);
@@ -604,6 +607,7 @@ impl Shard {
 
     /// Acts on another shard's request: evicts if memory is above the limit, and otherwise renews this shard's report.
     pub(in crate::shard) fn on_eviction_request(&mut self, io: &mut ShardIo) {
+        rare_path!("a shard evicts for another");
         own_report(&self.env).note_request_received();
         if !self.gates.memory_limit {
             return;

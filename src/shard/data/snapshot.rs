@@ -22,6 +22,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Data;
+use crate::base::swarm::threshold;
 use crate::base::transit::{self, Headroom};
 use crate::base::{clock, sys};
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
@@ -103,7 +104,7 @@ impl ActiveSnapshot {
     fn send_encoded(&mut self, io: &mut ShardIo, max_chunks: usize) -> u64 {
         let (mut chunks, mut records) = (0, 0);
         while chunks < max_chunks
-            && self.unacknowledged < MAX_UNACKNOWLEDGED_BYTES
+            && self.unacknowledged < threshold!(MAX_UNACKNOWLEDGED_BYTES)
             && let Some((chunk, memory)) = self.encoded.pop_front()
         {
             self.encoded_bytes -= memory;
@@ -146,7 +147,7 @@ impl Snapshots {
         debug_assert!(bytes <= sending.unacknowledged);
         sending.unacknowledged = sending.unacknowledged.saturating_sub(bytes);
         sending.granted_ms = now_ms;
-        if sending.unacknowledged < MAX_UNACKNOWLEDGED_BYTES
+        if sending.unacknowledged < threshold!(MAX_UNACKNOWLEDGED_BYTES)
             && let Some(task) = sending.waiting.take()
         {
             task.send(());
@@ -278,14 +279,14 @@ impl Data {
         if self.keyspace.digest().is_some() {
             return self.digest_turn(env, gates, metrics, io, id);
         }
-        if sending.unacknowledged >= MAX_UNACKNOWLEDGED_BYTES {
+        if sending.unacknowledged >= threshold!(MAX_UNACKNOWLEDGED_BYTES) {
             let Some(core) = env.core.upgrade() else { return Turn::Over };
             let (sender, receiver) = core.tasks.oneshot();
             sending.waiting = Some(sender);
             return Turn::Wait(receiver);
         }
         if sending.encoded.is_empty() {
-            let turn_bytes = if sending.is_repair { REPAIR_TURN_BYTES } else { TURN_BYTES };
+            let turn_bytes = if sending.is_repair { REPAIR_TURN_BYTES } else { threshold!(TURN_BYTES) };
             let (walk, chunk) = match self.keyspace.take_chunk() {
                 Some(chunk) => (Walk::More, Some(chunk)),
                 None => (self.keyspace.snapshot_some(turn_bytes), self.keyspace.take_chunk()),
@@ -315,7 +316,7 @@ impl Data {
     /// Runs one bounded step of a digest. It queues no records, so it never holds writers back.
     fn digest_turn(&mut self, env: &Env, gates: Gates, metrics: &mut Metrics, io: &mut ShardIo, id: u64) -> Turn {
         let keys_before = self.keyspace.snapshot_stats().keys;
-        if self.keyspace.snapshot_some(TURN_BYTES) == Walk::Done {
+        if self.keyspace.snapshot_some(threshold!(TURN_BYTES)) == Walk::Done {
             send_to_control(io, ControlRequest::Digested { id, digest: self.keyspace.digest().unwrap_or_default() });
             self.end_snapshot(env, &mut metrics.stats.counters);
             return Turn::Over;

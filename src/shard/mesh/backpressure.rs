@@ -2,6 +2,7 @@
 //! of a client that is not reading its replies.
 
 use super::batches::Batches;
+use crate::base::swarm::threshold;
 use crate::session::client::{Client, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
 use crate::shard::cluster::is_bus_behind;
@@ -69,10 +70,11 @@ pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &S
 #[cold]
 pub(in crate::shard) fn regulate_remote_commands(env: &Env, io: &mut ShardIo, client: &mut Client) {
     // A client may be postponed between any two turns, and with little output that is not worth the notices.
-    let is_stalled = client.paused_by.has(PauseReason::OUTPUT) && client.output_bytes() > OUTPUT_PER_TURN_BYTES;
+    let is_stalled =
+        client.paused_by.has(PauseReason::OUTPUT) && client.output_bytes() > threshold!(OUTPUT_PER_TURN_BYTES);
     let held = if !is_stalled || client.output.replies.is_empty() {
         HeldBackOn::Nowhere
-    } else if client.output.unread_bytes() > OUTPUT_PER_TURN_BYTES {
+    } else if client.output.unread_bytes() > threshold!(OUTPUT_PER_TURN_BYTES) {
         HeldBackOn::Everywhere
     } else {
         // The client's queued output cannot be sent until the oldest missing reply arrives, so the shard that owes that

@@ -5,6 +5,7 @@
 use super::Step;
 use super::lookahead::LookaheadHints;
 use crate::base::clock;
+use crate::base::swarm::threshold;
 use crate::commands::Error;
 use crate::config::Config;
 use crate::resp::parser::{Limits, Parsed};
@@ -47,7 +48,9 @@ impl Shard {
             }
         }
         let Connection { input, client } = connection;
-        if input.later.is_empty() && !(client.paused_by.any() && input.bytes.len() + data.len() > STALLED_INPUT_BYTES) {
+        if input.later.is_empty()
+            && !(client.paused_by.any() && input.bytes.len() + data.len() > threshold!(STALLED_INPUT_BYTES))
+        {
             self.run_input(io, connection, data);
         } else {
             input.later.append(data);
@@ -262,7 +265,7 @@ fn end_turn(clients: &mut ClientTable, client: &mut Client, commands: usize, eno
     // Check this after local commands too: their replies also queue up while an earlier reply is pending on another
     // shard.
     client.pause_if_too_much_in_flight();
-    if commands >= COMMANDS_PER_TURN || client.buffered_output_bytes() > enough {
+    if commands >= threshold!(COMMANDS_PER_TURN) || client.buffered_output_bytes() > enough {
         clients.yield_turn(client);
     }
 }

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::base::random::random_u64;
+use crate::base::swarm::rare_path;
 use crate::runtime::{Core, Detached, ExecutorId, SocketId};
 use crate::session::client::{Client, Connection, HeldBackOn, Identity, Input, PauseReason, Traffic};
 use crate::session::hold::Hold;
@@ -314,6 +315,7 @@ impl Shard {
     }
 
     pub(in crate::shard) fn on_moved_client(&mut self, io: &mut ShardIo, moved: MovedClient) {
+        rare_path!("a client changes its shard");
         let MovedClient { id, identity, traffic, routing, placement, wrote, .. } = moved;
         // If the client's user was deleted, or the group's primary has closed its clients meanwhile, close the
         // connection.

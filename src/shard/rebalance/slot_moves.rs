@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use crate::base::swarm::rare_path;
 use crate::runtime::ExecutorId;
 use crate::session::batch::Batch;
 use crate::session::client::PauseReason;
@@ -191,6 +192,7 @@ impl Shard {
     }
 
     pub(super) fn insert_slot_data(&mut self, slot_data: SlotData) {
+        rare_path!("slots change their shard");
         let SlotData { keys, queues, versions, readers } = slot_data;
         self.metrics.stats.counters.keys_moved_in += self.data.insert_moved(keys) as u64;
         self.tracking.insert_slots(readers);

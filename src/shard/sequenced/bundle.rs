@@ -11,6 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::draft::{Draft, DraftKey, mode_of};
 use super::order::Placement;
 use crate::base::memory;
+use crate::base::swarm::{rare_path, threshold};
 use crate::base::transit::{Transit, capacity_of};
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::traits::CombinedFlags;
@@ -114,6 +115,7 @@ impl Output {
     /// Drops the content of the piece with index `first` and of all later ones.
     #[cold]
     pub(super) fn empty_pieces_from(&mut self, first: usize) {
+        rare_path!("a unit's reply does not fit");
         let start = self.ends[..first].last().copied().unwrap_or_default();
         self.replies.truncate(start);
         self.ends[first..].fill(start);
@@ -121,7 +123,7 @@ impl Output {
 
     /// Empties the output, and frees its buffers if they have grown large.
     pub(super) fn clear(&mut self) {
-        if self.replies.buf.capacity().max(self.log.bytes()) > REUSED_BUNDLE_BYTES {
+        if self.replies.buf.capacity().max(self.log.bytes()) > threshold!(REUSED_BUNDLE_BYTES) {
             return *self = Output::default();
         }
         self.replies.clear();
@@ -209,7 +211,7 @@ pub(crate) struct Bundle {
 
 impl Bundle {
     pub(super) fn is_full(&self) -> bool {
-        self.is_remainder || self.keys >= BUNDLE_KEYS || self.batch.bytes() >= BATCH_BYTES
+        self.is_remainder || self.keys >= threshold!(BUNDLE_KEYS) || self.batch.bytes() >= threshold!(BATCH_BYTES)
     }
 
     pub(super) fn requests(&self, unit: &Unit) -> &[Request] {
@@ -324,7 +326,7 @@ impl Bundle {
         let (unit, command) = (self.units.len() as u32, self.cuts.len() as u32);
         for key in keys {
             let part = self.part_for(key.owner.into());
-            let begins_step = is_split && part.hashes.len().is_multiple_of(FRAGMENT_KEYS);
+            let begins_step = is_split && part.hashes.len().is_multiple_of(threshold!(FRAGMENT_KEYS));
             part.hashes.push(key.hash);
             if is_split {
                 part.arguments.push(key.argument);
@@ -352,7 +354,7 @@ impl Bundle {
 
     /// Empties the bundle for reuse. Returns `None` if it has grown too large to keep.
     pub(super) fn recycle(mut self) -> Option<Bundle> {
-        if self.batch.bytes() > REUSED_BUNDLE_BYTES {
+        if self.batch.bytes() > threshold!(REUSED_BUNDLE_BYTES) {
             return None;
         }
         for owner in self.participants.drain(..) {

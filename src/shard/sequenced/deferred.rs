@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::Bundle;
 use super::bundle::{FragmentResult, Output};
 use crate::base::clock::Now;
+use crate::base::swarm::{rare_path, threshold};
 use crate::commands::lookup::CommandId;
 use crate::commands::{Flags, Group};
 use crate::keyspace::{CopyReader, KeyCopy};
@@ -43,7 +44,7 @@ impl Budget {
         if self.client != Some(client) {
             (self.client, self.nanoseconds_before, self.bytes_before) = (Some(client), self.nanoseconds, bytes);
         }
-        bytes > max_bytes && bytes - self.bytes_before > UNDEFERRED_REPLY_BYTES
+        bytes > max_bytes && bytes - self.bytes_before > threshold!(UNDEFERRED_REPLY_BYTES)
             || self.nanoseconds > LONG_SLICE_NS && self.nanoseconds - self.nanoseconds_before > SLICE_NS
     }
 
@@ -181,6 +182,7 @@ impl Shard {
     }
 
     fn run_deferred_read(&mut self, client: &mut Client, bundle: &Bundle, read: DeferredRead) -> Response {
+        rare_path!("a read is deferred");
         let request = &bundle.batch().requests[read.command];
         let Some(call) = Call::of_request(&self.env.commands, request, false) else {
             unreachable!("only data commands are sequenced");

@@ -3,6 +3,7 @@
 use super::bundle::{Unit, UnitKind};
 use super::draft::{Router, mode_of};
 use super::{Bundle, Sequenced};
+use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
@@ -161,7 +162,7 @@ impl Shard {
         let writes_to_replica =
             traits.may_propagate() && self.env.role.is_replica() && !client.session.modes.from_primary;
         let weight = match draft.has_costly_command() && !client.session.modes.from_primary {
-            true => SEQUENCED_KEYS_PER_CLIENT,
+            true => threshold!(SEQUENCED_KEYS_PER_CLIENT),
             false => draft.items() + draft.commands().len() * SEQUENCED_COMMAND_WEIGHT,
         };
         let is_admitted = !writes_to_replica
@@ -198,7 +199,7 @@ impl Shard {
         }
         // Fragments run outside time slices, whether or not the client reads or memory has filled up meanwhile. So
         // limit the work that a client can order in advance.
-        if client.output.replies.sequenced_weight() >= SEQUENCED_KEYS_PER_CLIENT {
+        if client.output.replies.sequenced_weight() >= threshold!(SEQUENCED_KEYS_PER_CLIENT) {
             client.paused_by.add(PauseReason::BARRIER);
         }
         client.pause_if_too_much_in_flight();
@@ -210,7 +211,7 @@ impl Shard {
 
 impl Sequenced {
     fn has_room(&self) -> bool {
-        self.in_flight + self.ready.len() < BUNDLES_IN_FLIGHT
+        self.in_flight + self.ready.len() < threshold!(BUNDLES_IN_FLIGHT)
     }
 
     /// Returns the last ready bundle, after making sure that it has room.

@@ -14,6 +14,7 @@ use super::bundle::{Unit, UnitKind};
 use super::draft::Router;
 use super::omission::Rule;
 use super::{Bundle, Inbox, Sequenced};
+use crate::base::swarm::rare_path;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
 use crate::runtime::SocketId;
@@ -81,6 +82,7 @@ impl Shard {
     /// on one key is diverted again for each of its commands.
     #[cold]
     fn place_remainder(&mut self, io: &mut ShardIo, mut rest: Bundle, diverted: &mut Diverted) {
+        rare_path!("units follow a diverted unit");
         let mut free = self.sequenced.new_bundle();
         for unit in &rest.units {
             self.draft_unit(&rest, unit);
@@ -136,6 +138,7 @@ impl Shard {
     /// Makes one client's units wait for the end of the pause, or for the locks of the first unit.
     #[cold]
     fn divert(&mut self, io: &mut ShardIo, socket: SocketId, mut rest: Bundle) {
+        rare_path!("a sequenced unit takes locks");
         self.metrics.stats.counters.bundles_diverted += 1;
         if let Some(connection) = self.clients.get_mut(socket) {
             connection.client.paused_by.add(PauseReason::BARRIER);

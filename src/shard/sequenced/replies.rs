@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Bundle;
 use super::bundle::{Cut, FragmentResult, Output, Part, Unit, UnitKind};
 use super::deferred::DeferredRead;
+use crate::base::swarm::rare_path;
 use crate::commands::Error;
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
@@ -336,6 +337,7 @@ impl Shard {
 
     /// Answers a unit that will not run.
     pub(super) fn refuse_unit(&mut self, bundle: &Bundle, unit: &Unit, error: &Error) {
+        rare_path!("a sequenced unit is refused");
         let (id, error) = match unit.kind {
             UnitKind::Block => (self.dispatch.exec_id, execabort_error_for(error)),
             UnitKind::Pipeline | UnitKind::Split => (bundle.requests(unit)[0].command, error.clone()),

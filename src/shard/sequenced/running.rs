@@ -8,6 +8,7 @@ use super::bundle::{Cut, FragmentResult, Output, Part, UnitKind};
 use super::deferred::Budget;
 use super::omission::Rule;
 use super::order::{Incoming, Offer, Place};
+use crate::base::swarm::threshold;
 use crate::commands::split::{Combine, Split};
 use crate::journal::log::LogBatch;
 use crate::keyspace::{KeyHash, PREFETCH_BATCH};
@@ -83,7 +84,7 @@ impl Shard {
         self.metrics.begin_command();
         for (fragment, keys) in part.fragments() {
             let request = &bundle.batch().requests[fragment.command as usize];
-            while prefetched < keys.end.min(keys.start + FRAGMENT_KEYS) {
+            while prefetched < keys.end.min(keys.start + threshold!(FRAGMENT_KEYS)) {
                 let start = prefetched.max(keys.start);
                 prefetched = part.hashes.len().min(start + PREFETCH_BATCH);
                 self.data.keyspace().prefetch(request.origin.database.into(), &part.hashes[start..prefetched]);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::cluster::ask_cluster_state_machine;
+use crate::base::swarm;
 use crate::base::sys::total_system_bytes;
 use crate::commands::Error;
 use crate::commands::options::{STRING_TOO_LONG, int};
@@ -61,6 +62,10 @@ pub(super) async fn debug(call: Rc<TaskCall>) -> Result<Out, Error> {
         (b"assume-internal-secret", 3) => ask_cluster_state_machine(&call, "assume-internal-secret").await,
         (b"clusterlink", 5) => ask_cluster_state_machine(&call, "clusterlink").await,
         (b"slotmigration", 4) => crate::shard::migration::command(call.clone(), "slotmigration").await,
+        (b"short-memory", 4) if cfg!(debug_assertions) => {
+            swarm::shorten_memory(int(args.get(2))? as usize, int(args.get(3))? as usize);
+            call.ok()
+        }
         (b"error", 3) => Err(Error::with(args.get(2))),
         (b"log", 3) => {
             tracing::warn!("DEBUG LOG: {}", String::from_utf8_lossy(args.get(2)));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::saving::sync_log;
 use crate::base::random::random_u64;
+use crate::base::swarm::threshold;
 use crate::commands::Error;
 use crate::commands::lookup::CommandId;
 use crate::commands::sort::StringList;
@@ -229,16 +230,21 @@ pub(super) async fn keys(call: Rc<TaskCall>) -> Result<Out, Error> {
 fn matching_keys(data: &mut Data, now_ms: u64, database: usize, pattern: &[u8]) -> StringList {
     let (mut found, mut cursor) = (StringList::default(), 0);
     loop {
-        data.keyspace_mut().sort_for_scan(database, cursor, KEYS_PER_STEP);
-        let next =
-            data.keyspace().scan(database, cursor, KEYS_PER_STEP, now_ms, |ScannedKey { key, is_due, .. }| {
+        data.keyspace_mut().sort_for_scan(database, cursor, threshold!(KEYS_PER_STEP));
+        let next = data.keyspace().scan(
+            database,
+            cursor,
+            threshold!(KEYS_PER_STEP),
+            now_ms,
+            |ScannedKey { key, is_due, .. }| {
                 if !is_due
                     && !data.hides(key)
                     && (pattern == b"*" || glob::matches(pattern, key, glob::Case::Sensitive))
                 {
                     found.push(Some(key));
                 }
-            });
+            },
+        );
         match next {
             Next::At(at) => cursor = at,
             Next::End => return found,

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use hashbrown::HashSet;
 
 use super::Transactions;
+use crate::base::swarm::rare_path;
 use crate::commands::{Command, Handler, Server};
 use crate::keyspace::{ChangeKind, Hasher, KeyHash};
 use crate::resp::Args;
@@ -77,6 +78,7 @@ impl Shard {
     /// Pauses a client if its command must wait for due moves, and returns whether it did.
     #[cold]
     pub(in crate::shard) fn delay_for_due_moves(&mut self, client: &mut Client, request: &Request<'_>) -> bool {
+        rare_path!("a command meets a woken move");
         if take(&mut client.has_awaited_moves) || client.session.modes.from_primary {
             return false;
         }

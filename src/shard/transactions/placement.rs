@@ -1,6 +1,7 @@
 //! Decides where a MULTI block runs, and which keys it locks or fetches. [`multi`](super::multi) acts on the answers.
 
 use super::locks::Locks;
+use crate::base::swarm::threshold;
 use crate::commands::Handler;
 use crate::commands::sort::uses_pattern_keys;
 use crate::keyspace::{Hasher, Keyspace};
@@ -80,7 +81,7 @@ pub(super) fn plan_block(env: &Env, keyspace: &Keyspace, plan: &mut Plan, batch:
 pub(super) fn plan_fetch(env: &Env, keyspace: &Keyspace, client: &Client, running: &mut Running) -> Option<Plan> {
     let mut plan = Plan::new(&env.slots, client.socket);
     running.fetched = running.next;
-    for request in running.batch.requests[running.next..].iter().take(COMMANDS_PER_FETCH) {
+    for request in running.batch.requests[running.next..].iter().take(threshold!(COMMANDS_PER_FETCH)) {
         let (command, args) = (env.commands.get(request.command), running.batch.args(request));
         if !matches!(command.handler, Handler::Data(_)) || uses_pattern_keys(command.name, &args) {
             break;

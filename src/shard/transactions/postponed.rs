@@ -18,6 +18,7 @@ use hashbrown::HashSet;
 use super::Transactions;
 use super::blocked_clients::blocked_command_of;
 use super::in_progress::Work;
+use crate::base::swarm::rare_path;
 use crate::commands::traits::CombinedFlags;
 use crate::runtime::SocketId;
 use crate::session::batch::{Batch, Request};
@@ -94,6 +95,7 @@ impl Shard {
 
     #[cold]
     fn run_postponed(&mut self, io: &mut ShardIo) {
+        rare_path!("commands resume after a pause");
         for waiting in std::mem::take(&mut self.transactions.postponed).waiting.into_values() {
             match waiting {
                 // Run the batch directly instead of queueing it with those that backpressure holds back. They all

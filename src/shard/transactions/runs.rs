@@ -19,6 +19,7 @@ use hashbrown::HashMap;
 
 use super::in_progress::Work;
 use crate::base::clock;
+use crate::base::swarm::threshold;
 use crate::runtime::SocketId;
 use crate::session::client::Client;
 use crate::shard::limits::{RUN_COMMANDS, RUN_KEYS, RUN_NS, RUN_QUEUE_LENGTH};
@@ -47,7 +48,7 @@ pub(crate) struct Run {
 impl Run {
     /// Returns whether another command may begin at `now`, in clock ticks.
     pub(crate) fn has_room(&self, now: u64) -> bool {
-        !self.is_in_use && self.commands < RUN_COMMANDS && now < self.deadline
+        !self.is_in_use && self.commands < threshold!(RUN_COMMANDS) && now < self.deadline
     }
 
     /// Counts a command that has been taken from a pipeline.

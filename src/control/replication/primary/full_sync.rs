@@ -10,6 +10,7 @@ use super::link::{Link, Phase};
 use super::turns::Plan;
 use super::{Action, LinkId, Primary, Reason, Role};
 use crate::base::random::random_hex;
+use crate::base::swarm::rare_path;
 use crate::journal::stream::CutAt;
 use crate::rdb::StreamPosition;
 use crate::snapshot::assembly::{Delivery, Snapshot, Stage};
@@ -277,6 +278,7 @@ impl Primary {
 
     /// Starts sending the complete spool file (the temporary snapshot file) to the replicas that wait for it.
     fn send_spool(&mut self, spool: u64, len: u64, now_ms: u64) {
+        rare_path!("a full sync is sent from disk");
         let mut readers = 0;
         for link in self.links.values_mut().filter(|link| link.phase == Phase::AwaitingSnapshot) {
             link.reply(&format!("${len}\r\n"));

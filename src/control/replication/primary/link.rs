@@ -14,6 +14,7 @@ use super::framing::{Framing, STREAM_SHARE};
 use super::repair::Repair;
 use super::screen::Screen;
 use super::{LinkId, ReplicaHandshake};
+use crate::base::swarm::threshold;
 use crate::control::group::verify::Report;
 use crate::control::replication::frames::{ACCEPTED, Encoder, PAUSE_OPTION};
 use crate::group::MemberId;
@@ -297,7 +298,7 @@ impl Link {
             return None;
         }
         *asked = true;
-        Some((*taken, (*len - *taken).min(MAX_SEND_BYTES as u64) as usize))
+        Some((*taken, (*len - *taken).min(threshold!(MAX_SEND_BYTES) as u64) as usize))
     }
 
     /// Whether the replica is being sent the stream, after its snapshot or beside it.
@@ -330,9 +331,9 @@ impl Link {
         let mut send = InFlightSend::default();
         if self.replies.is_empty() {
             send.stream_bytes = self.take_stream(sources, out);
-            let is_behind = send.stream_bytes > MAX_SEND_BYTES
+            let is_behind = send.stream_bytes > threshold!(MAX_SEND_BYTES)
                 && self.unsent_stream_bytes(sources.stream.offset()) > sources.lag_bytes;
-            let max = if is_behind { out.len().div_ceil(STREAM_SHARE) } else { MAX_SEND_BYTES };
+            let max = if is_behind { out.len().div_ceil(STREAM_SHARE) } else { threshold!(MAX_SEND_BYTES) };
             send.snapshot_bytes = self.take_snapshot(sources.snapshot, max, out);
         } else {
             self.take_replies(out);
@@ -363,7 +364,7 @@ impl Link {
         if !self.takes_stream() || from >= end {
             return 0;
         }
-        let len = (end - from).min(MAX_SEND_BYTES as u64);
+        let len = (end - from).min(threshold!(MAX_SEND_BYTES) as u64);
         let to = match (&mut self.framing, &mut self.screen) {
             (Some(framing), _) => {
                 let compresses = sources.compresses || self.phase != Phase::Online;

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::apply::{Applier, MAX_UNAPPLIED_WAVES, MAX_WAVE_STEPS, MAX_WAVE_WEIGHT, Ready};
+use crate::base::swarm::threshold;
 use crate::commands::lookup::Commands;
 use crate::control::order_all;
 use crate::keyspace::Hasher;
@@ -79,7 +80,7 @@ impl Dispatcher {
     fn next_wave(&mut self, applier: &mut Applier) -> Arc<Wave> {
         let (mut stretches, mut steps) = (Vec::with_capacity(1), 0);
         while self.weight < MAX_WAVE_WEIGHT
-            && steps < MAX_WAVE_STEPS
+            && steps < threshold!(MAX_WAVE_STEPS)
             && let Some(ready) = applier.ready.pop_front()
         {
             let Ready::Stretch { stretch, weight } = ready else {

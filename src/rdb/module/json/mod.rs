@@ -16,6 +16,7 @@ mod nodes;
 mod tests;
 
 use super::items::{ItemReader, ItemWriter, ModuleId};
+use crate::base::swarm::threshold;
 use crate::rdb::source::Source;
 use crate::rdb::{Compression, Reason};
 use crate::types::Collection;
@@ -40,7 +41,7 @@ impl From<Limit> for Reason {
 }
 
 pub(super) fn is_large(document: &Document) -> bool {
-    document.root().text_len() >= LARGE_FROM_BYTES
+    document.root().text_len() >= threshold!(LARGE_FROM_BYTES)
 }
 
 pub(super) fn write(out: &mut ItemWriter<'_>, root: Json<'_>, compression: Compression) {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::backpressure;
 use super::held_back::{HeldBack, Queue, StalledClients};
+use crate::base::swarm::threshold;
 use crate::commands::lookup::CommandId;
 use crate::observe::stats::Counters;
 use crate::resp::Args;
@@ -111,7 +112,7 @@ impl Batches {
         let outgoing = &mut self.outgoing[shard][usize::from(origin.heavy)];
         let batch = outgoing.get_or_insert_with(|| self.spare.pop().unwrap_or_default());
         client.output.replies.add_request_bytes(batch.push(origin, id, args, slot));
-        let is_full = batch.requests.len() >= BATCH_COMMANDS || batch.bytes() >= BATCH_BYTES;
+        let is_full = batch.requests.len() >= threshold!(BATCH_COMMANDS) || batch.bytes() >= threshold!(BATCH_BYTES);
         if is_full { BatchFill::Full } else { BatchFill::HasRoom }
     }
 

@@ -1,6 +1,7 @@
 //! The sending side of a command that cannot run at once on its client's shard. Such a command waits for locks, borrows
 //! keys from other shards, or runs on another shard, which returns the reply in a batch.
 
+use crate::base::swarm::rare_path;
 use crate::resp::{Args, Mark};
 use crate::session::batch::Batch;
 use crate::session::client::{Client, PauseReason};
@@ -54,6 +55,7 @@ impl Shard {
     /// Queues a local command whose keys are locked, to run when the locks are released.
     #[cold]
     pub(in crate::shard) fn defer_here(&mut self, client: &mut Client, call: &Call, args: &Args<'_>) {
+        rare_path!("a local command waits for a lock");
         let sequence = client.output.replies.wait(self.env.id, client.output.muted);
         let batch = self.batches.batch_of(client, call, sequence, args);
         client.output.replies.add_request_bytes(batch.held_bytes());

@@ -2,6 +2,7 @@
 
 use hashbrown::HashSet;
 
+use crate::base::swarm::{rare_path, threshold};
 use crate::commands::Flags;
 use crate::journal::log::LogBlock;
 use crate::keyspace::{KeyHash, Keyspace};
@@ -53,6 +54,7 @@ impl Shard {
     /// Takes the reads that follow no waiting command of their client out of a batch, and runs them.
     #[cold]
     fn run_reads_first(&mut self, io: &mut ShardIo, from: usize, batch: &mut Box<Batch>) {
+        rare_path!("reads overtake throttled writes");
         let is_read = |request: &Request| {
             let command = self.env.commands.get(request.command);
             command.flags.has(Flags::READONLY) && !is_script(command) && !request.origin.from_primary
@@ -186,7 +188,7 @@ impl Shard {
         let was_throttled = self.gates.log_backpressure;
         self.run_each(batch, |shard, request, args, out| {
             let is_script = is_script(shard.env.commands.get(request.command));
-            let is_enough = out.len() > OUTPUT_PER_TURN_BYTES
+            let is_enough = out.len() > threshold!(OUTPUT_PER_TURN_BYTES)
                 || shard.gates.log_backpressure && !was_throttled
                 || shard.gates.full && is_script && is_memory_full(&shard.env, &mut shard.gates)
                 || shard.gates.full && shard.evictor().must_delay_remote_command(request.command);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
 use crate::pubsub::{Audience, Kind};
 use crate::resp::{Span, Writer};
@@ -84,7 +85,7 @@ impl Publications {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.items.len() >= BATCH_COMMANDS || self.data.len() >= BATCH_BYTES
+        self.items.len() >= threshold!(BATCH_COMMANDS) || self.data.len() >= threshold!(BATCH_BYTES)
     }
 
     fn inline(&self, span: Span) -> &[u8] {

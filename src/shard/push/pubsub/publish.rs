@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::batch::{Address, Payload};
 use super::{PendingPublish, PubSub, index};
+use crate::base::swarm::threshold;
 use crate::base::transit;
 use crate::observe::slot_stats::{SlotStats, Usage};
 use crate::pubsub::Kind;
@@ -38,7 +39,7 @@ impl Publisher<'_> {
         self.pubsub.receive_announcements(self.env);
         self.deliver_arrived(io, usize::MAX);
         let to = Address { kind, channel: args.get(1), audience: self.pubsub.audience() };
-        let large = args.get(2).len() >= ATTACH_MIN_BYTES;
+        let large = args.get(2).len() >= threshold!(ATTACH_MIN_BYTES);
         let shared = large.then(|| match args.separate(2) {
             Some(bytes) => transit::share(bytes.len(), bytes.clone()),
             None => shared_copy(args.get(2)),
@@ -63,7 +64,7 @@ impl Publisher<'_> {
     pub(crate) fn publish_now(&mut self, io: &mut ShardIo, kind: Kind, channel: &[u8], payload: &[u8]) -> i64 {
         self.deliver_arrived(io, usize::MAX);
         let to = Address { kind, channel, audience: self.pubsub.audience() };
-        let shared = (payload.len() >= ATTACH_MIN_BYTES).then(|| shared_copy(payload));
+        let shared = (payload.len() >= threshold!(ATTACH_MIN_BYTES)).then(|| shared_copy(payload));
         let payload = shared.as_ref().map_or(Payload::small(payload), Payload::shared);
         let receivers = i64::from(self.publish_here(to, payload));
         self.publish_elsewhere(io, to, payload, None);
@@ -182,7 +183,7 @@ fn shared_copy(bytes: &[u8]) -> Bytes {
 /// Returns whether a subscriber has so much unread output that a new message will wait.
 #[inline]
 fn is_lagging(client: &Client) -> bool {
-    client.output.sending_bytes > 0 && client.output.ready.len() >= BLOCK_BYTES / 2
+    client.output.sending_bytes > 0 && client.output.ready.len() >= threshold!(BLOCK_BYTES) / 2
 }
 
 /// The lagging subscribers that have received one encoded message so far. A message below [`ATTACH_MIN_BYTES`] is

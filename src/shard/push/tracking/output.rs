@@ -1,5 +1,6 @@
 //! Writes invalidations into one client's output, at the right place among its replies.
 
+use crate::base::swarm::{rare_path, threshold};
 use crate::resp::{Out, Proto, Writer};
 use crate::session::client::{Client, PauseReason};
 use crate::session::hold::Hold;
@@ -17,6 +18,7 @@ const RESP2_HEAD: &[u8] = b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r
 /// during that time too.
 #[cold]
 pub(crate) fn send_missed_invalidations(env: &Env, clients: &mut ClientTable, client: &mut Client) {
+    rare_path!("a slow reader misses invalidations");
     client.output.missed_invalidations = false;
     push_invalidation(env, clients, client, Place::Last, Value::Anything);
 }
@@ -32,7 +34,7 @@ pub(super) fn push_invalidation(
     if client.output.missed_invalidations {
         return;
     }
-    if client.output_bytes() > OUTPUT_PAUSE_BYTES {
+    if client.output_bytes() > threshold!(OUTPUT_PAUSE_BYTES) {
         client.output.missed_invalidations = true;
         return clients.mark_for_flush(client);
     }

@@ -15,6 +15,7 @@ use hashbrown::HashMap;
 use super::expected::KeySet;
 use super::invocation::Invocation;
 use super::{Need, Scope, Scripts};
+use crate::base::swarm::{rare_path, threshold};
 use crate::journal::log::LogBlock;
 use crate::keyspace::{BeforeImage, Changes, Hasher, KeyHash, UndoLog};
 use crate::pubsub::Kind;
@@ -131,6 +132,7 @@ pub(super) struct FetchedKeys(Vec<DatabaseAndKeyHash>);
 impl Footprint {
     /// Restores the old values of the keys that the script changed, and drops its logged writes and deferred effects.
     pub(super) fn roll_back(&mut self, data: &mut Data) {
+        rare_path!("a script is rolled back");
         assert!(!self.holds_whole_node, "a script that holds the whole node is never rolled back");
         for image in self.images.drain(..) {
             data.keyspace_with(image.slot()).restore(image);
@@ -178,8 +180,8 @@ impl Footprint {
     /// Under the whole-node lock, it then applies its effects and returns its tables.
     pub(super) fn is_too_large(&self) -> bool {
         self.deferred_bytes > SCRIPT_DEFERRED_BYTES
-            || self.keys.len() + self.loans.uses() > SCRIPT_KEYS
-            || self.fetches.len() >= SCRIPT_FETCHES
+            || self.keys.len() + self.loans.uses() > threshold!(SCRIPT_KEYS)
+            || self.fetches.len() >= threshold!(SCRIPT_FETCHES)
     }
 
     pub(super) fn can_roll_back(&self) -> bool {

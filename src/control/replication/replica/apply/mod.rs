@@ -26,6 +26,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::stream::{Stream, Unit};
+use crate::base::swarm::threshold;
 use crate::commands::lookup::Commands;
 use crate::resp::{OwnedArgs, Proto};
 use crate::runtime::SocketId;
@@ -223,7 +224,7 @@ impl Applier {
         self.is_paused
             || !self.ready.is_empty()
             || self.ack_at.is_some()
-            || self.in_flight_bytes >= MAX_PIECE_BYTES
+            || self.in_flight_bytes >= threshold!(MAX_PIECE_BYTES)
             || self.uncertain_from().is_some()
     }
 
@@ -271,7 +272,9 @@ impl Applier {
             match stream.found_unit() {
                 None => return Ok(StretchEnd::NoInput),
                 // A large unit begins its own stretch, which keeps the positions of its arguments within 32 bits.
-                Some(_) if at > 0 && stream.unit_bytes() > MAX_PIECE_BYTES => return Ok(StretchEnd::Boundary),
+                Some(_) if at > 0 && stream.unit_bytes() > threshold!(MAX_PIECE_BYTES) => {
+                    return Ok(StretchEnd::Boundary);
+                }
                 Some(Unit::Nothing) => {}
                 Some(Unit::GetAck) => self.ack_at = Some(stream.offset()),
                 Some(Unit::Marker(text)) => self.marker = Some(text.to_vec()),
@@ -290,9 +293,9 @@ impl Applier {
 
     fn room(&self) -> Room {
         Room {
-            steps: MAX_WAVE_STEPS.min(IN_FLIGHT_UNITS - self.in_flight_steps),
+            steps: threshold!(MAX_WAVE_STEPS).min(IN_FLIGHT_UNITS - self.in_flight_steps),
             weight: if self.conditions.expects_backpressure() { MAX_WAVE_WEIGHT } else { usize::MAX },
-            bytes: MAX_PIECE_BYTES.min(IN_FLIGHT_BYTES - self.in_flight_bytes),
+            bytes: threshold!(MAX_PIECE_BYTES).min(threshold!(IN_FLIGHT_BYTES) - self.in_flight_bytes),
         }
     }
 
@@ -303,7 +306,7 @@ impl Applier {
         self.outstanding.push_back(Outstanding { start, steps: totals.steps, bytes, may_fail: totals.may_fail });
         self.in_flight_steps += totals.steps;
         self.in_flight_bytes += bytes;
-        self.is_full = self.in_flight_steps >= IN_FLIGHT_UNITS || self.in_flight_bytes >= IN_FLIGHT_BYTES;
+        self.is_full = self.in_flight_steps >= IN_FLIGHT_UNITS || self.in_flight_bytes >= threshold!(IN_FLIGHT_BYTES);
     }
 
     /// Queues the next units that need the virtual client, and those between them.
@@ -314,7 +317,7 @@ impl Applier {
         let mut message = ApplyMessage::new(stream.database(), may_share_blocks);
         let (mut riders, max_riders) = (0, if self.slots().owns_all_slots(0) { 0 } else { MAX_RIDERS });
         // An error only ends this loop. A later call meets the same error and reports it.
-        while message.bytes() < MAX_PIECE_BYTES
+        while message.bytes() < threshold!(MAX_PIECE_BYTES)
             && let Ok(Some(unit)) = stream.unit()
         {
             match unit {
@@ -344,7 +347,8 @@ impl Applier {
             self.in_flight_steps -= stretch.steps;
             self.in_flight_bytes -= stretch.bytes;
         }
-        self.is_full &= self.in_flight_steps > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > IN_FLIGHT_BYTES / 2;
+        self.is_full &=
+            self.in_flight_steps > IN_FLIGHT_UNITS / 2 || self.in_flight_bytes > threshold!(IN_FLIGHT_BYTES) / 2;
     }
 
     /// Records that the virtual client has run its message.

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 
 use tracing::{info, warn};
 
+use crate::base::swarm::threshold;
 use crate::journal::history::{ID_LEN, MAX_OFFSET};
 use crate::rdb::frame::{Frame, FrameItem, FrameReader, decode_frame};
 use crate::rdb::pieces::{MIN_SPLIT_BYTES, MIN_SPLIT_STRING_BYTES};
@@ -241,7 +242,7 @@ impl Loader {
 
     /// Whether feeding must pause until the shards have loaded more.
     pub(crate) fn is_full(&self) -> bool {
-        self.in_flight >= IN_FLIGHT_BYTES
+        self.in_flight >= threshold!(IN_FLIGHT_BYTES)
     }
 
     /// Whether the shards have loaded everything that was posted.
@@ -268,7 +269,9 @@ impl Loader {
                 SnapshotReader::Frames(FrameReader::new(self.max_string_bytes))
             } else {
                 let reader = Reader::new(self.max_string_bytes, self.verify);
-                SnapshotReader::Rdb(Box::new(reader.splitting_from(MIN_SPLIT_BYTES, MIN_SPLIT_STRING_BYTES)))
+                SnapshotReader::Rdb(Box::new(
+                    reader.splitting_from(threshold!(MIN_SPLIT_BYTES), threshold!(MIN_SPLIT_STRING_BYTES)),
+                ))
             };
         }
         self.taken += input.len() as u64;
@@ -442,7 +445,7 @@ impl Loader {
         }
         run.bytes.extend_from_slice(record.raw);
         self.expired += u64::from(record.expire_at_ms.is_some_and(|at_ms| at_ms < self.expired_before_ms));
-        if run.bytes.len() >= PARCEL_BYTES {
+        if run.bytes.len() >= threshold!(PARCEL_BYTES) {
             self.dispatch(shard);
         }
     }

@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::base::swarm::rare_path;
 use crate::control::group::verify::MARKER_PREFIX;
 use crate::journal::backlog::{COPY_STEP_BYTES, MAX_COPY_BYTES};
 use crate::resp::parser::{Limits, Parsed, Parser};
@@ -386,6 +387,7 @@ impl Stream {
     /// Records the buffer positions of a fully parsed command's large values.
     #[cold]
     fn place_large_values(&mut self) {
+        rare_path!("a replica receives a large value");
         let args = self.parser.args(&self.buf[self.parsed..]);
         let (_, _, bigs) = args.parts();
         self.splices.extend(self.large_at.drain(..).zip(bigs).map(|(at, bytes)| Splice { at, bytes: bytes.clone() }));
