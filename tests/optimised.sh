@@ -7,4 +7,4 @@ set -eu
 cd "$(dirname "$0")/.."
 
 cargo build --release
-BASALT_TEST_SERVER=$(realpath "${CARGO_TARGET_DIR:-target}/release/basalt") exec cargo test --test differential "$@"
+BASALT_TEST_SERVER=$(realpath "${CARGO_TARGET_DIR:-target}/release/basalt") exec cargo test --test differential "$@" -- --skip swarm

@@ -13,7 +13,7 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reply {
     Simple(Vec<u8>),
     Error(Vec<u8>),

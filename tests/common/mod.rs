@@ -27,6 +27,7 @@ pub(crate) mod scripts;
 pub(crate) mod sentinels;
 pub(crate) mod server;
 mod skip;
+pub(crate) mod tls;
 
 pub(crate) use conn::{Conn, Reply};
 pub(crate) use link::Link;

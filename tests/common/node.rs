@@ -272,9 +272,12 @@ impl Info {
         let (Reply::Bulk(_) | Reply::Verbatim(_)) = reply else {
             return Err(io::Error::other(format!("INFO was answered with {reply:?}")));
         };
-        let text = reply.text();
+        Ok(Info::parse(&reply.text()))
+    }
+
+    pub(crate) fn parse(text: &str) -> Info {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(Info(fields.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect()))
+        Info(fields.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
     }
 
     #[track_caller]

@@ -25,6 +25,7 @@ mod families;
 mod generator;
 mod peers;
 mod runner;
+mod swarm;
 
 use runner::run;
 

@@ -15,7 +15,7 @@ const PIPELINE: usize = 50;
 /// A pipeline is written before any of its replies is read, so it must fit into socket buffers.
 const PIPELINE_BYTES: usize = 32 * 1024;
 /// The lowest allowed limit on string length, so that scripts reach it without building strings of 512 MB.
-const LONGEST_STRING: &str = "1mb";
+pub(crate) const LONGEST_STRING: &str = "1mb";
 /// Number of steps between comparisons of the data sets.
 const CHECKPOINT: usize = 2_000;
 /// Maximum replays when shrinking a failure.
@@ -155,7 +155,7 @@ pub(crate) fn run_with(family: &Family, setup: Setup) {
 }
 
 /// DUMP payloads of strings of every encoding, and some that are damaged.
-fn payloads(redis: &mut Conn) -> Vec<Vec<u8>> {
+pub(crate) fn payloads(redis: &mut Conn) -> Vec<Vec<u8>> {
     let long = "compressible ".repeat(100);
     let values = ["", "1", "-129", "70000", "5000000000", "9223372036854775807", "plain text", &"x".repeat(70), &long];
     let mut payloads: Vec<Vec<u8>> = values
@@ -371,7 +371,7 @@ fn forget_expired(conn: &mut Conn) {
     conn.ok("SELECT 0");
 }
 
-fn keys(conn: &mut Conn) -> BTreeSet<Vec<u8>> {
+pub(crate) fn keys(conn: &mut Conn) -> BTreeSet<Vec<u8>> {
     conn.argv(&["KEYS", "*"]).items().iter().map(Reply::bytes).collect()
 }
 
@@ -454,7 +454,7 @@ fn scan(conn: &mut Conn, options: &[Vec<u8>]) -> io::Result<BTreeSet<Vec<u8>>> {
     }
 }
 
-fn agree(compare: Compare, redis: &Reply, basalt: &Reply) -> bool {
+pub(crate) fn agree(compare: Compare, redis: &Reply, basalt: &Reply) -> bool {
     match compare {
         Compare::Exact => redis == basalt,
         Compare::Within(slack) => within(redis, basalt, slack),
@@ -477,7 +477,7 @@ fn sorted(reply: &Reply) -> Reply {
     match reply {
         Reply::Array(items) | Reply::Set(items) => {
             let mut items = items.clone();
-            items.sort_by_key(|item| format!("{item:?}"));
+            items.sort();
             Reply::Array(items)
         }
         other => other.clone(),
@@ -550,7 +550,7 @@ fn shrink<'s>(pair: &mut Pair, family: &Family, failing: &[&'s Step], what: Stri
     }
 }
 
-fn show_args(args: &[Vec<u8>]) -> String {
+pub(crate) fn show_args(args: &[Vec<u8>]) -> String {
     args.iter().map(|arg| format!("\"{}\"", escape(arg))).collect::<Vec<_>>().join(" ")
 }
 

@@ -1,0 +1,155 @@
+//! What happens to the nodes while clients work. No disturbance may lose an acknowledged write.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::nodes::{Node, Nodes, PATIENCE};
+use super::plan::{SETTINGS, Topology, one_of, size_up_to};
+use super::{ROUND_TIME, checks};
+use crate::common::{Rng, wait_up_to};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Disturbance {
+    Save,
+    Rewrite,
+    Pause,
+    /// Stops a process for a moment, so that the requests of many clients arrive in one tick.
+    Freeze,
+    Reconfigure,
+    MoveSlots,
+    BreakLink,
+    /// Lets a replica take writes of its own, so that it needs a repair or a full sync.
+    Diverge,
+    FullSync,
+    RestartReplica,
+    RestartPrimary,
+    Failover,
+}
+
+use Disturbance::*;
+
+impl Disturbance {
+    pub(super) const ALL: &[Disturbance] = &[
+        Save,
+        Rewrite,
+        Pause,
+        Freeze,
+        Reconfigure,
+        MoveSlots,
+        BreakLink,
+        Diverge,
+        FullSync,
+        RestartReplica,
+        RestartPrimary,
+        Failover,
+    ];
+}
+
+/// Disturbs the nodes for the length of a round.
+pub(super) fn run(nodes: &Nodes, rng: &mut Rng) {
+    let began = Instant::now();
+    // A sync or a restart would hide an earlier fault, so those come early and once.
+    let (mut left, mut may_reload) = (nodes.plan.disturbances.clone(), true);
+    while began.elapsed() < ROUND_TIME {
+        sleep(Duration::from_millis(10 + rng.below(80) as u64));
+        left.retain(|it| may_reload || !matches!(it, Diverge | FullSync | RestartReplica | RestartPrimary));
+        if !left.is_empty() {
+            let disturbance = rng.pick(&left);
+            nodes.note(format!("{disturbance:?}"));
+            disturb(nodes, disturbance, rng);
+            may_reload = began.elapsed() < ROUND_TIME / 2;
+        }
+    }
+    sleep(ROUND_TIME / 6);
+}
+
+/// A node may refuse many of these commands, for example while it loads or saves.
+fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
+    let (plan, index) = (nodes.plan, rng.below(nodes.all.len()));
+    let (node, replica, topology) = (&nodes.all[index], &nodes.all[nodes.replica_index()], plan.topology);
+    match disturbance {
+        Save => _ = node.cmd(one_of(rng, "BGSAVE|BGSAVE|BGSAVE SCHEDULE|BGSAVE CANCEL|SAVE")),
+        Rewrite => _ = node.cmd("BGREWRITEAOF"),
+        Pause => _ = node.cmd(&format!("CLIENT PAUSE {} {}", size_up_to(rng, 40), one_of(rng, "WRITE|ALL"))),
+        Freeze => {
+            node.server().iter().for_each(|server| server.signal(libc::SIGSTOP));
+            sleep(Duration::from_millis(size_up_to(rng, 100) as u64));
+            node.server().iter().for_each(|server| server.signal(libc::SIGCONT));
+        }
+        Reconfigure => {
+            let (name, values) = rng.pick(SETTINGS);
+            node.ok(&format!("CONFIG SET {name} {}", one_of(rng, values)));
+        }
+        MoveSlots => _ = node.cmd(&format!("CONFIG SET shards-active {}", 1 + rng.below(plan.shards[index]))),
+        BreakLink => nodes.replica_outages.during(|| {
+            ["replica", "master"].iter().for_each(|kind| _ = node.cmd(&format!("CLIENT KILL TYPE {kind}")));
+        }),
+        Diverge | FullSync if topology == Topology::Replica => nodes.replica_outages.during(|| {
+            command_when_loaded(replica, "REPLICAOF NO ONE");
+            let writes = "MSET diverged 1 ledger0:1 diverged|DEL ledger0:2 ledger0:3";
+            replica.cmd(if matches!(disturbance, FullSync) { "FLUSHALL" } else { one_of(rng, writes) });
+            command_when_loaded(replica, &nodes.replica_of_primary());
+        }),
+        RestartReplica if topology != Topology::Single => {
+            nodes.replica_outages.during(|| restart(nodes, nodes.replica_index(), rng.chance(2)));
+        }
+        RestartPrimary if topology == Topology::Group || plan.has_files() => {
+            let may_crash = topology == Topology::Group || plan.fsync == Some("always");
+            nodes.primary_outages.during(|| restart(nodes, nodes.primary_index(), !may_crash || rng.chance(3)));
+        }
+        Failover if topology != Topology::Single => nodes.primary_outages.during(|| {
+            nodes.primary().cmd("FAILOVER TIMEOUT 1000");
+            let has_ended = || nodes.primary().info().text("master_failover_state") == "no-failover";
+            wait_up_to(PATIENCE, "the failover ends", has_ended);
+            nodes.wait_for_primary();
+        }),
+        Diverge | FullSync | RestartReplica | RestartPrimary | Failover => {}
+    }
+}
+
+fn command_when_loaded(node: &Node, line: &str) {
+    wait_up_to(PATIENCE, &format!("the node accepts {line}"), || !node.cmd(line).is_error());
+}
+
+fn restart(nodes: &Nodes, index: usize, is_graceful: bool) {
+    // A group survives the loss of only one member's data.
+    if nodes.plan.topology == Topology::Group && nodes.primary().info().text("group_redundant") != "1" {
+        return;
+    }
+    nodes.note(format!("port {} {}", nodes.all[index].port, if is_graceful { "stops" } else { "is killed" }));
+    nodes.all[index].stop(is_graceful);
+    nodes.start(index);
+    nodes.wait_for_primary();
+}
+
+/// Begins a round: makes the cache nearly full, and memory in transit short, as far as the plan has that.
+pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
+    let mut lines = Vec::new();
+    if nodes.plan.eviction.is_some() {
+        let room = (nodes.plan.max_value_bytes * 20).clamp(300_000, 4_000_000) as i64;
+        lines.push(format!("CONFIG SET maxmemory {}", checks::data_bytes(nodes) + rng.between(0, room)));
+    }
+    if nodes.plan.has_shortages && !rng.chance(3) {
+        nodes.is_short_of_memory.store(true, SeqCst);
+        let bytes = nodes.plan.max_value_bytes.max(20_000) * size_up_to(rng, 8);
+        lines.push(match rng.below(if nodes.has_hooks.load(SeqCst) { 6 } else { 2 }) {
+            0 => format!("CONFIG SET client-output-buffer-limit 'normal {bytes} 0 0'"),
+            1 => format!("CONFIG SET maxmemory-clients {}", 10 * bytes),
+            2 => format!("DEBUG SHORT-MEMORY 0 {}", rng.pick(&[4, 16]) << 20),
+            _ => format!("DEBUG SHORT-MEMORY {} 0", rng.pick(&[10, 50, 300])),
+        });
+    }
+    nodes.note(format!("a round begins {lines:?}"));
+    lines.iter().for_each(|line| nodes.all.iter().for_each(|node| node.ok(line)));
+}
+
+pub(super) fn end_shortage(nodes: &Nodes) {
+    for node in &nodes.all {
+        if nodes.has_hooks.load(SeqCst) {
+            node.ok("DEBUG SHORT-MEMORY 0 0");
+        }
+        node.ok("CONFIG SET client-output-buffer-limit 'normal 0 0 0' maxmemory-clients 0");
+    }
+    nodes.is_short_of_memory.store(false, SeqCst);
+}

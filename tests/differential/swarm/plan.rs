@@ -1,0 +1,191 @@
+//! Everything that a seed chooses before the nodes start.
+
+use super::disturbances::Disturbance;
+use crate::common::Rng;
+
+/// The constants that `threshold!` wraps in `src/`, each with its least value.
+pub(super) const THRESHOLDS: &[(&str, usize)] = &[
+    ("ATTACH_MIN_BYTES", 16),
+    ("BATCH_BYTES", 100),
+    ("BATCH_COMMANDS", 1),
+    ("BLOCK_BYTES", 16),
+    ("BUNDLES_IN_FLIGHT", 1),
+    ("BUNDLE_KEYS", 2),
+    ("CHUNK_BYTES", 100),
+    ("COMMANDS_PER_FETCH", 1),
+    ("COMMANDS_PER_TURN", 1),
+    ("DIRECT_RECEIVE_BYTES", 100),
+    ("EVICTIONS_PER_COMMAND", 1),
+    ("FRAGMENT_KEYS", 1),
+    ("FREE_PER_TURN", 4),
+    ("HUGE_BYTES", 1000),
+    ("IN_FLIGHT_BYTES", 4000),
+    ("KEEP_BUFFER_BYTES", 16),
+    ("KEYS_PER_STEP", 2),
+    ("LARGE_BATCH_BYTES", 100),
+    ("LARGE_FROM_BYTES", 100),
+    ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
+    ("MAX_ELEMENTS_PER_STEP", 1),
+    ("MAX_IMMEDIATE_ELEMENTS", 1),
+    ("MAX_IN_FLIGHT_BYTES", 500),
+    ("MAX_PENDING_REPLIES", 4),
+    ("MAX_PIECE_BYTES", 500),
+    ("MAX_REUSED_BYTES", 16),
+    ("MAX_SEND_BYTES", 2000),
+    ("MAX_UNACKNOWLEDGED_BYTES", 2000),
+    ("MAX_WAVE_STEPS", 2),
+    ("MESSAGES_PER_TICK", 1),
+    ("MIN_LARGE_BYTES", 100),
+    ("MIN_LARGE_VALUE_ELEMENTS", 4),
+    ("MIN_SPLIT_BYTES", 500),
+    ("MIN_SPLIT_STRING_BYTES", 2000),
+    ("OUTPUT_PAUSE_BYTES", 32 << 10),
+    ("OUTPUT_PER_TURN_BYTES", 200),
+    ("PARCEL_BYTES", 200),
+    ("PIECE_BYTES", 100),
+    ("REUSED_BUNDLE_BYTES", 16),
+    ("RUN_COMMANDS", 1),
+    ("SCRIPT_FETCHES", 1),
+    ("SCRIPT_KEYS", 1),
+    ("SEALED_BYTES", 500),
+    ("SEND_BYTES", 1000),
+    ("SEND_PIECES", 2),
+    ("SEQUENCED_KEYS_PER_CLIENT", 16),
+    ("STALLED_INPUT_BYTES", 100),
+    ("STASH_COMPACTION_THRESHOLD_BYTES", 16),
+    ("TURN_BYTES", 500),
+    ("UNDEFERRED_REPLY_BYTES", 16),
+];
+
+/// Directives that change no reply, with their values. CONFIG SET changes them during a run too.
+pub(super) const SETTINGS: &[(&str, &str)] = &[
+    ("activedefrag", "no|yes"),
+    ("active-defrag-ignore-bytes", "1"),
+    ("aof-timestamp-enabled", "no|yes"),
+    ("auto-aof-rewrite-min-size", "1mb"),
+    ("hz", "10|100"),
+    ("latency-monitor-threshold", "0|1"),
+    ("lazyfree-lazy-eviction", "no|yes"),
+    ("lazyfree-lazy-user-flush", "no|yes"),
+    ("notify-keyspace-events", "KEA|Ex"),
+    ("rdbcompression", "no|yes"),
+    ("repl-backlog-size", "16kb|16mb"),
+    ("repl-compression", "no|yes|yes"),
+    ("repl-diskless-load", "disabled|swapdb"),
+    ("repl-diskless-sync", "no|yes"),
+    ("repl-repair", "no|yes"),
+    ("slowlog-log-slower-than", "0|10000"),
+    ("tracking-table-max-keys", "10|1000000"),
+    ("value-compression", "no|lz4|lz4"),
+];
+
+/// Directives that replies can reveal, so the references get them too.
+const ENCODINGS: &[(&str, &str)] = &[
+    ("hash-max-listpack-entries", "0|8"),
+    ("hll-sparse-max-bytes", "30"),
+    ("list-compress-depth", "1"),
+    ("list-max-listpack-size", "3|-1"),
+    ("set-max-intset-entries", "4"),
+    ("stream-node-max-entries", "2|10"),
+    ("zset-max-listpack-entries", "0"),
+];
+
+const START_SETTINGS: &[(&str, &str)] = &[("io-driver", "epoll")];
+const POLICIES: &str = "allkeys-lru|allkeys-lfu|allkeys-random|allkeys-adaptive|volatile-lru|volatile-ttl|noeviction";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Topology {
+    Single,
+    Replica,
+    Group,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub seed: u64,
+    pub topology: Topology,
+    /// The number of shards of each node.
+    pub shards: Vec<usize>,
+    pub balance: &'static str,
+    pub has_tls: bool,
+    pub has_tracking: bool,
+    pub saves: bool,
+    /// The `appendfsync` policy, if there is an append-only file.
+    pub fsync: Option<&'static str>,
+    /// The `maxmemory-policy`, if the cache is full.
+    pub eviction: Option<&'static str>,
+    /// Whether some rounds lack memory for replies and requests.
+    pub has_shortages: bool,
+    pub settings: Vec<String>,
+    pub encodings: Vec<String>,
+    pub thresholds: String,
+    pub disturbances: Vec<Disturbance>,
+    pub max_value_bytes: usize,
+    // The number of clients of each kind
+    pub compared: usize,
+    pub ledgers: usize,
+    pub noisy: usize,
+    pub messengers: usize,
+}
+
+impl Plan {
+    pub(super) fn new(seed: u64) -> Plan {
+        let rng = &mut Rng::new(seed);
+        let (single, replica) = ((Topology::Single, 1), (Topology::Replica, 2));
+        let (topology, nodes) = rng.pick(&[single, single, replica, replica, replica, (Topology::Group, 3)]);
+        let thresholds = if rng.chance(5) { Vec::new() } else { half_of(rng, THRESHOLDS) };
+        let thresholds = thresholds.iter().map(|(name, least)| format!("{name}={} ", least * size_up_to(rng, 16)));
+        Plan {
+            seed,
+            topology,
+            thresholds: thresholds.collect(),
+            shards: (0..nodes)
+                .map(|_| if rng.chance(10) { rng.pick(&[7, 16, 63]) } else { rng.pick(&[1, 2, 2, 3, 4]) })
+                .collect(),
+            balance: one_of(rng, "no|no|no|yes|shuffle|shuffle"),
+            has_tls: rng.chance(5),
+            has_tracking: rng.chance(3),
+            saves: rng.chance(3),
+            fsync: rng.chance(2).then(|| one_of(rng, "always|everysec|no")),
+            eviction: rng.chance(3).then(|| one_of(rng, POLICIES)),
+            has_shortages: rng.chance(2),
+            settings: directives(rng, &[SETTINGS, START_SETTINGS].concat()),
+            encodings: directives(rng, ENCODINGS),
+            disturbances: half_of(rng, Disturbance::ALL),
+            max_value_bytes: rng.pick(&[200, 3000, 40_000, 40_000, 300_000, 1_000_000]),
+            compared: 1 + rng.below(4),
+            ledgers: 1 + rng.below(3),
+            noisy: rng.below(4),
+            messengers: rng.pick(&[0, 0, 1, 2]),
+        }
+    }
+
+    pub(super) fn has_files(&self) -> bool {
+        self.saves || self.fsync.is_some()
+    }
+
+    /// Returns whether a key may be evicted.
+    pub(super) fn may_evict(&self, has_ttl: bool) -> bool {
+        self.eviction.is_some_and(|policy| policy.starts_with("allkeys") || has_ttl && policy.starts_with("volatile"))
+    }
+}
+
+fn directives(rng: &mut Rng, table: &[(&str, &str)]) -> Vec<String> {
+    half_of(rng, table).iter().map(|(name, values)| format!("{name} {}", one_of(rng, values))).collect()
+}
+
+pub(super) fn half_of<T: Copy>(rng: &mut Rng, all: &[T]) -> Vec<T> {
+    all.iter().copied().filter(|_| rng.chance(2)).collect()
+}
+
+/// Picks one of the alternatives that `|` separates.
+pub(super) fn one_of<'a>(rng: &mut Rng, alternatives: &'a str) -> &'a str {
+    rng.pick(&alternatives.split('|').collect::<Vec<_>>())
+}
+
+/// Returns a size from 1 to `max`. All magnitudes are equally likely, and half of the sizes lie next to a power of two,
+/// as the thresholds of a release build do.
+pub(super) fn size_up_to(rng: &mut Rng, max: usize) -> usize {
+    let power = 1 << rng.below(max.ilog2() as usize + 1);
+    (if rng.chance(2) { power - 1 + rng.below(3) } else { power + rng.below(power) }).clamp(1, max)
+}
