@@ -1,8 +1,9 @@
 #!/bin/bash
 # Runs the checks that take too long for tests/run.sh. Run that script once first: it installs what the suites need.
 #
-# Usage: tests/long.sh [CHECK...]    Without arguments, all checks run.
+# Usage: tests/long.sh [CHECK...]    Without arguments, all checks run. With --list, it prints their names.
 #
+#   swarm       The swarm test on new seeds: a test build, which must reach every rare path, and the release build.
 #   simulators  The simulators and fuzzers, with many more histories than by default.
 #   properties  The unit tests with many more cases for each property, from a random seed that is printed.
 #   sizes       The tests that tests/run.sh runs at a smaller size.
@@ -11,7 +12,7 @@
 #   transfers   A cluster of groups under random faults, until 300 failovers and 300 transfers of slots.
 #   clients     A mix of clients with pipelines of up to 500 MB, on a release build. With Docker, also in a container.
 #   epoll       The suites that start a server, with the epoll driver.
-#   asan        AddressSanitizer: the unsafe leaf modules, and a server under the differential and atomicity suites.
+#   asan        AddressSanitizer: the unsafe leaf modules, and a server under the swarm, differential and atomicity tests.
 #   miri        Miri on the unsafe leaf modules. Skipped unless the nightly toolchain has Miri.
 #
 # A variable that sets a count below, such as BASALT_SIM_HISTORIES, can be overridden from the environment.
@@ -19,7 +20,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-all_checks=(simulators properties sizes concurrency group transfers clients epoll asan miri)
+all_checks=(swarm simulators properties sizes concurrency group transfers clients epoll asan miri)
 # Test filters for the modules that manage raw memory without system calls.
 leaf_modules=(keyspace::entry:: script::blocks:: types::member:: types::zset::element::)
 
@@ -49,6 +50,17 @@ step() {
 # Runs the matching unit tests with the variable set to the count, unless the environment sets it.
 unit_step() {
     step "$1" env "$2=${!2:-$3}" cargo test --lib -- "${@:4}"
+}
+
+# Usage: swarm_step NAME SECONDS [VARIABLE=VALUE...]
+swarm_step() {
+    step "$1" env "BASALT_SWARM_SECONDS=${BASALT_SWARM_SECONDS:-$2}" "${@:3}" cargo test --test differential -- --nocapture swarm
+}
+
+check_swarm() {
+    swarm_step "swarm: test build" 4800
+    step "swarm: build" cargo build --release
+    swarm_step "swarm: release build" 1200 "BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/release/basalt")"
 }
 
 check_simulators() {
@@ -129,7 +141,7 @@ check_epoll() {
 }
 
 check_asan() {
-    local target before
+    local target before server
     target=$(rustc -vV | sed -n 's/^host: //p')
     # With --target, build scripts and macros stay uninstrumented, and the build gets a directory of its own.
     local cargo=(env RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo)
@@ -142,8 +154,9 @@ check_asan() {
         return
     fi
     # The other suites measure memory or time, which the sanitizer distorts.
-    step "asan: suites" env "BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/$target/debug/basalt")" \
-        cargo test --no-fail-fast --test differential --test atomicity
+    server=BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/$target/debug/basalt")
+    step "asan: suites" env "$server" cargo test --no-fail-fast --test differential --test atomicity -- --skip swarm
+    swarm_step "asan: swarm" 600 "$server"
 }
 
 check_miri() {
@@ -156,6 +169,10 @@ check_miri() {
         cargo +nightly miri test --features system-allocator --lib -- "${leaf_modules[@]}"
 }
 
+if [ "${1:-}" = --list ]; then
+    echo "${all_checks[*]}"
+    exit
+fi
 [ $# -gt 0 ] || set -- "${all_checks[@]}"
 for check in "$@"; do
     if ! declare -F "check_$check" >/dev/null; then

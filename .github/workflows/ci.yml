@@ -89,12 +89,25 @@ jobs:
       - run: cargo install --locked cargo-audit
       - run: cargo audit
 
-  long:
+  long-checks:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "names=$(tests/long.sh --list | jq -Rc 'split(" ")')" >>"$GITHUB_OUTPUT"
+
+  long:
+    needs: long-checks
     strategy:
       fail-fast: false
       matrix:
-        check: [simulators, properties, sizes, concurrency, group, clients, epoll, asan, miri]
+        check: ${{ fromJSON(needs.long-checks.outputs.names) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -102,7 +115,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/rust
-      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server redis-sentinel
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server redis-sentinel libfaketime
       - if: matrix.check == 'miri'
         run: rustup toolchain install nightly --profile minimal --component miri,rust-src --no-self-update
       - run: tests/long.sh ${{ matrix.check }}
