@@ -147,3 +147,11 @@ fn replayed_commands_see_what_has_expired_only_on_the_replica() {
         assert_eq!(stored, ["1", "3", "5", "5", "6", "7"]);
     }
 }
+
+#[test]
+fn a_replica_counts_the_redelivery_of_a_pending_entry() {
+    let (primary, _link, replica) = linked_pair();
+    run(&primary, "XADD s 1 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >");
+    run(&primary, "XREADGROUP GROUP g c STREAMS s 0; SET last written; WAIT 1 0");
+    assert_eq!(replica.conn().ok("XPENDING s g - + 1").items()[0].items()[3].int(), 2);
+}

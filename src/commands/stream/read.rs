@@ -473,10 +473,8 @@ impl Delivery<'_> {
                 Some(entry) => {
                     write_entry(out, &entry);
                     group.redeliver(id, self.now_ms);
-                    // Redis does not replicate this delivery, but a group must not forget it in a failover.
-                    if propagator.is_member
-                        && let Some(pending) = group.get_pending(id)
-                    {
+                    // Redis does not replicate this delivery, so its replicas keep an older count and time.
+                    if let Some(pending) = group.get_pending(id) {
                         propagator.claim(group, id, pending);
                     }
                 }

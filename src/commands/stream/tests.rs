@@ -85,7 +85,8 @@ fn group_reads_are_propagated_as_claims() {
             "XGROUP SETID s g 3-0 ENTRIESREAD 3"
         ]
     );
-    assert_eq!(node.propagated("XREADGROUP GROUP g alice STREAMS s 0"), [""; 0], "what was delivered before");
+    let again = node.propagated("XREADGROUP GROUP g alice STREAMS s 0");
+    assert!(!again.is_empty() && again.iter().all(|claim| claim.contains(" RETRYCOUNT 2 ")), "{again:?}");
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s 0"), 1);
     node.run("XREADGROUP GROUP g alice STREAMS s >");
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s >"), 0);
