@@ -102,7 +102,8 @@ impl Out {
     ) -> Result<Overflow, E> {
         let start = self.end();
         let outcome = write(Writer::new(self, proto).with_limit(max_bytes));
-        let outcome = outcome.map(|()| Overflow::of(self.len(), max_bytes));
+        // A client's own buffer may have been incomplete before, and `max_bytes` may count from its length.
+        let outcome = outcome.map(|()| Overflow::of(self.len(), max_bytes.min(MAX_REPLY_BYTES)));
         if !matches!(outcome, Ok(Overflow::None)) {
             self.truncate(start);
         }
@@ -381,6 +382,17 @@ mod tests {
         assert_eq!(backlog.to_vec(), expected);
         assert_eq!(backlog.buf.capacity(), BLOCK_BYTES);
         assert!(backlog.attached.len() < expected.len() / BLOCK_BYTES + 100);
+    }
+
+    #[test]
+    fn no_reply_is_added_to_incomplete_output() {
+        let mut out = Out::with(b"", [(0, Attachment::Omitted)]);
+        let written = out.write_reply::<()>(Proto::Resp2, out.len() + MAX_REPLY_BYTES, |mut out| {
+            out.array(1);
+            out.bulk(&[b'v'; 100]);
+            Ok(())
+        });
+        assert_eq!((written, out.buf.len()), (Ok(Overflow::Headroom), 0));
     }
 
     #[test]
