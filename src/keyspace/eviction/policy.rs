@@ -282,10 +282,20 @@ impl Policy {
     }
 
     /// Returns the idle time or frequency for an RDB file. As in Redis, it is saved only if the policy uses it.
+    ///
+    /// `now_ms` is the start of the snapshot. A key that was read since then has a later clock, and counts as just read.
     #[inline]
     pub(in crate::keyspace) fn saved_access(&self, clock: u32, now_ms: u64) -> Access {
+        const LONGEST_SNAPSHOT_MS: u64 = 24 * 3_600_000;
+        let minutes_ahead = || (clock >> 8).wrapping_sub(lfu_clock_minutes(now_ms)) % LFU_CLOCK_PERIOD_MINUTES;
         match self.kind.order() {
-            EvictionOrder::Idle => Access::IdleSeconds(Self::idle_ms(clock, now_ms) / 1000),
+            EvictionOrder::Idle => {
+                let idle_ms = Self::idle_ms(clock, now_ms + LONGEST_SNAPSHOT_MS).saturating_sub(LONGEST_SNAPSHOT_MS);
+                Access::IdleSeconds(idle_ms / 1000)
+            }
+            EvictionOrder::Frequency if u64::from(minutes_ahead()) * 60_000 < LONGEST_SNAPSHOT_MS => {
+                Access::Frequency(clock as u8)
+            }
             EvictionOrder::Frequency | EvictionOrder::Adaptive => Access::Frequency(self.frequency(clock, now_ms)),
             EvictionOrder::Expiry | EvictionOrder::Random => Access::Unknown,
         }

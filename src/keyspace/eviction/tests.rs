@@ -280,3 +280,13 @@ fn a_key_that_another_shard_creates_finds_its_ghost() {
     let meta = cache.space.view(0, Cache::NOW_MS, &cache.policy).meta(key).expect("the key");
     assert_eq!(meta.frequency, 8);
 }
+
+#[test]
+fn a_key_that_is_read_during_a_snapshot_is_saved_as_hot() {
+    use crate::rdb::Access;
+    let (lru, lfu) = (policy(PolicyKind::AllKeysLru), policy(PolicyKind::AllKeysLfu));
+    for (read_ms, idle_s, frequency) in [(DAY_MS - 120_000, 120, 48), (DAY_MS + 120_000, 0, 50)] {
+        assert_eq!(lru.saved_access(lru_clock_seconds(read_ms), DAY_MS), Access::IdleSeconds(idle_s));
+        assert_eq!(lfu.saved_access(lfu.frequency_clock(50, read_ms), DAY_MS), Access::Frequency(frequency));
+    }
+}
