@@ -11,7 +11,7 @@ use std::io::Write;
 use std::process::Stdio;
 
 use crate::common::tls::{ALICE, LEAF, NEW_KEY, Pki};
-use crate::common::{Launch, Server, pong, wait_until};
+use crate::common::{Conn, Launch, Server, pong, wait_until};
 
 const VERSIONS: [&str; 2] = ["-tls1_2", "-tls1_3"];
 const DRIVERS: [&str; 2] = ["auto", "epoll"];
