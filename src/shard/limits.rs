@@ -237,7 +237,7 @@ pub const SCRIPT_SLICE: Duration = Duration::from_millis(1);
 /// Once a script is this old, requests for the whole-node lock wait for it without entering the lock queues.
 /// Doing that for shorter scripts would only add messages.
 pub const SCRIPT_LONG_AFTER: Duration = Duration::from_millis(10);
-/// Running time of a script after which SCRIPT KILL applies to it, unless `busy-reply-threshold` is lower.
+/// Script age after which SCRIPT KILL applies to it, unless `busy-reply-threshold` is lower.
 pub const SCRIPT_KILLABLE_AFTER: Duration = Duration::from_millis(100);
 /// Limits on the keys that a script may touch, its fetches from other shards, and the bytes of messages and events that
 /// it may hold back. Beyond any of them it runs under the whole-node lock, where nothing has to be kept for a rollback.

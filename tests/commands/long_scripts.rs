@@ -1,5 +1,5 @@
 //! Operations that need the whole node wait for a long script without stalling other clients. Only a script's own
-//! running time makes it long.
+//! running time makes the node busy.
 
 use crate::common::scripts::{SHORT_SCRIPT, send_burst};
 use crate::common::{Conn, Server, wait_until};
@@ -118,17 +118,17 @@ fn short_scripts_that_wait_for_each_other_are_not_slow() {
 }
 
 #[test]
-fn slots_move_while_short_scripts_saturate_a_shard() {
+fn scripts_put_off_slot_moves_and_can_be_killed_by_their_age() {
     let server = node();
-    let mut runners = send_burst(server.port, 50, SHORT_SCRIPT);
-    let mut conn = server.conn();
-    for runner in &mut runners {
-        for _ in 0..200 {
-            runner.send(&["EVAL", SHORT_SCRIPT, "0"]).expect("sent");
-        }
+    let (runners, mut conn) = (send_burst(server.port, 50, "while true do end"), server.conn());
+    // This script needs several turns among the endless ones.
+    assert_eq!(conn.argv(&["EVAL", SHORT_SCRIPT, "1", "{a}short"]).int(), 1);
+    conn.ok("BLPOP nothing 0.5");
+    assert_eq!(conn.cmd("DEBUG CORE-SLOTS 16384 0 0").text(), "BUSY slots cannot move: a long script is running");
+    conn.ok("SCRIPT KILL");
+    for mut runner in runners {
+        assert!(runner.read().expect("a reply").text().contains("killed"));
     }
-    runners[0].read().expect("a reply");
-    wait_until("the slots move", || !conn.cmd("DEBUG CORE-SLOTS 16384 0 0").is_error());
 }
 
 #[test]

@@ -108,7 +108,7 @@ pub(crate) async fn await_writing_scripts(call: &TaskCall, until_ms: u64) -> Out
                 .scripts
                 .pending
                 .iter()
-                .filter(|status| status.may_write && status.running_time.is_some())
+                .filter(|status| status.may_write && status.running_since.is_some())
                 .map(|status| (status.stage >= Stage::Delayed, status.kind))
                 .max_by_key(|(is_busy, _)| *is_busy)
         });

@@ -23,7 +23,7 @@ pub(super) enum Stage {
     Unnoticed,
     /// The script has held locks for [`SCRIPT_LONG_AFTER`](crate::shard::limits::SCRIPT_LONG_AFTER).
     Blocking,
-    /// The script was still unfinished after `busy-reply-threshold`, while another script made the node busy. It can
+    /// The script is still unfinished after `busy-reply-threshold`, while another script makes the node busy. It can
     /// be killed, and commands that wait for its locks are refused, but it does not keep the node busy.
     Delayed,
     /// The script has run longer than `busy-reply-threshold`.
@@ -119,8 +119,8 @@ impl Shard {
             long_scripts.is_watched.store(true, Ordering::Relaxed);
         }
         let status = &mut self.scripts.pending[index];
-        if let (Stage::Busy, Some(running)) = (stage, status.running_time) {
-            long_scripts.longest_busy_ms.fetch_max(running.as_millis() as u64, Ordering::Relaxed);
+        if stage == Stage::Busy {
+            long_scripts.longest_busy_ms.fetch_max(status.running_time.as_millis() as u64, Ordering::Relaxed);
         }
         if long_scripts.change_stage(status.kind, std::mem::replace(&mut status.stage, stage), stage) {
             self.notify_all(io, || Notice::LongScriptsChanged);

@@ -134,9 +134,9 @@ impl Scripts {
             .map_err(|error| (error, CallResult::Failed))
     }
 
-    /// Returns the longest running time among this shard's suspended scripts.
-    pub(super) fn longest_running_time(&self) -> Option<Duration> {
-        self.pending.iter().filter_map(|status| status.running_time).max()
+    /// Returns whether a script of this shard began at least `duration` ago.
+    pub(super) fn has_script_older_than(&self, duration: Duration) -> bool {
+        self.pending.iter().filter_map(|status| status.running_since).any(|start| start.elapsed() >= duration)
     }
 }
 

@@ -2,7 +2,7 @@
 //! Decides whether a script is UNKILLABLE.
 
 use std::ops::{Index, IndexMut};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use slab::Slab;
 
@@ -24,8 +24,10 @@ pub(super) struct Status {
     pub kind: ScriptKind,
     /// The script's arguments, for FUNCTION STATS. Empty for an EVAL.
     pub args: OwnedArgs,
-    /// How long the script has run since its latest start or restart. `None` while it waits to begin.
-    pub running_time: Option<Duration>,
+    /// When the script was first suspended since its latest start or restart. `None` while it waits to begin.
+    pub running_since: Option<Instant>,
+    /// How long the script had run when it was last suspended, without its waits.
+    pub running_time: Duration,
     pub is_from_primary: bool,
     pub may_write: bool,
     pub wrote: bool,
@@ -69,12 +71,12 @@ impl PendingScripts {
         self.0.iter().map(|(_, status)| status)
     }
 
-    /// Returns this shard's long-running scripts with their running times. Scripts that have run only briefly are
+    /// Returns this shard's long-running scripts with their ages. Scripts that have only just begun are
     /// excluded, because even a short script can be suspended.
     pub(super) fn long_running(&mut self) -> impl Iterator<Item = (&mut Status, Duration)> {
         self.0.iter_mut().filter_map(|(_, status)| {
-            let running = status.running_time?;
-            (status.stage >= Stage::Delayed || running >= SCRIPT_KILLABLE_AFTER).then_some((status, running))
+            let age = status.running_since?.elapsed();
+            (status.stage >= Stage::Delayed || age >= SCRIPT_KILLABLE_AFTER).then_some((status, age))
         })
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracing::warn;
 
@@ -63,6 +63,19 @@ enum Awaited {
 impl Job {
     pub(super) fn started(&self) -> u64 {
         self.started
+    }
+
+    /// Returns the running time of a suspended script, in clock ticks.
+    pub(super) fn running_ticks(&self) -> u64 {
+        self.stopped.saturating_sub(self.started + self.waited)
+    }
+
+    /// Lets commands wait for the script's locks again, instead of getting BUSY.
+    fn unmark_locks(&mut self, env: &Env) {
+        self.busy_token = None;
+        if std::mem::take(&mut self.busy_locks) > 0 {
+            env.shared.scripting.busy.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 
     /// Leaves the time since the script stopped out of its running time.
@@ -124,7 +137,8 @@ impl Scripts {
         let status = self.pending.insert(Status {
             kind: if is_function { ScriptKind::Function } else { ScriptKind::Eval },
             args: if is_function { batch.args(&batch.requests[0]).to_owned() } else { OwnedArgs::default() },
-            running_time: None,
+            running_since: None,
+            running_time: Duration::ZERO,
             is_from_primary: invocation.origin.from_primary,
             may_write: invocation.traits.may_propagate(),
             wrote: false,
@@ -149,11 +163,8 @@ impl Scripts {
     /// Marks a script as not running after it has finished or been rolled back, and removes it from the count of busy
     /// scripts.
     fn end_attempt(&mut self, env: &Env, job: &mut Job) {
-        self.pending[job.status].running_time = None;
-        job.busy_token = None;
-        if std::mem::take(&mut job.busy_locks) > 0 {
-            env.shared.scripting.busy.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.pending[job.status].running_since = None;
+        job.unmark_locks(env);
     }
 }
 
@@ -351,12 +362,17 @@ impl Shard {
         status.wrote = footprint.wrote;
         let since = |ticks| Duration::from_nanos(self.metrics.nanoseconds_since(ticks));
         let (kind, age, running) = (status.kind, since(job.started), since(job.started + job.waited));
-        status.running_time = Some(running);
+        status.running_since.get_or_insert_with(Instant::now);
+        status.running_time = running;
         let threshold = Duration::from_millis(self.env.config.busy_reply_threshold);
         let is_busy = running >= threshold;
-        let is_delayed =
-            status.stage == Stage::Delayed || age >= threshold && self.env.shared.scripting.long.busy_kind().is_some();
+        let is_delayed = age >= threshold && self.env.shared.scripting.long.busy_kind().is_some();
         if threshold.is_zero() || !is_busy && !is_delayed {
+            if status.stage == Stage::Delayed {
+                job.unmark_locks(&self.env);
+                // No counter includes either stage, so the other shards need no notice.
+                status.stage = Stage::Unnoticed;
+            }
             // Locks hold up other clients even while their script waits.
             if age >= SCRIPT_LONG_AFTER && status.stage == Stage::Unnoticed && footprint.holds_anything() {
                 self.set_script_stage(io, job.status, Stage::Blocking);

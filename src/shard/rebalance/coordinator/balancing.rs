@@ -255,9 +255,7 @@ impl Driver {
         {
             return self.balancer.refused();
         }
-        let grows = decision.active > self.shared.active_shards();
-        let need = if grows { MoveUrgency::Growth } else { MoveUrgency::Optional };
-        let has_moved = self.apply_decision(decision, need).await;
+        let has_moved = self.apply_decision(decision, MoveUrgency::Optional).await;
         self.balancer.moved(self.now_ms(), has_moved);
     }
 

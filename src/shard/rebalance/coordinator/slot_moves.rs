@@ -39,9 +39,6 @@ const LARGE_SLOT_TRANSFERS: usize = 2 * TRANSFERS_PER_STEP;
 /// Minimum number of checks for work in flight before a slot move gives up. With long ticks, a single check could use
 /// up the whole drain timeout.
 const MIN_DRAIN_CHECKS: usize = 3;
-/// How long a move that is not optional waits for a queue of short scripts. A node that scripts saturate always has
-/// such a queue, and could otherwise never use more shards.
-const SCRIPT_QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The delay between two checks for work in flight.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
@@ -54,8 +51,6 @@ const SHUTTING_DOWN: Error = Error::text("ERR server is shutting down");
 pub(crate) enum MoveUrgency {
     /// An operator has requested the move.
     Required,
-    /// The load needs more active shards.
-    Growth,
     Optional,
 }
 
@@ -63,11 +58,6 @@ impl MoveUrgency {
     /// Returns how long new commands are held back while work in flight finishes.
     fn drain_timeout(self) -> Duration {
         Duration::from_millis(if self == MoveUrgency::Required { 100 } else { 8 })
-    }
-
-    /// Returns the running time from which a script is unlikely to end soon enough.
-    fn script_limit(self) -> Duration {
-        if self == MoveUrgency::Growth { MoveUrgency::Required } else { self }.drain_timeout()
     }
 }
 
@@ -174,8 +164,9 @@ async fn next_step(core: &Rc<Core<Shard>>, target: &SlotMap) -> Option<SlotMap> 
 
 /// Quiesces the node, then performs one step of a slot move or adds the pending shards.
 async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Result<(), Error> {
-    // Each attempt to wait for a long script would stall all clients.
-    if longest_script(core).await >= Some(need.script_limit()) {
+    // A script that is already older than the drain timeout is unlikely to end within it, and each attempt would stall
+    // all clients.
+    if on_all(core, move |shard, _| shard.scripts.has_script_older_than(need.drain_timeout())).await.contains(&true) {
         return Err(LONG_SCRIPT_ERROR);
     }
     // Check first, without stalling any client, for obstacles that will last, such as a snapshot or a client pause.
@@ -205,17 +196,11 @@ async fn take_step(core: &Rc<Core<Shard>>, step: Step, need: MoveUrgency) -> Res
     lock.map(drop)
 }
 
-/// Returns the longest running time among the suspended scripts of all shards.
-async fn longest_script(core: &Rc<Core<Shard>>) -> Option<Duration> {
-    on_all(core, |shard, _| shard.scripts.longest_running_time()).await.into_iter().flatten().max()
-}
-
 /// Holds back new commands, waits until nothing is in flight, and locks all keys. Returns the transaction that the
 /// caller must end.
 async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Result<usize, Error> {
     on_all(core, |shard, _| shard.enter_phase(Phase::Draining)).await;
-    let began = Instant::now();
-    let (mut until, mut checks) = (began + need.drain_timeout(), 0);
+    let (until, mut checks) = (Instant::now() + need.drain_timeout(), 0);
     loop {
         checks += 1;
         // Check for work in flight before taking the locks. Otherwise commands would queue for those locks and add to
@@ -231,12 +216,6 @@ async fn quiesce(core: &Rc<Core<Shard>>, step: &Step, need: MoveUrgency) -> Resu
             }
             on_all(core, |shard, io| shard.send_postponed_notices(io, Phase::Draining)).await;
             core.with(|shard, io| shard.end_transaction(io, lock));
-        }
-        if need != MoveUrgency::Optional
-            && began.elapsed() < SCRIPT_QUEUE_TIMEOUT
-            && longest_script(core).await.is_some_and(|running| running < need.script_limit())
-        {
-            (until, checks) = (Instant::now() + need.drain_timeout(), 0);
         }
         match obstacle {
             Some(obstacle)
