@@ -117,3 +117,16 @@ fn frequencies_survive_a_jump() {
     node.jump(DAY_S);
     assert!(conn.ok("OBJECT FREQ key").int() > 0);
 }
+
+#[test]
+fn the_lru_clock_is_shown_as_the_time_of_day() {
+    let Some(node) = Node::start(&["--enable-debug-command", "yes"]) else { return };
+    let mut conn = node.0.conn();
+    conn.ok("SET key 1");
+    node.jump(DAY_S);
+    let object = conn.ok("DEBUG OBJECT key");
+    let of_key: i64 = object.text().split(' ').find_map(|field| field.strip_prefix("lru:")).unwrap().parse().unwrap();
+    for shown in [of_key, info_number(&mut conn, "lru_clock") as i64] {
+        assert!((node.time() + 1 - shown).rem_euclid(1 << 24) < DAY_S / 2, "{shown}");
+    }
+}

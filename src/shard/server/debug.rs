@@ -402,7 +402,7 @@ fn describe_object(env: &Env, data: &mut Data, database: usize, key: &[u8]) -> O
         meta.bytes,
         meta.encoding,
         meta.bytes,
-        (env.now.steady_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
+        (env.now.unix_ms / 1000).saturating_sub(idle_s) & 0x00ff_ffff,
     ))
 }
 

@@ -375,7 +375,7 @@ fn server_info(env: &Env, driver: DriverKind) -> ServerInfo {
         uptime_seconds: env.shared.process.started.elapsed().as_secs(),
         hz,
         configured_hz: config.hz.into(),
-        lru_clock: (env.now.steady_ms / 1000) as u32 & 0x00ff_ffff,
+        lru_clock: (env.now.unix_ms / 1000) as u32 & 0x00ff_ffff,
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
         availability_zone: config.availability_zone.clone(),
         config_file: config.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default(),
