@@ -12,9 +12,9 @@ use crate::types::json::{Json, MAX_DEPTH, Type};
 /// above real use. Unit tests have a lower one, which they reach quickly.
 const BASE_STEPS: usize = if cfg!(test) { 20_000_000 } else { 200_000_000 };
 /// The further steps per byte of the document, which allow several passes over it.
-const STEPS_PER_BYTE: usize = 16;
-/// The steps per byte of working memory. They bound it to 100 MB plus eight times the document.
-const STEPS_PER_MEMORY_BYTE: usize = 2;
+const STEPS_PER_BYTE: usize = 4;
+/// The bytes of working memory that cost one step. They bound it to 400 MB plus eight times the document.
+const MEMORY_BYTES_PER_STEP: usize = 2;
 /// The bytes that one step searches.
 const SEARCHED_BYTES_PER_STEP: usize = 32;
 /// The digits that one step parses.
@@ -102,7 +102,7 @@ impl Budget {
 
     /// Pays for working memory that the number of selected values does not bound.
     pub(crate) fn spend_on_memory(&mut self, bytes: usize) -> Result<(), Overrun> {
-        self.spend(bytes * STEPS_PER_MEMORY_BYTE)
+        self.spend(bytes / MEMORY_BYTES_PER_STEP)
     }
 
     /// Pays for a selected value at `depth`.
