@@ -388,7 +388,7 @@ fn groups() -> Table {
             "The hand-over is called off, and writes resume.",
         )
         .row(
-            "time that a shard, a script or the disk makes no progress",
+            "time that a shard or the disk makes no progress; a script's own running time, without its waits",
             directive("group-stall-timeout"),
             "A primary [gives up its role](groups.md#a-primary-that-cannot-serve). A replica gets no hand-over.",
         )
