@@ -222,6 +222,21 @@ fn only_files_without_local_writes_are_repaired() {
 }
 
 #[test]
+fn a_primary_that_starts_from_an_older_file_sends_repairs() {
+    let mut primary = Node::start(Redis, &[("save", "3600 1")]);
+    run(&primary, "SET a primary");
+    // Only a primary that has had a replica saves its position.
+    follow(&Node::start(Basalt(1), &[]), &primary);
+    primary.stop();
+    primary.kind = Basalt(1);
+    primary.restart();
+    let replica = Node::start(Basalt(1), &[]);
+    follow(&replica, &primary);
+    diverge_and_return(&replica, &primary);
+    assert_eq!(syncs(&primary), (1, 1));
+}
+
+#[test]
 fn a_copy_of_a_writable_replica_is_not_repaired() {
     let (primary, writable) = in_sync(&[]);
     run(&writable, "CONFIG SET replica-read-only no;SET a local");

@@ -374,9 +374,16 @@ impl ControlExecutor {
             }
             Some(Stage::Loaded(loader)) if loader.is_drained() => {
                 // Without the field, a writable replica may have saved the file. A member of a group never is one, and
-                // data without a position begins a new history.
-                let is_doubtful = loader.position().is_some() && self.env.config.group.is_none();
-                self.replica.may_have_local_writes |= loader.may_have_local_writes.unwrap_or(is_doubtful);
+                // data without a position begins a new history. A primary is trusted, because no full sync would ever
+                // end the doubt.
+                let config = &self.env.config;
+                let is_doubtful = loader.position().is_some() && config.group.is_none() && config.replicaof.is_some();
+                if loader.may_have_local_writes.unwrap_or(is_doubtful) {
+                    info!(
+                        "Repairs are off until this node receives a full sync: its file may have a replica's local writes."
+                    );
+                    self.replica.may_have_local_writes = true;
+                }
                 self.files.install_data(io, &mut self.barriers);
             }
             Some(&Stage::Commands { end }) => self.read_commands(io, end),

@@ -345,11 +345,8 @@ fn begin_role_change(io: &mut ShardIo, target: Option<PrimaryAddress>, reports: 
 
 impl ControlExecutor {
     /// Accepts a replica's connection that a shard has handed over.
-    pub(crate) fn on_handover(&mut self, io: &mut ShardIo, mut handover: Handover) {
-        if self.replica.may_have_local_writes {
-            // No backlog names those keys, so a repair would leave them out.
-            handover.capabilities.repair_ancestors = None;
-        }
+    pub(crate) fn on_handover(&mut self, io: &mut ShardIo, handover: Handover) {
+        self.primary.machine.may_have_local_writes = self.replica.may_have_local_writes;
         let link = handover.client_id;
         let (joined, rest) = self.primary.accept(io, &self.env, handover);
         self.drive_primary(io, joined);

@@ -131,6 +131,8 @@ pub(crate) struct Primary {
     pub is_paused: bool,
     /// In a group: the epoch that the next promotion begins.
     pub next_epoch: Option<Epoch>,
+    /// Whether the data may have writes that no stream shows. It is updated before a replica joins.
+    may_have_local_writes: bool,
     failover: Failover,
     successor: Option<Successor>,
     encoder: Encoder,
@@ -174,6 +176,7 @@ impl Primary {
             is_shutting_down: false,
             is_paused: false,
             next_epoch: None,
+            may_have_local_writes: false,
             failover: Failover::None,
             successor: None,
             encoder: Encoder::default(),

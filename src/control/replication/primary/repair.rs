@@ -144,6 +144,11 @@ impl Primary {
             lineage.filter_map(|(id, end)| Some(self.stream.history().end_of(id)?.min(end))).max()
         });
         let Some(common) = common else { return false };
+        if self.may_have_local_writes {
+            // No backlog names those keys, so a repair would leave them out.
+            info!("Replica {} is not repaired, because this node may have a replica's local writes.", link.display());
+            return false;
+        }
         info!("Replica {} has diverged after offset {common}. Looking for the keys that differ.", link.display());
         link.reply(&format!("+DIVERGED {common}\r\n"));
         link.repair = Some(Box::new(Repair {
