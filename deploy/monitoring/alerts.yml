@@ -56,7 +56,7 @@ groups:
         expr: (redis_master_link_up{master_host!="?"} unless on (job, instance) basalt_group_state{state="forming"} == 0) == 0
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} has no link to its primary"}
+        annotations: {summary: "{{ $labels.instance }} has no link to its primary, or is still catching up"}
       - alert: BasaltReplicaLags
         expr: redis_connected_slave_lag_seconds{slave_state="online"} > 10
         for: 2m

@@ -509,8 +509,8 @@ directives! {
     masterauth: Secret = ("masterauth", ["primaryauth"], Kind::Secret, "", Runtime, Replication),
     /// User as which a replica authenticates to its primary. Empty means the default user.
     masteruser: OsString = ("masteruser", ["primaryuser"], Kind::Text, "", Runtime, Replication),
-    /// Whether a replica serves possibly stale data while its link to the primary is down or its first sync is in
-    /// progress. With no, it replies with MASTERDOWN.
+    /// Whether a replica serves possibly stale data while its link to the primary is down, its first sync is in
+    /// progress, or it is catching up after an absence. With no, it replies with MASTERDOWN.
     replica_serve_stale_data: bool =
         ("replica-serve-stale-data", ["slave-serve-stale-data"], Kind::YesNo, "yes", Runtime, Replication),
     /// Whether a replica rejects writes from clients.

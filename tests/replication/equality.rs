@@ -59,6 +59,26 @@ fn a_returning_replica_is_down_until_it_has_what_it_missed() {
 }
 
 #[test]
+fn a_replica_that_catches_up_lets_its_own_replicas_resume() {
+    let [middle, below] = [(); 2].map(|()| Node::start(Basalt(1), &[PATIENT]));
+    let empty = take_snapshot(Node::start(Basalt(1), &[]).port).unwrap();
+    let mut first = Some(full_resync(0, SnapshotFraming::Length, &empty, &[]));
+    // The primary returns with a new ID, and never sends the bytes that it announces.
+    let resumed = format!("+CONTINUE {} 1000\r\n", "a".repeat(40)).into_bytes();
+    let primary = FakePrimary::start(move |_, _| Answer {
+        bytes: first.take().unwrap_or_else(|| resumed.clone()),
+        hang_up: false,
+    });
+    middle.replicate(primary.port);
+    wait_link_up(&middle);
+    below.replicate(middle.port);
+    wait_link_up(&below);
+    run(&middle, "CLIENT KILL TYPE master");
+    wait_until("the last replica resumes", || below.info().has("master_catch_up_left_bytes"));
+    assert_eq!(below.info().number("master_catch_up_left_bytes"), 1000);
+}
+
+#[test]
 fn a_reload_does_not_make_stale_data_current() {
     let (_primary, link, replica) = linked_pair();
     replica.set("replica-serve-stale-data", "no");

@@ -78,6 +78,7 @@ impl Primary {
         }
         match self.role {
             Role::Primary | Role::Replica { up: true } => {}
+            Role::Replica { up: false } if self.catch_up_offset.is_some() => {}
             Role::Leaving { .. } | Role::Replica { up: false } => {
                 return Err("NOMASTERLINK Can't SYNC while not connected with my master".into());
             }
@@ -133,7 +134,8 @@ impl Primary {
         }
         if link.handshake.capabilities.framed {
             // The offset lets a Basalt replica know when it has caught up. Older versions ignore it.
-            link.reply(&format!("+CONTINUE {} {}\r\n", self.stream.history().id(), self.stream.offset()));
+            let end = self.stream.offset().max(self.catch_up_offset.unwrap_or(0));
+            link.reply(&format!("+CONTINUE {} {end}\r\n", self.stream.history().id()));
         } else if link.handshake.capabilities.psync2 {
             link.reply(&format!("+CONTINUE {}\r\n", self.stream.history().id()));
         } else {

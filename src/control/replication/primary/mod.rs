@@ -133,6 +133,8 @@ pub(crate) struct Primary {
     pub next_epoch: Option<Epoch>,
     /// Whether the data may have writes that no stream shows. It is updated before a replica joins.
     may_have_local_writes: bool,
+    /// While this node catches up with its own primary: the offset at which it will have caught up.
+    pub catch_up_offset: Option<u64>,
     failover: Failover,
     successor: Option<Successor>,
     encoder: Encoder,
@@ -177,6 +179,7 @@ impl Primary {
             is_paused: false,
             next_epoch: None,
             may_have_local_writes: false,
+            catch_up_offset: None,
             failover: Failover::None,
             successor: None,
             encoder: Encoder::default(),

@@ -7,7 +7,7 @@
 
 use super::apply::StopReason;
 use super::io::StreamDrainedCallback;
-use super::link::{Action, Event};
+use super::link::{Action, Event, Link};
 use super::position_state::PositionState;
 use super::stream::{Piece, Stream};
 use crate::control::ControlExecutor;
@@ -71,6 +71,7 @@ impl ControlExecutor {
         if let Some(up) = self.replica.publish_link_state(io, &self.env.shared) {
             self.drive_primary(io, PrimaryEvent::Upstream { up });
         }
+        self.primary.machine.catch_up_offset = self.replica.link.as_ref().and_then(Link::catch_up_offset);
     }
 
     /// Handles an event on the socket to the primary. `ReplicaSide::owns_socket` must be true for the socket.

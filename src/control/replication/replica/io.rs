@@ -248,7 +248,7 @@ impl ReplicaSide {
         self.link.as_ref().is_some_and(|link| link.catch_up_offset().is_some())
     }
 
-    /// Whether clients and further replicas may take the data for current.
+    /// Whether clients may take the data for current.
     pub(crate) fn is_link_up(&self) -> bool {
         self.is_streaming() && !self.is_catching_up()
     }
