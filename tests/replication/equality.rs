@@ -1,6 +1,6 @@
 //! A replica equals its primary, or says that it does not.
 
-use crate::common::Kind::Basalt;
+use crate::common::Kind::{Basalt, Redis};
 use crate::common::conn::encode;
 use crate::common::link::{Ending, Link};
 use crate::common::node::Info;
@@ -174,4 +174,25 @@ fn a_replica_counts_the_redelivery_of_a_pending_entry() {
     run(&primary, "XADD s 1 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >");
     run(&primary, "XREADGROUP GROUP g c STREAMS s 0; SET last written; WAIT 1 0");
     assert_eq!(replica.conn().ok("XPENDING s g - + 1").items()[0].items()[3].int(), 2);
+}
+
+#[test]
+fn a_redelivery_leaves_equal_counts_and_times() {
+    let (primary, _link, replica) = linked_pair();
+    run(&primary, "XADD s 1 f v;XADD s 2 f v;XADD s 3 f v;XGROUP CREATE s g 0");
+    run(&primary, "XREADGROUP GROUP g c STREAMS s >;SET delay 1 PX 20");
+    wait_until("time has passed", || primary.conn().ok("GET delay").is_nil());
+    run(&primary, "XREADGROUP GROUP g c STREAMS s 2;XREADGROUP GROUP g c STREAMS s 0;SET last 1;WAIT 1 0");
+    let state = |node: &Node| node.conn().ok("XINFO STREAM s FULL");
+    assert_eq!(state(&replica), state(&primary));
+}
+
+#[test]
+fn a_backdated_claim_from_redis_does_not_backdate_the_consumer() {
+    let (primary, replica) = (Node::start(Redis, &[]), Node::start(Basalt(1), &[PATIENT]));
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    run(&primary, "XADD s 1 f v;XGROUP CREATE s g 0;XCLAIM s g c 0 1 IDLE 3600000 FORCE;WAIT 1 0");
+    let idle_ms = replica.conn().ok("XINFO CONSUMERS s g").items()[0].items()[5].int();
+    assert!(idle_ms < 1_800_000, "{idle_ms}");
 }

@@ -136,6 +136,8 @@ struct Claim {
     force: bool,
     just_id: bool,
     last_id: Id,
+    /// Whether this replays a read of the consumer's own pending entries, which does not make the consumer active.
+    is_redelivery: bool,
 }
 
 impl Claim {
@@ -149,6 +151,7 @@ impl Claim {
             force: false,
             just_id: false,
             last_id: Id::MIN,
+            is_redelivery: false,
         };
         let (mut claim, mut first_time_ms) = (claim, None);
         while i < args.len() {
@@ -164,8 +167,11 @@ impl Claim {
                 }
                 Some(value) if args.is(i - 1, "time") => {
                     claim.delivered_ms = parse_int_or(value, "ERR Invalid TIME option argument for XCLAIM")?;
-                    first_time_ms.get_or_insert(claim.delivered_ms);
                     i += 1;
+                    // Before RETRYCOUNT, it is only a delivery time. See `GroupPropagator`.
+                    if i == args.len() || !args.is(i, "retrycount") {
+                        first_time_ms.get_or_insert(claim.delivered_ms);
+                    }
                 }
                 Some(value) if args.is(i - 1, "retrycount") => {
                     let count = parse_int_or(value, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
@@ -187,7 +193,10 @@ impl Claim {
         if claim.delivered_ms < 0 || claim.delivered_ms > now_ms && !is_from_primary {
             claim.delivered_ms = now_ms;
         }
-        claim.now_ms = first_time_ms.filter(|time_ms| is_from_primary && *time_ms >= 0).unwrap_or(now_ms);
+        if let Some(time_ms) = first_time_ms.filter(|time_ms| is_from_primary && *time_ms >= 0) {
+            claim.now_ms = time_ms;
+            claim.is_redelivery = !claim.force;
+        }
         Ok(claim)
     }
 }
@@ -281,7 +290,7 @@ pub(crate) fn xclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         changes += 1;
     }
     out.array_from(mark, taken);
-    if taken > 0 {
+    if taken > 0 && !claim.is_redelivery {
         mark_consumer_active(group, owner, now_ms);
     }
     if must_propagate_position {
@@ -326,8 +335,16 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member, now_ms };
     propagator.suppress_original();
     let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), &mut propagator);
-    let claim =
-        Claim { now_ms, min_idle, delivered_ms: now_ms, deliveries: None, force: false, just_id, last_id: Id::MIN };
+    let claim = Claim {
+        now_ms,
+        min_idle,
+        delivered_ms: now_ms,
+        deliveries: None,
+        force: false,
+        just_id,
+        last_id: Id::MIN,
+        is_redelivery: false,
+    };
     let (mark, mut taken) = (out.mark(), 0);
     let mut gone = Vec::new();
     let mut attempts = count * ATTEMPTS_PER_ENTRY;

@@ -197,6 +197,9 @@ fn mark_consumer_active(group: &mut Group, owner: ConsumerId, now_ms: i64) {
 ///
 /// The first TIME of each XCLAIM is the time of the command, which a replica takes for the consumer's seen and active
 /// times. A second TIME follows if the delivery time differs. Redis uses only the last one.
+///
+/// RETRYCOUNT never comes directly after TIME. That order identifies the claims of Redis and of older versions, whose
+/// TIME is only the delivery time.
 struct GroupPropagator<'p, 'a> {
     propagation: Option<&'p mut Propagation>,
     key: &'a [u8],
@@ -247,9 +250,9 @@ impl GroupPropagator<'_, '_> {
             id.text(&mut id_text),
             b"TIME",
             time.format(pending.delivered_ms).as_bytes(),
+            b"FORCE",
             b"RETRYCOUNT",
             deliveries.format(pending.deliveries).as_bytes(),
-            b"FORCE",
             b"JUSTID",
             b"LASTID",
             group.last_id.text(&mut last_text),
@@ -259,6 +262,24 @@ impl GroupPropagator<'_, '_> {
         }
         let ((head, options), mut now) = (words.split_at(6), itoa::Buffer::new());
         propagation.push(&[head, &[b"TIME", now.format(self.now_ms).as_bytes()], options].concat());
+    }
+
+    /// Propagates that a consumer has read its own pending entries, given with their new delivery counts. These claims
+    /// lack FORCE, which tells a replica to keep the consumer's active time.
+    fn redelivered(&mut self, group: &Group, owner: ConsumerId, entries: &[(Id, i64)]) {
+        const MAX_IDS_PER_CLAIM: usize = 1000;
+        let Some(propagation) = &mut self.propagation else { return };
+        let Some(consumer) = group.consumer(owner) else { return };
+        let head: [&[u8]; 5] = [b"XCLAIM", self.key, self.group, consumer.name(), b"0"];
+        let (mut now, mut deliveries) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let now = now.format(self.now_ms).as_bytes();
+        for run in entries.chunk_by(|a, b| a.1 == b.1).flat_map(|run| run.chunks(MAX_IDS_PER_CLAIM)) {
+            let options: [&[u8]; 5] = [b"TIME", now, b"JUSTID", b"RETRYCOUNT", deliveries.format(run[0].1).as_bytes()];
+            let mut texts = vec![[0; MAX_ID_TEXT]; run.len()];
+            let ids = run.iter().zip(&mut texts).map(|((id, _), text)| id.text(text));
+            let words: Vec<&[u8]> = head.into_iter().chain(ids).chain(options).collect();
+            propagation.push(&words);
+        }
     }
 
     /// Propagates the removal of a pending entry that was deleted from the stream.

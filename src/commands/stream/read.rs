@@ -464,6 +464,7 @@ impl Delivery<'_> {
     ) {
         let (mark, mut written) = (out.mark(), 0);
         let mut next = id.next();
+        let mut redelivered = Vec::new();
         let following =
             |group: &Group, from: Option<Id>| group.consumer(self.owner)?.pending_ids(from?, Id::MAX).next();
         while quota.has_room()
@@ -474,8 +475,8 @@ impl Delivery<'_> {
                     write_entry(out, &entry);
                     group.redeliver(id, self.now_ms);
                     // Redis does not replicate this delivery, so its replicas keep an older count and time.
-                    if let Some(pending) = group.get_pending(id) {
-                        propagator.claim(group, id, pending);
+                    if propagator.propagation.is_some() {
+                        redelivered.extend(group.get_pending(id).map(|pending| (id, pending.deliveries)));
                     }
                 }
                 // The entry was deleted. The consumer can still acknowledge it.
@@ -489,6 +490,7 @@ impl Delivery<'_> {
             quota.count_entry(out);
             next = id.next();
         }
+        propagator.redelivered(group, self.owner, &redelivered);
         out.array_from(mark, written);
     }
 

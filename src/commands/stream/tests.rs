@@ -66,7 +66,7 @@ fn group_reads_are_propagated_as_claims() {
     let mut node = node();
     node.run("XGROUP CREATE s g 0");
     let claim =
-        |id: u64, last: u64| format!("XCLAIM s g alice 0 {id}-0 TIME {NOW} RETRYCOUNT 1 FORCE JUSTID LASTID {last}-0");
+        |id: u64, last: u64| format!("XCLAIM s g alice 0 {id}-0 TIME {NOW} FORCE RETRYCOUNT 1 JUSTID LASTID {last}-0");
     assert_eq!(
         node.propagated("XREADGROUP GROUP g alice COUNT 2 STREAMS s >"),
         [
@@ -86,7 +86,7 @@ fn group_reads_are_propagated_as_claims() {
         ]
     );
     let again = node.propagated("XREADGROUP GROUP g alice STREAMS s 0");
-    assert!(!again.is_empty() && again.iter().all(|claim| claim.contains(" RETRYCOUNT 2 ")), "{again:?}");
+    assert_eq!(again, [format!("XCLAIM s g alice 0 1-0 2-0 TIME {NOW} JUSTID RETRYCOUNT 2")]);
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s 0"), 1);
     node.run("XREADGROUP GROUP g alice STREAMS s >");
     assert_eq!(node.changes("XREADGROUP GROUP g alice STREAMS s >"), 0);
@@ -102,7 +102,7 @@ fn claims_are_propagated_with_their_delivery_times() {
         [
             "XGROUP CREATECONSUMER s g bob".to_owned(),
             format!("XCLAIM s g bob 0 0-0 TIME {}", NOW + 500),
-            format!("XCLAIM s g bob 0 1-0 TIME {} TIME {} RETRYCOUNT 2 FORCE JUSTID LASTID 3-0", NOW + 500, NOW + 450)
+            format!("XCLAIM s g bob 0 1-0 TIME {} TIME {} FORCE RETRYCOUNT 2 JUSTID LASTID 3-0", NOW + 500, NOW + 450)
         ]
     );
     node.run("XDEL s 2-0");
