@@ -13,8 +13,9 @@ use crate::types::json::{Json, MAX_DEPTH, Type};
 const BASE_STEPS: usize = if cfg!(test) { 20_000_000 } else { 200_000_000 };
 /// The further steps per byte of the document, which allow several passes over it.
 const STEPS_PER_BYTE: usize = 4;
-/// The bytes of working memory that cost one step. They bound it to 400 MB plus eight times the document.
-const MEMORY_BYTES_PER_STEP: usize = 2;
+/// The working memory that a command may use on any document, and per byte of the document.
+const BASE_MEMORY_BYTES: usize = 40_000_000;
+const MEMORY_PER_BYTE: usize = 8;
 /// The bytes that one step searches.
 const SEARCHED_BYTES_PER_STEP: usize = 32;
 /// The digits that one step parses.
@@ -45,6 +46,7 @@ impl std::fmt::Display for Overrun {
 /// The work that one command may still do on a document.
 pub(crate) struct Budget {
     steps: usize,
+    memory_bytes: usize,
     matches: usize,
     /// The patterns that the command has paid to compile.
     patterns: Patterns,
@@ -52,16 +54,23 @@ pub(crate) struct Budget {
 
 impl Budget {
     /// For a command from a primary, which may have had no limit.
-    pub(crate) const UNLIMITED: Budget = Budget { steps: usize::MAX, matches: usize::MAX, patterns: Patterns::NONE };
+    pub(crate) const UNLIMITED: Budget =
+        Budget { steps: usize::MAX, memory_bytes: usize::MAX, matches: usize::MAX, patterns: Patterns::NONE };
 
     /// Returns the budget for a document and arguments that have `text_bytes` together.
     pub(crate) fn new(text_bytes: usize) -> Budget {
-        Budget { steps: BASE_STEPS + STEPS_PER_BYTE * text_bytes, matches: MAX_MATCHES, patterns: Patterns::NONE }
+        Budget {
+            steps: BASE_STEPS + STEPS_PER_BYTE * text_bytes,
+            memory_bytes: BASE_MEMORY_BYTES + MEMORY_PER_BYTE * text_bytes,
+            matches: MAX_MATCHES,
+            patterns: Patterns::NONE,
+        }
     }
 
     /// Extends the budget by one more document.
     pub(crate) fn allow(&mut self, text_bytes: usize) {
         self.steps = self.steps.saturating_add(STEPS_PER_BYTE * text_bytes);
+        self.memory_bytes = self.memory_bytes.saturating_add(MEMORY_PER_BYTE * text_bytes);
     }
 
     /// Extends the budget by one more path, which is followed a few times to a single value.
@@ -102,7 +111,8 @@ impl Budget {
 
     /// Pays for working memory that the number of selected values does not bound.
     pub(crate) fn spend_on_memory(&mut self, bytes: usize) -> Result<(), Overrun> {
-        self.spend(bytes / MEMORY_BYTES_PER_STEP)
+        self.memory_bytes = self.memory_bytes.checked_sub(bytes).ok_or(Overrun::Steps)?;
+        Ok(())
     }
 
     /// Pays for a selected value at `depth`.
