@@ -42,7 +42,7 @@ pub(super) const OF_BASALT: [&Family; 6] = [
     &templates::NEWER,
 ];
 
-/// The other kinds of client share the databases below this one.
+/// The other kinds of client share the databases below this one, and the last one.
 const FIRST_DATABASE: usize = 4;
 const MAX_PIPELINE_COMMANDS: usize = 1000;
 /// The size of requests and replies at which a pipeline ends.
@@ -101,7 +101,7 @@ pub(super) fn run(round: &Round, references: &References, rng: &mut Rng) -> Resu
     }
     let mut pair = Pair::connect(round, reference, family, rng)?;
     let database = references.next_database.fetch_add(2, Ordering::Relaxed);
-    if database >= DATABASES {
+    if database + 2 >= DATABASES {
         return Err(Interrupted);
     }
     for database in [database + 1, database] {
@@ -110,9 +110,9 @@ pub(super) fn run(round: &Round, references: &References, rng: &mut Rng) -> Resu
     }
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis() as i64;
     let mut make = Gen::new(Rng::new(rng.next()), references.payloads.clone(), now_ms);
-    let (sized, sized_one_in) = (Templates::some_of(templates::SIZED, plan, rng), rng.pick(&[1, 2, 5, 30]));
+    let (sized, sized_one_in) = (Templates::some_of(templates::SIZED, plan, rng), rng.pick(&[1, 1, 4, 30, 30]));
     let (mut aside, mut length) = (None, 50);
-    for _ in 0..rng.pick(&[500, 5000]) {
+    for _ in 0..rng.pick(&[500, 2000]) {
         if make.next.is_empty() && round.is_over() {
             break;
         }
@@ -179,7 +179,7 @@ impl<'a> Pair<'a> {
         reference.set_timeout(PATIENCE);
         if client.is_resp3 {
             reference.ok("HELLO 3");
-            if round.nodes.plan.has_tracking && rng.chance(3) {
+            if round.nodes.plan.has_tracking && rng.chance(4) {
                 client.ask("CLIENT TRACKING ON")?;
             }
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::nodes::{Node, Nodes, PATIENCE};
+use super::nodes::{DATABASES, Node, Nodes, PATIENCE};
 use super::plan::{SETTINGS, Topology, one_of, size_up_to};
 use super::{ROUND_TIME, checks};
 use crate::common::{Rng, wait_up_to};
@@ -18,6 +18,8 @@ pub(super) enum Disturbance {
     Freeze,
     Reconfigure,
     MoveSlots,
+    /// Swaps the databases of the noisy clients with the last one.
+    Swap,
     BreakLink,
     /// Lets a replica take writes of its own, so that it needs a repair or a full sync.
     Diverge,
@@ -37,6 +39,7 @@ impl Disturbance {
         Freeze,
         Reconfigure,
         MoveSlots,
+        Swap,
         BreakLink,
         Diverge,
         FullSync,
@@ -49,10 +52,10 @@ impl Disturbance {
 /// Disturbs the nodes for the length of a round.
 pub(super) fn run(nodes: &Nodes, rng: &mut Rng) {
     let began = Instant::now();
-    // A sync or a restart would hide an earlier fault, so those come early and once.
+    // A sync or a restart would hide an earlier fault, so those come only in the first half.
     let (mut left, mut may_reload) = (nodes.plan.disturbances.clone(), true);
     while began.elapsed() < ROUND_TIME {
-        sleep(Duration::from_millis(10 + rng.below(80) as u64));
+        sleep(Duration::from_millis(rng.pick(&[1, 10, 40, 100])));
         left.retain(|it| may_reload || !matches!(it, Diverge | FullSync | RestartReplica | RestartPrimary));
         if !left.is_empty() {
             let disturbance = rng.pick(&left);
@@ -82,6 +85,10 @@ fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
             node.ok(&format!("CONFIG SET {name} {}", one_of(rng, values)));
         }
         MoveSlots => _ = node.cmd(&format!("CONFIG SET shards-active {}", 1 + rng.below(plan.shards[index]))),
+        Swap => (0..4).for_each(|_| {
+            nodes.primary().cmd(&format!("SWAPDB {} {}", rng.between(1, 2), DATABASES - 1));
+            sleep(Duration::from_millis(10));
+        }),
         BreakLink => nodes.replica_outages.during(|| {
             ["replica", "master"].iter().for_each(|kind| _ = node.cmd(&format!("CLIENT KILL TYPE {kind}")));
         }),
@@ -127,12 +134,13 @@ fn restart(nodes: &Nodes, index: usize, is_graceful: bool) {
 pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
     let mut lines = Vec::new();
     if nodes.plan.eviction.is_some() {
-        let room = (nodes.plan.max_value_bytes * 20).clamp(300_000, 4_000_000) as i64;
+        let room = (nodes.plan.max_value_bytes * 10).clamp(200_000, 3_000_000) as i64;
         lines.push(format!("CONFIG SET maxmemory {}", checks::data_bytes(nodes) + rng.between(0, room)));
     }
     if nodes.plan.has_shortages && !rng.chance(3) {
         nodes.is_short_of_memory.store(true, SeqCst);
-        let bytes = nodes.plan.max_value_bytes.max(20_000) * size_up_to(rng, 8);
+        // INFO of 63 shards must still fit.
+        let bytes = nodes.plan.max_value_bytes.max(100_000) * size_up_to(rng, 4);
         lines.push(match rng.below(if nodes.has_hooks.load(SeqCst) { 6 } else { 2 }) {
             0 => format!("CONFIG SET client-output-buffer-limit 'normal {bytes} 0 0'"),
             1 => format!("CONFIG SET maxmemory-clients {}", 10 * bytes),

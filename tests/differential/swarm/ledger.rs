@@ -69,8 +69,10 @@ impl Ledger {
     pub(super) fn run(&mut self, round: &Round, rng: &mut Rng) -> Result<(), Interrupted> {
         let (nodes, plan) = (round.nodes, round.nodes.plan);
         let mut client = Client::connect(nodes, rng)?;
-        let tracks = plan.has_tracking && client.is_resp3;
+        let tracks = plan.has_tracking && !rng.chance(3);
         if tracks {
+            client.ask("HELLO 3")?;
+            client.is_resp3 = true;
             let mode = if rng.chance(4) { format!("BCAST PREFIX {}", self.name) } else { String::new() };
             client.ask(&format!("CLIENT TRACKING ON {mode}"))?;
         }

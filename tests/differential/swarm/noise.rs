@@ -12,7 +12,8 @@ use crate::generator::{Args, words};
 /// No later write hides the loss or repetition of one of these.
 const GROWTH: &str = "INCR count%, INCR count%, APPEND text% N, APPEND long# M, RPUSH list% N, RPUSH list# ( M ), \
     HINCRBY hash#|hash% M 1, HSET hash# ( M N ), ZINCRBY zset#|zset% 1.5 M, ZADD zset# ( C|-0 M ), SADD set# ( M ), \
-    XADD stream# * f M, SETNX long#|once% V, BF.MADD filter# ( M ), PEXPIREAT once% T NX, \
+    XADD stream# * f M, SETNX long#|once% V, BF.MADD filter# ( M ), \
+    PEXPIREAT once%|list#|zset#|long# T NX, \
     JSON.SET json# $ [] NX; JSON.ARRAPPEND json# $ ( C ), LMOVE list% list% LEFT RIGHT, MSETNX pair% C pair% C";
 
 pub(super) const DATA: &[&str] = &[
@@ -68,7 +69,7 @@ pub(super) fn run(round: &Round, rng: &mut Rng) -> Result<(), Interrupted> {
     client.ask(rng.pick(&["SELECT 1", "SELECT 1", "SELECT 2"]))?;
     let data = Templates::some_of(&[DATA, DATA, SIZED].concat(), plan, rng);
     let [growth, server, endings] = [GROWTH, SERVER, ENDINGS].map(|row| Templates::new(&[row], 2000));
-    let (kinds, mut pipelines) = (rng.pick(&[14, 16, 18]), size_up_to(rng, 30));
+    let (kinds, mut pipelines) = (rng.pick(&[14, 17, 18]), size_up_to(rng, 30));
     loop {
         // Each reply that is expected, with the index of its command.
         let (mut commands, mut expected) = (Vec::new(), Vec::new());
@@ -76,9 +77,9 @@ pub(super) fn run(round: &Round, rng: &mut Rng) -> Result<(), Interrupted> {
             let (start, number) = (commands.len(), rng.below(1 << 30));
             let mut answered = start;
             match rng.below(kinds) {
-                0..=4 => commands.extend(data.commands(rng)),
-                5..=9 => commands.extend(growth.commands(rng)),
-                10 => commands.extend(rng.pick(&[&data, &growth]).block(rng)),
+                0..=3 => commands.extend(data.commands(rng)),
+                4..=7 => commands.extend(growth.commands(rng)),
+                8..=10 => commands.extend(rng.pick(&[&data, &growth]).sequence(rng)),
                 11 => commands.extend(write_twins(rng, number)),
                 12 => {
                     commands.push(words(&format!("MGET {}", TWINS.join(" "))));
@@ -93,7 +94,7 @@ pub(super) fn run(round: &Round, rng: &mut Rng) -> Result<(), Interrupted> {
                 16 => commands.extend(server.commands(rng)),
                 _ => {
                     commands.push(words("CLIENT REPLY OFF"));
-                    commands.extend(if rng.chance(3) { data.block(rng) } else { data.commands(rng) });
+                    commands.extend([&growth, &data, &growth].iter().flat_map(|it| it.sequence(rng)));
                     answered = commands.len();
                     commands.push(words("CLIENT REPLY ON"));
                 }

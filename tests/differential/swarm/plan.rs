@@ -68,6 +68,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("lazyfree-lazy-eviction", "no|yes"),
     ("lazyfree-lazy-user-flush", "no|yes"),
     ("notify-keyspace-events", "KEA|Ex"),
+    ("rdb-key-save-delay", "0|50"),
     ("rdbcompression", "no|yes"),
     ("repl-backlog-size", "16kb|16mb"),
     ("repl-compression", "no|yes|yes"),
@@ -82,6 +83,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
 /// Directives that replies can reveal, so the references get them too.
 const ENCODINGS: &[(&str, &str)] = &[
     ("hash-max-listpack-entries", "0|8"),
+    ("hash-max-listpack-value", "8"),
     ("hll-sparse-max-bytes", "30"),
     ("list-compress-depth", "1"),
     ("list-max-listpack-size", "3|-1"),
@@ -90,8 +92,9 @@ const ENCODINGS: &[(&str, &str)] = &[
     ("zset-max-listpack-entries", "0"),
 ];
 
-const START_SETTINGS: &[(&str, &str)] = &[("io-driver", "epoll")];
-const POLICIES: &str = "allkeys-lru|allkeys-lfu|allkeys-random|allkeys-adaptive|volatile-lru|volatile-ttl|noeviction";
+const START_SETTINGS: &[(&str, &str)] = &[("io-driver", "epoll"), ("shards-pipeline-order", "no|yes")];
+const POLICIES: &str = "allkeys-lru|allkeys-lfu|allkeys-random|allkeys-adaptive|volatile-lru|volatile-lfu|\
+    volatile-random|volatile-adaptive|volatile-ttl|noeviction";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topology {
@@ -135,6 +138,7 @@ impl Plan {
         let (topology, nodes) = rng.pick(&[single, single, replica, replica, replica, (Topology::Group, 3)]);
         let thresholds = if rng.chance(5) { Vec::new() } else { half_of(rng, THRESHOLDS) };
         let thresholds = thresholds.iter().map(|(name, least)| format!("{name}={} ", least * size_up_to(rng, 16)));
+        let eviction = rng.chance(3).then(|| one_of(rng, POLICIES));
         Plan {
             seed,
             topology,
@@ -144,17 +148,17 @@ impl Plan {
                 .collect(),
             balance: one_of(rng, "no|no|no|yes|shuffle|shuffle"),
             has_tls: rng.chance(5),
-            has_tracking: rng.chance(3),
+            has_tracking: rng.chance(2),
             saves: rng.chance(3),
             fsync: rng.chance(2).then(|| one_of(rng, "always|everysec|no")),
-            eviction: rng.chance(3).then(|| one_of(rng, POLICIES)),
+            eviction,
             has_shortages: rng.chance(2),
             settings: directives(rng, &[SETTINGS, START_SETTINGS].concat()),
             encodings: directives(rng, ENCODINGS),
             disturbances: half_of(rng, Disturbance::ALL),
             max_value_bytes: rng.pick(&[200, 3000, 40_000, 40_000, 300_000, 1_000_000]),
-            compared: 1 + rng.below(4),
-            ledgers: 1 + rng.below(3),
+            compared: if eviction.is_some() { rng.below(2) } else { 2 + rng.below(3) },
+            ledgers: 1 + rng.below(if eviction.is_some() { 4 } else { 2 }),
             noisy: rng.below(4),
             messengers: rng.pick(&[0, 0, 1, 2]),
         }

@@ -76,24 +76,34 @@ impl Templates {
         Templates::new(&chosen, plan.max_value_bytes)
     }
 
-    /// Returns the commands of one template, or now and then a MULTI block of several.
     pub(super) fn steps(&self, rng: &mut Rng) -> Vec<Step> {
-        let commands = if rng.chance(10) { self.block(rng) } else { self.commands(rng) };
         let step = |args: Args| {
             let is_unordered =
                 matches!(&args[0][..], b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SINTER" | b"SUNION" | b"SDIFF");
             Step::Command(args, if is_unordered { Compare::AnyOrder } else { Compare::Exact })
         };
-        commands.into_iter().map(step).collect()
+        self.sequence(rng).into_iter().map(step).collect()
     }
 
-    pub(super) fn block(&self, rng: &mut Rng) -> Vec<Args> {
-        let queued = (0..size_up_to(rng, 8)).flat_map(|_| self.commands(rng));
-        [words("MULTI")].into_iter().chain(queued).chain([words("EXEC")]).collect()
+    /// Returns the commands of one template, a burst of them, or a MULTI block of several templates.
+    pub(super) fn sequence(&self, rng: &mut Rng) -> Vec<Args> {
+        match rng.below(10) {
+            0 => {
+                let queued = (0..size_up_to(rng, 8)).flat_map(|_| self.commands(rng));
+                [words("MULTI")].into_iter().chain(queued).chain([words("EXEC")]).collect()
+            }
+            1 => self.repeat(2 + rng.below(20), rng),
+            _ => self.commands(rng),
+        }
     }
 
     pub(super) fn commands(&self, rng: &mut Rng) -> Vec<Args> {
-        rng.pick(&self.all).split("; ").map(|command| self.expand(command, rng)).collect()
+        self.repeat(1, rng)
+    }
+
+    fn repeat(&self, times: usize, rng: &mut Rng) -> Vec<Args> {
+        let commands = std::iter::repeat_n(rng.pick(&self.all), times).flat_map(|template| template.split("; "));
+        commands.map(|command| self.expand(command, rng)).collect()
     }
 
     fn expand(&self, command: &str, rng: &mut Rng) -> Args {
