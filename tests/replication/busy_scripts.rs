@@ -128,3 +128,17 @@ fn only_a_watched_primary_refuses_writes_beside_a_busy_script() {
     assert_eq!(conn.cmd("PING").text(), "PONG");
     conn.ok("SET other 2");
 }
+
+#[test]
+fn a_script_that_needs_the_whole_replica_survives_the_primarys_writes() {
+    let primary = Node::start(Kind::Basalt(1), &[]);
+    let replica = Node::start(Kind::Basalt(2), &[("shards-active", "1")]);
+    replica.replicate(primary.port);
+    wait_link_up(&replica);
+    let (mut writer, mut reader) = (primary.conn(), replica.conn());
+    for _ in 0..300 {
+        reader.send(&["EVAL_RO", "redis.call('SCAN', 0) for i = 1, 3e5 do end return 1", "0"]).unwrap();
+        writer.ok("MSET a 1 b 2");
+        assert_eq!(reader.read().unwrap().int(), 1);
+    }
+}

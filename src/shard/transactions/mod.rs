@@ -41,7 +41,7 @@ mod whole_node;
 use std::ops::Range;
 
 pub(super) use in_progress::{InProgress, Work};
-pub(super) use locks::Waiter;
+pub(super) use locks::{Locks, Waiter};
 pub(super) use rounds::Rounds;
 
 use super::pipeline::admission::Gates;
@@ -58,7 +58,7 @@ use crate::transaction::watch::{MovedVersions, WatchTable};
 #[derive(Default)]
 pub(super) struct Transactions {
     // State for the keys that this shard owns
-    pub locks: locks::Locks,
+    pub locks: Locks,
     watches: WatchTable,
     waiters: WaiterTable,
     ready_keys: rounds::ReadyKeys,
@@ -79,7 +79,7 @@ impl Transactions {
         let own = shared.of(shard);
         let table = LockTable::with_summary(own.lock_summary.clone());
         Transactions {
-            locks: locks::Locks::new(table, Incoming::new(shard, own.bundles.clone())),
+            locks: Locks::new(table, Incoming::new(shard, own.bundles.clone())),
             waiters: WaiterTable::with_summary(own.lock_summary.clone()),
             ..Transactions::default()
         }

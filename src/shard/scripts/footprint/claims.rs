@@ -12,16 +12,16 @@ use crate::shard::pipeline::admission::Gates;
 use crate::shard::scripts::Need;
 use crate::shard::scripts::invocation::{Invocation, declared_keys};
 use crate::shard::transactions::loans::TableId;
-use crate::shard::transactions::{InProgress, Waiter};
+use crate::shard::transactions::{InProgress, Locks};
 use crate::shard::{Env, Route};
 use crate::transaction::checkout::{KeyUse, Plan, for_each_claim, lock_key};
-use crate::transaction::locks::{LockTable, Mode};
+use crate::transaction::locks::{Claims, Mode};
 
 /// A shard's keys and their locks, as a script sees them.
 pub(in crate::shard::scripts) struct KeyClaims<'a> {
     pub env: &'a Env,
-    pub gates: &'a Gates,
-    pub locks: &'a LockTable<Waiter>,
+    pub gates: &'a mut Gates,
+    pub locks: &'a mut Locks,
     pub transactions: &'a InProgress,
     pub data: &'a mut Data,
 }
@@ -58,38 +58,42 @@ impl KeyClaims<'_> {
         self.env.role.is_replica()
             && self.env.shards() == 1
             && (footprint.was_suspended || footprint.transaction.is_some())
-            && self.locks.waiting() > 0
+            && self.locks.table().waiting() > 0
     }
 
     /// Reserves a key for the script if the key is on this shard and unlocked. Returns whether it did.
     fn claim_here(&self, footprint: &mut Footprint, hash: KeyHash) -> bool {
-        let is_free =
-            self.env.slots.shard_of(hash.slot) == self.env.id && self.locks.is_free(lock_key(hash), Mode::Exclusive);
+        let is_free = self.env.slots.shard_of(hash.slot) == self.env.id
+            && self.locks.table().is_free(lock_key(hash), Mode::Exclusive);
         if is_free {
             footprint.unlocked.add(lock_key(hash), Mode::Exclusive);
         }
         is_free
     }
 
-    /// Returns whether the script can lock all keys of the node without messages or waiting.
+    /// Returns whether the script can expect to lock all keys of the node without messages or waiting.
     fn can_claim_node_immediately(&self) -> bool {
         self.env.is_alone() && !self.gates.locks && !self.gates.paused
     }
 
-    pub(crate) fn claim_whole_node(&self, footprint: &mut Footprint) -> Result<(), Need> {
+    /// Locks all keys of the node, if that needs no message and no wait. The script cannot be rolled back afterwards, so
+    /// the lock cannot wait until it is suspended, as those of single keys do.
+    pub(crate) fn claim_whole_node(&mut self, footprint: &mut Footprint) -> Result<(), Need> {
         if !footprint.holds_whole_node {
             if !self.can_claim_node_immediately() {
                 return Err(Need::WholeNode);
             }
+            footprint.tickets.push(self.locks.try_acquire(&Claims::all(Mode::Exclusive)).ok_or(Need::WholeNode)?);
+            self.locks.update_gate(self.gates);
             footprint.holds_whole_node = true;
             footprint.keys.clear();
-            footprint.unlocked.add_all(Mode::Exclusive);
+            footprint.unlocked.clear();
         }
         Ok(())
     }
 
     /// Ensures that the script holds the whole node, and has every shard's table of the selected database.
-    pub(crate) fn claim_database(&self, footprint: &mut Footprint) -> Result<(), Need> {
+    pub(crate) fn claim_database(&mut self, footprint: &mut Footprint) -> Result<(), Need> {
         self.claim_whole_node(footprint)?;
         self.hold_for_any_write(footprint);
         let mut missing = Vec::new();

@@ -285,8 +285,8 @@ impl Shard {
     pub(super) fn key_claims(&mut self) -> KeyClaims<'_> {
         KeyClaims {
             env: &self.env,
-            gates: &self.gates,
-            locks: self.transactions.lock_table(),
+            gates: &mut self.gates,
+            locks: &mut self.transactions.locks,
             transactions: &self.transactions.in_progress,
             data: &mut self.data,
         }
