@@ -98,7 +98,7 @@ pub(super) fn assert_replicas_are_equal(nodes: &Nodes) {
     for node in &nodes.all {
         assert_eq!(node.info().number("unexpected_error_replies"), 0, "a replicated command failed on {}", node.port);
         // A new link would hide this from the comparison.
-        assert_eq!(node.log().lines().find(|line| line.contains("damaged")), None, "on port {}", node.port);
+        assert_eq!(node.log().lines().find(|line| line.contains("a frame ")), None, "on port {}", node.port);
     }
 }
 

@@ -95,8 +95,9 @@ pub(super) fn run(round: &Round, references: &References, rng: &mut Rng) -> Resu
     } else {
         (rng.pick(&OF_REDIS), &references.redis)
     };
-    // Redis converts a compact sorted set when it sorts it.
-    if family.name == "sort" && !plan.encodings.iter().any(|line| line == "zset-max-listpack-entries 0") {
+    // Redis converts a compact sorted set when it sorts it, and the scripts rely on the order of a compact hash.
+    let changes = |kind: &str| plan.encodings.iter().any(|line| line.starts_with(kind));
+    if family.name == "sort" && !changes("zset") || family.name == "script" && changes("hash") {
         return Ok(());
     }
     let mut pair = Pair::connect(round, reference, family, rng)?;

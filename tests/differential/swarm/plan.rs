@@ -83,7 +83,6 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
 /// Directives that replies can reveal, so the references get them too.
 const ENCODINGS: &[(&str, &str)] = &[
     ("hash-max-listpack-entries", "0|8"),
-    ("hash-max-listpack-value", "8"),
     ("hll-sparse-max-bytes", "30"),
     ("list-compress-depth", "1"),
     ("list-max-listpack-size", "3|-1"),
@@ -136,9 +135,9 @@ impl Plan {
         let rng = &mut Rng::new(seed);
         let (single, replica) = ((Topology::Single, 1), (Topology::Replica, 2));
         let (topology, nodes) = rng.pick(&[single, single, replica, replica, replica, (Topology::Group, 3)]);
+        let eviction = rng.chance(3).then(|| one_of(rng, POLICIES));
         let thresholds = if rng.chance(5) { Vec::new() } else { half_of(rng, THRESHOLDS) };
         let thresholds = thresholds.iter().map(|(name, least)| format!("{name}={} ", least * size_up_to(rng, 16)));
-        let eviction = rng.chance(3).then(|| one_of(rng, POLICIES));
         Plan {
             seed,
             topology,
