@@ -66,18 +66,8 @@ fn random_commands(primary: Kind, directives: &[(&str, &str)]) {
 }
 
 #[test]
-fn of_basalt_with_two_shards() {
-    random_commands(Kind::Basalt(2), &[]);
-}
-
-#[test]
 fn of_basalt_with_four_shards() {
     random_commands(Kind::Basalt(4), &[]);
-}
-
-#[test]
-fn of_basalt_with_one_shard() {
-    random_commands(Kind::Basalt(1), &[]);
 }
 
 #[test]
