@@ -31,7 +31,8 @@ use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
 
 pub(super) const HASH_SEED: u64 = 7;
-const START_MS: u64 = 1_700_000_000_000;
+/// Earlier than any reading of the real clocks, which timers use.
+const START_MS: u64 = 900_000_000_000;
 
 /// Number of rounds without activity after which a node counts as idle.
 const QUIET_ROUNDS: usize = 3;
