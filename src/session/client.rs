@@ -266,7 +266,9 @@ impl Output {
     /// Returns whether more output may be sent once the send in flight has completed.
     #[inline]
     pub(crate) fn has_more_to_send(&self) -> bool {
-        !self.ready.is_empty() || self.withheld.as_ref().is_some_and(|withheld| !withheld.released.is_empty())
+        !self.ready.is_empty()
+            || self.missed_invalidations
+            || self.withheld.as_ref().is_some_and(|withheld| !withheld.released.is_empty())
     }
 
     #[inline]

@@ -1,8 +1,8 @@
 //! An invalidation comes before everything else that its write causes, wherever the keys and the clients are.
 
 use super::harness::{Client, flush_message, keys_of, launch, on_all_servers};
-use crate::common::conn::{Reply, encode};
-use crate::common::{Launch, Server, info_number, wait_until};
+use crate::common::conn::{Reply, encode, wait_readable};
+use crate::common::{Launch, Server, WAIT_TIMEOUT, info_number, wait_until};
 
 /// Readers and writers, enough for one of each on every shard.
 const CLIENTS: usize = 4;
@@ -201,4 +201,19 @@ fn a_key_that_is_read_after_a_write_in_one_block_or_script_stays_tracked() {
             assert_invalidated(&mut client, &key);
         }
     }
+}
+
+/// With an output limit, the client is not postponed, so only the end of the send can prompt the invalidation.
+#[test]
+fn an_invalidation_that_meets_full_output_follows_it_without_a_further_command() {
+    let server = Server::basalt(&["--shards", "1", "--client-output-buffer-limit", "normal 1gb 0 0"]);
+    let (mut reader, mut writer) = (server.conn(), server.conn());
+    for line in ["HELLO 3", "SETRANGE large 100000000 x", "CLIENT TRACKING ON", "GET cached"] {
+        reader.ok(line);
+    }
+    reader.send(&["GET", "large"]).unwrap();
+    assert_eq!(wait_readable(&[reader.fd()], WAIT_TIMEOUT).unwrap(), [true]);
+    writer.ok("SET cached new");
+    assert!(matches!(reader.read().unwrap(), Reply::Bulk(_)));
+    assert_eq!(reader.read().unwrap(), Reply::Push(vec![Reply::Bulk(b"invalidate".to_vec()), Reply::Null]));
 }
