@@ -81,7 +81,8 @@ pub(super) fn assert_replicas_are_equal(nodes: &Nodes) {
     // Expiry may still write, so a comparison counts only if no node's position changes meanwhile.
     let position = |node: &Node| {
         let info = node.info();
-        (info.link_up() || !info.is_replica()).then(|| (info.text("master_replid").to_owned(), info.offset()))
+        let serves = (info.link_up() || !info.is_replica()) && !node.cmd("EXISTS nothing").is_error();
+        serves.then(|| (info.text("master_replid").to_owned(), info.offset()))
     };
     let common_position = || {
         let all: Vec<_> = nodes.all.iter().map(position).collect();
