@@ -156,7 +156,8 @@ check_asan() {
     # The other suites measure memory or time, which the sanitizer distorts.
     server=BASALT_TEST_SERVER=$(realpath -m "${CARGO_TARGET_DIR:-target}/$target/debug/basalt")
     step "asan: suites" env "$server" cargo test --no-fail-fast --test differential --test atomicity -- --skip swarm
-    swarm_step "asan: swarm" 600 "$server"
+    # A node exits without freeing its data.
+    swarm_step "asan: swarm" 600 "$server" ASAN_OPTIONS=detect_leaks=0
 }
 
 check_miri() {

@@ -153,7 +153,9 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         adjust(-(good_size(layout.size()) as i64));
-        if LARGE_BLOCK_BYTES.contains(&layout.size()) && IS_UNDER_PRESSURE.load(Ordering::Relaxed) {
+        // Only an ordinary block of mimalloc is known to reach to its rounded size.
+        let is_rounded = !USE_SYSTEM_ALLOCATOR && has_default_alignment(layout);
+        if LARGE_BLOCK_BYTES.contains(&layout.size()) && is_rounded && IS_UNDER_PRESSURE.load(Ordering::Relaxed) {
             // SAFETY: the caller gives the block up. Its first page stays, because mimalloc writes a link there.
             unsafe { sys::discard(block.addr() + 1..block.addr() + good_size(layout.size())) };
         }
