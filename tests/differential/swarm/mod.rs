@@ -42,8 +42,8 @@ use nodes::Nodes;
 use plan::Plan;
 
 const DEFAULT_SECONDS: u64 = 60;
-/// A run of this length must reach every rare path.
-const LONG_SECONDS: u64 = 900;
+/// A run of this length must reach every rare path. The rarest take about 150 seeds on average.
+const LONG_SECONDS: u64 = 3600;
 const ROUNDS: usize = 2;
 /// The least length of a round. It also lasts until its disturbances have ended.
 const ROUND_TIME: Duration = Duration::from_millis(900);

@@ -138,7 +138,7 @@ impl Plan {
         let eviction = rng.chance(3).then(|| one_of(rng, POLICIES));
         let thresholds = if rng.chance(5) { Vec::new() } else { half_of(rng, THRESHOLDS) };
         let thresholds = thresholds.iter().map(|(name, least)| format!("{name}={} ", least * size_up_to(rng, 16)));
-        Plan {
+        let mut plan = Plan {
             seed,
             topology,
             thresholds: thresholds.collect(),
@@ -160,7 +160,12 @@ impl Plan {
             ledgers: 1 + rng.below(if eviction.is_some() { 4 } else { 2 }),
             noisy: rng.below(4),
             messengers: rng.pick(&[0, 0, 1, 2]),
+        };
+        if plan.has_shortages {
+            // A buffer that is reused never asks for memory. The first value of a name counts.
+            plan.thresholds.insert_str(0, "KEEP_BUFFER_BYTES=500 MAX_REUSED_BYTES=500 REUSED_BUNDLE_BYTES=500 ");
         }
+        plan
     }
 
     pub(super) fn has_files(&self) -> bool {
