@@ -141,11 +141,11 @@ pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
         nodes.is_short_of_memory.store(true, SeqCst);
         // INFO of 63 shards must still fit.
         let bytes = nodes.plan.max_value_bytes.max(100_000) * size_up_to(rng, 4);
-        lines.push(match rng.below(if nodes.has_hooks.load(SeqCst) { 6 } else { 2 }) {
+        lines.push(match rng.below(if nodes.has_hooks.load(SeqCst) { 10 } else { 2 }) {
             0 => format!("CONFIG SET client-output-buffer-limit 'normal {bytes} 0 0'"),
             1 => format!("CONFIG SET maxmemory-clients {}", 10 * bytes),
             2 => format!("DEBUG SHORT-MEMORY 0 {}", rng.pick(&[4, 16]) << 20),
-            _ => format!("DEBUG SHORT-MEMORY {} 0", rng.pick(&[10, 50, 300])),
+            _ => format!("DEBUG SHORT-MEMORY {} 0", rng.pick(&[8, 20, 100])),
         });
     }
     nodes.note(format!("a round begins {lines:?}"));

@@ -69,7 +69,7 @@ impl Ledger {
     pub(super) fn run(&mut self, round: &Round, rng: &mut Rng) -> Result<(), Interrupted> {
         let (nodes, plan) = (round.nodes, round.nodes.plan);
         let mut client = Client::connect(nodes, rng)?;
-        let tracks = plan.has_tracking && !rng.chance(3);
+        let tracks = plan.has_tracking && rng.chance(2);
         if tracks {
             client.ask("HELLO 3")?;
             client.is_resp3 = true;

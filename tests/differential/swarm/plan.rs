@@ -162,6 +162,8 @@ impl Plan {
             messengers: rng.pick(&[0, 0, 1, 2]),
         };
         if plan.has_shortages {
+            // Ledgers resume at once after they are closed, and keep their data.
+            plan.ledgers += 2;
             // A buffer that is reused never asks for memory. The first value of a name counts.
             plan.thresholds.insert_str(0, "KEEP_BUFFER_BYTES=500 MAX_REUSED_BYTES=500 REUSED_BUNDLE_BYTES=500 ");
         }
