@@ -79,6 +79,24 @@ fn a_replica_that_catches_up_lets_its_own_replicas_resume() {
 }
 
 #[test]
+fn a_new_replica_is_down_until_it_has_the_writes_made_during_its_sync() {
+    let primary = Node::start(Basalt(1), &[PATIENT, ("rdb-key-save-delay", "1000")]);
+    let replica = Node::start(Basalt(3), &[PATIENT, ("shards-active", "3"), ("replica-serve-stale-data", "no")]);
+    run(&primary, "DEBUG POPULATE 100000");
+    replica.replicate(primary.port);
+    wait_until("the replica loads", || replica.info().number("loading") == 1);
+    write_jobs(&primary);
+    assert!(!replica.info().link_up());
+    primary.set("rdb-key-save-delay", "0");
+    let mut conn = replica.conn();
+    wait_until("the replica serves reads", || {
+        let read = conn.cmd("GET last");
+        assert!(!read.is_nil(), "a stale read");
+        !read.is_error()
+    });
+}
+
+#[test]
 fn a_reload_does_not_make_stale_data_current() {
     let (_primary, link, replica) = linked_pair();
     replica.set("replica-serve-stale-data", "no");

@@ -18,12 +18,11 @@ use crate::commands::Error;
 use crate::config::Config;
 use crate::control::replication::primary::io::PrimarySide;
 use crate::control::replication::replica::io::ReplicaSide;
-use crate::control::{ControlExecutor, Env, order_all};
+use crate::control::{ControlExecutor, Env};
 use crate::persistence::schedule;
 use crate::shard::barrier::BarrierWork;
 use crate::shard::control::{SaveOrder, SaveStart};
 use crate::shard::mesh::tasks::Answer;
-use crate::shard::orders::Order;
 use crate::shard::{ShardIo, Shared, WritePauseReason};
 
 const SAVE_IN_PROGRESS_ERROR: Error = Error::text("ERR Background save already in progress");
@@ -209,8 +208,6 @@ impl ControlExecutor {
 
     /// Resumes the writes that DEBUG RELOAD paused.
     pub(super) fn end_reloading(&mut self, io: &mut ShardIo) {
-        // The shards take any installed snapshot for the end of a full sync.
-        order_all(io, || Order::LinkIsUp(self.replica.is_link_up()));
         self.release_stream(io);
         self.barriers.resume_writes(io, WritePauseReason::Reload);
     }

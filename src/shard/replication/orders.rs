@@ -211,18 +211,12 @@ impl Shard {
             BarrierWork::TurnLogOff => self.data.log_for_stream(false),
             BarrierWork::HoldWrites { why, hold } => self.hold_writes(why, hold),
             BarrierWork::BeginLoading { id, mode, flushes } => self.begin_loading(io, id, mode, flushes),
-            BarrierWork::FinishLoading { id } => {
-                self.finish_loading(io, id);
-                self.set_link_up(true);
-            }
+            BarrierWork::FinishLoading { id } => self.finish_loading(io, id),
             BarrierWork::FinishRepair { id, ref keys } => {
                 self.finish_repair(io, id);
                 keys.fetch_add(self.data.key_count() as u64, Ordering::Relaxed);
             }
-            BarrierWork::AbortLoading { id } => {
-                self.abort_loading(id);
-                self.set_link_up(false);
-            }
+            BarrierWork::AbortLoading { id } => self.abort_loading(id),
             BarrierWork::Restored { logs } => self.begin_serving(io, logs),
         }
     }

@@ -56,6 +56,10 @@ impl Reader {
         self.buf.len() - self.consumed
     }
 
+    pub(crate) fn stream_position(&self) -> u64 {
+        self.stream_position
+    }
+
     /// Returns the next frame if it is complete. After an error, every call returns that error.
     pub(crate) fn next(&mut self) -> Result<Option<Frame<'_>>, Damage> {
         let input = &self.buf[self.consumed..];

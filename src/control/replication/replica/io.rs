@@ -243,7 +243,7 @@ impl ReplicaSide {
         self.link.as_ref().is_some_and(Link::is_streaming)
     }
 
-    /// Whether the stream has resumed, and some of the writes that the replica missed are not applied yet.
+    /// Whether the stream flows, and some of the writes that the replica missed are not applied yet.
     pub(super) fn is_catching_up(&self) -> bool {
         self.link.as_ref().is_some_and(|link| link.catch_up_offset().is_some())
     }

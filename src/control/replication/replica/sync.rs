@@ -24,10 +24,10 @@ use super::repair::RepairLoad;
 use crate::base::clock;
 use crate::base::random::random_hex;
 use crate::config::{Config, DisklessLoad};
+use crate::control::ControlExecutor;
 use crate::control::barriers::Barriers;
 use crate::control::replication::primary::Event as PrimaryEvent;
 use crate::control::replication::primary::io::PrimarySide;
-use crate::control::{ControlExecutor, order_all};
 use crate::observe::replication::LoadingStatus;
 use crate::persistence::spool::SpoolQueue;
 use crate::rdb::Version;
@@ -601,13 +601,10 @@ impl ControlExecutor {
         self.replica.obstacle = None;
         self.replica.take_early_stream();
         self.replica.note_in_sync();
-        self.drive_link(io, Event::Installed);
+        self.drive_link(io, Event::Installed { held_to: self.replica.framed.held_to() });
         if self.replica.is_streaming() {
             self.apply_stream(io);
             self.replica.receive(io);
-        } else {
-            // The shards assumed that the link was up when they installed the snapshot. Notify them that it is down.
-            order_all(io, || Order::LinkIsUp(false));
         }
         self.try_finish_closing_link(io);
     }

@@ -475,7 +475,7 @@ impl Node {
         assert_eq!(loading.map(|loading| loading.attempt), Some(attempt), "a whole snapshot is never abandoned");
         self.drive_primary(PrimaryEvent::Upstream { up: true }, world);
         self.note_in_sync(world);
-        self.drive_link(Event::Installed, world);
+        self.drive_link(Event::Installed { held_to: None }, world);
         self.take_input(world);
         self.take_frames(world);
         self.change_role_after_load(world);

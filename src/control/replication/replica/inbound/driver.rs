@@ -64,6 +64,11 @@ impl FramedInput {
         self.inbound.as_ref().map_or(0, Inbound::held_bytes)
     }
 
+    /// Returns the offset at which the held stream ends.
+    pub(in crate::control) fn held_to(&self) -> Option<u64> {
+        Some(self.inbound.as_ref()?.reader.stream_position())
+    }
+
     /// Whether frames of the stream may be ready without further input.
     pub(in crate::control) fn has_work(&self) -> bool {
         self.is_on() && !self.is_dry

@@ -141,8 +141,7 @@ impl Link {
             }
             Some("+CONTINUE") if self.position().is_some() => {
                 self.on_partial_resync_accepted(words.next(), now_ms, actions);
-                // A group has its own rule for when a member has caught up.
-                self.missed_to = words.next().and_then(|end| end.parse().ok()).filter(|_| self.group_member.is_none());
+                self.catch_up_to(words.next().and_then(|end| end.parse().ok()));
                 true
             }
             _ => false,

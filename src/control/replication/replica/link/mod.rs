@@ -95,8 +95,10 @@ pub(crate) enum Event<'a> {
     },
     /// There is no room for more of the stream that arrives beside the snapshot.
     BufferFull,
-    /// The snapshot is installed: the stream begins.
-    Installed,
+    /// The snapshot is installed: the stream begins. It has already arrived up to the offset `held_to`.
+    Installed {
+        held_to: Option<u64>,
+    },
     /// The snapshot could not be loaded. The error is already logged.
     Failed,
     /// The snapshot is not wanted; the next attempt is made after the pause.
@@ -203,7 +205,7 @@ pub(crate) struct Link {
     /// The delay before the full sync that was scheduled the last time that the primary's stream could not be applied.
     refused_pause_ms: u64,
     stream_since_ms: u64,
-    /// The primary's offset when this stream resumed, until the shards have applied that much.
+    /// The primary's offset when this stream resumed or its snapshot ended, until the shards have applied that much.
     missed_to: Option<u64>,
 }
 
@@ -263,7 +265,7 @@ impl Link {
         matches!(self.state, State::Stream)
     }
 
-    /// Returns the offset that a resumed stream has yet to reach before the link counts as up.
+    /// Returns the offset that the stream has yet to reach before the link counts as up.
     pub(crate) fn catch_up_offset(&self) -> Option<u64> {
         self.missed_to.filter(|_| self.is_streaming())
     }
@@ -311,7 +313,7 @@ impl Link {
             Event::Ended(reason) => self.on_connection_ended(reason, now_ms, actions),
             Event::Tick { applied } => self.tick(applied, now_ms, actions),
             Event::BufferFull => actions.push(send(&[b"REPLCONF", PAUSE_OPTION.as_bytes(), b"1"])),
-            Event::Installed => self.on_snapshot_installed(now_ms, actions),
+            Event::Installed { held_to } => self.on_snapshot_installed(held_to, now_ms, actions),
             Event::Failed => self.on_snapshot_failed(now_ms, actions),
             Event::Declined { pause_ms } => {
                 self.fail_attempt(now_ms, actions);
@@ -337,11 +339,12 @@ impl Link {
         }
     }
 
-    fn on_snapshot_installed(&mut self, now_ms: u64, actions: &mut Vec<Action>) {
+    fn on_snapshot_installed(&mut self, held_to: Option<u64>, now_ms: u64, actions: &mut Vec<Action>) {
         let State::Installing { is_connected, .. } = self.state else { return };
         info!("MASTER <-> REPLICA sync: Finished with success");
         self.refused = None;
         self.begin_stream(now_ms);
+        self.catch_up_to(held_to);
         self.resume = self.incoming.take();
         if is_connected {
             // The first acknowledgement puts this replica online on the primary.
@@ -361,6 +364,11 @@ impl Link {
         self.repair.on_in_sync();
         (self.stream_since_ms, self.snapshot_backoff, self.missed_to) = (now_ms, 1, None);
         self.enter(State::Stream, now_ms);
+    }
+
+    fn catch_up_to(&mut self, offset: Option<u64>) {
+        // A group has its own rule for when a member has caught up.
+        self.missed_to = offset.filter(|_| self.group_member.is_none());
     }
 
     /// Returns the position from which to request a partial resync, if any.

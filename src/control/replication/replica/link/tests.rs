@@ -171,7 +171,7 @@ fn a_full_resync_with_an_eof_mark_may_be_split_at_any_byte() {
         assert_eq!(peer.payload, b"REDIS body");
         assert_eq!(peer.input, b"*1\r\n$4\r\nPING\r\n");
         assert_eq!((peer.link.state(), peer.link.sync_progress()), (LinkState::Sync, Some((0, 10))));
-        peer.handle(Event::Installed);
+        peer.handle(Event::Installed { held_to: None });
         assert_eq!(peer.take_sent(), ["REPLCONF ACK 4711"]);
         assert_eq!((peer.link.state(), peer.link.resume.clone()), (LinkState::Connected, Some(position(4711))));
     }
@@ -247,7 +247,7 @@ fn a_primary_without_psync_still_sends_its_snapshot() {
     assert_eq!(peer.take_done(), [Action::FullResync(None)]);
     peer.receive("\n$2\r\nab");
     assert_eq!(peer.take_done(), [Action::Begin { size: Some(2) }, Action::End]);
-    peer.handle(Event::Installed);
+    peer.handle(Event::Installed { held_to: None });
     peer.tick(5 * ACK_INTERVAL_MS);
     assert_eq!(peer.take_sent(), [""; 0], "it would not understand an offset");
     assert_eq!(peer.link.resume, None);
@@ -334,7 +334,7 @@ fn a_fully_received_snapshot_is_loaded_after_a_disconnect() {
     peer.handle(Event::Ended(Some("reset")));
     peer.tick(100 * RETRY_MS);
     assert_eq!((peer.take_done(), peer.link.state()), (vec![Action::HangUp], LinkState::Sync));
-    peer.handle(Event::Installed);
+    peer.handle(Event::Installed { held_to: None });
     assert_eq!((peer.take_done(), peer.take_sent()), (vec![Action::Close, Action::Connect], Vec::new()));
     peer.handle(Event::Connected);
     peer.take_sent();
@@ -370,7 +370,7 @@ fn refuse_stream_and_measure_retry_delay(peer: &mut Peer) -> u64 {
 
 fn install(peer: &mut Peer) {
     peer.receive(format!("+FULLRESYNC {ID} 90\r\n$3\r\nabc"));
-    peer.handle(Event::Installed);
+    peer.handle(Event::Installed { held_to: None });
     assert!(peer.link.is_streaming() && peer.link.refused.is_none());
     peer.take_done();
     peer.take_sent();
