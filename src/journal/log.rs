@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use super::backlog::MAX_COPY_BYTES;
 pub use super::sequencer::Sequencer;
+use crate::base::swarm::threshold;
 use crate::base::transit::Transit;
 use crate::resp::{Args, write_command};
 
@@ -295,7 +296,7 @@ impl Log {
         );
         let keep = self.open.bytes.capacity().min(MAX_PREALLOCATED_BYTES);
         let mut batch = Box::new(std::mem::take(&mut self.open));
-        if batch.bytes.len() > MAX_COPY_BYTES {
+        if batch.bytes.len() > threshold!(MAX_COPY_BYTES) {
             // The backlog keeps this allocation.
             batch.bytes.shrink_to_fit();
             batch.count();

@@ -140,7 +140,7 @@ impl Stream {
         if self.backlog.is_none() || batch.is_empty() {
             return;
         }
-        if batch.bytes.len() > MAX_COPY_BYTES {
+        if batch.bytes.len() > threshold!(MAX_COPY_BYTES) {
             let (bytes, mut from) = (transit::share_counted(batch.bytes, batch.transit), 0);
             for run in batch.runs {
                 self.select(run.db);

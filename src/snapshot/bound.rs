@@ -4,6 +4,7 @@
 //! - Below the bound, no writer waits and no snapshot is abandoned, however slow the readers are.
 //! - At the bound, writers wait for the readers. The [`Audience`] decides for how long.
 
+use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;
 use crate::keyspace::BACKLOG_BYTES;
 
@@ -39,7 +40,9 @@ impl Audience {
 
 /// Returns the bytes of old values that each of `shards` shards may keep.
 pub(crate) fn max_kept_bytes(headroom: Headroom, shards: usize) -> usize {
-    (headroom.half() / shards).max(BACKLOG_BYTES)
+    // Only the swarm test lowers this.
+    const MAX_KEPT_BYTES: usize = usize::MAX;
+    (headroom.half() / shards).max(BACKLOG_BYTES).min(threshold!(MAX_KEPT_BYTES))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 use super::adaptive::is_on_probation;
 use super::policy::{EvictionOrder, EvictionScope, Policy, PolicyKind, score_of_moment};
+use crate::base::swarm::threshold;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::hash::{KeyHash, Rng};
 use crate::keyspace::segment::Segment;
@@ -109,7 +110,7 @@ fn stamp(order: EvictionOrder, entry: &Entry) -> u64 {
 
 /// Returns the number of victims and of sampled keys for a batch.
 fn batch_size(policy: &Policy, keys: usize, is_mostly_on_probation: bool) -> (usize, usize) {
-    let victims = (keys / KEYS_PER_VICTIM).clamp(1, MAX_VICTIMS);
+    let victims = (keys / threshold!(KEYS_PER_VICTIM)).clamp(1, MAX_VICTIMS);
     let per_victim = match policy.kind.order() {
         EvictionOrder::Random => return (victims, victims),
         EvictionOrder::Adaptive if is_mostly_on_probation => policy.samples,

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::base::swarm::rare_path;
+use crate::base::swarm::{rare_path, threshold};
 use crate::control::group::verify::MARKER_PREFIX;
 use crate::journal::backlog::{COPY_STEP_BYTES, MAX_COPY_BYTES};
 use crate::resp::parser::{Limits, Parsed, Parser};
@@ -450,7 +450,7 @@ fn is_marker(ping: &Args<'_>) -> bool {
 
 /// Calls `f` with the bytes of `range`, with large values spliced back in.
 fn for_each_stream_piece(buf: &[u8], range: std::ops::Range<usize>, splices: &[Splice], mut f: impl FnMut(Piece<'_>)) {
-    let is_large = splices.iter().map(|splice| splice.bytes.len()).sum::<usize>() > MAX_COPY_BYTES;
+    let is_large = splices.iter().map(|splice| splice.bytes.len()).sum::<usize>() > threshold!(MAX_COPY_BYTES);
     let mut from = range.start;
     for splice in splices {
         f(Piece::Plain(&buf[from..splice.at]));
