@@ -66,6 +66,12 @@ impl ControlExecutor {
         status.slot_import_bytes = self.migrations.received_bytes();
         status.slot_export_bytes = self.migrations.buffered_bytes();
         status.group = self.group.as_ref().map(|group| group.status());
+        if let Some(group) = status.group.as_mut().filter(|group| group.is_primary) {
+            // A member's last beacon outlasts its crash, but its replication link does not.
+            let voters = || group.members.iter().filter(|member| member.votes);
+            let is_linked = |id| self.primary.machine.member_acknowledgements().any(|(linked, _)| linked == id);
+            group.is_redundant &= voters().filter(|member| is_linked(member.id)).count() > voters().count() / 2;
+        }
         if let Some((group, obstacle)) = status.group.as_mut().zip(self.replica.obstacle.as_ref())
             && !group.is_caught_up
         {

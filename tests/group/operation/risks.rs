@@ -63,3 +63,15 @@ fn a_member_that_refuses_new_links_is_named_and_gets_no_hand_over() {
     group.wait_for_field(primary, "group_redundant", "1");
     client.ok("SET key 1");
 }
+
+#[test]
+fn a_primary_does_not_count_on_a_member_whose_link_has_ended() {
+    let mut group = start(&[]);
+    let primary = group.primary();
+    let stopped = group.others(primary)[0];
+    group.wait_for_field(primary, "group_redundant", "1");
+    // Its last beacon stays valid for a while, as after a quick restart.
+    group[stopped].pause();
+    group[primary].conn().ok("CLIENT KILL TYPE replica");
+    assert_eq!(group[primary].info().text("group_redundant"), "0");
+}
