@@ -256,6 +256,21 @@ fn close_while_postponed(last_command: &str) {
 }
 
 #[test]
+fn a_slow_pipeline_runs_to_its_end_after_its_client_has_stopped_writing() {
+    let server = Server::basalt(&["--shards", "1", "--enable-debug-command", "yes"]);
+    let mut clients = [(); 40].map(|()| server.conn());
+    for client in &mut clients {
+        // The search for dead clients meets each of them between two commands.
+        client
+            .send_raw(format!("CLIENT REPLY OFF\n{}", "DEBUG SLEEP 0.0005\nINCR n\n".repeat(120)).as_bytes())
+            .unwrap();
+        client.finish_writing();
+    }
+    assert!(clients.iter_mut().all(Conn::closed));
+    assert_eq!(server.conn().cmd("GET n").text(), "4800");
+}
+
+#[test]
 fn an_output_limit_closes_a_client_that_would_otherwise_be_postponed() {
     let (server, mut conn) = full_cache(&["--client-output-buffer-limit", "normal 80mb 0 0"], 2 * MIB);
     let _client = postponed(&server);

@@ -71,6 +71,10 @@ impl Shard {
         }
         let disposition = self.with_connection(socket, |shard, connection| {
             f(shard, io, connection);
+            if connection.input.ended && !connection.client.paused_by.any() && !connection.input.is_empty() {
+                // The client may have just been resumed, and would end below before its turn.
+                shard.receive(io, connection, &[]);
+            }
             if connection.client.session.modes.from_primary {
                 shard.clients.mark_for_flush(&mut connection.client);
             }
