@@ -11,6 +11,7 @@
 //!
 //! The count has two accounts: memory in [transit](super::transit), and data, which is all the rest. Other threads see
 //! the growth of an executor's data only when it calls [`settle`], so a command's working memory never counts as data.
+//! Summing the counters costs a cache miss per busy thread, so executors also add their changes to one total, in steps.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -50,6 +51,8 @@ struct Slot {
     transit: AtomicI64,
     /// The thread's data at its last [`settle`], or [`NEVER_SETTLED`].
     settled: AtomicI64,
+    /// The part of the data that [`PUBLISHED`] includes.
+    published: AtomicI64,
     owned: AtomicBool,
 }
 
@@ -61,6 +64,7 @@ impl Slot {
             bytes: AtomicI64::new(0),
             transit: AtomicI64::new(0),
             settled: AtomicI64::new(NEVER_SETTLED),
+            published: AtomicI64::new(0),
             owned: AtomicBool::new(owned),
         }
     }
@@ -77,6 +81,16 @@ static REGISTRY: [Slot; SLOTS] = [const { Slot::new(false) }; SLOTS];
 static SHARED_SLOT: Slot = Slot::new(true);
 /// The counters in `REGISTRY` at or above this index have never been claimed by a thread.
 static CLAIMED_SLOT_COUNT: AtomicUsize = AtomicUsize::new(0);
+/// The sum of the threads' published data, in its own cache lines.
+#[repr(align(128))]
+struct Total(AtomicI64);
+static PUBLISHED: Total = Total(AtomicI64::new(0));
+/// The net change at which a thread updates that sum, and its range.
+static PUBLISHING_STEP: AtomicI64 = AtomicI64::new(MAX_STEP_BYTES as i64);
+const MIN_STEP_BYTES: usize = 4 << 10;
+const MAX_STEP_BYTES: usize = 64 << 10;
+/// The largest block with a page of its own that was freed since [`take_largest_freed_bytes`].
+static LARGEST_FREED: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 static IS_UNDER_PRESSURE: AtomicBool = AtomicBool::new(false);
 
@@ -155,7 +169,9 @@ unsafe impl GlobalAlloc for Counting {
         adjust(-(good_size(layout.size()) as i64));
         // Only an ordinary block of mimalloc is known to reach to its rounded size.
         let is_rounded = !USE_SYSTEM_ALLOCATOR && has_default_alignment(layout);
-        if LARGE_BLOCK_BYTES.contains(&layout.size()) && is_rounded && IS_UNDER_PRESSURE.load(Ordering::Relaxed) {
+        if layout.size() >= LARGE_BLOCK_BYTES.end {
+            LARGEST_FREED.fetch_max(layout.size(), Ordering::Relaxed);
+        } else if layout.size() >= LARGE_BLOCK_BYTES.start && is_rounded && IS_UNDER_PRESSURE.load(Ordering::Relaxed) {
             // SAFETY: the caller gives the block up. Its first page stays, because mimalloc writes a link there.
             unsafe { sys::discard(block.addr() + 1..block.addr() + good_size(layout.size())) };
         }
@@ -239,8 +255,45 @@ pub(crate) fn settle() {
         // A needless store would take the cache line from the threads that read it.
         if slot.settled.load(Ordering::Relaxed) != data {
             slot.settled.store(data, Ordering::Relaxed);
+            let change = data - slot.published.load(Ordering::Relaxed);
+            if change.abs() >= PUBLISHING_STEP.load(Ordering::Relaxed) {
+                slot.published.store(data, Ordering::Relaxed);
+                PUBLISHED.0.fetch_add(change, Ordering::Relaxed);
+            }
         }
     }
+}
+
+pub(crate) fn set_publishing_step(bytes: usize) {
+    let step = bytes.clamp(MIN_STEP_BYTES, MAX_STEP_BYTES) as i64;
+    if PUBLISHING_STEP.load(Ordering::Relaxed) != step {
+        PUBLISHING_STEP.store(step, Ordering::Relaxed);
+    }
+}
+
+/// Returns the data that the other threads have published, plus all of this thread's.
+#[inline]
+pub(crate) fn published_data_bytes() -> i64 {
+    let own = THREAD_SLOT.get().unwrap_or(&SHARED_SLOT);
+    PUBLISHED.0.load(Ordering::Relaxed) + own.data() - own.published.load(Ordering::Relaxed)
+}
+
+/// Returns the settled data that [`published_data_bytes`] lacks. It changes by less than two steps per executor.
+pub(crate) fn unpublished_data_bytes() -> i64 {
+    let own = THREAD_SLOT.get().unwrap_or(&SHARED_SLOT);
+    let slots = REGISTRY[..CLAIMED_SLOT_COUNT.load(Ordering::Acquire)].iter().chain([&SHARED_SLOT]);
+    let unpublished = |slot: &Slot| match (slot.settled.load(Ordering::Relaxed), slot.published.load(Ordering::Relaxed))
+    {
+        (NEVER_SETTLED, published) => slot.data() - published,
+        // A larger change is being published right now.
+        (settled, published) if settled.abs_diff(published) >= MAX_STEP_BYTES as u64 => 0,
+        (settled, published) => settled - published,
+    };
+    slots.filter(|slot| !std::ptr::eq(*slot, own)).map(unpublished).sum()
+}
+
+pub(crate) fn take_largest_freed_bytes() -> usize {
+    LARGEST_FREED.swap(0, Ordering::Relaxed)
 }
 
 #[cold]

@@ -10,6 +10,7 @@ pub(crate) mod cgroup;
 pub mod clock;
 pub(crate) mod files;
 pub mod huge_pages;
+pub mod margin;
 #[expect(unsafe_code)]
 pub mod memory;
 #[expect(unsafe_code)]
@@ -28,3 +29,4 @@ pub(crate) mod sync;
 #[expect(unsafe_code)]
 pub(crate) mod sys;
 pub(crate) mod transit;
+pub(crate) mod write_waits;

@@ -5,21 +5,16 @@
 
 use bytes::Bytes;
 
+use super::margin::{self, Margin};
 use super::memory::{self, good_size};
 use super::resident::Meter;
 use super::{cgroup, swarm};
 
-/// A buffer up to this size is part of its owner's fixed cost. Most commands then never change a count.
-const MAX_UNCOUNTED_BYTES: usize = 512;
-
-/// The memory that neither data nor transit may use: this fraction of the limit for free space in the allocators' pages
-/// and for the kernel, and a fixed amount for the program, stacks and rings.
-const MARGIN_DIVISOR: usize = 8;
-const FIXED_MARGIN_BYTES: usize = 24 << 20;
 /// The least headroom, as a fraction of the limit. A node whose data leaves none must still serve its clients.
 const MIN_HEADROOM_DIVISOR: usize = 16;
 /// The fraction of the limit by which transit may exceed the headroom while the node waits for clients to read.
 const GRACE_DIVISOR: usize = 64;
+const FATAL_GRACES: usize = 4;
 /// The share of a container that one large allocation may fill.
 const MAX_RESIDENT_PERCENT: usize = 95;
 /// A buffer up to this size is allowed without a reading of the headroom.
@@ -69,7 +64,7 @@ impl Transit {
     #[cold]
     fn recount(&mut self, capacities: &[usize]) {
         self.capacity = capacities.iter().sum();
-        self.set(capacities.iter().filter(|bytes| **bytes > MAX_UNCOUNTED_BYTES).map(|bytes| good_size(*bytes)).sum());
+        self.set(capacities.iter().filter(|bytes| **bytes > 0).map(|bytes| good_size(*bytes)).sum());
     }
 
     /// Adds this thread's allocations since it had `data_before` as its [`memory::thread_data_bytes`]. This is for a
@@ -135,11 +130,11 @@ pub(crate) struct Headroom {
 impl Headroom {
     /// Takes a reading, which costs a cache miss per busy thread.
     pub(crate) fn now() -> Headroom {
-        Headroom::of(cgroup::available_bytes() as usize, memory::data_bytes(), memory::transit_bytes())
+        Headroom::of(Margin::now(), memory::data_bytes(), memory::transit_bytes())
     }
 
-    fn of(limit: usize, data: usize, used_bytes: usize) -> Headroom {
-        let free = limit.saturating_sub(data + limit / MARGIN_DIVISOR + FIXED_MARGIN_BYTES);
+    fn of(margin: Margin, data: usize, used_bytes: usize) -> Headroom {
+        let (limit, free) = (margin.limit, margin.usable_bytes().saturating_sub(data));
         let bytes = free.max(limit / MIN_HEADROOM_DIVISOR).min(swarm::max_headroom_bytes());
         Headroom { bytes, used_bytes, grace_bytes: limit / GRACE_DIVISOR }
     }
@@ -158,6 +153,11 @@ impl Headroom {
     /// Returns whether the node can no longer wait for memory to be freed.
     pub(crate) fn is_critical(self) -> bool {
         self.shortage(0) > self.grace_bytes
+    }
+
+    /// Returns whether the shortage takes most of the margin, so that the kernel may soon kill the node.
+    pub(crate) fn is_fatal(self) -> bool {
+        self.shortage(0) > FATAL_GRACES * self.grace_bytes
     }
 
     /// Returns whether a value of `bytes` may be received. Even an overdue value stops well short of a critical shortage.
@@ -187,7 +187,7 @@ pub(crate) fn may_allocate(bytes: usize) -> bool {
 #[cold]
 fn has_room_for(bytes: usize) -> bool {
     let Some(limit) = cgroup::memory_limit() else { return Headroom::now().shortage(bytes) == 0 };
-    let fits = |taken: usize| taken + FIXED_MARGIN_BYTES + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
+    let fits = |taken: usize| taken + margin::FIXED_BYTES + bytes <= limit as usize / 100 * MAX_RESIDENT_PERCENT;
     let fits_resident = || fits(Meter::open().and_then(|meter| meter.read()).map_or(0, |now| now.anonymous_bytes));
     let fits_after_release = || {
         memory::release();
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn the_headroom_shrinks_with_the_data_down_to_its_floor() {
-        let at = |data: usize, transit: usize| Headroom::of(512 << 20, data << 20, transit << 20);
+        let at = |data: usize, transit: usize| Headroom::of(Margin::of(512 << 20, 0), data << 20, transit << 20);
         assert_eq!([0, 384, 600].map(|data| at(data, 0).bytes >> 20), [424, 40, 32]);
         let states = [40, 41, 49].map(|transit| (at(384, transit).is_exhausted(), at(384, transit).is_critical()));
         assert_eq!(states, [(false, false), (true, false), (true, true)]);

@@ -11,6 +11,7 @@ pub(crate) mod bitmap;
 pub(crate) mod blocking;
 pub(crate) mod bloom;
 pub(crate) mod clients;
+mod cost;
 mod error;
 mod field_options;
 pub(crate) mod generic;
@@ -32,7 +33,7 @@ mod random_repeats;
 mod recorded_replies;
 pub(crate) mod redaction;
 pub(crate) mod replication;
-mod room;
+pub(crate) mod room;
 pub(crate) mod scan_options;
 pub(crate) mod scratch;
 pub(crate) mod set;
@@ -49,6 +50,7 @@ pub(crate) mod traits;
 pub(crate) mod undo;
 pub(crate) mod zset;
 
+pub use cost::{Cost, Growth};
 pub use error::{Error, Outcome, c_string, clipped};
 pub use spec::{Acl, BeginSearch, Command, FindKeys, Flags, Group, Handler, KeyAccess, KeyParser, KeySpec, Server};
 

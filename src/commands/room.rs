@@ -1,8 +1,8 @@
-//! Whether a write may store more than it carries. A short command can ask for gigabytes, and nothing is evicted within
-//! a MULTI block or script, so the check of `maxmemory` before the command is not enough.
+//! Whether a write may store more than it carries. A short command can ask for gigabytes, and a script cannot wait for
+//! eviction, so the check of `maxmemory` before the command is not enough.
 //!
 //! Invariants
-//! - No such write takes the data beyond the [`ceiling`], whatever ran before it or runs on other shards.
+//! - No such write takes the data beyond the [ceiling](Room::ceiling), whatever ran before it or runs on other shards.
 //! - Growth counts from the moment it is allowed: as a promise at first, and then as allocated memory.
 //! - A primary's command is never refused.
 
@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Ctx, Error, Outcome};
+use crate::base::margin::Margin;
 use crate::base::{cgroup, memory};
 use crate::types::{Growth, MemoryLimit, lazy_free};
 
@@ -20,6 +21,28 @@ const MAX_SMALL_GROWTH_BYTES: usize = 64 << 10;
 
 /// The growth that running commands were allowed, and may not have allocated yet.
 static PROMISED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The most that one command has recently asked for.
+static RECENT_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+pub(crate) fn recent_growth_bytes() -> usize {
+    RECENT_BYTES.load(Ordering::Relaxed)
+}
+
+/// Halves [`recent_growth_bytes`]. One shard calls it ten times per second.
+pub(crate) fn forget_growth() {
+    _ = RECENT_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bytes| (bytes > 0).then_some(bytes / 2));
+}
+
+thread_local! {
+    static GRANTED_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Returns the growth that this thread's commands have asked for since the last call.
+#[inline]
+pub(crate) fn take_granted_bytes() -> usize {
+    GRANTED_BYTES.take()
+}
 
 /// One command's permission to grow values. Keep it until the memory is allocated.
 #[must_use]
@@ -50,17 +73,13 @@ impl Room {
     #[inline]
     pub(super) fn reserve(ctx: &Ctx<'_>, bytes: usize) -> Result<Room, Error> {
         let room = Room::of(ctx);
-        if !room.begin_step(bytes) || room.promise(bytes, ceiling(room.limit.maxmemory)) {
-            Ok(room)
-        } else {
-            Err(Error::OutOfMemory)
-        }
+        if !room.begin_step(bytes) || room.promise(bytes, room.ceiling()) { Ok(room) } else { Err(Error::OutOfMemory) }
     }
 
     /// Checks that a result of about `bytes`, which is already in memory, may be stored.
     pub(super) fn check_result(ctx: &Ctx<'_>, bytes: usize) -> Outcome {
         let room = Room::of(ctx);
-        let fits = !room.begin_step(bytes) || room.promise(0, ceiling(room.limit.maxmemory));
+        let fits = !room.begin_step(bytes) || room.promise(0, room.ceiling());
         if fits { Ok(()) } else { Err(Error::OutOfMemory) }
     }
 
@@ -71,9 +90,9 @@ impl Room {
         if !self.begin_step(growth.added_bytes) {
             return true;
         }
-        let MemoryLimit { maxmemory, evicts } = self.limit;
+        let MemoryLimit { maxmemory, evicts, can_shrink, .. } = self.limit;
         let is_small = self.added_bytes.get() - self.carried_bytes <= MAX_SMALL_GROWTH_BYTES;
-        let max_bytes = if is_small || evicts { ceiling(maxmemory) } else { maxmemory };
+        let max_bytes = if is_small || evicts || can_shrink { self.ceiling() } else { maxmemory };
         (is_small || growth.total_bytes <= maxmemory) && self.promise(growth.added_bytes, max_bytes)
     }
 
@@ -85,7 +104,26 @@ impl Room {
             return false;
         }
         lazy_free::keep_pace_with(bytes);
+        GRANTED_BYTES.set(GRANTED_BYTES.get().saturating_add(bytes));
+        if bytes > recent_growth_bytes() {
+            RECENT_BYTES.fetch_max(bytes, Ordering::Relaxed);
+        }
         self.limit.maxmemory > 0
+    }
+
+    /// Returns the most data that the node may hold until eviction catches up.
+    ///
+    /// Twice `maxmemory` lets a full cache take any value that fits in it. In a container, half of the memory above
+    /// `maxmemory` stays free. An earlier excess that eviction will end does not count, as far as the memory reaches.
+    fn ceiling(&self) -> usize {
+        let MemoryLimit { maxmemory, can_shrink, base_bytes, .. } = self.limit;
+        let above = cgroup::memory_limit().map_or(0, |limit| (limit as usize).saturating_sub(maxmemory));
+        let usual = maxmemory.saturating_add(if above == 0 { maxmemory } else { maxmemory.min(above / 2) });
+        if !can_shrink || base_bytes <= maxmemory {
+            return usual;
+        }
+        let reach = Margin::now().max_data_bytes().saturating_sub(memory::transit_bytes());
+        usual.max(reach.min(base_bytes + maxmemory))
     }
 
     /// Promises `bytes` to this command, unless the data and all promises would then exceed `max_bytes`.
@@ -111,13 +149,6 @@ impl Drop for Room {
     fn drop(&mut self) {
         self.release();
     }
-}
-
-/// Returns the most data that the node may hold until eviction catches up. Twice `maxmemory` lets a full cache take any
-/// value that fits in it. In a container, half of the memory above `maxmemory` stays free.
-fn ceiling(maxmemory: usize) -> usize {
-    let above = cgroup::memory_limit().map_or(0, |limit| (limit as usize).saturating_sub(maxmemory));
-    maxmemory.saturating_add(if above == 0 { maxmemory } else { maxmemory.min(above / 2) })
 }
 
 /// Returns the bytes that count towards `maxmemory`, including those that the running block or script has stored.

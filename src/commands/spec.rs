@@ -2,7 +2,7 @@
 //! routing all derive from these fields.
 
 use super::keys::KeyRange;
-use super::{Ctx, Outcome, modules};
+use super::{Cost, Ctx, Growth, Outcome, modules};
 use crate::resp::Args;
 
 /// One command or subcommand.
@@ -13,6 +13,9 @@ pub struct Command {
     /// Number of arguments, including the command and subcommand names. A negative value is a minimum.
     pub arity: i16,
     pub flags: Flags,
+    /// The cost, unless it follows from the flags and keys.
+    pub stated_cost: Option<Cost>,
+    pub growth: Growth,
     pub keys: &'static [KeySpec],
     pub group: Group,
     /// The explicit ACL categories, in addition to those derived from `flags` and `group`.
@@ -37,17 +40,14 @@ pub struct Deprecated {
 }
 
 impl Command {
-    /// Returns whether the command changes a string in place, and so copies all of it for a running snapshot.
-    pub(crate) fn edits_string(&self) -> bool {
-        matches!(self.name, "append" | "setrange" | "setbit" | "bitfield")
-    }
-
     /// Creates a command without flags, keys or documentation. The table adds them with the builder methods.
     pub const fn new(name: &'static str, arity: i16, group: Group, handler: Handler) -> Command {
         Command {
             name,
             arity,
             flags: Flags::NONE,
+            stated_cost: None,
+            growth: Growth::Carried,
             keys: &[],
             group,
             acl: Acl::NONE,

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use super::directives::Config;
 use super::fields::{AppendFsync, Balance, Permission, RdbDialect, TlsAuthClients};
+use crate::base::cgroup;
+use crate::base::margin::Margin;
 use crate::resp::parser::MAX_BULK_BYTES;
 
 const DEFAULT_CORE_PORT_OFFSET: u16 = 1000;
@@ -60,10 +62,15 @@ impl Config {
         if self.cluster_enabled || self.core_endpoints { &[] } else { &self.shards_implicit_tags }
     }
 
+    /// Returns the number of shards that the container's memory limit allows.
+    pub(crate) fn max_shards(&self) -> usize {
+        cgroup::memory_limit().map_or(usize::MAX, |_| Margin::now().max_shards(self.maxmemory as usize))
+    }
+
     /// Returns the allowed range for the number of active shards, given that the process has `started` shards.
     pub fn active_shards(&self, started: usize) -> RangeInclusive<usize> {
         let bounded = |count: u32, most: usize| if count == 0 { most } else { most.min(count as usize) };
-        let most = bounded(self.shards_active, bounded(self.shards, started));
+        let most = bounded(self.shards_active, bounded(self.shards, started)).min(self.max_shards());
         if self.shards_active == 0 && self.balance() == Balance::Yes { 1..=most } else { most..=most }
     }
 

@@ -5,6 +5,8 @@
 //! most the writes of one tick.
 
 use super::{ControlExecutor, order_all};
+use crate::base::write_waits::WaitReason;
+use crate::journal::log::BACKPRESSURE_BYTES;
 use crate::shard::ShardIo;
 use crate::shard::orders::Order;
 
@@ -12,10 +14,17 @@ impl ControlExecutor {
     /// Publishes the room for writes, and resumes the writers that have waited for it.
     pub(super) fn publish_room(&self, io: &mut ShardIo) {
         let primary = &self.primary.machine;
-        let disk = if self.files.is_disk_lagging() { 0 } else { u64::MAX };
-        let window = self.group.as_ref().and_then(|group| group.room(primary)).unwrap_or(u64::MAX);
-        let room = disk.min(window).min(primary.room_of_replicas());
-        if self.env.shared.sequencer.set_room(usize::try_from(room).unwrap_or(usize::MAX)) {
+        let none_if = |is_behind| if is_behind { 0 } else { u64::MAX };
+        let rooms = [
+            (WaitReason::Disk, none_if(self.files.is_disk_lagging())),
+            (WaitReason::Majority, self.group.as_ref().and_then(|group| group.room(primary)).unwrap_or(u64::MAX)),
+            (WaitReason::Compression, none_if(primary.is_compression_behind())),
+            (WaitReason::Replica, primary.room_of_replicas()),
+        ];
+        let merge = (WaitReason::Merge, BACKPRESSURE_BYTES as u64);
+        let (reason, room) = rooms.into_iter().fold(merge, |least, next| if next.1 < least.1 { next } else { least });
+        self.env.shared.write_waits.set_bottleneck(reason);
+        if self.env.shared.sequencer.set_room(room as usize) {
             order_all(io, || Order::Wake);
         }
     }

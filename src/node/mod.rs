@@ -20,7 +20,7 @@ use crate::acl::file::DeclaredUsers;
 use crate::acl::{self, Change, Compiler, DEFAULT_USER};
 use crate::admin::{self, http};
 use crate::base::random::{random_hex, random_u64};
-use crate::base::{cgroup, memory};
+use crate::base::{cgroup, margin, memory};
 use crate::commands::Flags;
 use crate::commands::lookup::Commands;
 use crate::config::cli::{self, Startup};
@@ -422,12 +422,21 @@ fn default_shard_count(config: &Config) -> usize {
 }
 
 fn shard_count(config: &Config) -> usize {
-    match config.shards as usize {
+    let wanted = match config.shards as usize {
         // A Sentinel has no keys to divide among shards.
         _ if config.sentinel.is_some() => 1,
         0 => default_shard_count(config),
         shards => shards,
+    };
+    let fitting = wanted.min(config.max_shards());
+    if fitting < wanted {
+        warn!(
+            "The memory limit of the {} has room for {fitting} shards, not {wanted}. Each needs {} MiB above maxmemory.",
+            cgroup::limit_source(),
+            margin::SPARE_BYTES_PER_SHARD >> 20
+        );
     }
+    fitting
 }
 
 /// Raises the open file limit to what `maxclients` needs. If that is not permitted, lowers `maxclients` to fit the

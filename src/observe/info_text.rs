@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use super::info::{DbInfo, NodeInfo, Section, ServerInfo, bytes_to_human};
 use super::replication_text;
+use crate::base::write_waits::WaitReason;
 use crate::commands::identity::{Mode, REDIS_VERSION};
 use crate::commands::modules;
 use crate::keyspace::miss_ratio::Estimate;
@@ -325,6 +326,9 @@ fn stats(text: &mut String, node: &NodeInfo) {
         "repl_frames_output_wire_bytes": "{}", links.framed_output.wire;
         "repl_frames_damaged": "{}", links.damaged_frames;
     );
+    for (reason, name) in WaitReason::ALL {
+        let _ = write!(text, "write_wait_{name}:usec={}\r\n", counters.write_wait_micros[reason as usize]);
+    }
     miss_ratio(text, gauges.miss_ratio);
 }
 

@@ -8,6 +8,7 @@
 //! This module identifies commands only by index. Their names are supplied when INFO is rendered.
 
 use super::histogram::Histogram;
+use crate::base::write_waits::WaitReason;
 
 /// The maximum number of distinct error codes. Scripts can invent codes, so without a limit a client could exhaust
 /// memory.
@@ -26,12 +27,15 @@ macro_rules! counters {
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub(crate) struct Counters {
             $($(#[$doc])* pub $name: u64,)*
+            /// The time for which writers have waited, by reason.
+            pub write_wait_micros: [u64; WaitReason::ALL.len()],
         }
 
         impl Counters {
             /// Adds the counters of another shard.
             pub(crate) fn merge(&mut self, other: &Counters) {
                 $(self.$name += other.$name;)*
+                self.write_wait_micros.iter_mut().zip(other.write_wait_micros).for_each(|(sum, part)| *sum += part);
             }
         }
     };
@@ -323,8 +327,7 @@ pub(crate) struct ShardStats {
     pub errors: ErrorCounts,
     pub rates: Rates,
     pub latency_tracking: LatencyTracking,
-    /// The statistics per command. The vector stays empty until the first command runs, to save memory on shards that
-    /// serve no clients. After that it has `command_count` entries.
+    /// The statistics per command. To save memory, the vector ends with the last command that has been counted.
     commands: Vec<CommandStats>,
     command_count: usize,
 }
@@ -336,13 +339,14 @@ impl ShardStats {
     }
 
     #[inline]
-    fn command(commands: &mut Vec<CommandStats>, count: usize, index: usize) -> &mut CommandStats {
+    fn command(commands: &mut Vec<CommandStats>, index: usize) -> &mut CommandStats {
         #[cold]
         fn allocate(commands: &mut Vec<CommandStats>, count: usize) {
+            commands.reserve_exact(count - commands.len());
             commands.resize_with(count, CommandStats::default);
         }
         if index >= commands.len() {
-            allocate(commands, count);
+            allocate(commands, index + 1);
         }
         &mut commands[index]
     }
@@ -353,7 +357,7 @@ impl ShardStats {
         if result == CallResult::Rejected {
             return self.record_rejected(command);
         }
-        let stats = Self::command(&mut self.commands, self.command_count, command);
+        let stats = Self::command(&mut self.commands, command);
         stats.calls += 1;
         stats.nanos += nanos;
         if result == CallResult::Failed {
@@ -368,20 +372,20 @@ impl ShardStats {
 
     /// Counts calls that take no time of their own.
     pub(crate) fn record_untimed_calls(&mut self, command: usize, calls: u64) {
-        Self::command(&mut self.commands, self.command_count, command).calls += calls;
+        Self::command(&mut self.commands, command).calls += calls;
         self.counters.commands_processed += calls;
     }
 
     /// Adds the time for a part of a command whose call is counted elsewhere.
     #[inline]
     pub(crate) fn record_time(&mut self, command: usize, nanos: u64) {
-        Self::command(&mut self.commands, self.command_count, command).nanos += nanos;
+        Self::command(&mut self.commands, command).nanos += nanos;
         self.counters.command_nanos += nanos;
     }
 
     /// Counts a command that was refused before it was executed.
     pub(crate) fn record_rejected(&mut self, command: usize) {
-        Self::command(&mut self.commands, self.command_count, command).rejected_calls += 1;
+        Self::command(&mut self.commands, command).rejected_calls += 1;
     }
 
     /// Counts an error reply. `message` excludes the leading `-`.
@@ -400,7 +404,7 @@ impl ShardStats {
         rates.tick_nanos.sample(now_us, counters.tick_nanos);
     }
 
-    /// Returns the statistics indexed by command ID. The slice is empty if nothing was counted or merged.
+    /// Returns the statistics indexed by command ID. The slice may end before the commands that were never counted.
     pub(crate) fn commands(&self) -> &[CommandStats] {
         &self.commands
     }

@@ -19,6 +19,8 @@ pub const FIRST_RECEIVE_BUFFERS: u16 = 16;
 pub const RECEIVE_BUFFERS: u16 = 256;
 /// The size of one provided receive buffer, enough for a pipeline of a few dozen commands.
 pub const RECEIVE_BUFFER_BYTES: usize = 8 * 1024;
+/// The most that a socket delivers at once at `ReceiveStep::First`.
+pub const FIRST_RECEIVE_BYTES: usize = 1024;
 /// The size of the epoll driver's receive buffer. All sockets share it, and each is read once per tick.
 pub const SHARED_BUFFER_BYTES: usize = 16 * 1024;
 /// The number of events that the epoll driver takes per tick. The rest are reported in the next tick.

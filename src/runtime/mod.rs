@@ -53,6 +53,7 @@ pub use mailbox::{Links, Members};
 pub(crate) use placement::CpuOrder;
 pub use reactor::{Core, Service};
 pub use signal::Signal;
+pub use socket::ReceiveStep;
 pub use start::{
     Choice, Cpus, Executors, FILES_PER_EXECUTOR, Seat, StartError, available_cpus, executor_bytes, start, start_alone,
 };

@@ -59,7 +59,7 @@ impl ReceiveBuffers {
         // SAFETY: the buffers follow the table within the mapping.
         let memory = unsafe { start.add(table_bytes(sys::page_bytes())) };
         let mut buffers = ReceiveBuffers { entries: start.cast(), memory, tail: 0, circulating: 0 };
-        buffers.double_available_buffers();
+        buffers.double_available_buffers(RECEIVE_BUFFERS);
         Ok(buffers)
     }
 
@@ -67,10 +67,10 @@ impl ReceiveBuffers {
         BufferTable(self.entries.as_ptr() as u64)
     }
 
-    /// Doubles the number of buffers that are available to the kernel, up to [`RECEIVE_BUFFERS`].
+    /// Doubles the number of buffers that are available to the kernel, up to `max`.
     #[cold]
-    pub(super) fn double_available_buffers(&mut self) {
-        let wanted = (self.circulating * 2).clamp(FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFERS);
+    pub(super) fn double_available_buffers(&mut self, max: u16) {
+        let wanted = (self.circulating * 2).clamp(FIRST_RECEIVE_BUFFERS, max.max(self.circulating));
         (self.circulating..wanted).for_each(|id| self.give_back(id));
         self.circulating = wanted;
         self.publish();
@@ -133,7 +133,7 @@ mod tests {
         let mut buffers = ReceiveBuffers::new().expect("a mapping");
         for expected in [16, 32, 64, 128, 256, 256] {
             assert_eq!((buffers.circulating, buffers.tail), (expected, expected));
-            buffers.double_available_buffers();
+            buffers.double_available_buffers(RECEIVE_BUFFERS);
         }
     }
 }

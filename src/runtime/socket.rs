@@ -15,7 +15,7 @@ use std::{ptr, slice};
 
 use socket2::SockAddr;
 
-use super::limits::{SEALED_BYTES, SEND_BYTES, SEND_PIECES};
+use super::limits::{FIRST_RECEIVE_BYTES, SEALED_BYTES, SEND_BYTES, SEND_PIECES};
 use super::transport::Layer;
 use crate::base::swarm::threshold;
 use crate::base::transit::{Transit, capacity_of};
@@ -26,7 +26,8 @@ pub(super) enum Receiving {
     Idle,
     /// Receiving continuously.
     Armed,
-    /// io_uring found no free receive buffer. The receive is restarted when one may be free.
+    /// io_uring found no free receive buffer, or has filled the only one that was asked for. The
+    /// receive is restarted when one may be free.
     Starved,
     /// The io_uring receive is being cancelled. Bytes that arrive until then are still delivered.
     Stopping,
@@ -35,6 +36,17 @@ pub(super) enum Receiving {
         buffer: Vec<u8>,
         max: usize,
     },
+}
+
+/// How much a socket may deliver before the service can stop it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReceiveStep {
+    /// With io_uring, all that it holds. With epoll, one buffer.
+    #[default]
+    All,
+    Buffer,
+    /// [`FIRST_RECEIVE_BYTES`], or one buffer under TLS, where a part of a record yields nothing.
+    First,
 }
 
 /// A send in flight.
@@ -85,6 +97,9 @@ pub(super) struct Socket {
     pub fd: RawFd,
     pub generation: u32,
     pub receiving: Receiving,
+    pub step: ReceiveStep,
+    /// The number of further receives that take only one buffer, because the last request had a large value.
+    pub single_receives: u8,
     /// The send in flight. It is boxed because the kernel keeps a pointer to its `msghdr`.
     pub sending: Option<Box<Sending>>,
     /// The address that is being connected to. Boxed, as the kernel keeps a pointer to it.
@@ -107,6 +122,8 @@ impl Socket {
             fd,
             generation,
             receiving: Receiving::Idle,
+            step: ReceiveStep::All,
+            single_receives: 0,
             sending: None,
             connecting: None,
             quiet: false,
@@ -126,6 +143,12 @@ impl Socket {
     pub(super) fn as_fd(&self) -> BorrowedFd<'_> {
         // SAFETY: the socket owns the descriptor. This is never called on a socket without one.
         unsafe { BorrowedFd::borrow_raw(self.fd) }
+    }
+
+    /// Returns how much of a buffer one receive may fill.
+    #[inline]
+    pub(super) fn step_bytes(&self, buffer_bytes: usize) -> usize {
+        if self.step == ReceiveStep::First && self.layer.is_none() { FIRST_RECEIVE_BYTES } else { buffer_bytes }
     }
 
     /// Begins to receive into the spare capacity of `buffer`, up to `max` bytes.

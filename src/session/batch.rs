@@ -150,7 +150,13 @@ impl Batch {
     #[inline]
     fn count(&mut self) {
         let Batch { data, spans, requests, responses, transit, .. } = self;
-        transit.cover([data.capacity(), capacity_of(spans), capacity_of(requests), capacity_of(responses)]);
+        transit.cover([
+            data.capacity(),
+            capacity_of(spans),
+            capacity_of(requests),
+            capacity_of(responses),
+            size_of::<Batch>(),
+        ]);
     }
 
     /// Returns the size of the arguments, excluding large ones that are stored separately.

@@ -22,7 +22,7 @@ use crate::commands::replication::ReplicaCapabilities;
 use crate::net::Endpoints;
 use crate::resp::parser::Parser;
 use crate::resp::{Mark, Out, Overflow, OwnedArgs};
-use crate::runtime::{ExecutorId, SocketId};
+use crate::runtime::{ExecutorId, ReceiveStep, SocketId};
 use crate::tracking::Settings;
 use crate::transaction::waiters::Waiter;
 use crate::transaction::watch::{WatchList, Watched};
@@ -39,6 +39,9 @@ pub(crate) struct Input {
     pub parsed: Option<usize>,
     /// Whether the client's input has reached end of file.
     pub ended: bool,
+    pub step: ReceiveStep,
+    /// Whether the client is in its shard's queue for receiving a long request.
+    pub is_queued: bool,
 }
 
 impl Input {
@@ -66,6 +69,16 @@ impl Input {
 pub(crate) struct Connection {
     pub input: Input,
     pub client: Client,
+}
+
+impl Connection {
+    /// Frees the empty buffers that are kept for the next request.
+    pub(crate) fn free_idle_buffers(&mut self) {
+        self.client.output.replies.shrink();
+        if self.input.bytes.is_empty() {
+            self.input.bytes.free();
+        }
+    }
 }
 
 /// The set of reasons why a client's next command cannot run yet. An empty set means that it can.
@@ -319,6 +332,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Returns whether a command of the client waits for the node, as opposed to a key or the client itself.
+    pub(crate) fn waits_for_node(&self) -> bool {
+        (self.paused_by.any() || !self.output.replies.is_empty())
+            && self.blocked.is_none()
+            && self.output.sending_bytes == 0
+    }
+
     pub(crate) fn new(
         id: u64,
         socket: SocketId,

@@ -19,6 +19,8 @@ pub(crate) struct Multi {
     pub failed: bool,
     pub traits: CombinedFlags,
     pub needs: Needs,
+    /// What the commands may store beyond what they carry, if the node has `maxmemory`.
+    pub growth_bytes: usize,
 }
 
 /// What a MULTI block must have access to while it runs. The variants are ordered from least to most demanding.
@@ -28,7 +30,7 @@ pub(crate) enum Needs {
     Keys,
     /// State on the client's own shard.
     HomeShard,
-    /// Replies from other shards, which the MULTI block must wait for while it holds its key locks.
+    /// Replies from other shards, or eviction, which the MULTI block must wait for while it holds its key locks.
     RemoteReplies,
     /// The whole keyspace.
     Everything,
@@ -91,6 +93,10 @@ pub(crate) struct Running {
     /// Whether the MULTI block is still in its preliminary check. For a slot that is migrating or importing, the
     /// block's keys are first fetched to find out which of them exist on this node.
     pub is_probing: bool,
+    /// Whether the MULTI block has locks and may store much more than it carries.
+    pub may_outgrow: bool,
+    /// Whether such a block still waits for eviction between its commands.
+    pub waits_for_room: bool,
     pub started: u64,
     /// The subscriptions that existed when the MULTI block began to run.
     pub audience: Audience,

@@ -12,6 +12,8 @@ const VERY_LONG_BURST_NS: u64 = 2_000_000;
 const LONG_BURST_SCORE: u8 = 2;
 const MIN_SCORE_FOR_HEAVY: u8 = 8;
 const MAX_SCORE: u8 = 12;
+const SMALL_REQUEST_BYTES: u64 = 1024;
+const COPIED_BYTES_PER_NS: u64 = 1;
 
 #[derive(Default)]
 pub(crate) struct Usage {
@@ -30,6 +32,13 @@ impl Usage {
     #[inline]
     pub(crate) fn add(&mut self, nanoseconds: u64) {
         self.burst_ns = self.burst_ns.saturating_add(nanoseconds);
+    }
+
+    /// Takes off the time for copying large values. Keeping them for a later time slice would copy them too.
+    #[inline]
+    pub(crate) fn discount_values(&mut self, request_bytes: usize, commands: u64) {
+        let value_bytes = (request_bytes as u64).saturating_sub(commands * SMALL_REQUEST_BYTES);
+        self.burst_ns = self.burst_ns.saturating_sub(value_bytes / COPIED_BYTES_PER_NS);
     }
 
     #[inline]

@@ -111,6 +111,12 @@ pub(crate) const INPUT_POLL: Duration = Duration::from_millis(2);
 pub(crate) const MAX_VALUE_WAIT_MS: u64 = 30_000;
 pub(crate) const WAITING_VALUE_DIVISOR: usize = 4;
 
+/// The clients per shard whose long requests are received at once while the headroom is tight, and the time after which
+/// one of them no longer counts.
+pub const MIN_INTAKE_PLACES: usize = 4;
+pub const MAX_INTAKE_PLACES: usize = 1024;
+pub const INTAKE_PLACE_MS: u64 = 100;
+
 /// The output of one tick after which further clients wait for the next, as a fraction of `maxmemory` and at least. It
 /// includes the estimated replies of the sequenced commands in flight.
 pub(crate) const OUTPUT_PER_TICK_DIVISOR: usize = 160;
@@ -181,11 +187,13 @@ pub const EVICTABLE_PUBLISH_MS: u64 = 10;
 pub const EVICTIONS_PER_COMMAND: usize = 128;
 /// Keys that background eviction evicts before it yields. This takes well under half a millisecond.
 pub const EVICTIONS_PER_TURN: usize = 512;
-/// Change in a shard's own memory use at which it sums the node's use again within a tick. Shards cannot together
-/// overlook more than this each.
-pub const RECOUNT_BYTES: u64 = 16 * 1024;
-/// Memory above `maxmemory` at which commands that may allocate wait for eviction.
+/// Growth of a shard's own data at which it looks again whose turn it is to evict.
+pub const RECOUNT_BYTES: u64 = 64 * 1024;
+/// Data above `maxmemory` from which writes wait for their room: at least, and per active shard.
 pub const OVERSHOOT_BYTES: usize = 1024 * 1024;
+pub const OVERSHOOT_BYTES_PER_SHARD: usize = 64 * 1024;
+/// A MULTI block stops waiting for room when eviction has freed nothing for this long.
+pub const BLOCK_EVICTION_STALL: Duration = Duration::from_millis(250);
 
 /// Maximum keys evicted from the tracking table per tracked read, when it exceeds `tracking-table-max-keys`.
 pub const TRACKING_EVICTIONS_PER_READ: usize = 100;

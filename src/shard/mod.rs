@@ -75,6 +75,7 @@ use self::limits::IDLE_POLLS;
 use self::mesh::backpressure;
 use self::transactions::ready_keys::Serving;
 use crate::base::clock;
+use crate::base::write_waits::WaitReason;
 use crate::commands::lookup::Commands;
 use crate::config::Config;
 use crate::net::{self, tls};
@@ -124,6 +125,8 @@ pub(crate) struct Shard {
     batches: mesh::batches::Batches,
     /// Multi-shard commands and blocks that run without locks.
     sequenced: sequenced::Sequenced,
+    /// Why writers waited at the end of the last tick, and its steady time in microseconds.
+    write_wait: Option<(WaitReason, u64)>,
     questions: mesh::tasks::Questions,
     shared_calls: server::SharedCalls,
     slot_moves: rebalance::slot_moves::SlotMoves,
@@ -155,7 +158,7 @@ impl Service for Shard {
 
     fn begin_tick(&mut self, io: &mut ShardIo) {
         self.read_clock();
-        self.data.begin_eviction_tick(&self.env);
+        self.data.begin_eviction_tick(&self.env, &mut self.gates);
         self.resume_waiting(io);
     }
 
@@ -267,6 +270,8 @@ impl Service for Shard {
         }
         debug_assert!(self.data.is_log_closed(), "a write was logged after the tick's batch was closed");
         self.metrics.end_tick();
+        self.time_write_waits();
+        self.schedule_eviction(io);
         let has_turns = self.clients.has_runnable() || self.is_deferred_read_due();
         if has_turns || self.fairness.has_queued() {
             // A bundle that returns wakes this shard, and so do the keys of a run.
@@ -328,6 +333,7 @@ impl Shard {
             metrics: pipeline::metrics::Metrics::new(&shared, &config, commands.count()),
             batches: Default::default(),
             sequenced: Default::default(),
+            write_wait: None,
             questions: Default::default(),
             shared_calls: Default::default(),
             slot_moves: Default::default(),
@@ -420,9 +426,7 @@ impl Shard {
 
     /// Does the work that follows from this tick's commands, closes the log batch, and reports the finished parts.
     fn publish_effects(&mut self, io: &mut ShardIo) {
-        if self.gates.memory_limit {
-            self.evictor().share_eviction(io);
-        }
+        self.end_eviction_tick(io);
         if !self.data.keyspace().changes.is_empty() {
             // Changes made by expiry and eviction outside commands.
             self.process_key_changes(io, None);

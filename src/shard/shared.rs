@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::clients::memory::ClientTotals;
-use super::data::coldness::Report;
+use super::data::eviction::{Level, Report};
 use super::push::pubsub;
 use super::rebalance::add_shards::Request;
 use super::rebalance::client_moves::MoveExclusion;
@@ -17,6 +17,7 @@ use super::sequenced::{self, Tickets};
 use super::{GroupPorts, InProcess};
 use crate::base::clock;
 use crate::base::random::random_hex;
+use crate::base::write_waits::WriteWaits;
 use crate::config::{Config, MAX_SHARDS};
 use crate::journal::log::Sequencer;
 use crate::keyspace::AdaptiveNode;
@@ -38,6 +39,7 @@ pub(crate) struct Shared {
     pub(super) tracking: Tracking,
     pub(super) subscriptions: Announcements,
     pub memory: Memory,
+    pub write_waits: WriteWaits,
     pub scripting: Scripting,
     pub replication: Replication,
     pub persistence: Persistence,
@@ -114,6 +116,7 @@ pub(crate) struct Memory {
     /// Memory in use when the node began to serve, in bytes.
     pub startup_bytes: AtomicUsize,
     pub(super) gauge: Gauge,
+    pub(super) level: Level,
     /// The logical time and the weights of the adaptive eviction policies.
     pub(super) adaptive: AdaptiveNode,
     /// The simulation behind the miss ratio estimate. Shards feed it in batches, if its lock is free.
@@ -252,6 +255,7 @@ impl Shared {
             tracking: Tracking::default(),
             subscriptions: Announcements::default(),
             memory: Memory::default(),
+            write_waits: WriteWaits::default(),
             scripting: Scripting::default(),
             replication: Replication {
                 initial_id: replication_id,
@@ -312,6 +316,10 @@ impl Shared {
     /// Returns the source code of each function library.
     pub(crate) fn library_codes(&self) -> Vec<Bytes> {
         self.scripting.registry.libraries().codes().map(Bytes::copy_from_slice).collect()
+    }
+
+    pub(crate) fn client_count(&self) -> usize {
+        self.clients.count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn add_client(&self, shard: usize) {

@@ -6,12 +6,8 @@
 
 use crate::base::swarm::threshold;
 use crate::base::transit::Headroom;
+use crate::base::write_waits::Patience;
 use crate::keyspace::BACKLOG_BYTES;
-
-/// How long writers wait for readers that take nothing.
-const MAX_STALL_MS: u64 = 3000;
-/// How long writers wait for replicas that a group does not need.
-const MAX_SPARE_WAIT_MS: u64 = 250;
 
 /// The readers of a snapshot, as far as they decide how long writers wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +26,12 @@ impl Audience {
     /// Returns whether writers keep waiting after `waited_ms` at the bound, when the readers have taken nothing for
     /// `stalled_ms`. If not, the snapshot is abandoned.
     pub(crate) fn is_awaited(self, waited_ms: u64, stalled_ms: u64) -> bool {
-        match self {
-            Audience::Ordinary => stalled_ms < MAX_STALL_MS,
-            Audience::Needed => true,
-            Audience::Spare => waited_ms < MAX_SPARE_WAIT_MS,
-        }
+        let patience = match self {
+            Audience::Ordinary => Patience::SNAPSHOT,
+            Audience::Needed => Patience::NEEDED_SNAPSHOT,
+            Audience::Spare => Patience::SPARE_SNAPSHOT,
+        };
+        waited_ms < patience.wait_ms && stalled_ms < patience.stall_ms
     }
 }
 

@@ -103,6 +103,10 @@ pub struct MemoryLimit {
     pub maxmemory: usize,
     /// Whether the node evicts keys to stay within the limit.
     pub evicts: bool,
+    /// Whether the node has flushed or evictable keys now.
+    pub can_shrink: bool,
+    /// About the size of the node's data before the running command, block or script, or 0 if it is within the limit.
+    pub base_bytes: usize,
 }
 
 /// The bytes that a change adds to a value, and the value's size afterwards.

@@ -12,6 +12,7 @@ mod compression;
 mod data_memory;
 mod eviction;
 mod expiry_memory;
+mod full_cache;
 mod info_counters;
 mod json;
 mod keyspace_events;

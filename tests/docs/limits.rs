@@ -136,6 +136,11 @@ fn clients() -> Table {
             "The client's further commands [are postponed](memory.md#clients).",
         )
         .row("postponed commands", directive("client-query-buffer-limit"), "They run.")
+        .row(
+            "while half of the headroom is in use: size of a short request; longer ones that a shard receives at once",
+            format!("{}; {} to {}", bytes(runtime::FIRST_RECEIVE_BYTES), shard::MIN_INTAKE_PLACES, shard::MAX_INTAKE_PLACES),
+            format!("Further ones wait in their sockets. A slow client stops counting after {} ms.", shard::INTAKE_PLACE_MS),
+        )
         .row("all memory in transit", "[the headroom](memory.md#headroom)", "The node closes the largest stalled client and logs it.")
         .row("memory of all clients", directive("maxmemory-clients"), "The node closes the largest and logs it.")
         .row("unread replies before `AUTH`", bytes(shard::UNAUTHENTICATED_OUTPUT_BYTES), CLOSED)
@@ -169,7 +174,7 @@ fn commands_and_scripts() -> Table {
             "memory",
             directive("maxmemory"),
             format!(
-                "A shard [evicts keys](memory.md#set-a-limit): about {} per command, and more between commands.",
+                "A shard [evicts keys](memory.md#set-a-limit): about {} per write, and more between commands.",
                 shard::EVICTIONS_PER_COMMAND
             ),
         )
@@ -263,18 +268,17 @@ fn replication_and_persistence() -> Table {
         .row(
             "writes of all shards that the control executor has not merged",
             bytes(log::BACKPRESSURE_BYTES),
-            "Clients that write wait until half is merged.",
+            "Clients that write [wait](waiting-writers.md) until half is merged.",
         )
         .row(
             "writes that are not in the append-only file yet",
             bytes(aof_writer::MAX_PENDING_BYTES as usize),
-            "Clients that write wait, and the node logs it. They also wait while a write or a sync takes more than two \
-             seconds.",
+            "Clients that write [wait](waiting-writers.md), and the node logs it.",
         )
         .row(
             "unsent snapshot records that one shard made early because their keys were about to change",
             format!("its share of half the headroom, at least {}", bytes(BACKLOG_BYTES)),
-            "Clients that write wait. The snapshot is abandoned if its readers have taken nothing for 3 s.",
+            "Clients that write [wait](waiting-writers.md).",
         )
         .row(
             "full synchronisations that overtake one background save or rewrite",
@@ -405,7 +409,7 @@ fn groups() -> Table {
         .row(
             "uncommitted writes (the window)",
             format!("a quarter of the backlog, at least {}", bytes(group::MIN_WINDOW_BYTES as usize)),
-            "Writing clients wait.",
+            "Clients that write [wait](waiting-writers.md).",
         )
         .row(
             "time that a stalled replica delays a member's full synchronisation",

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use crate::common::conn::{Conn, Reply, encode, is_gone};
 use crate::common::server::TempDir;
-use crate::common::{Launch, Server, config, free_port, info_number, pong, skip, wait_until};
+use crate::common::{
+    Launch, Server, config, free_port, info_number, pong, raise_open_files, skip, wait_until, wait_until_data_fits,
+};
 
 const MIB: u64 = 1 << 20;
 const WARNING: &str = "The kernel kills the node";
@@ -196,6 +198,66 @@ fn values_wait_for_the_headroom_that_paused_writes_hold() {
     // Longer than a stalled client is spared.
     conn.ok("CLIENT PAUSE 2500 WRITE");
     send_side_by_side(&server, 130, &["SREM", "set", &"v".repeat(256 << 10)]);
+}
+
+#[test]
+fn a_burst_waits_in_its_sockets_and_costs_no_connection() {
+    raise_open_files(5000);
+    for (container, driver) in Container::of_each_version(64 * MIB).iter().zip(["auto", "epoll"]) {
+        let limits = "--shards 2 --shards-active 2 --maxmemory 75% --maxmemory-policy allkeys-lru --io-driver";
+        let server = container.start(&limits.split(' ').chain([driver]).collect::<Vec<_>>());
+        let (mut conn, value) = (server.conn(), "v".repeat(10_000));
+        (0..500).for_each(|key| _ = conn.ok(&format!("SETRANGE old{key} 100000 x")));
+        let mut clients: Vec<Conn> = (0..800).map(|_| server.conn()).collect();
+        // No write finishes during the pause, which lasts longer than a stalled client is spared.
+        conn.ok("CLIENT PAUSE 1500 WRITE");
+        server.signal(libc::SIGSTOP);
+        for (key, client) in clients.iter_mut().enumerate() {
+            client.send_raw(&encode(&["SET", &key.to_string(), &value]).repeat(2)).unwrap();
+        }
+        server.signal(libc::SIGCONT);
+        assert_eq!(conn.cmd("PING"), pong());
+        clients.iter_mut().for_each(|client| (0..2).for_each(|_| assert_eq!(client.read().unwrap().text(), "OK")));
+        assert_eq!(info_number(&mut conn, "evicted_clients"), 0);
+        // The kernel's memory for the connections has no other room.
+        wait_until_data_fits(&mut conn, 40 * MIB);
+    }
+}
+
+#[test]
+fn the_memory_limit_bounds_the_shards() {
+    let Some(container) = Container::of_each_version(512 * MIB).pop() else { return };
+    let server = container.start(&["--shards", "63", "--shards-active", "63", "--maxmemory", "75%"]);
+    let mut conn = server.conn();
+    assert!(server.log().contains("has room for 8 shards, not 63"), "{}", server.log());
+    assert_eq!(info_number(&mut conn, "active_shards"), 8);
+    container.set_limit(256 * MIB);
+    wait_until("fewer shards serve", || info_number(&mut conn, "active_shards") == 4);
+}
+
+#[test]
+fn a_block_evicts_between_copies_that_would_fill_the_container() {
+    let Some(container) = Container::of_each_version(128 * MIB).pop() else { return };
+    let server = container.start(&["--shards", "2", "--maxmemory", "75%", "--maxmemory-policy", "volatile-lru"]);
+    let mut conn = server.conn();
+    conn.ok("SETRANGE source 7000000 x");
+    (0..1000).for_each(|key| _ = conn.argv(&["SETEX", &key.to_string(), "999", &"v".repeat(100_000)]));
+    conn.ok("MULTI");
+    (0..5).for_each(|n| _ = conn.ok(&format!("COPY source copy{n}")));
+    conn.ok("DEL source");
+    assert_eq!(conn.ok("EXEC").items(), vec![Reply::Int(1); 6]);
+}
+
+#[test]
+fn the_pages_of_evicted_values_are_used_again() {
+    let server = Server::basalt(&["--shards", "1", "--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
+    let (mut conn, value) = (server.conn(), "v".repeat(6_000_000));
+    let [before, after] = [0..30, 30..80].map(|keys| {
+        keys.for_each(|key| assert_eq!(conn.argv(&["SET", &key.to_string(), &value]).text(), "OK"));
+        let stat = fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap();
+        stat.rsplit_once(") ").unwrap().1.split(' ').nth(7).unwrap().parse::<usize>().unwrap()
+    });
+    assert!((after - before) * 4096 < 50 * value.len() / 4, "{} page faults", after - before);
 }
 
 #[test]

@@ -296,6 +296,12 @@ pub(super) const INFO_LINE_METRICS: &[InfoLineMetrics] = &[
         ],
     },
     InfoLineMetrics {
+        prefix: "write_wait_",
+        key: Key::WithoutPrefix("reason"),
+        labels: &[],
+        metrics: &[counter("usec", "basalt_write_wait_seconds_total").in_micros()],
+    },
+    InfoLineMetrics {
         prefix: "errorstat_",
         key: Key::WithoutPrefix("err"),
         labels: &[],

@@ -167,7 +167,7 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
         let word =
             ActionKeyword::parse(args.get(i)).filter(|word| remaining >= word.operand_count()).ok_or(Error::Syntax)?;
         let kind = FieldType::parse(args.get(i + 1))?;
-        let offset = field_offset(ctx, args.get(i + 2), kind)?;
+        let offset = check_offset(ctx, field_offset(args.get(i + 2), kind)?)?;
         let action = match word {
             ActionKeyword::Get => Action::Get,
             ActionKeyword::Set => Action::Set(int(args.get(i + 3))?, overflow),
@@ -179,14 +179,20 @@ fn parse(ctx: &Ctx<'_>, args: &Args<'_>) -> Result<Vec<Operation>, Error> {
     Ok(operations)
 }
 
+/// Returns about the length to which BITFIELD pads its string.
+pub(crate) fn bitfield_length(args: &Args<'_>) -> usize {
+    let writes = (2..args.len().saturating_sub(2)).filter(|at| args.is(*at, "set") || args.is(*at, "incrby"));
+    let offsets = writes.filter_map(|at| field_offset(args.get(at + 2), FieldType::parse(args.get(at + 1)).ok()?).ok());
+    offsets.max().map_or(0, |offset| (offset.unsigned_abs() / super::BITS_PER_BYTE) as usize)
+}
+
 /// Parses a field's offset and returns it in bits. With a `#` prefix, the number is multiplied by the width of `kind`.
-fn field_offset(ctx: &Ctx<'_>, arg: &[u8], kind: FieldType) -> Result<u64, Error> {
+fn field_offset(arg: &[u8], kind: FieldType) -> Result<i64, Error> {
     let (digits, factor) = match arg.strip_prefix(b"#") {
         Some(digits) => (digits, i64::from(kind.bits)),
         None => (arg, 1),
     };
-    let offset = parse_i64(digits).and_then(|offset| offset.checked_mul(factor)).ok_or(INVALID_OFFSET_ERROR)?;
-    check_offset(ctx, offset)
+    parse_i64(digits).and_then(|offset| offset.checked_mul(factor)).ok_or(INVALID_OFFSET_ERROR)
 }
 
 fn read(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation]) -> Outcome {

@@ -10,7 +10,7 @@ mod combine;
 mod field;
 
 pub(crate) use combine::bitop;
-pub(crate) use field::{bitfield, bitfield_ro};
+pub(crate) use field::{bitfield, bitfield_length, bitfield_ro};
 
 use std::ops::Range;
 
@@ -61,6 +61,11 @@ pub(crate) fn getbit(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     });
     ctx.out.int(on as i64);
     Ok(())
+}
+
+/// Returns about the length to which SETBIT pads its string.
+pub(crate) fn setbit_length(args: &Args<'_>) -> usize {
+    parse_i64(args.get(2)).map_or(0, |offset| (offset.unsigned_abs() / BITS_PER_BYTE) as usize)
 }
 
 /// SETBIT key offset value

@@ -53,7 +53,7 @@ fn a_replica_ignores_its_own_settings() {
 fn a_filter_that_exceeds_maxmemory_is_refused_and_not_logged() {
     for evicts in [false, true] {
         let (mut primary, mut replica) = (Node::new(), Node::new());
-        primary.encodings.memory = crate::types::MemoryLimit { maxmemory: 100_000, evicts };
+        primary.encodings.memory = crate::types::MemoryLimit { maxmemory: 100_000, evicts, ..Default::default() };
         assert!(primary.ask("bf.reserve k 0.01 1000000").starts_with("-OOM"));
         assert!(primary.ask("bf.insert k capacity 1000000 items a").starts_with("-OOM"));
         let header = Outline::new(1_000_000, 0.01, 2, true).expect("valid parameters").encode();

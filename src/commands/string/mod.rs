@@ -24,7 +24,7 @@ pub(crate) use compare::{delex, delifeq, digest};
 pub(crate) use counters::{decr, decrby, incr, incrby, incrbyfloat};
 pub(crate) use increx::increx;
 pub(crate) use lcs::lcs;
-pub(crate) use range::{append, getrange, setrange, strlen, substr};
+pub(crate) use range::{append, getrange, setrange, setrange_length, strlen, substr};
 pub(crate) use set::{msetex, psetex, set, setex, setnx};
 
 use super::options::Lifetime;

@@ -6,6 +6,7 @@ use crate::commands::room::Room;
 use crate::commands::{Ctx, Error, Outcome};
 use crate::keyspace::{Expiry, StrPart, StrRef};
 use crate::resp::Args;
+use crate::types::numbers::parse_i64;
 
 /// STRLEN key
 pub(crate) fn strlen(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
@@ -34,6 +35,11 @@ pub(crate) fn append(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
     ctx.changed(1);
     ctx.out.int(new_len as i64);
     Ok(())
+}
+
+/// Returns the length to which SETRANGE pads its string.
+pub(crate) fn setrange_length(args: &Args<'_>) -> usize {
+    parse_i64(args.get(2)).map_or(0, |offset| offset.unsigned_abs() as usize)
 }
 
 /// SETRANGE key offset value

@@ -18,6 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("bitfield", -2, bitmap::bitfield)
+        .grows(Growth::Padded(bitmap::bitfield_length))
         .about("3.2.0", COMPLEXITY_BY_OPERATIONS, "Reads and changes integers of any width within a string.")
         .syntax(
             "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset value | INCRBY encoding offset increment>> ...]",
@@ -30,6 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("bitop", -4, bitmap::bitop)
+        .grows(Growth::NewValue)
         .about("2.6.0", "O(N) where N is the length of the longest string.", "Combines strings bit by bit and stores the result.")
         .syntax("<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey key [key ...]")
         .flags(WRITE_OOM)
@@ -45,6 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO_ACCESS)]),
     command("setbit", 4, bitmap::setbit)
+        .grows(Growth::Padded(bitmap::setbit_length))
         .about("2.2.0", COMPLEXITY_O1, "Sets or clears one bit of a string and returns its old value.")
         .syntax("key offset value")
         .flags(WRITE_OOM)

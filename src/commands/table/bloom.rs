@@ -14,6 +14,7 @@ const ONE_CHUNK: &str = "O(N) where N is the size of the chunk.";
 
 pub(super) const COMMANDS: &[Command] = &[
     command("bf.add", 3, bloom::add)
+        .grows(Growth::Unknown)
         .about("1.0.0", ONE_ITEM, "Adds an item to a Bloom filter, creating the key if it is missing.")
         .syntax("key item")
         .flags(WRITE_OOM)
@@ -41,6 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .acl(Acl::FAST)
         .keys(&[first(RO)]),
     command("bf.insert", -4, bloom::insert)
+        .grows(Growth::Unknown)
         .about(
             "1.0.0",
             MANY_ITEMS,
@@ -52,11 +54,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(RW_INSERT)]),
     command("bf.loadchunk", 4, bloom::loadchunk)
+        .grows(Growth::Unknown)
         .about("1.0.0", ONE_CHUNK, "Restores a chunk of a Bloom filter that BF.SCANDUMP returned.")
         .syntax("key iterator data")
         .flags(WRITE_OOM)
         .keys(&[first(RW_UPDATE)]),
     command("bf.madd", -3, bloom::madd)
+        .grows(Growth::Unknown)
         .about("1.0.0", MANY_ITEMS, "Adds items to a Bloom filter, creating the key if it is missing.")
         .syntax("key item [item ...]")
         .flags(WRITE_OOM)
@@ -67,6 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_FAST)
         .keys(&[first(RO)]),
     command("bf.reserve", -4, bloom::reserve)
+        .grows(Growth::NewValue)
         .about("1.0.0", COMPLEXITY_O1, "Creates an empty Bloom filter.")
         .syntax("key error_rate capacity [EXPANSION expansion] [NONSCALING]")
         .flags(WRITE_OOM)

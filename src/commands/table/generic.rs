@@ -41,6 +41,7 @@ const MIGRATE_KEY_SPECS: &[KeySpec] = &[
 ];
 
 const RESTORE: Command = command("restore", -4, generic::restore)
+    .grows(Growth::Unknown)
     .syntax("key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]")
     .flags(WRITE_OOM)
     .acl(Acl::KEYSPACE.or(Acl::DANGEROUS))
@@ -48,6 +49,7 @@ const RESTORE: Command = command("restore", -4, generic::restore)
 
 pub(super) const COMMANDS: &[Command] = &[
     command("copy", -3, generic::copy)
+        .grows(Growth::NewValue)
         .about(
             "6.2.0",
             "O(N) where N is the number of elements; O(1) for strings.",
@@ -57,12 +59,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(RO_ACCESS), KeySpec::one(2, OW_UPDATE)]),
     command("del", -2, generic::del)
+        .costs(Cost::Bounded)
         .about("1.0.0", "O(N) where N is the number of keys and of the elements they hold.", "Deletes keys.")
         .syntax("key [key ...]")
         .flags(WRITE)
         .keys(&[KeySpec::range(1, -1, 1, RM_DELETE)])
         .tips(&[TIP_MULTI_SHARD, TIP_SUM_REPLIES]),
     command("dump", 2, generic::dump)
+        .costs(Cost::UnboundedRead)
         .about("2.6.0", COMPLEXITY_SERIALIZATION, "Returns the value of a key in the format that RESTORE accepts.")
         .syntax("key")
         .flags(READ)
@@ -195,6 +199,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]")
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT, TIP_SPECIAL_REQUEST_POLICY, TIP_SPECIAL_RESPONSE_POLICY]),
     command("sort", -2, sort::sort)
+        .grows(Growth::Unknown)
         .about(
             "1.0.0",
             COMPLEXITY_SORT,

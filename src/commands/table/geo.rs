@@ -47,6 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("georadius", -6, geo::georadius)
+        .grows(Growth::Unknown)
         .about("3.2.0", COMPLEXITY_GEO_SEARCH, "Returns or stores the locations around a point.")
         .syntax(
             "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
@@ -63,6 +64,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
     command("georadiusbymember", -5, geo::georadiusbymember)
+        .grows(Growth::Unknown)
         .about("3.2.0", COMPLEXITY_GEO_SEARCH, "Returns or stores the locations around a member.")
         .syntax(
             "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
@@ -86,6 +88,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ)
         .keys(&[first(RO_ACCESS)]),
     command("geosearchstore", -8, geo::geosearchstore)
+        .grows(Growth::NewValue)
         .about("6.2.0", COMPLEXITY_GEO_SEARCH, "Stores the locations in a circle, a box or a polygon.")
         .syntax(
             "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices <longitude latitude ...>> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",

@@ -19,7 +19,7 @@ const fn update(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>)
 
 /// A command that stores values.
 const fn write(name: &'static str, arity: i16, run: fn(&mut Ctx<'_>, &Args<'_>) -> Outcome) -> Command {
-    command(name, arity, run).flags(WRITE_OOM).keys(const { &[first(RW_UPDATE)] })
+    command(name, arity, run).grows(Growth::Unknown).flags(WRITE_OOM).keys(const { &[first(RW_UPDATE)] })
 }
 
 const fn delete(name: &'static str, run: fn(&mut Ctx<'_>, &Args<'_>) -> Outcome) -> Command {

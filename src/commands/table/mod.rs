@@ -31,6 +31,7 @@ mod string;
 mod tests;
 mod transactions;
 
+use super::cost::{Cost, Growth};
 use super::spec::{Acl, Command, Flags, Group, Handler, KeyAccess, KeySpec, Server};
 
 const GROUPS: &[&[Command]] = &[

@@ -48,6 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ.or(Flags::MOVABLEKEYS))
         .keys(&[NUMKEYS_SOURCES_KEY_SPEC]),
     command("sdiffstore", -3, set::sdiffstore)
+        .grows(Growth::NewValue)
         .about("1.0.0", COMPLEXITY_BY_TOTAL_MEMBERS, "Stores the members of the first set that are in none of the others.")
         .syntax("destination key [key ...]")
         .flags(WRITE_OOM)
@@ -79,6 +80,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ.or(Flags::MOVABLEKEYS))
         .keys(&[NUMKEYS_SOURCES_KEY_SPEC]),
     command("sinterstore", -3, set::sinterstore)
+        .grows(Growth::NewValue)
         .about("1.0.0", COMPLEXITY_BY_SMALLEST_SET, "Stores the members that all sets have in common.")
         .syntax("destination key [key ...]")
         .flags(WRITE_OOM)
@@ -171,6 +173,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ.or(Flags::MOVABLEKEYS))
         .keys(&[NUMKEYS_SOURCES_KEY_SPEC]),
     command("sunionstore", -3, set::sunionstore)
+        .grows(Growth::NewValue)
         .about("1.0.0", COMPLEXITY_BY_TOTAL_MEMBERS, "Stores the union of several sets.")
         .syntax("destination key [key ...]")
         .flags(WRITE_OOM)

@@ -78,6 +78,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zdiffstore", -4, zset::zdiffstore)
+        .grows(Growth::NewValue)
         .about("6.2.0", COMPLEXITY_DIFFERENCE, "Stores the difference of several sorted sets.")
         .syntax("destination numkeys key [key ...]")
         .flags(WRITE_MOVABLE)
@@ -104,6 +105,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zinterstore", -4, zset::zinterstore)
+        .grows(Growth::NewValue)
         .about("2.0.0", COMPLEXITY_INTERSECTION, "Stores the intersection of several sorted sets.")
         .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]")
         .flags(WRITE_MOVABLE)
@@ -169,6 +171,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RO_ACCESS)])
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
     command("zrangestore", -5, zset::zrangestore)
+        .grows(Growth::NewValue)
         .about(
             "6.2.0",
             "O(log(N)+M) with M members stored of a sorted set of N.",
@@ -264,6 +267,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(READ_MOVABLE)
         .keys(&[KeySpec::counted(1, RO_ACCESS)]),
     command("zunionstore", -4, zset::zunionstore)
+        .grows(Growth::NewValue)
         .about("2.0.0", COMPLEXITY_UNION, "Stores the union of several sorted sets.")
         .syntax("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]")
         .flags(WRITE_MOVABLE)

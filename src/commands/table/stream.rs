@@ -47,6 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(RW_UPDATE).notes("Options may trim the stream, so this is more than an insertion.")])
         .tips(&[TIP_NONDETERMINISTIC_OUTPUT]),
     command("xautoclaim", -6, stream::xautoclaim)
+        .costs(Cost::Unbounded)
         .about("6.2.0", "O(1) with a small COUNT.", "Transfers pending entries that have been idle too long to a consumer.")
         .syntax("key group consumer min-idle-time start [COUNT count] [JUSTID]")
         .flags(WRITE_FAST)

@@ -13,6 +13,7 @@ const COMPLEXITY_BY_LENGTH: &str = "O(N) where N is the length of the string.";
 
 pub(super) const COMMANDS: &[Command] = &[
     command("append", 3, string::append)
+        .grows(Growth::Appended)
         .about("2.0.0", "O(1) amortized, for a short value.", "Appends to a string, creating the key if it is missing.")
         .syntax("key value")
         .flags(WRITE_OOM_FAST)
@@ -102,6 +103,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::range(1, -1, 1, RO_ACCESS)])
         .tips(&[TIP_MULTI_SHARD]),
     command("mset", -3, string::mset)
+        .costs(Cost::Bounded)
         .about("1.0.1", "O(N) where N is the number of keys.", "Sets several keys to strings.")
         .syntax("key value [key value ...]")
         .flags(WRITE_OOM)
@@ -119,12 +121,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[KeySpec::range(1, -1, 2, OW_INSERT)]),
     command("psetex", 4, string::psetex)
+        .costs(Cost::Bounded)
         .about("2.6.0", COMPLEXITY_O1, "Sets a key to a string that expires after some milliseconds.")
         .syntax("key milliseconds value")
         .flags(WRITE_OOM)
         .keys(&[first(OW_UPDATE)])
         .deprecated("2.6.12", "`SET` with the `PX` argument"),
     command("set", -3, string::set)
+        .costs(Cost::Bounded)
         .about("1.0.0", COMPLEXITY_O1, "Sets a key to a string, whatever it held before.")
         .syntax(
             "key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
@@ -132,6 +136,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags(WRITE_OOM)
         .keys(&[first(RW_ACCESS_UPDATE.or(KeyAccess::VARIABLE_FLAGS)).notes("Reads the key only with the `GET` option.")]),
     command("setex", 4, string::setex)
+        .costs(Cost::Bounded)
         .about("2.0.0", COMPLEXITY_O1, "Sets a key to a string that expires after some seconds.")
         .syntax("key seconds value")
         .flags(WRITE_OOM)
@@ -144,6 +149,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(&[first(OW_INSERT)])
         .deprecated("2.6.12", "`SET` with the `NX` argument"),
     command("setrange", 4, string::setrange)
+        .grows(Growth::Padded(string::setrange_length))
         .about(
             "2.2.0",
             "O(M) where M is the length of the value; short ones count as O(1).",

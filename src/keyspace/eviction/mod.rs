@@ -1,4 +1,4 @@
-//! Picks the keys to evict. `shard/data/eviction.rs` decides when to evict, and on which shard.
+//! Picks the keys to evict. `shard/data/eviction/` decides when to evict, and on which shard.
 //!
 //! No policy keeps a list of keys. All that is known about a key is in its entry's access clock, so it follows the
 //! entry through slot moves, loans and SWAPDB, and goes away with it.

@@ -643,6 +643,12 @@ impl Keyspace {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.queued_bytes)
     }
 
+    /// Returns whether flushed keys stay in memory until the snapshot has written them.
+    #[inline]
+    pub(crate) fn snapshot_holds_flushed_keys(&self) -> bool {
+        self.snapshot.as_ref().is_some_and(|snapshot| !snapshot.detached.is_empty())
+    }
+
     /// Returns whether a snapshot is active. A finished snapshot stays active until [`Keyspace::end_snapshot`].
     pub fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()

@@ -144,7 +144,7 @@ impl Epoll {
     /// Receives once, unless the socket's input is paused.
     fn read(&mut self, id: SocketId, socket: &mut Socket, buffer: &mut [u8]) -> Completed {
         let (place, len, into) = match socket.receiving {
-            Receiving::Armed => (buffer.as_mut_ptr(), buffer.len(), false),
+            Receiving::Armed => (buffer.as_mut_ptr(), socket.step_bytes(buffer.len()), false),
             Receiving::Into { .. } => {
                 let room = socket.receive_space();
                 (room.as_mut_ptr().cast(), room.len(), true)

@@ -17,9 +17,10 @@ use std::os::fd::{AsFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use super::descriptor::unread_bytes;
-use super::limits::SHARED_BUFFER_BYTES;
+use super::limits::{FIRST_RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARED_BUFFER_BYTES};
 use super::mailbox::{Links, Mailboxes, Members};
 use super::ring::{Size, Wait};
+use super::socket::{ReceiveStep, Receiving};
 use super::transport::{Detached, Layer, Transport};
 use super::{CONTROL, ExecutorId};
 use crate::resp::Out;
@@ -400,12 +401,24 @@ impl<M> Io<M> {
         }
     }
 
-    /// Sets whether receives that start from now on take one buffer per tick, as they always do with epoll. Otherwise a
-    /// socket can deliver all that it holds before [`Io::stop_receiving`] takes effect.
-    #[inline]
-    pub(crate) fn receive_in_small_steps(&mut self, is_on: bool) {
+    /// Sets a socket's step. A receive that would ignore it ends with [`Event::Stopped`].
+    pub(crate) fn set_receive_step(&mut self, id: SocketId, step: ReceiveStep) {
+        let is_handshaking = self.is_handshaking(id);
+        let Some(socket) = self.open.socket(id) else { return };
+        let was_multishot = std::mem::replace(&mut socket.step, step) == ReceiveStep::All;
+        if let (AnyDriver::Uring(driver), Receiving::Armed) = (&mut self.kernel, &socket.receiving)
+            && was_multishot
+            && !is_handshaking
+        {
+            driver.stop_receiving(id, socket);
+        }
+    }
+
+    /// Keeps io_uring's receive buffers from growing beyond about `bytes`.
+    pub(crate) fn limit_receive_buffers(&mut self, bytes: usize) {
         if let AnyDriver::Uring(driver) = &mut self.kernel {
-            driver.receives_singly = is_on;
+            driver.max_buffers =
+                (bytes / RECEIVE_BUFFER_BYTES).clamp(FIRST_RECEIVE_BUFFERS.into(), RECEIVE_BUFFERS.into()) as u16;
         }
     }
 

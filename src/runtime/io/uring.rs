@@ -16,8 +16,11 @@ use crate::runtime::activity::Activity;
 use crate::runtime::limits::{ACCEPT_PAUSE_MS, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use crate::runtime::receive_buffers::{BufferTable, ReceiveBuffers};
 use crate::runtime::ring::{BUFFER_GROUP, Ring, Size, Wait};
-use crate::runtime::socket::{Outgoing, Receiving, Socket};
+use crate::runtime::socket::{Outgoing, ReceiveStep, Receiving, Socket};
 use crate::runtime::{descriptor, signal};
+
+/// A multishot receive would take megabytes of the next large value before it is cancelled, and all would be copied.
+const SINGLE_RECEIVES_AFTER_VALUE: u8 = 3;
 
 /// The kinds of operations, in the top byte of a completion's user data.
 #[repr(u8)]
@@ -63,6 +66,8 @@ pub(super) struct Uring {
     left: usize,
     /// Sockets that found no receive buffer, in the order in which they are retried.
     starved: VecDeque<SocketId>,
+    /// Sockets whose receive has ended in this tick. They start anew after its events, unless the service stops them.
+    ended: Vec<SocketId>,
     watched: Vec<(u32, RawFd)>,
     /// The eventfd through which other executors wake this one when they cannot post a message to its io_uring ring.
     event_fd: RawFd,
@@ -73,8 +78,8 @@ pub(super) struct Uring {
     activity: Activity,
     /// Whether sends were added to the submission queue since the last `hand_over`.
     has_new_sends: bool,
-    /// Whether a new receive completes after one buffer, and is then submitted again.
-    pub receives_singly: bool,
+    /// The number to which the receive buffers may grow.
+    pub max_buffers: u16,
     /// Whether `hand_over` has already called `io_uring_enter` to submit this tick's sends. The completions of those
     /// sends belong to the next tick.
     is_entered: bool,
@@ -102,12 +107,13 @@ impl Uring {
             to_enlarge: (size == Size::Small).then(|| buffers.table()),
             left: 0,
             starved: VecDeque::new(),
+            ended: Vec::new(),
             watched: Vec::new(),
             event_fd,
             failed_ring_wakeups: Vec::new(),
             activity: Activity::new(),
             has_new_sends: false,
-            receives_singly: false,
+            max_buffers: RECEIVE_BUFFERS,
             is_entered: false,
             early: VecDeque::new(),
             is_urgent: false,
@@ -206,16 +212,18 @@ impl Uring {
     /// buffer. Restarting all of them would make most fail again, which takes quadratic time with thousands of busy
     /// connections.
     fn retry_receives_without_buffer(&mut self, open: &mut SocketTable) {
-        for _ in 0..usize::from(RECEIVE_BUFFERS / 2).min(self.starved.len()) {
+        for _ in 0..usize::from(self.max_buffers / 2).min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
-            let ending = open.is_shutting_down;
-            if let Some(socket) = open.socket(id)
-                && matches!(socket.receiving, Receiving::Starved)
-            {
-                socket.receiving = Receiving::Idle;
-                if !ending {
-                    self.receive(id, socket);
-                }
+            self.restart_receive(open, id);
+        }
+    }
+
+    fn restart_receive(&mut self, open: &mut SocketTable, id: SocketId) {
+        let ending = open.is_shutting_down;
+        if let Some(socket) = open.socket(id).filter(|socket| matches!(socket.receiving, Receiving::Starved)) {
+            socket.receiving = Receiving::Idle;
+            if !ending {
+                self.receive(id, socket);
             }
         }
     }
@@ -309,7 +317,8 @@ impl Uring {
             _ if result > 0 => {
                 let Some(buffer) = buffer else { return Completed::Nothing };
                 if !cqueue::more(flags) && !stopped && !ending {
-                    self.receive(id, socket);
+                    socket.receiving = Receiving::Starved;
+                    self.ended.push(id);
                 }
                 self.activity.record_input(&mut socket.activity_window);
                 Completed::Received { socket: id, buffer, len: result as usize, stopped }
@@ -415,8 +424,13 @@ impl Driver for Uring {
     fn receive(&mut self, id: SocketId, socket: &mut Socket) {
         debug_assert!(matches!(socket.receiving, Receiving::Idle));
         socket.receiving = Receiving::Armed;
-        let entry = if self.receives_singly {
-            let once = opcode::Recv::new(types::Fd(socket.fd), std::ptr::null_mut(), RECEIVE_BUFFER_BYTES as u32);
+        let entry = if socket.step != ReceiveStep::All || socket.single_receives > 0 {
+            socket.single_receives = socket.single_receives.saturating_sub(1);
+            let once = opcode::Recv::new(
+                types::Fd(socket.fd),
+                std::ptr::null_mut(),
+                socket.step_bytes(RECEIVE_BUFFER_BYTES) as u32,
+            );
             once.buf_group(BUFFER_GROUP).build().flags(squeue::Flags::BUFFER_SELECT)
         } else {
             opcode::RecvMulti::new(types::Fd(socket.fd), BUFFER_GROUP).build()
@@ -438,6 +452,7 @@ impl Driver for Uring {
 
     fn receive_into(&mut self, id: SocketId, socket: &mut Socket) {
         let fd = types::Fd(socket.fd);
+        socket.single_receives = SINGLE_RECEIVES_AFTER_VALUE;
         let room = socket.receive_space();
         let entry = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32).build();
         self.push(entry, user_data(Op::ReceiveInto, id));
@@ -527,11 +542,14 @@ impl Driver for Uring {
     }
 
     fn end_events(&mut self, open: &mut SocketTable, buffers: &mut Buffers) {
+        while let Some(id) = self.ended.pop() {
+            self.restart_receive(open, id);
+        }
         if self.starved.is_empty() {
             return;
         }
         if let Buffers::Provided(buffers) = buffers {
-            buffers.double_available_buffers();
+            buffers.double_available_buffers(self.max_buffers);
         }
         self.retry_receives_without_buffer(open);
     }

@@ -9,6 +9,7 @@ use std::sync::{Arc, PoisonError};
 use crate::base::sync::{
     AtomicBool, AtomicI32, AtomicU8, Consumer, Mutex, MutexGuard, Producer, PushError, RingBuffer, fence,
 };
+use crate::base::transit::Transit;
 use crate::runtime::limits::{FIRST_MAILBOX_MESSAGES, MAILBOX_MESSAGES};
 use crate::runtime::signal::Signal;
 use crate::runtime::{CONTROL, ExecutorId};
@@ -37,6 +38,12 @@ const ASLEEP: u8 = 2;
 struct NewQueue<M> {
     sender: ExecutorId,
     consumer: Consumer<M>,
+    _transit: Transit,
+}
+
+/// Returns the sizes of a queue's two allocations.
+fn queue_bytes<M>(capacity: usize) -> [usize; 2] {
+    [size_of::<RingBuffer<M>>(), capacity * size_of::<M>()]
 }
 
 impl<M> WakeupState<M> {
@@ -71,6 +78,8 @@ pub(super) struct Link<M> {
     pub from: Option<Consumer<M>>,
     /// Unread messages from this sender's earlier, smaller queues. They are delivered before the messages in `from`.
     leftover_messages: VecDeque<M>,
+    /// Counts the outbox and `from`, which outlives its sender's end.
+    transit: Transit,
 }
 
 impl<M> Link<M> {
@@ -83,7 +92,15 @@ impl<M> Link<M> {
             is_urgent: false,
             from: None,
             leftover_messages: VecDeque::new(),
+            transit: Transit::default(),
         }
+    }
+
+    #[inline]
+    fn count(&mut self) {
+        let [header, slots] = self.from.as_ref().map_or([0, 0], |from| queue_bytes::<M>(from.buffer().capacity()));
+        let [outbox, leftover] = [&self.outbox, &self.leftover_messages].map(|list| list.capacity() * size_of::<M>());
+        self.transit.cover([header, slots, outbox, leftover]);
     }
 
     pub(super) fn capacity(&self) -> usize {
@@ -127,7 +144,8 @@ impl<M> Link<M> {
             self.outbox.clear();
             return false;
         };
-        queues.push(NewQueue { sender, consumer });
+        let _transit = Transit::of(queue_bytes::<M>(self.capacity()).iter().sum());
+        queues.push(NewQueue { sender, consumer, _transit });
         self.sleeper.has_new_queues.store(true, Ordering::Relaxed);
         true
     }
@@ -137,6 +155,7 @@ impl<M> Link<M> {
         if let Some(mut old) = self.from.replace(consumer) {
             self.leftover_messages.extend(std::iter::from_fn(|| old.pop().ok()));
         }
+        self.count();
     }
 
     fn waiting(&self) -> usize {
@@ -152,6 +171,7 @@ impl<M> Link<M> {
         if self.from.as_ref().is_some_and(Consumer::is_abandoned) && self.waiting() == 0 {
             (self.from, self.leftover_messages) = (None, VecDeque::new());
         }
+        self.count();
     }
 }
 
@@ -300,6 +320,7 @@ impl<M> Mailboxes<M> {
             let mut moved = link.fill_queue();
             if !link.outbox.is_empty() {
                 moved |= link.fill_larger_queue(self.id);
+                link.count();
             }
             // A full mailbox ends a nap too.
             let is_full = !link.outbox.is_empty();
@@ -345,7 +366,7 @@ impl<M> Mailboxes<M> {
         let mut queues = own.new_queues();
         own.has_new_queues.store(false, Ordering::Relaxed);
         let Some(queues) = &mut *queues else { return };
-        for NewQueue { sender, consumer } in queues.extract_if(.., |queue| position(queue.sender) < known) {
+        for NewQueue { sender, consumer, .. } in queues.extract_if(.., |queue| position(queue.sender) < known) {
             self.links[position(sender)].adopt(consumer);
         }
     }

@@ -64,7 +64,8 @@ impl Shard {
         let now_ms = self.env.now.steady_ms;
         let (mut idle, mut silent, mut to_check) = (Vec::new(), Vec::new(), Vec::new());
         let mut unfinished = Vec::new();
-        for Connection { input, client } in self.clients.sweep() {
+        for connection in self.clients.sweep() {
+            let Connection { input, client } = &*connection;
             let silent_ms =
                 now_ms.saturating_sub(client.traffic.active_ms.max(client.output.sent_ms).max(client.output.held_ms));
             let waits_for_node =
@@ -72,23 +73,21 @@ impl Shard {
             let exempt = client.is_listening()
                 || client.blocked.is_some()
                 || waits_for_node
+                || input.is_queued
                 || client.session.modes.from_primary;
             if timeout_ms > 0 && silent_ms > timeout_ms && !exempt {
                 idle.push(client.socket);
             } else if silent_ms > HANDSHAKE_TIMEOUT_MS && io.is_handshaking(client.socket) {
                 unfinished.push(client.socket);
             }
-            if silent_ms > 1000 && client.output.sending_bytes == 0 {
-                silent.push(client.socket);
-                io.free_send_buffer(client.socket);
-                client.output.replies.shrink();
-                if input.bytes.is_empty() {
-                    input.bytes.free();
-                }
-            }
             // The time allowed above the soft output limit can run out without any event on the connection.
             if client.output.over_soft_limit.is_some() {
                 to_check.push(client.socket);
+            }
+            if silent_ms > 1000 && client.output.sending_bytes == 0 {
+                silent.push(client.socket);
+                io.free_send_buffer(client.socket);
+                connection.free_idle_buffers();
             }
         }
         to_check.into_iter().for_each(|socket| self.clients.mark_socket_for_flush(socket));

@@ -1,5 +1,5 @@
 //! Client eviction: closes the node's largest clients when all clients together exceed `maxmemory-clients`, or when the
-//! headroom is exhausted. In the second case, a client that makes progress is spared unless the shortage is critical.
+//! headroom is exhausted. In the second case, a client that makes progress is spared unless the node is in danger.
 //!
 //! The shard that notices the excess asks all shards for their largest clients, and then has them closed.
 //!
@@ -29,14 +29,16 @@ use crate::types::retired;
 
 /// A smaller client is never closed for headroom.
 const MIN_CLOSED_BYTES: usize = 16 << 10;
+/// A smaller client that makes progress is closed only for a fatal shortage. Its memory is about to be free.
+const MIN_CLOSED_ACTIVE_BYTES: usize = 256 << 10;
 
 /// The reason for closing clients.
 #[derive(Clone, Copy)]
 enum Excess {
     /// All clients together may exceed `maxmemory-clients`.
     Total { limit: usize },
-    /// The headroom of `size` lacks `bytes`.
-    Headroom { size: usize, bytes: usize, is_critical: bool },
+    /// The headroom of `size` lacks `bytes`. Clients that make progress are closed from `min_active_bytes` on.
+    Headroom { size: usize, bytes: usize, min_active_bytes: usize },
 }
 
 impl Excess {
@@ -47,17 +49,21 @@ impl Excess {
             return Some(Excess::Headroom {
                 size: memory.headroom.bytes,
                 bytes,
-                is_critical: memory.headroom.is_critical(),
+                min_active_bytes: match memory.headroom {
+                    headroom if headroom.is_fatal() => 0,
+                    headroom if headroom.is_critical() => MIN_CLOSED_ACTIVE_BYTES,
+                    _ => usize::MAX,
+                },
             });
         }
         (limit > 0 && env.shared.clients.totals.bytes.load(Ordering::Relaxed) > limit)
             .then_some(Excess::Total { limit })
     }
 
-    fn may_close(self, client: &Client, now_ms: u64) -> bool {
+    fn may_close(self, client: &Client, bytes: usize, now_ms: u64) -> bool {
         let is_spared = match self {
             Excess::Total { .. } => client.session.no_evict,
-            Excess::Headroom { is_critical, .. } => !is_critical && !is_stalled(client, now_ms),
+            Excess::Headroom { min_active_bytes, .. } => bytes < min_active_bytes && !is_stalled(client, now_ms),
         };
         !is_spared && !client.disconnected && client.replica_handover.is_none()
     }
@@ -95,17 +101,15 @@ struct Survey {
 fn survey_clients(env: &Env, clients: &mut ClientTable, registry: &Registry, excess: Excess) -> Survey {
     let (mut survey, now_ms) = (Survey::default(), env.now.steady_ms);
     for Connection { input, client } in clients.iter_mut().filter(|connection| !connection.client.disconnected) {
-        if (client.paused_by.any() || !client.output.replies.is_empty())
-            && client.blocked.is_none()
-            && client.output.sending_bytes == 0
-        {
+        if client.waits_for_node() || input.is_queued {
             client.output.held_ms = now_ms;
         }
         let bytes = total_bytes(registry, input_bytes(input), client);
         survey.bytes += bytes;
         survey.largest = survey.largest.max(bytes);
         survey.stalled += if bytes >= MIN_CLOSED_BYTES && is_stalled(client, now_ms) { bytes } else { 0 };
-        if excess.may_close(client, now_ms) {
+        // Large values were admitted when they had room, and end with their command.
+        if excess.may_close(client, bytes - input.parser.held_bytes(), now_ms) {
             let is_active = matches!(excess, Excess::Headroom { .. }) && !is_stalled(client, now_ms);
             survey.candidates.push(Candidate { bytes, shard: env.id, socket: client.socket, is_active });
         }
@@ -158,10 +162,7 @@ async fn evict_clients(core: Rc<Core<Shard>>) {
         if !chosen.is_empty() {
             let close = move |shard: &mut Shard, io: &mut ShardIo| {
                 let here = shard.env.id;
-                chosen
-                    .iter()
-                    .filter(|client| client.shard == here)
-                    .for_each(|client| shard.evict(io, client.socket, excess));
+                chosen.iter().filter(|client| client.shard == here).for_each(|client| shard.evict(io, *client, excess));
                 if matches!(excess, Excess::Headroom { .. }) {
                     // Other shards cannot use the pages of this one, and are about to refill the headroom.
                     memory::release();
@@ -203,8 +204,8 @@ impl Shard {
         }
         self.client_memory.charge(&self.env, self.pubsub.registry(), connection);
         let (client, limit) = (&connection.client, self.client_memory.limits.total);
-        let evicts =
-            client.output.charged_bytes > limit && Excess::Total { limit }.may_close(client, self.env.now.steady_ms);
+        let evicts = client.output.charged_bytes > limit
+            && Excess::Total { limit }.may_close(client, limit, self.env.now.steady_ms);
         if evicts {
             self.report_eviction(io, connection, Excess::Total { limit });
         }
@@ -212,8 +213,8 @@ impl Shard {
     }
 
     /// Closes a chosen client, unless it has left or become exempt meanwhile.
-    fn evict(&mut self, io: &mut ShardIo, socket: SocketId, excess: Excess) {
-        if self.clients.get(socket).is_some_and(|client| excess.may_close(client, self.env.now.steady_ms)) {
+    fn evict(&mut self, io: &mut ShardIo, Candidate { socket, bytes, .. }: Candidate, excess: Excess) {
+        if self.clients.get(socket).is_some_and(|client| excess.may_close(client, bytes, self.env.now.steady_ms)) {
             self.with_connection(socket, |shard, connection| shard.report_eviction(io, connection, excess));
             self.close(io, socket);
         }
@@ -225,7 +226,7 @@ impl Shard {
         self.report_eviction(
             io,
             connection,
-            Excess::Headroom { size: self.client_memory.headroom.bytes, bytes: 0, is_critical: true },
+            Excess::Headroom { size: self.client_memory.headroom.bytes, bytes: 0, min_active_bytes: 0 },
         );
     }
 
@@ -270,7 +271,7 @@ mod tests {
     #[test]
     fn clients_are_closed_for_headroom_only_where_that_helps() {
         let shards: &[&[usize]] = &[&[3 << 20, 1 << 20], &[4 << 20]];
-        let lack = |bytes| Excess::Headroom { size: 0, bytes, is_critical: false };
+        let lack = |bytes| Excess::Headroom { size: 0, bytes, min_active_bytes: usize::MAX };
         assert_eq!(chosen(lack(1), 0, shards), [4 << 20]);
         assert_eq!(chosen(lack(5 << 20), 0, shards), [4 << 20, 3 << 20]);
         assert_eq!(chosen(lack(1), 4 << 20, &[&[1 << 16; 100]]), [1 << 16]);

@@ -33,6 +33,7 @@ impl Shard {
             connection.client.output.credit_bytes += data.len();
             shard.receive(io, connection, data);
         });
+        self.check_intake(io);
     }
 
     /// Handles part of a large value that was received directly into its final buffer.
@@ -147,7 +148,7 @@ fn regulate_input(
     if client.paused_by.has(PauseReason::MOVING) {
         return Disposition::Keep;
     }
-    let full = !memory.accepts_input(env, connection);
+    let full = !(memory.intake.admits(io, connection, env.now.steady_ms) && memory.accepts_input(env, connection));
     let Connection { input, client } = connection;
     if full && client.output.overflow.is_some() {
         clients.mark_for_flush(client);

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use super::intake::Intake;
 use super::postponing::UnreadSockets;
 use super::tick_limit::TickLimit;
 use crate::base::memory;
@@ -77,6 +78,7 @@ pub(in crate::shard) struct ClientMemory {
     /// The change in this shard's charges that the node's sum does not include yet.
     unpublished_bytes: isize,
     pub(super) unread: UnreadSockets,
+    pub(super) intake: Intake,
     pub(in crate::shard) tick: TickLimit,
 }
 
@@ -134,6 +136,14 @@ impl ClientMemory {
     #[inline]
     pub(in crate::shard) fn is_tight(&self) -> bool {
         self.headroom.used_bytes > self.headroom.half()
+    }
+
+    /// Frees a client's empty buffers once a quarter of the headroom is in use. Thousands of them would take the rest.
+    #[inline]
+    pub(super) fn trim(&self, connection: &mut Connection) {
+        if self.headroom.used_bytes > self.headroom.half() / 2 {
+            connection.free_idle_buffers();
+        }
     }
 
     /// Records that a turn or a batch has produced `bytes` of replies.

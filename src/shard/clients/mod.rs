@@ -18,6 +18,7 @@ pub(super) mod group_ports;
 mod handover;
 pub(super) mod in_process;
 mod input;
+mod intake;
 mod lingering;
 pub(crate) mod listeners;
 pub(super) mod memory;

@@ -49,7 +49,7 @@ impl Shard {
             }
         }
         self.clients.end_flush(to_flush);
-        io.receive_in_small_steps(self.client_memory.is_tight());
+        self.regulate_intake(io);
         self.client_memory.enforce_limits(&self.env);
         self.client_memory.poll_unread_sockets(&self.env, &mut self.clients, io);
     }
@@ -104,6 +104,7 @@ impl Shard {
             self.begin_send(io, client, out);
         }
         self.client_memory.postpone_or_resume(&self.env, &mut self.clients, connection, pending);
+        self.client_memory.trim(connection);
         let client = &mut connection.client;
         if client.output.replies.window.has_news() {
             self.client_memory.adjust_window(client);

@@ -23,7 +23,7 @@ use crate::runtime::{CONTROL, Core};
 use crate::session::batch::Batch;
 use crate::session::client::Client;
 use crate::shard::control::ControlRequest;
-use crate::shard::data::eviction::is_memory_full;
+use crate::shard::data::eviction::Demand;
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::tasks::{Answer, SHUTTING_DOWN, TaskCall, ask_control};
 use crate::shard::role::Role;
@@ -240,7 +240,7 @@ impl Shard {
         {
             return Err((batch, None));
         }
-        if is_memory_full(&self.env, &mut self.gates) {
+        if self.gates.full && self.evictor().lacks_room(Demand::OPEN_ENDED) {
             let since = full_since.unwrap_or_else(Instant::now);
             return if since.elapsed() < EVICTION_TIMEOUT {
                 Err((batch, Some(since)))

@@ -296,12 +296,12 @@ impl Shard {
             self.cluster.removal.pending = SlotSet::default();
         }
         self.cluster.removal.announce_pending(&self.env, &self.pauses, &mut self.data);
-        if !self.gates.log_backpressure {
+        if self.gates.writers_wait.is_none() {
             self.lock_for_removal();
             self.run_granted(io);
         }
         if let State::Locked(ticket) = self.cluster.removal.state {
-            if may_remove(&self.env, &self.pauses) && !self.gates.log_backpressure {
+            if may_remove(&self.env, &self.pauses) && self.gates.writers_wait.is_none() {
                 self.cluster.removal.step(&self.env, &self.cluster.view, &mut self.data);
                 self.process_key_changes(io, None);
                 io.tick_again();
@@ -313,7 +313,7 @@ impl Shard {
         }
         if self.cluster.removal.state == State::Unlocked && self.cluster.removal.pending.is_empty() {
             self.cluster.removal.finish(self.env.id);
-        } else if self.gates.log_backpressure {
+        } else if self.gates.writers_wait.is_some() {
             io.poll_soon();
         }
     }

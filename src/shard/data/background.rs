@@ -9,8 +9,10 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::base::margin::{self, Margin};
 use crate::base::swarm::threshold;
 use crate::base::{clock, memory};
+use crate::commands::room;
 use crate::keyspace::Garbage;
 use crate::observe::stats::Counters;
 use crate::runtime::Core;
@@ -50,10 +52,18 @@ impl Upkeep {
         !self.garbage.is_empty()
     }
 
+    #[inline]
+    pub(super) fn has_flushed_keys(&self) -> bool {
+        self.garbage_keys > 0
+    }
+
     /// Queues a dropped table for incremental freeing.
     pub(crate) fn discard(&mut self, env: &Env, garbage: Garbage) {
         self.garbage_keys += garbage.entries();
         self.garbage.push_back(garbage);
+        if self.has_flushed_keys() {
+            env.shared.of(env.id).eviction.set_garbage(true);
+        }
         self.free_in_background(env);
     }
 
@@ -69,21 +79,21 @@ impl Upkeep {
         }
     }
 
-    /// Frees a bounded amount. Returns whether more is left.
-    fn free_some(&mut self, counters: &mut Counters) -> bool {
+    /// Frees about `budget` keys and elements. Returns whether more is left.
+    pub(super) fn free_some(&mut self, budget: usize, counters: &mut Counters) -> bool {
         // Large objects in a dropped table move to the lazy-free queue and still count as pending. The difference in
         // the pending count is therefore what was really freed.
         let before = self.pending_frees();
         if let Some(mut garbage) = self.garbage.pop_front() {
             self.garbage_keys -= garbage.entries();
-            if garbage.drop_some(threshold!(FREE_PER_TURN)) {
+            if garbage.drop_some(budget) {
                 self.garbage_keys += garbage.entries();
                 self.garbage.push_front(garbage);
             }
         }
-        self.is_freeing = lazy_free::free_some(threshold!(FREE_PER_TURN)) || !self.garbage.is_empty();
+        let has_more = lazy_free::free_some(budget) || !self.garbage.is_empty();
         counters.lazyfreed_objects += (before - self.pending_frees()) as u64;
-        self.is_freeing
+        has_more
     }
 
     /// Returns the number of keys and objects waiting to be freed.
@@ -145,12 +155,23 @@ async fn run_periodic_work(core: Rc<Core<Shard>>) {
 
 /// Frees flushed data until none is left, yielding after every few entries.
 async fn free(core: Rc<Core<Shard>>) {
-    while core.with(|shard, _| shard.data.upkeep.free_some(&mut shard.metrics.stats.counters)) {
+    let step = |Shard { data, metrics, .. }: &mut Shard| {
+        data.upkeep.is_freeing = data.upkeep.free_some(threshold!(FREE_PER_TURN), &mut metrics.stats.counters);
+        data.upkeep.is_freeing
+    };
+    while core.with(|shard, _| step(shard)) {
         core.tasks.turn().await;
     }
 }
 
 impl Shard {
+    /// Frees half of the buffers that are left over from a burst. Steady traffic replaces them at little cost.
+    pub(in crate::shard) fn trim_spare_buffers(&mut self) {
+        self.clients.trim_spare_buffers();
+        self.batches.trim_spare_batches();
+        self.sequenced.trim();
+    }
+
     fn housekeep(&mut self, io: &mut ShardIo) {
         self.env.now = clock::Now::read();
         self.metrics.stats.sample_rates(clock::steady_us());
@@ -158,21 +179,23 @@ impl Shard {
         self.env.shared.of(self.env.id).changes.store(self.data.changes, Ordering::Relaxed);
         self.env.shared.pulse(self.env.id);
         memory::peak_bytes();
-        // Gradually release the buffers left over from a burst. Steady traffic replaces them at little cost.
-        self.clients.trim_spare_buffers();
-        self.batches.trim_spare_batches();
+        self.trim_spare_buffers();
         self.pubsub.maintain(&self.env);
-        self.sequenced.trim();
         io.free_idle_mailboxes();
         self.data.maintain_eviction_policy(&self.env);
         self.data.update_miss_ratio(&self.env);
         self.data.maintain_memory(&self.env);
         if self.env.id == 0 {
             retired::sweep();
+            room::forget_growth();
         }
+        margin::set_connections(self.env.shared.client_count());
+        io.limit_receive_buffers(Margin::now().receive_bytes_per_shard(self.env.shared.active_shards()));
         self.client_memory.read_headroom();
         self.sweep_clients(io);
-        self.evictor().recheck_maxmemory();
+        if self.gates.memory_limit {
+            self.evictor().enforce_maxmemory();
+        }
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);

@@ -8,7 +8,6 @@
 //! - A command's changes are in the log when it returns.
 
 pub(super) mod background;
-pub(super) mod coldness;
 pub(super) mod compaction;
 mod compression;
 pub(super) mod eviction;
@@ -478,6 +477,8 @@ fn encodings(config: &Config) -> Encodings {
         },
         is_member: config.group.is_some(),
         memory: MemoryLimit {
+            can_shrink: false,
+            base_bytes: 0,
             maxmemory: size(config.maxmemory),
             evicts: config.maxmemory_policy != MaxmemoryPolicy::Noeviction,
         },

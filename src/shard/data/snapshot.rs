@@ -24,6 +24,7 @@ use tracing::warn;
 use super::Data;
 use crate::base::swarm::threshold;
 use crate::base::transit::{self, Headroom};
+use crate::base::write_waits::WaitReason;
 use crate::base::{clock, sys};
 use crate::keyspace::{BACKLOG_BYTES, SnapshotChunk, SnapshotStats, Walk};
 use crate::observe::info::SnapshotInfo;
@@ -306,7 +307,7 @@ impl Data {
         let max_chunks = if env.config.rdb_key_save_delay > 0 { 1 } else { usize::MAX };
         let delay = key_delay(env.config.rdb_key_save_delay, sending.send_encoded(io, max_chunks), env.shards());
         sending.count(self.keyspace.snapshot_stats(), &mut metrics.stats.counters);
-        if gates.log_backpressure {
+        if gates.writers_wait.is_some() {
             // Throttled writers may be able to resume.
             io.tick_again();
         }
@@ -331,7 +332,7 @@ impl Data {
 
     /// Decides whether the snapshot sleeps before its next turn.
     fn next_turn(&self, gates: Gates) -> Turn {
-        let is_ahead = self.keyspace.queued_bytes() < FULL_SPEED_BYTES && !gates.log_backpressure;
+        let is_ahead = self.keyspace.queued_bytes() < FULL_SPEED_BYTES && gates.writers_wait.is_none();
         let is_repair = self.snapshots.sending.as_ref().is_some_and(|sending| sending.is_repair);
         if is_ahead && !is_repair { Turn::AfterRest } else { Turn::Again }
     }
@@ -368,7 +369,7 @@ impl Data {
         }
         let waited_ms = env.now.steady_ms.abs_diff(*sending.full_since_ms.get_or_insert(env.now.steady_ms));
         if audience(env).is_awaited(waited_ms, env.now.steady_ms.saturating_sub(sending.granted_ms)) {
-            gates.log_backpressure = true;
+            gates.writers_wait = Some(WaitReason::Snapshot);
             io.wake_within(BOUND_POLL);
         } else {
             self.abandon_snapshot(env, counters, io);
@@ -380,7 +381,7 @@ impl Data {
     #[inline]
     pub(crate) fn throttle_for_snapshot(&self, gates: &mut Gates) {
         if self.snapshot_holds_writers() {
-            gates.log_backpressure = true;
+            gates.writers_wait = Some(WaitReason::Snapshot);
         }
     }
 

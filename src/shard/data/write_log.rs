@@ -5,6 +5,7 @@
 //! locks. The open batch is closed just before any output of the tick leaves this shard (see [`crate::journal::log`]).
 
 use super::Data;
+use crate::base::write_waits::WaitReason;
 use crate::cluster::migration::Note;
 use crate::commands::propagation::Propagated;
 use crate::journal::log::{Log, LogBatch, LogBlock};
@@ -129,10 +130,11 @@ impl Data {
 
     /// Returns whether throttled writers must keep waiting for the control executor or a snapshot.
     pub(crate) fn must_writers_wait_for_log(&self, env: &Env, gates: &mut Gates) -> bool {
-        if gates.log_backpressure {
-            gates.log_backpressure = env.shared.sequencer.must_keep_waiting() || self.snapshot_holds_writers();
+        if gates.writers_wait.is_some() {
+            let for_stream = env.shared.sequencer.must_keep_waiting().then(|| env.shared.write_waits.bottleneck());
+            gates.writers_wait = for_stream.or(self.snapshot_holds_writers().then_some(WaitReason::Snapshot));
         }
-        gates.log_backpressure
+        gates.writers_wait.is_some()
     }
 
     /// Logs the keys and hash fields that expired or were evicted.
@@ -196,7 +198,7 @@ impl Shard {
         // them. Under load, `control/collector.rs` gives that up.
         io.flush_messages();
         if self.env.shared.sequencer.must_pause_writers() {
-            self.gates.log_backpressure = true;
+            self.gates.writers_wait = Some(self.env.shared.write_waits.bottleneck());
         }
     }
 }

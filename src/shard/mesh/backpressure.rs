@@ -2,14 +2,16 @@
 //! of a client that is not reading its replies.
 
 use super::batches::Batches;
+use crate::base::clock;
 use crate::base::swarm::threshold;
+use crate::base::write_waits::WaitReason;
 use crate::session::client::{Client, HeldBackOn, PauseReason};
 use crate::session::table::ClientTable;
 use crate::shard::cluster::is_bus_behind;
 use crate::shard::data::Data;
 use crate::shard::limits::{OUTBOX_BATCHES, OUTPUT_PER_TURN_BYTES};
 use crate::shard::pipeline::admission::Gates;
-use crate::shard::{Env, Notice, ShardIo, post_notice};
+use crate::shard::{Env, Notice, Shard, ShardIo, post_notice};
 
 /// Pauses a client if the message queue to any shard is full, or if too many of the client's replies are outstanding.
 pub(in crate::shard) fn apply(env: &Env, clients: &mut ClientTable, io: &ShardIo, client: &mut Client) {
@@ -30,7 +32,7 @@ pub(in crate::shard) fn release(
     clients: &mut ClientTable,
     io: &mut ShardIo,
 ) {
-    if !clients.has_throttled() && !batches.has_held_back() && !gates.log_backpressure {
+    if !clients.has_throttled() && !batches.has_held_back() && gates.writers_wait.is_none() {
         return;
     }
     if (0..env.shards()).any(|shard| io.outbox_len(shard) > OUTBOX_BATCHES / 2) || is_bus_behind(*gates, io) {
@@ -43,7 +45,7 @@ pub(in crate::shard) fn release(
     }
     // Schedule another tick to run the batches that backpressure has held back. If they wait for eviction, that is
     // unnecessary, because eviction schedules its own ticks.
-    if batches.has_held_back() && (!gates.full || gates.paused) {
+    if batches.has_held_back() && !gates.lacks_room {
         if batches.may_answer_held_back(io) { io.tick_again() } else { io.poll_soon() }
     }
     if gates.moving {
@@ -51,6 +53,23 @@ pub(in crate::shard) fn release(
     }
     for socket in clients.take_throttled() {
         clients.resume_socket(&env.commands, socket, PauseReason::OUTBOX);
+    }
+}
+
+impl Shard {
+    /// Counts the time since the last tick if writers have waited, and notes whether they wait now.
+    #[inline]
+    pub(in crate::shard) fn time_write_waits(&mut self) {
+        let reason = self.gates.writers_wait.filter(|_| self.clients.has_throttled() || self.batches.has_held_back());
+        let reason = reason.or(self.data.has_writes_without_room().then_some(WaitReason::Eviction));
+        if reason.is_none() && self.write_wait.is_none() {
+            return;
+        }
+        let now_us = clock::steady_us();
+        if let Some((past, since_us)) = std::mem::replace(&mut self.write_wait, reason.map(|reason| (reason, now_us))) {
+            self.metrics.stats.counters.write_wait_micros[past as usize] +=
+                self.env.shared.write_waits.uncounted_us(past, since_us, now_us);
+        }
     }
 }
 
@@ -63,7 +82,7 @@ pub(super) fn is_outbox_full(env: &Env, io: &ShardIo) -> bool {
 #[inline]
 pub(in crate::shard) fn may_run_remote_commands(env: &Env, gates: &Gates, io: &ShardIo) -> bool {
     let publishes = env.config.notify_keyspace_events.any();
-    !(gates.log_backpressure || publishes && is_outbox_full(env, io))
+    !(gates.writers_wait.is_some() || publishes && is_outbox_full(env, io))
 }
 
 /// Asks other shards to hold or resume a client's commands, depending on its unread output.

@@ -5,7 +5,7 @@
 //! - Commands from one shard run in arrival order. While any of them wait, that shard's later commands and MULTI blocks
 //!   wait too; other shards' commands pass them.
 //! - A batch of light clients overtakes a queue that holds only batches of heavy (low-priority) clients.
-//! - While writers wait for the log, a read overtakes the commands of other clients.
+//! - While writers wait, a read overtakes the commands of other clients.
 //! - The commands of a client that is not reading its replies wait separately ([`StalledClients`]).
 //!
 //! Requests to borrow keys, closures from tasks, and multi-shard commands from the primary never wait here, because

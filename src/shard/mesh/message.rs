@@ -273,7 +273,7 @@ impl Shard {
             Notice::RedirectLost(socket) => self.invalidator().on_redirect_lost(socket),
             Notice::Flushed(flush) => self.invalidator().on_flush(flush),
             Notice::OwnExpiry { name, at_ms } => self.data.own_expiries_mut().note(name, at_ms),
-            Notice::Evict => self.on_eviction_request(io),
+            Notice::Evict => self.evictor().on_request(),
         }
     }
 

@@ -30,10 +30,11 @@ use super::scripts::Scripts;
 use crate::commands::lookup::{CommandId, Commands};
 use crate::commands::split::Split;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Command, Flags};
+use crate::commands::{Command, Cost, Handler, Server};
 use crate::config::Config;
 use crate::resp::{Args, MAX_REPLY_BYTES, Out, Overflow};
 use crate::session::client::{Client, PauseReason};
+use crate::shard::data::eviction::Demand;
 
 /// A client's command that has been looked up and has the right number of arguments.
 #[derive(Clone, Copy)]
@@ -52,6 +53,16 @@ impl Request<'_> {
             _ if client.session.modes.from_primary => CombinedFlags::default(),
             Some(multi) if self.id == dispatch.exec_id => multi.traits(),
             _ => scripts.traits(self.command, self.args),
+        }
+    }
+
+    /// Returns the room that the command needs. For EXEC, that is the room for all queued commands.
+    fn demand(&self, client: &Client) -> Demand {
+        match (&client.block.queued, self.command.handler) {
+            (Some(multi), Handler::Server(Server::Exec)) => {
+                Demand { bytes: multi.bytes(), is_open_ended: multi.growth_bytes > 0 }
+            }
+            _ => Demand::of(self.command, self.args.request_bytes()),
         }
     }
 }
@@ -79,11 +90,9 @@ pub(in crate::shard) struct Dispatch {
     routes: Vec<Route>,
     /// How each command can be split among shards, indexed by id.
     splits: Vec<Option<Split>>,
-    /// Whether each command is [cheap](Dispatch::is_cheap), indexed by id.
-    cheap: Vec<bool>,
+    costs: Vec<Cost>,
     pub multi_id: CommandId,
     pub exec_id: CommandId,
-    pub setrange_id: Option<CommandId>,
     /// Maximum size of one reply, from `client-output-buffer-limit`.
     pub max_reply_bytes: usize,
     /// Reusable buffer for commands parsed ahead.
@@ -98,10 +107,9 @@ impl Dispatch {
         Dispatch {
             routes: Route::table(commands),
             splits: (0..commands.count()).map(|id| Split::of(commands.get(CommandId(id as u16)))).collect(),
-            cheap: (0..commands.count()).map(|id| is_cheap(commands.get(CommandId(id as u16)))).collect(),
+            costs: (0..commands.count()).map(|id| commands.get(CommandId(id as u16)).cost()).collect(),
             multi_id: commands.find(b"multi").unwrap_or(CommandId(0)),
             exec_id: commands.find(b"exec").unwrap_or(CommandId(0)),
-            setrange_id: commands.find(b"setrange"),
             max_reply_bytes: max_reply_bytes(config),
             lookahead: None,
             borrowing: Default::default(),
@@ -129,18 +137,9 @@ impl Dispatch {
         self.splits[id.index()]
     }
 
-    /// Returns whether a command's time, allocations and number of returned values are in proportion to its arguments.
     #[inline]
-    pub(super) fn is_cheap(&self, id: CommandId) -> bool {
-        self.cheap[id.index()]
-    }
-}
-
-fn is_cheap(command: &Command) -> bool {
-    match command.name {
-        "set" | "setex" | "psetex" => true,
-        "xautoclaim" => false,
-        _ => command.flags.has(Flags::FAST) || Split::of(command).is_some(),
+    pub(super) fn cost(&self, id: CommandId) -> Cost {
+        self.costs[id.index()]
     }
 }
 

@@ -128,8 +128,11 @@ impl Shard {
         let slice_end = if is_heavy { self.fairness.slice_end(&self.metrics) } else { u64::MAX };
         let bytes_before = client.buffered_output_bytes();
         let turn = Turn { enough_bytes: bytes_before + self.client_memory.turn_bytes(), slice_end };
+        let commands_before = client.traffic.commands;
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
         self.charge_turn(&mut connection.client, began, bytes_before, is_heavy);
+        let traffic = &mut connection.client.traffic;
+        traffic.usage.discount_values(stopped.0, traffic.commands - commands_before);
         stopped
     }
 

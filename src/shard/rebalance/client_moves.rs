@@ -329,7 +329,8 @@ impl Shard {
         let mut client = Client { identity, traffic, routing, placement, wrote, ..fresh };
         client.output.hold = moved.hold;
         self.client_memory.admit(&mut client);
-        self.clients.insert(Box::new(Connection { input: moved.input, client }));
+        let input = Input { step: Default::default(), is_queued: false, ..moved.input };
+        self.clients.insert(Box::new(Connection { input, client }));
         self.metrics.stats.counters.connections_moved_in += 1;
         self.resume_input(io, socket);
     }

@@ -125,7 +125,7 @@ impl Shard {
     /// Resumes commands after a move.
     pub(super) fn end_slot_move(&mut self, io: &mut ShardIo) {
         self.send_postponed_notices(io, Phase::Idle);
-        if self.gates.log_backpressure {
+        if self.gates.writers_wait.is_some() {
             // The move has held all commands, and only writes need to wait longer.
             for socket in self.clients.take_throttled() {
                 self.clients.resume_socket(&self.env.commands, socket, PauseReason::OUTBOX);

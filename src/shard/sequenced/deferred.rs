@@ -15,8 +15,6 @@ use super::Bundle;
 use super::bundle::{FragmentResult, Output};
 use crate::base::clock::Now;
 use crate::base::swarm::{rare_path, threshold};
-use crate::commands::lookup::CommandId;
-use crate::commands::{Flags, Group};
 use crate::keyspace::{CopyReader, KeyCopy};
 use crate::observe::stats::CallResult;
 use crate::resp::{Args, Overflow, Writer};
@@ -26,7 +24,7 @@ use crate::session::client::{Client, PauseReason};
 use crate::session::hold::Hold;
 use crate::shard::Shard;
 use crate::shard::limits::{DEFERRED_READ_WAIT_MS, LONG_SLICE_NS, SLICE_NS, UNDEFERRED_REPLY_BYTES};
-use crate::shard::pipeline::call::{Call, Route};
+use crate::shard::pipeline::call::Call;
 
 /// The reply bytes and the time that one part has used, in all and before its current client.
 #[derive(Default)]
@@ -90,19 +88,11 @@ impl DeferredReads {
 }
 
 impl Shard {
-    /// Returns whether a command only reads the value of one key.
-    pub(super) fn is_deferrable(&self, id: CommandId) -> bool {
-        let command = self.env.commands.get(id);
-        command.flags.has(Flags::READONLY)
-            && (command.group != Group::Generic || command.name == "dump")
-            && matches!(self.dispatch.route(id), Route::One(1))
-    }
-
     /// Copies the key of a read instead of running it. Returns `None` if the command or its value does not qualify.
     #[cold]
     pub(super) fn defer_read(&mut self, call: &Call, args: &Args<'_>, output: &mut Output) -> Option<FragmentResult> {
         // An import source sees expired keys.
-        let hash = call.hash.filter(|_| self.is_deferrable(call.id) && !self.gates.import_mode)?;
+        let hash = call.hash.filter(|_| self.dispatch.cost(call.id).reads_one_value() && !self.gates.import_mode)?;
         if !self.data.keyspace().is_large_collection(call.database, hash, args.get(1)) {
             return None;
         }

@@ -44,7 +44,7 @@ pub(super) struct Draft {
     keys: Vec<DraftKey>,
     commands: Vec<DraftCommand>,
     traits: CombinedFlags,
-    /// Whether a command is not [cheap](Dispatch::is_cheap).
+    /// Whether the cost of a command is not bounded by its arguments.
     has_costly_command: bool,
     /// The number of keys, fields and other arguments, each of which may add a value to the reply.
     items: usize,
@@ -95,7 +95,7 @@ impl Draft {
         let is_split = is_spread && router.dispatch.split(id).is_some_and(|split| split.fits(args));
         self.commands.push(DraftCommand { keys_end: self.keys.len(), is_split });
         self.traits = self.traits.and(traits);
-        self.has_costly_command |= !router.dispatch.is_cheap(id);
+        self.has_costly_command |= !router.dispatch.cost(id).is_bounded();
         self.items += if is_split { self.keys.len() - first } else { args.len() - 1 };
         is_split || !is_spread
     }

@@ -5,6 +5,7 @@ use super::draft::{Router, mode_of};
 use super::{Bundle, Sequenced};
 use crate::base::swarm::threshold;
 use crate::base::transit;
+use crate::commands::Cost;
 use crate::commands::lookup::CommandId;
 use crate::commands::traits::CombinedFlags;
 use crate::config::ValueCompression;
@@ -12,6 +13,8 @@ use crate::keyspace::KeyHash;
 use crate::resp::Args;
 use crate::session::batch::Origin;
 use crate::session::client::{Client, PauseReason};
+use crate::session::multi::Needs;
+use crate::shard::data::eviction::Demand;
 use crate::shard::limits::{
     BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, SEQUENCED_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT, STRING_COPY_WEIGHT,
 };
@@ -21,15 +24,6 @@ use crate::shard::pipeline::call::{Call, Route, is_short_stream_read};
 use crate::shard::transactions::multi::forget_block;
 use crate::shard::{Env, Shard, ShardIo};
 use crate::transaction::summary::Refusal;
-
-/// The largest offset of a sequenced SETRANGE under `maxmemory`. A placed bundle cannot wait for eviction.
-const MAX_PADDING_BYTES: u64 = 64 << 10;
-
-/// Returns whether a SETRANGE may store much more than it carries.
-#[cold]
-fn may_pad_much(args: &Args<'_>) -> bool {
-    str::from_utf8(args.get(2)).is_ok_and(|offset| offset.parse().is_ok_and(|bytes: u64| bytes > MAX_PADDING_BYTES))
-}
 
 impl Shard {
     /// Sequences a data command if possible, and returns whether it did. The client's earlier commands must be answered
@@ -44,7 +38,6 @@ impl Shard {
     ) -> bool {
         match (self.dispatch.route(call.id), call.hash) {
             _ if !self.sequenced.has_room() => false,
-            _ if self.gates.memory_limit && Some(call.id) == self.dispatch.setrange_id && may_pad_much(args) => false,
             (Route::Blocking, _) if !is_short_stream_read(self.env.commands.get(call.id), args) => false,
             (Route::One(_), Some(hash)) if !call.applied => self.sequence_one_key(io, client, call, args, hash),
             _ => self.sequence_by_draft(io, client, call, args),
@@ -67,9 +60,10 @@ impl Shard {
         if !summary.is_free(hash.hash, mode_of(traits)) || writes && summary.refuses(Refusal::AllWrites) {
             return false;
         }
+        let Some(extra_weight) = self.extra_weight(call.id, args, writes) else { return false };
         self.metrics.stats.counters.remote_commands_sent += u64::from(owner != self.env.id);
         let origin = Origin { touches: call.touches, ..client.origin() };
-        let weight = args.len() - 1 + self.extra_weight(call.id, writes);
+        let weight = args.len() - 1 + extra_weight;
         client.output.replies.wait_in_sequence(self.env.id, client.output.muted, weight);
         let bytes = self.sequenced.open_bundle().add_one_key((origin, call.id, args), traits, hash, owner);
         client.output.replies.add_request_bytes(bytes);
@@ -85,7 +79,7 @@ impl Shard {
         }
         let (kind, weight) = match self.sequenced.draft.has_split_command() {
             true => (UnitKind::Split, self.admit_multi_shard(client, args.request_bytes())),
-            false => (UnitKind::Pipeline, self.admit_single(call.id)),
+            false => (UnitKind::Pipeline, self.admit_single(call.id, args)),
         };
         let Some(weight) = weight else { return false };
         let is_remote = kind == UnitKind::Pipeline && !self.sequenced.draft.is_all_on(self.env.id);
@@ -112,6 +106,7 @@ impl Shard {
             && !self.gates.cluster
             && !self.gates.monitors
             && client.block.watched.is_empty()
+            && multi.needs == Needs::Keys
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
             && self.sequenced.draft.of_requests(router, &multi.batch, &multi.batch.requests)
             && (follows || !self.sequenced.draft.is_all_on(self.env.id));
@@ -131,26 +126,32 @@ impl Shard {
 
     /// Returns the weight of the drafted command on one shard, if it may be sequenced now.
     #[inline]
-    fn admit_single(&self, id: CommandId) -> Option<usize> {
+    fn admit_single(&mut self, id: CommandId, args: &Args<'_>) -> Option<usize> {
         let Sequenced { draft, summaries, .. } = &self.sequenced;
         let is_admitted = draft.is_free(summaries) && !draft.is_write_refused(summaries, Refusal::AllWrites);
-        is_admitted.then_some(draft.items() + self.extra_weight(id, draft.traits().may_propagate()))
+        let (items, writes) = is_admitted.then(|| (draft.items(), draft.traits().may_propagate()))?;
+        Some(items + self.extra_weight(id, args, writes)?)
     }
 
-    /// Returns the weight that a command on one shard has beyond its arguments.
+    /// Returns the weight that a command on one shard has beyond its arguments, or `None` if it may store so much that it
+    /// must be able to wait for eviction.
     #[inline]
-    fn extra_weight(&self, id: CommandId, writes: bool) -> usize {
-        let (is_costly, copies_old_value) = (!self.dispatch.is_cheap(id), writes && self.data.snapshots().is_running());
+    fn extra_weight(&mut self, id: CommandId, args: &Args<'_>, writes: bool) -> Option<usize> {
+        let (growth, copies_old_value) =
+            (self.env.commands.get(id).growth, writes && self.data.snapshots().is_running());
         let may_decompress = self.env.config.value_compression == ValueCompression::Lz4;
-        if copies_old_value && self.env.commands.get(id).edits_string() {
-            STRING_COPY_WEIGHT
-        } else if is_costly && self.is_deferrable(id) {
-            SEQUENCED_COMMAND_WEIGHT
-        } else if is_costly || copies_old_value || may_decompress {
-            COSTLY_COMMAND_WEIGHT
-        } else {
-            0
+        let weight = match self.dispatch.cost(id) {
+            _ if copies_old_value && growth.is_in_place() => STRING_COPY_WEIGHT,
+            Cost::Bounded | Cost::BoundedRead if !(copies_old_value || may_decompress) => 0,
+            Cost::UnboundedRead => SEQUENCED_COMMAND_WEIGHT,
+            Cost::Bounded | Cost::BoundedRead | Cost::Unbounded => COSTLY_COMMAND_WEIGHT,
+        };
+        if !(self.gates.memory_limit && growth.is_open_ended()) {
+            return Some(weight);
         }
+        let bytes_per_key = self.data.growth_allowance(&self.env) / SEQUENCED_KEYS_PER_CLIENT;
+        let keys = self.data.expected_growth(&self.env, growth, args) / bytes_per_key;
+        (keys < SEQUENCED_KEYS_PER_CLIENT).then_some(weight.max(keys))
     }
 
     /// Returns the weight of the drafted multi-shard command or block, if it may be sequenced now. If not, the ordinary
@@ -172,7 +173,7 @@ impl Shard {
             && !draft.is_write_refused(summaries, Refusal::MultiShardWrites)
             // The bundle, the keys, the log and the stream may each copy the request.
             && transit::may_allocate(4 * request_bytes)
-            && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), request_bytes).is_ok());
+            && (!self.gates.memory_limit || self.evictor().admit(traits.flags(), Demand::carried(request_bytes)).is_ok());
         is_admitted.then_some(weight)
     }
 

@@ -109,7 +109,8 @@ impl Sequenced {
     /// Frees the buffers that are left over from a burst.
     pub(super) fn trim(&mut self) {
         self.spare.truncate(self.spare.len() / 2);
-        self.draft = Default::default();
+        self.spare.shrink_to_fit();
+        (self.draft, self.joiner) = Default::default();
         self.deferred.trim();
     }
 

@@ -8,6 +8,7 @@ use super::Bundle;
 use super::bundle::{Cut, FragmentResult, Output, Part, Unit, UnitKind};
 use super::deferred::DeferredRead;
 use crate::base::swarm::rare_path;
+use crate::base::transit::{Transit, capacity_of};
 use crate::commands::Error;
 use crate::commands::split::Combine;
 use crate::journal::log::{LogBatch, LogBlock, LogMark};
@@ -116,6 +117,7 @@ pub(super) struct Joiner {
     log: LogBlock,
     /// Whether any owner has recently served a light client.
     has_light_clients: bool,
+    transit: Transit,
 }
 
 impl Joiner {
@@ -185,6 +187,7 @@ impl Shard {
         self.sequenced.in_flight -= 1;
         let mut joiner = take(&mut self.sequenced.joiner);
         joiner.readers.resize_with(self.env.shards(), Reader::default);
+        joiner.transit.cover([capacity_of(&joiner.readers)]);
         let (mut log, mut reply_bytes) = (LogBatch::default(), 0);
         (joiner.key, joiner.has_light_clients) = (0, false);
         for &owner in &bundle.participants {

@@ -14,7 +14,7 @@ use crate::journal::log::LogBatch;
 use crate::keyspace::{KeyHash, PREFETCH_BATCH};
 use crate::resp::Args;
 use crate::session::hold::Hold;
-use crate::shard::data::eviction::is_memory_full;
+use crate::shard::data::eviction::Demand;
 use crate::shard::limits::FRAGMENT_KEYS;
 use crate::shard::mesh::backpressure::may_run_remote_commands;
 use crate::shard::pipeline::call::Call;
@@ -214,13 +214,13 @@ impl Shard {
         FragmentResult { nanoseconds: self.metrics.lap(), count, changed, overflow, hold, ..FragmentResult::default() }
     }
 
-    /// Publishes whether bundles may write to this shard. They could not wait here for the log, a snapshot, an outbox
-    /// or eviction, and their invalidations would not all leave at one moment.
+    /// Publishes whether bundles may write to this shard. They could not wait here for the log, a snapshot or an
+    /// outbox, and their invalidations would not all leave at one moment. A wave has no client to wait for eviction.
     #[inline]
     pub(in crate::shard) fn publish_write_refusal(&mut self, io: &mut ShardIo) {
         let refusal = if self.sequenced.awaits_listeners(&self.env, io)
             || !may_run_remote_commands(&self.env, &self.gates, io)
-            || is_memory_full(&self.env, &mut self.gates)
+            || self.gates.full && self.env.role.is_replica() && self.evictor().holds_back(Demand::default())
         {
             Refusal::AllWrites
         } else if self.tracking.may_invalidate(&self.env) {

@@ -2,11 +2,12 @@
 
 use super::shards::key;
 use super::world::World;
+use crate::base::write_waits::WaitReason;
 
 fn hold_writers(world: &World, holds: bool) {
     world.with(1, |shard, _| {
         shard.env.shared.sequencer.set_room(if holds { 0 } else { usize::MAX });
-        shard.gates.log_backpressure = true;
+        shard.gates.writers_wait = Some(WaitReason::Merge);
     });
 }
 

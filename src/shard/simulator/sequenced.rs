@@ -2,6 +2,7 @@
 
 use super::shards::key;
 use super::world::World;
+use crate::base::write_waits::WaitReason;
 use crate::journal::log::{BACKPRESSURE_BYTES, LogBatch};
 use crate::shard::WritePauseReason;
 use crate::shard::limits::{BUNDLES_IN_FLIGHT, COSTLY_COMMAND_WEIGHT, SEQUENCED_KEYS_PER_CLIENT};
@@ -112,7 +113,7 @@ fn a_block_waits_for_a_shard_that_holds_back_writers() {
     let backlog = LogBatch { bytes: vec![0; 2 * BACKPRESSURE_BYTES], ..LogBatch::default() };
     world.with(1, |shard, _| {
         shard.env.shared.sequencer.submit(&backlog);
-        shard.gates.log_backpressure = true;
+        shard.gates.writers_wait = Some(WaitReason::Merge);
     });
     world.tick(1, || usize::MAX);
     world.send(client, &format!("MULTI\nSET {there} v\nEXEC"));

@@ -362,7 +362,7 @@ fn eviction_outlasts_a_lock_on_all_keys() {
     let mut world = World::new(2);
     world.send(world.connect(0), &format!("SET {} v\nMULTI\nDBSIZE\nEXEC", key(0, "k")));
     world.set_memory_pressure(0, true);
-    world.run_tasks(0);
+    world.tick(0, || 0);
     assert_eq!(world.with(0, |shard, _| (shard.data.key_count(), shard.data.is_evicting())), (1, true));
 }
 

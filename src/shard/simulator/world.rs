@@ -25,7 +25,6 @@ use crate::session::Session;
 use crate::session::client::{Client, Connection, Input};
 use crate::shard::barrier::{lock_all, run_at_barrier};
 use crate::shard::control::ControlRequest;
-use crate::shard::data::eviction;
 use crate::shard::rebalance::coordinator::slot_moves::{MoveUrgency, move_slots};
 use crate::shard::{Message, Shard, ShardIo, Shared, attach_executor};
 use crate::slots::{SLOTS, SlotMap};
@@ -270,10 +269,6 @@ impl World {
             for core in 0..self.cores.len() {
                 moved |= self.tick(core, || usize::MAX);
                 moved |= self.run_tasks(core);
-                // The eviction task sometimes sleeps. It resumes its waiting clients only when it wakes and finds the
-                // limit lifted.
-                moved |=
-                    self.with(core, |shard, _| shard.data.is_evicting() && !eviction::enforces_maxmemory(&shard.env));
             }
             // A slot move also sleeps between checks, so the node is not idle while one runs.
             moved |= self.shared.shards.moves_slots.load(Ordering::Relaxed);

@@ -18,17 +18,18 @@ use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Error, Handler, Outcome, Server};
+use crate::commands::{Error, Growth, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
 use crate::observe::stats::{CallResult, Counters, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{self, Batch, Block, Origin, Verdict};
-use crate::session::client::{Client, PauseReason, ReplyStart};
+use crate::session::client::{Client, Connection, PauseReason, ReplyStart};
 use crate::session::hold::Hold;
 use crate::session::multi::{Multi, Needs, Running, TentativeReply};
 use crate::shard::cluster::ClusterPart;
 use crate::shard::data::Data;
+use crate::shard::data::eviction::{Demand, wait_within_block};
 use crate::shard::limits::TENTATIVE_REPLY_BYTES;
 use crate::shard::mesh::batches::Batches;
 use crate::shard::pipeline::Request;
@@ -55,7 +56,8 @@ fn begin_block(batches: &mut Batches, client: &mut Client) {
     let batch = batches.take();
     let (database, failed) = (client.session.database, false);
     let traits = CombinedFlags::default();
-    client.block.queued = Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys }));
+    client.block.queued =
+        Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys, growth_bytes: 0 }));
     client.session.modes.in_multi = true;
 }
 
@@ -112,7 +114,10 @@ impl Shard {
         let traits = self.scripts.traits(command, args);
         if self.gates.memory_limit {
             let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
-            self.evictor().admit(traits.flags(), queued + args.request_bytes())?;
+            self.evictor().admit(traits.flags(), Demand::carried(queued + args.request_bytes()))?;
+            if command.growth.is_open_ended() && !client.session.modes.from_primary {
+                self.plan_for_growth(client, command.growth, args);
+            }
         }
         let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };
         let Some(multi) = &mut client.block.queued else { return Err(EXEC_WITHOUT_MULTI_ERROR) };
@@ -130,12 +135,48 @@ impl Shard {
         Ok(())
     }
 
+    /// Lets a block that may store much more than it carries lock its keys, so that it can wait while others are evicted.
+    fn plan_for_growth(&mut self, client: &mut Client, growth: Growth, args: &Args<'_>) {
+        let (allowance, Some(multi)) = (self.data.growth_allowance(&self.env), &mut client.block.queued) else {
+            return;
+        };
+        if multi.growth_bytes >= allowance {
+            multi.needs = multi.needs.max(Needs::RemoteReplies);
+        }
+        // Half a block is worse than a slow one, so each new value counts as a copy of all data.
+        let copied = if matches!(growth, Growth::NewValue) { self.data.bytes_of_node(&self.env) } else { 0 };
+        multi.growth_bytes =
+            multi.growth_bytes.saturating_add(copied.max(self.data.expected_growth(&self.env, growth, args)));
+    }
+
+    /// Returns whether the block's next command has no room yet. A task then continues the block.
+    #[cold]
+    fn pauses_for_room(&mut self, client: &mut Client, running: &Running) -> bool {
+        let (next, socket) = (self.env.commands.get(running.batch.requests[running.next].command), client.socket);
+        self.evictor().renew_ceiling();
+        let waits =
+            running.waits_for_room && next.growth.is_open_ended() && self.evictor().lacks_room(Demand::OPEN_ENDED);
+        let Some((core, tasks)) = self.env.executor().filter(|_| waits) else { return false };
+        client.paused_by.add(PauseReason::TASK);
+        tasks.spawn(async move {
+            let has_room = wait_within_block(&core).await;
+            core.with(|shard, io| {
+                shard.with_connection(socket, |shard, Connection { client, .. }| {
+                    client.block.running.iter_mut().for_each(|running| running.waits_for_room = has_room);
+                    client.paused_by.remove(PauseReason::TASK);
+                    shard.continue_block(io, client);
+                })
+            });
+        });
+        true
+    }
+
     /// Runs EXEC. On success, the reply is written as the MULTI block runs. The caller must write any returned error.
     pub(super) fn exec(&mut self, io: &mut ShardIo, client: &mut Client) -> Outcome {
         client.session.modes.in_multi = false;
         let multi = client.block.queued.take().ok_or(EXEC_WITHOUT_MULTI_ERROR)?;
         let watched = client.block.watched.take();
-        let Multi { batch, failed, traits, mut needs, .. } = *multi;
+        let Multi { batch, failed, traits, mut needs, growth_bytes, .. } = *multi;
         let refused = if failed {
             Err(EXECABORT_ERROR)
         } else if self.gates.memory_limit && !self.evictor().can_copy(traits.flags(), batch.held_bytes(), batch.bytes())
@@ -168,6 +209,8 @@ impl Shard {
             fetches,
             fetched: 0,
             is_probing: false,
+            waits_for_room: true,
+            may_outgrow: growth_bytes > 0 && needs == Needs::RemoteReplies,
             started,
             audience: Default::default(),
             deferred_pushes: Out::default(),
@@ -300,7 +343,9 @@ impl Shard {
                 self.begin_transaction(io, plan, Work::Step { socket: client.socket });
                 return suspend_block(&self.env, &mut self.data, client, running);
             }
-            self.run_next(io, client, &mut running);
+            if !(running.may_outgrow && self.pauses_for_room(client, &running)) {
+                self.run_next(io, client, &mut running);
+            }
             if client.paused_by.has(PauseReason::TASK) {
                 return suspend_block(&self.env, &mut self.data, client, running);
             }

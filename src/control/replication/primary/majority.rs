@@ -9,8 +9,8 @@
 use tracing::warn;
 
 use super::link::{Link, Phase};
-use super::output_limit::STALL_MS;
 use super::{LinkId, Primary, Reason};
+use crate::base::write_waits::Patience;
 use crate::group::{Commits, MemberId};
 use crate::snapshot::Audience;
 
@@ -68,8 +68,9 @@ impl Primary {
     pub(super) fn is_needed(&self, link: &Link, now_ms: u64) -> bool {
         let Some(Majority { voters, .. }) = &self.majority else { return false };
         let votes = |link: &Link| link.member().is_some_and(|id| voters.contains(&id));
-        let replaces =
-            |other: &&Link| votes(other) && other.group_ack > link.group_ack && now_ms - other.group_ack_ms < STALL_MS;
+        let replaces = |other: &&Link| {
+            votes(other) && other.group_ack > link.group_ack && now_ms - other.group_ack_ms < Patience::MEMBER.stall_ms
+        };
         votes(link) && self.links.values().filter(replaces).count() < Commits::needed_of(voters)
     }
 

@@ -6,20 +6,7 @@ use tracing::warn;
 use super::link::{Link, Phase};
 use super::{LinkId, Primary, Reason};
 use crate::base::transit::Headroom;
-
-/// Writers do not wait for a replica that has taken nothing for this long.
-pub(super) const STALL_MS: u64 = 300;
-
-/// The longest that writers wait for replicas within one period, so that a slow link cannot stop the primary.
-#[derive(Clone, Copy)]
-struct HoldBudget {
-    max_ms: u64,
-    period_ms: u64,
-}
-
-const BUDGET: HoldBudget = HoldBudget { max_ms: 3000, period_ms: 30_000 };
-/// A group waits only enough to keep a member that is a little slower than its majority.
-const GROUP_BUDGET: HoldBudget = HoldBudget { max_ms: 100, period_ms: 400 };
+use crate::base::write_waits::Patience;
 
 /// The time for which writers have waited for replicas.
 #[derive(Default)]
@@ -31,13 +18,13 @@ pub(super) struct WriterHold {
 }
 
 impl WriterHold {
-    fn update(&mut self, is_wanted: bool, budget: HoldBudget, now_ms: u64) {
+    fn update(&mut self, is_wanted: bool, patience: Patience, now_ms: u64) {
         if self.is_on {
             self.spent_ms += now_ms - self.updated_ms;
-        } else if self.spent_ms == 0 || now_ms - self.period_began_ms >= budget.period_ms {
+        } else if self.spent_ms == 0 || now_ms - self.period_began_ms >= patience.period_ms {
             (self.period_began_ms, self.spent_ms) = (now_ms, 0);
         }
-        (self.is_on, self.updated_ms) = (is_wanted && self.spent_ms < budget.max_ms, now_ms);
+        (self.is_on, self.updated_ms) = (is_wanted && self.spent_ms < patience.wait_ms, now_ms);
     }
 }
 
@@ -85,7 +72,8 @@ impl Primary {
         self.update_room(max_bytes, now_ms);
         if headroom.is_critical() || headroom.shortage(wanted_bytes) > 0 && !self.holds_writers() {
             // A group's clients do not wait for memory that a stalled replica holds beyond the backlog.
-            let is_stalled = |link: &Link| self.majority.is_some() && now_ms - link.progress_ms >= STALL_MS;
+            let is_stalled =
+                |link: &Link| self.majority.is_some() && now_ms - link.progress_ms >= Patience::MEMBER.stall_ms;
             let is_over = |link: &&Link| {
                 self.lag_bytes(link) > max_bytes
                     || link.is_sending() && is_stalled(link) && self.kept_bytes(link) > self.settings.backlog_bytes
@@ -98,14 +86,14 @@ impl Primary {
 
     /// Finds how much more may be written before a replica that is worth waiting for lags by `max_bytes`.
     pub(super) fn update_room(&mut self, max_bytes: u64, now_ms: u64) {
-        let (max_bytes, budget) = match self.majority {
-            Some(_) => (max_bytes.min(self.hard_limit_bytes() / 2), GROUP_BUDGET),
-            None => (max_bytes, BUDGET),
+        let (max_bytes, patience) = match self.majority {
+            Some(_) => (max_bytes.min(self.hard_limit_bytes() / 2), Patience::MEMBER),
+            None => (max_bytes, Patience::REPLICA),
         };
         let makes_progress = |link: &Link| match self.majority {
-            Some(_) => link.member().is_some() && link.takes_stream() && now_ms - link.progress_ms < STALL_MS,
+            Some(_) => link.member().is_some() && link.takes_stream() && now_ms - link.progress_ms < patience.stall_ms,
             // A replica takes nothing while it loads its snapshot. Closing it then would only start the next one.
-            None => link.phase == Phase::Loading || now_ms - link.progress_ms < STALL_MS,
+            None => link.phase == Phase::Loading || now_ms - link.progress_ms < patience.stall_ms,
         };
         // Until it is merged, a batch can take twice its length in memory.
         let room_of = |link: &Link| {
@@ -116,12 +104,12 @@ impl Primary {
         let is_async = self.majority.as_ref().is_some_and(|majority| majority.voters.is_empty());
         let members = self.links.values().filter(|link| is_async && link.member().is_some());
         let fastest = members.filter(|link| link.phase == Phase::Online).filter_map(room_of).max();
-        self.writer_hold.update(least == 0, budget, now_ms);
+        self.writer_hold.update(least == 0, patience, now_ms);
         self.room_bytes = if least > 0 || self.writer_hold.is_on { least } else { fastest.unwrap_or(max_bytes / 2) };
     }
 
     /// Whether writers wait for the compression. The next flush must then follow at once, because it may end that wait.
-    pub(super) fn is_compression_behind(&self) -> bool {
+    pub(crate) fn is_compression_behind(&self) -> bool {
         self.links.values().any(Link::holds_writers)
     }
 
@@ -155,7 +143,7 @@ mod tests {
     fn writers_wait_for_a_limited_part_of_each_period() {
         let mut hold = WriterHold::default();
         let seconds_held = (100..160).filter(|second| {
-            hold.update(true, BUDGET, second * 1000);
+            hold.update(true, Patience::REPLICA, second * 1000);
             hold.is_on
         });
         assert_eq!(seconds_held.collect::<Vec<_>>(), [100, 101, 102, 130, 131, 132]);

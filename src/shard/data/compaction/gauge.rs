@@ -6,7 +6,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tracing::warn;
 
-use super::policy::{Reading, Releases, Settings};
+use super::policy::{Reading, Releases, Reuse, Settings};
+use crate::base::margin::Margin;
 use crate::base::resident::{self, Meter};
 use crate::base::{huge_pages, memory};
 
@@ -28,13 +29,14 @@ struct Sampler {
     /// Resident memory outside the allocators at start-up: stacks, rings and the program's data.
     base_bytes: usize,
     releases: Releases,
+    reuse: Reuse,
 }
 
 impl Gauge {
     pub(in crate::shard) fn start(&self) {
         let sampler = Meter::open().and_then(|meter| {
             let base_bytes = meter.read()?.anonymous_bytes.saturating_sub(memory::used_bytes());
-            Ok(Sampler { meter, base_bytes, releases: Releases::default() })
+            Ok(Sampler { meter, base_bytes, releases: Releases::default(), reuse: Reuse::default() })
         });
         match sampler {
             Ok(sampler) => *self.sampler.lock().unwrap_or_else(PoisonError::into_inner) = Some(sampler),
@@ -57,7 +59,7 @@ impl Gauge {
     }
 
     /// Takes a new reading if the last one is `max_age_ms` old, and has free pages released if that is due.
-    pub(super) fn refresh(&self, settings: &Settings, now_ms: u64, max_age_ms: u64) {
+    pub(super) fn refresh(&self, settings: &Settings, shards: usize, now_ms: u64, max_age_ms: u64) {
         if now_ms.abs_diff(self.sampled_ms.load(Ordering::Relaxed)) < max_age_ms {
             return;
         }
@@ -67,10 +69,16 @@ impl Gauge {
         let Ok(resident) = sampler.meter.read() else { return };
         let used = memory::used_bytes();
         let gap = resident.anonymous_bytes.saturating_sub(used + sampler.base_bytes);
-        let reading = Reading { resident: resident.total_bytes, used, gap };
+        let margin = Margin::now();
+        let kept = sampler.reuse.kept_bytes(memory::take_largest_freed_bytes(), margin.limit, now_ms).min(gap);
+        let reading = Reading {
+            resident: resident.total_bytes + settings.yielded_bytes(margin, shards) - kept,
+            used,
+            gap: gap - kept,
+        };
         self.resident.store(reading.resident, Ordering::Relaxed);
         self.used.store(used, Ordering::Relaxed);
-        self.gap.store(gap, Ordering::Relaxed);
+        self.gap.store(reading.gap, Ordering::Relaxed);
 
         let is_under_pressure = settings.is_under_pressure(reading);
         memory::set_pressure(is_under_pressure);

@@ -1,6 +1,7 @@
 //! Decides when free pages are released, when a compaction pass starts, and how fast it runs. No I/O and no clock.
 
 use crate::base::cgroup;
+use crate::base::margin::Margin;
 use crate::config::Config;
 
 const MIB: usize = 1 << 20;
@@ -46,6 +47,29 @@ const QUIET_RELEASE_BYTES: usize = MIB / 2;
 const QUIET_MS: u64 = 80;
 /// The minimum interval between such releases. It bounds the cost of faulting in buffers that a busy node needs again.
 const QUIET_RELEASE_INTERVAL_MS: u64 = 1000;
+
+/// How long the pages of a freed large value are expected to be used again, and their largest fraction of the memory.
+const REUSE_MS: u64 = 500;
+const REUSE_DIVISOR: usize = 32;
+
+/// The free pages that are no gap, because large values come and go. Faulting them in again would cost more than
+/// receiving the value.
+#[derive(Default)]
+pub(super) struct Reuse {
+    value_bytes: usize,
+    freed_ms: u64,
+}
+
+impl Reuse {
+    /// Takes the largest block that was freed since the last call.
+    pub(super) fn kept_bytes(&mut self, freed_bytes: usize, limit: usize, now_ms: u64) -> usize {
+        if freed_bytes >= self.value_bytes || now_ms.abs_diff(self.freed_ms) >= REUSE_MS {
+            *self = Reuse { value_bytes: freed_bytes, freed_ms: now_ms };
+        }
+        // One value arrives, one is stored and one is evicted.
+        (3 * self.value_bytes).min(limit / REUSE_DIVISOR)
+    }
+}
 
 /// One measurement of the node's memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -93,6 +117,7 @@ pub(super) struct Settings {
     /// The gap, in percent of used memory, at which the effort is lowest and highest.
     threshold_percents: (usize, usize),
     cpu_percents: (u32, u32),
+    maxmemory: usize,
     /// `None` without `maxmemory`.
     pub bounds: Option<Bounds>,
 }
@@ -110,9 +135,15 @@ impl Settings {
                 config.active_defrag_threshold_upper as usize,
             ),
             cpu_percents: (config.active_defrag_cycle_min, config.active_defrag_cycle_max),
+            maxmemory: config.maxmemory as usize,
             bounds: (config.maxmemory > 0)
                 .then(|| Bounds::of(config.maxmemory as usize, cgroup::available_bytes() as usize)),
         }
+    }
+
+    /// Returns the part of `maxmemory` that is left to the kernel. It counts as resident, so its pages are really released.
+    pub(super) fn yielded_bytes(&self, margin: Margin, shards: usize) -> usize {
+        self.maxmemory - margin.eviction_target(self.maxmemory, shards)
     }
 
     pub(super) fn is_enabled(&self) -> bool {

@@ -16,7 +16,6 @@ use crate::observe::stats::Counters;
 use crate::resp::Args;
 use crate::session::batch::{Batch, Origin};
 use crate::session::client::Client;
-use crate::shard::data::eviction::is_memory_full;
 use crate::shard::data::key_changes::Author;
 use crate::shard::limits::{
     BATCH_BYTES, BATCH_COMMANDS, FILL_POLLS, FILLED_BATCH_COMMANDS, MAX_ANSWERS_IN_FLIGHT, MIN_BATCHES_TO_FILL,
@@ -168,14 +167,14 @@ impl Batches {
     fn next_held_back(
         &mut self,
         env: &Env,
-        gates: &mut Gates,
+        gates: &Gates,
         io: &ShardIo,
         is_due: impl Fn(&Queue) -> bool,
     ) -> Option<(usize, Box<Batch>)> {
         if !self.has_held_back()
             || backpressure::is_outbox_full(env, io)
-            || gates.log_backpressure
-            || is_memory_full(env, gates)
+            || gates.writers_wait.is_some()
+            || gates.lacks_room
         {
             return None;
         }

@@ -9,7 +9,7 @@ use crate::keyspace::{KeyHash, Keyspace};
 use crate::resp::{Args, Out};
 use crate::runtime::{CONTROL, SocketId};
 use crate::session::batch::{Batch, Request, Response};
-use crate::shard::data::eviction::is_memory_full;
+use crate::shard::data::eviction::Demand;
 use crate::shard::limits::{HEAVY_BATCHES_WAITING, OUTPUT_PER_TURN_BYTES};
 use crate::shard::mesh::backpressure;
 use crate::shard::mesh::held_back::Queue;
@@ -23,17 +23,15 @@ use crate::tracking::Reader;
 impl Shard {
     /// Runs a batch from another shard, or holds it back.
     pub(in crate::shard) fn on_requests(&mut self, io: &mut ShardIo, from: usize, mut batch: Box<Batch>) {
-        if self.gates.log_backpressure && batch.block.is_none() {
+        if (self.gates.writers_wait.is_some() || self.gates.lacks_room) && batch.block.is_none() {
             self.run_reads_first(io, from, &mut batch);
             if batch.requests.is_empty() {
                 return self.batches.recycle(batch);
             }
         }
-        // Full memory holds the batch back only if other batches are already held back. Commands check for full memory
-        // themselves when they run.
         let is_free = backpressure::may_run_remote_commands(&self.env, &self.gates, io)
             && !self.client_memory.tick.is_resting()
-            && !(self.batches.has_held_back() && is_memory_full(&self.env, &mut self.gates));
+            && !self.gates.lacks_room;
         let may_run =
             is_free && (!batch.is_heavy() || self.fairness.may_run_heavy(&self.batches, self.env.now.steady_ms));
         match self.batches.held_back.arrive(from, batch, may_run) {
@@ -55,18 +53,14 @@ impl Shard {
     #[cold]
     fn run_reads_first(&mut self, io: &mut ShardIo, from: usize, batch: &mut Box<Batch>) {
         rare_path!("reads overtake throttled writes");
-        let is_read = |request: &Request| {
-            let command = self.env.commands.get(request.command);
-            command.flags.has(Flags::READONLY) && !is_script(command) && !request.origin.from_primary
-        };
         let has_room = !self.client_memory.tick.is_resting() && !backpressure::is_outbox_full(&self.env, io);
-        if !has_room || !batch.requests.iter().any(is_read) {
+        if !has_room || !batch.requests.iter().any(|request| is_read(&self.env, request)) {
             return;
         }
         let mut waiting: HashSet<SocketId> = self.batches.held_back.clients_of(from).collect();
         let (mut reads, all) = (self.batches.take(), std::mem::replace(batch, self.batches.take()));
         for request in &all.requests {
-            if !is_read(request) {
+            if !is_read(&self.env, request) {
                 waiting.insert(request.origin.socket);
             }
             let part = if waiting.contains(&request.origin.socket) { &mut *batch } else { &mut reads };
@@ -102,7 +96,7 @@ impl Shard {
         let is_moving = self.gates.moving;
         while !self.client_memory.tick.is_resting()
             && let Some((from, batch)) =
-                self.batches.next_held_back(&self.env, &mut self.gates, io, |queue| is_moving || queue.has_light())
+                self.batches.next_held_back(&self.env, &self.gates, io, |queue| is_moving || queue.has_light())
             && self.run_requests(io, from, batch, u64::MAX)
         {}
     }
@@ -112,7 +106,7 @@ impl Shard {
         while self.fairness.has_slice_left()
             && !self.client_memory.tick.is_resting()
             && let Some((from, batch)) =
-                self.batches.next_held_back(&self.env, &mut self.gates, io, |queue| !queue.has_light())
+                self.batches.next_held_back(&self.env, &self.gates, io, |queue| !queue.has_light())
             && self.run_in_slice(io, from, batch)
         {}
     }
@@ -177,25 +171,28 @@ impl Shard {
     }
 
     /// Executes commands from another shard until `slice_end`, but at least one. If memory fills up, writers are
-    /// throttled or the replies grow large, the remaining commands move to a new batch, which is held back. Returns false
-    /// in that case.
+    /// throttled or the replies grow large, the commands that must wait move to a new batch, which is held back.
+    /// Returns false in that case.
     fn run_or_defer(&mut self, io: &mut ShardIo, from: usize, batch: &mut Batch, slice_end: u64) -> bool {
         self.metrics.begin_command();
         let slice_end = slice_end.max(self.metrics.command_began());
         let mut rest: Option<Box<Batch>> = None;
         // Only a batch of one script has a user, so it never ends with its time slice.
         let user = batch.user.take();
-        let was_throttled = self.gates.log_backpressure;
+        let was_throttled = self.gates.writers_wait.is_some();
         self.run_each(batch, |shard, request, args, out| {
-            let is_script = is_script(shard.env.commands.get(request.command));
-            let is_enough = out.len() > threshold!(OUTPUT_PER_TURN_BYTES)
-                || shard.gates.log_backpressure && !was_throttled
-                || shard.gates.full && is_script && is_memory_full(&shard.env, &mut shard.gates)
-                || shard.gates.full && shard.evictor().must_delay_remote_command(request.command);
-            if rest.is_some() || is_enough {
+            let command = shard.env.commands.get(request.command);
+            let is_script = is_script(command);
+            let is_open_ended = is_script || command.growth.is_open_ended();
+            let writes_wait = rest.is_some()
+                || shard.gates.writers_wait.is_some() && !was_throttled
+                || shard.gates.memory_limit && is_open_ended && shard.evictor().holds_back(Demand::OPEN_ENDED);
+            let follows = |rest: &Batch| rest.requests.iter().rev().any(|it| it.origin.socket == request.origin.socket);
+            let waits = writes_wait && (!is_read(&shard.env, request) || rest.as_deref().is_some_and(follows));
+            if out.len() > threshold!(OUTPUT_PER_TURN_BYTES) || waits {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
                 rest.push(request.origin, request.command, args, request.slot);
-            } else if shard.metrics.command_began() > slice_end {
+            } else if rest.is_none() && shard.metrics.command_began() > slice_end {
                 return None;
             } else if is_script {
                 // A script waits for locks and pauses by itself. Its client has no other command in flight.
@@ -294,6 +291,12 @@ impl Shard {
             io.post(from, Message::Replies(batch));
         }
     }
+}
+
+/// Returns whether a request may overtake the waiting writes of other clients.
+fn is_read(env: &Env, request: &Request) -> bool {
+    let command = env.commands.get(request.command);
+    command.flags.has(Flags::READONLY) && !is_script(command) && !request.origin.from_primary
 }
 
 /// Prefetches the keys of the next requests, so that the cache misses overlap. Returns the end of the prefetched

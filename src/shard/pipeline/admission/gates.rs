@@ -1,6 +1,7 @@
 //! The gates: flags that summarise the shard's rare states, so that a command can skip all their checks with one
 //! branch.
 
+use crate::base::write_waits::WaitReason;
 use crate::shard::Shard;
 use crate::shard::data::eviction::enforces_maxmemory;
 
@@ -15,14 +16,16 @@ pub(crate) struct Gates {
     pub import_mode: bool,
     /// `maxmemory` is set.
     pub memory_limit: bool,
-    /// Memory is too far above `maxmemory`, so commands that may allocate wait.
+    /// The data is too far above `maxmemory`, so a write must check that it has room.
     pub full: bool,
+    /// A write from another executor waits for room. It concerns no client of this shard, so `any` leaves it out.
+    pub lacks_room: bool,
     /// Some keys of this shard are locked.
     pub locks: bool,
     /// The node's role, or the state of its data, may forbid commands.
     pub guarded: bool,
-    /// The control executor is lagging in processing the write log, so write commands wait.
-    pub log_backpressure: bool,
+    /// Why all write commands wait.
+    pub writers_wait: Option<WaitReason>,
     /// Slots are about to move between shards, so new commands wait.
     pub moving: bool,
     /// `cluster-enabled`: commands may be for another node.
@@ -48,7 +51,7 @@ impl Gates {
             | self.full
             | self.locks
             | self.guarded
-            | self.log_backpressure
+            | self.writers_wait.is_some()
             | self.moving
     }
 }
@@ -65,7 +68,8 @@ impl Shard {
             full: self.gates.full,
             locks: !self.transactions.lock_table().is_idle(),
             guarded: self.env.may_refuse_commands(),
-            log_backpressure: self.gates.log_backpressure,
+            lacks_room: self.gates.lacks_room,
+            writers_wait: self.gates.writers_wait,
             moving: self.slot_moves.is_on(),
             cluster: self.env.config.cluster_enabled,
             holds_replies: self.env.config.syncs_always()

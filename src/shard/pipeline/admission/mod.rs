@@ -26,7 +26,7 @@
 //! | a read while the primary's stream has unapplied writes | waits | `replication/late_reads.rs` |
 //! | CLIENT PAUSE, or a write pause of the node | waits, unless a member opens a link | `clients/pauses.rs` |
 //! | a write while the stream has no room | waits | this file |
-//! | a command that may allocate, far above `maxmemory` | waits | `data/eviction.rs` |
+//! | a command that may allocate, and has no room yet | waits | `data/eviction/waiting.rs` |
 //!
 //! A data command can run much later and on another shard, so [`Shard::admit`] checks it again there:
 //!
@@ -34,7 +34,7 @@
 //! |---|---|---|
 //! | the slot has moved or is migrating | MOVED, ASK, TRYAGAIN, CLUSTERDOWN | `cluster/route.rs` |
 //! | the node's state, as above | MISCONF to LOADING | `node_state.rs` |
-//! | eviction cannot make room | OOM | `data/eviction.rs` |
+//! | eviction cannot make room | OOM | `data/eviction/mod.rs` |
 //!
 //! Between the two, a command can wait for locks, and gets BUSY if a busy script holds them (`transactions/busy.rs`).
 //! A pause that overtakes a command in flight holds it in `transactions/postponed.rs`. Blocks, scripts and tasks call
@@ -65,6 +65,7 @@ use crate::observe::monitor;
 use crate::resp::Args;
 use crate::session::client::{Client, PauseReason};
 use crate::shard::clients::reserve::is_link_command;
+use crate::shard::data::eviction::Demand;
 use crate::shard::limits::HTTP_LOG_INTERVAL_MS;
 use crate::shard::role::Role;
 use crate::shard::server::{forwarded_peer, joins_unconfirmed, may_debug};
@@ -158,8 +159,8 @@ impl Shard {
             self.clients.throttle(client);
             return Step::Wait;
         }
-        let Gates { guarded, paused, log_backpressure, full, .. } = self.gates;
-        let traits = if guarded | paused | log_backpressure | full {
+        let Gates { guarded, paused, writers_wait, full, .. } = self.gates;
+        let traits = if guarded | paused | writers_wait.is_some() | full {
             request.traits(&self.dispatch, &mut self.scripts, client)
         } else {
             CombinedFlags::default()
@@ -196,7 +197,7 @@ impl Shard {
             return Step::Wait;
         }
         // Published messages fill a group's window too. Elsewhere they pass, because Sentinels depend on them.
-        if self.gates.log_backpressure
+        if self.gates.writers_wait.is_some()
             && (may_write || command.flags.has(Flags::WRITE) || traits.may_propagate() && self.env.leads_group())
         {
             self.clients.throttle(client);
@@ -204,7 +205,7 @@ impl Shard {
         }
         if self.gates.full
             && (may_write || traits.flags().has(Flags::DENYOOM))
-            && self.evictor().waits_for_memory(client)
+            && self.evictor().waits_for_memory(client, request.demand(client))
         {
             return Step::Wait;
         }
@@ -248,7 +249,8 @@ impl Shard {
                 return Err(Error::OutOfMemory);
             }
         }
-        self.evictor().admit(flags, bytes)
+        let demand = Demand::of(self.env.commands.get(id), bytes);
+        self.evictor().admit(flags, demand)
     }
 }
 

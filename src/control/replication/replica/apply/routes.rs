@@ -44,7 +44,7 @@ impl Routes {
     pub(super) fn new(commands: Arc<Commands>) -> Routes {
         let table = (0..commands.count() as u16).map(CommandId).map(|id| {
             let command = commands.get(id);
-            let weight = if command.edits_string() { STRING_COPY_WEIGHT } else { 1 };
+            let weight = if command.growth.is_in_place() { STRING_COPY_WEIGHT } else { 1 };
             is_replicated(command).then(|| Route {
                 id,
                 command,

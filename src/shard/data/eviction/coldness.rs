@@ -10,24 +10,33 @@
 //!
 //! Invariants
 //! - The cold shard with the least progress may always sample and evict.
-//! - No shard waits for one that cannot evict, or that has ignored a request for [`MAX_ANSWER_MS`].
+//! - No shard waits for one that cannot evict, or that has ignored a request for [`MAX_ANSWER_MS`], or with
+//!   flushed keys for [`MAX_GARBAGE_WAIT_MS`].
 //!
 //! Knows nothing about keys, memory or messages.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+
+use smallvec::SmallVec;
 
 use crate::base::clock::Now;
 use crate::keyspace::{Policy, Sample};
+use crate::shard::limits::EVICTIONS_PER_TURN;
 
 /// The progress of a shard that has evicted as many keys as it holds.
 const TURNOVER: u64 = 1 << 24;
 /// How far a shard may be ahead of a cold shard. Within this lead, shards need no messages.
 const MAX_LEAD: u64 = TURNOVER / 32;
+/// A shard with few keys may be ahead by this many, up to [`MAX_SMALL_LEAD`], as chance alone makes such a difference.
+const LEAD_KEYS: u64 = 16;
+const MAX_SMALL_LEAD: u64 = TURNOVER / 5;
 /// How far a shard can fall behind the first. One that was warm for an hour does not owe an hour of eviction.
 const MAX_LAG: u64 = TURNOVER / 4;
 /// How long shards wait for another shard to act on a request to evict. After that they evict warmer keys.
 const MAX_ANSWER_MS: u64 = 100;
+/// How long they wait for a shard that has flushed keys to free.
+const MAX_GARBAGE_WAIT_MS: u64 = 1000;
 /// A warm shard is asked for a new sample at most this often, however fast the others evict.
 const MIN_REPORT_AGE_MS: u64 = 2;
 /// A report of this age is renewed, however slowly the others evict.
@@ -47,8 +56,12 @@ pub(super) enum Coldness {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Report {
-    /// Number of keys that the policy may evict, plus objects that await lazy freeing.
+    /// Number of keys that the policy may evict.
     pub evictable: AtomicUsize,
+    /// Whether the shard has flushed keys to free. No other shard evicts meanwhile.
+    garbage: AtomicBool,
+    /// The size of the node's data at which a write that waits on this shard has room, or 0.
+    pub awaited_bytes: AtomicUsize,
     /// 0 for [`Coldness::Unknown`], 1 for [`Coldness::Blocked`], or 2 plus the cutoff.
     coldness: AtomicU64,
     /// The score of the warmest victim in the last sample.
@@ -60,6 +73,27 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    pub(in crate::shard) fn set_garbage(&self, has_garbage: bool) {
+        self.garbage.store(has_garbage, Relaxed);
+    }
+
+    pub(super) fn has_garbage(&self) -> bool {
+        self.garbage.load(Relaxed)
+    }
+
+    pub(super) fn can_shrink(&self) -> bool {
+        self.evictable.load(Relaxed) > 0 || self.has_garbage()
+    }
+
+    fn max_lead(&self) -> u64 {
+        (LEAD_KEYS * TURNOVER / self.evictable.load(Relaxed).max(1) as u64).clamp(MAX_LEAD, MAX_SMALL_LEAD)
+    }
+
+    /// Returns the number of keys that one request makes the shard evict at least.
+    fn keys_per_request(&self) -> usize {
+        (self.evictable.load(Relaxed) / (TURNOVER / self.max_lead()) as usize).clamp(1, EVICTIONS_PER_TURN)
+    }
+
     pub(super) fn coldness(&self) -> Coldness {
         match self.coldness.load(Relaxed) {
             0 => Coldness::Unknown,
@@ -91,7 +125,7 @@ impl Report {
     /// Postpones the next sample until the cold shards have moved on, after a sample without a key above the bar.
     pub(super) fn sit_out(&self, turn: &Turn) {
         if let Some(slowest) = turn.slowest {
-            self.progress.store(self.progress(turn).max(slowest + MAX_LEAD * 3 / 2), Relaxed);
+            self.progress.store(self.progress(turn).max(slowest + self.max_lead() + MAX_LEAD / 2), Relaxed);
         }
     }
 
@@ -112,9 +146,15 @@ impl Report {
         now_ms.abs_diff(self.sampled_ms.load(Relaxed))
     }
 
+    /// Returns for how long the shard has ignored a request.
+    fn silence_ms(&self, now_ms: u64) -> u64 {
+        Some(self.asked_ms.load(Relaxed))
+            .filter(|asked_ms| *asked_ms > 0)
+            .map_or(0, |asked_ms| now_ms.abs_diff(asked_ms))
+    }
+
     fn takes_part(&self, now_ms: u64) -> bool {
-        let asked_ms = self.asked_ms.load(Relaxed);
-        self.evictable.load(Relaxed) > 0 && (asked_ms == 0 || now_ms.abs_diff(asked_ms) < MAX_ANSWER_MS)
+        self.evictable.load(Relaxed) > 0 && self.silence_ms(now_ms) < MAX_ANSWER_MS
     }
 }
 
@@ -123,6 +163,8 @@ impl Report {
 pub(super) struct Turn {
     /// The lowest score that the shard may evict.
     pub min_score: u64,
+    /// Whether another shard has flushed keys.
+    pub awaits_garbage: bool,
     /// The node's bar, which includes the shard's own cutoff.
     bar: u64,
     /// The least progress among the other cold shards.
@@ -137,7 +179,7 @@ impl Turn {
         match own.coldness() {
             Coldness::Unknown | Coldness::Blocked => true,
             Coldness::Cutoff(_) => {
-                self.slowest.is_none_or(|slowest| own.progress(self) <= slowest + MAX_LEAD)
+                self.slowest.is_none_or(|slowest| own.progress(self) <= slowest + own.max_lead())
                     || own.age_ms(now_ms) >= MAX_REPORT_AGE_MS
             }
         }
@@ -153,20 +195,16 @@ pub(super) struct Reports<'a, F> {
     pub now: Now,
 }
 
-/// The help that a shard needs from the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// Memory is within the limit. Only outdated reports must be renewed.
-    Reports,
-    /// Memory is a little above the limit, and the shard whose turn it is can free that alone.
-    OneShard,
-    AllShards,
-}
-
 impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
     fn others(&self) -> impl Iterator<Item = (usize, &'r Report)> {
         let others = (0..self.shards).filter(|shard| *shard != self.own).map(|shard| (shard, (self.of)(shard)));
         others.filter(|(_, report)| report.takes_part(self.now.steady_ms))
+    }
+
+    fn with_garbage(&self) -> impl Iterator<Item = usize> {
+        let is_awaited =
+            |report: &Report| report.has_garbage() && report.silence_ms(self.now.steady_ms) < MAX_GARBAGE_WAIT_MS;
+        (0..self.shards).filter(move |shard| *shard != self.own && is_awaited((self.of)(*shard)))
     }
 
     pub(super) fn turn(&self) -> Turn {
@@ -183,7 +221,8 @@ impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
         let bar_of = |cutoff| self.policy.about_as_cold_as(cutoff, self.policy.scoring_ms(self.now));
         let min_score = if awaits_report { u64::MAX } else { bar_of(coldest) };
         let bar = bar_of(if let Coldness::Cutoff(cutoff) = own.coldness() { coldest.max(cutoff) } else { coldest });
-        let turn = Turn { min_score, bar, slowest: None, min_progress: first.saturating_sub(MAX_LAG) };
+        let awaits_garbage = self.with_garbage().next().is_some();
+        let turn = Turn { min_score, awaits_garbage, bar, slowest: None, min_progress: first.saturating_sub(MAX_LAG) };
         let cold = self.others().filter(|(_, report)| match report.coldness() {
             Coldness::Unknown => true,
             Coldness::Blocked => false,
@@ -192,25 +231,36 @@ impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
         Turn { slowest: cold.map(|(_, report)| report.progress(&turn)).min(), ..turn }
     }
 
-    /// Calls `ask` for each shard that should evict or renew its report.
-    pub(super) fn for_each_to_ask(&self, need: Need, mut ask: impl FnMut(usize)) {
+    /// Calls `ask` for each shard that should renew its report, and for enough shards to evict a `share` of all keys.
+    pub(super) fn for_each_to_ask(&self, share: f64, mut ask: impl FnMut(usize)) {
         let turn = self.turn();
-        let slowest = turn.slowest.unwrap_or((self.of)(self.own).progress(&turn));
-        let mut wants_help = need != Need::Reports;
+        if turn.awaits_garbage {
+            // A blocked shard retries by itself. Two of them would otherwise wake each other without end.
+            return self.with_garbage().filter(|shard| (self.of)(*shard).coldness() != Coldness::Blocked).for_each(ask);
+        }
+        let (own, mut cold) = ((self.of)(self.own), SmallVec::<[_; 64]>::new());
+        let (slowest, mut keys) = (turn.slowest.unwrap_or(own.progress(&turn)), own.evictable.load(Relaxed));
         for (shard, report) in self.others() {
             let (progress, age_ms) = (report.progress(&turn), report.age_ms(self.now.steady_ms));
-            let is_due = progress <= slowest + MAX_LEAD;
-            let is_asked = match report.coldness() {
-                Coldness::Unknown => true,
-                Coldness::Blocked => false,
+            let is_due = progress <= slowest + report.max_lead();
+            keys += report.evictable.load(Relaxed);
+            match report.coldness() {
+                Coldness::Unknown => ask(shard),
                 Coldness::Cutoff(cutoff) if cutoff < turn.bar => {
-                    age_ms >= if is_due { MIN_REPORT_AGE_MS } else { MAX_REPORT_AGE_MS }
+                    if age_ms >= if is_due { MIN_REPORT_AGE_MS } else { MAX_REPORT_AGE_MS } {
+                        ask(shard);
+                    }
                 }
-                Coldness::Cutoff(_) if need == Need::AllShards => is_due,
-                Coldness::Cutoff(_) => progress <= slowest && std::mem::take(&mut wants_help),
-            };
-            if is_asked {
+                Coldness::Cutoff(_) if is_due && share > 0.0 => cold.push((progress, shard)),
+                Coldness::Cutoff(_) | Coldness::Blocked => {}
+            }
+        }
+        cold.sort_unstable();
+        let mut wanted = (share * keys as f64).ceil() as usize;
+        for (_, shard) in cold {
+            if wanted > 0 {
                 ask(shard);
+                wanted = wanted.saturating_sub((self.of)(shard).keys_per_request());
             }
         }
     }
@@ -252,9 +302,9 @@ mod tests {
             self.seen_by(shard, NOW_MS).turn().may_sample(&self.reports[shard], NOW_MS)
         }
 
-        fn asked_by(&self, shard: usize, need: Need, now_ms: u64) -> Vec<usize> {
+        fn asked_by(&self, shard: usize, share: f64, now_ms: u64) -> Vec<usize> {
             let mut asked = Vec::new();
-            self.seen_by(shard, now_ms).for_each_to_ask(need, |shard| asked.push(shard));
+            self.seen_by(shard, now_ms).for_each_to_ask(share, |shard| asked.push(shard));
             asked
         }
     }
@@ -263,9 +313,9 @@ mod tests {
     fn a_warm_shard_asks_a_cold_one() {
         let node = Node::new(&[200, 250, 250, 210]);
         assert_eq!(node.seen_by(0, NOW_MS).turn().min_score, 250);
-        assert_eq!(node.asked_by(0, Need::OneShard, NOW_MS), [1]);
-        assert_eq!(node.asked_by(0, Need::AllShards, NOW_MS), [1, 2]);
-        assert!(node.asked_by(0, Need::Reports, NOW_MS).is_empty());
+        assert_eq!(node.asked_by(0, 0.001, NOW_MS), [1]);
+        assert_eq!(node.asked_by(0, 0.5, NOW_MS), [1, 2]);
+        assert!(node.asked_by(0, 0.0, NOW_MS).is_empty());
     }
 
     #[test]
@@ -287,17 +337,28 @@ mod tests {
         let node = Node::new(&[250, 200]);
         node.reports[1].sit_out(&node.seen_by(1, NOW_MS).turn());
         assert!(!node.may_sample(1));
-        assert!(node.asked_by(0, Need::Reports, NOW_MS + MIN_REPORT_AGE_MS).is_empty());
-        assert_eq!(node.asked_by(0, Need::Reports, NOW_MS + MAX_REPORT_AGE_MS), [1]);
+        assert!(node.asked_by(0, 0.0, NOW_MS + MIN_REPORT_AGE_MS).is_empty());
+        assert_eq!(node.asked_by(0, 0.0, NOW_MS + MAX_REPORT_AGE_MS), [1]);
         (0..KEYS * 2 / 32).for_each(|_| node.sample(0, 250, KEYS));
-        assert!(node.asked_by(0, Need::Reports, NOW_MS).is_empty());
-        assert_eq!(node.asked_by(0, Need::Reports, NOW_MS + MIN_REPORT_AGE_MS), [1]);
+        assert!(node.asked_by(0, 0.0, NOW_MS).is_empty());
+        assert_eq!(node.asked_by(0, 0.0, NOW_MS + MIN_REPORT_AGE_MS), [1]);
         // It missed two turnovers, and makes up for a quarter of one.
         node.sample(1, 250, KEYS);
         assert_eq!(node.reports[1].coldness(), Coldness::Cutoff(200));
         node.sample(1, 250, KEYS);
         let owed = (0..).take_while(|_| !node.may_sample(0)).inspect(|_| node.sample(1, 250, KEYS)).count();
         assert!((KEYS / 5..KEYS / 4).contains(&(owed * 32)), "{owed}");
+    }
+
+    #[test]
+    fn flushed_keys_go_first_unless_their_shard_is_stuck() {
+        let node = Node::new(&[250, 200, 250]);
+        node.reports[1].set_garbage(true);
+        assert_eq!(node.asked_by(0, 0.5, NOW_MS), [1]);
+        node.reports[1].set_coldness(Coldness::Blocked);
+        assert!(node.asked_by(0, 0.5, NOW_MS).is_empty() && node.reports[1].ask(NOW_MS));
+        let awaits = [MAX_ANSWER_MS, MAX_GARBAGE_WAIT_MS].map(|ms| node.seen_by(0, NOW_MS + ms).turn().awaits_garbage);
+        assert_eq!(awaits, [true, false]);
     }
 
     #[test]
@@ -310,8 +371,8 @@ mod tests {
         node.reports[1].set_coldness(Coldness::Blocked);
         assert_eq!(min_score(NOW_MS), 0);
         node.reports[1].set_coldness(Coldness::Unknown);
-        assert_eq!((min_score(NOW_MS), node.asked_by(0, Need::Reports, NOW_MS)), (u64::MAX, vec![1]));
+        assert_eq!((min_score(NOW_MS), node.asked_by(0, 0.0, NOW_MS)), (u64::MAX, vec![1]));
         node.reports[1].evictable.store(0, Relaxed);
-        assert_eq!((min_score(NOW_MS), node.asked_by(0, Need::AllShards, NOW_MS)), (0, vec![]));
+        assert_eq!((min_score(NOW_MS), node.asked_by(0, 0.5, NOW_MS)), (0, vec![]));
     }
 }

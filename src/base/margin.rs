@@ -1,0 +1,101 @@
+//! What a node takes beside its data and its memory in transit, and what a memory limit therefore leaves.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::cgroup;
+
+/// This fraction of the limit is for free space in the allocators' pages, which grows with the data and the shards.
+const MARGIN_DIVISOR: usize = 8;
+/// The program and its stacks.
+pub(super) const FIXED_BYTES: usize = 24 << 20;
+/// A serving shard's ring, receive buffers and partly filled pages.
+const SHARD_BYTES: usize = 2 << 20;
+/// The memory above `maxmemory` that allows one shard. Most of it is left for everything else.
+pub const SPARE_BYTES_PER_SHARD: usize = 16 << 20;
+/// Any limit allows this many shards.
+const MIN_SHARDS: usize = 2;
+/// What the kernel charges to a container for an idle connection, and for a request or reply in its socket.
+const SOCKET_BYTES: usize = 4 << 10;
+const SOCKET_BUFFER_BYTES: usize = 16 << 10;
+/// All shards' receive buffers take at most this fraction of the limit, which bounds the input of one tick.
+const RECEIVE_DIVISOR: usize = 128;
+
+static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
+
+pub(crate) fn set_connections(count: usize) {
+    if CONNECTIONS.load(Ordering::Relaxed) != count {
+        CONNECTIONS.store(count, Ordering::Relaxed);
+    }
+}
+
+/// A memory limit, with the part that the kernel is expected to take.
+#[derive(Clone, Copy)]
+pub(crate) struct Margin {
+    pub limit: usize,
+    pub kernel_bytes: usize,
+}
+
+impl Margin {
+    pub(crate) fn now() -> Margin {
+        let connections = cgroup::memory_limit().map_or(0, |_| CONNECTIONS.load(Ordering::Relaxed));
+        Margin::of(cgroup::available_bytes() as usize, connections)
+    }
+
+    pub(super) fn of(limit: usize, connections: usize) -> Margin {
+        // Of very many connections, most are idle.
+        let buffers = (connections * SOCKET_BUFFER_BYTES).min(limit / MARGIN_DIVISOR);
+        Margin { limit, kernel_bytes: connections * SOCKET_BYTES + buffers }
+    }
+
+    /// Returns the memory for the data and for everything in transit.
+    pub(crate) fn usable_bytes(self) -> usize {
+        self.limit.saturating_sub(self.limit / MARGIN_DIVISOR + FIXED_BYTES + self.kernel_bytes)
+    }
+
+    /// Returns the size to which a cache evicts: `maxmemory`, less the kernel's part as far as that has no other room.
+    pub(crate) fn eviction_target(self, maxmemory: usize, shards: usize) -> usize {
+        let least = maxmemory.saturating_sub(self.kernel_bytes).max(maxmemory / 2);
+        self.usable_bytes().saturating_sub(shards * SHARD_BYTES).clamp(least, maxmemory)
+    }
+
+    /// Returns the most data that the node can hold for a moment.
+    pub(crate) fn max_data_bytes(self) -> usize {
+        self.limit - self.limit / MARGIN_DIVISOR
+    }
+
+    /// Returns the most data that leaves room for a write of unknown size.
+    pub(crate) fn safe_data_bytes(self) -> usize {
+        self.limit - 2 * (self.limit / MARGIN_DIVISOR)
+    }
+
+    pub(crate) fn receive_bytes_per_shard(self, shards: usize) -> usize {
+        self.limit / RECEIVE_DIVISOR / shards.max(1)
+    }
+
+    /// Returns the number of shards that fit. A node without `maxmemory`, or with a high one, counts as having 75 %.
+    pub(crate) fn max_shards(self, maxmemory: usize) -> usize {
+        let data = Some(maxmemory).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX).min(self.safe_data_bytes());
+        ((self.limit - data) / SPARE_BYTES_PER_SHARD).max(MIN_SHARDS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_take_from_the_data_only_in_a_small_container() {
+        let target =
+            |mib: usize, connections| Margin::of(mib << 20, connections).eviction_target((3 * mib) << 18, 4) >> 20;
+        assert_eq!([256, 512, 2048].map(|mib| target(mib, 0)), [192, 384, 1536]);
+        assert_eq!([256, 512, 2048].map(|mib| target(mib, 2048)), [152, 376, 1536]);
+        assert_eq!(target(256, 1_000_000), 96);
+    }
+
+    #[test]
+    fn the_memory_above_maxmemory_bounds_the_shards() {
+        let shards = |mib: usize, maxmemory: usize| Margin::of(mib << 20, 0).max_shards(maxmemory << 20);
+        assert_eq!([0, 128, 384, 9000].map(|maxmemory| shards(512, maxmemory)), [8, 24, 8, 8]);
+        assert_eq!(shards(32, 0), 2);
+    }
+}

@@ -1,0 +1,143 @@
+//! Eviction between commands: at most one bounded step per tick, and the requests that shards send each other.
+
+use std::time::Duration;
+
+use super::coldness::Coldness;
+use super::{Evictor, Stop, own_report, reports};
+use crate::base::swarm::{rare_path, threshold};
+use crate::shard::limits::{EVICTABLE_PUBLISH_MS, EVICTIONS_PER_TURN};
+use crate::shard::{Message, Notice, Shard, ShardIo};
+
+/// The time after which a shard tries again while its keys are locked.
+const BLOCKED_RETRY_MS: u64 = 1;
+/// The time after which a shard with waiting writes looks again. No message reports room that deletions have made.
+const WAITING_RETRY_MS: u64 = 10;
+
+impl Evictor<'_> {
+    /// Schedules a step for the end of the tick.
+    pub(super) fn start_evicting(&mut self) {
+        self.data.eviction.step_at_ms = Some(0);
+    }
+
+    /// Starts eviction for an excess that no write has ended, such as that from a lower limit or a pause.
+    pub(crate) fn enforce_maxmemory(&mut self) {
+        self.data.eviction.budget.recount(self.env);
+        self.sample_time_above_limit();
+        let data = self.update_fullness();
+        // During a pause the steps could only poll. The end of the pause starts them.
+        if self.gates.memory_limit && !self.gates.paused && data > self.data.eviction.budget.target {
+            self.start_evicting();
+        }
+    }
+
+    /// Acts on another shard's request: evicts if there is an excess, and otherwise renews this shard's report.
+    pub(in crate::shard) fn on_request(&mut self) {
+        rare_path!("a shard evicts for another");
+        self.data.eviction.is_asked = true;
+        self.start_evicting();
+    }
+
+    fn step(&mut self, io: &mut ShardIo) {
+        let (env, eviction) = (self.env, &mut self.data.eviction);
+        let is_asked = std::mem::take(&mut eviction.is_asked);
+        (eviction.turn, eviction.step_at_ms) = (None, None);
+        if is_asked {
+            own_report(env).note_request_received();
+        }
+        if !self.gates.memory_limit {
+            return;
+        }
+        self.publish_evictable();
+        let (data, target) = (self.update_fullness(), self.data.eviction.budget.target);
+        let stop = self.evict(target, threshold!(EVICTIONS_PER_TURN), false);
+        if data > target {
+            self.publish_evictable();
+            let excess = self.update_fullness().saturating_sub(target);
+            self.ask_other_shards(io, excess);
+            self.wake_other_shards(io);
+        } else if is_asked {
+            self.renew_report();
+        }
+        let is_blocked = own_report(env).coldness() == Coldness::Blocked;
+        if is_blocked && stop != Stop::NoVictim {
+            own_report(env).set_coldness(Coldness::Unknown);
+        }
+        self.data.eviction.step_at_ms = match stop {
+            Stop::StepDone => Some(0),
+            Stop::NoVictim if is_blocked && !self.gates.paused => Some(env.now.steady_ms + BLOCKED_RETRY_MS),
+            Stop::NoVictim | Stop::OthersFirst | Stop::WithinLimit => None,
+        };
+    }
+
+    /// Samples keys without evicting any, so that the other shards learn how cold this one is by now.
+    fn renew_report(&mut self) {
+        let turn = self.turn();
+        match self.sample(&turn) {
+            Some(cutoff) if cutoff < turn.min_score => own_report(self.env).sit_out(&turn),
+            Some(_) => {}
+            None => _ = self.stop_without_victim(),
+        }
+        self.data.eviction.has_sampled = false;
+    }
+
+    /// Asks as many other shards as it takes to free `excess` bytes, and those whose reports are outdated.
+    fn ask_other_shards(&mut self, io: &mut ShardIo, excess: usize) {
+        let (env, eviction) = (self.env, &mut self.data.eviction);
+        eviction.has_sampled = false;
+        if env.shards() == 1 {
+            return;
+        }
+        let share = excess as f64 / (eviction.budget.target + excess).max(1) as f64;
+        reports(env, &self.data.policy).for_each_to_ask(share, |shard| {
+            if env.shared.of(shard).eviction.ask(env.now.steady_ms) {
+                io.post(shard, Message::Notice(Box::new(Notice::Evict)));
+            }
+        });
+    }
+
+    fn end_tick(&mut self, io: &mut ShardIo) {
+        let (env, eviction) = (self.env, &mut self.data.eviction);
+        let has_excess = std::mem::take(&mut eviction.has_written)
+            && eviction.budget.data_bytes(env) > eviction.budget.tolerated_bytes();
+        if has_excess || eviction.step_at_ms.is_some_and(|due_ms| due_ms <= env.now.steady_ms) {
+            self.step(io);
+        } else if eviction.has_sampled {
+            self.ask_other_shards(io, 0);
+        }
+        if std::mem::take(&mut self.data.eviction.has_evicted_while_full) {
+            self.wake_other_shards(io);
+        }
+        let is_stale = env.now.steady_ms.abs_diff(self.data.eviction.published_ms) >= EVICTABLE_PUBLISH_MS;
+        if is_stale || own_report(env).has_garbage() != self.data.has_garbage() {
+            self.publish_evictable();
+            self.sample_time_above_limit();
+        }
+    }
+}
+
+impl Shard {
+    /// Runs a step if one is due, and resumes the writes that have room.
+    #[inline]
+    pub(in crate::shard) fn end_eviction_tick(&mut self, io: &mut ShardIo) {
+        if !self.gates.memory_limit && self.data.eviction.step_at_ms.is_none() {
+            return;
+        }
+        self.evictor().end_tick(io);
+        if self.data.eviction.waiting.any() {
+            self.resume_writes_with_room(io);
+        }
+        if self.data.eviction.waiting.any() {
+            self.data.eviction.step_at_ms.get_or_insert(self.env.now.steady_ms + WAITING_RETRY_MS);
+        }
+    }
+
+    /// Requests the tick for the next step.
+    #[inline]
+    pub(in crate::shard) fn schedule_eviction(&self, io: &mut ShardIo) {
+        match self.data.eviction.step_at_ms.map(|due_ms| due_ms.saturating_sub(self.env.now.steady_ms)) {
+            None => {}
+            Some(0) => io.tick_again(),
+            Some(ms) => io.wake_within(Duration::from_millis(ms)),
+        }
+    }
+}

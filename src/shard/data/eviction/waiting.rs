@@ -1,0 +1,126 @@
+//! The writes that wait for room on a full node.
+//!
+//! A write waits on its client's shard. One that may store much more than it carries also waits on its key's shard, and
+//! within a MULTI block that holds locks. Other writes in flight run at once, as their bytes are in memory already.
+//!
+//! A shard publishes the size of the data that it awaits, and the shard that evicts that far wakes it.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use super::{Demand, Evictor, level, own_report};
+use crate::base::swarm::rare_path;
+use crate::runtime::{Core, SocketId};
+use crate::session::client::{Client, PauseReason};
+use crate::shard::limits::BLOCK_EVICTION_STALL;
+use crate::shard::orders::Order;
+use crate::shard::{Message, Shard, ShardIo};
+
+const BLOCK_POLL: Duration = Duration::from_millis(1);
+
+#[derive(Default)]
+pub(super) struct Waiting {
+    /// In the order of their arrival.
+    clients: Vec<(SocketId, Demand)>,
+    /// The demand of the commands from other executors that are held back. `Gates::lacks_room` mirrors it.
+    held: Option<Demand>,
+}
+
+impl Waiting {
+    #[inline]
+    pub(super) fn any(&self) -> bool {
+        !self.clients.is_empty() || self.held.is_some()
+    }
+}
+
+impl Evictor<'_> {
+    /// Returns whether a write has to wait, and starts eviction if so.
+    pub(crate) fn lacks_room(&mut self, demand: Demand) -> bool {
+        let data = self.update_fullness();
+        let lacks = self.gates.full && data > self.data.eviction.budget.admitting_bytes(level(self.env), demand);
+        if lacks {
+            self.start_evicting();
+        }
+        lacks
+    }
+
+    /// Parks the client and returns true if its command has to wait. The command is then retried later.
+    #[cold]
+    pub(crate) fn waits_for_memory(&mut self, client: &mut Client, demand: Demand) -> bool {
+        let waits = self.lacks_room(demand);
+        if waits {
+            rare_path!("a client meets full memory");
+            client.paused_by.add(PauseReason::MEMORY);
+            self.data.eviction.waiting.clients.push((client.socket, demand));
+        }
+        waits
+    }
+
+    /// Returns whether writes from other executors have to wait. If so, `Gates::lacks_room` is on until they may run.
+    pub(crate) fn holds_back(&mut self, demand: Demand) -> bool {
+        if !self.gates.lacks_room && self.lacks_room(demand) {
+            rare_path!("a batch meets full memory");
+            (self.data.eviction.waiting.held, self.gates.lacks_room) = (Some(demand), true);
+        }
+        self.gates.lacks_room
+    }
+
+    /// Lets the next command of a block add `maxmemory`, if all that the block has stored can be evicted after it.
+    pub(crate) fn renew_ceiling(&mut self) {
+        if self.may_evict() && !self.data.policy.kind.is_volatile() {
+            self.data.encodings.memory.base_bytes = self.data.bytes_of_node(self.env);
+        }
+    }
+
+    /// Wakes the other shards whose writes have room now.
+    pub(super) fn wake_other_shards(&mut self, io: &mut ShardIo) {
+        let data = self.data.eviction.budget.data_bytes(self.env);
+        for shard in (0..self.env.shards()).filter(|shard| *shard != self.env.id) {
+            let awaited = &self.env.shared.of(shard).eviction.awaited_bytes;
+            if awaited.load(Relaxed) > data && awaited.swap(0, Relaxed) > 0 {
+                io.post(shard, Message::order(Order::Wake));
+            }
+        }
+    }
+}
+
+impl Shard {
+    pub(super) fn resume_writes_with_room(&mut self, io: &mut ShardIo) {
+        let data = self.evictor().update_fullness();
+        let (eviction, is_full, mut awaited) = (&mut self.data.eviction, self.gates.full, 0);
+        let mut fits = |demand| {
+            let admitting = eviction.budget.admitting_bytes(level(&self.env), demand);
+            let fits = !is_full || data <= admitting;
+            if fits {
+                io.tick_again()
+            } else {
+                awaited = admitting.max(awaited)
+            }
+            fits
+        };
+        eviction.waiting.held.take_if(|demand| fits(*demand));
+        self.gates.lacks_room = eviction.waiting.held.is_some();
+        for (socket, _) in eviction.waiting.clients.extract_if(.., |(_, demand)| fits(*demand)) {
+            self.clients.resume_socket(&self.env.commands, socket, PauseReason::MEMORY);
+        }
+        own_report(&self.env).awaited_bytes.store(awaited, Relaxed);
+    }
+}
+
+/// Waits until the next command of a block has room. Returns false if eviction stalls, for the block may have locked all
+/// the keys that are left.
+pub(in crate::shard) async fn wait_within_block(core: &Rc<Core<Shard>>) -> bool {
+    rare_path!("a block waits for eviction");
+    let (mut least, mut progressed) = (usize::MAX, Instant::now());
+    while core.with(|shard, _| shard.evictor().lacks_room(Demand::OPEN_ENDED)) {
+        let data = core.with(|shard, _| shard.evictor().update_fullness());
+        if data < least {
+            (least, progressed) = (data, Instant::now());
+        } else if progressed.elapsed() >= BLOCK_EVICTION_STALL {
+            return false;
+        }
+        core.tasks.sleep(BLOCK_POLL).await;
+    }
+    true
+}

@@ -1,0 +1,146 @@
+//! A full cache: a write waits only for its own room, flushed keys go before live ones, and no write that fits gets OOM.
+
+use crate::common::{Conn, Kind, Node, Reply, data_bytes, info_field, info_number, wait_until, wait_until_data_fits};
+
+fn cache(shards: usize, policy: &str) -> (Node, Conn) {
+    let node =
+        Node::start(Kind::Basalt(shards), &[("maxmemory-policy", policy), ("shards-active", &shards.to_string())]);
+    let conn = node.conn();
+    (node, conn)
+}
+
+fn leave_room(conn: &mut Conn, bytes: u64) -> u64 {
+    let limit = data_bytes(conn) + bytes;
+    conn.ok(&format!("CONFIG SET maxmemory {limit}"));
+    limit
+}
+
+/// Runs a pipeline in which nothing may fail.
+#[track_caller]
+fn run(conn: &mut Conn, lines: &str) -> Vec<Reply> {
+    conn.send_raw(lines.as_bytes()).unwrap();
+    let replies: Vec<Reply> = lines.lines().map(|_| conn.read().unwrap()).collect();
+    assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+    replies
+}
+
+/// Returns `count` copies of a line, each with its number in place of `@`.
+fn numbered(line: &str, count: usize) -> String {
+    (0..count).map(|n| line.replace('@', &n.to_string()) + "\n").collect()
+}
+
+#[test]
+fn writes_run_while_a_large_excess_is_evicted() {
+    const KEYS: i64 = 400_000;
+    for (shards, is_lowered) in [(1, true), (3, true), (1, false)] {
+        let (_node, mut conn) = cache(shards, "allkeys-lru");
+        conn.ok(&format!("DEBUG POPULATE {KEYS}"));
+        conn.ok("CONFIG SET maxmemory-samples 64");
+        let half = leave_room(&mut conn, 0) / 2;
+        let cause = if is_lowered { format!("CONFIG SET maxmemory {half}") } else { format!("SETRANGE huge {half} x") };
+        let writes = format!("{}SETRANGE padded 100000 x\nSET last 1", numbered("SET new@ 1", 10));
+        let left = run(&mut conn, &format!("{cause}\n{writes}\nDBSIZE\n")).pop().unwrap().int();
+        assert!(left > KEYS * 7 / 10, "{cause} on {shards} shards: the writes waited until {left} keys were left");
+        let limit = info_number(&mut conn, "maxmemory");
+        wait_until_data_fits(&mut conn, limit);
+    }
+}
+
+#[test]
+fn flushed_keys_go_before_live_keys_and_refusals() {
+    let cases =
+        [(1, "allkeys-lru", false), (3, "allkeys-lfu", false), (3, "noeviction", false), (2, "allkeys-lru", true)];
+    for (shards, policy, saves) in cases {
+        let (mut node, mut conn) = cache(shards, policy);
+        run(&mut conn, "SELECT 1\nDEBUG POPULATE 5000 login 100\nSELECT 0\nDEBUG POPULATE 300000\n");
+        if saves {
+            node.set("rdb-key-save-delay", "1000");
+            conn.ok("BGSAVE");
+        }
+        leave_room(&mut conn, 500_000);
+        run(&mut conn, &format!("FLUSHDB ASYNC\n{}", numbered("SETRANGE page@ 10000 x", 500)));
+        assert_eq!(info_number(&mut conn, "evicted_keys"), 0, "{policy} on {shards} shards");
+        if saves {
+            node.set("rdb-key-save-delay", "0");
+            wait_until("the save ends", || info_number(&mut conn, "rdb_bgsave_in_progress") == 0);
+            node.kill();
+            node.restart();
+            wait_until("the file has the flushed keys", || node.conn().cmd("DBSIZE") == Reply::Int(300_000));
+        }
+    }
+}
+
+#[test]
+fn reads_on_many_shards_evict_nothing() {
+    let (node, mut conn) = cache(63, "allkeys-lru");
+    conn.ok("DEBUG POPULATE 20000 key 100");
+    let mut readers: Vec<Conn> = (0..126).map(|_| node.conn()).collect();
+    // The queues that those commands have used are freed by then.
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    // Each shard adds its statistics of GET.
+    leave_room(&mut conn, 63 * 32_000);
+    let reads = numbered("GET key:@", 300);
+    for _ in 0..4 {
+        readers.iter_mut().for_each(|reader| reader.send_raw(reads.as_bytes()).unwrap());
+        readers.iter_mut().for_each(|reader| (0..300).for_each(|_| _ = reader.read().unwrap()));
+        conn.ok("SET written 1");
+    }
+    assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
+}
+
+#[test]
+fn short_commands_that_store_much_are_not_refused() {
+    let (_node, mut conn) = cache(3, "allkeys-lru");
+    for line in ["SETBIT a@ 8000000 1", "BITFIELD b@ SET u8 #1000000 1", "BF.RESERVE c@ 0.01 800000"] {
+        run(&mut conn, "CONFIG SET maxmemory 0\nFLUSHALL\nDEBUG POPULATE 40000 small 300\n");
+        let limit = leave_room(&mut conn, 0);
+        // The reads let the node take many commands at once.
+        run(&mut conn, &(numbered("GET small:@", 2000) + &numbered(line, 100)));
+        wait_until_data_fits(&mut conn, limit);
+    }
+}
+
+#[test]
+fn a_block_of_copies_runs_whole() {
+    for shards in [1, 3] {
+        let (_node, mut conn) = cache(shards, "allkeys-lru");
+        run(&mut conn, "DEBUG POPULATE 30000 small 300\nSETRANGE source 4000000 x\n");
+        let limit = leave_room(&mut conn, 200_000);
+        let block = format!("MULTI\n{}DEL source\nEXEC\n", numbered("COPY source copy@", 5));
+        assert_eq!(run(&mut conn, &block).pop().unwrap().items(), vec![Reply::Int(1); 6]);
+        wait_until_data_fits(&mut conn, limit);
+    }
+}
+
+#[test]
+fn info_gives_the_time_that_writers_have_waited() {
+    let (_node, mut conn) = cache(1, "allkeys-lru");
+    let waited = |conn: &mut Conn, reason: &str| info_field(conn, &format!("write_wait_{reason}")).unwrap() != "usec=0";
+    conn.ok("DEBUG POPULATE 300000");
+    leave_room(&mut conn, 0);
+    run(&mut conn, &numbered("SETRANGE large@ 2000000 x", 4));
+    assert!(waited(&mut conn, "eviction") && !waited(&mut conn, "disk"));
+    conn.ok("CONFIG RESETSTAT");
+    assert!(!waited(&mut conn, "eviction"));
+}
+
+#[test]
+fn a_pipeline_of_copies_evicts_only_colder_keys() {
+    let (_node, mut conn) = cache(8, "volatile-ttl");
+    run(
+        &mut conn,
+        &(numbered("SETRANGE cold@ 10000 x\nEXPIRE cold@ 999", 3000) + "SETRANGE {a} 900000 x\nEXPIRE {a} 999999\n"),
+    );
+    let limit = leave_room(&mut conn, 0);
+    run(&mut conn, &(numbered("TTL cold@", 500) + &numbered("COPY {a} {a}@", 16)));
+    wait_until_data_fits(&mut conn, limit);
+    assert_eq!(conn.ok("KEYS {a}*").items().len(), 17);
+}
+
+#[test]
+fn one_evictable_key_does_not_lift_the_bound_of_a_block() {
+    let (_node, mut conn) = cache(1, "volatile-lru");
+    run(&mut conn, "CONFIG SET maxmemory 10mb\nSETEX small 999 1\n");
+    run(&mut conn, &format!("MULTI\nGET small\n{}EXEC\n", numbered("SETRANGE large@ 2000000 x", 30)));
+    assert!(data_bytes(&mut conn) < 25 << 20);
+}
