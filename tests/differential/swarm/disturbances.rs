@@ -68,7 +68,7 @@ pub(super) fn run(nodes: &Nodes, rng: &mut Rng) {
 }
 
 /// A node may refuse many of these commands, for example while it loads or saves.
-fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
+pub(super) fn disturb(nodes: &Nodes, disturbance: Disturbance, rng: &mut Rng) {
     let (plan, index) = (nodes.plan, rng.below(nodes.all.len()));
     let (node, replica, topology) = (&nodes.all[index], &nodes.all[nodes.replica_index()], plan.topology);
     match disturbance {
@@ -132,7 +132,8 @@ fn restart(nodes: &Nodes, index: usize, is_graceful: bool) {
 
 /// Begins a round: makes the cache nearly full, and memory in transit short, as far as the plan has that.
 pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
-    let mut lines = Vec::new();
+    let delay = nodes.plan.settings.iter().filter(|line| line.starts_with("rdb-key-save-delay"));
+    let mut lines: Vec<String> = delay.map(|line| format!("CONFIG SET {line}")).collect();
     if nodes.plan.eviction.is_some() {
         let room = (nodes.plan.max_value_bytes * 10).clamp(200_000, 3_000_000) as i64;
         lines.push(format!("CONFIG SET maxmemory {}", checks::data_bytes(nodes) + rng.between(0, room)));
@@ -144,7 +145,7 @@ pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
         lines.push(match rng.below(if nodes.has_hooks.load(SeqCst) { 10 } else { 2 }) {
             0 => format!("CONFIG SET client-output-buffer-limit 'normal {bytes} 0 0'"),
             1 => format!("CONFIG SET maxmemory-clients {}", 10 * bytes),
-            2 => format!("DEBUG SHORT-MEMORY 0 {}", rng.pick(&[4, 16]) << 20),
+            2 | 3 => format!("DEBUG SHORT-MEMORY 0 {}", rng.pick(&[2, 4, 16]) << 20),
             _ => format!("DEBUG SHORT-MEMORY {} 0", rng.pick(&[8, 20, 100])),
         });
     }
@@ -154,6 +155,7 @@ pub(super) fn limit_memory(nodes: &Nodes, rng: &mut Rng) {
 
 pub(super) fn end_shortage(nodes: &Nodes) {
     for node in &nodes.all {
+        node.hurry_snapshots();
         if nodes.has_hooks.load(SeqCst) {
             node.ok("DEBUG SHORT-MEMORY 0 0");
         }

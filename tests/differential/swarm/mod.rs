@@ -6,10 +6,12 @@
 //!
 //! | client | its replies must |
 //! |---|---|
+//! | `cache.rs` | include no OOM while cold keys are left, and show that hot keys have stayed |
 //! | `compared.rs` | equal those of Redis, or of a plain one-shard Basalt for commands that Redis 7.0 lacks |
 //! | `ledger.rs` | show the last acknowledged version of each key, also across evictions, failovers and restarts |
 //! | `messages.rs` | carry each published or queued message once and in order |
 //! | `noise.rs` | be one per command, and show no half of an atomic write |
+//! | `rereading.rs` | be the same in a long pipeline as alone |
 //!
 //! A client may be closed or refused only while a disturbance explains that. A wrong or missing reply always fails.
 //!
@@ -17,6 +19,7 @@
 //! `BASALT_TEST_SEED` alone repeats one. A seed fixes all choices but not the timing, so a rare fault may need several
 //! repeats.
 
+mod cache;
 mod checks;
 mod client;
 mod compared;
@@ -27,6 +30,7 @@ mod messages;
 mod nodes;
 mod noise;
 mod plan;
+mod rereading;
 mod templates;
 
 use std::collections::BTreeMap;
@@ -40,6 +44,7 @@ use compared::References;
 use ledger::Ledger;
 use nodes::Nodes;
 use plan::Plan;
+use rereading::Reads;
 
 const DEFAULT_SECONDS: u64 = 60;
 /// A run of this length must reach every rare path. The rarest take about 150 seeds on average.
@@ -78,10 +83,12 @@ fn run(nodes: &Nodes) {
     nodes.start_all();
     let (references, empty_bytes) = (References::start(plan), checks::data_bytes(nodes));
     let mut ledgers: Vec<Ledger> = (0..plan.ledgers).map(|number| Ledger::new(number, &mut rng)).collect();
+    cache::run(nodes, &mut Rng::new(plan.seed.rotate_left(32)));
     noise::fill(nodes, &mut rng);
+    let reads = (plan.rereaders > 0).then(|| Reads::prepare(nodes, &mut rng).ok()).flatten().unwrap_or_default();
     for _ in 0..ROUNDS {
         disturbances::limit_memory(nodes, &mut rng);
-        run_round(nodes, &references, &mut ledgers, &mut rng);
+        run_round(nodes, &references, &reads, &mut ledgers, &mut rng);
         disturbances::end_shortage(nodes);
         checks::assert_clients_are_gone(nodes);
         checks::assert_data_fits(nodes);
@@ -126,7 +133,7 @@ impl Drop for End<'_> {
     }
 }
 
-fn run_round(nodes: &Nodes, references: &References, ledgers: &mut [Ledger], rng: &mut Rng) {
+fn run_round(nodes: &Nodes, references: &References, reads: &Reads, ledgers: &mut [Ledger], rng: &mut Rng) {
     let (round, plan) = (&Round { nodes, is_over: AtomicBool::new(false) }, nodes.plan);
     references.reuse_databases();
     std::thread::scope(|scope| {
@@ -140,6 +147,9 @@ fn run_round(nodes: &Nodes, references: &References, ledgers: &mut [Ledger], rng
         }
         for seed in seeds.by_ref().take(plan.noisy) {
             scope.spawn(move || round.repeat(seed, |rng| noise::run(round, rng)));
+        }
+        for seed in seeds.by_ref().take(plan.rereaders) {
+            scope.spawn(move || round.repeat(seed, |rng| reads.run(round, rng)));
         }
         for seed in seeds.take(plan.messengers) {
             scope.spawn(move || round.repeat(seed, |rng| messages::run(round, rng)));

@@ -102,8 +102,16 @@ impl Node {
         Info::parse(&self.cmd("INFO").text())
     }
 
+    /// The delay applies to each chunk, so a snapshot in tiny chunks would take minutes.
+    pub(super) fn hurry_snapshots(&self) {
+        self.cmd("CONFIG SET rdb-key-save-delay 0");
+    }
+
     /// Ends the process with SIGTERM or SIGKILL.
     pub(super) fn stop(&self, is_graceful: bool) {
+        if is_graceful {
+            self.hurry_snapshots();
+        }
         let mut server = self.server().take().expect("a node that was started");
         assert!(server.running(), "the node on port {} has crashed", self.port);
         assert!(!is_graceful || server.stop().success(), "the node on port {} failed to shut down", self.port);

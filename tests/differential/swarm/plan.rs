@@ -16,6 +16,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("COMMANDS_PER_TURN", 1),
     ("DIRECT_RECEIVE_BYTES", 100),
     ("EVICTIONS_PER_COMMAND", 1),
+    ("EVICTIONS_PER_TURN", 4),
     ("FRAGMENT_KEYS", 1),
     ("FREE_PER_TURN", 4),
     ("HUGE_BYTES", 1000),
@@ -29,6 +30,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MAX_DIRECTLY_WRITTEN_BYTES", 16),
     ("MAX_ELEMENTS_PER_STEP", 1),
     ("MAX_IMMEDIATE_ELEMENTS", 1),
+    ("MAX_INTAKE_PLACES", 1),
     ("MAX_IN_FLIGHT_BYTES", 500),
     ("MAX_KEPT_BYTES", 100_000),
     ("MAX_PENDING_REPLIES", 4),
@@ -44,6 +46,7 @@ pub(super) const THRESHOLDS: &[(&str, usize)] = &[
     ("MIN_SPLIT_STRING_BYTES", 2000),
     ("OUTPUT_PAUSE_BYTES", 32 << 10),
     ("OUTPUT_PER_TURN_BYTES", 200),
+    ("OVERSHOOT_BYTES", 10_000),
     ("PARCEL_BYTES", 200),
     ("PIECE_BYTES", 100),
     ("REUSED_BUNDLE_BYTES", 16),
@@ -131,6 +134,7 @@ pub(super) struct Plan {
     pub ledgers: usize,
     pub noisy: usize,
     pub messengers: usize,
+    pub rereaders: usize,
 }
 
 impl Plan {
@@ -146,7 +150,7 @@ impl Plan {
             topology,
             thresholds: thresholds.collect(),
             shards: (0..nodes)
-                .map(|_| if rng.chance(10) { rng.pick(&[7, 16, 63]) } else { rng.pick(&[1, 2, 2, 3, 4]) })
+                .map(|_| if rng.chance(10) { rng.pick(&[7, 16, 63]) } else { rng.pick(&[1, 1, 2, 3, 4]) })
                 .collect(),
             balance: one_of(rng, "no|no|no|yes|shuffle|shuffle"),
             has_tls: rng.chance(5),
@@ -163,8 +167,16 @@ impl Plan {
             ledgers: 1 + rng.below(if eviction.is_some() { 4 } else { 2 }),
             noisy: rng.below(4),
             messengers: rng.pick(&[0, 0, 1, 2]),
+            rereaders: if eviction.is_some() { 0 } else { rng.pick(&[0, 2, 8, 8]) },
         };
+        if rng.chance(2) {
+            // A slow link: commands run while earlier replies are still being sent.
+            let (send, turn) = (plan.max_value_bytes / 100 + 50, size_up_to(rng, 200));
+            plan.thresholds.insert_str(0, &format!("SEND_BYTES={send} OUTPUT_PER_TURN_BYTES={turn} BLOCK_BYTES=16 "));
+        }
         if plan.has_shortages {
+            // A refusal can harm only the clients whose requests arrive together.
+            plan.disturbances.extend([Disturbance::Freeze; 4]);
             // Ledgers resume at once after they are closed, and keep their data.
             plan.ledgers += 2;
             // A buffer that is reused never asks for memory. The first value of a name counts.

@@ -78,9 +78,8 @@ impl Templates {
 
     pub(super) fn steps(&self, rng: &mut Rng) -> Vec<Step> {
         let step = |args: Args| {
-            let is_unordered =
-                matches!(&args[0][..], b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SINTER" | b"SUNION" | b"SDIFF");
-            Step::Command(args, if is_unordered { Compare::AnyOrder } else { Compare::Exact })
+            let compare = if is_unordered(&args) { Compare::AnyOrder } else { Compare::Exact };
+            Step::Command(args, compare)
         };
         self.sequence(rng).into_iter().map(step).collect()
     }
@@ -112,6 +111,10 @@ impl Templates {
         let all = head.split(' ').chain(std::iter::repeat_n(repeated, count).flat_map(str::split_whitespace));
         all.map(|word| fill(one_of(rng, word), self.max_value_bytes / count, rng)).collect()
     }
+}
+
+pub(super) fn is_unordered(args: &Args) -> bool {
+    matches!(&args[0][..], b"HKEYS" | b"HVALS" | b"SMEMBERS" | b"SINTER" | b"SUNION" | b"SDIFF")
 }
 
 fn fill(word: &str, max_value_bytes: usize, rng: &mut Rng) -> Vec<u8> {
