@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from harness.cache.bursts import bursts
 from harness.cache.common import verdict
 from harness.cache.compression import compression
 from harness.cache.container import container
@@ -19,6 +20,7 @@ from harness.cache.hits import hits
 from harness.cache.latency import latency
 from harness.cache.memory import overhead, resident
 from harness.cache.value_types import TYPES, types
+from harness.cache.writes import halving, sizes
 from harness.programs import Program, parse_build, run_script
 from harness.tables import Row
 from scaling import positive
@@ -59,11 +61,15 @@ def parse_arguments(words: list[str]) -> argparse.Namespace:
     add(container, limit=(str, "512m"), maxmemory=(str, "75%"), **load)
     add(overhead, keys=(positive, "1000000"), shards=(numbers, "0,1,3"), settle=(float, "2"))
     add(evicting, maxmemory=(str, "64mb"), policies=policies, peer_policy=(str, "allkeys-lru"), rounds=(positive, "15"))
+    add(sizes, sizes=(numbers, "100,1000,16000,300000,6000000"), rounds=(positive, "7"))
+    add(halving, keys=(positive, "5000000"), shards=(numbers, "0"), rounds=(positive, "5"))
+    burst: dict[str, Option] = {"clients": (positive, "2000"), "size": (positive, "10000"), "rounds": (positive, "12")}
+    add(bursts, limits=(numbers, "256,512,2048"), shards=(numbers, "0,1,63"), **burst)
     replays = add(hits, policies=policies, shards=(numbers, "1,4"))
     replays.add_argument("--no-estimates", action="store_true", help="leave out the replays at other sizes")
     replays.add_argument("traces", metavar="TRACE", nargs="+", type=Path, help="one key per line; may end in .xz")
-    sizes = {"maxmemory": (str, "64mb"), "policy": (str, POLICY)}
-    compressing = add(compression, keys=(positive, "100000"), shards=(int, "0"), rounds=(positive, "21"), **sizes)
+    limit = {"maxmemory": (str, "64mb"), "policy": (str, POLICY)}
+    compressing = add(compression, keys=(positive, "100000"), shards=(int, "0"), rounds=(positive, "21"), **limit)
     compressing.add_argument("--no-latency", action="store_true", help="leave out p99 while values are compressed")
     add(latency, keys=(positive, "3000000"), shards=(numbers, "1,2"), rounds=(positive, "3"))
     return parser.parse_args(words)
