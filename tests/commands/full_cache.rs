@@ -71,20 +71,24 @@ fn flushed_keys_go_before_live_keys_and_refusals() {
 }
 
 #[test]
-fn reads_on_many_shards_evict_nothing() {
+fn the_buffers_of_reads_on_many_shards_evict_nothing() {
     let (node, mut conn) = cache(63, "allkeys-lru");
     conn.ok("DEBUG POPULATE 20000 key 100");
     let mut readers: Vec<Conn> = (0..126).map(|_| node.conn()).collect();
-    // The queues that those commands have used are freed by then.
-    std::thread::sleep(std::time::Duration::from_millis(500));
-    // Each shard adds its statistics of GET.
-    leave_room(&mut conn, 63 * 32_000);
     let reads = numbered("GET key:@", 300);
-    for _ in 0..4 {
-        readers.iter_mut().for_each(|reader| reader.send_raw(reads.as_bytes()).unwrap());
-        readers.iter_mut().for_each(|reader| (0..300).for_each(|_| _ = reader.read().unwrap()));
-        conn.ok("SET written 1");
-    }
+    let mut read_and_write = |conn: &mut Conn| {
+        for _ in 0..4 {
+            readers.iter_mut().for_each(|reader| reader.send_raw(reads.as_bytes()).unwrap());
+            readers.iter_mut().for_each(|reader| (0..300).for_each(|_| _ = reader.read().unwrap()));
+            conn.ok("SET written 1");
+        }
+    };
+    // What a shard allocates for its first GETs and keeps, such as their statistics, counts as data.
+    read_and_write(&mut conn);
+    // Idle shards free their buffers.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    leave_room(&mut conn, 63 * 32_000);
+    read_and_write(&mut conn);
     assert_eq!(info_number(&mut conn, "evicted_keys"), 0);
 }
 
