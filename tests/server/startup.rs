@@ -325,6 +325,8 @@ fn writers_wait_while_a_primary_shuts_down() {
     // A second SHUTDOWN gets the same outcome as the first.
     second.send(&["SHUTDOWN"]).unwrap();
     wait_until("the second one has asked", || primary.log().matches("User requested shutdown").count() > 21);
+    // The log line precedes the request to the control core. This waits until every shard has sent what it had.
+    admin.ok("CLIENT LIST");
     admin.ok("SHUTDOWN ABORT");
     assert_eq!(writer.read().unwrap().text(), "OK");
     assert!(conn.read().unwrap().is_error() && second.read().unwrap().is_error());
