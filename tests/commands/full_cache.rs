@@ -148,3 +148,24 @@ fn one_evictable_key_does_not_lift_the_bound_of_a_block() {
     run(&mut conn, &format!("MULTI\nGET small\n{}EXEC\n", numbered("SETRANGE large@ 2000000 x", 30)));
     assert!(data_bytes(&mut conn) < 25 << 20);
 }
+
+/// Writes wait for eviction on several shards, and a pause suspends it.
+#[test]
+fn readers_do_not_wait_for_eviction_during_a_pause() {
+    let (node, mut conn) = cache(3, "allkeys-lru");
+    conn.ok("DEBUG POPULATE 400000");
+    conn.ok("CONFIG SET maxmemory-samples 64");
+    let mut writers = [(); 6].map(|()| node.conn());
+    let limit = leave_room(&mut conn, 0);
+    for (n, writer) in writers.iter_mut().enumerate() {
+        writer.send_raw(numbered(&format!("SETRANGE large:{n}:@ 2000000 x"), 4).as_bytes()).unwrap();
+    }
+    wait_until("writers wait", || info_field(&mut conn, "write_wait_eviction").unwrap() != "usec=0");
+    conn.ok("CLIENT PAUSE 600000 WRITE");
+    (0..6).for_each(|_| _ = run(&mut node.conn(), &numbered("STRLEN key:@", 30)));
+    conn.ok("CLIENT UNPAUSE");
+    for writer in &mut writers {
+        (0..4).for_each(|_| assert_eq!(writer.read().unwrap().int(), 2_000_001));
+    }
+    wait_until_data_fits(&mut conn, limit);
+}
