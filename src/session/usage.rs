@@ -34,11 +34,11 @@ impl Usage {
         self.burst_ns = self.burst_ns.saturating_add(nanoseconds);
     }
 
-    /// Takes off the time for copying large values. Keeping them for a later time slice would copy them too.
+    /// Adds a turn without its time for copying large values. Keeping them for a later time slice would copy them too.
     #[inline]
-    pub(crate) fn discount_values(&mut self, request_bytes: usize, commands: u64) {
+    pub(crate) fn add_turn(&mut self, nanoseconds: u64, request_bytes: usize, commands: u64) {
         let value_bytes = (request_bytes as u64).saturating_sub(commands * SMALL_REQUEST_BYTES);
-        self.burst_ns = self.burst_ns.saturating_sub(value_bytes / COPIED_BYTES_PER_NS);
+        self.add(nanoseconds.saturating_sub(value_bytes / COPIED_BYTES_PER_NS));
     }
 
     #[inline]
@@ -65,6 +65,16 @@ mod tests {
         assert!(is_heavy_after(&[LONG_BURST_NS, 0].repeat(100)));
         assert!(!is_heavy_after(&[LONG_BURST_NS - 1; 5]));
         usage.add(VERY_LONG_BURST_NS);
+        assert!(usage.is_heavy());
+    }
+
+    #[test]
+    fn large_values_make_a_client_neither_heavy_nor_light() {
+        let mut usage = Usage::default();
+        usage.add_turn(VERY_LONG_BURST_NS, 4 << 20, 256);
+        assert!(!usage.is_heavy());
+        usage.add(VERY_LONG_BURST_NS);
+        usage.add_turn(1, 4 << 20, 256);
         assert!(usage.is_heavy());
     }
 }

@@ -216,7 +216,8 @@ impl Shard {
         self.transactions.runs.current = None;
         input.parser.reset();
         input.bytes.remove(0..consumed);
-        self.charge_turn(client, began, bytes_before, is_heavy);
+        let nanoseconds = self.charge_turn(client, began, bytes_before, is_heavy);
+        client.traffic.usage.add(nanoseconds);
     }
 
     /// Returns a command's hints if it can run now as part of the run `number`.

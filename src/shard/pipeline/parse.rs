@@ -130,23 +130,23 @@ impl Shard {
         let turn = Turn { enough_bytes: bytes_before + self.client_memory.turn_bytes(), slice_end };
         let commands_before = client.traffic.commands;
         let stopped = self.parse_and_execute(io, connection, bytes, turn);
-        self.charge_turn(&mut connection.client, began, bytes_before, is_heavy);
+        let nanoseconds = self.charge_turn(&connection.client, began, bytes_before, is_heavy);
         let traffic = &mut connection.client.traffic;
-        traffic.usage.discount_values(stopped.0, traffic.commands - commands_before);
+        traffic.usage.add_turn(nanoseconds, stopped.0, traffic.commands - commands_before);
         stopped
     }
 
-    /// Accounts for the time and output of a client's commands, given the clock and its buffered output before them.
+    /// Charges the tick for a client's commands, given the clock and its buffered output before them. Returns their time.
     #[inline]
-    pub(super) fn charge_turn(&mut self, client: &mut Client, began: u64, bytes_before: usize, is_heavy: bool) {
+    pub(super) fn charge_turn(&mut self, client: &Client, began: u64, bytes_before: usize, is_heavy: bool) -> u64 {
         let output_bytes = client.buffered_output_bytes().saturating_sub(bytes_before);
         self.client_memory.tick.note_output(output_bytes);
         self.client_memory.note_replies(output_bytes, self.env.now.steady_ms);
         let nanoseconds = self.metrics.nanoseconds_since(began);
-        client.traffic.usage.add(nanoseconds);
         if is_heavy {
             self.fairness.charge(nanoseconds);
         }
+        nanoseconds
     }
 
     /// Executes the commands in `bytes` until the client pauses or reaches a limit in `turn`.
