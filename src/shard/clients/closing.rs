@@ -113,16 +113,9 @@ impl Shard {
         let gone = sockets.iter().zip(net::detect_hang_ups(&fds)).filter(|(_, gone)| *gone);
         for (socket, _) in gone {
             // Unread input must be executed first, unless the client is blocked: then its later commands never run.
-            let Some(Connection { input, client }) = self.clients.get_mut(*socket) else { continue };
-            if client.blocked.is_none() && io.unread_bytes(*socket) > 0 {
-                continue;
-            }
-            input.ended = true;
-            if client.paused_by.any() || input.is_empty() {
-                self.serve(io, *socket, |_, _, _| ());
-            } else {
-                // Its remaining commands must run within a tick.
-                self.clients.schedule(*socket);
+            let waits = self.clients.get(*socket).is_some_and(|client| client.blocked.is_some());
+            if waits || io.unread_bytes(*socket) == 0 {
+                self.serve(io, *socket, |_, _, connection| connection.input.ended = true);
             }
         }
     }

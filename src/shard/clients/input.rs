@@ -56,7 +56,14 @@ impl Shard {
 
     /// Resumes processing a client's input after a pause.
     pub(in crate::shard) fn resume_input(&mut self, io: &mut ShardIo, socket: SocketId) {
-        self.serve(io, socket, |shard, io, connection| shard.receive(io, connection, &[]));
+        self.serve(io, socket, |shard, io, connection| {
+            shard.receive(io, connection, &[]);
+            if connection.input.ended && !connection.client.paused_by.any() {
+                // What is left will never become a whole command.
+                connection.input.bytes.free();
+                connection.input.parser.reset();
+            }
+        });
     }
 
     /// Runs `f` on a connection, then applies input flow control and closes the connection if necessary.
@@ -72,10 +79,6 @@ impl Shard {
         }
         let disposition = self.with_connection(socket, |shard, connection| {
             f(shard, io, connection);
-            if connection.input.ended && !connection.client.paused_by.any() && !connection.input.is_empty() {
-                // The client may have just been resumed, and would end below before its turn.
-                shard.receive(io, connection, &[]);
-            }
             if connection.client.session.modes.from_primary {
                 shard.clients.mark_for_flush(&mut connection.client);
             }
@@ -143,7 +146,7 @@ fn regulate_input(
         return Disposition::Keep;
     }
     if input.ended {
-        return finish_input(clients, client);
+        return finish_input(clients, connection);
     }
     if client.paused_by.has(PauseReason::MOVING) {
         return Disposition::Keep;
@@ -175,7 +178,7 @@ fn regulate_input(
 }
 
 /// Ends a half-closed client once all its commands have been executed.
-fn finish_input(clients: &mut ClientTable, client: &mut Client) -> Disposition {
+fn finish_input(clients: &mut ClientTable, Connection { input, client }: &mut Connection) -> Disposition {
     if leaves_during_pause(client)
         || client.paused_by.has(PauseReason::BLOCKED)
         || client.paused_by.has(PauseReason::LEAVING)
@@ -184,7 +187,7 @@ fn finish_input(clients: &mut ClientTable, client: &mut Client) -> Disposition {
         return Disposition::Close;
     }
     if !client.paused_by.any() {
-        clients.end(client);
+        if input.is_empty() { clients.end(client) } else { clients.schedule(client.socket) }
     }
     Disposition::Keep
 }
