@@ -28,7 +28,7 @@ pub(super) enum Receiving {
     Armed,
     /// io_uring found no free receive buffer, or has filled the only one that was asked for. The
     /// receive is restarted when one may be free.
-    Starved,
+    Restarting,
     /// The io_uring receive is being cancelled. Bytes that arrive until then are still delivered.
     Stopping,
     /// One receive into the spare capacity of this vector, up to `max` bytes.
@@ -167,7 +167,7 @@ impl Socket {
                 let len = spare.len().min(*max).min(i32::MAX as usize);
                 &mut spare[..len]
             }
-            Receiving::Idle | Receiving::Armed | Receiving::Starved | Receiving::Stopping => &mut [],
+            Receiving::Idle | Receiving::Armed | Receiving::Restarting | Receiving::Stopping => &mut [],
         }
     }
 

@@ -192,6 +192,13 @@ pub(crate) struct MultiState {
     pub unwatch_after: Vec<Watched>,
 }
 
+impl MultiState {
+    #[inline]
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queued.as_ref().map_or(0, |multi| multi.bytes())
+    }
+}
+
 /// A blocked command, stored with its client.
 pub(crate) struct Blocked {
     pub waiter: Waiter,

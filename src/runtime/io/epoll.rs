@@ -150,7 +150,7 @@ impl Epoll {
                 (room.as_mut_ptr().cast(), room.len(), true)
             }
             // Input is paused. The socket stays marked as readable, so it is read when receiving resumes.
-            Receiving::Idle | Receiving::Starved | Receiving::Stopping => return Completed::Nothing,
+            Receiving::Idle | Receiving::Restarting | Receiving::Stopping => return Completed::Nothing,
         };
         // SAFETY: `len` bytes at `place` are live and writable, and are not otherwise referenced during the call.
         let received = match unsafe { libc::recv(socket.fd, place.cast(), len, libc::MSG_DONTWAIT) } {

@@ -72,7 +72,7 @@ impl<M> Io<M> {
     /// Delivers a transport's buffered plaintext after the service has resumed receiving.
     pub(super) fn deliver_buffered(&mut self, id: SocketId) -> Completed {
         let Some(socket) = self.open.socket(id).filter(|socket| !socket.closing) else { return Completed::Nothing };
-        let is_armed = matches!(socket.receiving, Receiving::Armed | Receiving::Starved);
+        let is_armed = matches!(socket.receiving, Receiving::Armed | Receiving::Restarting);
         let Some(layer) = &mut socket.layer else { return Completed::Nothing };
         let mut plain = mem::take(&mut layer.buffered);
         let filled = layer.fill_receive_buffer(&mut plain);

@@ -220,7 +220,7 @@ impl Uring {
 
     fn restart_receive(&mut self, open: &mut SocketTable, id: SocketId) {
         let ending = open.is_shutting_down;
-        if let Some(socket) = open.socket(id).filter(|socket| matches!(socket.receiving, Receiving::Starved)) {
+        if let Some(socket) = open.socket(id).filter(|socket| matches!(socket.receiving, Receiving::Restarting)) {
             socket.receiving = Receiving::Idle;
             if !ending {
                 self.receive(id, socket);
@@ -317,7 +317,7 @@ impl Uring {
             _ if result > 0 => {
                 let Some(buffer) = buffer else { return Completed::Nothing };
                 if !cqueue::more(flags) && !stopped && !ending {
-                    socket.receiving = Receiving::Starved;
+                    socket.receiving = Receiving::Restarting;
                     self.ended.push(id);
                 }
                 self.activity.record_input(&mut socket.activity_window);
@@ -328,7 +328,7 @@ impl Uring {
                 if stopped {
                     return Event::Stopped { socket: id }.into();
                 }
-                socket.receiving = Receiving::Starved;
+                socket.receiving = Receiving::Restarting;
                 self.starved.push_back(id);
                 Completed::Nothing
             }
@@ -445,7 +445,7 @@ impl Driver for Uring {
                 self.cancel(user_data(Op::Receive, id));
             }
             // No receive is in flight, so there is nothing to cancel.
-            Receiving::Starved => socket.receiving = Receiving::Idle,
+            Receiving::Restarting => socket.receiving = Receiving::Idle,
             Receiving::Idle | Receiving::Stopping | Receiving::Into { .. } => {}
         }
     }
@@ -469,7 +469,7 @@ impl Driver for Uring {
         descriptor::announce_close(socket.fd);
         let receiving = match socket.receiving {
             Receiving::Idle | Receiving::Stopping => None,
-            Receiving::Starved => {
+            Receiving::Restarting => {
                 socket.receiving = Receiving::Idle;
                 None
             }

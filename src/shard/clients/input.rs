@@ -125,7 +125,7 @@ fn regulate_input(
     if client.paused_by.has(PauseReason::ENDING) {
         (input.bytes, input.later) = Default::default();
     }
-    let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
+    let queued = client.block.queued_bytes();
     // A paused client's buffered input does not count towards `client-query-buffer-limit`, because one tick can receive
     // more than that. `postponing.rs` bounds that input instead.
     let held = queued + input.parser.unread_bytes(if client.paused_by.any() { &[] } else { &input.bytes });

@@ -32,7 +32,7 @@ pub(super) struct Intake {
 }
 
 fn held_bytes(Connection { input, client }: &Connection) -> usize {
-    input.len() + input.parser.unread_bytes(&[]) + client.block.queued.as_ref().map_or(0, |multi| multi.bytes())
+    input.len() + input.parser.unread_bytes(&[]) + client.block.queued_bytes()
 }
 
 impl Intake {

@@ -208,7 +208,7 @@ pub(in crate::shard) fn input_bytes(input: &Input) -> usize {
 /// Returns the size of a client with `input` bytes of input, as `tot-mem` shows it and `maxmemory-clients` counts it.
 /// Shared values and messages count in full.
 pub(in crate::shard) fn total_bytes(registry: &Registry, input: usize, client: &Client) -> usize {
-    let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
+    let queued = client.block.queued_bytes();
     let subscriptions = if client.subscribed { registry.bytes_of(client.socket) } else { 0 };
     let prefixes = client.tracking.iter().flat_map(|settings| &settings.prefixes);
     let prefixes: usize = prefixes.map(|prefix| size_of_val(prefix) + prefix.len()).sum();

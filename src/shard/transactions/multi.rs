@@ -113,7 +113,7 @@ impl Shard {
         let Request { id, command, args, known } = *request;
         let traits = self.scripts.traits(command, args);
         if self.gates.memory_limit {
-            let queued = client.block.queued.as_ref().map_or(0, |multi| multi.bytes());
+            let queued = client.block.queued_bytes();
             self.evictor().admit(traits.flags(), Demand::carried(queued + args.request_bytes()))?;
             if command.growth.is_open_ended() && !client.session.modes.from_primary {
                 self.plan_for_growth(client, command.growth, args);
