@@ -38,8 +38,10 @@ pub const MAX_UNSENT_BYTES: usize = 64 << 20;
 const MAX_OUTGOING: usize = 2 * 5 * MAX_GROUPS;
 /// The longest delay of a confirmation.
 const CONFIRM_MS: u64 = 1200;
-/// A link is closed when data has been unconfirmed for this long. TCP alone can take minutes after a partition.
+/// A link is closed when gossip has been unconfirmed for this long. TCP alone can take minutes after a partition.
 const CONFIRM_TIMEOUT_MS: u64 = SILENCE_MS - 1000;
+/// The limit for unconfirmed published messages. Nothing repairs their loss, so their link outlasts a stall of either node.
+const PUBLICATION_TIMEOUT_MS: u64 = 12_000;
 /// The caller closes a link that it has not used for this long. The other side waits twice as long.
 const IDLE_MS: u64 = 60_000;
 /// The least time between two attempts to connect.
@@ -212,10 +214,13 @@ impl NodeLinks {
             }
             ended.extend((now_ms >= connection.heard_ms + 2 * IDLE_MS).then_some(*socket));
         }
-        self.outgoing.retain(|Destination { address, .. }, link| {
+        self.outgoing.retain(|Destination { address, is_for_publications }, link| {
             let is_idle = now_ms >= link.used_ms + IDLE_MS;
-            let is_stuck = link.unconfirmed_since_ms.is_some_and(|since_ms| now_ms >= since_ms + CONFIRM_TIMEOUT_MS);
-            if is_stuck {
+            let timeout_ms = if *is_for_publications { PUBLICATION_TIMEOUT_MS } else { CONFIRM_TIMEOUT_MS };
+            let is_stuck = link.unconfirmed_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
+            if is_stuck && *is_for_publications {
+                warn!("Cluster: {address} has not answered for {timeout_ms} ms, and may miss published messages.");
+            } else if is_stuck {
                 machine.on_unreachable(address, "it does not answer");
             }
             ended.extend(link.socket.filter(|_| is_idle || is_stuck));

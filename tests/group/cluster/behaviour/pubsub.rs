@@ -4,9 +4,10 @@ use super::{SLOT_B, after, assert_silent, members, moved_to, primary, replica, s
 use crate::common::conn::encode;
 use crate::common::{Conn, wait_until};
 use crate::support::Member;
-use basalt::control::cluster::groups::MAX_UNSENT_BYTES;
+use basalt::control::cluster::groups::{MAX_UNSENT_BYTES, SILENCE_MS};
 use basalt::shard::limits::WITHHELD_BUS_BYTES;
 use std::thread;
+use std::time::Duration;
 
 /// Ways to publish the message `TEXT`.
 const WAYS: [&str; 5] = [
@@ -56,6 +57,19 @@ fn each_message_arrives_once_and_after_the_commit_of_the_writes_before_it() {
         assert_eq!(conn.cmd("SSUBSCRIBE b"), moved_to(&cluster[1]));
     }
     assert_silent(&mut everywhere);
+}
+
+#[test]
+fn a_node_that_stalls_for_seconds_misses_no_message() {
+    let mut cluster = start(&[]);
+    let slow = cluster[1].primary();
+    let (mut publisher, mut subscriber) = (cluster.conn(0), [after(&cluster[1][slow], "SUBSCRIBE b")]);
+    cluster[1][slow].pause();
+    publisher.ok("PUBLISH b early");
+    thread::sleep(Duration::from_millis(SILENCE_MS));
+    publisher.ok("PUBLISH b late");
+    cluster[1][slow].resume();
+    ["early", "late"].iter().for_each(|text| assert_next(&mut subscriber, text));
 }
 
 #[test]
