@@ -51,6 +51,8 @@ impl Turns {
 
 impl Shard {
     pub(super) fn queue_for_turn(&mut self, job: Box<Job>, attempt: Attempt) {
+        // The first slices of a burst all run in one tick, which a group must not take for a hang.
+        self.env.shared.pulse(self.env.id);
         self.scripts.turns.push(job, attempt);
         self.schedule_script_turn();
     }

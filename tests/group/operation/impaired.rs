@@ -10,6 +10,7 @@ use crate::common::{Conn, sized, skip, wait_until};
 use crate::monitoring::tool;
 use crate::support::{DURABLE, Group, HungThreads, Member};
 use std::io;
+use std::time::Instant;
 
 const STALL_TIMEOUT_MS: &str = "2000";
 
@@ -198,6 +199,25 @@ fn an_endless_script_loses_nothing() {
 #[test]
 fn a_primary_that_refuses_its_members_loses_nothing() {
     run_cases(Fault::RefusedLinks, &[(Mode::NoFiles, Victim::Primary)], &[Victim::Primary]);
+}
+
+#[test]
+fn the_first_slices_of_many_scripts_are_no_hang() {
+    // With epoll, one tick receives all scripts. Each begins with a command that no time slice can interrupt.
+    let group = start(&[("group-stall-timeout", STALL_TIMEOUT_MS), ("io-driver", "epoll")]);
+    let (old, epoch) = group.find_primary(&[group.settle()]).expect("a primary");
+    let mut conn = group[old].conn();
+    conn.ok("SETRANGE {a}0 2000 x");
+    let began = Instant::now();
+    conn.ok("LCS {a}0 {a}0 LEN");
+    // Together they take twice the timeout.
+    let count = (4000 / began.elapsed().as_millis().max(4)) as usize;
+    (1..count).for_each(|n| _ = conn.ok(&format!("COPY {{a}}0 {{a}}{n}")));
+    let script = "redis.call('LCS', KEYS[1], KEYS[1], 'LEN') for n = 1, 30000 do end return 1";
+    for mut runner in send_burst(group[old].port, count, script) {
+        assert_eq!(runner.read().expect("a reply").int(), 1);
+    }
+    assert_eq!(group.find_primary(&[group.settle()]), Some((old, epoch)));
 }
 
 #[test]
