@@ -41,7 +41,8 @@ const CONFIRM_MS: u64 = 1200;
 /// A link is closed when gossip has been unconfirmed for this long. TCP alone can take minutes after a partition.
 const CONFIRM_TIMEOUT_MS: u64 = SILENCE_MS - 1000;
 /// The limit for unconfirmed published messages. Nothing repairs their loss, so their link outlasts a stall of either node.
-const PUBLICATION_TIMEOUT_MS: u64 = 12_000;
+/// It leaves time to confirm TCP's sixth retransmission. A node that has exceeded it is redialled as for gossip.
+const PUBLICATION_TIMEOUT_MS: u64 = 15_000;
 /// The caller closes a link that it has not used for this long. The other side waits twice as long.
 const IDLE_MS: u64 = 60_000;
 /// The least time between two attempts to connect.
@@ -65,6 +66,8 @@ struct Outgoing {
     dial_at_ms: u64,
     used_ms: u64,
     unconfirmed_since_ms: Option<u64>,
+    /// Whether the node has not answered since a link to it timed out.
+    is_silent: bool,
     /// The node's reason for refusing the last greeting.
     refusal: Option<String>,
 }
@@ -216,9 +219,11 @@ impl NodeLinks {
         }
         self.outgoing.retain(|Destination { address, is_for_publications }, link| {
             let is_idle = now_ms >= link.used_ms + IDLE_MS;
-            let timeout_ms = if *is_for_publications { PUBLICATION_TIMEOUT_MS } else { CONFIRM_TIMEOUT_MS };
+            let is_patient = *is_for_publications && !link.is_silent;
+            let timeout_ms = if is_patient { PUBLICATION_TIMEOUT_MS } else { CONFIRM_TIMEOUT_MS };
             let is_stuck = link.unconfirmed_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
-            if is_stuck && *is_for_publications {
+            link.is_silent |= is_stuck;
+            if is_stuck && is_patient {
                 warn!("Cluster: {address} has not answered for {timeout_ms} ms, and may miss published messages.");
             } else if is_stuck {
                 machine.on_unreachable(address, "it does not answer");
@@ -294,6 +299,7 @@ impl NodeLinks {
 impl Outgoing {
     /// Handles a reply to the greeting, or a confirmation. Returns the output that may be sent now.
     fn on_reply(&mut self, address: &str, line: &str) -> Result<Vec<u8>, String> {
+        self.is_silent = false;
         if self.replies == 0 {
             self.unconfirmed_since_ms = None;
         } else if line == "+OK" {
