@@ -189,10 +189,11 @@ impl Shard {
                 || shard.gates.memory_limit && is_open_ended && shard.evictor().holds_back(Demand::OPEN_ENDED);
             let follows = |rest: &Batch| rest.requests.iter().rev().any(|it| it.origin.socket == request.origin.socket);
             let waits = writes_wait && (!is_read(&shard.env, request) || rest.as_deref().is_some_and(follows));
-            if out.len() > threshold!(OUTPUT_PER_TURN_BYTES) || waits {
+            let is_late = shard.metrics.command_began() > slice_end;
+            if out.len() > threshold!(OUTPUT_PER_TURN_BYTES) || waits || is_late && rest.is_some() {
                 let rest = rest.get_or_insert_with(|| shard.batches.take());
                 rest.push(request.origin, request.command, args, request.slot);
-            } else if rest.is_none() && shard.metrics.command_began() > slice_end {
+            } else if is_late {
                 return None;
             } else if is_script {
                 // A script waits for locks and pauses by itself. Its client has no other command in flight.
