@@ -97,7 +97,11 @@ pub(crate) struct Running {
     pub may_outgrow: bool,
     /// Whether such a block still waits for eviction between its commands.
     pub waits_for_room: bool,
+    /// The size of the node's data at EXEC, from which the block's growth counts.
+    pub base_bytes: usize,
     pub started: u64,
+    /// The time of day for all its commands, so that no key expires while the block is suspended.
+    pub unix_ms: u64,
     /// The subscriptions that existed when the MULTI block began to run.
     pub audience: Audience,
     /// Push messages to send after the EXEC reply.

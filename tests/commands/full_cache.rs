@@ -116,6 +116,56 @@ fn a_block_of_copies_runs_whole() {
     }
 }
 
+/// Returns a node far above its limit, and a connection whose block waits for eviction before the commands in `end`.
+fn waiting_block(end: &str) -> (Node, Conn, Conn) {
+    let (node, mut conn) = cache(1, "volatile-lru");
+    let fill = "for n = 1, 300000 do redis.call('SETEX', n, 999, string.rep('x', 100)) end";
+    assert!(!conn.argv(&["EVAL", fill, "0"]).is_error());
+    run(&mut conn, "SETRANGE source 1000000 x\nCONFIG SET maxmemory-samples 64\n");
+    let (mut writer, limit) = (node.conn(), data_bytes(&mut conn) / 3);
+    let block = format!("MULTI\nSET short 5 PX 2\n{}{end}", numbered("COPY source copy@", 12));
+    writer.send_raw(format!("CONFIG SET maxmemory {limit}\n{block}EXEC\n").as_bytes()).unwrap();
+    (0..=block.lines().count()).for_each(|_| assert!(!writer.read().unwrap().is_error()));
+    (node, conn, writer)
+}
+
+#[test]
+fn no_key_expires_while_a_block_waits() {
+    let (_node, mut conn, mut writer) = waiting_block("INCR short\nPTTL short\n");
+    assert_eq!(writer.read().unwrap().items()[13..], [Reply::Int(6), Reply::Int(2)]);
+    assert_ne!(info_field(&mut conn, "write_wait_eviction").unwrap(), "usec=0");
+}
+
+#[test]
+fn a_pause_fails_no_command_of_a_waiting_block() {
+    let (_node, mut conn, mut writer) = waiting_block("");
+    conn.ok("CLIENT PAUSE 300 WRITE");
+    assert_eq!(writer.read().unwrap().items()[1..], vec![Reply::Int(1); 12]);
+}
+
+#[test]
+fn eviction_continues_while_a_command_waits_for_a_block() {
+    let (_node, mut conn, _writer) = waiting_block("");
+    let left = conn.ok("DBSIZE").int();
+    assert!(left < 200_000, "the block has ended with {left} keys");
+}
+
+#[test]
+fn small_stored_results_take_no_locks() {
+    let (_node, mut conn) = cache(1, "allkeys-lru");
+    run(&mut conn, "DEBUG POPULATE 100000\nSADD set 1 2\n");
+    leave_room(&mut conn, 500_000);
+    let transactions = |conn: &mut Conn| {
+        let fields = info_field(conn, "shard0").unwrap();
+        fields.split(',').find(|field| field.starts_with("transactions=")).unwrap().to_owned()
+    };
+    wait_until("a block runs without locks", || {
+        let before = transactions(&mut conn);
+        run(&mut conn, "MULTI\nSUNIONSTORE a set\nSINTERSTORE b set\nEXEC\n");
+        transactions(&mut conn) == before
+    });
+}
+
 #[test]
 fn info_gives_the_time_that_writers_have_waited() {
     let (_node, mut conn) = cache(1, "allkeys-lru");

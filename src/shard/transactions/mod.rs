@@ -9,7 +9,7 @@
 //! | `runs` | lets several commands or scripts use one check-out in turn |
 //! | `whole_node` | the queue for the whole-node lock |
 //! | `loans` | the tables that a script borrows under that lock |
-//! | `multi`, `placement` | MULTI and EXEC, and where a MULTI block runs |
+//! | `multi`, `placement`, `growth` | MULTI and EXEC, where a MULTI block runs, and its waits for eviction |
 //! | `watch` | WATCH and SWAPDB |
 //! | `blocking`, `blocked_clients` | blocking commands and their timeouts, on the client's shard |
 //! | `rounds`, `ready_keys` | reserves a ready key on its owner, and offers it to its blocked clients |
@@ -26,6 +26,7 @@ pub(super) mod blocking;
 pub(super) mod busy;
 mod cross_shard;
 mod due_moves;
+mod growth;
 mod in_progress;
 pub(super) mod loans;
 mod locks;

@@ -18,18 +18,18 @@ use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Error, Growth, Handler, Outcome, Server};
+use crate::commands::{Error, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
 use crate::observe::stats::{CallResult, Counters, ShardStats};
 use crate::resp::{Args, Out, OwnedArgs, Writer};
 use crate::session::batch::{self, Batch, Block, Origin, Verdict};
-use crate::session::client::{Client, Connection, PauseReason, ReplyStart};
+use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::hold::Hold;
 use crate::session::multi::{Multi, Needs, Running, TentativeReply};
 use crate::shard::cluster::ClusterPart;
 use crate::shard::data::Data;
-use crate::shard::data::eviction::{Demand, wait_within_block};
+use crate::shard::data::eviction::Demand;
 use crate::shard::limits::TENTATIVE_REPLY_BYTES;
 use crate::shard::mesh::batches::Batches;
 use crate::shard::pipeline::Request;
@@ -115,8 +115,11 @@ impl Shard {
         if self.gates.memory_limit {
             let queued = client.block.queued_bytes();
             self.evictor().admit(traits.flags(), Demand::carried(queued + args.request_bytes()))?;
-            if command.growth.is_open_ended() && !client.session.modes.from_primary {
-                self.plan_for_growth(client, command.growth, args);
+            if command.growth.is_open_ended()
+                && !client.session.modes.from_primary
+                && let Some(multi) = &mut client.block.queued
+            {
+                self.plan_for_growth(multi, command, args);
             }
         }
         let origin = Origin { touches: client.touches(&self.env.commands, id), ..client.origin() };
@@ -133,42 +136,6 @@ impl Shard {
             multi.database = selected;
         }
         Ok(())
-    }
-
-    /// Lets a block that may store much more than it carries lock its keys, so that it can wait while others are evicted.
-    fn plan_for_growth(&mut self, client: &mut Client, growth: Growth, args: &Args<'_>) {
-        let (allowance, Some(multi)) = (self.data.growth_allowance(&self.env), &mut client.block.queued) else {
-            return;
-        };
-        if multi.growth_bytes >= allowance {
-            multi.needs = multi.needs.max(Needs::RemoteReplies);
-        }
-        // Half a block is worse than a slow one, so each new value counts as a copy of all data.
-        let copied = if matches!(growth, Growth::NewValue) { self.data.bytes_of_node(&self.env) } else { 0 };
-        multi.growth_bytes =
-            multi.growth_bytes.saturating_add(copied.max(self.data.expected_growth(&self.env, growth, args)));
-    }
-
-    /// Returns whether the block's next command has no room yet. A task then continues the block.
-    #[cold]
-    fn pauses_for_room(&mut self, client: &mut Client, running: &Running) -> bool {
-        let (next, socket) = (self.env.commands.get(running.batch.requests[running.next].command), client.socket);
-        self.evictor().renew_ceiling();
-        let waits =
-            running.waits_for_room && next.growth.is_open_ended() && self.evictor().lacks_room(Demand::OPEN_ENDED);
-        let Some((core, tasks)) = self.env.executor().filter(|_| waits) else { return false };
-        client.paused_by.add(PauseReason::TASK);
-        tasks.spawn(async move {
-            let has_room = wait_within_block(&core).await;
-            core.with(|shard, io| {
-                shard.with_connection(socket, |shard, Connection { client, .. }| {
-                    client.block.running.iter_mut().for_each(|running| running.waits_for_room = has_room);
-                    client.paused_by.remove(PauseReason::TASK);
-                    shard.continue_block(io, client);
-                })
-            });
-        });
-        true
     }
 
     /// Runs EXEC. On success, the reply is written as the MULTI block runs. The caller must write any returned error.
@@ -211,7 +178,9 @@ impl Shard {
             is_probing: false,
             waits_for_room: true,
             may_outgrow: growth_bytes > 0 && needs == Needs::RemoteReplies,
+            base_bytes: self.data.base_bytes(),
             started,
+            unix_ms: 0,
             audience: Default::default(),
             deferred_pushes: Out::default(),
             log,
@@ -310,7 +279,7 @@ impl Shard {
     pub(super) fn run_block(&mut self, io: &mut ShardIo, client: &mut Client, verdict: &Verdict) {
         let Some(running) = &mut client.block.running else { return };
         self.pubsub.receive_announcements(&self.env);
-        running.audience = self.pubsub.audience();
+        (running.audience, running.unix_ms) = (self.pubsub.audience(), self.env.now.unix_ms);
         let count = running.batch.requests.len();
         if !matches!(verdict, Verdict::Runs) {
             running.next = count;
@@ -389,6 +358,7 @@ impl Shard {
         self.data.begin_block(std::mem::take(&mut running.log));
         let (id, args) = (request.command, running.batch.args(request));
         let outer = self.pubsub.fix_audience(Some(running.audience));
+        let unix_ms = std::mem::replace(&mut self.env.now.unix_ms, running.unix_ms);
         match self.authorizer().authorize_in_block(io, client, id, &args, request.origin.database.into()) {
             Ok(()) => self.execute_in_block(io, client, request, visiting, &args),
             Err(error) => {
@@ -396,6 +366,7 @@ impl Shard {
                 self.clients.reply_error(&mut self.metrics.stats, client, &error);
             }
         }
+        self.env.now.unix_ms = unix_ms;
         self.pubsub.fix_audience(outer);
         running.log = self.data.log_mut().leave_block();
         mute(client, start);

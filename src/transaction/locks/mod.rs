@@ -334,6 +334,13 @@ impl<W> LockTable<W> {
         self.whole_shard_conflicts(reach) == 0 && self.is_key_free(key, mode)
     }
 
+    /// Returns whether no request names `key`, and none holds the whole shard.
+    #[inline]
+    pub(crate) fn is_unclaimed(&self, key: LockKey) -> bool {
+        let waits = |place: &u32| self.requests[*place as usize].missing > 0;
+        self.is_idle() || !self.keys.contains_key(&key) && self.whole.iter().all(waits)
+    }
+
     /// Returns whether the request `ticket` is granted and holds `key` exclusively, either by a key lock or by a
     /// whole-shard lock.
     pub(crate) fn holds_key_exclusively(&self, ticket: Ticket, key: LockKey) -> bool {

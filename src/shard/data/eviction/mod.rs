@@ -47,7 +47,6 @@ use crate::shard::role::Role;
 use crate::shard::transactions::Transactions;
 use crate::shard::{Env, Shard};
 use crate::transaction::checkout::lock_key;
-use crate::transaction::locks::Mode;
 
 /// Returns the eviction policy of a configuration.
 pub(crate) fn policy(config: &Config) -> Policy {
@@ -149,6 +148,11 @@ impl Data {
             Growth::NewValue => usize::MAX,
         };
         most.min(self.eviction.forecast.expected_bytes(env.config.maxmemory as usize, env.now.steady_ms))
+    }
+
+    /// Returns the size of the node's data when this shard last admitted a write.
+    pub(in crate::shard) fn base_bytes(&self) -> usize {
+        self.encodings.memory.base_bytes
     }
 
     pub(in crate::shard) fn bytes_of_node(&mut self, env: &Env) -> usize {
@@ -289,7 +293,11 @@ impl Evictor<'_> {
                 self.evict(emergency, usize::MAX, true);
             }
         }
-        self.evict(goal, threshold!(EVICTIONS_PER_COMMAND), false) != Stop::NoVictim || self.can_shrink()
+        let has_victims = self.evict(goal, threshold!(EVICTIONS_PER_COMMAND), false) != Stop::NoVictim;
+        if !(has_victims && self.data.encodings.memory.can_shrink) {
+            self.publish_evictable();
+        }
+        has_victims || self.data.encodings.memory.can_shrink
     }
 
     /// If this shard has no evictable keys, publishes a count of 1 just before a command that may create a key. The
@@ -459,9 +467,10 @@ impl Evictor<'_> {
 }
 
 /// Returns whether a key may be evicted. A locked key may not, because a MULTI block that wrote it is not logged yet.
+/// A request that waits for the whole shard does not count, for it may wait for a block that waits for eviction.
 #[inline]
 fn is_evictable(transactions: &Transactions, importing: &Importing, hash: KeyHash) -> bool {
-    transactions.lock_table().is_free(lock_key(hash), Mode::Exclusive) && !importing.contains(hash.slot)
+    transactions.lock_table().is_unclaimed(lock_key(hash)) && !importing.contains(hash.slot)
 }
 
 #[inline]

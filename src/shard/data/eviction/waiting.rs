@@ -25,12 +25,14 @@ pub(super) struct Waiting {
     clients: Vec<(SocketId, Demand)>,
     /// The demand of the commands from other executors that are held back. `Gates::lacks_room` mirrors it.
     held: Option<Demand>,
+    /// The number of blocks that wait between two commands.
+    blocks: usize,
 }
 
 impl Waiting {
     #[inline]
     pub(super) fn any(&self) -> bool {
-        !self.clients.is_empty() || self.held.is_some()
+        !self.clients.is_empty() || self.held.is_some() || self.blocks > 0
     }
 }
 
@@ -67,10 +69,10 @@ impl Evictor<'_> {
     }
 
     /// Lets the next command of a block add `maxmemory`, if all that the block has stored can be evicted after it.
-    pub(crate) fn renew_ceiling(&mut self) {
-        if self.may_evict() && !self.data.policy.kind.is_volatile() {
-            self.data.encodings.memory.base_bytes = self.data.bytes_of_node(self.env);
-        }
+    /// Otherwise the whole block may add that much to `base_bytes`.
+    pub(crate) fn renew_ceiling(&mut self, base_bytes: usize) {
+        let evicts_all = self.may_evict() && !self.data.policy.kind.is_volatile();
+        self.data.encodings.memory.base_bytes = if evicts_all { self.data.bytes_of_node(self.env) } else { base_bytes };
     }
 
     /// Wakes the other shards whose writes have room now.
@@ -113,14 +115,19 @@ impl Shard {
 pub(in crate::shard) async fn wait_within_block(core: &Rc<Core<Shard>>) -> bool {
     rare_path!("a block waits for eviction");
     let (mut least, mut progressed) = (usize::MAX, Instant::now());
-    while core.with(|shard, _| shard.evictor().lacks_room(Demand::OPEN_ENDED)) {
+    core.with(|shard, _| shard.data.eviction.waiting.blocks += 1);
+    let has_room = loop {
+        if !core.with(|shard, _| shard.evictor().lacks_room(Demand::OPEN_ENDED)) {
+            break true;
+        }
         let data = core.with(|shard, _| shard.evictor().update_fullness());
         if data < least {
             (least, progressed) = (data, Instant::now());
         } else if progressed.elapsed() >= BLOCK_EVICTION_STALL {
-            return false;
+            break false;
         }
         core.tasks.sleep(BLOCK_POLL).await;
-    }
-    true
+    };
+    core.with(|shard, _| shard.data.eviction.waiting.blocks -= 1);
+    has_room
 }
