@@ -70,6 +70,10 @@ pub(super) fn allocate(class: Class) -> NonNull<u8> {
     if page.is_full() {
         heap.unlink(page);
     }
+    if let Some(next) = heap.ring(class).get() {
+        // SAFETY: this thread holds the heap.
+        unsafe { next.prefetch_next() };
+    }
     block
 }
 

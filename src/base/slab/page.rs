@@ -14,6 +14,7 @@ use super::heap::Heap;
 use super::pool::{self, PAGE_BYTES};
 use super::remote::RemoteFrees;
 use crate::base::memory::sparse_percent;
+use crate::base::prefetch;
 
 /// The end of a list of blocks. No block has an odd offset.
 const END: u16 = u16::MAX;
@@ -101,6 +102,17 @@ impl Page {
         };
         // SAFETY: no region starts at address 0.
         unsafe { NonNull::new_unchecked(self.block(offset).cast()) }
+    }
+
+    /// Prefetches the freed block that [`Page::pop`] returns next. In a full cache it has often left the CPU's cache.
+    ///
+    /// # Safety
+    /// The caller holds the owning heap.
+    #[inline]
+    pub(super) unsafe fn prefetch_next(&self) {
+        if self.free.get() != END {
+            prefetch::line(self.block(self.free.get()).cast_const());
+        }
     }
 
     /// Frees a block.
