@@ -108,7 +108,7 @@ def halving(build: Program, options: Namespace) -> list[Row]:
     waits = [list(map(median, zip(*series))) for series in zip(*rounds)]
     rows = [
         {"server": server.setup.name, "read, ms": f"{read:.1f}", "write, ms": f"{write:.1f}"}
-        | ({} if server is servers[0] else {"goal": verdict(max(read, write) <= max(waits[0]))})
+        | {"goal": "" if server is servers[0] else verdict(max(read, write) <= max(waits[0]))}
         for server, (read, write) in zip(servers, waits)
     ]
     return print_table(f"{options.keys} keys, medians of {options.rounds} rounds", rows)

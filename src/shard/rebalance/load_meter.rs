@@ -40,13 +40,14 @@ struct Reading {
 }
 
 impl LoadMeter {
-    /// Returns this shard's load since the last call.
+    /// Returns this shard's load since the last call. The `background` time serves no client, and is no reason to grow.
     pub(crate) fn measure(
         &mut self,
         env: &Env,
         clients: &ClientTable,
         counters: &Counters,
         io: &ShardIo,
+        background: Duration,
     ) -> LoadMetrics {
         let schedstat = self.schedstat.get_or_insert_with(|| File::open("/proc/thread-self/schedstat").ok());
         let now = Reading {
@@ -67,7 +68,7 @@ impl LoadMeter {
         let (clients, queued) = if busy > IDLE_CPU_SHARE { count_clients(env, clients, elapsed) } else { (0.0, 0.0) };
         let commands = (rate(|all| all.commands_processed) - rate(|all| all.nested_commands)).max(0.0);
         LoadMetrics {
-            busy,
+            busy: (busy - background.div_duration_f64(elapsed)).max(0.0),
             waited: now.waited.saturating_sub(last.waited).div_duration_f64(elapsed).max(missing),
             commands,
             executing: (rate(|all| all.command_nanos) - rate(|all| all.nested_nanos)).max(0.0) / 1e9,

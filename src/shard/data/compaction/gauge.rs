@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tracing::warn;
 
-use super::policy::{Reading, Releases, Reuse, Settings};
+use super::policy::{Leftover, Reading, Releases, Reuse, Settings};
 use crate::base::margin::Margin;
 use crate::base::resident::{self, Meter};
 use crate::base::{huge_pages, memory};
@@ -30,13 +30,20 @@ struct Sampler {
     base_bytes: usize,
     releases: Releases,
     reuse: Reuse,
+    leftover: Leftover,
 }
 
 impl Gauge {
     pub(in crate::shard) fn start(&self) {
         let sampler = Meter::open().and_then(|meter| {
             let base_bytes = meter.read()?.anonymous_bytes.saturating_sub(memory::used_bytes());
-            Ok(Sampler { meter, base_bytes, releases: Releases::default(), reuse: Reuse::default() })
+            Ok(Sampler {
+                meter,
+                base_bytes,
+                releases: Releases::default(),
+                reuse: Reuse::default(),
+                leftover: Leftover::default(),
+            })
         });
         match sampler {
             Ok(sampler) => *self.sampler.lock().unwrap_or_else(PoisonError::into_inner) = Some(sampler),
@@ -71,8 +78,9 @@ impl Gauge {
         let gap = resident.anonymous_bytes.saturating_sub(used + sampler.base_bytes);
         let margin = Margin::now();
         let kept = sampler.reuse.kept_bytes(memory::take_largest_freed_bytes(), margin.limit, now_ms).min(gap);
+        let resident = resident.total_bytes + settings.yielded_bytes(margin, shards) - kept;
         let reading = Reading {
-            resident: resident.total_bytes + settings.yielded_bytes(margin, shards) - kept,
+            resident: resident - sampler.leftover.bytes(settings, resident, margin.limit),
             used,
             gap: gap - kept,
         };

@@ -71,6 +71,28 @@ impl Reuse {
     }
 }
 
+/// The resident memory above the bounds that a higher `maxmemory` has left behind. The machine has held it so far, so it
+/// is compacted in the background. Only new growth may delay commands.
+#[derive(Default)]
+pub(super) struct Leftover {
+    maxmemory: usize,
+    bytes: usize,
+}
+
+impl Leftover {
+    /// Returns the part of `resident` that does not count. The rest keeps the node just under pressure.
+    pub(super) fn bytes(&mut self, settings: &Settings, resident: usize, limit: usize) -> usize {
+        let has_changed = std::mem::replace(&mut self.maxmemory, settings.maxmemory) != settings.maxmemory;
+        let most = settings.bounds.map_or(0, |bounds| {
+            let room = (limit - limit / RESERVE_DIVISOR).saturating_sub(bounds.emergency);
+            resident.saturating_sub(bounds.pressure).saturating_sub(1).min(room)
+        });
+        self.bytes = if has_changed { most } else { most.min(self.bytes) };
+        // Compaction itself may fill new pages before it has emptied old ones.
+        most.min(self.bytes + self.bytes / 2)
+    }
+}
+
 /// One measurement of the node's memory, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
@@ -342,6 +364,19 @@ mod tests {
     fn a_small_container_lowers_the_bounds() {
         let emergency_mib = |available| Bounds::of(384 * MIB, available * MIB).emergency.div_ceil(MIB);
         assert_eq!([4096, 512, 256].map(emergency_mib), [474, 456, 438]);
+    }
+
+    #[test]
+    fn a_lower_maxmemory_is_an_emergency_only_with_new_growth_or_in_a_full_container() {
+        let (lowered, mut leftover) = (settings(|config| config.maxmemory = 100 << 20), Leftover::default());
+        let mut is_emergency = |gap, limit_mib: usize| {
+            let mut reading = reading(100, gap);
+            reading.resident -= leftover.bytes(&lowered, reading.resident, limit_mib * MIB);
+            assert!(lowered.is_under_pressure(reading));
+            lowered.is_emergency(reading)
+        };
+        assert_eq!([200, 100, 150, 180].map(|gap| is_emergency(gap, 1000)), [false, false, false, true]);
+        assert!(is_emergency(100, 220));
     }
 
     fn after_passes(count: usize, moved_keys: usize, moved_mib: usize) -> Backoff {

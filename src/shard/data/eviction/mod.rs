@@ -102,6 +102,8 @@ pub(crate) struct Eviction {
     /// When the next step is due.
     step_at_ms: Option<u64>,
     waiting: waiting::Waiting,
+    /// The time of the steps that have reduced a large excess while no write waited.
+    background_time: Duration,
     /// When this shard last published its count of evictable keys. 0 while the published count is only a guess.
     published_ms: u64,
     /// Times of the first and the latest consecutive samples that found memory above the limit.
@@ -148,6 +150,10 @@ impl Data {
             Growth::NewValue => usize::MAX,
         };
         most.min(self.eviction.forecast.expected_bytes(env.config.maxmemory as usize, env.now.steady_ms))
+    }
+
+    pub(in crate::shard) fn take_background_eviction_time(&mut self) -> Duration {
+        std::mem::take(&mut self.eviction.background_time)
     }
 
     /// Returns the size of the node's data when this shard last admitted a write.

@@ -1,6 +1,6 @@
 //! Eviction between commands: at most one bounded step per tick, and the requests that shards send each other.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::coldness::Coldness;
 use super::{Evictor, Stop, own_report, reports};
@@ -49,7 +49,9 @@ impl Evictor<'_> {
         }
         self.publish_evictable();
         let (data, target) = (self.update_fullness(), self.data.eviction.budget.target);
+        let began = (self.gates.full && !self.data.eviction.waiting.any()).then(Instant::now);
         let stop = self.evict(target, threshold!(EVICTIONS_PER_TURN), false);
+        self.data.eviction.background_time += began.map_or(Duration::ZERO, |began| began.elapsed());
         if data > target {
             self.publish_evictable();
             let excess = self.update_fullness().saturating_sub(target);

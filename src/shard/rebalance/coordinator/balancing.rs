@@ -200,7 +200,9 @@ impl Driver {
     async fn sample(&mut self, since: Option<Instant>) -> Option<(Sample, Vec<f64>)> {
         let measure = |id| {
             ask(&self.core, id, |shard, io| {
-                let load = shard.load_meter.measure(&shard.env, &shard.clients, &shard.metrics.stats.counters, io);
+                let (counters, background) =
+                    (&shard.metrics.stats.counters, shard.data.take_background_eviction_time());
+                let load = shard.load_meter.measure(&shard.env, &shard.clients, counters, io, background);
                 (load, shard.metrics.take_slot_load_samples(), shard.data.transfers())
             })
         };
