@@ -141,9 +141,8 @@ struct Claim {
 }
 
 impl Claim {
-    /// Parses the options of XCLAIM, starting at argument `i`.
-    fn parse(args: &Args<'_>, mut i: usize, min_idle: i64, now_ms: i64, is_from_primary: bool) -> Result<Claim, Error> {
-        let claim = Claim {
+    fn new(now_ms: i64, min_idle: i64) -> Claim {
+        Claim {
             now_ms,
             min_idle,
             delivered_ms: now_ms,
@@ -152,8 +151,12 @@ impl Claim {
             just_id: false,
             last_id: Id::MIN,
             is_redelivery: false,
-        };
-        let (mut claim, mut first_time_ms) = (claim, None);
+        }
+    }
+
+    /// Parses the options of XCLAIM, starting at argument `i`.
+    fn parse(args: &Args<'_>, mut i: usize, min_idle: i64, now_ms: i64, is_from_primary: bool) -> Result<Claim, Error> {
+        let (mut claim, mut first_time_ms) = (Claim::new(now_ms, min_idle), None);
         while i < args.len() {
             let value = args.opt(i + 1);
             i += 1;
@@ -335,16 +338,7 @@ pub(crate) fn xautoclaim(ctx: &mut Ctx<'_>, args: &Args<'_>) -> Outcome {
         GroupPropagator { propagation: propagation.as_deref_mut(), key, group: name, is_member, now_ms };
     propagator.suppress_original();
     let Touched { owner, is_new, mut changes } = touch_consumer(group, args.get(3), &mut propagator);
-    let claim = Claim {
-        now_ms,
-        min_idle,
-        delivered_ms: now_ms,
-        deliveries: None,
-        force: false,
-        just_id,
-        last_id: Id::MIN,
-        is_redelivery: false,
-    };
+    let claim = Claim { just_id, ..Claim::new(now_ms, min_idle) };
     let (mark, mut taken) = (out.mark(), 0);
     let mut gone = Vec::new();
     let mut attempts = count * ATTEMPTS_PER_ENTRY;
