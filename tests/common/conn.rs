@@ -294,9 +294,11 @@ impl Conn {
     }
 
     fn read_with_len(&mut self) -> io::Result<(Reply, usize)> {
+        let mut arrival: Option<Arrival> = None;
         loop {
             let mut at = self.taken;
-            match parse(&self.buf, &mut at) {
+            let missing = arrival.as_mut().and_then(|arrival| arrival.missing_bytes(&self.buf[at..]));
+            match missing.map_or_else(|| parse(&self.buf, &mut at), Parsed::Incomplete) {
                 Parsed::Whole(reply) => {
                     let len = at - self.taken;
                     self.taken = at;
@@ -307,6 +309,9 @@ impl Conn {
                     return Err(io::Error::new(ErrorKind::InvalidData, format!("{why} in \"{shown}\"")));
                 }
                 Parsed::Incomplete(more) => {
+                    if self.buf.len() - self.taken >= READ_CHUNK_BYTES {
+                        arrival.get_or_insert(Arrival { bytes: 0, missing_values: 1 });
+                    }
                     if self.fill(more)? == 0 {
                         let shown = escape(&self.buf[self.taken..]);
                         let why = format!("closed by the server, after \"{shown}\"");
@@ -421,6 +426,36 @@ fn parse(buf: &[u8], at: &mut usize) -> Parsed {
             _ => Parsed::Broken("a bad count"),
         },
         _ => Parsed::Broken("an unknown reply type"),
+    }
+}
+
+/// How much of a long reply has arrived. Parsing all of it after each read would take quadratic time.
+struct Arrival {
+    bytes: usize,
+    missing_values: i64,
+}
+
+impl Arrival {
+    /// Returns the least that is still to come, or `None` if at most the last value is missing or the reply is broken.
+    fn missing_bytes(&mut self, reply: &[u8]) -> Option<usize> {
+        while self.missing_values > 0 {
+            let (rest, mut at) = (&reply[self.bytes..], self.bytes);
+            if let Some(kind @ (b'*' | b'~' | b'>' | b'%')) = rest.first() {
+                let Some(end) = rest.windows(2).position(|w| w == b"\r\n") else { return Some(1) };
+                self.missing_values += number(&rest[1..end])?.max(0) * if *kind == b'%' { 2 } else { 1 };
+                at += end + 2;
+            } else if self.missing_values == 1 {
+                return None;
+            } else {
+                match parse(reply, &mut at) {
+                    Parsed::Whole(_) => {}
+                    Parsed::Incomplete(more) => return Some(more),
+                    Parsed::Broken(_) => return None,
+                }
+            }
+            (self.bytes, self.missing_values) = (at, self.missing_values - 1);
+        }
+        None
     }
 }
 
