@@ -72,15 +72,20 @@ class Comparison:
             samples.new.append(new[name])
 
 
+def peak_mib(server: Server) -> float:
+    """Leaves out the program's pages. Their number differs by megabytes between two copies of one file."""
+    return (server.status_bytes("VmHWM") - server.status_bytes("RssFile")) / MIB
+
+
 def read_figures(server: Server, turns: list[Turn]) -> dict[str, float]:
     series = Series(server.setup, server.setup.threads, turns)
     figures = {
         "CPU µs": series.median(Turn.cpu_us),
         "p99 ms": series.probe_ms(99),
-        "peak MiB": server.status_bytes("VmHWM") / MIB,
+        "peak MiB": peak_mib(server),
         RATE: series.median(Turn.rate) / 1000,
     }
     if server.replica:
         figures["replica's CPU µs"] = series.median(Turn.replica_cpu_us)
-        figures["replica's peak MiB"] = server.replica.status_bytes("VmHWM") / MIB
+        figures["replica's peak MiB"] = peak_mib(server.replica)
     return figures
