@@ -52,6 +52,8 @@ const FULL_PASS_ONE_IN: u32 = 16;
 /// The interval at which a shard under pressure takes back the blocks that other shards have freed. After a slot move,
 /// the keys are in their old shard's pages, and a pass on the new shard needs those pages for the keys that it moves.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(5);
+/// The shard stops looking after this many intervals in a row without such a block.
+const MAX_EMPTY_COLLECTS: u32 = 40;
 
 #[derive(Default)]
 pub(crate) struct Compaction {
@@ -158,9 +160,10 @@ impl Data {
 
     /// The periodic work: gives up this thread's empty pages, and starts a pass if one is due.
     pub(super) fn maintain_memory(&mut self, env: &Env) {
+        let has_remote_frees = slab::has_remote_frees();
         slab::collect();
         let reading = self.start_pass_if_due(env, CALM_READING_MS);
-        if env.shards() > 1
+        if has_remote_frees
             && self.compaction.settings.is_under_pressure(reading)
             && let Some((core, tasks)) = env.executor()
             && !std::mem::replace(&mut self.compaction.is_collecting, true)
@@ -279,10 +282,13 @@ fn count_step(counters: &mut Counters, visited: usize, moved: usize, spent: Dura
 }
 
 async fn collect_under_pressure(core: Rc<Core<Shard>>) {
-    let step = |shard: &mut Shard| {
+    let mut empty_collects = 0;
+    let mut step = |shard: &mut Shard| {
+        empty_collects = if slab::has_remote_frees() { 0 } else { empty_collects + 1 };
         slab::collect();
         let compaction = &mut shard.data.compaction;
-        compaction.is_collecting = compaction.settings.is_under_pressure(shard.env.shared.memory.gauge.reading());
+        compaction.is_collecting = empty_collects < MAX_EMPTY_COLLECTS
+            && compaction.settings.is_under_pressure(shard.env.shared.memory.gauge.reading());
         compaction.is_collecting
     };
     while core.with(|shard, _| step(shard)) {
