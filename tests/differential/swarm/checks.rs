@@ -74,10 +74,24 @@ pub(super) fn assert_data_fits(nodes: &Nodes) {
     nodes.all.iter().for_each(|node| node.ok("CONFIG SET maxmemory 0"));
 }
 
+/// Fails if the lag stops shrinking. With sends of a few bytes, a replica can need a minute.
+fn wait_while_replicas_catch_up(nodes: &Nodes) {
+    let mut least = i64::MAX;
+    while least > 0 {
+        std::thread::sleep(Duration::from_millis(10));
+        eventually(|| {
+            let offsets: Vec<_> = nodes.all.iter().map(|node| node.info().offset()).collect();
+            let lag = offsets.iter().max().unwrap() - offsets.iter().min().unwrap();
+            at_most("the lag", lag, least - 1).map(|()| least = lag)
+        });
+    }
+}
+
 pub(super) fn assert_replicas_are_equal(nodes: &Nodes) {
     if nodes.plan.topology == Topology::Single {
         return;
     }
+    wait_while_replicas_catch_up(nodes);
     // Expiry may still write, so a comparison counts only if no node's position changes meanwhile.
     let position = |node: &Node| {
         let info = node.info();
