@@ -15,6 +15,11 @@ fn leave_room(conn: &mut Conn, bytes: u64) -> u64 {
     limit
 }
 
+fn shard_count(conn: &mut Conn, shard: usize, name: &str) -> u64 {
+    let fields = info_field(conn, &format!("shard{shard}")).unwrap();
+    fields.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).unwrap()
+}
+
 /// Runs a pipeline in which nothing may fail.
 #[track_caller]
 fn run(conn: &mut Conn, lines: &str) -> Vec<Reply> {
@@ -155,14 +160,10 @@ fn small_stored_results_take_no_locks() {
     let (_node, mut conn) = cache(1, "allkeys-lru");
     run(&mut conn, "DEBUG POPULATE 100000\nSADD set 1 2\n");
     leave_room(&mut conn, 500_000);
-    let transactions = |conn: &mut Conn| {
-        let fields = info_field(conn, "shard0").unwrap();
-        fields.split(',').find(|field| field.starts_with("transactions=")).unwrap().to_owned()
-    };
     wait_until("a block runs without locks", || {
-        let before = transactions(&mut conn);
+        let before = shard_count(&mut conn, 0, "transactions");
         run(&mut conn, "MULTI\nSUNIONSTORE a set\nSINTERSTORE b set\nEXEC\n");
-        transactions(&mut conn) == before
+        shard_count(&mut conn, 0, "transactions") == before
     });
 }
 
@@ -218,4 +219,17 @@ fn readers_do_not_wait_for_eviction_during_a_pause() {
         (0..4).for_each(|_| assert_eq!(writer.read().unwrap().int(), 2_000_001));
     }
     wait_until_data_fits(&mut conn, limit);
+}
+
+#[test]
+fn the_shards_of_an_idle_full_cache_rest() {
+    let (_node, mut conn) = cache(3, "allkeys-random");
+    // Without compaction, resident memory stays near its bound.
+    run(&mut conn, "CONFIG SET activedefrag no\nDEBUG POPULATE 100000 key 400\nCONFIG SET maxmemory 15mb\n");
+    wait_until_data_fits(&mut conn, 15 << 20);
+    wait_until("a shard wakes only for housekeeping", || {
+        let before = shard_count(&mut conn, 2, "ticks");
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        shard_count(&mut conn, 2, "ticks") - before < 50
+    });
 }
