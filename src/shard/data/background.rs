@@ -193,9 +193,7 @@ impl Shard {
         io.limit_receive_buffers(Margin::now().receive_bytes_per_shard(self.env.shared.active_shards()));
         self.client_memory.read_headroom();
         self.sweep_clients(io);
-        if self.gates.memory_limit {
-            self.evictor().enforce_maxmemory();
-        }
+        self.evictor().maintain();
         self.end_disconnected_blocked_clients(io);
         self.maintain_tracking_table();
         reconfigure::check_tls_files(&self.env, &mut self.coordinator);

@@ -52,7 +52,7 @@ pub(super) enum Coldness {
     Cutoff(u64),
 }
 
-/// What one shard publishes for eviction. Maintained only while `maxmemory` is set.
+/// What one shard publishes for eviction. Without `maxmemory`, only `evictable` is maintained.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Report {

@@ -462,11 +462,15 @@ impl Evictor<'_> {
         self.enforce_maxmemory();
     }
 
+    fn publish_key_count(&self) {
+        let keys = if self.may_evict() { self.data.keyspace.evictable(self.data.policy.kind.is_volatile()) } else { 0 };
+        own_report(self.env).evictable.store(keys, Ordering::Relaxed);
+    }
+
     /// Publishes what this shard can free.
     fn publish_evictable(&mut self) {
         self.data.eviction.published_ms = self.env.now.steady_ms;
-        let keys = if self.may_evict() { self.data.keyspace.evictable(self.data.policy.kind.is_volatile()) } else { 0 };
-        own_report(self.env).evictable.store(keys, Ordering::Relaxed);
+        self.publish_key_count();
         own_report(self.env).set_garbage(self.data.has_garbage());
         self.data.encodings.memory.can_shrink = any_shard_can_shrink(self.env);
     }

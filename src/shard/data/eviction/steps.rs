@@ -24,10 +24,14 @@ impl Evictor<'_> {
         self.data.eviction.budget.recount(self.env);
         self.sample_time_above_limit();
         let data = self.update_fullness();
-        // During a pause the steps could only poll. The end of the pause starts them.
         if self.gates.memory_limit && !self.gates.paused && data > self.data.eviction.budget.target {
             self.start_evicting();
         }
+    }
+
+    /// The periodic work. Without a limit, the first shard to get one must know that the others have keys too.
+    pub(in crate::shard) fn maintain(&mut self) {
+        if self.gates.memory_limit { self.enforce_maxmemory() } else { self.publish_key_count() }
     }
 
     /// Acts on another shard's request: evicts if there is an excess, and otherwise renews this shard's report.
@@ -44,7 +48,11 @@ impl Evictor<'_> {
         if is_asked {
             own_report(env).note_request_received();
         }
-        if !self.gates.memory_limit {
+        // A paused shard keeps its report. Otherwise the first shard to leave the pause would evict for all.
+        if !self.gates.memory_limit || self.gates.paused {
+            if own_report(env).coldness() == Coldness::Blocked {
+                own_report(env).set_coldness(Coldness::Unknown);
+            }
             return;
         }
         self.publish_evictable();
@@ -66,7 +74,7 @@ impl Evictor<'_> {
         }
         self.data.eviction.step_at_ms = match stop {
             Stop::StepDone => Some(0),
-            Stop::NoVictim if is_blocked && !self.gates.paused => Some(env.now.steady_ms + BLOCKED_RETRY_MS),
+            Stop::NoVictim if is_blocked => Some(env.now.steady_ms + BLOCKED_RETRY_MS),
             Stop::NoVictim | Stop::OthersFirst | Stop::WithinLimit => None,
         };
     }
