@@ -69,7 +69,8 @@ impl ControlExecutor {
     /// Starts a snapshot on all shards. A replica first pauses its primary's stream and waits until the shards have
     /// applied all commands already sent to them.
     pub(super) fn take_snapshot(&mut self, io: &mut ShardIo, request: CutRequest, then: SnapshotStartedCallback) {
-        if self.roles.is_replica(&self.replica) {
+        // A node that has just loaded its files may become a replica before the cut.
+        if self.roles.is_replica(&self.replica) || self.barriers.ending_load().is_some() {
             let then: SnapshotStartedCallback = Box::new(move |executor, io, cut| {
                 then(executor, io, cut);
                 executor.release_stream(io);
