@@ -214,3 +214,24 @@ fn a_backdated_claim_from_redis_does_not_backdate_the_consumer() {
     let idle_ms = replica.conn().ok("XINFO CONSUMERS s g").items()[0].items()[5].int();
     assert!(idle_ms < 1_800_000, "{idle_ms}");
 }
+
+/// A rewrite is due at each start. With many shards, it sometimes begins before the node has taken its role.
+#[test]
+fn a_rewrite_at_the_start_keeps_the_database_of_the_stream() {
+    let primary = Node::start(Basalt(1), &[PATIENT]);
+    let upstream = format!("127.0.0.1 {}", primary.port);
+    let directives = [("appendonly", "yes"), ("auto-aof-rewrite-min-size", "1"), ("replicaof", &upstream)];
+    let mut replica = Node::start(Basalt(63), &directives);
+    for start in 0..20 {
+        wait_until("the file is rewritten", || {
+            let info = replica.info();
+            let is_short = info.has("aof_current_size") && info.number("aof_current_size") < 3000;
+            info.link_up() && is_short && info.number("aof_rewrite_in_progress") == 0
+        });
+        assert!(!replica.info().has("db0"), "after {start} restarts");
+        replica.set("auto-aof-rewrite-percentage", "0");
+        run(&primary, &format!("SELECT 1; SET key {}; WAIT 1 0", "x".repeat(5000)));
+        replica.stop();
+        replica.restart();
+    }
+}
