@@ -21,6 +21,8 @@ pub(crate) struct Multi {
     pub needs: Needs,
     /// What the commands may store beyond what they carry, if the node has `maxmemory`.
     pub growth_bytes: usize,
+    /// Whether a command may enlarge a key by more than `growth_bytes` includes, as SET and RENAME do.
+    pub has_other_writes: bool,
 }
 
 /// What a MULTI block must have access to while it runs. The variants are ordered from least to most demanding.

@@ -142,6 +142,28 @@ fn no_key_expires_while_a_block_waits() {
 }
 
 #[test]
+fn all_commands_of_a_block_see_the_same_time() {
+    let (_node, mut conn) = cache(2, "allkeys-lru");
+    let replies =
+        run(&mut conn, "MULTI\nSET a v PX 5\nDEBUG SLEEP 0.05\nDBSIZE\nKEYS *\nPTTL a\nEXEC\n").pop().unwrap().items();
+    assert_eq!((replies[3].items().len(), replies[4].int()), (1, 5));
+}
+
+#[test]
+fn a_block_that_copies_its_own_write_runs_whole() {
+    let (_node, mut conn) = cache(1, "allkeys-lru");
+    run(&mut conn, "DEBUG POPULATE 30000 small 300\nSETRANGE old 4000000 x\n");
+    leave_room(&mut conn, 200_000);
+    // The node learns to expect small results.
+    for _ in 0..100 {
+        run(&mut conn, "MULTI\nBITOP NOT x y\nEXEC\n");
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+    let block = format!("MULTI\nRENAME old source\n{}EXEC\n", numbered("COPY source copy@", 5));
+    assert_eq!(run(&mut conn, &block).pop().unwrap().items()[1..], vec![Reply::Int(1); 5]);
+}
+
+#[test]
 fn a_pause_fails_no_command_of_a_waiting_block() {
     let (_node, mut conn, mut writer) = waiting_block("");
     conn.ok("CLIENT PAUSE 300 WRITE");

@@ -16,7 +16,9 @@ impl Shard {
             multi.needs = multi.needs.max(Needs::RemoteReplies);
         }
         let copied = match command.growth {
-            Growth::NewValue => self.source_bytes(multi.database, command, args),
+            Growth::NewValue if multi.has_other_writes => self.data.bytes_of_node(&self.env),
+            // A source may be the result of an earlier command.
+            Growth::NewValue => self.source_bytes(multi.database, command, args).saturating_add(multi.growth_bytes),
             Growth::Carried | Growth::Appended | Growth::Padded(_) | Growth::Unknown => 0,
         };
         let expected = self.data.expected_growth(&self.env, command.growth, args);

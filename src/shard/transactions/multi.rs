@@ -18,7 +18,7 @@ use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Error, Handler, Outcome, Server};
+use crate::commands::{Error, Growth, Handler, Outcome, Server};
 use crate::journal::log::LogBlock;
 use crate::observe::monitor;
 use crate::observe::stats::{CallResult, Counters, ShardStats};
@@ -56,8 +56,15 @@ fn begin_block(batches: &mut Batches, client: &mut Client) {
     let batch = batches.take();
     let (database, failed) = (client.session.database, false);
     let traits = CombinedFlags::default();
-    client.block.queued =
-        Some(Box::new(Multi { batch, database, failed, traits, needs: Needs::Keys, growth_bytes: 0 }));
+    client.block.queued = Some(Box::new(Multi {
+        batch,
+        database,
+        failed,
+        traits,
+        needs: Needs::Keys,
+        growth_bytes: 0,
+        has_other_writes: false,
+    }));
     client.session.modes.in_multi = true;
 }
 
@@ -129,6 +136,7 @@ impl Shard {
             queued.hash = known.hash;
         }
         multi.traits = multi.traits.and(traits);
+        multi.has_other_writes |= traits.may_propagate() && !matches!(command.growth, Growth::NewValue);
         multi.needs = multi.needs.max(Needs::of(command, args));
         if let Handler::Server(Server::Select) = command.handler
             && let Ok(selected) = database(self.env.config.databases as usize, args.get(1))

@@ -64,8 +64,8 @@ pub(crate) struct TaskCall {
     is_routed: Cell<bool>,
     /// Whether the reply reveals data, although the command's flags do not say so.
     reveals_data: Cell<bool>,
-    /// The time used for key expiry, if a script called the command.
-    script_now_ms: Option<u64>,
+    /// The time used for key expiry, if the command is part of a script or a block.
+    fixed_now_ms: Option<u64>,
     /// The buffer that collects the command's writes for replication, if a script called the command.
     pub(in crate::shard) script_log: Cell<Option<LogBlock>>,
 }
@@ -93,7 +93,7 @@ impl TaskCall {
             traits: CombinedFlags::default(),
             is_routed: Cell::new(false),
             reveals_data: Cell::new(false),
-            script_now_ms: Some(now_ms),
+            fixed_now_ms: Some(now_ms),
             script_log: Cell::new(Some(LogBlock::default())),
         }
     }
@@ -174,7 +174,7 @@ impl TaskCall {
         shard: usize,
         f: impl FnOnce(&mut Shard, &mut ShardIo) -> R + Send + 'static,
     ) -> Option<R> {
-        let (in_block, now_ms) = (self.locked, self.script_now_ms);
+        let (in_block, now_ms) = (self.locked, self.fixed_now_ms);
         ask(&self.core, shard, move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, f))
             .await
     }
@@ -185,7 +185,7 @@ impl TaskCall {
         shards: &[usize],
         f: impl Fn(&mut Shard, &mut ShardIo) -> R + Clone + Send + 'static,
     ) -> Vec<R> {
-        let (in_block, now_ms) = (self.locked, self.script_now_ms);
+        let (in_block, now_ms) = (self.locked, self.fixed_now_ms);
         let run = move |shard: &mut Shard, io: &mut ShardIo| shard.run_for_call(io, in_block, now_ms, &f);
         on_each(&self.core, shards, run).await
     }
@@ -389,7 +389,7 @@ impl Shard {
             },
             is_routed: Cell::new(false),
             reveals_data: Cell::new(false),
-            script_now_ms: None,
+            fixed_now_ms: client.session.modes.in_block.then_some(self.env.now.unix_ms),
             script_log: Cell::new(None),
         });
         tasks.spawn(async move {
