@@ -45,6 +45,9 @@ fn churn(nodes: &Nodes, policy: &str, rng: &mut Rng) -> Result<(), Interrupted> 
     client.ask("SELECT 1")?;
     send(client, (0..rng.pick(&[1, 300])).map(|n| restore(format!("flushed{n}"), 1 << 20, cold)).collect())?;
     client.ask(&format!("CONFIG SET maxmemory {}", checks::data_bytes(nodes) - rng.pick(&[0, 2 << 20])))?;
+    if rng.chance(2) {
+        crowd_one_shard(nodes, client, rng)?;
+    }
     std::thread::scope(|scope| {
         for seed in [(); WRITERS].map(|()| rng.next()) {
             scope.spawn(move || write(nodes, &mut Rng::new(seed)));
@@ -57,6 +60,20 @@ fn churn(nodes: &Nodes, policy: &str, rng: &mut Rng) -> Result<(), Interrupted> 
     let left = client.ask(&format!("EXISTS{}", (0..HOT_KEYS).map(|n| format!(" hot{n}")).collect::<String>()))?.int();
     assert!(left >= MIN_HOT_KEYS || policy.ends_with("random"), "seed {}: {left} hot keys stay", nodes.plan.seed);
     Ok(())
+}
+
+/// Lets large writes reach one shard together, so that each takes the room with which the next was admitted.
+fn crowd_one_shard(nodes: &Nodes, client: &mut Client, rng: &mut Rng) -> Result<(), Interrupted> {
+    let lines = (0..6).map(|n| format!("SETRANGE {{crowded}}{n} 300000 x"));
+    client.ask("CLIENT PAUSE 50 WRITE")?;
+    std::thread::scope(|scope| {
+        for (line, seed) in lines.map(|line| (line, rng.next())) {
+            scope.spawn(move || send(&mut Client::connect(nodes, &mut Rng::new(seed))?, vec![words(&line)]));
+        }
+    });
+    client.ask("SELECT 0")?;
+    send(client, (0..6).map(|n| words(&format!("DEL {{crowded}}{n}"))).collect())?;
+    client.ask("SELECT 1").map(drop)
 }
 
 fn write(nodes: &Nodes, rng: &mut Rng) -> Result<(), Interrupted> {
