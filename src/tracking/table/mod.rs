@@ -22,6 +22,9 @@ const MAX_LINEAR_READERS: usize = 8;
 /// The number of slots whose keys are counted together.
 const SLOTS_PER_GROUP: u16 = 128;
 
+/// Sequence numbers and generations wrap around. One counts as later than another up to this distance.
+const MAX_LEAD: u32 = 1 << 20;
+
 /// A client's latest read of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reader {
@@ -94,6 +97,21 @@ impl Readers {
                 readers.insert(seat, read).is_none()
             }
         }
+    }
+
+    /// Returns whether [`Readers::add`] would replace a later read, or that of a later client.
+    fn has_read_after(&self, reader: Reader) -> bool {
+        let known = match self {
+            Readers::Few(readers) => {
+                let known = readers.iter().find(|known| known.socket_slot() == reader.socket_slot());
+                known.map(|known| (known.socket.generation, known.sequence))
+            }
+            Readers::Many(readers) => readers.get(&reader.socket_slot()).copied(),
+        };
+        known.is_some_and(|(generation, sequence)| match generation.wrapping_sub(reader.socket.generation) {
+            0 => sequence.wrapping_sub(reader.sequence) < MAX_LEAD,
+            lead => lead < MAX_LEAD,
+        })
     }
 
     pub fn for_each(&self, mut f: impl FnMut(Reader)) {
@@ -175,6 +193,13 @@ impl Table {
 
     pub fn clear(&mut self) {
         *self = Table::default();
+    }
+
+    /// Records a read that another shard reports. A later read may have overtaken the report, and then stays.
+    pub(crate) fn remember_reported(&mut self, key: &[u8], reader: Reader) {
+        if !self.readers(slot_of(key), key).is_some_and(|readers| readers.has_read_after(reader)) {
+            self.remember(key, reader);
+        }
     }
 
     /// Records that a client has read a key.

@@ -7,6 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+/// A later read repairs a stale value, so only the end of a round can show one.
+const ROUND_TIME: Duration = Duration::from_millis(15);
+
 /// A client-side cache that is updated only by what arrives on its connection.
 struct Cache {
     client: Client,
@@ -73,21 +76,31 @@ fn no_cache_keeps_an_old_value() {
     let seed = seed();
     let time: u64 = std::env::var("BASALT_TRACKING_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(2);
     on_all_servers(|server, shards| {
-        let hot = 40;
-        let end = Instant::now() + Duration::from_secs(time);
-        let done = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let writers: Vec<_> =
-                (0..3).map(|n| scope.spawn(move || write(server, n, Rng::new(seed ^ n), hot, end))).collect();
-            let done = &done;
-            let readers: Vec<_> =
-                (0..4).map(|n| scope.spawn(move || read(server, Rng::new(seed ^ 64 ^ n), hot, done))).collect();
-            writers.into_iter().for_each(|writer| writer.join().expect("a writer"));
-            done.store(true, Ordering::Relaxed);
-            let caches: Vec<Cache> = readers.into_iter().map(|reader| reader.join().expect("a reader")).collect();
-            settle_caches(server, shards, caches, hot);
-        });
+        let (began, mut rng, mut kept) = (Instant::now(), Rng::new(seed), 0);
+        while began.elapsed().as_secs() < time {
+            kept += run_round(server, shards, rng.next());
+        }
+        println!("{kept} values were in caches");
+        assert!(kept > 0);
     });
+}
+
+/// Returns the number of values that were compared.
+fn run_round(server: &Server, shards: usize, seed: u64) -> usize {
+    let hot = 40;
+    let end = Instant::now() + ROUND_TIME;
+    let done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let writers: Vec<_> =
+            (0..3).map(|n| scope.spawn(move || write(server, n, Rng::new(seed ^ n), hot, end))).collect();
+        let done = &done;
+        let readers: Vec<_> =
+            (0..4).map(|n| scope.spawn(move || read(server, Rng::new(seed ^ 64 ^ n), hot, done))).collect();
+        writers.into_iter().for_each(|writer| writer.join().expect("a writer"));
+        done.store(true, Ordering::Relaxed);
+        let caches: Vec<Cache> = readers.into_iter().map(|reader| reader.join().expect("a reader")).collect();
+        settle_caches(server, shards, caches, hot)
+    })
 }
 
 fn write(server: &Server, writer: u64, mut rng: Rng, hot: usize, end: Instant) {
@@ -122,7 +135,7 @@ fn read(server: &Server, mut rng: Rng, hot: usize, done: &AtomicBool) -> Cache {
     cache
 }
 
-fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize) {
+fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize) -> usize {
     let mut other = Client::resp2(server);
     // Wait until the keys with a short TTL have expired.
     let far = |reply: Reply| reply.int() < 0;
@@ -159,6 +172,5 @@ fn settle_caches(server: &Server, shards: usize, caches: Vec<Cache>, hot: usize)
         }
         kept += cache.values.len();
     }
-    println!("{kept} values were in caches");
-    assert!(kept > 0);
+    kept
 }

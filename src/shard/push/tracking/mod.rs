@@ -224,7 +224,7 @@ impl Tracking {
 
     /// Records that a client of another shard has read keys of this shard.
     pub(crate) fn remember_keys(&mut self, keys: &[Box<[u8]>], reader: Reader) {
-        keys.iter().for_each(|key| self.table.remember(key, reader));
+        keys.iter().for_each(|key| self.table.remember_reported(key, reader));
     }
 
     /// Allocates the id of a flush that this shard is about to coordinate on `shards` shards.
