@@ -515,6 +515,11 @@ fn group_cluster() -> Table {
             "Publishers wait.",
         )
         .row(
+            "time that a node takes to confirm published messages",
+            format!("{} s", cluster::PUBLICATION_TIMEOUT_MS / 1000),
+            "The link is closed, its messages are lost, and the log warns.",
+        )
+        .row(
             "unsent bytes for one node",
             format!("`cluster-link-sendbuf-limit`, or {}", bytes(cluster::MAX_UNSENT_BYTES)),
             "The link is closed, and its published messages are lost.",

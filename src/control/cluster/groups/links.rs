@@ -42,7 +42,7 @@ const CONFIRM_MS: u64 = 1200;
 const CONFIRM_TIMEOUT_MS: u64 = SILENCE_MS - 1000;
 /// The limit for unconfirmed published messages. Nothing repairs their loss, so their link outlasts a stall of either node.
 /// It leaves time to confirm TCP's sixth retransmission. A node that has exceeded it is redialled as for gossip.
-const PUBLICATION_TIMEOUT_MS: u64 = 15_000;
+pub const PUBLICATION_TIMEOUT_MS: u64 = 15_000;
 /// The caller closes a link that it has not used for this long. The other side waits twice as long.
 const IDLE_MS: u64 = 60_000;
 /// The least time between two attempts to connect.

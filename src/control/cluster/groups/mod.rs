@@ -43,7 +43,7 @@ use links::NodeLinks;
 use purged::Purged;
 
 pub use crate::cluster::groups::{HOLD_MS, MAX_GROUPS, MAX_RANGES, REQUEST_TIMEOUT_MS, SILENCE_MS};
-pub use links::MAX_UNSENT_BYTES;
+pub use links::{MAX_UNSENT_BYTES, PUBLICATION_TIMEOUT_MS};
 
 const FILE_NAME: &str = "group.routes";
 /// The delay before a directory without new addresses is saved. Its sync would slow those of a transfer's records.
