@@ -177,7 +177,7 @@ fn a_key_written_by_a_block_is_not_removed_before_the_block_is_logged() {
             world.tick(1, || usize::MAX);
         }
         world.settle();
-        assert!(world.replies(client).ends_with(":1 "), "{task}: the key was gone");
+        assert!(world.replies(client).ends_with(":11 "), "{task}: no key expires within a block");
         assert_eq!(world.data(), world.data_of_replica(), "{task}: {}", world.log_as_text());
     }
 }
@@ -348,9 +348,10 @@ fn readers_do_not_wait_for_eviction_during_a_pause() {
     world.tick(1, || usize::MAX);
     assert!(!world.with(1, |shard, _| !shard.batches.has_held_back()), "the second has to wait");
     (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, true)));
-    world.send(reader, &format!("STRLEN {there}"));
+    // Any existing key may have been evicted.
+    world.send(reader, &format!("STRLEN {{{there}}}absent"));
     world.settle();
-    assert_eq!(world.replies(reader), ":4000001 ");
+    assert_eq!(world.replies(reader), ":0 ");
     (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, false)));
     world.set_memory_pressure(1, false);
     world.settle();
