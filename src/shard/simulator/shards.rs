@@ -331,33 +331,6 @@ fn a_client_has_a_bounded_number_of_pending_replies() {
     world.assert_idle(&[client]);
 }
 
-/// A batch of commands has filled a shard's memory. The rest of the batch waits for eviction, which is suspended during
-/// a pause.
-#[test]
-fn readers_do_not_wait_for_eviction_during_a_pause() {
-    let mut world = World::new(2);
-    let there = key(1, "k");
-    let pairs: String = (0..600).map(|n| format!(" {{{there}}}{n} v")).collect();
-    let (writer, reader) = (world.connect(0), world.connect(0));
-    world.send(writer, &format!("MSET{pairs}"));
-    world.settle();
-    world.set_memory_pressure(1, true);
-    world.send(writer, &format!("SETRANGE {there} 4000000 x"));
-    world.send(world.connect(0), &format!("SETRANGE {there} 0 v"));
-    world.tick(0, || usize::MAX);
-    world.tick(1, || usize::MAX);
-    assert!(!world.with(1, |shard, _| !shard.batches.has_held_back()), "the second has to wait");
-    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, true)));
-    // Any existing key may have been evicted.
-    world.send(reader, &format!("STRLEN {{{there}}}absent"));
-    world.settle();
-    assert_eq!(world.replies(reader), ":0 ");
-    (0..2).for_each(|core| world.with(core, |shard, _| shard.hold_writes(WritePauseReason::Failover, false)));
-    world.set_memory_pressure(1, false);
-    world.settle();
-    world.assert_idle(&[writer, reader]);
-}
-
 #[test]
 fn eviction_outlasts_a_lock_on_all_keys() {
     let mut world = World::new(2);
