@@ -34,7 +34,7 @@ pub(crate) use link::Link;
 pub(crate) use modules::Module;
 pub(crate) use node::{Kind, Node};
 pub(crate) use sentinels::Sentinels;
-pub(crate) use server::{Flavour, Launch, Server, free_port};
+pub(crate) use server::{Flavour, Launch, Server, free_port, is_port_free, release_port};
 pub(crate) use skip::{skip, skip_part};
 
 use std::time::{Duration, Instant};

@@ -9,7 +9,6 @@ use super::{Conn, Flavour, Launch, Reply, Server, free_port};
 use std::collections::HashMap;
 use std::fs;
 use std::io;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +143,7 @@ impl Node {
         let text = self.config_file();
         let bus_ports = text.lines().filter_map(|line| line.strip_prefix("cluster-port ")?.parse().ok());
         for port in bus_ports.chain([self.port]) {
-            super::wait_until("the port is free", || TcpListener::bind(("127.0.0.1", port)).is_ok());
+            super::wait_until("the port is free", || super::is_port_free(port));
         }
     }
 

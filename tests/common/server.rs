@@ -1,12 +1,13 @@
 //! Starts, monitors and stops a server process.
 
 use super::{Conn, Reply, WAIT_TIMEOUT, conn, proc};
+use socket2::{Domain, SockRef, Socket, Type};
 use std::collections::HashMap;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixListener};
 use std::os::unix::process::CommandExt;
@@ -51,11 +52,23 @@ pub(crate) fn free_port() -> u16 {
             let Some(Ok(claim)) = may_claim.then(|| UnixListener::bind_addr(&name)) else { continue };
             unclaimed.insert(claim);
         }
-        if (port..port + 8).all(|p| TcpListener::bind(("127.0.0.1", p)).is_ok()) {
+        if (port..port + 8).all(is_port_free) {
             return port;
         }
     }
     panic!("no free port between {FIRST_PORT} and {}", FIRST_PORT + PORTS);
+}
+
+/// Does not listen, because a child that another test is starting would hold the port until its exec.
+pub(crate) fn is_port_free(port: u16) -> bool {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    socket.set_reuse_address(true).expect("an option of every socket");
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], port)).into()).is_ok()
+}
+
+/// Frees a listener's port at once, even if such a child has a copy of it.
+pub(crate) fn release_port(listener: TcpListener) {
+    SockRef::from(&listener).shutdown(Shutdown::Both).expect("a socket that listens");
 }
 
 pub(crate) fn basalt_binary() -> PathBuf {

@@ -1,6 +1,6 @@
 //! `group-sentinel-port`: what Sentinel clients see of a group.
 
-use crate::common::{Conn, Launch, Reply, line_field, ok, pong, wait_until};
+use crate::common::{Conn, Launch, Reply, is_port_free, line_field, ok, pong, wait_until};
 use crate::support::Group;
 use redis::sentinel::{SentinelClient, SentinelServerType};
 use std::net::TcpListener;
@@ -238,7 +238,7 @@ fn a_taken_port_ends_the_start_and_an_impossible_default_does_not() {
     drop(taken);
 
     // The kernel's ephemeral ports end below this range.
-    let port = (61_000..65_000).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap();
+    let port = (61_000..65_000).find(|port| is_port_free(*port)).unwrap();
     group[1].port = port;
     group[1].configure("port", &port.to_string());
     group[1].unconfigure("group-sentinel-port");

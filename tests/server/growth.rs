@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{
-    Conn, Launch, Reply, Server, config, free_port, info_field, info_number, proc, shard_of, wait_until,
+    Conn, Launch, Reply, Server, config, free_port, info_field, info_number, proc, release_port, shard_of, wait_until,
 };
 
 fn start(shards: &str, args: &[&str]) -> Server {
@@ -212,7 +212,7 @@ fn a_new_shard_has_its_endpoint_or_is_refused() {
     let refused = conn.cmd("CONFIG SET shards 3").text();
     assert!(refused.contains("argument 'shards'") && refused.contains(&(port + 3).to_string()), "{refused}");
     assert_eq!(config(&mut conn, "shards"), "1");
-    drop(taken);
+    release_port(taken);
     // The port is taken again between the command and the shard's join.
     conn.ok("CLIENT PAUSE 600000 WRITE");
     conn.ok("CONFIG SET shards 3");
@@ -222,7 +222,7 @@ fn a_new_shard_has_its_endpoint_or_is_refused() {
         info_field(&mut conn, "last_rebalance").unwrap().contains(&(port + 3).to_string())
     });
     assert_eq!(conn.ok("CLUSTER SLOTS").items().len(), 1);
-    drop(taken);
+    release_port(taken);
     wait_for_shards(&mut conn, 3);
     assert_eq!(conn.ok("CLUSTER SLOTS").items().len(), 3);
     let mut own = Conn::open(port + 3);

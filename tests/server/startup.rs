@@ -2,8 +2,8 @@
 
 use crate::common::conn::{Conn, Reply};
 use crate::common::{
-    Flavour, Launch, Server, config, free_port, info_field, info_number, line_field, ok, pong, proc, shard_of,
-    wait_until,
+    Flavour, Launch, Server, config, free_port, info_field, info_number, is_port_free, line_field, ok, pong, proc,
+    shard_of, wait_until,
 };
 use std::fs;
 use std::net::TcpListener;
@@ -266,7 +266,7 @@ fn signals_shut_the_node_down_cleanly() {
             assert_eq!(server.wait_for_end().code(), Some(0), "{}", server.log());
             assert!(conns.iter_mut().all(Conn::closed));
             assert!(!pidfile.exists(), "the pid file is removed");
-            assert!(TcpListener::bind(("127.0.0.1", server.port)).is_ok(), "the port is free again");
+            assert!(is_port_free(server.port), "the port is free again");
         }
     }
 }
