@@ -1,6 +1,8 @@
 //! A full cache: a write waits only for its own room, flushed keys go before live ones, and no write that fits gets OOM.
 
-use crate::common::{Conn, Kind, Node, Reply, data_bytes, info_field, info_number, wait_until, wait_until_data_fits};
+use crate::common::{
+    Conn, Kind, Node, Reply, data_bytes, info_field, info_number, shard_number, wait_until, wait_until_data_fits,
+};
 
 fn cache(shards: usize, policy: &str) -> (Node, Conn) {
     let node =
@@ -13,11 +15,6 @@ fn leave_room(conn: &mut Conn, bytes: u64) -> u64 {
     let limit = data_bytes(conn) + bytes;
     conn.ok(&format!("CONFIG SET maxmemory {limit}"));
     limit
-}
-
-fn shard_count(conn: &mut Conn, shard: usize, name: &str) -> u64 {
-    let fields = info_field(conn, &format!("shard{shard}")).unwrap();
-    fields.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).unwrap()
 }
 
 /// Runs a pipeline in which nothing may fail.
@@ -183,9 +180,9 @@ fn small_stored_results_take_no_locks() {
     run(&mut conn, "DEBUG POPULATE 100000\nSADD set 1 2\n");
     leave_room(&mut conn, 500_000);
     wait_until("a block runs without locks", || {
-        let before = shard_count(&mut conn, 0, "transactions");
+        let before = shard_number(&mut conn, 0, "transactions");
         run(&mut conn, "MULTI\nSUNIONSTORE a set\nSINTERSTORE b set\nEXEC\n");
-        shard_count(&mut conn, 0, "transactions") == before
+        shard_number(&mut conn, 0, "transactions") == before
     });
 }
 
@@ -250,9 +247,9 @@ fn the_shards_of_an_idle_full_cache_rest() {
     run(&mut conn, "CONFIG SET activedefrag no\nDEBUG POPULATE 100000 key 400\nCONFIG SET maxmemory 15mb\n");
     wait_until_data_fits(&mut conn, 15 << 20);
     wait_until("a shard wakes only for housekeeping", || {
-        let before = shard_count(&mut conn, 2, "ticks");
+        let before = shard_number(&mut conn, 2, "ticks");
         std::thread::sleep(std::time::Duration::from_millis(500));
-        shard_count(&mut conn, 2, "ticks") - before < 50
+        shard_number(&mut conn, 2, "ticks") - before < 50
     });
 }
 

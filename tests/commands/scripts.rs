@@ -2,7 +2,7 @@
 //! compares their replies with Redis's, and `tests/atomicity` checks atomicity under load.
 
 use crate::common::conn::encode;
-use crate::common::{Conn, Reply, Server, info_field, info_number, line_field, shard_of, wait_until};
+use crate::common::{Conn, Reply, Server, info_field, info_number, shard_number, shard_of, wait_until};
 
 const ENDLESS: &str = "while true do end";
 
@@ -35,8 +35,7 @@ fn a_single_shard_script_takes_no_lock() {
         assert_eq!(conn.argv(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &key_on(shard, 4, "k")]).int(), 1);
     }
     for shard in 0..4 {
-        let line = info_field(&mut conn, &format!("shard{shard}")).expect("the shard's line");
-        assert_eq!(line_field(&line.replace(',', " "), "transactions"), Some("0"));
+        assert_eq!(shard_number(&mut conn, shard, "transactions"), 0);
     }
 }
 

@@ -163,6 +163,12 @@ pub(crate) fn info_number(conn: &mut Conn, field: &str) -> u64 {
     text.trim().parse().unwrap_or_else(|_| panic!("INFO {field} is {text:?}"))
 }
 
+/// Returns a number from a shard's line in INFO.
+pub(crate) fn shard_number(conn: &mut Conn, shard: usize, field: &str) -> u64 {
+    let line = info_field(conn, &format!("shard{shard}")).expect("the shard's line").replace(',', " ");
+    line_field(&line, field).and_then(|text| text.parse().ok()).unwrap_or_else(|| panic!("no {field} in {line}"))
+}
+
 /// Returns the bytes that count towards `maxmemory`. `used_memory` also has the buffers for INFO's own reply, which vary.
 pub(crate) fn data_bytes(conn: &mut Conn) -> u64 {
     let info = conn.cmd("INFO memory").text();

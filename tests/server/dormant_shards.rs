@@ -1,22 +1,17 @@
 //! A shard without slots and clients takes no part in ordinary commands. The tests count the messages between shards.
 
-use crate::common::{Conn, Server, info_field, info_number, shard_of, wait_until};
+use crate::common::{Conn, Server, info_number, shard_number, shard_of, wait_until};
 
 /// Sends nothing to other shards at intervals, unlike a node that balances or shuffles.
 fn start(shards: &str, active: &str) -> Server {
     Server::basalt(&["--shards", shards, "--shards-active", active, "--shards-balance", "no"])
 }
 
-fn shard_field(conn: &mut Conn, shard: usize, name: &str) -> u64 {
-    let line = info_field(conn, &format!("shard{shard}")).unwrap();
-    line.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap().parse().unwrap()
-}
-
 /// Returns the number of messages that `shard` sends during `work`, apart from its answer to the measuring INFO.
 fn messages_during(conn: &mut Conn, shard: usize, work: impl FnOnce()) -> u64 {
-    let before = shard_field(conn, shard, "messages_sent");
+    let before = shard_number(conn, shard, "messages_sent");
     work();
-    shard_field(conn, shard, "messages_sent") - before - 1
+    shard_number(conn, shard, "messages_sent") - before - 1
 }
 
 /// Runs each kind of command that involves all keys, subscriptions or clients.
@@ -91,7 +86,7 @@ fn pipelined_subscriptions_share_their_round_trips() {
     let [mut conn, mut subscriber] = [(); 2].map(|()| server.conn());
     conn.ok("CONFIG SET notify-keyspace-events KA");
     let pipeline: String = (0..CHANNELS).map(|n| format!("SUBSCRIBE channel{n}\r\n")).collect();
-    let all_messages = |conn: &mut Conn| (0..3).map(|shard| shard_field(conn, shard, "messages_sent")).sum::<u64>();
+    let all_messages = |conn: &mut Conn| (0..3).map(|shard| shard_number(conn, shard, "messages_sent")).sum::<u64>();
     let before = all_messages(&mut conn);
     subscriber.send_raw(pipeline.as_bytes()).unwrap();
     for count in 1..=CHANNELS {

@@ -2,7 +2,7 @@
 
 use crate::common::conn::encode_into;
 use crate::common::{
-    Conn, Kind, Launch, Node, Reply, Server, free_port, info_field, line_field, shard_of, slot_of, wait_until,
+    Conn, Kind, Launch, Node, Reply, Server, free_port, info_field, shard_number, shard_of, slot_of, wait_until,
 };
 
 const SHARDS: usize = 3;
@@ -45,8 +45,7 @@ fn assert_placed(conn: &mut Conn, prefix: &str, tag: Option<&str>) {
     fill(conn, &keys);
     for shard in 0..SHARDS {
         let wanted = keys.iter().filter(|key| shard_of(tag.unwrap_or(key).as_bytes(), SHARDS) == shard).count();
-        let line = info_field(conn, &format!("shard{shard}")).unwrap().replace(',', " ");
-        assert_eq!(line_field(&line, "keys").unwrap(), wanted.to_string(), "{prefix} on shard {shard}");
+        assert_eq!(shard_number(conn, shard, "keys"), wanted as u64, "{prefix} on shard {shard}");
     }
 }
 
