@@ -255,12 +255,16 @@ impl Keyspace {
         (!entry.is_due(now_ms)).then(|| (entry.kind(), entry.value()))
     }
 
-    /// Returns the memory of a key, or `None` if another shard owns or has borrowed it.
+    /// Returns the memory of a key without compression, or `None` if another shard owns or has borrowed it.
     pub(crate) fn bytes_of_key(&self, db: usize, key: &[u8]) -> Option<usize> {
         let hash = self.hasher.hash(key);
         let table = self.tables.get(db).filter(|_| self.slots().contains(hash.slot))?;
         match table.find(hash, key).map(|place| table.entry(place)) {
-            Some(entry) => (!entry.is_lent()).then(|| entry.heap_bytes()),
+            Some(entry) if entry.is_lent() => None,
+            Some(entry) => Some(match entry.value() {
+                ValueRef::Compressed(text) => text.plain_len(),
+                ValueRef::Str(_) | ValueRef::Packed(..) | ValueRef::Object(_) => entry.heap_bytes(),
+            }),
             None => Some(0),
         }
     }

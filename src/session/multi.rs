@@ -3,6 +3,7 @@
 use super::batch::Batch;
 use super::client::ReplyStart;
 use super::hold::UnloggedWrite;
+use crate::base::clock;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Command, Handler, Server};
@@ -19,10 +20,12 @@ pub(crate) struct Multi {
     pub failed: bool,
     pub traits: CombinedFlags,
     pub needs: Needs,
-    /// What the commands may store beyond what they carry, if the node has `maxmemory`.
+    /// What the commands are expected to store beyond what they carry, if the node has `maxmemory`.
     pub growth_bytes: usize,
-    /// Whether a command may enlarge a key by more than `growth_bytes` includes, as SET and RENAME do.
-    pub has_other_writes: bool,
+    /// The number of copies and stored results, if the node has `maxmemory`.
+    pub new_values: usize,
+    /// Whether a command may find the room used up by earlier ones.
+    pub may_outgrow: bool,
 }
 
 /// What a MULTI block must have access to while it runs. The variants are ordered from least to most demanding.
@@ -95,7 +98,7 @@ pub(crate) struct Running {
     /// Whether the MULTI block is still in its preliminary check. For a slot that is migrating or importing, the
     /// block's keys are first fetched to find out which of them exist on this node.
     pub is_probing: bool,
-    /// Whether the MULTI block has locks and may store much more than it carries.
+    /// As in [`Multi`]. Such a block runs under locks, unless its keys turn out to be small.
     pub may_outgrow: bool,
     /// Whether such a block still waits for eviction between its commands.
     pub waits_for_room: bool,
@@ -115,6 +118,30 @@ pub(crate) struct Running {
     /// The reply that must be withdrawn if the node loses the MULTI block's cluster slot. Set in cluster mode when a
     /// block that may write is suspended.
     pub tentative: Option<TentativeReply>,
+}
+
+impl Running {
+    pub(crate) fn new(batch: Box<Batch>, traits: CombinedFlags, base_bytes: usize) -> Running {
+        Running {
+            batch,
+            next: 0,
+            traits,
+            transaction: None,
+            fetches: false,
+            fetched: 0,
+            is_probing: false,
+            may_outgrow: false,
+            waits_for_room: true,
+            base_bytes,
+            started: clock::ticks(),
+            unix_ms: 0,
+            audience: Audience::default(),
+            deferred_pushes: Out::default(),
+            log: LogBlock::default(),
+            unlogged: None,
+            tentative: None,
+        }
+    }
 }
 
 /// The slot and reply position of a running MULTI block in cluster mode. The reply becomes invalid if the node loses

@@ -146,18 +146,36 @@ fn all_commands_of_a_block_see_the_same_time() {
     assert_eq!((replies[3].items().len(), replies[4].int()), (1, 5));
 }
 
-#[test]
-fn a_block_that_copies_its_own_write_runs_whole() {
-    let (_node, mut conn) = cache(1, "allkeys-lru");
-    run(&mut conn, "DEBUG POPULATE 30000 small 300\nSETRANGE old 4000000 x\n");
+/// Returns a full cache with a large key `{tag}old`, once small blocks with that tag take no locks.
+fn cache_of_small_blocks(shards: usize, tag: char) -> (Node, Conn) {
+    let (node, mut conn) = cache(shards, "allkeys-lru");
+    run(&mut conn, &format!("DEBUG POPULATE 30000 small 300\nSETRANGE {{{tag}}}old 4000000 x\n"));
     leave_room(&mut conn, 200_000);
-    // The node learns to expect small results.
-    for _ in 0..100 {
-        run(&mut conn, "MULTI\nBITOP NOT x y\nEXEC\n");
-        std::thread::sleep(std::time::Duration::from_millis(10));
+    let small = "MULTI\nSET @a 1\nBITOP NOT @b @a\nBITOP NOT @c @b\nEXEC\n".replace('@', &format!("{{{tag}}}"));
+    let transactions = |conn: &mut Conn| (0..shards).map(|n| shard_number(conn, n, "transactions")).sum::<u64>();
+    let mut in_a_row = 0;
+    wait_until("small blocks take no locks", || {
+        let before = transactions(&mut conn);
+        run(&mut conn, &small.repeat(100));
+        in_a_row = if transactions(&mut conn) - before < 50 { in_a_row + 1 } else { 0 };
+        // The expected size of a result must fall a little further for a longer block.
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        in_a_row == 10
+    });
+    (node, conn)
+}
+
+#[test]
+fn a_large_block_runs_whole_after_small_ones_on_any_shard() {
+    for (shards, tag) in [(1, 'a'), (2, 'a'), (2, 'b')] {
+        let (_node, mut conn) = cache_of_small_blocks(shards, tag);
+        let block = format!("MULTI\nRENAME #old #source\n{}EXEC\n", numbered("COPY #source #copy@", 5));
+        let mut exec =
+            |start: &str| run(&mut conn, &format!("{start}{block}").replace('#', &format!("{{{tag}}}"))).pop();
+        assert_eq!(exec("WATCH #a\nSET #a 2\n"), Some(Reply::NilArray));
+        assert_eq!(exec("WATCH #a\n").unwrap().items()[1..], vec![Reply::Int(1); 5]);
+        wait_until("no key is watched", || info_number(&mut conn, "total_watched_keys") == 0);
     }
-    let block = format!("MULTI\nRENAME old source\n{}EXEC\n", numbered("COPY source copy@", 5));
-    assert_eq!(run(&mut conn, &block).pop().unwrap().items()[1..], vec![Reply::Int(1); 5]);
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl Request<'_> {
     fn demand(&self, client: &Client) -> Demand {
         match (&client.block.queued, self.command.handler) {
             (Some(multi), Handler::Server(Server::Exec)) => {
-                Demand { bytes: multi.bytes(), is_open_ended: multi.growth_bytes > 0 }
+                Demand { bytes: multi.bytes(), is_open_ended: multi.growth_bytes > 0 || multi.new_values > 0 }
             }
             _ => Demand::of(self.command, self.args.request_bytes()),
         }

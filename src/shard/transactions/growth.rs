@@ -1,39 +1,49 @@
 //! MULTI blocks that may store much more than they carry, such as several copies of a large key. Such a block locks its
 //! keys, and waits between its commands while other keys are evicted.
+//!
+//! Only a key's owner knows its size. So a block on one shard is measured there, and runs without locks if it is small.
 
-use crate::commands::keys::for_each_key;
 use crate::commands::{Command, Growth};
 use crate::resp::Args;
+use crate::session::batch::Batch;
 use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::multi::{Multi, Needs, Running};
 use crate::shard::Shard;
 use crate::shard::data::eviction::{Demand, wait_within_block};
+use crate::transaction::checkout::for_each_claim;
 
 impl Shard {
-    /// Adds a command's growth to a block. The block takes locks if its earlier commands may have used up the room.
+    /// Adds a command's growth to a block, and notes whether the earlier commands may have used up the room.
     pub(super) fn plan_for_growth(&mut self, multi: &mut Multi, command: &Command, args: &Args<'_>) {
-        if multi.growth_bytes >= self.data.growth_allowance(&self.env) {
+        let allowance = self.data.growth_allowance(&self.env);
+        if multi.growth_bytes >= allowance {
             multi.needs = multi.needs.max(Needs::RemoteReplies);
         }
-        let copied = match command.growth {
-            Growth::NewValue if multi.has_other_writes => self.data.bytes_of_node(&self.env),
-            // A source may be the result of an earlier command.
-            Growth::NewValue => self.source_bytes(multi.database, command, args).saturating_add(multi.growth_bytes),
-            Growth::Carried | Growth::Appended | Growth::Padded(_) | Growth::Unknown => 0,
-        };
+        let all_sources = self.data.bytes_of_node(&self.env) + multi.bytes();
+        multi.may_outgrow |=
+            all_sources.saturating_mul(multi.new_values).saturating_add(multi.growth_bytes) >= allowance;
+        multi.new_values += usize::from(matches!(command.growth, Growth::NewValue));
         let expected = self.data.expected_growth(&self.env, command.growth, args);
-        multi.growth_bytes = multi.growth_bytes.saturating_add(copied.max(expected));
+        multi.growth_bytes = multi.growth_bytes.saturating_add(expected);
     }
 
-    /// Returns the size of a command's keys. Half a block is worse than a slow one, so a key whose size this shard
-    /// cannot see counts as all data.
-    fn source_bytes(&mut self, database: usize, command: &Command, args: &Args<'_>) -> usize {
-        let (all, mut sum) = (self.data.bytes_of_node(&self.env), 0);
-        // Invalid arguments store nothing.
-        _ = for_each_key(command, args, |index| {
-            sum += self.data.keyspace().bytes_of_key(database, args.get(index)).unwrap_or(all);
-        });
-        sum
+    /// Returns whether a block on this shard's keys may use up the room. Each new value is made of what the block's keys
+    /// hold and its commands add.
+    pub(super) fn may_use_up_room(&mut self, block: &Batch) -> bool {
+        let (mut source_bytes, mut new_values) = (block.held_bytes(), 0);
+        let mut add = |bytes: usize| source_bytes = source_bytes.saturating_add(bytes);
+        for request in &block.requests {
+            let (command, args) = (self.env.commands.get(request.command), block.args(request));
+            for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
+                add(self.data.keyspace().bytes_of_key(database, key).unwrap_or(usize::MAX));
+            });
+            match command.growth {
+                Growth::Padded(length) => add(length(&args)),
+                Growth::NewValue => new_values += 1,
+                Growth::Carried | Growth::Appended | Growth::Unknown => {}
+            }
+        }
+        source_bytes.saturating_mul(new_values) >= self.data.growth_allowance(&self.env)
     }
 
     /// Returns whether the block's next command has no room yet. A task then continues the block.

@@ -13,16 +13,15 @@
 
 use super::in_progress::Work;
 use super::placement::{is_block_free, plan_block, plan_fetch, single_shard_for_block};
-use crate::base::clock;
+use crate::base::swarm::rare_path;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
 use crate::commands::traits::CombinedFlags;
-use crate::commands::{Error, Growth, Handler, Outcome, Server};
-use crate::journal::log::LogBlock;
+use crate::commands::{Error, Handler, Outcome, Server};
 use crate::observe::monitor;
 use crate::observe::stats::{CallResult, Counters, ShardStats};
-use crate::resp::{Args, Out, OwnedArgs, Writer};
+use crate::resp::{Args, OwnedArgs, Writer};
 use crate::session::batch::{self, Batch, Block, Origin, Verdict};
 use crate::session::client::{Client, PauseReason, ReplyStart};
 use crate::session::hold::Hold;
@@ -63,7 +62,8 @@ fn begin_block(batches: &mut Batches, client: &mut Client) {
         traits,
         needs: Needs::Keys,
         growth_bytes: 0,
-        has_other_writes: false,
+        new_values: 0,
+        may_outgrow: false,
     }));
     client.session.modes.in_multi = true;
 }
@@ -136,7 +136,6 @@ impl Shard {
             queued.hash = known.hash;
         }
         multi.traits = multi.traits.and(traits);
-        multi.has_other_writes |= traits.may_propagate() && !matches!(command.growth, Growth::NewValue);
         multi.needs = multi.needs.max(Needs::of(command, args));
         if let Handler::Server(Server::Select) = command.handler
             && let Ok(selected) = database(self.env.config.databases as usize, args.get(1))
@@ -151,7 +150,7 @@ impl Shard {
         client.session.modes.in_multi = false;
         let multi = client.block.queued.take().ok_or(EXEC_WITHOUT_MULTI_ERROR)?;
         let watched = client.block.watched.take();
-        let Multi { batch, failed, traits, mut needs, growth_bytes, .. } = *multi;
+        let Multi { batch, failed, traits, mut needs, may_outgrow, .. } = *multi;
         let refused = if failed {
             Err(EXECABORT_ERROR)
         } else if self.gates.memory_limit && !self.evictor().can_copy(traits.flags(), batch.held_bytes(), batch.bytes())
@@ -173,28 +172,10 @@ impl Shard {
             needs = needs.max(Needs::HomeShard);
         }
         self.key_usage.count_block(&self.env, &mut self.metrics.stats.counters, &batch, &watched, needs);
-        let (started, fetches) = (clock::ticks(), needs == Needs::Everything);
-        let log = LogBlock::default();
+        let (fetches, base_bytes) = (needs == Needs::Everything, self.data.base_bytes());
         let traits = if client.session.modes.from_primary { CombinedFlags::default() } else { traits };
-        let running = Running {
-            batch,
-            next: 0,
-            traits,
-            transaction: None,
-            fetches,
-            fetched: 0,
-            is_probing: false,
-            waits_for_room: true,
-            may_outgrow: growth_bytes > 0 && needs == Needs::RemoteReplies,
-            base_bytes: self.data.base_bytes(),
-            started,
-            unix_ms: 0,
-            audience: Default::default(),
-            deferred_pushes: Out::default(),
-            log,
-            unlogged: None,
-            tentative: None,
-        };
+        let running =
+            Running { fetches, may_outgrow: may_outgrow && !fetches, ..Running::new(batch, traits, base_bytes) };
         client.block.running = Some(Box::new(running));
         self.metrics.stats.counters.coordinated_commands += 1;
         if self.gates.holds_replies && !watched.is_empty() {
@@ -213,9 +194,11 @@ impl Shard {
         if only != self.env.id {
             return send_block(&mut self.batches, &mut self.metrics.stats.counters, io, client, only, watched);
         }
-        if self.gates.locks
-            && !is_block_free(&self.env, self.data.keyspace().hasher(), &self.transactions.locks, client, &watched)
-        {
+        let is_locked = self.gates.locks
+            && !is_block_free(&self.env, self.data.keyspace().hasher(), &self.transactions.locks, client, &watched);
+        let Some(running) = &mut client.block.running else { return };
+        running.may_outgrow = running.may_outgrow && (is_locked || self.may_use_up_room(&running.batch));
+        if is_locked || running.may_outgrow {
             return self.start_block_transaction(io, client, watched, needs);
         }
         let broken = !watched.iter().all(|watched| self.is_unchanged(io, watched));
@@ -451,6 +434,11 @@ impl Shard {
     /// Decides whether a MULTI block sent by another shard may run, and records the verdict in the batch.
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
+        block.needs_locks = block.may_outgrow && self.may_use_up_room(batch);
+        if block.needs_locks {
+            batch.block = Some(block);
+            return false;
+        }
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
         let traits = traits_of(&self.env, &batch.requests);
@@ -458,6 +446,24 @@ impl Shard {
         let runs = matches!(block.verdict, Verdict::Runs);
         batch.block = Some(block);
         runs
+    }
+
+    /// Runs a MULTI block under locks, after the owner of its keys has found that it may have to wait for eviction.
+    #[cold]
+    pub(in crate::shard) fn lock_returned_block(
+        &mut self,
+        io: &mut ShardIo,
+        batch: Box<Batch>,
+        mut watched: Vec<Watched>,
+    ) {
+        rare_path!("a large block returns for locks");
+        let (socket, traits) = (batch.requests[0].origin.socket, traits_of(&self.env, &batch.requests));
+        let running = Running { may_outgrow: true, ..Running::new(batch, traits, self.data.base_bytes()) };
+        self.with_connection(socket, |shard, connection| {
+            connection.client.block.running = Some(Box::new(running));
+            shard.start_block_transaction(io, &mut connection.client, std::mem::take(&mut watched), Needs::Keys);
+        });
+        self.forget_watched(io, watched);
     }
 
     /// Gives a client the replies of its MULTI block, which ran on another shard.
@@ -543,7 +549,8 @@ fn send_block(
         let sequence = client.output.replies.next_sequence();
         running.batch.requests.iter_mut().for_each(|request| request.origin.sequence = sequence);
     }
-    running.batch.block = Some(Box::new(Block { watched, verdict: Verdict::Runs }));
+    running.batch.block =
+        Some(Box::new(Block { watched, may_outgrow: running.may_outgrow, needs_locks: false, verdict: Verdict::Runs }));
     client.paused_by.add(PauseReason::TRANSACTION);
     batches.post(counters, io, shard);
     io.post(shard, Message::Requests(running.batch));

@@ -47,6 +47,8 @@ fn churn(nodes: &Nodes, policy: &str, rng: &mut Rng) -> Result<(), Interrupted> 
     client.ask(&format!("CONFIG SET maxmemory {}", checks::data_bytes(nodes) - rng.pick(&[0, 2 << 20])))?;
     if rng.chance(2) {
         crowd_one_shard(nodes, client, rng)?;
+    } else if rng.chance(2) {
+        copy_more_than_expected(client)?;
     }
     std::thread::scope(|scope| {
         for seed in [(); WRITERS].map(|()| rng.next()) {
@@ -62,18 +64,31 @@ fn churn(nodes: &Nodes, policy: &str, rng: &mut Rng) -> Result<(), Interrupted> 
     Ok(())
 }
 
-/// Lets large writes reach one shard together, so that each takes the room with which the next was admitted.
+/// Lets large writes reach one shard together, so that the first takes the room with which the others were admitted.
+/// They all use one key, and so displace few others.
 fn crowd_one_shard(nodes: &Nodes, client: &mut Client, rng: &mut Rng) -> Result<(), Interrupted> {
-    let lines = (0..6).map(|n| format!("SETRANGE {{crowded}}{n} 300000 x"));
     client.ask("CLIENT PAUSE 50 WRITE")?;
     std::thread::scope(|scope| {
-        for (line, seed) in lines.map(|line| (line, rng.next())) {
-            scope.spawn(move || send(&mut Client::connect(nodes, &mut Rng::new(seed))?, vec![words(&line)]));
+        for seed in [(); 6].map(|()| rng.next()) {
+            scope.spawn(move || {
+                send_lines(&mut Client::connect(nodes, &mut Rng::new(seed))?, "SETRANGE crowded 2000000 x")
+            });
         }
     });
-    client.ask("SELECT 0")?;
-    send(client, (0..6).map(|n| words(&format!("DEL {{crowded}}{n}"))).collect())?;
-    client.ask("SELECT 1").map(drop)
+    send_lines(client, "SELECT 0;DEL crowded;SELECT 1")
+}
+
+/// Lets the node expect small copies, and then orders large ones.
+fn copy_more_than_expected(client: &mut Client) -> Result<(), Interrupted> {
+    for _ in 0..30 {
+        send_lines(client, "MULTI;COPY {c}1 {c}2;COPY {c}1 {c}3;EXEC")?;
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    send_lines(client, "MULTI;SETRANGE {c}1 600000 x;COPY {c}1 {c}2;COPY {c}1 {c}3;DEL {c}1 {c}2 {c}3;EXEC")
+}
+
+fn send_lines(client: &mut Client, lines: &str) -> Result<(), Interrupted> {
+    send(client, lines.split(';').map(words).collect())
 }
 
 fn write(nodes: &Nodes, rng: &mut Rng) -> Result<(), Interrupted> {
