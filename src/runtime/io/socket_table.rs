@@ -11,6 +11,13 @@ use crate::runtime::socket::Socket;
 /// Socket generations have 24 bits, so that they fit into the user data that [`tag`] builds.
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
+impl SocketId {
+    /// Returns how many sockets the executor adds after this one, up to the next with `generation`.
+    pub(crate) fn generations_until(self, generation: u32) -> u32 {
+        generation.wrapping_sub(self.generation) & GENERATION_MASK
+    }
+}
+
 /// Builds the user data that the kernel returns with an event: a kind in the top byte, and a socket ID below it.
 pub(super) fn tag(what: u8, id: SocketId) -> u64 {
     u64::from(what) << 56 | u64::from(id.generation & GENERATION_MASK) << 32 | u64::from(id.index)

@@ -22,8 +22,9 @@ const MAX_LINEAR_READERS: usize = 8;
 /// The number of slots whose keys are counted together.
 const SLOTS_PER_GROUP: u16 = 128;
 
-/// Sequence numbers and generations wrap around. One counts as later than another up to this distance.
-const MAX_LEAD: u32 = 1 << 20;
+/// Sequence numbers and generations wrap around. One counts as later than another up to this distance, which exceeds
+/// the replies that a client can await and the clients that a shard accepts while a message travels.
+const MAX_LEAD: u32 = 1 << 13;
 
 /// A client's latest read of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +109,7 @@ impl Readers {
             }
             Readers::Many(readers) => readers.get(&reader.socket_slot()).copied(),
         };
-        known.is_some_and(|(generation, sequence)| match generation.wrapping_sub(reader.socket.generation) {
+        known.is_some_and(|(generation, sequence)| match reader.socket.generations_until(generation) {
             0 => sequence.wrapping_sub(reader.sequence) < MAX_LEAD,
             lead => lead < MAX_LEAD,
         })

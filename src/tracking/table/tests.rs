@@ -20,6 +20,22 @@ fn listed(readers: &Readers) -> BTreeMap<(ExecutorId, u32), u32> {
 }
 
 #[test]
+fn a_reported_read_replaces_only_an_earlier_one() {
+    let read = |(generation, sequence)| Reader::new(0, SocketId { index: 1, generation }, sequence);
+    let last = (1 << 24) - 1;
+    let in_order = [[(1, 5), (1, 6)], [(1, u32::MAX), (1, 0)], [(1, 9), (2, 0)], [(last, 9), (0, 0)]];
+    let overtaken = in_order.map(|[earlier, later]| [later, earlier, later]);
+    // The known reader has left so long ago that the generations have wrapped around.
+    let stale = [(500_000, 0), (1, 0), (1, 0)];
+    for case in in_order.map(|[earlier, later]| [earlier, later, later]).into_iter().chain(overtaken).chain([stale]) {
+        let ([known, reported, kept], mut table) = (case.map(read), Table::default());
+        table.remember(b"k", known);
+        table.remember_reported(b"k", reported);
+        table.readers(slot_of(b"k"), b"k").unwrap().for_each(|reader| assert_eq!(reader, kept, "{case:?}"));
+    }
+}
+
+#[test]
 fn a_new_client_replaces_the_disconnected_reader_with_the_same_socket_index() {
     let mut table = Table::default();
     for generation in 0..1000 {
