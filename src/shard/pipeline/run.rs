@@ -11,6 +11,9 @@ use crate::shard::mesh::backpressure;
 use crate::shard::{Shard, ShardIo};
 use crate::tracking::Reader;
 
+/// Slower commands of many clients can make a tick so long that a group would take it for a hang.
+const PULSE_AFTER_NANOSECONDS: u64 = 50_000;
+
 impl Shard {
     /// Runs a command on the client's shard and records it.
     #[inline]
@@ -105,6 +108,9 @@ impl Shard {
                 Hold::NONE
             };
         let nanoseconds = self.metrics.lap();
+        if nanoseconds >= PULSE_AFTER_NANOSECONDS {
+            self.env.shared.pulse(self.env.id);
+        }
         Response { end: out.end(), nanoseconds, reply_bytes, result, overflow, deferred: false, hold }
     }
 }

@@ -202,7 +202,7 @@ fn a_primary_that_refuses_its_members_loses_nothing() {
 }
 
 #[test]
-fn the_first_slices_of_many_scripts_are_no_hang() {
+fn a_burst_of_slow_commands_or_scripts_is_no_hang() {
     // With epoll, one tick receives all scripts. Each begins with a command that no time slice can interrupt.
     let group = start(&[("group-stall-timeout", STALL_TIMEOUT_MS), ("io-driver", "epoll")]);
     let (old, epoch) = group.find_primary(&[group.settle()]).expect("a primary");
@@ -217,6 +217,9 @@ fn the_first_slices_of_many_scripts_are_no_hang() {
     for mut runner in send_burst(group[old].port, count, script) {
         assert_eq!(runner.read().expect("a reply").int(), 1);
     }
+    let mut clients: Vec<_> = (0..count).map(|_| group[old].conn()).collect();
+    clients.iter_mut().for_each(|client| client.send(&["LCS", "{a}0", "{a}0", "LEN"]).expect("sent"));
+    clients.iter_mut().for_each(|client| assert_eq!(client.read().expect("a reply").int(), 2001));
     assert_eq!(group.find_primary(&[group.settle()]), Some((old, epoch)));
 }
 
