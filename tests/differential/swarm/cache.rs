@@ -64,18 +64,16 @@ fn churn(nodes: &Nodes, policy: &str, rng: &mut Rng) -> Result<(), Interrupted> 
     Ok(())
 }
 
-/// Lets large writes reach one shard together, so that the first takes the room with which the others were admitted.
-/// They all use one key, and so displace few others.
+/// Lets large writes reach one shard together, so that the first take the room with which the others were admitted.
+/// They share two keys, and so displace few others.
 fn crowd_one_shard(nodes: &Nodes, client: &mut Client, rng: &mut Rng) -> Result<(), Interrupted> {
     client.ask("CLIENT PAUSE 50 WRITE")?;
     std::thread::scope(|scope| {
-        for seed in [(); 6].map(|()| rng.next()) {
-            scope.spawn(move || {
-                send_lines(&mut Client::connect(nodes, &mut Rng::new(seed))?, "SETRANGE crowded 2000000 x")
-            });
+        for (line, seed) in (0..12).map(|n| (format!("SETRANGE {{c}}{} 1000000 x", n % 2), rng.next())) {
+            scope.spawn(move || send_lines(&mut Client::connect(nodes, &mut Rng::new(seed))?, &line));
         }
     });
-    send_lines(client, "SELECT 0;DEL crowded;SELECT 1")
+    send_lines(client, "SELECT 0;DEL {c}0 {c}1;SELECT 1")
 }
 
 /// Lets the node expect small copies, and then orders large ones.
