@@ -274,7 +274,7 @@ fn the_shards_of_an_idle_full_cache_rest() {
 /// Shards learn of a new limit, and of the end of a pause, one after another.
 #[test]
 fn the_first_shard_to_see_an_excess_keeps_its_hot_keys() {
-    for pause in ["", "CLIENT PAUSE 50 WRITE\n"] {
+    for lines in ["@\n", "@\nCLIENT PAUSE 50 WRITE\n", "MULTI\n@\nDBSIZE\nEXEC\n"] {
         let loses_hot_keys = || {
             let (_node, mut conn) = cache(7, "volatile-ttl");
             run(&mut conn, &numbered("SETRANGE cold@ 4000 x\nEXPIRE cold@ 999", 2000));
@@ -282,11 +282,11 @@ fn the_first_shard_to_see_an_excess_keeps_its_hot_keys() {
             // Housekeeping publishes the shards' sizes.
             std::thread::sleep(std::time::Duration::from_millis(250));
             let limit = data_bytes(&mut conn) - (3 << 20);
-            run(&mut conn, &format!("CONFIG SET maxmemory {limit}\n{pause}"));
+            run(&mut conn, &lines.replace('@', &format!("CONFIG SET maxmemory {limit}")));
             wait_until_data_fits(&mut conn, limit);
             conn.ok("KEYS hot*").items().len() < 95
         };
         // A shard that gets no CPU for 100 ms is passed over, which a busy machine can cause.
-        assert!((0..8).filter(|_| loses_hot_keys()).count() <= 1, "{pause}");
+        assert!((0..8).filter(|_| loses_hot_keys()).count() <= 1, "{lines}");
     }
 }

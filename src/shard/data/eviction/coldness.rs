@@ -152,10 +152,6 @@ impl Report {
             .filter(|asked_ms| *asked_ms > 0)
             .map_or(0, |asked_ms| now_ms.abs_diff(asked_ms))
     }
-
-    fn takes_part(&self, now_ms: u64) -> bool {
-        self.evictable.load(Relaxed) > 0 && self.silence_ms(now_ms) < MAX_ANSWER_MS
-    }
 }
 
 /// What the other shards' reports allow one shard to do. The default allows everything.
@@ -193,17 +189,22 @@ pub(super) struct Reports<'a, F> {
     pub own: usize,
     pub policy: &'a Policy,
     pub now: Now,
+    /// When the whole shard was last locked. The others probably were too, so their silence counts from then.
+    pub locked_ms: u64,
 }
 
 impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
     fn others(&self) -> impl Iterator<Item = (usize, &'r Report)> {
         let others = (0..self.shards).filter(|shard| *shard != self.own).map(|shard| (shard, (self.of)(shard)));
-        others.filter(|(_, report)| report.takes_part(self.now.steady_ms))
+        others.filter(|(_, report)| report.evictable.load(Relaxed) > 0 && self.silence_ms(report) < MAX_ANSWER_MS)
+    }
+
+    fn silence_ms(&self, report: &Report) -> u64 {
+        report.silence_ms(self.now.steady_ms).min(self.now.steady_ms.saturating_sub(self.locked_ms))
     }
 
     fn with_garbage(&self) -> impl Iterator<Item = usize> {
-        let is_awaited =
-            |report: &Report| report.has_garbage() && report.silence_ms(self.now.steady_ms) < MAX_GARBAGE_WAIT_MS;
+        let is_awaited = |report: &Report| report.has_garbage() && self.silence_ms(report) < MAX_GARBAGE_WAIT_MS;
         (0..self.shards).filter(move |shard| *shard != self.own && is_awaited((self.of)(*shard)))
     }
 
@@ -290,7 +291,14 @@ mod tests {
 
         fn seen_by<'a>(&'a self, own: usize, now_ms: u64) -> Reports<'a, impl Fn(usize) -> &'a Report> {
             let of = |shard: usize| &self.reports[shard];
-            Reports { of, shards: self.reports.len(), own, policy: &self.policy, now: Now::simulated(now_ms) }
+            Reports {
+                locked_ms: 0,
+                of,
+                shards: self.reports.len(),
+                own,
+                policy: &self.policy,
+                now: Now::simulated(now_ms),
+            }
         }
 
         fn sample(&self, shard: usize, cutoff: u64, keys: usize) {

@@ -101,6 +101,8 @@ pub(crate) struct Eviction {
     turn: Option<(Turn, u64, i64)>,
     /// When the next step is due.
     step_at_ms: Option<u64>,
+    /// When a step last found the whole shard locked.
+    locked_ms: u64,
     waiting: waiting::Waiting,
     /// The time of the steps that have reduced a large excess while no write waited.
     background_time: Duration,
@@ -427,7 +429,9 @@ impl Evictor<'_> {
     fn stop_without_victim(&mut self) -> Stop {
         self.publish_evictable();
         let is_blocked = own_report(self.env).can_shrink();
-        own_report(self.env).set_coldness(if is_blocked { Coldness::Blocked } else { Coldness::Unknown });
+        if !self.transactions.lock_table().is_shard_exclusive() {
+            own_report(self.env).set_coldness(if is_blocked { Coldness::Blocked } else { Coldness::Unknown });
+        }
         if is_blocked {
             self.start_evicting();
         }
@@ -441,7 +445,8 @@ impl Evictor<'_> {
         match self.data.eviction.turn {
             Some((turn, then_ms, own_then)) if then_ms == now_ms && own - own_then < RECOUNT_BYTES as i64 => turn,
             Some(_) | None => {
-                self.data.eviction.turn.insert((reports(self.env, &self.data.policy).turn(), now_ms, own)).0
+                let turn = reports(self.env, self.data).turn();
+                self.data.eviction.turn.insert((turn, now_ms, own)).0
             }
         }
     }
@@ -488,9 +493,16 @@ fn own_report(env: &Env) -> &Report {
     &env.shared.of(env.id).eviction
 }
 
-fn reports<'a>(env: &'a Env, policy: &'a Policy) -> Reports<'a, impl Fn(usize) -> &'a Report> {
+fn reports<'a>(env: &'a Env, data: &'a Data) -> Reports<'a, impl Fn(usize) -> &'a Report> {
     let of = |shard: usize| &env.shared.of(shard).eviction;
-    Reports { of, shards: env.shards(), own: env.id, policy, now: env.now }
+    Reports {
+        of,
+        shards: env.shards(),
+        own: env.id,
+        policy: &data.policy,
+        now: env.now,
+        locked_ms: data.eviction.locked_ms,
+    }
 }
 
 #[inline]

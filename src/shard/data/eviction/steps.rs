@@ -43,6 +43,11 @@ impl Evictor<'_> {
 
     fn step(&mut self, io: &mut ShardIo) {
         let (env, eviction) = (self.env, &mut self.data.eviction);
+        if !self.gates.paused && self.transactions.lock_table().is_shard_exclusive() {
+            // The report stays, and a request goes unanswered. So the others wait for a short lock, but not a long one.
+            (eviction.locked_ms, eviction.step_at_ms) = (env.now.steady_ms, Some(env.now.steady_ms + BLOCKED_RETRY_MS));
+            return;
+        }
         let is_asked = std::mem::take(&mut eviction.is_asked);
         (eviction.turn, eviction.step_at_ms) = (None, None);
         if is_asked {
@@ -98,7 +103,7 @@ impl Evictor<'_> {
             return;
         }
         let share = excess as f64 / (eviction.budget.target + excess).max(1) as f64;
-        reports(env, &self.data.policy).for_each_to_ask(share, |shard| {
+        reports(env, self.data).for_each_to_ask(share, |shard| {
             if env.shared.of(shard).eviction.ask(env.now.steady_ms) {
                 io.post(shard, Message::Notice(Box::new(Notice::Evict)));
             }
