@@ -77,10 +77,6 @@ pub(crate) struct Response {
 pub(crate) struct Block {
     /// Keys that must not have changed since they were watched.
     pub watched: Vec<Watched>,
-    /// Whether it may use up the room under `maxmemory`.
-    pub may_outgrow: bool,
-    /// Whether the owner finds that too, and so returns the block untouched.
-    pub needs_locks: bool,
     pub verdict: Verdict,
 }
 

@@ -98,7 +98,7 @@ pub(crate) struct Running {
     /// Whether the MULTI block is still in its preliminary check. For a slot that is migrating or importing, the
     /// block's keys are first fetched to find out which of them exist on this node.
     pub is_probing: bool,
-    /// As in [`Multi`]. Such a block runs under locks, unless its keys turn out to be small.
+    /// As in [`Multi`]. If it runs on this shard, it takes locks unless its keys are small.
     pub may_outgrow: bool,
     /// Whether such a block still waits for eviction between its commands.
     pub waits_for_room: bool,

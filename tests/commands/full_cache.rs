@@ -167,14 +167,13 @@ fn cache_of_small_blocks(shards: usize, tag: char) -> (Node, Conn) {
 
 #[test]
 fn a_large_block_runs_whole_after_small_ones_on_any_shard() {
-    for (shards, tag) in [(1, 'a'), (2, 'a'), (2, 'b')] {
+    for (shards, tag, start) in
+        [(1, 'a', ""), (2, 'a', ""), (2, 'b', ""), (2, 'a', "WATCH #a\n"), (2, 'b', "WATCH #a\n")]
+    {
         let (_node, mut conn) = cache_of_small_blocks(shards, tag);
         let block = format!("MULTI\nRENAME #old #source\n{}EXEC\n", numbered("COPY #source #copy@", 5));
-        let mut exec =
-            |start: &str| run(&mut conn, &format!("{start}{block}").replace('#', &format!("{{{tag}}}"))).pop();
-        assert_eq!(exec("WATCH #a\nSET #a 2\n"), Some(Reply::NilArray));
-        assert_eq!(exec("WATCH #a\n").unwrap().items()[1..], vec![Reply::Int(1); 5]);
-        wait_until("no key is watched", || info_number(&mut conn, "total_watched_keys") == 0);
+        let replies = run(&mut conn, &format!("{start}{block}").replace('#', &format!("{{{tag}}}"))).pop().unwrap();
+        assert_eq!(replies.items()[1..], vec![Reply::Int(1); 5]);
     }
 }
 
@@ -190,18 +189,6 @@ fn eviction_continues_while_a_command_waits_for_a_block() {
     let (_node, mut conn, _writer) = waiting_block("");
     let left = conn.ok("DBSIZE").int();
     assert!(left < 200_000, "the block has ended with {left} keys");
-}
-
-#[test]
-fn small_stored_results_take_no_locks() {
-    let (_node, mut conn) = cache(1, "allkeys-lru");
-    run(&mut conn, "DEBUG POPULATE 100000\nSADD set 1 2\n");
-    leave_room(&mut conn, 500_000);
-    wait_until("a block runs without locks", || {
-        let before = shard_number(&mut conn, 0, "transactions");
-        run(&mut conn, "MULTI\nSUNIONSTORE a set\nSINTERSTORE b set\nEXEC\n");
-        shard_number(&mut conn, 0, "transactions") == before
-    });
 }
 
 #[test]

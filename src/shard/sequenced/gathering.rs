@@ -107,7 +107,6 @@ impl Shard {
             && !self.gates.monitors
             && client.block.watched.is_empty()
             && multi.needs == Needs::Keys
-            && !multi.may_outgrow
             && client.session.restricted_user().is_none_or(|user| allows_block(&self.env, user, &multi.batch))
             && self.sequenced.draft.of_requests(router, &multi.batch, &multi.batch.requests)
             && (follows || !self.sequenced.draft.is_all_on(self.env.id));

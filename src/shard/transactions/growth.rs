@@ -1,7 +1,8 @@
 //! MULTI blocks that may store much more than they carry, such as several copies of a large key. Such a block locks its
 //! keys, and waits between its commands while other keys are evicted.
 //!
-//! Only a key's owner knows its size. So a block on one shard is measured there, and runs without locks if it is small.
+//! Only a key's owner knows its size. So a block on the client's shard is measured, and one for other shards is judged by
+//! what such writes have recently stored. If it turns out larger, eviction follows it.
 
 use crate::commands::{Command, Growth};
 use crate::resp::Args;
@@ -10,6 +11,7 @@ use crate::session::client::{Client, Connection, PauseReason};
 use crate::session::multi::{Multi, Needs, Running};
 use crate::shard::Shard;
 use crate::shard::data::eviction::{Demand, wait_within_block};
+use crate::shard::pipeline::call::Route;
 use crate::transaction::checkout::for_each_claim;
 
 impl Shard {
@@ -34,9 +36,12 @@ impl Shard {
         let mut add = |bytes: usize| source_bytes = source_bytes.saturating_add(bytes);
         for request in &block.requests {
             let (command, args) = (self.env.commands.get(request.command), block.args(request));
-            for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
-                add(self.data.keyspace().bytes_of_key(database, key).unwrap_or(usize::MAX));
-            });
+            // A command with one key makes no copy of it.
+            if !matches!(self.dispatch.route(request.command), Route::One(_)) {
+                for_each_claim(command, &args, request.origin.database.into(), |database, key, _| {
+                    add(self.data.keyspace().bytes_of_key(database, key).unwrap_or(usize::MAX));
+                });
+            }
             match command.growth {
                 Growth::Padded(length) => add(length(&args)),
                 Growth::NewValue => new_values += 1,

@@ -13,7 +13,6 @@
 
 use super::in_progress::Work;
 use super::placement::{is_block_free, plan_block, plan_fetch, single_shard_for_block};
-use crate::base::swarm::rare_path;
 use crate::commands::lookup::CommandId;
 use crate::commands::options::database;
 use crate::commands::sort::uses_pattern_keys;
@@ -434,11 +433,6 @@ impl Shard {
     /// Decides whether a MULTI block sent by another shard may run, and records the verdict in the batch.
     pub(in crate::shard) fn check_block(&mut self, io: &mut ShardIo, batch: &mut Batch) -> bool {
         let Some(mut block) = batch.block.take() else { return true };
-        block.needs_locks = block.may_outgrow && self.may_use_up_room(batch);
-        if block.needs_locks {
-            batch.block = Some(block);
-            return false;
-        }
         let broken = !block.watched.iter().all(|watched| self.is_unchanged(io, watched));
         block.watched.iter().for_each(|watched| self.unwatch_here(watched));
         let traits = traits_of(&self.env, &batch.requests);
@@ -446,24 +440,6 @@ impl Shard {
         let runs = matches!(block.verdict, Verdict::Runs);
         batch.block = Some(block);
         runs
-    }
-
-    /// Runs a MULTI block under locks, after the owner of its keys has found that it may have to wait for eviction.
-    #[cold]
-    pub(in crate::shard) fn lock_returned_block(
-        &mut self,
-        io: &mut ShardIo,
-        batch: Box<Batch>,
-        mut watched: Vec<Watched>,
-    ) {
-        rare_path!("a large block returns for locks");
-        let (socket, traits) = (batch.requests[0].origin.socket, traits_of(&self.env, &batch.requests));
-        let running = Running { may_outgrow: true, ..Running::new(batch, traits, self.data.base_bytes()) };
-        self.with_connection(socket, |shard, connection| {
-            connection.client.block.running = Some(Box::new(running));
-            shard.start_block_transaction(io, &mut connection.client, std::mem::take(&mut watched), Needs::Keys);
-        });
-        self.forget_watched(io, watched);
     }
 
     /// Gives a client the replies of its MULTI block, which ran on another shard.
@@ -549,8 +525,7 @@ fn send_block(
         let sequence = client.output.replies.next_sequence();
         running.batch.requests.iter_mut().for_each(|request| request.origin.sequence = sequence);
     }
-    running.batch.block =
-        Some(Box::new(Block { watched, may_outgrow: running.may_outgrow, needs_locks: false, verdict: Verdict::Runs }));
+    running.batch.block = Some(Box::new(Block { watched, verdict: Verdict::Runs }));
     client.paused_by.add(PauseReason::TRANSACTION);
     batches.post(counters, io, shard);
     io.post(shard, Message::Requests(running.batch));

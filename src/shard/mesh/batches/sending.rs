@@ -85,14 +85,11 @@ impl Shard {
     }
 
     /// Passes another shard's replies to the clients that wait for them.
-    pub(in crate::shard) fn deliver_replies(&mut self, io: &mut ShardIo, mut batch: Box<Batch>) {
+    pub(in crate::shard) fn deliver_replies(&mut self, io: &mut ShardIo, batch: Box<Batch>) {
         if !batch.is_heavy() {
             self.fairness.note_light_client();
         }
-        if let Some(block) = batch.block.take() {
-            if block.needs_locks {
-                return self.lock_returned_block(io, batch, block.watched);
-            }
+        if let Some(block) = &batch.block {
             self.deliver_block(io, &batch, &block.verdict);
             return self.batches.recycle(batch);
         }

@@ -233,6 +233,10 @@ impl Shard {
         // and memory was freed for it then. Keys evicted here would also be logged with its writes, possibly after
         // other clients' concurrent writes to those keys.
         if self.data.log().is_in_block() {
+            if self.gates.memory_limit && !self.data.in_script() && self.env.commands.get(id).growth.is_open_ended() {
+                let base_bytes = self.data.base_bytes();
+                self.evictor().renew_ceiling(base_bytes);
+            }
             return Ok(());
         }
         if self.gates.guarded && !applied {
