@@ -217,6 +217,15 @@ fn a_pipeline_of_copies_evicts_only_colder_keys() {
 }
 
 #[test]
+fn a_block_that_cannot_wait_stops_at_four_times_the_limit() {
+    let (_node, mut conn) = cache(1, "allkeys-lru");
+    run(&mut conn, "CONFIG SET maxmemory 10mb\nSETRANGE source 2000000 x\n");
+    let block = format!("MULTI\n{}DBSIZE\nEXEC\n", numbered("COPY source copy@", 50));
+    let keys = run(&mut conn, &block).pop().unwrap().items()[50].int();
+    assert!((12..=21).contains(&keys), "{keys}");
+}
+
+#[test]
 fn one_evictable_key_does_not_lift_the_bound_of_a_block() {
     let (_node, mut conn) = cache(1, "volatile-lru");
     run(&mut conn, "CONFIG SET maxmemory 10mb\nSETEX small 999 1\n");
@@ -261,7 +270,7 @@ fn the_shards_of_an_idle_full_cache_rest() {
 /// Shards learn of a new limit, and of the end of a pause, one after another.
 #[test]
 fn the_first_shard_to_see_an_excess_keeps_its_hot_keys() {
-    for lines in ["@\n", "@\nCLIENT PAUSE 50 WRITE\n", "MULTI\n@\nDBSIZE\nEXEC\n"] {
+    for lines in ["@\n", "@\nCLIENT PAUSE 50 WRITE\n", "MULTI\n@\nDBSIZE\nEXEC\n", "@\nKEYS x*\nDBSIZE\n"] {
         let loses_hot_keys = || {
             let (_node, mut conn) = cache(7, "volatile-ttl");
             run(&mut conn, &numbered("SETRANGE cold@ 4000 x\nEXPIRE cold@ 999", 2000));

@@ -2,7 +2,7 @@
 //! keys, and waits between its commands while other keys are evicted.
 //!
 //! Only a key's owner knows its size. So a block on the client's shard is measured, and one for other shards is judged by
-//! what such writes have recently stored. If it turns out larger, eviction follows it.
+//! what such writes have recently stored. If it turns out larger, it must fit in the free memory.
 
 use crate::commands::{Command, Growth};
 use crate::resp::Args;

@@ -360,6 +360,12 @@ impl<W> LockTable<W> {
         self.whole.iter().any(|place| holds(&self.requests[*place as usize]))
     }
 
+    /// Returns whether a request holds the whole shard, in any mode.
+    #[inline]
+    pub(crate) fn is_shard_held(&self) -> bool {
+        self.whole.iter().any(|place| self.requests[*place as usize].missing == 0)
+    }
+
     /// Returns whether a request has not been released or cancelled yet.
     pub(crate) fn contains(&self, ticket: Ticket) -> bool {
         self.request(ticket).is_some()

@@ -10,8 +10,8 @@
 //!
 //! Invariants
 //! - The cold shard with the least progress may always sample and evict.
-//! - No shard waits for one that cannot evict, or that has ignored a request for [`MAX_ANSWER_MS`], or with
-//!   flushed keys for [`MAX_GARBAGE_WAIT_MS`].
+//! - No shard waits for one that is [blocked](Coldness::Blocked), or that has ignored a request for [`MAX_ANSWER_MS`].
+//!   Flushed keys and locks on the whole node extend that to [`MAX_GARBAGE_WAIT_MS`] at most.
 //!
 //! Knows nothing about keys, memory or messages.
 
@@ -200,7 +200,11 @@ impl<'r, F: Fn(usize) -> &'r Report> Reports<'_, F> {
     }
 
     fn silence_ms(&self, report: &Report) -> u64 {
-        report.silence_ms(self.now.steady_ms).min(self.now.steady_ms.saturating_sub(self.locked_ms))
+        match report.silence_ms(self.now.steady_ms) {
+            // Repeated locks must not keep this shard waiting.
+            long_ms @ MAX_GARBAGE_WAIT_MS.. => long_ms,
+            short_ms => short_ms.min(self.now.steady_ms.saturating_sub(self.locked_ms)),
+        }
     }
 
     fn with_garbage(&self) -> impl Iterator<Item = usize> {

@@ -424,12 +424,13 @@ impl Evictor<'_> {
         Some(sample.cutoff)
     }
 
-    /// Lets the other shards evict without regard to this one, for as long as its steps find no victim.
+    /// Lets the other shards evict without regard to this one, for as long as its steps find no victim. A lock on
+    /// the whole shard does not count.
     #[cold]
     fn stop_without_victim(&mut self) -> Stop {
         self.publish_evictable();
         let is_blocked = own_report(self.env).can_shrink();
-        if !self.transactions.lock_table().is_shard_exclusive() {
+        if !self.transactions.lock_table().is_shard_held() {
             own_report(self.env).set_coldness(if is_blocked { Coldness::Blocked } else { Coldness::Unknown });
         }
         if is_blocked {

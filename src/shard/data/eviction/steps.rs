@@ -42,8 +42,9 @@ impl Evictor<'_> {
     }
 
     fn step(&mut self, io: &mut ShardIo) {
+        let is_locked = self.transactions.lock_table().is_shard_held() && !self.data.has_garbage();
         let (env, eviction) = (self.env, &mut self.data.eviction);
-        if !self.gates.paused && self.transactions.lock_table().is_shard_exclusive() {
+        if is_locked && !self.gates.paused {
             // The report stays, and a request goes unanswered. So the others wait for a short lock, but not a long one.
             (eviction.locked_ms, eviction.step_at_ms) = (env.now.steady_ms, Some(env.now.steady_ms + BLOCKED_RETRY_MS));
             return;

@@ -18,6 +18,8 @@ use crate::shard::orders::Order;
 use crate::shard::{Message, Shard, ShardIo};
 
 const BLOCK_POLL: Duration = Duration::from_millis(1);
+/// A block that does not wait may keep growing while the data is below this multiple of `maxmemory`.
+const MAX_BLOCK_EXCESS_FACTOR: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Waiting {
@@ -73,6 +75,13 @@ impl Evictor<'_> {
     pub(crate) fn renew_ceiling(&mut self, base_bytes: usize) {
         let evicts_all = self.may_evict() && !self.data.policy.kind.is_volatile();
         self.data.encodings.memory.base_bytes = if evicts_all { self.data.bytes_of_node(self.env) } else { base_bytes };
+    }
+
+    /// Renews the ceiling for a command of any block, which may be unable to wait.
+    pub(crate) fn extend_ceiling(&mut self) {
+        if self.data.bytes_of_node(self.env) / MAX_BLOCK_EXCESS_FACTOR < self.env.config.maxmemory as usize {
+            self.renew_ceiling(self.data.base_bytes());
+        }
     }
 
     /// Wakes the other shards whose writes have room now.

@@ -234,8 +234,7 @@ impl Shard {
         // other clients' concurrent writes to those keys.
         if self.data.log().is_in_block() {
             if self.gates.memory_limit && !self.data.in_script() && self.env.commands.get(id).growth.is_open_ended() {
-                let base_bytes = self.data.base_bytes();
-                self.evictor().renew_ceiling(base_bytes);
+                self.evictor().extend_ceiling();
             }
             return Ok(());
         }
