@@ -174,6 +174,10 @@ impl Plan {
             let (send, turn) = (plan.max_value_bytes / 100 + 50, size_up_to(rng, 200));
             plan.thresholds.insert_str(0, &format!("SEND_BYTES={send} OUTPUT_PER_TURN_BYTES={turn} BLOCK_BYTES=16 "));
         }
+        if plan.max_value_bytes > 100_000 && plan.thresholds.contains(" CHUNK_BYTES=") {
+            // A shard sends one chunk per tick, so tiny chunks would stretch a save of megabytes beyond any patience.
+            plan.thresholds.insert_str(0, "CHUNK_BYTES=1600 ");
+        }
         if plan.has_shortages {
             // A refusal can harm only the clients whose requests arrive together.
             plan.disturbances.extend([Disturbance::Freeze; 4]);
