@@ -2,8 +2,8 @@
 //! `shard/data/key_changes.rs`. The WATCH and UNWATCH commands are in `shard/transactions/watch.rs`.
 //!
 //! A client stores a key's version when it starts watching, and EXEC (`shard/transactions/multi.rs`) compares the
-//! versions while holding the keys' locks. Versions come from one counter per shard, so a key that is unwatched and
-//! watched again never repeats an old version.
+//! versions while holding the keys' locks. Each change adds 1 to a key's version. A first version is above all earlier
+//! ones of the shard, so a key that is unwatched and watched again never repeats an old version.
 
 use std::ops::Range;
 
@@ -129,12 +129,15 @@ impl WatchTable {
     pub(crate) fn mark_modified(&mut self, db: usize, hash: KeyHash) {
         self.last += 1;
         if let Some(version) = self.keys.get_mut(&name(db, hash)) {
-            version.version = self.last;
+            version.version += 1;
         }
     }
 
-    pub(crate) fn is_unchanged(&self, watched: &Watched) -> bool {
-        self.keys.get(&name(watched.db, watched.hash)).is_some_and(|version| version.version == watched.version)
+    /// Returns whether the key is unchanged since WATCH. Removing a key that had expired by then is not a change.
+    pub(crate) fn is_unchanged(&self, watched: &Watched, is_stored: impl FnOnce() -> bool) -> bool {
+        self.keys.get(&name(watched.db, watched.hash)).is_some_and(|Version { version, .. }| {
+            *version == watched.version || watched.expired && *version == watched.version + 1 && !is_stored()
+        })
     }
 
     /// Removes and returns the versions of the keys in these slots.
@@ -165,16 +168,16 @@ mod tests {
         let hash = KeyHash { slot: 1, hash: 2 };
         let watched = |version| Watched { db: 0, hash, key: Box::default(), version, expired: false };
         let first = table.watch(0, hash);
-        assert!(table.is_unchanged(&watched(first)));
+        assert!(table.is_unchanged(&watched(first), || false));
         assert_eq!(table.watch(0, hash), first);
         table.mark_modified(0, hash);
         table.mark_modified(1, hash);
-        assert!(!table.is_unchanged(&watched(first)));
+        assert!(!table.is_unchanged(&watched(first), || false));
         let second = table.watch(0, hash);
         for _ in 0..3 {
             table.unwatch(0, hash);
         }
-        assert!(table.is_empty() && !table.is_unchanged(&watched(second)));
+        assert!(table.is_empty() && !table.is_unchanged(&watched(second), || false));
         assert!(table.watch(0, hash) > second);
         assert_eq!((table.in_database(0), table.in_database(1)), (vec![hash], vec![]));
     }

@@ -284,6 +284,32 @@ fn a_watched_key_that_expires_or_is_evicted() {
     }
 }
 
+/// A write pause keeps an expired key in memory, so it is removed only after WATCH.
+#[test]
+fn removing_a_key_that_had_expired_before_watch_is_no_change() {
+    for shards in ["1", "4"] {
+        let server = node(shards);
+        let (mut conn, mut other) = (server.conn(), server.conn());
+        other.ok("DEBUG SET-ACTIVE-EXPIRE 0");
+        let cases: [(&[&str], bool); 5] = [
+            (&[], false),
+            (&["DEL old"], false),
+            (&["FLUSHDB"], false),
+            (&["SET old new"], true),
+            (&["SET old new", "DEL old"], true),
+        ];
+        for (commands, is_aborted) in cases {
+            other.ok("SET old v PX 20");
+            other.ok("CLIENT PAUSE 60000 WRITE");
+            wait_until("the key has expired", || other.ok("EXISTS old").int() == 0);
+            conn.ok("WATCH old");
+            other.ok("CLIENT UNPAUSE");
+            commands.iter().for_each(|command| drop(other.ok(command)));
+            assert_eq!(exec(&mut conn, &["SET z 1"]).is_nil(), is_aborted, "{commands:?} with {shards} shards");
+        }
+    }
+}
+
 /// UNWATCH, DISCARD, EXEC and disconnecting remove a watch from every shard.
 #[test]
 fn a_watch_is_forgotten() {

@@ -99,7 +99,8 @@ impl Shard {
         if !self.data.keyspace().changes.is_empty() {
             self.process_key_changes(io, None);
         }
-        (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched)
+        let is_stored = || self.data.keyspace().has_hash(watched.db, watched.hash);
+        (!gone || watched.expired) && self.transactions.watches.is_unchanged(watched, is_stored)
     }
 
     fn swap_databases(&mut self, io: &mut ShardIo, a: usize, b: usize) {
