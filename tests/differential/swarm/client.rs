@@ -18,7 +18,8 @@ use crate::runner::show_args;
 const UNBLOCKED_BYTES: usize = 32 << 10;
 const SHOWN_COMMANDS: usize = 12;
 const SHOWN_CHARS: usize = 300;
-const OUTAGE_ERRORS: [&str; 5] = ["READONLY", "LOADING", "NOQUORUM", "MASTERDOWN", "UNBLOCKED"];
+const OUTAGE_ERRORS: [&str; 6] =
+    ["READONLY", "WAIT cannot be used with replica", "LOADING", "NOQUORUM", "MASTERDOWN", "UNBLOCKED"];
 
 /// The connection has ended for a valid reason. Its unanswered commands may or may not run.
 pub(super) struct Interrupted;
