@@ -337,8 +337,7 @@ impl<W> LockTable<W> {
     /// Returns whether no request names `key`, and none holds the whole shard.
     #[inline]
     pub(crate) fn is_unclaimed(&self, key: LockKey) -> bool {
-        let waits = |place: &u32| self.requests[*place as usize].missing > 0;
-        self.is_idle() || !self.keys.contains_key(&key) && self.whole.iter().all(waits)
+        self.is_idle() || !self.keys.contains_key(&key) && !self.is_shard_held()
     }
 
     /// Returns whether the request `ticket` is granted and holds `key` exclusively, either by a key lock or by a
