@@ -28,6 +28,10 @@ fn redis_rs_works_through_transfers_and_failovers() {
     let writer = thread::spawn(move || {
         for number in 0_u64.. {
             let result = redis::cmd("EVALSHA").arg(&sha).arg(1).arg("b").arg(number).exec(&mut conn);
+            if result.is_err() {
+                // The client asks only one node for the slots, and never replaces that connection if the node restarts.
+                conn = client.get_connection().unwrap_or(conn);
+            }
             if sender.send(result.map(|()| number)).is_err() {
                 break;
             }
