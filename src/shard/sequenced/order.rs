@@ -9,6 +9,7 @@
 //!   its inbox therefore knows all its bundles with a lower place.
 //! - A sender that has offered a bundle places or withdraws it in the same call, and then notifies the owners.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
@@ -79,10 +80,15 @@ impl Placement {
             match self.state.load(SeqCst) {
                 // The sender is within `take_place`, which is a few instructions long and cannot block.
                 PLACING => yield_now(),
-                PLACED => return Some(Place { batch: self.batch.load(Relaxed), ticket: self.ticket.load(Relaxed) }),
+                PLACED => return Some(self.taken()),
                 _ => return None,
             }
         }
+    }
+
+    /// Returns the place that the caller knows to be taken.
+    pub(super) fn taken(&self) -> Place {
+        Place { batch: self.batch.load(Relaxed), ticket: self.ticket.load(Relaxed) }
     }
 }
 
@@ -168,8 +174,10 @@ struct Pending {
 pub(in crate::shard) struct Incoming {
     shard: ExecutorId,
     inbox: Arc<Inbox>,
-    /// The bundles in the order of their arrival, including the one that is running.
-    pending: Vec<Pending>,
+    /// The bundles that had no place when they were last looked at: at most one per sender.
+    offered: Vec<Pending>,
+    /// The others in the order of their places, including the one that is running. They arrive nearly in that order.
+    placed: VecDeque<(Place, Pending)>,
     arrivals: u64,
     /// Whether a bundle is running without locks.
     is_running_unlocked: bool,
@@ -182,7 +190,7 @@ impl Incoming {
 
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.inbox.bundles.is_empty()
+        self.offered.is_empty() && self.placed.is_empty() && self.inbox.bundles.is_empty()
     }
 
     /// Handles a notification. The bundles that it announces run by the end of the tick.
@@ -192,42 +200,52 @@ impl Incoming {
 
     fn receive(&mut self) {
         while let Some(offer) = self.inbox.bundles.pop() {
-            self.pending.push(Pending { offer, arrival: self.arrivals, prelude: LogBatch::default() });
+            self.offered.push(Pending { offer, arrival: self.arrivals, prelude: LogBatch::default() });
             self.arrivals += 1;
         }
-        self.pending.retain(|pending| !pending.offer.placement().is_withdrawn());
+        self.offered.retain(|pending| !pending.offer.placement().is_withdrawn());
     }
 
-    /// Returns the bundle with the lowest place among those for which `accepts` returns true.
-    fn first(&mut self, accepts: impl Fn(&Offer, Place) -> bool) -> Option<&mut Pending> {
+    /// Returns the bundles that have a place, in order.
+    fn in_order(&mut self) -> impl Iterator<Item = &mut (Place, Pending)> {
         self.receive();
-        let placed = self.pending.iter_mut().filter_map(|pending| Some((pending.offer.placement().place()?, pending)));
-        let mut accepted = placed.filter(|(place, pending)| accepts(&pending.offer, *place));
-        let first = match Rule::Order.is_omitted() {
-            // Any rule of thumb would do here, provided that the shards disagree.
-            true if self.shard % 2 == 1 => accepted.last(),
-            true => accepted.next(),
-            false => accepted.min_by_key(|(place, _)| *place),
-        };
-        first.map(|(_, pending)| pending)
+        for pending in self.offered.extract_if(.., |pending| pending.offer.placement().place().is_some()) {
+            let place = pending.offer.placement().taken();
+            let at = match Rule::Order.is_omitted() {
+                // Any rule of thumb would do here, provided that the shards disagree.
+                true if self.shard % 2 == 1 => 0,
+                true => self.placed.len(),
+                false => self.placed.partition_point(|(other, _)| *other < place),
+            };
+            self.placed.insert(at, (place, pending));
+        }
+        self.placed.iter_mut()
+    }
+
+    fn pending(&self) -> impl Iterator<Item = &Pending> {
+        self.placed.iter().map(|(_, pending)| pending).chain(&self.offered)
     }
 
     /// Returns the next bundle whose place is below `limit`, with its prelude. Call [`Incoming::end`] after running it.
     pub(super) fn begin_next(&mut self, limit: Place) -> Option<(Offer, LogBatch)> {
-        let next = self.first(|_, place| place < limit)?;
+        let (_, next) = self.in_order().find(|(place, _)| *place < limit)?;
         let (offer, prelude) = (next.offer.clone(), std::mem::take(&mut next.prelude));
         self.is_running_unlocked = !offer.has_locks();
         Some((offer, prelude))
     }
 
     pub(super) fn end(&mut self, offer: &Offer) {
-        self.pending.retain(|pending| !std::ptr::eq(pending.offer.placement(), offer.placement()));
+        if let Some(at) = self.placed.iter().position(|(_, own)| std::ptr::eq(own.offer.placement(), offer.placement()))
+        {
+            self.placed.remove(at);
+        }
         self.is_running_unlocked = false;
     }
 
     /// Returns the prelude of the first logged bundle that has not run here, if its batch number is below `number`.
     pub(super) fn prelude_below(&mut self, number: u64) -> Option<&mut LogBatch> {
-        self.first(|offer, place| offer.is_logged() && place.batch < number).map(|pending| &mut pending.prelude)
+        let (_, first) = self.in_order().find(|(place, pending)| pending.offer.is_logged() && place.batch < number)?;
+        Some(&mut first.prelude)
     }
 
     // Keeping locks away from the keys of bundles
@@ -246,11 +264,11 @@ impl Incoming {
         }
         self.receive();
         let conflicts = |offer: &Offer| !offer.has_locks() && !offer.is_free(self.shard, summary);
-        self.pending.iter().rfind(|pending| conflicts(&pending.offer)).map(|pending| pending.arrival)
+        self.pending().filter(|pending| conflicts(&pending.offer)).map(|pending| pending.arrival).max()
     }
 
     /// Returns whether all bundles up to an arrival number have run or were withdrawn.
     pub(in crate::shard) fn has_passed(&self, arrival: u64) -> bool {
-        self.pending.first().is_none_or(|oldest| oldest.arrival > arrival)
+        self.pending().all(|pending| pending.arrival > arrival)
     }
 }
