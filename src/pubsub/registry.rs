@@ -8,11 +8,12 @@
 use std::iter;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 
 use super::Audience;
 use crate::runtime::{ExecutorId, SocketId};
 use crate::types::glob::{self, Case};
+use crate::types::prefix_map::PrefixMap;
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -141,6 +142,8 @@ pub(crate) struct Registry {
     shards: usize,
     channels: Topics,
     patterns: Topics,
+    /// The names in `patterns`, by their literal prefixes.
+    patterns_by_prefix: PrefixMap<HashSet<Bytes>>,
     shard_channels: Topics,
     clients: HashMap<SocketId, Subscriptions>,
     /// The sequence number for the next subscription. These numbers give the order of subscribing.
@@ -155,6 +158,7 @@ impl Registry {
             shards,
             channels: Topics::default(),
             patterns: Topics::default(),
+            patterns_by_prefix: PrefixMap::default(),
             shard_channels: Topics::default(),
             clients: HashMap::default(),
             next: 0,
@@ -187,6 +191,27 @@ impl Registry {
         }
     }
 
+    fn topic_or_new(&mut self, kind: Kind, name: Bytes) -> &mut Topic {
+        if kind == Kind::Pattern && !self.patterns.contains_key(&name) {
+            self.patterns_by_prefix.get_or_default(glob::literal_prefix(&name)).insert(name.clone());
+        }
+        let shards = self.shards;
+        self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(shards))
+    }
+
+    fn remove_topic(&mut self, kind: Kind, name: &[u8]) {
+        self.topics_mut(kind).remove(name);
+        if kind == Kind::Pattern
+            && let prefix = glob::literal_prefix(name)
+            && let Some(patterns) = self.patterns_by_prefix.get_mut(prefix)
+        {
+            patterns.remove(name);
+            if patterns.is_empty() {
+                self.patterns_by_prefix.remove(prefix);
+            }
+        }
+    }
+
     // Clients of this shard
 
     /// Subscribes a client. Returns false if it was already subscribed.
@@ -198,8 +223,8 @@ impl Registry {
         }
         subscriptions.name_bytes += name.len();
         self.next += 1;
-        let (here, shards) = (self.here, self.shards);
-        let topic = self.topics_mut(kind).entry(name).or_insert_with(|| Topic::new(shards));
+        let here = self.here;
+        let topic = self.topic_or_new(kind, name);
         topic.subscribers.push(Subscriber { number, since: Audience::default(), socket: client });
         topic.counts[here] += 1;
         true
@@ -239,14 +264,13 @@ impl Registry {
 
     fn remove_subscriber(&mut self, kind: Kind, name: &[u8], number: u64) {
         let here = self.here;
-        let topics = self.topics_mut(kind);
-        let Some(topic) = topics.get_mut(name) else { return };
+        let Some(topic) = self.topics_mut(kind).get_mut(name) else { return };
         if let Ok(index) = topic.subscribers.binary_search_by_key(&number, |subscriber| subscriber.number) {
             topic.subscribers.remove(index);
             topic.counts[here] -= 1;
         }
         if topic.is_unused() {
-            topics.remove(name);
+            self.remove_topic(kind, name);
         }
     }
 
@@ -289,9 +313,7 @@ impl Registry {
     /// Records that another shard has gained or lost a subscriber.
     pub(crate) fn on_announcement(&mut self, kind: Kind, name: &Bytes, shard: ExecutorId, change: Change) {
         debug_assert!(shard != self.here, "a shard counts its own subscribers itself");
-        let shards = self.shards;
-        let topics = self.topics_mut(kind);
-        let topic = topics.entry(name.clone()).or_insert_with(|| Topic::new(shards));
+        let topic = self.topic_or_new(kind, name.clone());
         match change {
             Change::Joined => topic.counts[shard] += 1,
             Change::Left => {
@@ -300,7 +322,7 @@ impl Registry {
             }
         }
         if topic.is_unused() {
-            topics.remove(name);
+            self.remove_topic(kind, name);
         }
     }
 
@@ -320,9 +342,9 @@ impl Registry {
         if kind != Kind::Channel {
             return;
         }
-        for (pattern, topic) in &self.patterns {
+        for pattern in self.patterns_by_prefix.matching(channel).flatten() {
             if glob::matches(pattern, channel, Case::Sensitive) {
-                f(Some(pattern), topic);
+                f(Some(pattern), &self.patterns[pattern]);
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::types::glob::{self, Case};
 
 const SHARDS: usize = 3;
 const CLIENTS: u32 = 4;
-const NAMES: [&str; 6] = ["a", "ab", "abc", "a*", "?b*", "[a-c]"];
+const NAMES: [&str; 9] = ["a", "ab", "abc", "a*", "a?", "ab*", r"a\b", "?b*", "[a-c]"];
 const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::ShardChannel];
 
 fn socket(n: u32) -> SocketId {

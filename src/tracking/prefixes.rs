@@ -4,18 +4,17 @@
 //! message per prefix with sorted keys, just as Redis reports them once per event loop iteration.
 //!
 //! Invariants
-//! - A prefix exists as long as it has a listener. `lengths` counts the prefixes of each length.
+//! - A prefix exists as long as it has a listener.
 //! - `changed` holds exactly the prefixes that have keys to report.
 //!
 //! The collected keys are bounded by the changes of one tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hashbrown::HashMap;
-
 use super::{Text, Texts, Tracker};
 use crate::base::memory;
 use crate::base::transit::Transit;
+use crate::types::prefix_map::PrefixMap;
 
 /// A client registered for a prefix.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +35,7 @@ struct Prefix {
 
 #[derive(Debug, Default)]
 pub struct Prefixes {
-    prefixes: HashMap<Box<[u8]>, Prefix>,
-    lengths: BTreeMap<usize, usize>,
+    prefixes: PrefixMap<Prefix>,
     changed: BTreeSet<Box<[u8]>>,
 }
 
@@ -52,10 +50,7 @@ impl Prefixes {
 
     /// Registers a client for one more prefix.
     pub fn add(&mut self, prefix: &[u8], tracker: Tracker, noloop: bool) {
-        if !self.prefixes.contains_key(prefix) {
-            *self.lengths.entry(prefix.len()).or_default() += 1;
-        }
-        let listeners = &mut self.prefixes.entry(prefix.into()).or_default().listeners;
+        let listeners = &mut self.prefixes.get_or_default(prefix).listeners;
         match listeners.iter_mut().find(|listener| listener.tracker == tracker) {
             Some(listener) => listener.noloop = noloop,
             None => listeners.push(Listener { tracker, noloop }),
@@ -71,20 +66,13 @@ impl Prefixes {
         }
         self.prefixes.remove(prefix);
         self.changed.remove(prefix);
-        if let Some(count) = self.lengths.get_mut(&prefix.len()) {
-            *count -= 1;
-            if *count == 0 {
-                self.lengths.remove(&prefix.len());
-            }
-        }
     }
 
     /// Records that a key was changed by `author`.
     pub fn record_change(&mut self, key: &[u8], author: Option<Tracker>) {
-        for (&length, _) in self.lengths.range(..=key.len()) {
-            let Some(prefix) = self.prefixes.get_mut(&key[..length]) else { continue };
+        for (name, prefix) in self.prefixes.matching_mut(key) {
             if prefix.keys.is_empty() {
-                self.changed.insert(key[..length].into());
+                self.changed.insert(name.into());
             }
             let data_before = memory::thread_data_bytes();
             prefix.keys.insert(key.into(), author);
@@ -162,7 +150,7 @@ mod tests {
         assert_eq!(drained(&mut prefixes), [(2, list(&["a"]))]);
         prefixes.remove(b"", tracker(2));
         prefixes.remove(b"b", tracker(1));
-        assert!(prefixes.is_empty() && prefixes.lengths.is_empty());
+        assert!(prefixes.is_empty());
     }
 
     proptest! {

@@ -41,6 +41,11 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     pattern[at..].iter().all(|&byte| byte == b'*')
 }
 
+/// Returns the bytes with which every case-sensitive match of `pattern` begins.
+pub(crate) fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    &pattern[..pattern.iter().position(|byte| br"*?[\".contains(byte)).unwrap_or(pattern.len())]
+}
+
 /// Matches `byte` against the pattern's first element, which must not be `*`. Returns the element's length on a match.
 fn match_one(pattern: &[u8], byte: u8, case: Case) -> Option<usize> {
     let (literal, len) = match pattern {

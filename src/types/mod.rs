@@ -33,6 +33,7 @@ mod murmur;
 pub mod numbers;
 mod object;
 pub(crate) mod packed;
+pub(crate) mod prefix_map;
 pub(crate) mod quote;
 pub(crate) mod retired;
 pub(crate) mod rng;
