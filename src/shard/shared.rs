@@ -27,7 +27,7 @@ use crate::pubsub::Announcements;
 use crate::script::Registry;
 use crate::shard::data::compaction::Gauge;
 use crate::slots::SlotMap;
-use crate::tracking::{Inbox, Routes};
+use crate::tracking::{CachedKeys, Inbox, Routes};
 use crate::transaction::blocked_moves::BlockedMoves;
 use crate::transaction::summary::LockSummary;
 
@@ -103,8 +103,7 @@ pub(crate) struct Clients {
 #[repr(align(128))]
 #[derive(Default)]
 pub(super) struct Tracking {
-    /// Number of clients that have tracking on.
-    pub clients: AtomicUsize,
+    pub cached: CachedKeys,
     /// The `CLIENT TRACKING ... REDIRECT` targets of all clients.
     pub routes: Routes,
 }
@@ -223,7 +222,7 @@ pub(super) struct PerShard {
 
 impl Shared {
     pub(crate) fn has_tracking_clients(&self) -> bool {
-        self.tracking.clients.load(Ordering::Relaxed) > 0
+        self.tracking.cached.has_clients()
     }
 
     pub(crate) fn new(shards: usize, replication_id: String, starter: mpsc::Sender<Request>) -> Shared {

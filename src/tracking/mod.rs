@@ -15,6 +15,7 @@
 //!
 //! Knows keys and sockets, but nothing about connections, commands or messages between shards.
 
+mod cached_keys;
 mod inbox;
 mod messages;
 mod prefixes;
@@ -22,6 +23,7 @@ mod routes;
 mod settings;
 mod table;
 
+pub(crate) use cached_keys::CachedKeys;
 pub use inbox::{INBOX_BYTES, Inbox};
 pub use messages::{MESSAGE_BYTES, Messages, Notice, Place, Reason, Text, Texts, Value};
 pub use prefixes::Prefixes;

@@ -68,6 +68,11 @@ impl Prefixes {
         self.changed.remove(prefix);
     }
 
+    /// Returns whether a client is registered for a prefix of `key`.
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.matching(key).next().is_some()
+    }
+
     /// Records that a key was changed by `author`.
     pub fn record_change(&mut self, key: &[u8], author: Option<Tracker>) {
         for (name, prefix) in self.prefixes.matching_mut(key) {

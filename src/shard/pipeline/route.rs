@@ -13,6 +13,7 @@ use crate::resp::Args;
 use crate::session::client::Client;
 use crate::shard::limits::OUTBOX_BATCHES;
 use crate::shard::mesh::batches::BatchFill;
+use crate::shard::push::tracking::announce_reads;
 use crate::shard::role::Role;
 use crate::shard::transactions::multi::NOT_ALLOWED_IN_MULTI_ERROR;
 use crate::shard::{Env, Shard, ShardIo};
@@ -43,6 +44,9 @@ impl Shard {
         let Request { id, command, args, known } = *request;
         client.traffic.last_command = Some(id);
         client.wrote |= command.flags.has(Flags::WRITE);
+        if client.tracks {
+            announce_reads(&self.env, command, args);
+        }
         if client.session.modes.any()
             && let Some(step) = self.queue_in_multi(io, client, request)
         {

@@ -82,6 +82,9 @@ pub(super) struct Sequenced {
     /// Simulates a key that another thread locks just as a bundle is offered.
     #[cfg(test)]
     pub loses_next_offer: bool,
+    /// Simulates a tracking client of another thread that begins to read a key at that moment.
+    #[cfg(test)]
+    pub key_read_at_next_offer: Option<String>,
 }
 
 impl Sequenced {

@@ -55,6 +55,17 @@ pub(super) struct Placement {
 
 impl Placement {
     pub(super) fn take_place(&self, is_logged: bool, sequencer: &Sequencer, tickets: &Tickets) {
+        self.take_place_if(is_logged, sequencer, tickets, || true);
+    }
+
+    /// Takes a place, and keeps it if `is_valid` holds afterwards. Returns false if it has withdrawn the bundle instead.
+    pub(super) fn take_place_if(
+        &self,
+        is_logged: bool,
+        sequencer: &Sequencer,
+        tickets: &Tickets,
+        is_valid: impl FnOnce() -> bool,
+    ) -> bool {
         self.state.store(PLACING, SeqCst);
         let (batch, ticket) = if is_logged {
             (sequencer.reserve(), u64::MAX)
@@ -63,7 +74,9 @@ impl Placement {
         };
         self.batch.store(batch, Relaxed);
         self.ticket.store(ticket, Relaxed);
-        self.state.store(PLACED, Release);
+        let is_valid = is_valid();
+        self.state.store(if is_valid { PLACED } else { WITHDRAWN }, Release);
+        is_valid
     }
 
     pub(super) fn withdraw(&self) {

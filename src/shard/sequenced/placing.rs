@@ -4,11 +4,10 @@
 //! gathered. The unit is then *diverted*, with all later units of its client. The first of them waits for its locks or
 //! for the pause, and the others follow it. The locks hide its writes until all owners have sent their invalidations.
 //!
-//! While a client caches keys, each write is diverted, and all later units of its client share its locks. Otherwise
+//! A write of a key that a client may cache is diverted, and all later units of its client share its locks. Otherwise
 //! one owner could show a pipeline's later write before another has sent the invalidation for an earlier one.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::bundle::{Unit, UnitKind};
 use super::draft::Router;
@@ -17,7 +16,9 @@ use super::{Bundle, Inbox, Sequenced};
 use crate::base::swarm::rare_path;
 use crate::commands::traits::CombinedFlags;
 use crate::commands::{Error, Outcome};
-use crate::runtime::SocketId;
+use crate::journal::log::LogBatch;
+use crate::runtime::{CONTROL, SocketId};
+use crate::session::batch::Request;
 use crate::session::client::PauseReason;
 use crate::shard::limits::BUNDLE_OFFERS;
 use crate::shard::pipeline::admission::Gates;
@@ -64,7 +65,8 @@ impl Shard {
         }
         let is_allowed =
             !is_paused_for(&self.gates, bundle.traits) && check_traits(&self.env, &self.gates, bundle.traits).is_ok();
-        let needs_locks = bundle.transaction.is_none() && may_invalidate(&self.env, bundle.traits);
+        let mut version = self.env.shared.tracking.cached.version();
+        let needs_locks = self.invalidates_without_locks(&bundle, bundle.traits, &bundle.batch().requests);
         if needs_locks || !(is_allowed && diverted.is_empty() && self.sequenced.are_keys_free(&bundle)) {
             bundle = self.sift(io, &bundle, diverted, false);
         }
@@ -73,7 +75,10 @@ impl Shard {
                 return self.sequenced.recycle(bundle);
             }
             bundle.is_logged = bundle.writes && self.data.log().is_on();
-            let Err(withdrawn) = self.sequenced.offer(&self.env, &mut self.metrics, io, bundle) else { return };
+            let Err(withdrawn) = self.sequenced.offer(&self.env, &mut self.metrics, io, bundle, version) else {
+                return;
+            };
+            version = self.env.shared.tracking.cached.version();
             bundle = self.sift(io, &withdrawn, diverted, offers == BUNDLE_OFFERS);
         }
     }
@@ -107,8 +112,8 @@ impl Shard {
         let mut kept = self.sequenced.new_bundle();
         for unit in &bundle.units_by_reply(&self.env.commands).collect::<Vec<_>>() {
             self.draft_unit(bundle, unit);
-            let needs_locks = bundle.transaction.is_none()
-                && (self.sequenced.needs_locks(unit.kind) || may_invalidate(&self.env, unit.traits));
+            let needs_locks = bundle.transaction.is_none() && self.sequenced.needs_locks(unit.kind)
+                || self.invalidates_without_locks(bundle, unit.traits, bundle.requests(unit));
             let earlier = diverted.iter().position(|(socket, _)| *socket == unit.socket);
             if earlier.is_some() || diverts_all || needs_locks || is_paused_for(&self.gates, unit.traits) {
                 let at = earlier.unwrap_or_else(|| {
@@ -127,6 +132,14 @@ impl Shard {
             transaction => kept.transaction = transaction,
         }
         kept
+    }
+
+    /// Returns whether some requests of a bundle without locks write a key that a client may cache.
+    #[inline]
+    fn invalidates_without_locks(&self, bundle: &Bundle, traits: CombinedFlags, requests: &[Request]) -> bool {
+        may_invalidate(&self.env, traits)
+            && bundle.transaction.is_none()
+            && self.tracking.writes_cached_key(&self.env, bundle.batch(), requests)
     }
 
     fn draft_unit(&mut self, bundle: &Bundle, unit: &Unit) {
@@ -188,13 +201,15 @@ impl Shard {
 }
 
 impl Sequenced {
-    /// Puts a bundle into its owners' inboxes and takes its place. Withdraws and returns it if a key is locked.
+    /// Puts a bundle into its owners' inboxes and takes its place. Withdraws and returns it if a key is locked, or
+    /// may have been cached since the filter of cached keys had `version`.
     fn offer(
         &mut self,
         env: &Env,
         metrics: &mut Metrics,
         io: &mut ShardIo,
         mut bundle: Bundle,
+        version: u64,
     ) -> Result<(), Arc<Bundle>> {
         (bundle.sender, bundle.now_ms) = (env.id, env.now.unix_ms);
         let (bundle, shared) = (Arc::new(bundle), &env.shared);
@@ -202,15 +217,30 @@ impl Sequenced {
         let is_free = self.are_keys_free(&bundle);
         #[cfg(test)]
         let is_free = is_free && (bundle.transaction.is_some() || !std::mem::take(&mut self.loses_next_offer));
-        if is_free {
-            bundle.placement.take_place(bundle.is_logged, &shared.sequencer, &shared.tickets);
+        #[cfg(test)]
+        if let Some(key) = self.key_read_at_next_offer.take() {
+            shared.tracking.cached.add(key.as_bytes());
+        }
+        let is_current = || {
+            shared.tracking.cached.version() == version
+                || bundle.transaction.is_some()
+                || !may_invalidate(env, bundle.traits)
+        };
+        let is_placed =
+            is_free && bundle.placement.take_place_if(bundle.is_logged, &shared.sequencer, &shared.tickets, is_current);
+        if is_placed {
             self.in_flight += 1;
             self.forecast.on_placed(bundle.read_keys);
             metrics.stats.counters.bundles += 1;
             let others = bundle.participants.iter().filter(|owner| **owner != env.id);
             metrics.stats.counters.bundle_parts_sent += others.count() as u64;
-        } else {
+        } else if !is_free {
             bundle.placement.withdraw();
+        } else if bundle.is_logged {
+            // The log must have no gap at the place that was given up.
+            let mut empty = Box::<LogBatch>::default();
+            empty.number = bundle.placement.taken().batch;
+            io.post(CONTROL, Message::Log(empty));
         }
         for &owner in &bundle.participants {
             if owner == env.id {
@@ -219,7 +249,7 @@ impl Sequenced {
                 io.post(owner, Message::BundlesPending);
             }
         }
-        if is_free { Ok(()) } else { Err(bundle) }
+        if is_placed { Ok(()) } else { Err(bundle) }
     }
 
     /// Returns whether the drafted unit cannot run without locks now.
@@ -239,9 +269,7 @@ impl Sequenced {
 
 /// Returns whether commands may cause invalidations that have to precede their clients' later commands.
 fn may_invalidate(env: &Env, traits: CombinedFlags) -> bool {
-    traits.may_propagate()
-        && env.shared.tracking.clients.load(Ordering::Relaxed) > 0
-        && env.config.shards_pipeline_order
+    traits.may_propagate() && env.shared.has_tracking_clients() && env.config.shards_pipeline_order
 }
 
 fn is_paused_for(gates: &Gates, traits: CombinedFlags) -> bool {

@@ -7,10 +7,7 @@ use super::world::World;
 fn an_invalidation_precedes_the_later_writes_of_its_pipeline() {
     for stalls_at in 0..6 {
         let mut world = World::new(3);
-        let [flag, cached] = [0, 2].map(|shard| {
-            let owner = |name: &String| world.with(0, |own, _| own.env.slots.shard_of_key(name.as_bytes()));
-            (0..).map(|n| format!("k{n}")).find(|name| owner(name) == shard).expect("there are enough")
-        });
+        let [flag, cached] = [0, 2].map(|shard| world.key_on(shard));
         let (tracker, writer) = (world.connect(0), world.connect(1));
         world.send(tracker, &format!("HELLO 3\nCLIENT TRACKING ON\nGET {cached}"));
         world.settle();
@@ -27,6 +24,30 @@ fn an_invalidation_precedes_the_later_writes_of_its_pipeline() {
         assert!(output.split("new").next().is_some_and(|before| before.contains(&cached)), "{output}");
         assert_eq!(world.replies(writer), "+OK ".repeat(20));
         assert_eq!(world.with(1, |shard, _| shard.metrics.stats.counters.bundles), 1);
+        world.assert_idle(&[tracker, writer]);
+        assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
+    }
+}
+
+#[test]
+fn only_writes_of_cached_keys_take_locks() {
+    for (tracking, is_read_late, diverted) in [
+        ("", false, 0),
+        ("\nGET other", false, 0),
+        ("BCAST PREFIX other", false, 0),
+        ("BCAST PREFIX k", false, 1),
+        ("", true, 1),
+    ] {
+        let mut world = World::new(3);
+        let [one, two] = [0, 2].map(|shard| world.key_on(shard));
+        let (tracker, writer) = (world.connect(0), world.connect(1));
+        world.send(tracker, &format!("HELLO 3\nCLIENT TRACKING ON {tracking}"));
+        world.settle();
+        world.with(1, |shard, _| shard.sequenced.key_read_at_next_offer = is_read_late.then(|| two.clone()));
+        world.send(writer, &format!("INCR {one}\nINCR {two}\nINCR {one}"));
+        world.settle();
+        assert_eq!(world.replies(writer), ":1 :1 :2 ");
+        assert_eq!(world.with(1, |shard, _| shard.metrics.stats.counters.bundles_diverted), diverted, "{tracking}");
         world.assert_idle(&[tracker, writer]);
         assert_eq!(world.data(), world.data_of_replica(), "{}", world.log_as_text());
     }

@@ -86,6 +86,12 @@ impl World {
         })
     }
 
+    /// Returns a key of a shard.
+    pub(super) fn key_on(&self, shard: usize) -> String {
+        let owner = |name: &String| self.with(0, |own, _| own.env.slots.shard_of_key(name.as_bytes()));
+        (0..).map(|n| format!("k{n}")).find(|name| owner(name) == shard).expect("there are enough")
+    }
+
     // Clients
 
     pub(super) fn connect(&self, core: usize) -> Peer {

@@ -25,8 +25,10 @@ use hashbrown::HashMap;
 
 pub(crate) use output::send_missed_invalidations;
 
-use crate::commands::{Flags, keys};
+use crate::commands::traits::CombinedFlags;
+use crate::commands::{Command, Flags, keys};
 use crate::resp::Args;
+use crate::session::batch::{Batch, Request};
 use crate::session::client::Client;
 use crate::session::table::ClientTable;
 use crate::shard::data::Data;
@@ -113,7 +115,23 @@ impl Tracking {
 
     /// Returns whether a write to this shard may have to be reported. Recorded reads outlive their clients.
     pub(crate) fn may_invalidate(&self, env: &Env) -> bool {
-        self.watches_keys() && env.shared.tracking.clients.load(Ordering::Relaxed) > 0
+        self.watches_keys() && env.shared.has_tracking_clients()
+    }
+
+    /// Returns whether any of these requests writes a key that a client may cache, on whichever shard.
+    #[inline]
+    pub(crate) fn writes_cached_key(&self, env: &Env, batch: &Batch, requests: &[Request]) -> bool {
+        let cached = &env.shared.tracking.cached;
+        let writes_one = |request: &Request| {
+            let (command, args, mut is_cached) = (env.commands.get(request.command), batch.args(request), false);
+            if CombinedFlags::of_flags(command.flags).may_propagate() {
+                _ = keys::for_each_key(command, &args, |index| {
+                    is_cached |= cached.may_contain(args.get(index)) || self.prefixes.covers(args.get(index));
+                });
+            }
+            is_cached
+        };
+        !(cached.is_empty() && self.prefixes.is_empty()) && requests.iter().any(writes_one)
     }
 
     #[inline]
@@ -146,7 +164,7 @@ impl Tracking {
         let tracker = Tracker { shard: env.id, socket: client.socket };
         if client.tracking.is_none() {
             self.clients += 1;
-            env.shared.tracking.clients.fetch_add(1, Ordering::Relaxed);
+            env.shared.tracking.cached.add_client();
         }
         if settings.mode == Mode::Broadcast {
             self.add_prefixes(tracker, &settings);
@@ -165,7 +183,7 @@ impl Tracking {
         client.tracks = false;
         env.shared.tracking.routes.set(tracker, None);
         self.clients -= 1;
-        env.shared.tracking.clients.fetch_sub(1, Ordering::Relaxed);
+        env.shared.tracking.cached.remove_client();
         if settings.mode == Mode::Broadcast {
             self.remove_prefixes(tracker, &settings);
             post_notice_to_others(env, io, || Notice::UntracksPrefixes(client.socket, (*settings).clone()));
@@ -200,6 +218,8 @@ impl Tracking {
         let mut others: Vec<Vec<Box<[u8]>>> = Vec::new();
         let found = keys::for_each_key(command, args, |index| {
             let key = args.get(index);
+            // A script may read keys that `announce_reads` has not seen.
+            env.shared.tracking.cached.add(key);
             match slots.shard_of_key(key) {
                 owner if owner == own => table.remember(key, reader),
                 owner => {
@@ -241,6 +261,14 @@ impl Tracking {
     /// Returns whether a flush that this shard has completed still awaits notices from other shards.
     pub(crate) fn awaits_flush(&self, flush: FlushId) -> bool {
         self.flushes.iter().any(|(known, _)| *known == flush)
+    }
+}
+
+/// Shows all shards the keys that a tracking client's command may read, before the command runs anywhere.
+#[cold]
+pub(crate) fn announce_reads(env: &Env, command: &Command, args: &Args<'_>) {
+    if !env.is_alone() && !command.flags.has(Flags::WRITE) {
+        _ = keys::for_each_key(command, args, |index| env.shared.tracking.cached.add(args.get(index)));
     }
 }
 
